@@ -203,15 +203,20 @@ impl EndpointConnection {
         call.send_first_message(request, true)?;
         let response = call.receive().await?;
         let missing = || {
-            CallError::MaybeExecuted(Status::new(Code::INTERNAL, "unary response has no message"))
+            CallError::MaybeExecuted(Status::new(
+                Code::INTERNAL,
+                "the server ended a unary gRPC call without a response message",
+            ))
         };
         let response = response.ok_or_else(missing)?;
         // An error in the trailers overrides the response message.
         match call.receive::<A>().await? {
             None => Ok(response),
             Some(_) => {
-                let status =
-                    Status::new(Code::INTERNAL, "unary response has more than one message");
+                let status = Status::new(
+                    Code::INTERNAL,
+                    "the server sent more than one response message for a unary gRPC call",
+                );
                 Err(CallError::MaybeExecuted(status))
             }
         }
@@ -390,10 +395,9 @@ impl GrpcCall {
                             trailers.map_err(|error| self.connection.classify_h2_error(&error))?;
                         let end = trailers.as_ref().and_then(parse_grpc_status);
                         let missing = || {
-                            Some(
-                                self.connection
-                                    .unavailable_status("response has no grpc-status"),
-                            )
+                            Some(self.connection.unavailable_status(
+                                "the gRPC response ended without a grpc-status trailer",
+                            ))
                         };
                         self.response_state = ResponseState::Finished(end.unwrap_or_else(missing));
                     }
@@ -409,7 +413,10 @@ impl GrpcCall {
         let [compressed, length @ ..] = *head;
         let length = u32::from_be_bytes(length) as usize;
         if compressed != 0 {
-            let status = Status::new(Code::INTERNAL, "compressed responses are not supported");
+            let status = Status::new(
+                Code::INTERNAL,
+                "the server sent a compressed gRPC response, which this client does not support",
+            );
             return Err(CallError::MaybeExecuted(status));
         }
         let limit = self.connection.limits.response_bytes_max;

@@ -97,7 +97,11 @@ impl FromStr for Endpoint {
             "https" | "unixs" => TlsRequirement::Required,
             "http" => TlsRequirement::Plain,
             "unix" | "" => TlsRequirement::Optional,
-            _ => return Err(refuse("unknown scheme, use http://, https:// or unix:")),
+            _ => {
+                return Err(refuse(
+                    "unknown scheme in the endpoint URL; use http://, https:// or unix:",
+                ));
+            }
         };
         if scheme.starts_with("unix") {
             return Ok(Self {
@@ -114,13 +118,13 @@ impl FromStr for Endpoint {
         let authority = Authority::parse(authority).map_err(|reason| refuse(&reason))?;
         let host = authority.host.resolvable();
         if host.is_empty() {
-            return Err(refuse("no host"));
+            return Err(refuse("the endpoint has no host"));
         }
         let port = match authority.port.as_deref() {
             None => DEFAULT_PORT,
             Some(port) => port
                 .parse()
-                .map_err(|_| refuse("no port after the colon"))?,
+                .map_err(|_| refuse("the endpoint has no port after the colon"))?,
         };
         Ok(Self {
             text: text.to_owned(),

@@ -110,7 +110,7 @@ impl Client {
                 }
                 Ok(None) => {
                     return Err(Error::Protocol(
-                        "keep-alive stream closed without a response",
+                        "lease keep-alive stream closed without a response",
                     ));
                 }
                 Err(failure) => {

@@ -422,7 +422,9 @@ impl ElectionObserver {
                 return Ok(leader_observation(header, leader));
             }
         }
-        Err(Error::Protocol("watch ended without a cancel reason"))
+        Err(Error::Protocol(
+            "the watch on the election's keys ended without a cancel reason",
+        ))
     }
 }
 
@@ -462,8 +464,9 @@ async fn create_contender_key_if_absent(
     let revision = if response.succeeded {
         response.header.as_ref().map_or(0, |header| header.revision)
     } else {
-        let own =
-            first_kv(&response).ok_or(Error::Protocol("txn response lacks the session's key"))?;
+        let own = first_kv(&response).ok_or(Error::Protocol(
+            "the txn response lacks this session's existing lock or election key",
+        ))?;
         own.create_revision
     };
     Ok((response, revision))

@@ -145,7 +145,7 @@ impl Watcher {
             }
             if !response.created {
                 return Err(Error::Protocol(
-                    "watch response arrived before the watch was confirmed as created",
+                    "the first response to a new watch was not its creation confirmation",
                 ));
             }
             if self.request.start_revision == 0 {

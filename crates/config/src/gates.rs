@@ -134,12 +134,15 @@ impl GateEffect {
             Self::KeepAliveAlwaysConfirmed => {
                 "a keep-alive always waits until a quorum has confirmed the leader"
             }
-            Self::Works => "it enables or disables its feature",
+            Self::Works => "the feature gate works as in etcd",
             Self::AlwaysOn => "lease checkpoints are always persisted since etcd 3.6",
             Self::RevokesAreRetried => {
                 "lease revocations rejected under overload are always retried"
             }
-            Self::EtcdBackendOnly => "it tunes a buffer that this server does not have",
+            Self::EtcdBackendOnly => {
+                "the feature gate tunes a buffer of etcd's bbolt backend, which Kvorum does not \
+                 use"
+            }
         }
     }
 }
@@ -274,7 +277,7 @@ fn gate_definition(
     GATES
         .iter()
         .find(|(known, ..)| *known == gate)
-        .expect("every gate has a row in the table")
+        .expect("every feature gate must have a row in GATES")
 }
 
 fn find_gate_name(name: &str) -> Option<&'static str> {

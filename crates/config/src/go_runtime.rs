@@ -13,7 +13,7 @@ pub(super) fn read_gomaxprocs_and_warn_about_gc_variables(
     notices: &mut Vec<LogLine>,
 ) -> Option<NonZeroUsize> {
     let mut warn = |name: &'static str, reason: &'static str| {
-        let line = LogLine::warn("environment variable has no effect");
+        let line = LogLine::warn("Go runtime environment variable has no effect");
         notices.push(line.field("variable-name", name).field("reason", reason));
     };
     for name in ["GOGC", "GOMEMLIMIT"] {
@@ -27,7 +27,7 @@ pub(super) fn read_gomaxprocs_and_warn_about_gc_variables(
         .ok();
     if threads.is_none() {
         // An invalid `GOMAXPROCS` only causes a warning, because Go ignores it too.
-        warn("GOMAXPROCS", "not a positive integer");
+        warn("GOMAXPROCS", "GOMAXPROCS is not a positive integer");
     }
     threads
 }

@@ -55,8 +55,9 @@ pub fn supported_cipher_suite_ids(names: &[String]) -> Result<Vec<u16>, String> 
     }
     match names.first() {
         Some(name) if numbers.is_empty() => Err(format!(
-            "TLS cipher suite {name:?} is not supported by this release: it has no forward \
-             secrecy or its cipher has been broken"
+            "none of the configured TLS cipher suites is supported (the first is {name:?}): each \
+             lacks forward secrecy or uses a weak cipher; add an ECDHE suite with GCM or \
+             CHACHA20"
         )),
         _ => Ok(numbers),
     }

@@ -530,8 +530,9 @@ fn inconsistent_tls_flags_are_rejected() {
     );
     assert_validation_error(
         &["--cipher-suites=TLS_RSA_WITH_AES_128_GCM_SHA256"],
-        "TLS cipher suite \"TLS_RSA_WITH_AES_128_GCM_SHA256\" is not supported by this release: it has no forward \
-         secrecy or its cipher has been broken",
+        "none of the configured TLS cipher suites is supported (the first is \
+         \"TLS_RSA_WITH_AES_128_GCM_SHA256\"): each lacks forward secrecy or uses a weak cipher; \
+         add an ECDHE suite with GCM or CHACHA20",
     );
 }
 
@@ -774,8 +775,8 @@ fn nonexistent_paths_with_stray_characters_are_rejected() {
     }
     assert_validation_error(
         &["--name=a\r"],
-        "--name \"a\\r\" has a trailing carriage return, and the data directory would be named \
-         after it",
+        "--name \"a\\r\" has a trailing carriage return, which would end up in the default data \
+         directory's name; fix the name or set --data-dir",
     );
     let quoted = parse_valid(&["--name='a'", "--data-dir=d"]);
     assert_eq!(quoted.name, "a");

@@ -121,7 +121,8 @@ fn check_name_for_stray_characters(config: &Config) -> Result<(), InvalidConfig>
     match describe_stray_characters(name.as_ref()) {
         Some(what) if config.data_dir.is_empty() && !config.default_data_directory().exists() => {
             invalid_config(format!(
-                "--name {name:?} has {what}, and the data directory would be named after it"
+                "--name {name:?} has {what}, which would end up in the default data directory's \
+                 name; fix the name or set --data-dir"
             ))
         }
         _ => Ok(()),

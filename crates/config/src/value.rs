@@ -166,7 +166,7 @@ impl FlagValueType {
             return;
         }
         self.parse_into(config, text.as_ref())
-            .expect("flag defaults are valid");
+            .expect("flag defaults must parse");
     }
 }
 

@@ -25,7 +25,10 @@ pub(super) enum YamlError {
     NotUtf8 { line: usize, text: String },
     #[error("yaml: the configuration file is not valid UTF-16")]
     NotUtf16,
-    #[error("yaml: line {line}: a second document begins; only one can be used")]
+    #[error(
+        "yaml: line {line}: a second document begins, but the configuration file may contain \
+         only one"
+    )]
     SecondDocument { line: usize },
 }
 
@@ -266,7 +269,9 @@ impl YamlTreeBuilder {
             }
             Event::Alias(anchor) => {
                 let node = self.anchors.get(&anchor).cloned();
-                let node = node.ok_or_else(|| syntax_error(line, "an anchor contains itself"))?;
+                let node = node.ok_or_else(|| {
+                    syntax_error(line, "a YAML alias refers to the anchor that contains it")
+                })?;
                 self.add_node(node, 0, line, false)
             }
             Event::SequenceStart(anchor, _) => {

@@ -85,9 +85,11 @@ impl DashboardRouter {
         let mut response = match request.path.strip_prefix("/dashboard/api/") {
             None => serve_static_file(request),
             Some(_) if request.method != "POST" => http_responses::method_not_allowed("POST"),
-            Some(_) if !guard::is_same_origin(request) => {
-                http_responses::error(403, "only the dashboard's own pages may call this API")
-            }
+            Some(_) if !guard::is_same_origin(request) => http_responses::error(
+                403,
+                "cross-origin request rejected: only the dashboard's own pages may call this \
+                     API",
+            ),
             Some(name) => {
                 let result =
                     timeout(CALL_TIMEOUT, self.dispatch_api_call(name, request, body)).await;
@@ -134,7 +136,8 @@ impl DashboardRouter {
         if self.member.has_diverged() {
             return Err(Status::new(
                 Code::Unavailable,
-                "this member has diverged from the majority; open another member's dashboard",
+                "this member's data has diverged from the majority; open another member's \
+                 dashboard",
             ));
         }
         let ReadWorkers { lookups, scans } = &self.workers;

@@ -79,7 +79,8 @@ impl Dashboard {
         } else if self.guard.is_local && !address.ip().is_loopback() {
             info!(
                 address = host,
-                "the dashboard needs a loopback client URL or --experimental-kvorum-dashboard=on"
+                "the dashboard is not served on this non-loopback address; use a loopback client \
+                 URL or --experimental-kvorum-dashboard=on"
             );
             return;
         }
@@ -88,7 +89,8 @@ impl Dashboard {
         if self.guard.is_local {
             info!(
                 url,
-                "serving the dashboard to this machine; from elsewhere use ssh -L or --experimental-kvorum-dashboard=on"
+                "serving the dashboard to local clients only; for remote access use ssh -L or \
+                 --experimental-kvorum-dashboard=on"
             );
         } else {
             info!(url, "serving the dashboard");

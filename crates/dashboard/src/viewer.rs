@@ -142,7 +142,7 @@ impl DashboardUserContext {
         if !self.is_serving {
             return Err(Status::new(
                 Code::Unavailable,
-                "this member has not reached a quorum since it started",
+                "this member is not serving yet: it has not reached a quorum since it started",
             ));
         }
         Ok(self

@@ -197,10 +197,14 @@ impl BackgroundJob {
     /// tracks instead.
     fn start_and_end_log_lines(self) -> Option<(&'static str, &'static str)> {
         match self {
-            BackgroundJob::Checkpoint => Some(("starting checkpoint", "checkpoint is durable")),
-            BackgroundJob::SegmentMerge => {
-                Some(("starting segment merge", "finished segment merge"))
-            }
+            BackgroundJob::Checkpoint => Some((
+                "starting to write a checkpoint",
+                "checkpoint of the applied state is durable on disk",
+            )),
+            BackgroundJob::SegmentMerge => Some((
+                "starting to merge segment files",
+                "finished merging segment files",
+            )),
             BackgroundJob::Compaction => {
                 Some(("starting compaction", "finished scheduled compaction"))
             }

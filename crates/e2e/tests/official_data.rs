@@ -20,7 +20,8 @@ use kvorum_proto::etcdserverpb::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-const TAKEOVER_LOG_LINE: &str = "took over the data directory of an official etcd server";
+const TAKEOVER_LOG_LINE: &str =
+    "took over etcd's data directory and converted it to Kvorum's format";
 
 #[test]
 fn etcd_3_4_data_migrates_to_kvorum_and_back() {

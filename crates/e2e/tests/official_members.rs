@@ -153,7 +153,7 @@ fn restart_member_as_kvorum(cluster: &mut TestCluster, member: usize) {
     ours.expect("Kvorum is built");
     cluster.launch(member);
     cluster.wait_ready(member);
-    let text = "took over the data directory of an official etcd server";
+    let text = "took over etcd's data directory";
     assert!(cluster.wait_for_log_line(member, text, TIMEOUT));
     cluster.put("after", "take-over");
     cluster.wait_for_equal_hashes();

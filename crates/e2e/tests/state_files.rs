@@ -214,7 +214,7 @@ fn background_scrub_detects_corrupt_segment() {
 fn running_server_rewrites_corrupt_manifest() {
     let mut server = start_with_scrubbed_checkpoint();
     let manifest = state_files_with_suffix(&server, "manifest").remove(0);
-    let text = "the manifest is damaged; rewriting it";
+    let text = "the checkpoint manifest on disk is damaged; rewriting it";
     let found = || server.wait_for_log_line(text, Duration::ZERO);
     // A checkpoint or merge may replace the manifest before the scrub reads it.
     loop {

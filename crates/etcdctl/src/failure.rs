@@ -108,15 +108,16 @@ const SERVER_ERROR_HINTS: [(&str, &str); 7] = [
     ),
     (
         "RangeStream does not support custom sort orders",
-        "Streams are always sorted by key: remove either --stream, or --order and --sort-by.",
+        "--stream always sorts by key: remove either --stream, or --order and --sort-by.",
     ),
     (
         "RangeStream does not support revision filters",
-        "Remove --stream.",
+        "Revision filters do not work with --stream: remove one or the other.",
     ),
     (
         "etcdserver: no leader",
-        "A quorum of members is unreachable; see `endpoint status --cluster`.",
+        "The member has no leader and may be unable to reach a quorum; see `endpoint status \
+         --cluster`.",
     ),
     (
         "etcdserver: request timed out",

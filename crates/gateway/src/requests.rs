@@ -152,7 +152,11 @@ impl JsonRequestReader {
             Some(deadline) => timeout_at(deadline, self.body.next_chunk())
                 .await
                 .map_err(|_| {
-                    let text = format!("request is incomplete after {:?}", self.limits.timeout);
+                    let text = format!(
+                        "timed out reading the request body: the JSON request is incomplete \
+                         after {:?}",
+                        self.limits.timeout
+                    );
                     Status::new(Code::DeadlineExceeded, text)
                 })?,
         };

@@ -43,14 +43,19 @@ impl LogRotator {
         };
         let (cleanup, rotations) = mpsc::sync_channel(1);
         let old = backups.clone();
-        std::thread::Builder::new().name("log-backups".to_owned()).spawn(move || {
-            // The first cleanup pass handles the rotated log files of earlier runs.
-            for rotated in std::iter::once(Ok(())).chain(rotations) {
-                if let Err(error) = rotated.and(old.prune_and_compress(old.now())) {
-                    tracing::warn!(path = %old.log.display(), %error, "failed to rotate the log file");
+        std::thread::Builder::new()
+            .name("log-backups".to_owned())
+            .spawn(move || {
+                // The first cleanup pass handles the rotated log files of earlier runs.
+                for rotated in std::iter::once(Ok(())).chain(rotations) {
+                    if let Err(error) = rotated.and(old.prune_and_compress(old.now())) {
+                        tracing::warn!(
+                            path = %old.log.display(), %error,
+                            "failed to rotate the log file, or to compress or delete old log files"
+                        );
+                    }
                 }
-            }
-        })?;
+            })?;
         Ok((
             file,
             Self {

@@ -87,9 +87,10 @@ impl DroppedLines {
     }
 
     fn to_warning(&self) -> Arc<EncodedLogLine> {
-        let line = LogLine::warn("dropped log lines that this output did not accept")
-            .field("dropped-lines", self.lines)
-            .field("since", format_timestamp(self.since));
+        let line =
+            LogLine::warn("dropped log lines because this log output was too slow or failing")
+                .field("dropped-lines", self.lines)
+                .field("since", format_timestamp(self.since));
         Arc::new(EncodedLogLine::new(&line, self.format))
     }
 }

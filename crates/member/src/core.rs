@@ -518,7 +518,7 @@ impl Core {
         let queued = !self.queues.appends.is_empty();
         assert!(
             queued || self.log.last_index() <= last,
-            "the WAL is ahead of the Raft log"
+            "the WAL's last index is ahead of the in-memory Raft log"
         );
     }
 
@@ -526,7 +526,7 @@ impl Core {
         let applied = self.apply.applied_index();
         assert!(
             self.status().applied <= applied,
-            "Raft's applied index is ahead of the state"
+            "Raft's applied index is ahead of the state machine's"
         );
         assert!(
             applied <= self.status().committed,

@@ -137,8 +137,8 @@ pub fn free_bytes_min(total_bytes: u64) -> u64 {
 /// A received snapshot does not fit on the disk. The current state is unaffected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not enough disk space for the snapshot: {free_bytes} bytes are free, and {kept_bytes} must stay free for the WAL and compaction; \
-     enlarge the disk or give the member another one"
+    "not enough disk space for the snapshot from the leader: {free_bytes} bytes are free, and \
+     {kept_bytes} must stay free for the WAL and compaction; enlarge or replace the disk"
 )]
 pub struct NoSpaceForSnapshot {
     /// Bytes currently free.

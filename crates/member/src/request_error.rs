@@ -32,13 +32,13 @@ pub enum RequestError {
     #[error("a transaction writes one key twice")]
     DuplicateKey,
     /// The API version in the client's metadata is not valid text.
-    #[error("client api version is not valid text")]
+    #[error("the request's client-api-version metadata is not valid UTF-8")]
     InvalidClientApiVersion,
     /// The sort order or target is unknown.
     #[error("unknown sort order or target")]
     InvalidSortOption,
     /// The requested revision has been compacted.
-    #[error("revision {asked} is compacted, oldest is {compacted}")]
+    #[error("revision {asked} is compacted; the oldest readable revision is {compacted}")]
     Compacted {
         /// The revision in the request.
         asked: i64,
@@ -168,7 +168,10 @@ pub enum RequestError {
     #[error("permission is not granted to the role")]
     PermissionNotGranted,
     /// The change would remove root while authentication is enabled, or a permission covers no key.
-    #[error("invalid auth management: the change would remove root, or a permission covers no key")]
+    #[error(
+        "invalid auth management: the change would remove the root user or role while auth is \
+         enabled, or a permission has an empty key range"
+    )]
     InvalidAuthManagement,
     /// The cluster has no leader.
     #[error("no leader")]
@@ -192,7 +195,9 @@ pub enum RequestError {
     #[error("request timed out after the leader was lost")]
     TimeoutDueToLeaderFail,
     /// The request did not finish in time, and a quorum could not be reached.
-    #[error("request timed out without a quorum")]
+    #[error(
+        "request timed out, possibly because the connection to the leader or a quorum was lost"
+    )]
     TimeoutDueToConnectionLost,
     /// The read index was not applied in time.
     #[error("waiting for the applied index took too long")]
@@ -221,7 +226,7 @@ pub enum RequestError {
     /// A downgrade is already running.
     #[error("a downgrade is already in progress")]
     DowngradeInProcess,
-    /// The action of the request is unknown.
+    /// The request's action is unknown, or its membership change is malformed.
     #[error("request has an unknown action or a malformed membership change")]
     UnknownMethod,
     /// The client canceled the request.

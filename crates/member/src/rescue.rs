@@ -28,18 +28,20 @@ use crate::cluster::{ClusterMember, Membership, MembershipChange};
 pub enum ForceNewClusterError {
     /// The member is a learner, so a new cluster forced from its data would have no voter.
     #[error(
-        "member {0} is a learner and cannot form a single-member cluster; force a new cluster with the data of a voter, \
-         or restore a snapshot of this one"
+        "member {0} is a learner and cannot form a single-member cluster; force a new cluster \
+         with the data of a voter, or restore a snapshot of this member"
     )]
     Learner(MemberId),
     /// The member is missing from the membership in its own data directory, so it cannot force a new cluster.
     #[error(
-        "member {0} is not in the member list stored in its data directory; force a new cluster with the data \
-         of another member, or restore a snapshot of this one"
+        "member {0} is not in the member list stored in its data directory; force a new cluster \
+         with the data of another member, or restore a snapshot of this member"
     )]
     NotAMember(MemberId),
     /// A membership change in the log cannot be decoded.
-    #[error("the membership change at index {0} cannot be read: {1}")]
+    #[error(
+        "cannot force a new cluster: the membership change at log index {0} cannot be read: {1}"
+    )]
     Change(u64, String),
 }
 

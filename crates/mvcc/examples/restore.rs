@@ -36,12 +36,13 @@ fn main() {
     let start = thread_cpu_time();
     fill_store(&mut store, keys, &mut segments);
     let elapsed = thread_cpu_time() - start;
-    println!("put {keys} keys, with segments: {elapsed:.2?}");
+    println!("CPU time to put {keys} keys and encode their segments: {elapsed:.2?}");
     let files: u64 = segments.iter().map(Segment::file_bytes).sum();
     let grown = anonymous_rss_bytes() - files as i64;
     let overhead = grown / keys as i64 - 64;
     println!(
-        "memory use including the active run: {grown} bytes, {overhead} per key on top of its 64 bytes"
+        "memory use including records not yet in a segment: {grown} bytes, {overhead} per key on \
+         top of its 64 bytes"
     );
     measure_range_reads(&store);
 
@@ -52,11 +53,12 @@ fn main() {
     segments.sort_by_key(Segment::first_revision);
     let before = anonymous_rss_bytes();
     let start = thread_cpu_time();
-    let store = Store::restore(&image, segments).expect("segments are valid");
+    let store = Store::restore(&image, segments)
+        .expect("the store must restore from the segments just written");
     let elapsed = thread_cpu_time() - start;
     let index = anonymous_rss_bytes().saturating_sub(before);
     println!(
-        "restored from {} segments: {elapsed:.2?}",
+        "CPU time to restore the store from {} segments: {elapsed:.2?}",
         image.segments.len()
     );
     let overhead = index / keys as i64 - 64;
@@ -89,7 +91,10 @@ fn write_pending_segments(store: &mut Store, segments: &mut Vec<Segment>) {
     while let Some(StoreJob::Write(mut image)) = store.take_job() {
         let mut file = BytesMut::new();
         loop {
-            match image.next_chunk(1 << 20).expect("undamaged") {
+            match image
+                .next_chunk(1 << 20)
+                .expect("encoding a segment must not find damaged records")
+            {
                 SegmentChunk::Chunk(chunk) => file.extend_from_slice(&chunk),
                 SegmentChunk::Last(chunk) => {
                     file.extend_from_slice(&chunk);
@@ -100,7 +105,7 @@ fn write_pending_segments(store: &mut Store, segments: &mut Vec<Segment>) {
         }
         // Copy to drop spare capacity, so that memory use equals file length.
         let file = Bytes::copy_from_slice(&file);
-        let segment = Segment::open(image.id(), file).expect("segment is valid");
+        let segment = Segment::open(image.id(), file).expect("the segment just written must open");
         segments.push(segment.clone());
         store.on_segment_written(image.id(), Some(segment));
     }
@@ -122,7 +127,9 @@ fn measure_range_reads(store: &Store) {
         let mut times: Vec<_> = (0..9)
             .map(|_| {
                 let start = thread_cpu_time();
-                let reply = view.range(&request).expect("readable");
+                let reply = view
+                    .range(&request)
+                    .expect("the range request must succeed");
                 let bytes = reply.encode(None).len();
                 (thread_cpu_time() - start, reply.records.len(), bytes)
             })
@@ -142,8 +149,8 @@ fn thread_cpu_time() -> Duration {
     let nanoseconds = text.split(' ').next().map(str::parse);
     Duration::from_nanos(
         nanoseconds
-            .expect("schedstat is not empty")
-            .expect("CPU time is a number"),
+            .expect("schedstat must not be empty")
+            .expect("the CPU time in schedstat must be a number"),
     )
 }
 
@@ -155,6 +162,6 @@ fn anonymous_rss_bytes() -> i64 {
         .find_map(|line| line.strip_prefix("RssAnon:"));
     let number = line.and_then(|line| line.split_whitespace().next());
     number.map_or(0, |kib| {
-        kib.parse::<i64>().expect("RssAnon is a number") * 1024
+        kib.parse::<i64>().expect("RssAnon must be a number") * 1024
     })
 }

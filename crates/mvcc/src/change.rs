@@ -32,7 +32,7 @@ impl ChangeMeta {
         lease: LeaseId,
         stored_bytes: u32,
     ) -> Self {
-        let sub = u32::try_from(mod_revision.sub).expect("sub revision fits in u32");
+        let sub = u32::try_from(mod_revision.sub).expect("a sub revision must fit in u32");
         ChangeMeta {
             main: mod_revision.main,
             create_revision,

@@ -74,7 +74,7 @@ impl Store {
             .compaction_hashes
             .add_pending(HashKvBuilder::new(revision, compacted, true));
         self.view.compacted = revision;
-        tracing::debug!(revision, "starting compaction");
+        tracing::debug!(revision, "starting compaction of the key history");
         self.passes.push_back(CompactionPass {
             previous: compacted,
             compacted: revision,

@@ -75,7 +75,10 @@ pub enum StoreRestoreError {
         listed: SegmentId,
     },
     /// The segments' revision ranges overlap, or go beyond the checkpoint's revision.
-    #[error("segment {segment} overlaps the previous segment or is newer than the checkpoint")]
+    #[error(
+        "the revisions in segment file {segment} overlap the previous segment or are newer than \
+         the checkpoint"
+    )]
     OutOfOrder {
         /// The first segment that is out of order.
         segment: SegmentId,

@@ -56,13 +56,15 @@ impl Store {
         }
         let malformed = |reason| RecordImportError::Malformed { at, reason };
         if at.main < 0 || !(0..=i64::from(u32::MAX)).contains(&at.sub) {
-            return Err(malformed("revision is out of range"));
+            return Err(malformed(
+                "the record's main or sub revision is out of range",
+            ));
         }
         let pair =
             KeyValue::decode(stored).map_err(|_| malformed("not a valid KeyValue message"))?;
         let record = match is_tombstone {
             false if stored.is_empty() => KvRecord::revision_bump(at),
-            _ if pair.key.is_empty() => return Err(malformed("key is empty")),
+            _ if pair.key.is_empty() => return Err(malformed("the record's key is empty")),
             true => KvRecord::tombstone(&pair.key, at, &mut self.record_arena),
             false if pair.mod_revision != at.main => {
                 return Err(malformed(

@@ -120,7 +120,10 @@ impl KvRecord {
         version: i64,
         arena: &mut RecordArena,
     ) -> Self {
-        assert!(version > 0, "a live pair has a version");
+        assert!(
+            version > 0,
+            "a key-value record that is not a tombstone must have a positive version"
+        );
         let numbers = varint_field_len(create_revision)
             + varint_field_len(mod_revision.main)
             + varint_field_len(version)
@@ -223,7 +226,7 @@ impl KvRecord {
             };
         }
         let fields = DecodedFields::parse(&self.encoded, self.key_byte_range().end);
-        fields.expect("record was validated when it was created")
+        fields.expect("a key-value record must decode, as it was validated when created")
     }
 
     /// The key that was changed.
@@ -426,7 +429,7 @@ fn varint_field_len(value: i64) -> usize {
 }
 
 fn length_as_u32(bytes: usize) -> u32 {
-    u32::try_from(bytes).expect("gRPC message lengths fit in u32")
+    u32::try_from(bytes).expect("a gRPC message length must fit in u32")
 }
 
 #[cfg(test)]

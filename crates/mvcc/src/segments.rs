@@ -106,14 +106,17 @@ impl Store {
         let given = segment.as_ref().map_or(id, Segment::id);
         assert_eq!(given, id, "written segment has the wrong ID");
         if self.segments.unwritten.remove(&id) {
-            assert!(segment.is_some(), "a sealed run is not empty");
+            assert!(
+                segment.is_some(),
+                "writing newly sealed records must produce a segment file"
+            );
             let freed = self.view.log.replace_runs(&[id], segment);
             return self.segments.replaced_runs.push_back(freed);
         }
         let merge = self.segments.running_merge.take();
         let merge = merge.filter(|merge| merge.id == id);
-        let merge = merge.expect("written segment must belong to a pending job");
-        tracing::debug!(segment = %id, "finished segment merge");
+        let merge = merge.expect("a written segment file must belong to a pending write or merge");
+        tracing::debug!(segment = %id, "finished merging segment files");
         let mut live = LiveDataSize::default();
         for source in &merge.sources {
             let source_live = self.segments.live.remove(source).unwrap_or_default();
@@ -167,7 +170,7 @@ impl Store {
         let ids: Vec<SegmentId> = sources.iter().map(Segment::id).collect();
         let first = self.view.log.segments().next().map(|(id, _)| id);
         let is_oldest = ids.first().copied() == first;
-        tracing::debug!(segment = %id, sources = ids.len(), "starting segment merge");
+        tracing::debug!(segment = %id, sources = ids.len(), "starting to merge segment files");
         self.segments.running_merge = Some(RunningMerge { id, sources: ids });
         let image =
             SegmentEncoder::merging_segments(id, sources, self.view.index.clone(), is_oldest);
@@ -208,7 +211,8 @@ impl Store {
             }
             Some(id) => segments.live.get_mut(&id),
         };
-        live.expect("every run has a live size").remove(change);
+        live.expect("every segment must have a tracked size of live data")
+            .remove(change);
     }
 
     /// Picks segments to merge: the first adjacent ones with much dead data, else the first group of small

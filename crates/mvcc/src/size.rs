@@ -39,7 +39,7 @@ impl DbSize {
     pub(crate) fn shrink(&mut self, bytes: u64) {
         assert!(
             bytes + STORE_BASE_BYTES <= self.in_use_bytes,
-            "cannot free more bytes than are in use"
+            "the store's size accounting must not free more bytes than are in use"
         );
         self.in_use_bytes -= bytes;
     }

@@ -126,18 +126,22 @@ impl Store {
             "compacted revision must not exceed the current one"
         );
         let last = self.view.log.last_revision().map_or(0, |last| last.main);
-        assert!(last <= *current, "no record is above the current revision");
+        assert!(
+            last <= *current,
+            "no record may be newer than the store's current revision"
+        );
     }
 
     fn check_index_entries_have_records(&self) {
         for (key, history) in self.view.index.iter() {
             for change in history.changes() {
                 let record = self.view.log.read(&change);
-                let record = record.expect("no file is damaged");
+                let record =
+                    record.expect("cannot check store invariants: a segment file is damaged");
                 assert_eq!(
                     record.key(),
                     &*key.to_slice(),
-                    "a change is indexed under its key"
+                    "a record must be indexed under its own key"
                 );
                 assert_eq!(
                     record.change_meta(),
@@ -151,7 +155,7 @@ impl Store {
     fn check_log_is_indexed(&self) {
         let above = crate::Revision::start_of(self.view.compacted + 1);
         for record in self.view.log.iter_from(above) {
-            let record = record.expect("no file is damaged");
+            let record = record.expect("cannot check store invariants: a segment file is damaged");
             assert!(
                 self.view
                     .index
@@ -182,7 +186,7 @@ impl Store {
                 || self
                     .changes_with_compaction_survival()
                     .all(|(_, exists)| exists),
-            "nothing compacted is left after the last pass"
+            "no compacted change may remain in the index once compaction has finished"
         );
     }
 
@@ -196,11 +200,11 @@ impl Store {
         assert_eq!(
             sizes.in_use_bytes,
             STORE_BASE_BYTES + kept,
-            "size in use must match the surviving changes"
+            "the store's size in use must match the changes that survive compaction"
         );
         assert!(
             sizes.total_bytes >= sizes.in_use_bytes,
-            "size in use must not exceed the total"
+            "the store's size in use must not exceed its total size"
         );
         let compacted = self.view.compacted;
         let lingering = existing
@@ -209,7 +213,7 @@ impl Store {
         let lingering: u64 = lingering.map(|change| change.quota_bytes()).sum();
         assert_eq!(
             self.lingering_tombstone_bytes, lingering,
-            "wrong size for tombstones at the compacted revision"
+            "the tracked size of the tombstones at the compacted revision is wrong"
         );
     }
 
@@ -229,6 +233,9 @@ impl Store {
             .iter()
             .map(|(id, live)| (Some(*id), *live));
         let tracked: BTreeMap<_, _> = tracked.chain([(None, self.segments.active_live)]).collect();
-        assert_eq!(tracked, live, "tracked live sizes must match the index");
+        assert_eq!(
+            tracked, live,
+            "each segment's tracked size of live data must match the key index"
+        );
     }
 }

@@ -21,7 +21,11 @@ impl NamespaceAndLogFilter {
         request: Bytes,
     ) -> Result<Bytes, Status> {
         if self.logs_messages {
-            info!(method = path, size = request.len(), "request received");
+            info!(
+                method = path,
+                size = request.len(),
+                "gRPC proxy request received"
+            );
         }
         match &self.namespace {
             Some(namespace) => namespace.add_to_request(path, request),
@@ -36,8 +40,12 @@ impl NamespaceAndLogFilter {
     ) -> Result<Bytes, Status> {
         if self.logs_messages {
             match &result {
-                Ok(response) => info!(method = path, size = response.len(), "response sent"),
-                Err(error) => info!(method = path, %error, "call failed"),
+                Ok(response) => info!(
+                    method = path,
+                    size = response.len(),
+                    "gRPC proxy response sent"
+                ),
+                Err(error) => info!(method = path, %error, "gRPC proxy call failed"),
             }
         }
         match &self.namespace {

@@ -41,7 +41,7 @@ pub async fn start(line: &ParsedArgs) -> Result<()> {
     let address = endpoints::listen_address_flag(line);
     let listener = TcpListener::bind(&address)
         .await
-        .with_context(|| format!("listen on {address}"))?;
+        .with_context(|| format!("cannot listen on {address}"))?;
     let own = listener.local_addr()?;
     let mut targets = Vec::new();
     let tls = TlsOptions {

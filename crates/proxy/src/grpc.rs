@@ -35,7 +35,7 @@ pub async fn start(args: &ParsedArgs) -> Result<TransportServer> {
     let listener_tls = tls::listener_tls(args, &address)?;
     let mut listener =
         listeners::bind_address(SocketAddress::Tcp(address.clone()), listener_tls.as_ref())
-            .with_context(|| format!("listen on {address}"))?;
+            .with_context(|| format!("cannot listen on {address}"))?;
     let own = listeners::tcp_address(&listener).context("--listen-addr is not a TCP address")?;
     let cluster_tls = tls::cluster_tls_options(args)?;
     let endpoints = endpoints::find_endpoints(args, &cluster_tls, own).await?;
@@ -105,7 +105,8 @@ fn check_resolver_and_leasing_flags(args: &ParsedArgs) -> Result<()> {
     if !args.bytes_flag("experimental-leasing-prefix").is_empty() {
         warn!(
             flag = "--experimental-leasing-prefix",
-            reason = "a member checks the permission for every read",
+            reason = "the proxy does not cache reads, because a member must check the permission for \
+                 each one",
             "flag is accepted but has no effect"
         );
     }

@@ -18,7 +18,8 @@ pub(crate) fn bind_url(url: &Url, tls: Option<&Arc<TlsServer>>) -> Result<Listen
     } else {
         SocketAddress::Tcp(url.address())
     };
-    bind_address(address, tls.filter(|_| url.is_tls())).with_context(|| format!("listen on {url}"))
+    bind_address(address, tls.filter(|_| url.is_tls()))
+        .with_context(|| format!("cannot listen on {url}"))
 }
 
 pub(crate) fn bind_address(

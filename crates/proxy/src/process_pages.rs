@@ -44,7 +44,9 @@ impl HealthSource for StubHealthSource {
     }
 
     fn start_probe_read(&self, _: ProbeConsistency, done: ProbeResultSender) {
-        done.send(Err("a proxy has no store".to_owned()));
+        done.send(Err(
+            "cannot run the health check's read: a proxy has no key-value store".to_owned(),
+        ));
     }
 
     fn cluster_version(&self) -> Option<String> {

@@ -41,7 +41,9 @@ impl ProxyRegistry {
                 .register_until_expiry(cluster.client(), prefix, ttl_seconds)
                 .await
             {
-                Ok(()) => warn!("the proxy's registration under --resolver-prefix expired"),
+                Ok(()) => warn!(
+                    "the proxy's registration under --resolver-prefix expired; registering again"
+                ),
                 Err(error) => warn!(%error, "failed to register the proxy under --resolver-prefix"),
             }
             tokio::time::sleep(REGISTER_RETRY_DELAY).await;

@@ -99,7 +99,8 @@ pub(crate) fn cluster_tls_options(args: &ParsedArgs) -> Result<TlsOptions> {
             leaf.subject()
                 .iter_common_name()
                 .all(|name| name.as_slice().is_empty()),
-            "--cert has a common name: every client would get that user's rights"
+            "the proxy's --cert has a common name, so every client would get that user's rights; \
+             use a certificate without one"
         );
     }
     if options.skip_verify {

@@ -87,7 +87,9 @@ impl UpstreamCluster {
     /// Creates a client with its own connection, for streams whose slow reader would stall other calls on the
     /// shared one.
     pub(crate) fn new_dedicated_client(&self) -> Client {
-        Client::new(&self.config()).expect("the shared client has the same configuration")
+        Client::new(&self.config()).expect(
+            "the client configuration must be valid, as the proxy's shared client already uses it",
+        )
     }
 
     pub(crate) async fn call_unary(
@@ -126,7 +128,7 @@ pub(crate) async fn receive_response(call: &mut RelayedCall) -> Result<Bytes, St
         .map_err(to_server_status)?
         .ok_or(Status::new(
             Code::Unavailable,
-            "the upstream member closed the call unexpectedly",
+            "the upstream member ended the call without the expected response",
         ))
 }
 

@@ -174,7 +174,7 @@ struct JobThrottleAndRetry<'a, V, P> {
 impl<V: Vfs, P: FnMut(usize)> JobObserver for JobThrottleAndRetry<'_, V, P> {
     fn on_bytes_written(&mut self, bytes: usize) {
         if std::mem::take(&mut self.is_waiting) {
-            info!("files can be created again; resuming checkpoint writes");
+            info!("the disk has space for new files again; resuming checkpoint writes");
         }
         (self.pace)(bytes);
     }

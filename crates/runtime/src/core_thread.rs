@@ -454,7 +454,8 @@ impl CoreThread {
             let requests = lost.len();
             warn!(
                 requests,
-                "installed a snapshot while requests were pending; their outcome is unknown"
+                "installed a snapshot from the leader while proposals were pending; their \
+                 outcome is unknown"
             );
         }
         for pending in lost {

@@ -57,8 +57,8 @@ pub enum DirectoryError {
     Proxy,
     /// The data directory was written by a newer release.
     #[error(
-        "version file {} says format {found}, and this release reads formats up to {FORMAT}: the data was \
-         written by a newer release",
+        "version file {} says data format {found}, but this release reads formats up to \
+         {FORMAT}: the data was written by a newer release",
         path.display()
     )]
     NewerFormat {
@@ -446,7 +446,7 @@ mod tests {
             .expect_err("newer format must be rejected")
             .to_string();
         assert!(
-            error.contains("says format 2, and this release reads formats up to 1"),
+            error.contains("says data format 2, but this release reads formats up to 1"),
             "{error}"
         );
         for damaged in [

@@ -139,7 +139,7 @@ async fn handle_log_entry_request(member: &MemberHandle, request: &HttpRequest) 
     let Ok(up_to) = index.map(LogIndex) else {
         return with_cluster_id_header(
             member.identity(),
-            http_responses::error(400, "missing or invalid log index"),
+            http_responses::error(400, "missing or invalid log index in the request path"),
         );
     };
     match member
@@ -149,7 +149,10 @@ async fn handle_log_entry_request(member: &MemberHandle, request: &HttpRequest) 
         Some(Some(entry)) => with_cluster_id_header(member.identity(), protobuf_response(&entry)),
         _ => with_cluster_id_header(
             member.identity(),
-            http_responses::error(404, "the requested log entry is not in memory"),
+            http_responses::error(
+                404,
+                "no committed raft entry at or below the requested index is in memory",
+            ),
         ),
     }
 }

@@ -36,10 +36,16 @@ pub async fn promote_caught_up_learners_periodically(member: MemberHandle) {
         for &learner in ready.intersection(&before) {
             match reconfigure::promote_as_leader_with_metrics(&member, learner).await {
                 Ok(_) => {
-                    info!("promoted-member-id" = %learner, "a learner that had caught up was promoted");
+                    info!(
+                        "promoted-member-id" = %learner,
+                        "automatically promoted a learner that has caught up"
+                    );
                 }
                 Err(error) => {
-                    warn!("learner-member-id" = %learner, %error, "failed to promote a learner that has caught up");
+                    warn!(
+                        "learner-member-id" = %learner, %error,
+                        "failed to automatically promote a learner that has caught up"
+                    );
                 }
             }
         }

@@ -165,7 +165,8 @@ fn fix_stale_membership(state: &mut Apply, message: &raftpb::Message) {
         Ok(None) => {}
         Ok(Some(members)) => {
             warn!(
-                "the leader's database has a wrong member list; using the one in its Raft snapshot"
+                "the member list in the database received from the leader differs from its Raft \
+                 snapshot; using the snapshot's list"
             );
             state.set_membership(members);
         }

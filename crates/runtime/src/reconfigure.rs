@@ -91,7 +91,9 @@ pub async fn add_member(
 fn unused_member_id(membership: &Membership, urls: &[String], seconds: i64) -> MemberId {
     let ids = (seconds..).map(|seconds| added_member_id(urls, seconds));
     let mut unused = ids.filter(|id| membership.removed_ids().all(|removed| removed != *id));
-    unused.next().expect("the set of removed ids is finite")
+    unused
+        .next()
+        .expect("an unused member ID must exist, as only finitely many were removed")
 }
 
 fn check_add_keeps_quorum(

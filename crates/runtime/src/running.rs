@@ -209,7 +209,8 @@ impl RunningMember {
 
     /// Waits until the core thread stops.
     pub async fn wait_until_stopped(&mut self) -> StopReason {
-        let lost = || StopReason::Fatal("the core thread exited unexpectedly".to_owned());
+        let lost =
+            || StopReason::Fatal("the core thread (raft and apply) exited unexpectedly".to_owned());
         (&mut self.stop_reason).await.unwrap_or_else(|_| lost())
     }
 

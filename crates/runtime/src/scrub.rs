@@ -65,7 +65,7 @@ impl Scrubber {
                     metrics
                         .scrub_last
                         .set(now.unwrap_or_default().as_secs() as f64);
-                    debug!("finished scrubbing the checkpoint files");
+                    debug!("finished scanning the checkpoint files for corruption");
                     self.sleep_unless_stopping(self.interval);
                 }
                 Ok(step) => {
@@ -77,7 +77,10 @@ impl Scrubber {
                 Err(damage) => {
                     metrics.scrub_damages.increment();
                     let damage = format_error_chain(&directory.damaged_segment_error(damage));
-                    error!(damage, "a checkpoint file is damaged");
+                    error!(
+                        damage,
+                        "the background scan found that a checkpoint file is damaged"
+                    );
                     return self.member.stop_on_disk_failure(damage);
                 }
             }
@@ -88,7 +91,10 @@ impl Scrubber {
         if let Err(damage) = directory.load_manifest() {
             self.member.metrics().scrub_damages.increment();
             let damage = format_error_chain(&damage);
-            error!(damage, "the manifest is damaged; rewriting it");
+            error!(
+                damage,
+                "the checkpoint manifest on disk is damaged; rewriting it"
+            );
             self.member.send_core_input(core::CoreInput::Checkpoint);
         }
     }

@@ -140,7 +140,8 @@ fn next_cluster_version(
                 downgrade_target = %target,
                 cluster_version = %current,
                 minimal_server_version = %lowest,
-                "cannot downgrade: the target must be one minor version below the cluster and its oldest server"
+                "cannot downgrade: the target must be one minor version below both the cluster \
+                 version and the lowest server version"
             );
             None
         }

@@ -47,11 +47,11 @@ pub(crate) fn convert_if_requested(arguments: &[OsString]) -> Option<ExitCode> {
 }
 
 fn convert_data_directory(target: &str, data: &Path, wal: &Path) -> anyhow::Result<()> {
-    LogLine::info("converting the data directory for the downgrade")
+    LogLine::info("converting the data directory to etcd's format for the downgrade")
         .display_field("target-version", target)
         .write();
     let converted = DataDirectory::open(data)?.convert_to_etcd_format(wal, target.parse()?)?;
-    LogLine::info("wrote the data directory of an official etcd server")
+    LogLine::info("converted the data directory to etcd's format")
         .display_field("database", converted.database.display())
         .display_field("kept", converted.kept.display())
         .write();
@@ -59,8 +59,11 @@ fn convert_data_directory(target: &str, data: &Path, wal: &Path) -> anyhow::Resu
 }
 
 fn report_conversion_failure(error: &anyhow::Error) -> ExitCode {
-    LogLine::fatal("cannot convert the data directory; run `etcdutl migrate --to-etcd` before starting the older release")
-        .field("error", format_error_chain(&**error))
-        .write();
+    LogLine::fatal(
+        "cannot convert the data directory to etcd's format for the downgrade; run `etcdutl \
+         migrate --to-etcd` before starting the older release",
+    )
+    .field("error", format_error_chain(&**error))
+    .write();
     ExitCode::from(STATUS_FAILED)
 }

@@ -97,7 +97,12 @@ pub(crate) fn fall_back_to_v2_proxy(
     tracing::warn!("discovery cluster is full, falling back to proxy");
     // Remove the empty `member` directory, or the next start would run as a member instead of a proxy.
     let member = config.member_directory();
-    remove_empty_directories(&member).with_context(|| format!("remove {}", member.display()))?;
+    remove_empty_directories(&member).with_context(|| {
+        format!(
+            "cannot remove the member directory {} to fall back to proxy mode",
+            member.display()
+        )
+    })?;
     run_v2_proxy(config)
 }
 

@@ -74,7 +74,10 @@ fn run_member_or_v2_proxy(
         return proxies::run_v2_proxy(config).map(ExitReason::Signal);
     }
     if config.v2_proxy.is_enabled() {
-        tracing::warn!("ignoring --proxy, because the data directory belongs to a member");
+        tracing::warn!(
+            "ignoring --proxy and starting as a member, because the data directory holds a \
+             member's data"
+        );
     }
     run_member_and_flush_logs(config, deferred_huge_pages)
         .or_else(|error| proxies::fall_back_to_v2_proxy(config, error).map(ExitReason::Signal))

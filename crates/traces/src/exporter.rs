@@ -90,7 +90,10 @@ impl Exporter {
                 let _ = timeout(EXPORT_INTERVAL, self.batch_ready.notified()).await;
             }
             if let Err(error) = self.export_batch().await {
-                tracing::warn!(%error, "failed to export spans; check --distributed-tracing-address");
+                tracing::warn!(
+                    %error,
+                    "failed to export tracing spans; check --distributed-tracing-address"
+                );
                 tokio::time::sleep(EXPORT_INTERVAL).await;
             }
         }

@@ -49,7 +49,10 @@ impl Iterator for LazyChunks {
         let length = chunk.as_ref().map_or(0, Bytes::len);
         let matches_prefix =
             length <= self.remaining_bytes && (chunk.is_some() || self.remaining_bytes == 0);
-        assert!(matches_prefix, "reply length must match its gRPC prefix");
+        assert!(
+            matches_prefix,
+            "a reply's length must match its gRPC length prefix"
+        );
         self.remaining_bytes -= length;
         chunk
     }

@@ -186,7 +186,7 @@ impl CompletionQueue {
     ) -> bool {
         debug_assert!(
             batch.is_empty(),
-            "the previous batch must be fully processed"
+            "a connection must process its previous batch of replies before taking the next"
         );
         let mut state = self.lock();
         if !state.queue.is_empty() {

@@ -199,7 +199,10 @@ impl Http2ServerConnection {
                 Ok(Some(event)) => self.handle_event(turn, event),
                 Ok(None) => break,
                 Err(error) => {
-                    tracing::debug!("remote-addr" = self.peer.address, reason = ?error.0, "client connection failed");
+                    tracing::debug!(
+                        "remote-addr" = self.peer.address, reason = ?error.0,
+                        "closing a client connection after an HTTP/2 protocol error"
+                    );
                     self.fail_with_goaway(error.0, b"");
                 }
             }
@@ -369,7 +372,7 @@ impl Http2ServerConnection {
 
     fn build_service_call(&self, head: &ParsedHeaders, deadline: Option<Instant>) -> CallHead {
         let ParsedHeaders::Call(found) = head else {
-            unreachable!("only gRPC requests reach the service");
+            unreachable!("only gRPC requests may reach the gRPC service");
         };
         CallHead {
             method: found.method,

@@ -164,7 +164,7 @@ fn run_connection_with_input(input: &[u8], serve: impl AsyncFnOnce(AcceptedSocke
         .enable_all()
         .build();
     runtime
-        .expect("failed to start the runtime")
+        .expect("failed to start the tokio runtime")
         .block_on(async {
             let (client, server) = UnixStream::pair().expect("failed to create a socket pair");
             let mut serving = pin!(serve(AcceptedSocket::Unix(server)));

@@ -14,7 +14,7 @@ use crate::{Code, HttpRequest, HttpResponse, Status};
 pub fn compress(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     let written = encoder.write_all(bytes).and_then(|()| encoder.finish());
-    written.expect("writing to memory does not fail")
+    written.expect("gzip compression into memory must not fail")
 }
 
 /// Decompresses a gRPC message, and stops as soon as it exceeds `bytes_max`.

@@ -126,8 +126,8 @@ pub(super) fn parse_headers(
 /// The error for a non-gRPC request on a gRPC-only port. Includes a body, because tools like `curl` do not
 /// show the gRPC status.
 fn grpc_only_error_page(refusal: &HeaderRejection) -> HttpResponse {
-    let text =
-        "this connection serves only gRPC; pages need HTTP/1.1 or TLS, on a port that serves HTTP";
+    let text = "this connection serves only gRPC; send other HTTP requests over HTTP/1.1 or TLS, to a \
+         port that serves HTTP";
     let mut response = http_responses::error(refusal.http_status, text);
     response.headers.extend([
         ("grpc-status", refusal.status.code().number().to_string()),

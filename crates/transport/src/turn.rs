@@ -15,7 +15,7 @@ impl Turn {
             self.0 = Some(Box::<T>::default());
         }
         self.existing_data()
-            .expect("turn data was initialized above")
+            .expect("the data shared by a batch of requests must exist, as it was just initialized")
     }
 
     /// Returns the service's per-turn data if there is any.

@@ -56,9 +56,14 @@ async fn compact(member: &MemberHandle, revision: i64) {
         .propose_as(Principal::SERVER, Payload::Compaction(request))
         .await
     {
-        Ok(_) => info!(revision, "compacted the history after v2 writes"),
+        Ok(_) => info!(
+            revision,
+            "automatically compacted the v3 key history, which v2 writes add to"
+        ),
         // Another member compacted first.
         Err(RequestError::Compacted { .. }) => {}
-        Err(error) => warn!(revision, %error, "cannot compact the history after v2 writes"),
+        Err(error) => {
+            warn!(revision, %error, "cannot automatically compact the v3 key history, which v2 writes add to")
+        }
     }
 }

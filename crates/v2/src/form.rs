@@ -26,7 +26,8 @@ pub(crate) struct KeyRequest {
 impl KeyRequest {
     pub(crate) fn parse(request: &HttpRequest, key: &[u8], body: &[u8]) -> Result<Self, Error> {
         if key.len() * path::ancestors(key).count() > PATH_COST_MAX {
-            return Err(V2ErrorCode::InvalidField.with_cause("the key is nested too deeply"));
+            return Err(V2ErrorCode::InvalidField
+                .with_cause("the v2 key is nested too deeply for its length"));
         }
         let form = FormParams::parse(request, body)?;
         let mut write = V2Write::new(&request.method, [path::KEYS, &path::clean(key)].concat());
@@ -95,7 +96,8 @@ impl<'a> FormParams<'a> {
         let mut pairs = Vec::new();
         for pair in sources.flat_map(|source| source.split(|byte| *byte == b'&')) {
             if pairs.len() > PARAMETERS_MAX {
-                return Err(V2ErrorCode::InvalidForm.with_cause("too many parameters"));
+                return Err(V2ErrorCode::InvalidForm
+                    .with_cause("too many parameters in the query string or form"));
             }
             let mut parts = pair.splitn(2, |byte| *byte == b'=');
             let mut next = || unescape(parts.next().unwrap_or_default(), b' ');

@@ -44,9 +44,12 @@ pub(crate) async fn run_until_imported(member: &MemberHandle) {
                 || sealed_since.get_or_insert_with(Instant::now).elapsed() > RETRY_INTERVAL)
         {
             match import_store(member, &store, id).await {
-                Ok(()) => info!(index = store.pairs().index(), "imported v2 data"),
+                Ok(()) => info!(
+                    index = store.pairs().index(),
+                    "imported v2 data from etcd's v2 store"
+                ),
                 Err(error) => {
-                    warn!(%error, "cannot import v2 data; trying again");
+                    warn!(%error, "cannot import v2 data from etcd's v2 store; trying again");
                     sleep(RETRY_INTERVAL).await;
                 }
             }

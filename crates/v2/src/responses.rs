@@ -26,7 +26,8 @@ pub(crate) fn json_response(status: u16, value: &impl Serialize) -> HttpResponse
 }
 
 pub(crate) fn to_json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("all maps have string keys")
+    serde_json::to_string(value)
+        .expect("a v2 response must serialize to JSON, as all its maps have string keys")
 }
 
 /// An error response for v2 endpoints other than `/v2/keys`.

@@ -76,7 +76,8 @@ impl V2State {
             }
             if import::may_have_etcd_3_4_or_3_5_members(view) {
                 return Err(V2ErrorCode::Internal.with_cause(
-                    "v2 data is unavailable on this member until no member of etcd 3.4 or 3.5 is left",
+                    "v2 data is unavailable on this member while the cluster version is 3.4 or \
+                     3.5; upgrade the remaining etcd members",
                 ));
             }
             Ok(())

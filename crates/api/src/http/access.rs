@@ -14,7 +14,7 @@ pub(super) fn check_host(whitelist: &[String], request: &HttpRequest) -> Result<
     }
     tracing::warn!(
         host,
-        "rejected an HTTP request whose host is not in the whitelist"
+        "rejected an HTTP request whose Host header is not in --host-whitelist"
     );
     Err(http_responses::error(421, &host_not_allowed_message(host)))
 }
@@ -36,7 +36,7 @@ pub(super) fn check_websocket_origin(
     }
     Err(http_responses::error(
         403,
-        &format!("origin {origin:?} is not listed in --cors"),
+        &format!("request rejected: its origin {origin:?} is not listed in --cors"),
     ))
 }
 

@@ -145,7 +145,7 @@ fn checks_not_excluded(group: HealthCheckGroup, excluded: &[String]) -> Vec<Heal
         tracing::warn!(
             path = group.name(),
             check = name,
-            "some health checks cannot be excluded: not known"
+            "some health checks cannot be excluded: the exclude parameter names an unknown check"
         );
     }
     let wanted = |check: &HealthCheckKind| !excluded.iter().any(|name| name == check.name());

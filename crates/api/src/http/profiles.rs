@@ -43,12 +43,13 @@ pub(super) async fn handle_pprof_request(request: &HttpRequest) -> HttpResponse 
         "pprof/symbol" => http_responses::ok_text("num_symbols: 0\n"),
         "pprof/heap" | "pprof/allocs" => pprof_error_response(
             404,
-            "heap profiles come from Go's runtime and do not exist here; see process_resident_memory_bytes in /metrics",
+            "heap profiles are not available: this server is not a Go program; see \
+             process_resident_memory_bytes in /metrics",
         ),
         "pprof/goroutine" | "pprof/threadcreate" | "pprof/block" | "pprof/mutex"
         | "pprof/trace" | "requests" | "events" => pprof_error_response(
             404,
-            "this debug page describes Go's runtime and does not exist here; see /debug/pprof/",
+            "this debug page is not available: this server is not a Go program; see /debug/pprof/",
         ),
         _ => http_responses::not_found(),
     }

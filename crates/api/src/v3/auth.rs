@@ -77,7 +77,8 @@ async fn require_no_v2_users(
     access::authorize_proposal(member, call, request).map_err(to_grpc_status)?;
     let keys = member.keys_view();
     if member.is_auth_enabled() && keys.children(path::USERS.as_bytes()).next().is_some() {
-        let message = "cannot disable authentication while v2 users exist; disable v2 authentication and remove them first";
+        let message = "cannot disable v3 authentication while v2 users exist; disable v2 authentication \
+             and remove them first";
         return Err(Status::new(Code::FailedPrecondition, message));
     }
     Ok(())
@@ -174,6 +175,6 @@ async fn issue_simple_token(member: &MemberHandle, user: &str) -> Result<String,
             result: AuthResult::LoggedIn(index),
             ..
         } => Ok(SimpleTokens::format(&secret, index)),
-        _ => unreachable!("applying a login always returns its log index"),
+        _ => unreachable!("applying an Authenticate request must return its log index"),
     }
 }

@@ -45,7 +45,7 @@ impl GrpcHealthState {
         );
         for watcher in self.watchers.values() {
             if watcher.capacity().is_exhausted() {
-                let text = "the client does not read its health updates";
+                let text = "health watch closed: the client is not reading its updates";
                 watcher.finish(Err(Status::new(Code::ResourceExhausted, text)));
             } else {
                 watcher.send(ReplyBody::from_message(&health_response(status)));

@@ -274,7 +274,7 @@ impl RequestStream for RangeStream {
 
     fn on_half_close(&mut self, turn: &mut Turn) {
         let Some(request) = self.request.take() else {
-            let text = "a server stream needs exactly one request";
+            let text = "the client closed the RangeStream call without sending a request";
             return self
                 .shared
                 .replies

@@ -155,7 +155,8 @@ impl From<BackendError> for SnapshotSendError {
 
 impl From<BoltWriteError> for SnapshotSendError {
     fn from(error: BoltWriteError) -> Self {
-        let text = format!("etcdserver: the state does not fit into a database file: {error}");
+        let text =
+            format!("etcdserver: cannot encode the snapshot as a bbolt database file: {error}");
         Self::Failed(Status::new(Code::Internal, text))
     }
 }

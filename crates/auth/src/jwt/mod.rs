@@ -138,7 +138,7 @@ impl JwtIssuerAndVerifier {
                 let old = std::mem::replace(&mut keys.current, Arc::new(key));
                 keys.retired
                     .push((old, unix_seconds(now + self.options.ttl)));
-                info!("loaded changed JWT keys");
+                info!("reloaded the JWT keys because their files changed");
             }
             Err(error) => warn!(%error, "cannot load changed JWT keys, keeping the previous ones"),
         }

@@ -281,8 +281,8 @@ fn json_and_empty_extra_documents_are_accepted() {
     assert_eq!(parse_valid_file("name: a\nname: b\n").name, "b");
     assert_file_error(
         "name: a\n---\ndata-dir: b\n",
-        "error converting YAML to JSON: yaml: line 2: a second document begins; only one can be \
-         used",
+        "error converting YAML to JSON: yaml: line 2: a second document begins, but the \
+         configuration file may contain only one",
     );
 }
 

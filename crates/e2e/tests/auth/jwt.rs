@@ -230,7 +230,7 @@ fn jwt_key_rotation_fails_no_requests() {
     assert!(server.wait_for_log_line("cannot load changed JWT keys", LIMIT));
     old.login("root").assert_ok(put("halfway"));
     keys.write_key_files(&pair, &["pub-key"]);
-    assert!(server.wait_for_log_line("loaded changed JWT keys", LIMIT));
+    assert!(server.wait_for_log_line("reloaded the JWT keys", LIMIT));
     let new = old.login("root");
     old.assert_ok(put("old"));
     new.assert_ok(put("new"));

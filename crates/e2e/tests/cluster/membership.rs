@@ -276,7 +276,11 @@ fn caught_up_learner_is_promoted_automatically_if_enabled() {
         let status = cluster.endpoint_status(member)?;
         (!status.is_learner).then_some(())
     });
-    assert!(cluster.wait_for_log_line(0, "a learner that had caught up was promoted", TIMEOUT));
+    assert!(cluster.wait_for_log_line(
+        0,
+        "automatically promoted a learner that has caught up",
+        TIMEOUT
+    ));
     let page = kvorum_e2e::http::get(cluster.client_port(0), "/metrics").expect("an HTTP response");
     let counted = "\netcd_server_learner_promote_successes 1\n";
     assert!(page.body.contains(counted), "{}", page.body);

@@ -361,7 +361,7 @@ fn malformed_snapshots_are_rejected() {
     for (snapshot, expected_error) in [
         (
             &b"what is this?"[..],
-            "failed to save KV snapshot (not a snapshot stream)",
+            "failed to save KV snapshot (received data is not a snapshot stream (wrong magic number))",
         ),
         (
             b"KVORUMst\xff\0\0\0",

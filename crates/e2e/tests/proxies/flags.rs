@@ -199,7 +199,7 @@ fn grpc_proxy_serves_metrics_and_profiles_and_logs_calls() {
     assert_etcdctl_prints(port, "put k secret", "OK");
     for text in [
         "has no effect",
-        "cannot connect to endpoint",
+        "the proxy cannot connect to a member's endpoint",
         "KV/Put",
         "response sent",
     ] {

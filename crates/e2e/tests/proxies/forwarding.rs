@@ -166,5 +166,5 @@ fn keepalive_detects_a_frozen_member() {
         "--dial-keepalive-time=10s --dial-keepalive-timeout=100ms --permit-without-stream",
     );
     cluster.signal(0, Signal::STOP);
-    wait_for_log(&proxy, "the member does not respond");
+    wait_for_log(&proxy, "the member did not answer");
 }

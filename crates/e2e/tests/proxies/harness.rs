@@ -55,7 +55,7 @@ pub(crate) fn start_proxy(kind: &str, endpoints: &str, flags: &str) -> (Backgrou
     let proxy =
         spawn_until_ready(proxy_command(kind, port, endpoints).args(flags.split_whitespace()));
     if kind == "grpc-proxy" {
-        wait_for_log(&proxy, "connected to endpoint");
+        wait_for_log(&proxy, "the proxy connected to a member's endpoint");
     }
     (proxy, port)
 }

@@ -134,5 +134,5 @@ fn v2_writes_compact_their_history_before_the_quota() {
         let request = format!("PUT /v2/keys/a value={}", "v".repeat(10_000));
         assert!(V2Client::new(server.port()).send(&request).status < 300);
     }
-    assert!(server.wait_for_log_line("compacted the history after v2 writes", TIMEOUT));
+    assert!(server.wait_for_log_line("automatically compacted the v3 key history", TIMEOUT));
 }

@@ -90,7 +90,7 @@ fn diverged_member_reports_first_differing_entry_and_stops_serving() {
     let request = b"POST /dashboard/api/keys HTTP/1.0\r\nHost: localhost\r\nX-Kvorum-Dashboard: 1\r\nContent-Length: 2\r\n\r\n{}";
     let page = http::send_raw_http(cluster.client_port(0), request).unwrap();
     let page = String::from_utf8_lossy(&page);
-    assert!(page.contains("this member has diverged"), "{page}");
+    assert!(page.contains("this member's data has diverged"), "{page}");
     // A client with all endpoints fails over from the diverged member.
     for _ in 0..6 {
         assert!(cluster.etcdctl_ok(&["get", "k"]).contains(GENUINE));

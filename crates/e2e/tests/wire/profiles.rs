@@ -46,9 +46,9 @@ fn unsupported_debug_pages_explain_their_errors() {
     for (path, status, text) in [
         ("pprof/", 200, "/debug/pprof/profile"),
         ("pprof/cmdline", 200, "\0--log-level=debug"),
-        ("pprof/heap", 404, "Go's runtime"),
-        ("pprof/goroutine?debug=2", 404, "Go's runtime"),
-        ("requests", 404, "Go's runtime"),
+        ("pprof/heap", 404, "not a Go program"),
+        ("pprof/goroutine?debug=2", 404, "not a Go program"),
+        ("requests", 404, "not a Go program"),
         ("pprof/profile?seconds=601", 400, "from 1 to 600"),
         ("pprof/profile?seconds=5s", 400, "whole number"),
     ] {

@@ -125,7 +125,11 @@ impl MirrorWriter {
         loop {
             match changes.next().await? {
                 Some(response) => self.apply_events_to_destination(response).await?,
-                None => return Err(Error::Protocol("the watch ended without a reason")),
+                None => {
+                    return Err(Error::Protocol(
+                        "make-mirror's watch on the source cluster ended without a reason",
+                    ));
+                }
             }
         }
     }
@@ -152,7 +156,11 @@ impl MirrorWriter {
     ) -> Result<(), Error> {
         match put {
             Some(Ok(put)) => put?,
-            Some(Err(_)) => return Err(Error::Protocol("mirror put task was aborted")),
+            Some(Err(_)) => {
+                return Err(Error::Protocol(
+                    "make-mirror's task that writes to the destination panicked or was canceled",
+                ));
+            }
             None => {}
         }
         self.total.fetch_add(1, Ordering::Relaxed);

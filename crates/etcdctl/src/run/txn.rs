@@ -114,8 +114,11 @@ fn parse_comparison(line: &[u8]) -> Result<Compare, String> {
         // The lease ID is in hex, like all other lease IDs. Official releases crash here.
         b"lease" => compare_lease(key, result, number(16)?),
         _ => {
-            let target = input::display_bytes(target);
-            return Err(format!("{} (unknown target {target})", malformed()));
+            // The text is etcdctl's.
+            let (line, target) = (input::display_bytes(line), input::display_bytes(target));
+            return Err(format!(
+                "malformed comparison: {line} (unknown target {target})"
+            ));
         }
     })
 }

@@ -305,8 +305,12 @@ fn parse_interactive_watch(
         .children
         .iter()
         .find(|command| command.name == "watch");
-    let table = table
-        .ok_or_else(|| CommandError::new(BAD_ARGS, "watch is not in the table of commands"))?;
+    let table = table.ok_or_else(|| {
+        CommandError::new(
+            BAD_ARGS,
+            "internal error: etcdctl's command table has no watch command",
+        )
+    })?;
     let line =
         ParsedArgs::parse_stdin_command(table, words).map_err(CommandError::bad_arguments)?;
     let key_count = line.arguments.len() - command.len().min(line.arguments.len());

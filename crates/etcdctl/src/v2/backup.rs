@@ -40,7 +40,8 @@ pub(super) fn run_backup(line: &ParsedArgs) -> BackupResult {
     if source.join("state").exists() {
         let advice = "use `ETCDCTL_API=3 etcdctl snapshot save`, which includes the v2 data";
         return Err(format!(
-            "{} belongs to Kvorum; {advice}",
+            "cannot back up {}: this command reads only etcd's data directories, not Kvorum's; \
+             {advice}",
             input::display_path(&source)
         )
         .into());

@@ -100,8 +100,8 @@ fn require_newest_target_for_kvorum_dir(
         log_up_to_date(target);
         return Ok(());
     }
-    let text = "is a Kvorum data directory, which has no storage version; \
-                `etcdutl migrate --to-etcd VERSION` converts it to etcd's format";
+    let text = "cannot set a storage version: this is a Kvorum data directory, which has none; `etcdutl \
+         migrate --to-etcd VERSION` converts it to etcd's format";
     Err(files::file_error(directory, &text))
 }
 

@@ -24,8 +24,7 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
     let version: Version = version
         .map_err(|_| CommandError::bad_arguments(format!("invalid etcd version: \"{text}\"")))?;
     if !(OLDEST..=SERVER_VERSION.without_patch()).contains(&version.without_patch()) {
-        let text =
-            format!("--to-etcd version {text} not supported. Minimal \"3.4\", maximal \"3.7\"");
+        let text = format!("--to-etcd version {text} not supported; use 3.4 to 3.7");
         return Err(CommandError::bad_arguments(text));
     }
     let directory = &line.path_flag("data-dir");
@@ -59,7 +58,7 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
         ),
         ("kept", LogFieldValue::Text(&kept)),
     ];
-    let text = "wrote the data directory of an official etcd server";
+    let text = "converted the data directory to etcd's format";
     log::info("to_etcd.rs", text, &fields);
     Ok(())
 }

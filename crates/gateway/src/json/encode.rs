@@ -19,7 +19,7 @@ const EXTRA_BYTES: usize = 512;
 
 /// The bytes are not a protobuf message of the given type.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the reply is not a valid protobuf message")]
+#[error("cannot convert the gRPC reply to JSON: it is not a valid protobuf message")]
 pub struct EncodeError;
 
 /// Appends the JSON form of a protobuf message to `out`.
@@ -216,7 +216,9 @@ fn write_scalar(kind: Kind, number: u64, content: &[u8], out: &mut Vec<u8>) {
             encode_base64(content, out);
             out.push(b'"');
         }
-        Kind::Message(_) => unreachable!("nested messages are not encoded as scalars"),
+        Kind::Message(_) => {
+            unreachable!("a nested message must not reach the JSON encoder for scalars")
+        }
     }
 }
 

@@ -101,5 +101,5 @@ pub(super) fn encode_base64(bytes: &[u8], out: &mut Vec<u8>) {
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);
     BASE64
         .encode_slice(bytes, &mut out[start..])
-        .expect("the buffer fits the base64 output");
+        .expect("the buffer must be large enough for the base64 output");
 }

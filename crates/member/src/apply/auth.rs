@@ -89,7 +89,7 @@ fn apply_user_or_role_change(
         Payload::AuthRoleRevokePermission(request) => store.revoke_permission(&request)?,
         _ => {
             return Err(NoResponse::fatal(
-                &"the auth handler received a request that is not about users or roles",
+                &"internal error: a non-auth request was applied as an auth request",
             ));
         }
     }

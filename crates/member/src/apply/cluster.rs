@@ -61,7 +61,7 @@ pub(super) fn set_member_attributes(
     let membership = &mut state.cluster_mut().membership;
     if !membership.set_attributes(id, attributes.name, attributes.client_urls) {
         return Err(NoResponse::fatal(&format_args!(
-            "cannot set attributes of unknown member {id}"
+            "cannot set the name and client URLs of unknown member {id}"
         )));
     }
     effects.push(ApplyEffect::MembershipChanged);
@@ -74,9 +74,11 @@ pub(super) fn set_cluster_version(
     effects: &mut Vec<ApplyEffect>,
 ) -> Result<ApplyResponse, NoResponse> {
     let text = &request.ver;
-    let version: Version = text
-        .parse()
-        .map_err(|error| NoResponse::fatal(&format_args!("cluster version {text:?} is {error}")))?;
+    let version: Version = text.parse().map_err(|error| {
+        NoResponse::fatal(&format_args!(
+            "cannot set the cluster version: {text:?} is {error}"
+        ))
+    })?;
     if version.without_patch() > SERVER_VERSION.without_patch() {
         return Err(NoResponse::fatal(&format_args!(
             "cluster version {version} is newer than server version {SERVER_VERSION}"

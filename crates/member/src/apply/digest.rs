@@ -33,7 +33,8 @@ impl ReplicatedState {
         hash_number(self.store.current_revision());
         hash_number(self.store.compact_revision());
         for record in self.store.view().records() {
-            let record = record.expect("a state digest requires intact segments");
+            let record =
+                record.expect("cannot compute the state digest: a segment file is damaged");
             let at = record.mod_revision();
             for part in [at.main, at.sub] {
                 hash.update(part.to_be_bytes());

@@ -62,7 +62,7 @@ pub struct LocalIdentity {
 /// Number of high bits of a request ID that identify the member.
 pub const MEMBER_BITS: u32 = 16;
 
-const UNKNOWN_REQUEST: &str = "the request is unknown to this release";
+const UNKNOWN_REQUEST: &str = "the request type is unknown to this release";
 
 /// The first byte of a transaction's entry: the tag of the length-delimited field 6 of `InternalRaftRequest`.
 const TXN_TAG: u8 = 6 << 3 | 2;
@@ -221,7 +221,7 @@ impl Apply {
         let next = self.reads.keys().next();
         assert!(
             next.is_none_or(|index| *index > self.state.applied),
-            "a read is waiting for an applied index"
+            "a read is still queued although its read index is already applied"
         );
     }
 
@@ -229,7 +229,7 @@ impl Apply {
         if new.state.applied <= self.state.applied {
             let (new, old) = (new.state.applied.0, self.state.applied.0);
             self.stop_with_fatal_error(format!(
-                "snapshot index {new} is not above applied index {old}"
+                "cannot install the snapshot: its index {new} is not above applied index {old}"
             ));
             return;
         }
@@ -269,7 +269,7 @@ impl Apply {
         for entry in entries {
             let index = entry.index();
             if let Err(reason) = self.apply_entry(entry, &mut effects) {
-                fatal_error = Some(format!("log entry {index}: {reason}"));
+                fatal_error = Some(format!("cannot apply log entry {index}: {reason}"));
                 break;
             }
         }
@@ -347,7 +347,10 @@ impl Apply {
                 )
             }
             Ok(EntryType::EntryConfChangeV2) | Err(_) => {
-                return Err(format!("unknown raft entry type {kind}"));
+                return Err(format!(
+                    "raft entry type {kind} is not supported; only EntryNormal and \
+                     EntryConfChange can be applied"
+                ));
             }
         };
         if let Some(result) = result {
@@ -468,7 +471,7 @@ impl Apply {
                 Ok(txn?.into())
             }
             _ => Err(NoResponse::fatal(
-                &"the key-value handler received another kind of request",
+                &"internal error: a non-KV request was applied as a KV request",
             )),
         }
     }

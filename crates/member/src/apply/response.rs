@@ -325,7 +325,7 @@ impl EncodedHeader {
         let mut unused = &mut bytes[..];
         header
             .encode(&mut unused)
-            .expect("a header fits in HEADER_BYTES_MAX");
+            .expect("a response header must fit in HEADER_BYTES_MAX");
         let length = HEADER_BYTES_MAX - unused.len();
         Self { bytes, length }
     }

@@ -164,7 +164,7 @@ pub(super) fn apply_txn(
     plan.validate(writer.view(), writer.grants())?;
     let broken = |error| {
         NoResponse::fatal(&format_args!(
-            "transaction failed after validation: {error}"
+            "a transaction passed validation but failed while being applied: {error}"
         ))
     };
     let responses = plan.execute(writer, needs_reply).map_err(broken)?;

@@ -109,8 +109,8 @@ pub(super) fn apply_v2_request(
             cluster::set_cluster_version(state, &request, effects)
         }
         (method, _) => Err(NoResponse::fatal(&format_args!(
-            "{method} of {:?} is a request of the version 2 API; to keep v2 data, start with --enable-v2 on the data \
-             directory of an official member",
+            "cannot apply a v2 API request ({method} of {:?}); to keep v2 data, start \
+             with --enable-v2 on the data directory of an etcd member",
             request.path
         ))),
     }

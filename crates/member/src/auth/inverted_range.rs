@@ -78,10 +78,12 @@ fn insert(tree: &mut RedBlackTree, range: GrantedRange) {
 
 /// Rotates the red-black tree so that the child on `side` becomes its root.
 fn rotate_up(tree: &mut RedBlackTree, side: usize) {
-    let mut parent = tree.take().expect("a rotated subtree has a root");
+    let mut parent = tree
+        .take()
+        .expect("a subtree being rotated must have a root");
     let mut child = parent.children[side]
         .take()
-        .expect("the rotated child exists");
+        .expect("the child that a tree rotation lifts must exist");
     parent.children[side] = child.children[1 - side].take();
     child.children[1 - side] = Some(parent);
     *tree = Some(child);

@@ -30,7 +30,8 @@ pub fn hash(password: &str, cost: u32, salt: [u8; 16]) -> Result<String, Request
     if password.len() > PASSWORD_BYTES_MAX {
         return Err(RequestError::PasswordTooLong);
     }
-    let hash = bcrypt::hash_with_salt(password, cost, salt).expect("the bcrypt cost is in range");
+    let hash =
+        bcrypt::hash_with_salt(password, cost, salt).expect("the bcrypt cost must be in range");
     Ok(BASE64.encode(hash.format_for_version(bcrypt::Version::TwoA)))
 }
 

@@ -33,7 +33,7 @@ pub enum BackendImportError {
     #[error(transparent)]
     File(#[from] BoltReadError),
     /// A required bucket is missing.
-    #[error("no bucket {0:?}: this is not the database of an etcd server")]
+    #[error("the database has no bucket {0:?}: this is not the database of an etcd server")]
     NoBucket(String),
     /// A key-value pair is invalid.
     #[error(
@@ -337,7 +337,7 @@ fn decode_record(
     // Bucket order is already checked, but a put and a tombstone could still share a revision.
     if last.is_some_and(|last| last >= revision) {
         return Err(InvalidPair::Contradiction(
-            "key history has two changes at one revision",
+            "two records in the database's key bucket have the same revision",
         ));
     }
     let raises_revision = stored.is_empty() && !tombstone;

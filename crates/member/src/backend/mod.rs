@@ -423,7 +423,7 @@ struct ExportedDowngradeInfo<'a> {
 }
 
 fn to_json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("strings and numbers always serialize")
+    serde_json::to_vec(value).expect("strings and numbers must serialize to JSON")
 }
 
 fn revision_key(stored: &DbRecord<'_>) -> RevisionKey {

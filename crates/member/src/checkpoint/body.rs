@@ -30,10 +30,12 @@ pub enum ManifestBodyError {
     #[error("checkpoint manifest body is truncated")]
     Truncated,
     /// The manifest refers to a bucket that this release does not know.
-    #[error("manifest body refers to unknown bucket {0}")]
+    #[error("checkpoint manifest body refers to unknown bucket {0}")]
     Bucket(u8),
     /// A key-value pair is invalid.
-    #[error("manifest body has an invalid pair in bucket {bucket:?}: {damage}")]
+    #[error(
+        "checkpoint manifest body has an invalid key-value pair in bucket {bucket:?}: {damage}"
+    )]
     Pair {
         /// Name of the bucket.
         bucket: String,
@@ -50,7 +52,8 @@ pub(super) fn encode_body(backend: &BackendExport, image: &StoreImage) -> Bytes 
         match item {
             BackendItem::Bucket(name) => {
                 let found = schema::BUCKETS.iter().position(|bucket| *bucket == name);
-                number = found.expect("items are in buckets of the schema") as u8;
+                number =
+                    found.expect("every checkpoint item must belong to a known etcd bucket") as u8;
             }
             BackendItem::Pair { key, value } => {
                 out.put_u8(number);

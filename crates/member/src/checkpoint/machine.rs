@@ -120,10 +120,13 @@ impl Checkpointer {
     pub(crate) fn start_checkpoint(&mut self, sealed: CapturedCheckpoint, now: Moment) {
         assert!(
             matches!(self.phase, CheckpointPhase::Idle),
-            "a checkpoint is already in progress"
+            "cannot start a checkpoint while another is in progress"
         );
         assert!(sealed.index > self.last, "checkpoint index must increase");
-        tracing::debug!(index = sealed.index.0, "starting checkpoint");
+        tracing::debug!(
+            index = sealed.index.0,
+            "starting to write a checkpoint of the applied state to disk"
+        );
         self.log_bytes = 0;
         self.is_requested = false;
         self.not_before = Some(now + self.policy.interval);
@@ -207,7 +210,10 @@ impl Checkpointer {
                 segments,
             } if ticket <= up_to => {
                 self.last = index;
-                tracing::debug!(index = index.0, "checkpoint is durable");
+                tracing::debug!(
+                    index = index.0,
+                    "checkpoint of the applied state is durable on disk"
+                );
                 Some((index, segments))
             }
             other => {
@@ -242,7 +248,10 @@ impl Checkpointer {
         | CheckpointPhase::WritingWalRecord { segments, .. } = &self.phase
         {
             let all_written = segments.iter().all(|id| self.files.contains_key(id));
-            assert!(all_written, "manifest lists an unwritten segment");
+            assert!(
+                all_written,
+                "the checkpoint manifest lists a segment file that is not written yet"
+            );
         }
     }
 }

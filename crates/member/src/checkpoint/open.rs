@@ -40,8 +40,9 @@ pub enum OpenError {
     },
     /// Entries are missing between the checkpoint (if any) and the start of the WAL.
     #[error(
-        "the write-ahead log begins at index {first}, and the state in {directory} ends at {}; \
-         put the missing files back, or restore this member from its peers or a backup", state.0
+        "log entries are missing: the write-ahead log begins at index {first}, but the \
+         checkpoint in {directory} ends at {}; put the missing files back, or restore this \
+         member from its peers or a backup", state.0
     )]
     Gap {
         /// The state directory.
@@ -53,8 +54,9 @@ pub enum OpenError {
     },
     /// The checkpoint belongs to a different WAL, or the WAL's tail is missing.
     #[error(
-        "the state in {directory} ends at index {} of term {term}, which the write-ahead log does not have; \
-         put the missing files back, or restore this member from its peers or a backup", index.0
+        "the checkpoint in {directory} ends at index {} of term {term}, an entry which the \
+         write-ahead log does not have; put the missing files back, or restore this member from \
+         its peers or a backup", index.0
     )]
     WalMismatch {
         /// The state directory.

@@ -225,7 +225,7 @@ pub fn persist_snapshot<V: Vfs>(
     assert_eq!(
         manifest.segments.len(),
         sealed.segments.len(),
-        "all segments must be written"
+        "all segment files of a received snapshot must be written before its manifest"
     );
     executor.directory().write_received_manifest(&manifest)?;
     state.set_segment_files(manifest.segments);

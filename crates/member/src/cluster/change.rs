@@ -23,10 +23,10 @@ pub enum MembershipChange {
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidConfChange {
     /// The configuration change has an unknown type.
-    #[error("unknown kind of configuration change {0}")]
+    #[error("unknown raft configuration change type {0}")]
     Kind(i32),
     /// The configuration change's context is not the JSON of a member.
-    #[error("context of a configuration change is not a member: {0}")]
+    #[error("the context of a raft configuration change is not a valid member in JSON: {0}")]
     Context(#[from] serde_json::Error),
     /// The context and the change have different member IDs.
     #[error(

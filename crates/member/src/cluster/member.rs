@@ -59,7 +59,7 @@ impl ClusterMember {
 
     /// The context of a configuration change that adds this member at bootstrap or updates it.
     pub fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("a member always serializes")
+        serde_json::to_vec(self).expect("a cluster member must serialize to JSON")
     }
 
     /// The context of a configuration change that adds this member to a running cluster, or
@@ -69,7 +69,7 @@ impl ClusterMember {
             member: self.clone(),
             is_promote,
         };
-        serde_json::to_vec(&context).expect("a member always serializes")
+        serde_json::to_vec(&context).expect("a cluster member must serialize to JSON")
     }
 
     /// Converts the member to the client API's protobuf message.

@@ -25,7 +25,9 @@ pub enum RaftRestoreError {
     #[error("the write-ahead log has no raft hard state: bootstrap was interrupted")]
     BootstrapUnfinished,
     /// The commit index recorded in the WAL lies outside the range of its log entries.
-    #[error("commit index {commit} is outside the log, which has entries {first} to {last}")]
+    #[error(
+        "the WAL's commit index {commit} is outside the log, which has entries {first} to {last}"
+    )]
     Commit {
         /// The recorded commit index.
         commit: u64,

@@ -24,13 +24,13 @@ pub enum ConvertError {
     #[error("unknown raft entry type {0}")]
     EntryType(i32),
     /// A message has a type that etcd does not define or that never travels between members.
-    #[error("raft message type {0} is unknown or local to a member")]
+    #[error("raft message type {0} is unknown or must not be sent between members")]
     MessageType(i32),
     /// A configuration change has a type that etcd does not define.
     #[error("unknown configuration change type {0}")]
     ConfChangeType(i32),
     /// A configuration change has a transition that etcd does not define.
-    #[error("unknown configuration change transition {0}")]
+    #[error("raft ConfChangeV2 has unknown transition value {0}")]
     Transition(i32),
     /// The data of a configuration change entry does not parse.
     #[error("malformed configuration change in entry {0}")]
@@ -48,7 +48,8 @@ pub enum ConvertError {
     },
     /// Entries are not consecutive, or their terms decrease.
     #[error(
-        "raft entries are out of order: found index {found} with term {term}, expected index {expected}"
+        "raft entries are out of order: found index {found} with term {term}, expected index \
+         {expected} and a term that does not decrease"
     )]
     EntryOrder {
         /// The expected log index.

@@ -438,15 +438,15 @@ impl Consensus {
         self.assert_election_timeout_is_seeded();
         assert!(
             self.gates.tickets_are_ordered(),
-            "WAL tickets are out of order"
+            "pending WAL appends are not in the order in which they were issued"
         );
         assert!(
             self.reads.is_consistent(),
-            "read round covers more reads than are pending"
+            "a read index request covers more reads than are pending"
         );
         assert!(
             self.node.store().is_ordered(),
-            "log has a gap or a decreasing term"
+            "the in-memory raft log has an index gap or a decreasing term"
         );
     }
 
@@ -454,23 +454,23 @@ impl Consensus {
         let log = &self.node.raft.raft_log;
         assert!(
             log.applied <= self.delivered.0,
-            "applied an entry that was not delivered"
+            "the applied index is beyond the last entry that raft handed over for applying"
         );
         assert!(
             self.delivered.0 <= log.committed,
-            "delivered an uncommitted entry to apply"
+            "raft handed over an uncommitted entry for applying"
         );
         assert!(
             self.delivered.0 <= log.persisted,
-            "delivered an unpersisted entry to apply"
+            "raft handed over an entry for applying before it was durable in the WAL"
         );
         assert!(
             log.committed <= log.last_index(),
-            "commit index is beyond the log"
+            "commit index is beyond the end of the raft log"
         );
         assert!(
             log.persisted <= log.last_index(),
-            "persisted index is beyond the log"
+            "persisted index is beyond the end of the raft log"
         );
     }
 
@@ -479,7 +479,8 @@ impl Consensus {
         let timeout = self.node.raft.randomized_election_timeout();
         assert_eq!(
             timeout, drawn,
-            "the election timeout must come from the seed"
+            "raft's randomized election timeout must be the one derived from the member's random \
+             seed"
         );
     }
 
@@ -488,11 +489,11 @@ impl Consensus {
         let applied = self.node.raft.raft_log.applied;
         assert!(
             self.node.store().applied_bytes_is_correct(),
-            "wrong byte count for applied entries"
+            "the tracked size of the applied entries in the in-memory raft log is wrong"
         );
         assert!(
             trimmed <= applied || trimmed == self.conf_snapshot_index.0,
-            "trimmed an entry that is neither applied nor in a snapshot"
+            "the in-memory raft log dropped an entry that is neither applied nor in a snapshot"
         );
     }
 }

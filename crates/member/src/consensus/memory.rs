@@ -90,7 +90,7 @@ impl MemoryLog {
         let Some(first) = entries.first() else { return };
         assert!(
             first.index > self.trimmed_index && first.index <= self.last_entry_index() + 1,
-            "non-contiguous append: index {} after {}..={}",
+            "non-contiguous append to the raft log: index {} after entries {}..={}",
             first.index,
             self.trimmed_index,
             self.last_entry_index()

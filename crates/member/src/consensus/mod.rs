@@ -262,7 +262,8 @@ pub enum DataDirMismatch {
     Lost,
     /// The log lacks entries that this member has acknowledged to the leader.
     #[error(
-        "this data directory is an old copy: this member has acknowledged entries up to {acknowledged} but its log ends at {last}"
+        "this data directory is an old copy or has lost writes: this member has acknowledged \
+         entries up to {acknowledged} but its log ends at {last}"
     )]
     Outdated {
         /// This member has acknowledged log entries up to at least this index.
@@ -277,8 +278,9 @@ pub enum DataDirMismatch {
     Restored,
     /// The leader's log contradicts a locally committed entry.
     #[error(
-        "this data directory and the cluster have different histories from entry {index} on, as after a restore of other members: \
-         keep a copy if the data here may be the right one"
+        "this data directory and the cluster have different histories from entry {index} on, \
+         perhaps because other members were restored from a snapshot; back up this directory if \
+         its data may be the correct version"
     )]
     OtherHistory {
         /// The first log index known to differ from the leader's log.

@@ -38,7 +38,7 @@ impl PendingAppends {
             self.pending
                 .back()
                 .is_none_or(|append| append.ticket < ticket),
-            "WAL tickets are out of order"
+            "pending WAL appends are not in the order in which they were issued"
         );
         self.pending.push_back(PendingAppend {
             ticket,

@@ -199,7 +199,7 @@ impl Core {
             }
             None => self.outputs.push_back(CoreOutput::Stop {
                 reason: format!(
-                    "cannot install snapshot {}: its data was never received",
+                    "cannot install the snapshot at index {}: its data was never received",
                     index.0
                 ),
             }),

@@ -650,7 +650,7 @@ fn undecodable_entry_stops_the_member() {
         fixture
             .stopped
             .as_ref()
-            .is_some_and(|reason| reason.starts_with("log entry 3"))
+            .is_some_and(|reason| reason.starts_with("cannot apply log entry 3"))
     );
 }
 

@@ -264,33 +264,33 @@ impl LeaseDeadlines {
         assert_eq!(
             places,
             self.leases.len(),
-            "each lease must be in exactly one queue"
+            "each lease must be in exactly one queue: not yet expired, expired, or being revoked"
         );
         let kept = |(end, id): &(Moment, LeaseId)| self.leases[id].expiry == *end;
         assert!(
             self.expiries.iter().all(kept),
-            "lease expiry index is out of date"
+            "the lease expiry queue disagrees with a lease's deadline"
         );
         let mut ended = self.expired.iter().chain(self.in_flight.keys());
         assert!(
             ended.all(|id| self.leases.contains_key(id)),
-            "an expired lease is missing"
+            "a lease that is queued for revocation has no timer"
         );
         assert!(
             self.in_flight.len() <= REVOKES_IN_FLIGHT_MAX,
-            "too many revokes in flight"
+            "more than REVOKES_IN_FLIGHT_MAX lease revocations are in flight"
         );
         assert_eq!(
             self.waiting.len(),
             self.waits_for.len(),
-            "keep-alive indexes are out of sync"
+            "the two indexes of waiting lease keep-alives differ in size"
         );
         let known = |(id, token): &(LeaseId, LeaseRequestToken)| {
             self.leases.contains_key(id) && self.waits_for.get(token) == Some(id)
         };
         assert!(
             self.waiting.iter().all(known),
-            "a keep-alive waits for a missing lease"
+            "a waiting keep-alive refers to an unknown or wrong lease"
         );
         let is_due = |(due, id): &(Moment, LeaseId)| {
             self.leases
@@ -299,13 +299,13 @@ impl LeaseDeadlines {
         };
         assert!(
             self.checkpoint_schedule.iter().all(is_due),
-            "lease checkpoint schedule is out of date"
+            "the TTL checkpoint schedule disagrees with a lease's next checkpoint time"
         );
         let idle = self.expired.is_empty() && self.in_flight.is_empty() && self.waiting.is_empty();
         let idle = idle && self.checkpoint_schedule.is_empty();
         assert!(
             self.is_primary || idle,
-            "a non-leader has pending lease work"
+            "a non-leader has pending lease revocations, keep-alives or TTL checkpoints"
         );
     }
 
@@ -319,7 +319,10 @@ impl LeaseDeadlines {
         let ttl = self.ttl_with_minimum(ttl_seconds);
         let end = if self.is_primary { now + ttl } else { NEVER };
         let old = self.leases.insert(id, LeaseTimer::new(ttl_seconds, 0, end));
-        assert!(old.is_none(), "lease was granted twice");
+        assert!(
+            old.is_none(),
+            "a newly granted lease already has an expiry timer"
+        );
         self.expiries.insert((end, id));
         if self.is_primary {
             self.schedule_ttl_checkpoint(now, id);

@@ -106,13 +106,14 @@ pub enum ConversionError {
         damage: SnapFileError,
     },
     /// The data directory holds v2 data that the takeover would discard.
-    #[error("{} or its log holds keys of the version 2 API; start with --enable-v2 to import them from etcd 3.4 or 3.5", directory.display())]
+    #[error("the snapshot in {} or the WAL holds keys of the version 2 API, which would be lost; \
+         start with --enable-v2 to import them from etcd 3.4 or 3.5", directory.display())]
     HasV2Data {
         /// The directory of the `.snap` files.
         directory: PathBuf,
     },
     /// The data was written by a newer release.
-    #[error("database {} has version {version}, which is newer than this release", file.display())]
+    #[error("etcd database {} has version {version}, which is newer than this release supports", file.display())]
     Newer {
         /// The path of the database.
         file: PathBuf,
@@ -121,7 +122,8 @@ pub enum ConversionError {
     },
     /// The etcd database and the WAL do not belong together.
     #[error(
-        "database {} ends at index {}, and the log goes from {} to {}: files are missing",
+        "etcd database {} is at consistent index {}, but the WAL covers indexes {} to {}: files \
+         are missing",
         file.display(), applied.0, start.0, end.0
     )]
     WalMismatch {
@@ -135,7 +137,7 @@ pub enum ConversionError {
         end: LogIndex,
     },
     /// A log entry cannot be applied on top of the database.
-    #[error("cannot replay the log on top of {}: {reason}", file.display())]
+    #[error("cannot replay the WAL on top of etcd database {}: {reason}", file.display())]
     Entry {
         /// The path of the database.
         file: PathBuf,
@@ -143,7 +145,7 @@ pub enum ConversionError {
         reason: String,
     },
     /// The state cannot be exported as a database.
-    #[error("cannot export the state to etcd database {}: {error}", file.display())]
+    #[error("cannot export the member's data to etcd database {}: {error}", file.display())]
     Encode {
         /// The path of the database.
         file: PathBuf,

@@ -82,7 +82,7 @@ pub fn migrate_to_etcd<V: Vfs>(
         .release()
         .map_err(ConversionError::wrap_io_error(
             &state,
-            "release the reserve in",
+            "release the reserved disk space in",
         ))?;
     let new = member.join(NEW_SNAP);
     let view = apply.read_view();

@@ -91,7 +91,7 @@ fn build_inner_node<Ks: KeyList, V>(parts: impl Iterator<Item = Subtree<Ks, V>>)
         match part.separator {
             separator if children.is_empty() => first = separator,
             Some(separator) => separators.push(separator.borrow()),
-            None => unreachable!("only the leftmost node has no separator"),
+            None => unreachable!("only the leftmost B-tree node may lack a separator key"),
         }
         children.push(part.child);
     }

@@ -207,7 +207,10 @@ impl<Ks: KeyList, V: Clone + Weighted> CowBTree<Ks, V> {
             .map_or(CountAndWeight::default(), |root| {
                 root.check_invariants(None, None).1
             });
-        assert_eq!(sum, self.sum, "tree totals must match its entries");
+        assert_eq!(
+            sum, self.sum,
+            "the B-tree's cached count and weight must match its entries"
+        );
     }
 }
 

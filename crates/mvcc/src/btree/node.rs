@@ -156,7 +156,10 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
                 inner.separators = Arc::clone(&other.separators);
                 inner.children.extend_from_slice(&other.children);
             }
-            _ => unreachable!("leaves and inner nodes are pooled separately"),
+            _ => unreachable!(
+                "a reused B-tree node must be of the same kind (leaf or inner) as the node it \
+                 copies"
+            ),
         }
     }
 
@@ -333,7 +336,9 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
                 separators.append(&right.separators);
                 left.children.extend_from_slice(&right.children);
             }
-            _ => unreachable!("neighbours have the same height"),
+            _ => unreachable!(
+                "B-tree siblings being merged must both be leaves or both be inner nodes"
+            ),
         }
     }
 
@@ -346,10 +351,14 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
         match self {
             BTreeNode::Leaf(leaf) => {
                 let count = leaf.values.len();
-                assert_eq!(leaf.keys.len(), count, "each key of a leaf has a value");
+                assert_eq!(
+                    leaf.keys.len(),
+                    count,
+                    "a B-tree leaf must have one value per key"
+                );
                 assert!(
                     (1..=leaf_entries_max::<V>()).contains(&count),
-                    "leaf is empty or overfull"
+                    "B-tree leaf is empty or overfull"
                 );
                 assert_sorted_within(leaf.keys.as_ref(), low, high);
                 (0, count_and_weigh(&leaf.values))
@@ -364,11 +373,14 @@ fn assert_sorted_within<Ks: KeyList>(keys: &Ks, low: Option<&Ks::Key>, high: Opt
     let keys = || owned.iter().map(|key| key.borrow());
     assert!(
         keys().is_sorted_by(|a, b| a < b),
-        "node keys must be strictly ascending"
+        "a B-tree node's keys must be strictly ascending"
     );
     let inside =
         |key: &Ks::Key| low.is_none_or(|low| low <= key) && high.is_none_or(|high| key < high);
-    assert!(keys().all(inside), "keys lie between their separators");
+    assert!(
+        keys().all(inside),
+        "a B-tree node's keys must lie between its parent's separator keys"
+    );
 }
 
 impl<Ks: KeyList, V: Clone + Weighted> Leaf<Ks, V> {
@@ -439,11 +451,11 @@ impl<Ks: KeyList, V: Clone + Weighted> InnerNode<Ks, V> {
         assert_eq!(
             separators + 1,
             count,
-            "inner node has the wrong number of separators"
+            "inner B-tree node has the wrong number of separator keys"
         );
         assert!(
             (1..=CHILDREN_MAX).contains(&count),
-            "inner node is empty or overfull"
+            "inner B-tree node is empty or overfull"
         );
         assert_sorted_within(self.separators.as_ref(), low, high);
         let owned: Vec<Ks::Owned> = (0..separators)
@@ -454,13 +466,16 @@ impl<Ks: KeyList, V: Clone + Weighted> InnerNode<Ks, V> {
             let left = at.checked_sub(1).map(|left| owned[left].borrow());
             let right = owned.get(at).map(|right| right.borrow());
             let (height, sum) = child.node.check_invariants(left.or(low), right.or(high));
-            assert_eq!(sum, child.sum, "child totals must match its subtree");
+            assert_eq!(
+                sum, child.sum,
+                "a B-tree child's cached count and weight must match its subtree"
+            );
             heights.push(height);
             total += sum;
         }
         assert!(
             heights.iter().all(|h| *h == heights[0]),
-            "all leaves must be at the same depth"
+            "all B-tree leaves must be at the same depth"
         );
         (heights[0] + 1, total)
     }

@@ -100,7 +100,7 @@ impl<Ks: KeyList, V: Clone + Weighted> NodePool<Ks, V> {
                     .queue_replaced_node_for_reuse(replaced);
             }
         }
-        Arc::get_mut(node).expect("a newly copied node is not shared yet")
+        Arc::get_mut(node).expect("a newly copied B-tree node must not be shared")
     }
 
     fn copy_node(&mut self, node: &BTreeNode<Ks, V>, additional: usize) -> Arc<BTreeNode<Ks, V>> {
@@ -112,7 +112,8 @@ impl<Ks: KeyList, V: Clone + Weighted> NodePool<Ks, V> {
         let Some(mut free) = free else {
             return Arc::new(node.clone_with_capacity(size_class_capacity(size)));
         };
-        let memory = Arc::get_mut(&mut free).expect("free nodes are not shared");
+        let memory =
+            Arc::get_mut(&mut free).expect("a B-tree node in the free pool must not be shared");
         memory.copy_from(node);
         free
     }
@@ -135,7 +136,10 @@ impl<Ks: KeyList, V: Clone + Weighted> PooledNodes<Ks, V> {
             // Clearing the node also releases its children, which come later in the queue.
             node.clear();
             let size = size_class_floor(node.capacity());
-            let node = self.replaced.pop_front().expect("queue is not empty");
+            let node = self
+                .replaced
+                .pop_front()
+                .expect("the queue of replaced B-tree nodes must not be empty here");
             let free = self.free_list(&node, size);
             if free.len() < FREE_MAX {
                 free.push(node);

@@ -224,7 +224,10 @@ impl KeyList for PackedKeys {
             self.prefix_len = 0;
             self.bytes.clear();
         }
-        assert_eq!(self.prefix_len, 0, "push requires an uncompressed list");
+        assert_eq!(
+            self.prefix_len, 0,
+            "cannot append to a prefix-compressed key list"
+        );
         self.bytes.extend_from_slice(key);
         self.ends.push(to_u32_offset(self.bytes.len()));
     }
@@ -267,7 +270,7 @@ fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
 }
 
 fn to_u32_offset(at: usize) -> u32 {
-    u32::try_from(at).expect("the request size limit keeps key offsets within u32")
+    u32::try_from(at).expect("key offsets must fit in u32, given the request size limit")
 }
 
 #[cfg(test)]

@@ -127,7 +127,10 @@ impl InlineDeltas {
 
     fn check_invariants(self) {
         let is_filled = self.stored_bytes.is_sorted_by(|a, b| *a != 0 || *b == 0);
-        assert!(is_filled, "inline deltas must be contiguous");
+        assert!(
+            is_filled,
+            "a key history's inline slots must be filled without gaps"
+        );
     }
 
     /// Appends `change` as a delta. Returns `None` if all slots are used or it is not a plain overwrite of
@@ -186,7 +189,9 @@ fn first_chunk(chunks: &OlderChunks) -> Option<(Revision, HistoryChunk)> {
 }
 
 fn last_change(changes: &[ChangeMeta]) -> ChangeMeta {
-    *changes.last().expect("a list of changes is not empty")
+    *changes
+        .last()
+        .expect("a key's list of changes must not be empty")
 }
 
 fn newest_at_or_below(changes: &[ChangeMeta], at: Revision) -> Option<ChangeMeta> {
@@ -237,7 +242,9 @@ impl KeyHistory {
 
     /// Builds a chunked key history from `changes`, which must ascend and not be empty.
     fn new_chunked(mut changes: impl Iterator<Item = ChangeMeta>) -> Self {
-        let first = changes.next().expect("a history has at least one change");
+        let first = changes
+            .next()
+            .expect("a key's history must have at least one change");
         let HistoryChunk { buffer, slots } = HistoryChunk::with_capacity(first, 1);
         let older = None;
         let mut history = KeyHistory::Chunked {
@@ -478,23 +485,26 @@ impl KeyHistory {
             KeyHistory::Array(array, tail) => {
                 assert!(
                     changes.len() > 1 || KeyHistory::try_inline(&array[0]).is_none(),
-                    "a single change must be inline if it fits"
+                    "a key history with one change must be stored inline if it fits"
                 );
                 assert!(
                     array.len() <= ARRAY_CHANGES_MAX + INLINE_DELTAS_MAX,
-                    "change array is too long"
+                    "a key history stored as an array exceeds the array's length limit"
                 );
                 tail.check_invariants();
             }
             KeyHistory::Chunked { older, slots, .. } => {
-                assert!(slots.len() > 0, "the newest chunk must not be empty");
+                assert!(
+                    slots.len() > 0,
+                    "the newest chunk of a key's history must not be empty"
+                );
                 let Some(chunks) = older else {
                     return;
                 };
                 chunks.check_invariants();
                 assert!(
                     !chunks.is_empty(),
-                    "the tree of older chunks must not be empty"
+                    "a key history's tree of older chunks must not be empty"
                 );
                 for (tree_key, chunk) in chunks.iter_ascending(Bound::Unbounded) {
                     assert!(chunk.slots.len() > 0, "history chunks must not be empty");
@@ -502,7 +512,7 @@ impl KeyHistory {
                     let is_key_valid = *tree_key <= revision(&oldest);
                     assert!(
                         is_key_valid,
-                        "chunk key must not exceed its oldest revision"
+                        "a key history chunk must be indexed at or below its oldest revision"
                     );
                 }
             }

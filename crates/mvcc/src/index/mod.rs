@@ -69,12 +69,18 @@ impl KeyIndex {
     /// Appends a change to the history of a key, which must already be in the index.
     pub(crate) fn append_change(&mut self, key: &[u8], change: ChangeMeta) {
         let pushed = self.keys.update(key, |history| history.push(change));
-        assert!(pushed.is_some(), "key must already be in the index");
+        assert!(
+            pushed.is_some(),
+            "a key being updated must already be in the index"
+        );
     }
 
     pub(crate) fn insert_new_key(&mut self, key: &[u8], change: ChangeMeta) {
         let before = self.keys.insert(key, KeyHistory::new(change));
-        assert!(before.is_none(), "key must not be in the index yet");
+        assert!(
+            before.is_none(),
+            "a key being inserted must not be in the index yet"
+        );
     }
 
     /// Removes a key's changes before `at`, or through `at` if `inclusive`. Removes the key if none remain.

@@ -52,7 +52,8 @@ fn count_by_undoing_changes(
             continue;
         }
         let history = view.index.history(change.key());
-        let history = history.expect("changes above a readable revision are in the index");
+        let history =
+            history.expect("a key changed after an uncompacted revision must be in the index");
         if history.newest().mod_revision() == change.mod_revision() {
             count += i64::from(history.live_at(revision).is_some());
             count -= i64::from(!change.is_tombstone());

@@ -161,7 +161,9 @@ impl RecordLog {
 
     /// Closes the active run, which must not be empty. Its records become segment `id`.
     pub(crate) fn seal_active_run(&mut self, id: SegmentId) -> InMemoryRecords {
-        let last = self.last_revision().expect("cannot seal an empty run");
+        let last = self
+            .last_revision()
+            .expect("cannot seal the in-memory records into a segment: there are none");
         let records = std::mem::take(&mut self.active);
         Arc::make_mut(&mut self.sealed).push(SealedRun {
             last,
@@ -179,10 +181,13 @@ impl RecordLog {
     ) -> ReplacedRuns {
         let runs = Arc::make_mut(&mut self.sealed);
         let start = runs.iter().position(|run| Some(&run.id) == sources.first());
-        let start = start.expect("replaced run must exist");
+        let start = start.expect("a segment being replaced must be in the store's record log");
         let replaced = start..start + sources.len();
         let ids: Vec<SegmentId> = runs[replaced.clone()].iter().map(|run| run.id).collect();
-        assert_eq!(ids, sources, "replaced runs must be adjacent");
+        assert_eq!(
+            ids, sources,
+            "segments being replaced must be adjacent in the store's record log"
+        );
         let freed = runs.splice(replaced, segment.map(SealedRun::from_segment));
         ReplacedRuns(freed.collect())
     }
@@ -214,21 +219,29 @@ impl RecordLog {
             if let RunRecords::Memory(records) = &sealed.records {
                 records.check_invariants();
                 let last = records.last().map(|(revision, _)| *revision);
-                assert_eq!(last, Some(sealed.last), "wrong last revision for run");
+                assert_eq!(
+                    last,
+                    Some(sealed.last),
+                    "a sealed run of records has a cached last revision that differs from its \
+                     last record"
+                );
             }
             assert!(
                 end < Some(sealed.first_revision().main),
-                "a revision must not span two runs"
+                "the records of one revision must not span two segments"
             );
             assert!(
                 sealed.first_revision() <= sealed.last,
-                "a sealed run is not empty"
+                "a sealed run of records must not be empty"
             );
             end = Some(sealed.last.main);
         }
         let active = RunIter::from_records(&self.active, Revision::default()).next();
         let active = active.and_then(Result::ok);
         let first = active.map(|record| record.mod_revision().main);
-        assert!(first.is_none() || end < first, "the active run comes last");
+        assert!(
+            first.is_none() || end < first,
+            "unsealed records must be newer than all sealed ones"
+        );
     }
 }

@@ -113,7 +113,7 @@ impl SealedRun {
 /// Reads the record at `at`, which must be a revision from the key index.
 pub(super) fn read(records: &InMemoryRecords, at: Revision) -> KvRecord {
     let logged = records.get(&at);
-    let logged = logged.expect("every indexed change has a record");
+    let logged = logged.expect("every change in the key index must have a stored record");
     logged.record.clone()
 }
 

@@ -64,7 +64,8 @@ impl WatchHub {
         };
         self.last_served_stream = stream;
         let first = self.streams[stream].lagging.first();
-        let (first, _) = *first.expect("a ready stream has a lagging watcher");
+        let (first, _) =
+            *first.expect("a watch stream scheduled for catch-up must have a lagging watcher");
         let mut page = match self
             .cached_page
             .take()
@@ -114,7 +115,7 @@ impl WatchHub {
     fn read_history_page(&self, from: i64) -> Result<EventPage, StoreReadError> {
         assert!(
             !self.has_missed_revisions(),
-            "gaps must be filled before watchers catch up"
+            "the watch hub must process the revisions it missed before lagging watchers catch up"
         );
         let history = self.view.history_page(from, PAGE_BOUNDS)?;
         Ok(EventPage::new(

@@ -170,7 +170,8 @@ pub(super) fn encode_head_and_body(head: &WatchResponse, events: Bytes) -> HeadA
     let splice = events.len() <= SPLICE_BYTES_MAX;
     let spliced_bytes = if splice { events.len() } else { 0 };
     let mut out = Vec::with_capacity(head.encoded_len() + spliced_bytes);
-    head.encode(&mut out).expect("a vector grows as needed");
+    head.encode(&mut out)
+        .expect("encoding a watch response into a Vec must not fail");
     if splice {
         out.put_slice(&events);
         return (Bytes::from(out), Bytes::new());

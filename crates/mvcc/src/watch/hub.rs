@@ -163,7 +163,7 @@ impl WatchHub {
             .streams
             .insert(HubStream::new(id, window, requires_leader));
         let before = self.streams_by_id.insert(id, stream);
-        assert!(before.is_none(), "stream IDs must be unique");
+        assert!(before.is_none(), "watch stream IDs must be unique");
     }
 
     pub(super) fn close_stream(&mut self, id: StreamId) {

@@ -234,12 +234,12 @@ impl<T: Copy> IntervalTree<T> {
         self.check_subtree(self.root, u64::MAX, &mut seen);
         assert!(
             seen.windows(2).all(|pair| pair[0] < pair[1]),
-            "ranges must be sorted and unique"
+            "the interval tree's key ranges must be sorted and unique"
         );
         assert_eq!(
             seen.len(),
             self.nodes.len(),
-            "every node must be reachable from the root"
+            "every interval tree node must be reachable from the root"
         );
         seen.len()
     }
@@ -254,12 +254,12 @@ impl<T: Copy> IntervalTree<T> {
         let node = &self.nodes[at];
         assert!(
             node.priority <= priority_max,
-            "a parent has the larger priority"
+            "an interval tree node's priority must not exceed its parent's"
         );
         assert_eq!(
             &node.end_max,
             self.largest_end(at),
-            "end_max must be the subtree's largest end"
+            "an interval tree node's end_max must be the largest range end in its subtree"
         );
         self.check_subtree(node.left, node.priority, seen);
         seen.push((&node.start, &node.end));

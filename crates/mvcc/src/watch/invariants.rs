@@ -14,7 +14,7 @@ impl WatchHub {
     pub fn check_invariants(&self) {
         assert!(
             self.live_revision <= self.view.current_revision(),
-            "live revision must not exceed the view's"
+            "the last revision dispatched to watchers must not exceed the store's revision"
         );
         self.targets.check_invariants();
         self.check_synced_and_lagging_sets();
@@ -30,18 +30,22 @@ impl WatchHub {
             let synced = self.targets[watcher.target].synced.contains(&slot);
             match watcher.position {
                 WatcherCursor::Synced => {
-                    assert!(synced, "synced watcher is missing from its target");
+                    assert!(
+                        synced,
+                        "a synced watcher is missing from its key range's synced set"
+                    );
                 }
                 WatcherCursor::Lagging(next) => {
                     let behind = &self.streams[watcher.stream].lagging;
-                    assert!(!synced, "lagging watcher is in the synced set");
+                    assert!(!synced, "a lagging watcher must not be in the synced set");
                     assert!(
                         behind.contains(&(next, slot)),
-                        "lagging watcher is missing from its stream"
+                        "a lagging watcher is missing from its stream's lagging set"
                     );
                     assert!(
                         next <= self.live_revision,
-                        "a cursor is at most the live revision"
+                        "a lagging watcher's next revision must not exceed the last dispatched \
+                         revision"
                     );
                     slow += 1;
                 }
@@ -52,8 +56,14 @@ impl WatchHub {
             .iter()
             .map(|(_, stream)| stream.lagging.len())
             .sum();
-        assert_eq!(slow, behind, "lagging sets have stale entries");
-        assert_eq!(slow, self.counts.slow_watchers, "wrong slow watcher count");
+        assert_eq!(
+            slow, behind,
+            "the watch streams' lagging sets list watchers that are gone or synced"
+        );
+        assert_eq!(
+            slow, self.counts.slow_watchers,
+            "the slow watcher counter differs from the number of lagging watchers"
+        );
     }
 
     /// Checks that the references between watch streams, watchers and watched ranges are consistent.
@@ -61,21 +71,21 @@ impl WatchHub {
         assert_eq!(
             self.streams_by_id.len(),
             self.streams.len(),
-            "each stream has exactly one ID"
+            "each watch stream must have exactly one ID"
         );
         let mut owned = 0;
         for (stream_id, slot) in &self.streams_by_id {
             let stream = &self.streams[*slot];
             assert_eq!(
                 stream.id, *stream_id,
-                "stream is registered under the wrong ID"
+                "a watch stream is registered under the wrong ID"
             );
             for (id, watcher) in &stream.watchers {
                 let watcher = &self.watchers[*watcher];
                 assert_eq!(
                     (watcher.stream, watcher.id),
                     (*slot, *id),
-                    "a watcher has one stream"
+                    "a watcher must be listed under its own stream and watch ID"
                 );
             }
             owned += stream.watchers.len();
@@ -84,7 +94,11 @@ impl WatchHub {
                 "stream has more lagging watchers than watchers"
             );
         }
-        assert_eq!(owned, self.watchers.len(), "every watcher has a stream");
+        assert_eq!(
+            owned,
+            self.watchers.len(),
+            "every watcher must belong to a stream"
+        );
         let mut watching = BTreeMap::new();
         for (_, watcher) in self.watchers.iter() {
             *watching.entry(watcher.target).or_insert(0) += 1;
@@ -93,16 +107,16 @@ impl WatchHub {
             assert_eq!(
                 watching.get(&slot),
                 Some(&target.watcher_count),
-                "wrong watcher count for target"
+                "a watched key range has the wrong watcher count"
             );
             for watcher in &target.synced {
                 let watcher = self
                     .watchers
                     .get(*watcher)
-                    .expect("a target lists only existing watchers");
+                    .expect("a watched key range must list only existing watchers");
                 assert_eq!(
                     watcher.target, slot,
-                    "watcher is listed under the wrong target"
+                    "a watcher is listed under the wrong key range"
                 );
             }
         }
@@ -114,7 +128,8 @@ impl WatchHub {
             .map(|(slot, _)| slot);
         assert!(
             due.eq(self.ready_streams.iter().copied()),
-            "ready set must match the streams that can catch up"
+            "exactly the watch streams with lagging watchers and send capacity must be scheduled \
+             for catch-up"
         );
     }
 

@@ -50,7 +50,7 @@ impl EventPage {
         for batch in batches {
             assert!(
                 (from..next).contains(&batch.revision),
-                "batch is outside the page's revision range"
+                "a batch of watch events is outside the revision range of its event page"
             );
             entries.extend(batch.events.iter().map(|event| EventWithCachedEncodings {
                 revision: batch.revision,

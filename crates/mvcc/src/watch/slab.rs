@@ -69,7 +69,8 @@ impl<T> Slab<T> {
             self.cells[index as usize] = Some(value);
             return SlabKey(index, PhantomData);
         }
-        let index = u32::try_from(self.cells.len()).expect("slab has fewer than 2^32 values");
+        let index =
+            u32::try_from(self.cells.len()).expect("a slab must have fewer than 2^32 values");
         self.cells.push(Some(value));
         SlabKey(index, PhantomData)
     }
@@ -77,7 +78,7 @@ impl<T> Slab<T> {
     pub(super) fn remove(&mut self, slot: SlabKey<T>) -> T {
         let value = self.cells[slot.0 as usize]
             .take()
-            .expect("a slot in use holds a value");
+            .expect("a slab slot in use must hold a value");
         self.free.push(slot.0);
         value
     }
@@ -105,7 +106,7 @@ impl<T> std::ops::Index<SlabKey<T>> for Slab<T> {
     fn index(&self, slot: SlabKey<T>) -> &T {
         self.cells[slot.0 as usize]
             .as_ref()
-            .expect("a slot in use holds a value")
+            .expect("a slab slot in use must hold a value")
     }
 }
 
@@ -113,6 +114,6 @@ impl<T> std::ops::IndexMut<SlabKey<T>> for Slab<T> {
     fn index_mut(&mut self, slot: SlabKey<T>) -> &mut T {
         self.cells[slot.0 as usize]
             .as_mut()
-            .expect("a slot in use holds a value")
+            .expect("a slab slot in use must hold a value")
     }
 }

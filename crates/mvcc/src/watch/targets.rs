@@ -152,15 +152,18 @@ impl WatchTargets {
         assert_eq!(
             self.index.check_invariants(),
             self.all.len(),
-            "the index holds each target"
+            "every watched key range must be in the range index"
         );
         for (slot, target) in self.all.iter() {
             assert_eq!(
                 self.index.get_exact(&target.interval),
                 Some(slot),
-                "a target is found by its interval"
+                "looking up a watched key range in the index must return its own slot"
             );
-            assert!(target.watcher_count > 0, "target has no watchers");
+            assert!(
+                target.watcher_count > 0,
+                "a key range is still registered although it has no watchers"
+            );
         }
     }
 }

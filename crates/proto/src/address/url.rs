@@ -158,7 +158,7 @@ impl Url {
     fn parse_unix_socket(scheme: Scheme, text: &str) -> Result<Self, String> {
         let name = text.strip_prefix("//").unwrap_or(text);
         if name.is_empty() || !text.starts_with('/') {
-            return Err("missing socket file name".to_owned());
+            return Err("unix URL is missing the socket file name".to_owned());
         }
         let (authority, _) = name.split_at(name.find('/').unwrap_or(name.len()));
         let is_invalid = |character: char| " {}|\\^`%".contains(character);

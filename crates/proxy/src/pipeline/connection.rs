@@ -60,7 +60,10 @@ impl EndpointPipeline {
                         .await;
                 }
                 Err(error) => {
-                    debug!(endpoint = %self.endpoint, %error, "cannot connect to endpoint");
+                    debug!(
+                        endpoint = %self.endpoint, %error,
+                        "the proxy cannot connect to a member's endpoint"
+                    );
                 }
             }
             sleep(RECONNECT_DELAY).await;
@@ -135,10 +138,16 @@ impl EndpointPipeline {
         published.send_replace(None);
         self.reroute_unsent_calls(&mut calls).await;
         if let Err(error) = ended {
-            warn!(endpoint = %self.endpoint, %error, "lost the connection to endpoint");
+            warn!(
+                endpoint = %self.endpoint, %error,
+                "the proxy lost the connection to a member's endpoint"
+            );
             let status = Status::new(
                 Code::Unavailable,
-                format!("connection to {}: {error}", self.endpoint),
+                format!(
+                    "the proxy's connection to {} failed: {error}",
+                    self.endpoint
+                ),
             );
             for call in calls.session.into_open_calls() {
                 self.forwarder.send_reply(call, Err(status.clone()));
@@ -169,7 +178,7 @@ impl EndpointPipeline {
                 }
             } else if calls.session.has_settings() && queue.is_some() {
                 published.send_replace(queue.take());
-                info!(endpoint = %self.endpoint, "connected to endpoint");
+                info!(endpoint = %self.endpoint, "the proxy connected to a member's endpoint");
             }
             calls.start_queued_calls(scheme, &authority);
             needs_flush |= !calls.session.output.is_empty();
@@ -197,7 +206,8 @@ impl EndpointPipeline {
                 () = published.closed(), if accepts_calls => calls.session.start_draining(),
                 () = &mut timer => {
                     if awaits_response {
-                        bail!("the member does not respond");
+                        bail!("the member did not answer the proxy's HTTP/2 handshake or keepalive \
+                             ping in time");
                     }
                     awaits_response = self.pings_when_idle || !calls.session.is_idle();
                     if awaits_response {

@@ -188,7 +188,7 @@ impl<C> ClientSession<C> {
                 (header.get_u8(), header.get_u8(), header.get_u32() & U31_MAX);
             ensure!(
                 length <= PAYLOAD_BYTES_MAX,
-                "the response is not HTTP/2, or one of its frames exceeds the size limit"
+                "the member's response is not HTTP/2, or one of its frames exceeds the size limit"
             );
             if input.len() < FRAME_HEADER_BYTES + length {
                 break;
@@ -216,7 +216,7 @@ impl<C> ClientSession<C> {
                 payload
                     .len()
                     .checked_sub(padding)
-                    .context("invalid padding")?,
+                    .context("the member sent an HTTP/2 frame with invalid padding")?,
             );
         }
         match kind {
@@ -336,7 +336,7 @@ impl<C> ClientSession<C> {
                 (Ok(0), Ok(length)) if length as usize == response.len() => Ok(response.freeze()),
                 _ => Err(Status::new(
                     Code::Internal,
-                    "the response is not one uncompressed message",
+                    "the member's response is not exactly one uncompressed gRPC message",
                 )),
             };
             self.finished.push((call, CallOutcome::Answered(result)));
@@ -355,7 +355,10 @@ impl<C> ClientSession<C> {
 }
 
 fn missing_status_error() -> Status {
-    Status::new(Code::Unavailable, "response has no grpc-status")
+    Status::new(
+        Code::Unavailable,
+        "the member's response has no grpc-status",
+    )
 }
 
 fn write_frame(output: &mut BytesMut, kind: u8, flags: u8, stream: u32, payload_parts: &[&[u8]]) {

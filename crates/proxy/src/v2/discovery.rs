@@ -113,7 +113,10 @@ async fn wait_for_registered_members(discovery: &DiscoveryConfig) -> Result<Stri
 fn split_url(url: &str) -> Result<(String, String)> {
     let default_scheme = if url.contains("://") { "" } else { "http://" };
     let url: Uri = format!("{default_scheme}{}", url.trim()).parse()?;
-    let (scheme, host) = url.scheme_str().zip(url.host()).context("no host")?;
+    let (scheme, host) = url
+        .scheme_str()
+        .zip(url.host())
+        .context("the discovery URL has no host")?;
     let port = url
         .port_u16()
         .unwrap_or(if scheme == "https" { 443 } else { 80 });

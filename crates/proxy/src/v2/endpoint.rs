@@ -98,7 +98,7 @@ impl MemberEndpoint {
         let read_timeout = timeout_from_flag(flags.read_timeout_ms);
         let upload = upload_large_body(&mut request, timeout_from_flag(flags.write_timeout_ms));
         let response = tokio::select! {
-            response = timeout(read_timeout, connection.send(request)) => response.context("read timed out")??,
+            response = timeout(read_timeout, connection.send(request)) => response.context("reading the member's response timed out (--proxy-read-timeout)")??,
             Err(error) = upload => return Err(error),
         };
         let headers = RESPONSE_HEADERS
@@ -166,7 +166,7 @@ fn upload_large_body(
             // says why.
             let _ = timeout(write_timeout, sender.send(unsent.slice_ref(chunk)))
                 .await
-                .context("write timed out")?;
+                .context("writing the request to the member timed out (--proxy-write-timeout)")?;
         }
         Ok(())
     }

@@ -45,8 +45,17 @@ pub(super) async fn track_members(
     let file = cluster_file(config);
     let is_saved = file.exists();
     let peer_urls = if is_saved {
-        info!("cluster-file" = %file.display(), "ignoring --initial-cluster and discovery, since the proxy has a cluster file");
-        read_cluster_file(&file).with_context(|| format!("read {}", file.display()))?
+        info!(
+            "cluster-file" = %file.display(),
+            "ignoring --initial-cluster and discovery: using the peer URLs saved in the proxy's \
+             cluster file"
+        );
+        read_cluster_file(&file).with_context(|| {
+            format!(
+                "cannot read the v2 proxy's saved peer URLs from {}",
+                file.display()
+            )
+        })?
     } else {
         initial_peer_urls(config).await?
     };
@@ -86,7 +95,9 @@ impl MemberTracker {
         for url in self.peer_urls.clone() {
             match self.refresh_from_peer(&url).await {
                 Ok(()) => return,
-                Err(error) => warn!(url, %error, "failed to get the member list"),
+                Err(error) => {
+                    warn!(url, %error, "the v2 proxy failed to get the member list from a peer")
+                }
             }
         }
     }
@@ -109,7 +120,7 @@ impl MemberTracker {
         if !self.is_saved || peer_urls != self.peer_urls {
             let written =
                 tokio::task::block_in_place(|| write_cluster_file(&self.file, &peer_urls));
-            self.is_saved = written.inspect_err(|error| warn!(path = %self.file.display(), %error, "failed to write the cluster file")).is_ok();
+            self.is_saved = written.inspect_err(|error| warn!(path = %self.file.display(), %error, "failed to save the peer URLs to the v2 proxy's cluster file")).is_ok();
             self.peer_urls = peer_urls;
         }
         let mut endpoints = Vec::new();
@@ -149,7 +160,10 @@ fn strings_in(array: &Value) -> impl Iterator<Item = String> {
 fn read_cluster_file(path: &Path) -> Result<Vec<String>> {
     let saved: Value = serde_json::from_slice(&fs::read(path)?)?;
     let urls: Vec<_> = strings_in(&saved["PeerURLs"]).collect();
-    ensure!(!urls.is_empty(), "the file lists no peer URLs");
+    ensure!(
+        !urls.is_empty(),
+        "the v2 proxy's cluster file lists no peer URLs"
+    );
     Ok(urls)
 }
 

@@ -33,8 +33,8 @@ const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID
 /// Reasons member discovery can fail.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
-    /// The lookup found no usable SRV records.
-    #[error("error setting up initial cluster: {0}")]
+    /// No usable SRV record was found, or this member's own peer URL does not resolve. The text is etcd's.
+    #[error("error setting up initial cluster: {dns_lookup_error}", dns_lookup_error = .0)]
     SrvLookup(String),
     /// The SRV records do not include this member.
     #[error("error setting up initial cluster: cannot find local etcd member {0:?} in SRV records")]
@@ -97,7 +97,7 @@ pub(super) async fn discover_via_srv(config: &Config) -> Result<String, Discover
             let host = target.trim_end_matches('.');
             // Targets are joined into a member list, so a malformed one could inject extra members.
             if let Err(error) = Url::parse_member(&format!("{scheme}://{host}:{port}")) {
-                warn!(%error, "SRV record target is not a valid host name");
+                warn!(%error, "skipping an SRV record whose target is not a valid host name");
                 continue;
             }
             // Try the absolute name first, which bypasses search domains. Then retry without the trailing
@@ -106,7 +106,10 @@ pub(super) async fn discover_via_srv(config: &Config) -> Result<String, Discover
             let Ok(address) =
                 address.or_else(|_| resolve_preferring_ipv4(&format!("{host}:{port}")))
             else {
-                warn!(host, "cannot resolve SRV record target");
+                warn!(
+                    host,
+                    "skipping an SRV record whose target cannot be resolved"
+                );
                 continue;
             };
             let name = match own.get(&address) {

@@ -57,12 +57,12 @@ pub enum MemberStartError {
     #[error(transparent)]
     Restore(#[from] RaftRestoreError),
     /// Takeover of an etcd data directory failed.
-    #[error("cannot take over the data directory of an official etcd server")]
+    #[error("cannot take over etcd's data directory and convert it to Kvorum's format")]
     Official(#[from] ConversionError),
     /// An etcd data directory has a backend but no WAL.
     #[error(
-        "{directory} holds the backend of an official etcd server (member/snap/db) and no write-ahead log; \
-         nothing was changed; use `etcdutl snapshot restore --skip-hash-check` on that file"
+        "{directory} holds an etcd database (member/snap/db) but no write-ahead log; nothing was \
+         changed; use `etcdutl snapshot restore --skip-hash-check` on that file"
     )]
     OfficialWithoutLog {
         /// Path of the etcd data directory.

@@ -42,8 +42,8 @@ pub enum NewMemberError {
     },
     /// The member was added to a running cluster, but the flags ask for a new cluster.
     #[error(
-        "member {0} was added to a running cluster and cannot found a new one: \
-         start it with an empty data directory and --initial-cluster-state=existing"
+        "member {0} was added to a running cluster and cannot bootstrap a new one: start it with \
+         an empty data directory and --initial-cluster-state=existing"
     )]
     AddedToExistingCluster(MemberId),
     /// No member of the running cluster responded.
@@ -363,7 +363,7 @@ async fn check_version_compatibility(
                 warn!(
                     "remote-peer-id" = %member.id(),
                     server = %versions.server,
-                    "the running cluster has an incompatible version"
+                    "cannot join: the running cluster has an incompatible version"
                 );
                 return Err(NewMemberError::Incompatible);
             }

@@ -50,7 +50,8 @@ pub(super) fn restart_from_wal(
             offset = repair.offset,
             bytes_cut = repair.bytes_cut,
             copy = %repair.copy.display(),
-            "repaired the write-ahead log: truncated an unacknowledged torn tail"
+            "repaired the write-ahead log: truncated an incomplete last write that was never \
+             acknowledged"
         );
     }
     let recovered = opened.recovered;
@@ -65,7 +66,10 @@ pub(super) fn restart_from_wal(
     let wal_commit = recovered.hard_state.commit();
     let state = checkpoint::open_preloaded(&files, prepared, recovered, local)?;
     if !state.removed.is_empty() {
-        info!(files = ?state.removed, "removed files not referenced by any checkpoint");
+        info!(
+            files = ?state.removed,
+            "removed leftover files in member/state that the checkpoint does not reference"
+        );
     }
     let checkpoint::OpenedCheckpoint {
         apply,
@@ -141,14 +145,16 @@ fn build_force_new_cluster_entries(
         info!(
             "commit-index-from-wal" = wal_commit,
             "number-of-adopted-entries" = rescue.adopted,
-            "keeping uncommitted WAL entries: they may have been acknowledged"
+            "--force-new-cluster is keeping uncommitted WAL entries: they may have been \
+             acknowledged to clients"
         );
     }
     if rescue.discarded > 0 {
         warn!(
             "entry-index" = recovered.hard_state.commit() + 1,
             "number-of-discarded-entries" = rescue.discarded,
-            "discarding uncommitted WAL entries starting at this member's removal"
+            "--force-new-cluster is discarding uncommitted WAL entries, starting at the one that \
+             removes this member"
         );
     }
     let commit = recovered.hard_state.commit() + rescue.changes.len() as u64;
@@ -173,7 +179,7 @@ fn take_over_etcd_directory(
     let member = directory.member_path();
     info!(
         path = %member.join("snap").join("db").display(),
-        "found the backend of an official etcd server"
+        "found an etcd database (member/snap/db) in the data directory"
     );
     let v2 = if config.enable_v2 {
         official::V2DataPolicy::Keep
@@ -190,12 +196,13 @@ fn take_over_etcd_directory(
                 changes = taken.changes,
                 revision = taken.revision,
                 kept = %taken.kept.display(),
-                "took over the data directory of an official etcd server"
+                "took over etcd's data directory and converted it to Kvorum's format"
             );
         }
         TakeoverOutcome::MovedAside(kept) => info!(
             kept = %kept.display(),
-            "moved the backend of an official etcd server aside: the existing checkpoint is at least as recent"
+            "moved etcd's database aside without importing it: Kvorum's own data is at least as \
+             recent"
         ),
     }
     Ok(())

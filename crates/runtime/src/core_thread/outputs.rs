@@ -188,7 +188,7 @@ impl CoreThread {
         }
         let id = self.published.identity().member;
         if leadership.leader == MemberId(0) {
-            warn!("{id} lost its leader at term {}", leadership.term);
+            warn!("member {id} lost its leader at term {}", leadership.term);
         } else {
             info!(
                 "raft.node: {id} elected leader {} at term {}",

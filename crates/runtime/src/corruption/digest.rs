@@ -158,7 +158,8 @@ impl DigestAuditor {
                 warn!(
                     index,
                     digests,
-                    "members' digests differ at a log entry and no digest has a majority; comparing hashes"
+                    "members got different results from applying a log entry, and no result has \
+                     a majority; comparing their KV hashes"
                 );
                 let survey = HashComparison::compare_hashes_and_recheck_mismatch(
                     member,
@@ -177,7 +178,8 @@ impl DigestAuditor {
                 error!(
                     index,
                     digests,
-                    "members' states differ at a log entry and no majority says which is right"
+                    "members' states differ after applying a log entry, and there is no majority \
+                     to tell which is correct"
                 );
                 alarm::raise_corrupt_alarm(member, WHOLE_CLUSTER).await
             }

@@ -171,7 +171,11 @@ fn classify_peer_hash(
         && ours.compact_revision != NEVER_COMPACTED
         && matches!(keys.count(&Interval::all(), ours.revision), Ok(0))
     {
-        return Err("the hash of an empty store depends on the progress of compactions".to_owned());
+        return Err(
+            "hash mismatch ignored: without live keys, healthy members' hashes can differ while \
+             a compaction runs"
+                .to_owned(),
+        );
     }
     Ok(HashVote::Hash(theirs.hash))
 }

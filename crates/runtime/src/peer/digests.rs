@@ -42,7 +42,10 @@ impl DigestClient {
         self.send_digest_request(&link, span)
             .await
             .unwrap_or_else(|error| {
-                debug!(remote_peer_id = %peer, %error, "failed to get a digest from a peer");
+                debug!(
+                    remote_peer_id = %peer, %error,
+                    "failed to get a peer's digest of applied entries for the corruption check"
+                );
                 None
             })
     }

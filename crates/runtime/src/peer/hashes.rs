@@ -41,7 +41,7 @@ pub(crate) async fn fetch_hash_kv(
     revision: i64,
     timeout: Duration,
 ) -> Result<PeerHash, HashError> {
-    let mut failure = io::Error::other("cannot request a hash: the peer has no URL");
+    let mut failure = io::Error::other("cannot request a KV hash: the peer has no URL");
     for url in urls {
         let request = OutgoingRequest {
             method: "GET",
@@ -63,7 +63,7 @@ pub(crate) async fn fetch_hash_kv(
             }
             Ok(response) => match decode_hash_response(&response.body, revision) {
                 Some(hash) => return Ok(hash),
-                None => io::Error::other("malformed hash response from peer"),
+                None => io::Error::other("malformed HashKV response from peer"),
             },
             Err(error) => error,
         };

@@ -82,7 +82,7 @@ pub(super) fn check_sender_cluster_and_version(
         warn!(
             "remote-peer-server-name" = sender,
             error = text,
-            "request from remote peer refused"
+            "refused a raft request from a peer with an incompatible version or another cluster ID"
         );
         Err(with_cluster_id_header(
             links.local_context().identity,

@@ -69,6 +69,9 @@ impl PeerReachabilityTracker {
     /// Marks the peer as removed, so that late reachability reports from its tasks are ignored.
     pub(super) fn mark_removed(&self) {
         self.lock().is_removed = true;
-        self.mark_inactive("keep the connection", &"the peer was removed");
+        self.mark_inactive(
+            "keep the connection",
+            &"the peer was removed from the cluster",
+        );
     }
 }

@@ -67,12 +67,16 @@ pub(super) async fn handle_digest_request(
         );
     };
     if scheme != u64::from(DIGEST_SCHEME) || !member.settings().compares_digests {
-        return http_responses::error(404, "digest scheme is unsupported or digests are disabled");
+        return http_responses::error(
+            404,
+            "this member has digest-based corruption checks disabled, or does not support the \
+             requested digest scheme",
+        );
     }
     if member.has_diverged() {
         return http_responses::error(
             digests::STATUS_DIVERGED,
-            "this member has diverged from the majority",
+            "this member's data has diverged from the majority",
         );
     }
     let digest = member.query_core(move |core| {
@@ -82,7 +86,10 @@ pub(super) async fn handle_digest_request(
     });
     match digest.await.flatten() {
         Some(digest) => http_responses::ok("application/json", digests::encode_digest_json(digest)),
-        None => http_responses::error(404, "no digests for the requested log entries"),
+        None => http_responses::error(
+            404,
+            "this member has no corruption-check digests for the requested log entries",
+        ),
     }
 }
 

@@ -109,7 +109,10 @@ async fn fetch_own_start_status_from_peer(
     };
     let (cluster, members) = (response.cluster, response.members);
     if cluster != member.identity().cluster {
-        warn!(url, %cluster, "a peer belongs to another cluster");
+        warn!(
+            url, %cluster,
+            "a peer belongs to another cluster (cluster ID mismatch); treating it as unreachable"
+        );
         return Some(StartStatusAtPeer::Unreachable);
     }
     if let Some(other) = response
@@ -122,7 +125,8 @@ async fn fetch_own_start_status_from_peer(
             url,
             revision,
             peer_revision = other,
-            "a peer has different initial data: restore all members of a cluster from the same snapshot"
+            "a peer was bootstrapped with different initial data: restore all members of a \
+             cluster from the same snapshot"
         );
         return Some(StartStatusAtPeer::Unreachable);
     }

@@ -39,12 +39,12 @@ pub(crate) async fn monitor_certificate_expiry(
                 continue;
             }
             if days < 0 {
-                warn!(path, "certificate has expired; replace the file");
+                warn!(path, "TLS certificate has expired; replace the file");
             } else if days < EXPIRY_WARNING_DAYS {
                 warn!(
                     path,
                     "days-left" = days,
-                    "certificate expires soon; replace the file"
+                    "TLS certificate expires soon; replace the file"
                 );
             }
         }

@@ -69,10 +69,10 @@ pub enum MetaDamage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PageDamage {
     /// A child pointer is out of range.
-    #[error("child pointer refers to page {0}, which is outside of the file")]
+    #[error("bbolt child pointer refers to page {0}, which is outside of the file's data pages")]
     Pointer(PageId),
     /// The header has the wrong page ID.
-    #[error("header has wrong page ID {0}")]
+    #[error("bbolt page header has wrong page ID {0}")]
     Id(PageId),
     /// The page is neither a leaf nor a branch, or is a branch where a leaf is required.
     #[error("unexpected bbolt page type, flags {0:#x}")]
@@ -84,19 +84,19 @@ pub enum PageDamage {
     #[error("invalid element count {0} in the page header")]
     Count(u16),
     /// An element extends past the page or overlaps another.
-    #[error("element {0} extends past the page or overlaps another element")]
+    #[error("bbolt page element {0} extends past the page or overlaps another element")]
     Element(usize),
     /// A key is empty, too long, out of order, or outside its parent's bounds.
-    #[error("key of element {0} is out of order, empty or too long")]
+    #[error("key of bbolt page element {0} is out of order, empty or too long")]
     Key(usize),
     /// A nested bucket, which etcd never creates, or a plain pair in the root tree.
-    #[error("element {0} is an unexpected nested bucket or a key outside any bucket")]
+    #[error("bbolt page element {0} is an unexpected nested bucket or a key outside any bucket")]
     ElementKind(usize),
     /// A bucket has no header, or an oversized inline page.
     #[error("element {0} is not a valid bbolt bucket")]
     Bucket(usize),
     /// A child pointer refers to an ancestor page or overlaps one.
-    #[error("child pointer refers to page {0}, which forms a cycle")]
+    #[error("bbolt child pointer refers to page {0}, which forms a cycle")]
     Cycle(PageId),
     /// The tree is deeper than any valid one.
     #[error("bbolt tree has too many levels of pages")]
@@ -116,7 +116,7 @@ pub enum BoltWriteError {
     #[error("bbolt value length is {0} bytes, must be at most {VALUE_BYTES_MAX}")]
     ValueLength(usize),
     /// Keys or bucket names are not strictly ascending.
-    #[error("keys and bucket names must be in ascending order")]
+    #[error("bbolt keys and bucket names must be written in ascending order")]
     Order,
     /// A key-value pair was written before any bucket was started.
     #[error("bbolt key written before any bucket was started")]

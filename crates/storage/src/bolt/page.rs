@@ -173,7 +173,7 @@ impl ValidatedPage {
 
     fn element_offsets(&self, index: usize) -> ElementOffsets {
         self.try_element_offsets(index)
-            .expect("elements were validated by parse")
+            .expect("bbolt page elements must be valid, as parse checked them")
     }
 
     /// Locates an element's key and value in the page. Returns `None` if an offset overflows.

@@ -205,7 +205,7 @@ impl<S: ReadAt> BoltReader<S> {
         let mut bytes = vec![0; page_bytes];
         self.read_exact_at(self.page_offset(id), &mut bytes)?;
         let header = bytes.first_chunk::<HEADER_BYTES>().map(PageHeader::decode);
-        let header = header.expect("the smallest page is longer than a header");
+        let header = header.expect("a bbolt page must be longer than its header");
         if header.id != id {
             return Err(self.damaged_page_error(id, PageDamage::Id(header.id)));
         }

@@ -296,7 +296,7 @@ fn bolt_writer_rejects_invalid_and_unordered_pairs() {
         &|w| w.begin_bucket(b"b").and_then(|()| w.add_pair(b"k", b"v")),
         "written",
     );
-    let order = "keys and bucket names must be in ascending order";
+    let order = "bbolt keys and bucket names must be written in ascending order";
     check(
         &|w| w.begin_bucket(b"b").and_then(|()| w.begin_bucket(b"b")),
         order,

@@ -48,8 +48,8 @@ pub enum CheckpointFileError {
     },
     /// A segment is valid but does not match its manifest entry.
     #[error(
-        "{}: not the segment that the manifest lists; \
-         restore this member from its peers or a backup (the file was not modified)", file.display()
+        "{}: this file is not the segment that the checkpoint manifest lists; restore this \
+         member from its peers or a backup (the file was not modified)", file.display()
     )]
     SegmentMismatch {
         /// The segment's file.
@@ -83,7 +83,7 @@ pub enum ManifestDamage {
         length: u64,
     },
     /// The magic number is wrong.
-    #[error("not a manifest (wrong magic number)")]
+    #[error("not a checkpoint manifest (wrong magic number)")]
     Magic,
     /// The format is newer than this release supports.
     #[error("manifest format version {found} is newer than the supported version {known}")]

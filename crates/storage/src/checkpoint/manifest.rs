@@ -160,7 +160,7 @@ fn verify_checksum(bytes: &[u8], mut checksum: &[u8]) -> Result<(), ManifestDama
 
 fn encode_revision(revision: ChangeRevision, out: &mut Vec<u8>) {
     out.put_i64_le(revision.main);
-    out.put_u32_le(u32::try_from(revision.sub).expect("sub revision fits in u32"));
+    out.put_u32_le(u32::try_from(revision.sub).expect("a sub revision must fit in u32"));
 }
 
 fn decode_revision(list: &mut &[u8]) -> ChangeRevision {

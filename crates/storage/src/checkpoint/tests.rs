@@ -248,7 +248,7 @@ fn missing_or_swapped_segment_error_names_the_file() {
         .unwrap();
     let error = directory.open_segment(&listed).unwrap_err().to_string();
     assert!(
-        error.starts_with("/state/000000000000000d.seg: not the segment that the manifest lists")
+        error.starts_with("/state/000000000000000d.seg: this file is not the segment that the checkpoint manifest lists")
     );
 }
 

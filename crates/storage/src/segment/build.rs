@@ -58,7 +58,10 @@ impl SegmentBuilder {
         };
         let start = self.buffer.len() - encoded.len() + front;
         let key = &self.buffer[start..start + entry.key.len()];
-        assert_eq!(key, entry.key, "the encoded pair begins with its key");
+        assert_eq!(
+            key, entry.key,
+            "an encoded key-value pair must begin with its key"
+        );
         let row = KeyTableRow {
             revision: entry.revision,
             create_revision: entry.create_revision,
@@ -95,7 +98,7 @@ impl SegmentBuilder {
         let first = self
             .rows
             .first_main_revision()
-            .expect("a segment holds a change");
+            .expect("a segment must hold at least one change");
         let key_bytes = &self.key_bytes;
         let key = |(start, length, _): &(u32, u32, KeyTableRow)| {
             let start = *start as usize;

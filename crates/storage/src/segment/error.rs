@@ -35,7 +35,7 @@ pub enum SegmentDamageKind {
         known: u32,
     },
     /// The ID in the header does not match the file name.
-    #[error("header has wrong segment ID {found}")]
+    #[error("segment file header has wrong segment ID {found}")]
     Id {
         /// The segment ID in the header.
         found: SegmentId,

@@ -64,7 +64,7 @@ pub(super) fn put_frame(
 }
 
 fn sub_revision_as_u32(revision: ChangeRevision) -> u32 {
-    u32::try_from(revision.sub).expect("a request makes fewer than 2^32 changes")
+    u32::try_from(revision.sub).expect("a sub revision must fit in u32")
 }
 
 /// Builds the revision table and the running totals of freed bytes.
@@ -79,9 +79,15 @@ pub(super) struct RevisionTableWriter {
 
 impl RevisionTableWriter {
     pub(super) fn push(&mut self, revision: ChangeRevision, offset: u64, frees_bytes: u64) {
-        assert!(revision.main >= 0, "revisions are not negative");
-        assert!(self.last < Some(revision), "revisions must ascend");
-        let offset = u32::try_from(offset).expect("a segment is sealed long before 4 GiB");
+        assert!(
+            revision.main >= 0,
+            "revisions in a segment must not be negative"
+        );
+        assert!(
+            self.last < Some(revision),
+            "revisions must be added to a segment in ascending order"
+        );
+        let offset = u32::try_from(offset).expect("a segment file must be smaller than 4 GiB");
         if self.count.is_multiple_of(ROWS_PER_SUM) {
             self.sums.put_u64_le(self.frees_bytes);
         }

@@ -52,7 +52,7 @@ impl SegmentMerger {
         let mut pairs = sources.iter().zip(sources.iter().skip(1));
         assert!(
             pairs.all(|(a, b)| a.last_revision() < b.first_revision()),
-            "source segments must be ordered and must not overlap"
+            "segments being merged must be in revision order and must not overlap"
         );
         let kept = sources
             .iter()
@@ -184,7 +184,7 @@ impl SegmentMerger {
             source.verify_table_checksum()?;
         }
         let keys = self.keys.take().map(|(_, keys)| keys.finish());
-        let keys = keys.expect("the key tables are merged before the end");
+        let keys = keys.expect("a segment merge must merge the key tables before it finishes");
         let rows = std::mem::take(&mut self.rows);
         let footer = layout::encode_footer(self.id, self.offset, rows, &keys, self.stored_bytes);
         let mut out = self.out.split();

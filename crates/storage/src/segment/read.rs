@@ -363,7 +363,10 @@ impl Segment {
     /// If `row` is out of bounds.
     #[must_use]
     pub fn block_end_row_and_whether_it_frees_bytes(&self, row: usize) -> (usize, bool) {
-        assert!(row < self.rows, "row out of bounds");
+        assert!(
+            row < self.rows,
+            "row index is beyond the segment's revision table"
+        );
         let sum = row / ROWS_PER_SUM;
         let until = self.rows.min((sum + 1) * ROWS_PER_SUM);
         (
@@ -491,7 +494,10 @@ impl Segment {
     }
 
     fn row_offset(&self, row: usize) -> usize {
-        assert!(row < self.rows, "row out of bounds");
+        assert!(
+            row < self.rows,
+            "row index is beyond the segment's revision table"
+        );
         self.rows_offset + row * ROW_BYTES
     }
 

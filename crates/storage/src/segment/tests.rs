@@ -387,7 +387,10 @@ fn corruption_errors_report_file_and_offset() {
             with(8, 9),
             "at offset 8: segment format version 9 is newer than the supported version 1",
         ),
-        (with(16, 4), "at offset 16: header has wrong segment ID 4"),
+        (
+            with(16, 4),
+            "at offset 16: segment file header has wrong segment ID 4",
+        ),
     ] {
         let expected = format!("segment 0000000000000003.seg: damaged {expected}");
         assert_eq!(error, expected);

@@ -405,7 +405,7 @@ impl Vfs for CrashDisk {
         assert_eq!(
             from.parent(),
             to.parent(),
-            "cross-directory renames are not supported"
+            "the simulated disk does not support cross-directory renames"
         );
         let mut state = self.state();
         let crash = state.count_call_and_check_crash()?;

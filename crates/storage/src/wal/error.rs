@@ -10,7 +10,7 @@ use kvorum_proto::ids::LogIndex;
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
     /// The directory already contains a WAL.
-    #[error("{}: a write-ahead log already exists", directory.display())]
+    #[error("{}: cannot create a WAL: a write-ahead log already exists", directory.display())]
     Exists {
         /// The WAL directory.
         directory: PathBuf,
@@ -22,7 +22,7 @@ pub enum WalError {
         directory: PathBuf,
     },
     /// Another process, possibly etcd, has the WAL open. The caller may retry later.
-    #[error("{}: file already locked by another process", file.display())]
+    #[error("{}: WAL file already locked by another process", file.display())]
     Locked {
         /// The file whose lock is held.
         file: PathBuf,
@@ -47,8 +47,8 @@ pub enum WalError {
     },
     /// A WAL file is missing from the middle of the sequence.
     #[error(
-        "{}: log files are missing between {before} and {after}; \
-         put them back, or restore this member from its peers or a backup", directory.display()
+        "{}: write-ahead log files are missing between {before} and {after}; put them back, or \
+         restore this member from its peers or a backup", directory.display()
     )]
     SequenceGap {
         /// The WAL directory.
@@ -114,7 +114,10 @@ pub enum WalDamage {
     #[error("unexpected data after the end of the write-ahead log")]
     AfterEnd,
     /// The damage looks like a torn tail, but records written later follow it.
-    #[error("{cause}; not a torn tail, because later records follow at offset {behind}")]
+    #[error(
+        "{cause}; this is not an incomplete last write that could be truncated, because later \
+         records follow at offset {behind}"
+    )]
     FollowedByRecords {
         /// The damage that resembled a torn tail.
         cause: Box<WalDamage>,
@@ -125,7 +128,7 @@ pub enum WalDamage {
     #[error("conflicting metadata found")]
     Metadata,
     /// The WAL has a gap in its entry indexes.
-    #[error("log index {found} follows {expected_after}: entries are missing")]
+    #[error("gap in the WAL: log index {found} follows {expected_after}: entries are missing")]
     IndexGap {
         /// The last index before the gap.
         expected_after: LogIndex,

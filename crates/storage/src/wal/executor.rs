@@ -100,7 +100,7 @@ impl<V: Vfs> WalExecutor<V> {
         file.write_through(offset, bytes).map_err(|source| {
             WalError::from_io(
                 &self.directory.join(name.to_string()),
-                "writing records",
+                "writing WAL records",
                 source,
             )
         })?;
@@ -113,7 +113,7 @@ impl<V: Vfs> WalExecutor<V> {
     /// truncation only leaves trailing zeros.
     fn truncate_full_file(&mut self, full: WalFileName, used: u64) -> Result<(), WalError> {
         let (name, file) = &mut self.current;
-        assert_eq!(*name, full, "only the current file can be rotated");
+        assert_eq!(*name, full, "only the current WAL file can be rotated");
         file.set_length(used).map_err(|source| {
             WalError::from_io(
                 &self.directory.join(name.to_string()),

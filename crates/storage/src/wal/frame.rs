@@ -87,7 +87,10 @@ impl WalEncoder {
 
     /// Like `take_bytes`, but continues in `buffer`, which must be empty.
     pub(super) fn swap_buffer(&mut self, buffer: Vec<u8>) -> Vec<u8> {
-        debug_assert!(buffer.is_empty(), "replacement buffer must be empty");
+        debug_assert!(
+            buffer.is_empty(),
+            "the WAL encoder's replacement buffer must be empty"
+        );
         std::mem::replace(&mut self.bytes, buffer)
     }
 

@@ -192,14 +192,17 @@ impl WriteAheadLog {
         for (position, entry) in entries.iter().enumerate() {
             let index = entry.index.unwrap_or(0);
             let last = self.last_index.0;
-            assert!(index > 0, "entries are numbered from 1");
+            assert!(
+                index > 0,
+                "a raft entry appended to the WAL must have an index of at least 1"
+            );
             assert!(
                 if position == 0 {
                     index <= last + 1
                 } else {
                     index == last + 1
                 },
-                "an entry with index {index} must not follow {last}"
+                "non-contiguous WAL append: an entry with index {index} must not follow {last}"
             );
             self.add_record_to_group(|group| group.write_entry(entry));
             self.last_index = LogIndex(index);
@@ -302,7 +305,10 @@ impl WriteAheadLog {
                 self.report_persisted(None);
             }
             (_, Some((id, _))) if *id == job => self.on_background_job_done(),
-            _ => panic!("completed WAL job {} is not in flight", job.0),
+            _ => panic!(
+                "WAL job {} was reported as completed but is not in flight",
+                job.0
+            ),
         }
         self.schedule_jobs();
     }
@@ -361,7 +367,7 @@ impl WriteAheadLog {
         );
         assert!(
             self.filled >= self.offset,
-            "filled range must cover the sealed data"
+            "the WAL file's initialized region must reach at least to the write offset"
         );
         assert!(
             self.offset.is_multiple_of(8),
@@ -370,18 +376,18 @@ impl WriteAheadLog {
         let mut files = self.segments.iter().zip(self.segments.iter().skip(1));
         assert!(
             files.all(|(a, b)| a.sequence + 1 == b.sequence),
-            "file sequence numbers must be consecutive"
+            "WAL file sequence numbers must be consecutive"
         );
         assert!(
             self.group_ticket <= self.last_ticket,
-            "the group's ticket must not exceed the last ticket"
+            "the pending WAL write batch must not have a sequence number beyond the last append's"
         );
     }
 
     fn advance_last_ticket(&mut self, ticket: AppendTicket) {
         assert!(
             self.last_ticket < Some(ticket),
-            "WAL append tickets must increase"
+            "the sequence numbers (tickets) of WAL appends must increase"
         );
         self.last_ticket = Some(ticket);
     }
@@ -435,7 +441,7 @@ impl WriteAheadLog {
         *self
             .segments
             .back()
-            .expect("a log has at least its current file")
+            .expect("the WAL must have a current file")
     }
 
     fn schedule_jobs(&mut self) {
@@ -604,7 +610,11 @@ impl WriteAheadLog {
             }
             Some((_, WalDiskOp::Remove { segment })) => {
                 let removed = self.segments.pop_front();
-                assert_eq!(removed, Some(segment), "files are removed oldest first");
+                assert_eq!(
+                    removed,
+                    Some(segment),
+                    "WAL files must be removed oldest first"
+                );
             }
             Some((
                 _,

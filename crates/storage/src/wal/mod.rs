@@ -182,7 +182,7 @@ pub fn create<V: Vfs>(
     options: WalOptions,
 ) -> Result<OpenWal<V>, WalError> {
     create_directories(vfs, directory)
-        .map_err(|source| WalError::from_io(directory, "creating the log directory", source))?;
+        .map_err(|source| WalError::from_io(directory, "creating the WAL directory", source))?;
     remove_stale_temp_directory(vfs, directory);
     let options = options.adjust_for_disk_size(vfs, directory);
 
@@ -255,7 +255,7 @@ pub fn open<V: Vfs>(
     };
     let mut file = vfs
         .open(&path, OpenMode::ReadWrite)
-        .map_err(failed("opening the log"))?;
+        .map_err(failed("opening the WAL"))?;
     lock_file(&mut file, &path)?;
     // The lock holder may have rotated to a new file between the listing and the lock.
     if list_wal_files(vfs, directory)? != segments {
@@ -279,14 +279,14 @@ pub fn open<V: Vfs>(
     };
     let allocated = preallocation_bytes(tail.offset as u64, options.file_bytes);
     executor::preallocate_if_possible(&mut file, allocated)
-        .map_err(failed("preallocating space for the log"))?;
+        .map_err(failed("preallocating space for the WAL"))?;
     // The previous process may have died because the last group's sync failed. Linux then marks those pages
     // clean, so no later sync would persist them. Rewrite them.
     file.write_through(
         tail.last_group_offset as u64,
         &bytes[tail.last_group_offset..tail.offset],
     )
-    .map_err(failed("rewriting the last records"))?;
+    .map_err(failed("rewriting the last WAL records"))?;
     // etcd writes no checksum record before each group. Mark that this file has them from here on.
     let mut offset = tail.offset;
     if !tail.has_group_markers {
@@ -294,7 +294,7 @@ pub fn open<V: Vfs>(
         mark.write_crc_record();
         let mark = mark.take_bytes();
         file.write_through(offset as u64, &mark)
-            .map_err(failed("writing to the log"))?;
+            .map_err(failed("writing to the WAL"))?;
         offset += mark.len();
     }
     // The data just read, the file's directory entry and even the directory's own entry may be only in the
@@ -302,7 +302,7 @@ pub fn open<V: Vfs>(
     file.sync()
         .and_then(|()| vfs.sync_directory(directory))
         .and_then(|()| sync_parent(vfs, directory))
-        .map_err(failed("syncing the log"))?;
+        .map_err(failed("syncing the WAL"))?;
     let end = WalEndPosition {
         segments,
         offset: offset as u64,
@@ -384,7 +384,7 @@ fn list_wal_files(vfs: &impl Vfs, directory: &Path) -> Result<Vec<WalFileName>, 
         Err(source) => {
             return Err(WalError::from_io(
                 directory,
-                "listing the log files",
+                "listing the WAL files",
                 source,
             ));
         }
@@ -417,7 +417,7 @@ fn lock_file(file: &mut impl VfsFile, path: &Path) -> Result<(), WalError> {
         Ok(false) => Err(WalError::Locked {
             file: path.to_owned(),
         }),
-        Err(source) => Err(WalError::from_io(path, "locking the log", source)),
+        Err(source) => Err(WalError::from_io(path, "locking the WAL", source)),
     }
 }
 
@@ -449,7 +449,9 @@ fn replay_files(
 ) -> Result<(WalReplayer, replay::WalTail, Vec<u8>), WalError> {
     let mut replay = WalReplayer::new();
     let mut bytes = Vec::new();
-    let (last, before) = segments.split_last().expect("a log has at least one file");
+    let (last, before) = segments
+        .split_last()
+        .expect("the WAL must have at least one file");
     for segment in before {
         let path = directory.join(segment.to_string());
         read_file(vfs, &path, &mut bytes)?;
@@ -490,7 +492,7 @@ fn read_file(vfs: &impl Vfs, path: &Path, bytes: &mut Vec<u8>) -> Result<(), Wal
         bytes.truncate(read);
         Ok(())
     };
-    read().map_err(|source| WalError::from_io(path, "reading the log", source))
+    read().map_err(|source| WalError::from_io(path, "reading the WAL", source))
 }
 
 /// Removes temporary files left by an unfinished rotation.
@@ -533,10 +535,22 @@ fn repair_torn_tail<V: Vfs>(
         backup.sync()?;
         vfs.sync_directory(directory)
     };
-    write_backup().map_err(|source| WalError::from_io(&copy, "copying a torn log file", source))?;
+    write_backup().map_err(|source| {
+        WalError::from_io(
+            &copy,
+            "backing up a WAL file with an incomplete last write",
+            source,
+        )
+    })?;
     file.set_length(offset as u64)
         .and_then(|()| file.sync())
-        .map_err(|source| WalError::from_io(path, "truncating a torn log file", source))?;
+        .map_err(|source| {
+            WalError::from_io(
+                path,
+                "truncating the incomplete last write of a WAL file",
+                source,
+            )
+        })?;
     let used = bytes
         .iter()
         .rposition(|byte| *byte != 0)

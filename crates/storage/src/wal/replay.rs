@@ -343,7 +343,7 @@ impl WalReplayer {
     pub(super) fn finish(self) -> Result<RecoveredRaftState, WalDamage> {
         let metadata = self.metadata.ok_or(WalDamage::Head)?;
         let snapshot = self.committed_snapshot.ok_or(WalDamage::Contradiction(
-            "no committed snapshot record to start from",
+            "the WAL has no committed snapshot record to start replay from",
         ))?;
         let start = LogIndex(snapshot.index.unwrap_or(0));
         if !self.entries.is_empty() && self.first_index > start.0 + 1 {

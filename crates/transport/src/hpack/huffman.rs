@@ -109,7 +109,7 @@ pub(super) fn encode(text: &[u8]) -> Vec<u8> {
         let length = usize::from(CODE_BITS[usize::from(*byte)]);
         let (first, index) = CODE.first[length];
         let offset = CODE.bytes[index..].iter().position(|other| other == byte);
-        let code = first + offset.expect("every byte has a Huffman code") as u32;
+        let code = first + offset.expect("every byte must have a Huffman code") as u32;
         pending = pending << length | u64::from(code);
         bits += length;
         while bits >= 8 {

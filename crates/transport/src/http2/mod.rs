@@ -277,7 +277,10 @@ impl<C> Http2Session<C> {
             .iter()
             .map(|(_, state)| state.buffered_bytes())
             .sum();
-        assert_eq!(self.unsent_bytes, waiting, "unsent byte count is wrong");
+        assert_eq!(
+            self.unsent_bytes, waiting,
+            "the HTTP/2 connection's unsent byte count differs from its streams' buffers"
+        );
         for (stream, state) in self.streams.iter() {
             let occurrences = self
                 .send_queue
@@ -291,11 +294,11 @@ impl<C> Http2Session<C> {
             assert_eq!(
                 occurrences,
                 usize::from(queued),
-                "send queue disagrees with the queued flag of stream {stream}"
+                "the HTTP/2 send queue disagrees with the queued flag of stream {stream}"
             );
             assert!(
                 queued || state.buffered_bytes() == 0 || state.send_window <= 0,
-                "stream {stream} can send but is not in the send queue"
+                "HTTP/2 stream {stream} can send but is not in the send queue"
             );
         }
     }

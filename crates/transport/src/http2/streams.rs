@@ -32,7 +32,7 @@ impl<C> StreamTable<C> {
         let last = self.slots.back().map(|(last, _)| *last);
         assert!(
             last.is_none_or(|last| last < number),
-            "stream IDs must increase: {number} after {last:?}"
+            "HTTP/2 stream IDs must increase: {number} after {last:?}"
         );
         self.slots.push_back((number, Some(stream)));
         self.open += 1;

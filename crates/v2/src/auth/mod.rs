@@ -49,7 +49,8 @@ pub(crate) async fn handle_request(
     if request.method == "PUT" && !state.member.is_auth_enabled() && !records::is_enabled(&view) {
         return Err(error_response(
             409,
-            "auth: v2 users need v3 authentication; enable that first",
+            "auth: v2 users need v3 authentication, or anyone could read their password hashes \
+             from a snapshot; run `etcdctl auth enable` with the v3 API first",
         ));
     }
     match (request.method.as_str(), path) {
@@ -106,7 +107,7 @@ async fn commit_write(state: &V2State, write: V2Write) -> HandlerResult {
         }
         Err(_) => Err(error_response(
             409,
-            "auth: changed by another request at the same time; try again",
+            "auth: another request changed this user, role or setting at the same time; try again",
         )),
     }
 }

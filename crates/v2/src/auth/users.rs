@@ -184,7 +184,7 @@ async fn hash_password(state: &V2State, password: String) -> Result<String, Http
     })?;
     let hash = BASE64_STANDARD
         .decode(encoded)
-        .expect("password hashes for log entries are base64");
+        .expect("a password hash prepared for the raft log must be valid base64");
     Ok(String::from_utf8_lossy(&hash).into_owned())
 }
 

@@ -84,7 +84,7 @@ async fn save_to_target(
         let path = target.display_path();
         log_progress(
             target,
-            "waiting for a reader of the pipe",
+            "waiting for a reader of the pipe that the snapshot will be written to",
             &[("path", &path)],
         );
     }

@@ -134,7 +134,7 @@ fn only_known_members_can_publish_attributes() {
     );
     assert_eq!(
         reason,
-        "log entry 3: cannot set attributes of unknown member 9"
+        "cannot apply log entry 3: cannot set the name and client URLs of unknown member 9"
     );
 }
 
@@ -168,12 +168,12 @@ fn cluster_version_and_downgrade_target_are_recorded() {
         ),
         (
             "seven",
-            r#"cluster version "seven" is not in major.minor.patch format"#,
+            r#"cannot set the cluster version: "seven" is not in major.minor.patch format"#,
         ),
     ] {
         let mut fixture = ApplyFixture::new();
         let data = encode_request(FIRST_REQUEST_ID, version(text));
-        let expected = format!("log entry 1: {reason}");
+        let expected = format!("cannot apply log entry 1: {reason}");
         assert_eq!(
             expect_fatal_error(&mut fixture, EntryType::EntryNormal, data),
             expected
@@ -211,7 +211,7 @@ fn applying_invalid_log_entries_stops_the_process() {
     };
     for (kind, data, start) in [
         (EntryNormal, vec![0xff; 4], "cannot decode request"),
-        (EntryNormal, empty, "the request is unknown"),
+        (EntryNormal, empty, "the request type is unknown"),
         (
             EntryConfChange,
             vec![0xff; 4],
@@ -220,13 +220,17 @@ fn applying_invalid_log_entries_stops_the_process() {
         (
             EntryConfChange,
             no_json.encode_to_vec(),
-            "context of a configuration change",
+            "the context of a raft configuration change",
         ),
-        (EntryConfChangeV2, vec![1], "unknown raft entry type 2"),
+        (
+            EntryConfChangeV2,
+            vec![1],
+            "raft entry type 2 is not supported",
+        ),
     ] {
         let mut fixture = ApplyFixture::new();
         let reason = expect_fatal_error(&mut fixture, kind, data);
-        let expected = format!("log entry 1: {start}");
+        let expected = format!("cannot apply log entry 1: {start}");
         assert!(reason.starts_with(&expected), "{reason}");
         fixture.apply.input(ApplyInput::Committed(vec![raft_entry(
             1,
@@ -271,5 +275,5 @@ fn legacy_v2_entries_set_member_attributes_and_version() {
     assert_eq!(cluster.version.unwrap().to_string(), "3.4.0");
     let user_key = request("PUT", "/1/a", "b").encode_to_vec();
     let reason = expect_fatal_error(&mut fixture, EntryType::EntryNormal, user_key);
-    assert!(reason.contains("version 2 API"), "{reason}");
+    assert!(reason.contains("v2 API request"), "{reason}");
 }

@@ -186,7 +186,7 @@ fn database_import_reports_position_of_invalid_pair() {
     let delete = (revision(3, true).encode(), Vec::new());
     check(schema::KEY, delete, "has an empty key");
     let twice = (revision(2, true).encode(), put(2).encode_to_vec());
-    check(schema::KEY, twice, "two changes at one revision");
+    check(schema::KEY, twice, "have the same revision");
     check(schema::META, (b"term".to_vec(), vec![1]), "invalid integer");
     check(schema::MEMBERS, (b"3".to_vec(), json), "EOF");
     check(

@@ -77,7 +77,7 @@ fn extend_checksum(before: u32, kind: u8, bytes: &[u8]) -> u32 {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotStreamError {
     /// The snapshot stream has the wrong magic number.
-    #[error("not a snapshot stream")]
+    #[error("received data is not a snapshot stream (wrong magic number)")]
     Magic,
     /// The snapshot stream's format is newer than this release supports.
     #[error("snapshot stream format {found} is newer than the supported format {FORM}")]
@@ -92,7 +92,7 @@ pub enum SnapshotStreamError {
     #[error("trailing bytes after the end of the snapshot")]
     TrailingBytes,
     /// A chunk's kind is unknown or out of order.
-    #[error("unexpected snapshot chunk of kind {0}")]
+    #[error("snapshot stream has an unknown or out-of-order chunk of kind {0}")]
     Kind(u8),
     /// A chunk or a manifest is longer than allowed.
     #[error("snapshot chunk or manifest of length {length} exceeds the limit of {limit}")]
@@ -119,7 +119,7 @@ pub enum SnapshotStreamError {
         damage: kvorum_storage::segment::SegmentDamage,
     },
     /// The number of segments does not match the manifest.
-    #[error("received {found} segments, but the manifest expects {counted}")]
+    #[error("received {found} segment files in the snapshot, but its manifest expects {counted}")]
     Count {
         /// The number of segments received.
         found: u64,

@@ -70,7 +70,7 @@ impl Consensus {
         match entry {
             Ok(entry) => self.queue_proposal(id, entry),
             Err(error) => {
-                tracing::warn!(%error, "malformed membership change refused");
+                tracing::warn!(%error, "refused to propose a malformed membership change");
                 self.reject_proposal(id, RejectReason::Malformed);
             }
         }
@@ -135,7 +135,7 @@ impl Consensus {
         }
         assert!(
             index <= self.delivered,
-            "applied an entry that was not delivered"
+            "the applied index is beyond the last entry that raft handed over for applying"
         );
         self.node.advance_apply_to(index.0);
         self.flow.on_applied(index);
@@ -170,7 +170,7 @@ impl Consensus {
         if let Err(error) = result {
             let node = MemberId(change.node_id());
             self.outputs.push_back(ConsensusOutput::Stop(format!(
-                "cannot apply committed membership change of {node}: {error}"
+                "cannot apply the committed membership change for member {node}: {error}"
             )));
         }
     }
@@ -203,7 +203,11 @@ impl Consensus {
             return;
         }
         if !self.is_consistent_with_log(&message) {
-            tracing::warn!(%from, "raft message from peer refused: it is inconsistent with the local log");
+            tracing::warn!(
+                %from,
+                "raft message from peer refused: it is inconsistent with the local log, or \
+                 transfers leadership to this member while it cannot campaign"
+            );
             return;
         }
         if message.msg_type == MessageType::MsgPropose {
@@ -213,7 +217,10 @@ impl Consensus {
             return self.respond_with_read_index(message);
         }
         if let Err(error) = self.node.step(message) {
-            tracing::debug!(%from, %error, "raft message from peer ignored");
+            tracing::debug!(
+                %from, %error,
+                "raft could not process a message from a peer; ignoring it"
+            );
         }
     }
 
@@ -275,8 +282,9 @@ impl Consensus {
                 acknowledged,
                 last,
                 leader = %MemberId(message.from),
-                "acknowledged entries were lost, as --unsafe-no-fsync allows: \
-                 this member catches up when another member leads (etcdctl move-leader)"
+                "this member has lost log entries that it acknowledged, a risk of \
+                 --unsafe-no-fsync; it will catch up after the next leader change (etcdctl \
+                 move-leader)"
             );
         } else {
             self.halt_for_data_dir_mismatch(DataDirMismatch::Outdated { acknowledged, last });
@@ -432,11 +440,18 @@ impl Consensus {
         match convert::snapshot_message_from_wire(message) {
             Ok(converted) if is_wanted && converted.to == self.config.member.0 => {
                 if let Err(error) = self.node.step(converted) {
-                    tracing::debug!(%from, %error, "snapshot from peer ignored");
+                    tracing::debug!(
+                        %from, %error,
+                        "raft could not process a snapshot from a peer; ignoring it"
+                    );
                 }
             }
             Ok(_) => {
-                tracing::warn!(%from, "snapshot from peer refused: wrong recipient, or startup checks not passed");
+                tracing::warn!(
+                    %from,
+                    "snapshot from peer refused: it is for another member, or this member has not \
+                     yet verified that its data directory matches the cluster"
+                );
             }
             Err(error) => tracing::warn!(%from, %error, "invalid snapshot from peer refused"),
         }
@@ -486,7 +501,10 @@ impl Consensus {
         if raft.leader_id != peer.0 || peer == self.config.member {
             return;
         }
-        tracing::info!(leader = %peer, "the leader has closed its connections");
+        tracing::info!(
+            leader = %peer,
+            "the leader has closed its connections to this member; assuming that it is down"
+        );
         raft.leader_id = raft::INVALID_ID;
         if !self.config.pre_vote {
             return;

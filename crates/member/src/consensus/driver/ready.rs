@@ -219,7 +219,7 @@ impl Consensus {
             leader = %current.leader,
             role = ?current.role,
             settled = current.settled,
-            "raft leadership changed"
+            "raft leadership changed (leader, term or this member's role)"
         );
         self.leadership = current;
         self.outputs.push_back(ConsensusOutput::Leadership(current));

@@ -186,7 +186,7 @@ impl ChangeBuffer {
 
     fn delta_at(&self, slot: usize) -> &ChangeDelta {
         let row = self.cells[slot - 1].get();
-        row.expect("slots within a holder's range are initialized")
+        row.expect("every slot in the used range of a key history chunk must be initialized")
     }
 
     fn decode_delta(&self, slot: usize, delta: &ChangeDelta) -> ChangeMeta {

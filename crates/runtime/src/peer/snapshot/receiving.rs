@@ -67,7 +67,11 @@ pub(in crate::peer) async fn handle_snapshot_request(
         return refused;
     }
     let Some(installer) = links.local_context().snapshot_installer.clone() else {
-        return refuse(500, "failed to save KV snapshot (not supported)".to_owned());
+        return refuse(
+            500,
+            "failed to save KV snapshot (this member is not set up to receive snapshots)"
+                .to_owned(),
+        );
     };
     let Some(permit) = links.0.snapshot_slot.acquire_for_term(message.term()).await else {
         return refuse(
@@ -219,7 +223,7 @@ async fn receive_and_install_database(
     let file = RemoveFileOnDrop(path.clone());
     tokio::select! {
         saved = write_body_to_file(&path, first, body) => saved?,
-        () = permit.wait_until_preempted() => return Err("transfer superseded by a newer snapshot".to_owned().into()),
+        () = permit.wait_until_preempted() => return Err("incoming snapshot transfer superseded by a newer snapshot".to_owned().into()),
     }
     permit.mark_fully_received();
     // The task owns the snapshot permit and file, so the installation completes even if the sender
@@ -251,7 +255,7 @@ async fn receive_and_install_files(
     let installed = installed.map_err(|error| error.to_string())?;
     let forwarded = tokio::select! {
         forwarded = forward_body_chunks(&chunks, first, body) => forwarded,
-        () = permit.wait_until_preempted() => Err("transfer superseded by a newer snapshot".to_owned().into()),
+        () = permit.wait_until_preempted() => Err("incoming snapshot transfer superseded by a newer snapshot".to_owned().into()),
     };
     if forwarded.is_ok() {
         permit.mark_fully_received();

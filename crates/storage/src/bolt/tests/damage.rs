@@ -37,7 +37,7 @@ fn corrupt_leaf_errors_report_page_and_offset() {
         2,
         0,
         &[3],
-        "corrupt database page 2 at offset 8192: header has wrong page ID 3",
+        "corrupt database page 2 at offset 8192: bbolt page header has wrong page ID 3",
     );
     let kind = "corrupt database page 2 at offset 8192: unexpected bbolt page type, flags 0x10";
     assert_error_after_overwrite(2, 8, &[0x10], kind);
@@ -53,46 +53,46 @@ fn corrupt_leaf_errors_report_page_and_offset() {
     let long = "corrupt database page 2 at offset 8192: 4294967295 overflow pages extend past the end of the file";
     assert_error_after_overwrite(2, 12, &[255; 4], long);
     // Offset, key length and value length of the first pair.
-    let element = "corrupt database page 2 at offset 8192: element 0 extends past the page or overlaps another element";
+    let element = "corrupt database page 2 at offset 8192: bbolt page element 0 extends past the page or overlaps another element";
     assert_error_after_overwrite(2, 16 + 4, &[255; 4], element);
     assert_error_after_overwrite(2, 16 + 4, &[31], element);
     assert_error_after_overwrite(2, 16 + 8, &[255; 4], element);
     assert_error_after_overwrite(2, 16 + 12, &[255; 4], element);
-    let overlap = "corrupt database page 2 at offset 8192: element 1 extends past the page or overlaps another element";
+    let overlap = "corrupt database page 2 at offset 8192: bbolt page element 1 extends past the page or overlaps another element";
     assert_error_after_overwrite(2, 16 + 12, &[0xdd, 5], overlap);
     assert_error_after_overwrite(
         2,
         16 + 8,
         &[0],
-        "corrupt database page 2 at offset 8192: key of element 0 is out of order, empty or too long",
+        "corrupt database page 2 at offset 8192: key of bbolt page element 0 is out of order, empty or too long",
     );
     assert_error_after_overwrite(
         2,
         48,
         &[1],
-        "corrupt database page 2 at offset 8192: key of element 1 is out of order, empty or too long",
+        "corrupt database page 2 at offset 8192: key of bbolt page element 1 is out of order, empty or too long",
     );
-    let twice = "corrupt database page 2 at offset 8192: key of element 1 is out of order, empty or too long";
+    let twice = "corrupt database page 2 at offset 8192: key of bbolt page element 1 is out of order, empty or too long";
     assert_error_after_overwrite(2, 48 + 1508 + 7, &[0], twice);
-    let nested = "corrupt database page 2 at offset 8192: element 0 is an unexpected nested bucket or a key outside any bucket";
+    let nested = "corrupt database page 2 at offset 8192: bbolt page element 0 is an unexpected nested bucket or a key outside any bucket";
     assert_error_after_overwrite(2, 16, &[1], nested);
 }
 
 #[test]
 fn bolt_reader_reports_bad_child_pointers_in_branch_pages() {
     let at = 16 + 16 + 8;
-    let outside = "corrupt database page 5 at offset 20480: child pointer refers to page 7, which is outside of the file";
+    let outside = "corrupt database page 5 at offset 20480: bbolt child pointer refers to page 7, which is outside of the file's data pages";
     assert_error_after_overwrite(5, at, &[7], outside);
-    let meta = "corrupt database page 5 at offset 20480: child pointer refers to page 1, which is outside of the file";
+    let meta = "corrupt database page 5 at offset 20480: bbolt child pointer refers to page 1, which is outside of the file's data pages";
     assert_error_after_overwrite(5, at, &[1], meta);
-    let cycle = "corrupt database page 5 at offset 20480: child pointer refers to page 5, which forms a cycle";
+    let cycle = "corrupt database page 5 at offset 20480: bbolt child pointer refers to page 5, which forms a cycle";
     assert_error_after_overwrite(5, at, &[5], cycle);
     // The branch page points to the same child twice, so the child's keys are below the second element's key.
     assert_error_after_overwrite(
         5,
         at,
         &[2],
-        "corrupt database page 2 at offset 8192: key of element 0 is out of order, empty or too long",
+        "corrupt database page 2 at offset 8192: key of bbolt page element 0 is out of order, empty or too long",
     );
     // The branch page points to a later leaf too early, so the leaf's keys are not below the next element's
     // key.
@@ -100,7 +100,7 @@ fn bolt_reader_reports_bad_child_pointers_in_branch_pages() {
         5,
         at - 16,
         &[3],
-        "corrupt database page 3 at offset 12288: key of element 1 is out of order, empty or too long",
+        "corrupt database page 3 at offset 12288: key of bbolt page element 1 is out of order, empty or too long",
     );
     assert_error_after_overwrite(
         5,
@@ -109,7 +109,7 @@ fn bolt_reader_reports_bad_child_pointers_in_branch_pages() {
         "corrupt database page 5 at offset 20480: invalid element count 0 in the page header",
     );
     // A leaf whose overflow pages would include its parent.
-    let into = "corrupt database page 5 at offset 20480: child pointer refers to page 4, which forms a cycle";
+    let into = "corrupt database page 5 at offset 20480: bbolt child pointer refers to page 4, which forms a cycle";
     assert_error_after_overwrite(4, 12, &[2], into);
 }
 
@@ -119,7 +119,7 @@ fn corrupt_bucket_entries_are_reported() {
         6,
         16,
         &[0],
-        "corrupt database page 6 at offset 24576: element 0 is an unexpected nested bucket or a key outside any bucket",
+        "corrupt database page 6 at offset 24576: bbolt page element 0 is an unexpected nested bucket or a key outside any bucket",
     );
     assert_error_after_overwrite(
         6,
@@ -128,12 +128,12 @@ fn corrupt_bucket_entries_are_reported() {
         "corrupt database page 6 at offset 24576: element 0 is not a valid bbolt bucket",
     );
     let root = 16 + 2 * 16 + 6;
-    let outside = "corrupt database page 6 at offset 24576: child pointer refers to page 7, which is outside of the file";
+    let outside = "corrupt database page 6 at offset 24576: bbolt child pointer refers to page 7, which is outside of the file's data pages";
     assert_error_after_overwrite(6, root, &[7], outside);
     let inline = root + 16 + 6 + 16;
     let kind = "corrupt database page 6 at offset 24576: unexpected bbolt page type, flags 0x1";
     assert_error_after_overwrite(6, inline + 8, &[1, 0, 0, 0], kind);
-    let element = "corrupt database page 6 at offset 24576: element 1 extends past the page or overlaps another element";
+    let element = "corrupt database page 6 at offset 24576: bbolt page element 1 extends past the page or overlaps another element";
     assert_error_after_overwrite(6, inline + 16 + 16 + 12, &[2], element);
 }
 
@@ -174,7 +174,7 @@ fn corrupt_meta_pages_are_reported() {
     check(&|file| replace_meta(file, 4096, u64::MAX, 2), &endless);
     let mut file = sample_file();
     replace_meta(&mut file, 4096, 7, 7);
-    let outside = "corrupt database page 0 at offset 0: child pointer refers to page 7, which is outside of the file";
+    let outside = "corrupt database page 0 at offset 0: bbolt child pointer refers to page 7, which is outside of the file's data pages";
     assert_eq!(read_file(&file).unwrap_err().to_string(), outside);
 }
 
@@ -214,7 +214,7 @@ fn bolt_reader_rejects_oversized_keys() {
     let text = read_file(&file).unwrap_err().to_string();
     assert_eq!(
         text,
-        "corrupt database page 2 at offset 8192: key of element 0 is out of order, empty or too long"
+        "corrupt database page 2 at offset 8192: key of bbolt page element 0 is out of order, empty or too long"
     );
 }
 
