@@ -149,7 +149,7 @@ fn startup_errors_mention_their_cause_once() {
 }
 
 #[test]
-fn file_size_limit_is_reported_at_startup() {
+fn startup_fails_with_a_hint_when_file_size_limit_is_too_low() {
     let Some(server) = SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]) else {
         return;
     };

@@ -110,7 +110,7 @@ fn proxies_skip_a_dead_endpoint_and_return_to_it() {
 }
 
 #[test]
-fn shared_watch_fails_over_to_a_synced_endpoint() {
+fn shared_watch_fails_over_to_endpoint_discovered_by_auto_sync() {
     let mut cluster =
         TestCluster::start(&[ServerUnderTest::Kvorum; 3], &[]).expect("Kvorum is built");
     let (proxy, port) = start_proxy(

@@ -116,7 +116,7 @@ fn snapshot_save_to_file_descriptor_writes_only_snapshot_bytes() {
         };
         assert_restorable_snapshot(&folder, &stdout);
     }
-    // Existing content is kept, and later output is appended.
+    // Saving a snapshot to a redirected descriptor keeps what the shell writes before and after it.
     let line = "(echo before; $save stdout; echo behind) > file 2>/dev/null; cat file";
     let around = run_shell_line(&server, &folder, line).stdout;
     let inner = around.strip_prefix(b"before\n");
