@@ -117,6 +117,8 @@ impl Store {
         });
         if finished.is_none() {
             self.passes.push_front(pass);
+        } else {
+            self.view.index.free_outdated_leaves();
         }
         self.counts.compacted_records += removed;
         Ok(CompactionStepResult {

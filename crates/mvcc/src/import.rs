@@ -78,8 +78,7 @@ impl Store {
             self.seal_if_full();
             self.view.current = at.main;
         }
-        let before = self.newest_change(record.key());
-        self.append_record(record, before);
+        self.append_record(record.key(), |_, _| record.clone());
         Ok(())
     }
 

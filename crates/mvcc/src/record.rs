@@ -399,8 +399,7 @@ fn split_key_field(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
 fn put_bytes_field(number: u32, parts: &[&[u8]], out: &mut BytesMut) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     if length > 0 {
-        encode_key(number, WireType::LengthDelimited, out);
-        encode_varint(length as u64, out);
+        put_tag_and_varint(number, WireType::LengthDelimited, length as u64, out);
         parts.iter().for_each(|part| out.put_slice(part));
     }
 }
@@ -408,9 +407,17 @@ fn put_bytes_field(number: u32, parts: &[&[u8]], out: &mut BytesMut) {
 /// Writes a protobuf varint field, unless its value is zero.
 fn put_varint_field(number: u32, value: i64, out: &mut BytesMut) {
     if value != 0 {
-        encode_key(number, WireType::Varint, out);
-        encode_varint(value as u64, out);
+        put_tag_and_varint(number, WireType::Varint, value as u64, out);
     }
+}
+
+/// Encodes on the stack first, because `BytesMut` is slow to append single bytes.
+fn put_tag_and_varint(number: u32, wire: WireType, value: u64, out: &mut BytesMut) {
+    let mut buffer = [0; TAG_BYTES + 10];
+    let mut free = &mut buffer[..];
+    encode_key(number, wire, &mut free);
+    encode_varint(value, &mut free);
+    out.extend_from_slice(&buffer[..TAG_BYTES + encoded_len_varint(value)]);
 }
 
 fn bytes_field_len(length: usize) -> usize {

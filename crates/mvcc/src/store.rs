@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 use kvorum_storage::segment::SegmentId;
 
 use crate::compaction_pass::CompactionPass;
-use crate::index::KeyHistory;
+use crate::index::AppendedChange;
 use crate::record_arena::RecordArena;
 use crate::segment_tracker::{LiveDataSize, SegmentTracker};
 use crate::size::STORE_BASE_BYTES;
@@ -78,19 +78,21 @@ impl Store {
         self.counts = before;
     }
 
-    /// Returns the key's newest change, which may be a tombstone.
-    pub(crate) fn newest_change(&self, key: &[u8]) -> Option<ChangeMeta> {
-        self.view.index.history(key).map(KeyHistory::newest)
-    }
-
-    /// Appends a record to the index and the log. `previous` is the key's newest change so far.
-    pub(crate) fn append_record(&mut self, record: KvRecord, previous: Option<ChangeMeta>) {
-        let change = record.change_meta();
-        let view = &mut self.view;
-        match previous {
-            Some(_) => view.index.append_change(record.key(), change),
-            None => view.index.insert_new_key(record.key(), change),
-        }
+    /// Appends a record to the index and the log, and returns it. `make_record` gets the key's previous change,
+    /// which may be a tombstone.
+    pub(crate) fn append_record(
+        &mut self,
+        key: &[u8],
+        mut make_record: impl FnMut(Option<ChangeMeta>, &mut RecordArena) -> KvRecord,
+    ) -> KvRecord {
+        let (view, arena) = (&mut self.view, &mut self.record_arena);
+        let AppendedChange {
+            record,
+            change,
+            previous,
+        } = view
+            .index
+            .append_change(key, |previous| make_record(previous, arena));
         // Compacting past this record frees the previous put and, if it is a tombstone, the record itself.
         let mut frees_bytes = previous
             .filter(|previous| !previous.is_tombstone())
@@ -101,7 +103,8 @@ impl Store {
         view.sizes.grow(change.quota_bytes());
         self.segments
             .add_record_to_active_run_size(&change, record.encoded().len());
-        view.log.append(record, frees_bytes);
+        view.log.append(record.clone(), frees_bytes);
+        record
     }
 
     /// Panics if an invariant is violated or a segment is corrupt. Reads everything, so it is meant for tests

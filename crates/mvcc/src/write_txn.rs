@@ -46,30 +46,25 @@ impl WriteTxn<'_> {
         self.store.view.current
     }
 
-    /// Writes a pair and returns its record. A `lease` of 0 means no lease.
-    pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> KvRecord {
+    /// Writes a pair and returns the lease that the key had before. Lease 0 means no lease.
+    pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> LeaseId {
         let at = self.allocate_change_revision();
-        let before = self.store.newest_change(key);
-        let (create, version) = match &before {
-            Some(before) if !before.is_tombstone() => {
-                (before.create_revision(), before.version() + 1)
-            }
-            _ => (at.main, 1),
-        };
-        let record = KvRecord::new_put(
-            key,
-            value,
-            lease,
-            create,
-            at,
-            version,
-            &mut self.store.record_arena,
-        );
+        let mut previous_lease = LeaseId(0);
+        let record = self.store.append_record(key, |before, arena| {
+            let (create, version) = match before {
+                Some(before) if !before.is_tombstone() => {
+                    previous_lease = before.lease();
+                    (before.create_revision(), before.version() + 1)
+                }
+                _ => (at.main, 1),
+            };
+            KvRecord::new_put(key, value, lease, create, at, version, arena)
+        });
         self.operations += 1;
         self.store.counts.puts += 1;
         self.store.counts.put_bytes += (key.len() + value.len()) as u64;
-        self.append_record_and_event(record.clone(), before);
-        record
+        self.events.push(KeyEvent { record });
+        previous_lease
     }
 
     /// Deletes the keys of an interval in ascending order and returns their metadata. Callers that need the
@@ -81,10 +76,12 @@ impl WriteTxn<'_> {
         let deleted: Vec<_> = deleted
             .map(|(key, change)| (key.to_bytes(), change))
             .collect();
-        for (key, before) in &deleted {
+        for (key, _) in &deleted {
             let at = self.allocate_change_revision();
-            let tombstone = KvRecord::tombstone(key, at, &mut self.store.record_arena);
-            self.append_record_and_event(tombstone, Some(*before));
+            let record = self
+                .store
+                .append_record(key, |_, arena| KvRecord::tombstone(key, at, arena));
+            self.events.push(KeyEvent { record });
         }
         deleted
     }
@@ -128,11 +125,6 @@ impl WriteTxn<'_> {
             main: self.store.view.current,
             sub: self.events.len() as i64,
         }
-    }
-
-    fn append_record_and_event(&mut self, record: KvRecord, before: Option<ChangeMeta>) {
-        self.store.append_record(record.clone(), before);
-        self.events.push(KeyEvent { record });
     }
 }
 

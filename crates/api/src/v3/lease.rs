@@ -94,7 +94,7 @@ pub(super) fn time_to_live(
         member.inspect_core(move |core, _| {
             let grant = core.applied_state().grants().lease(id);
             let keys = grant
-                .map(|grant| grant.keys().cloned().collect())
+                .map(|grant| grant.keys().map(Bytes::copy_from_slice).collect())
                 .unwrap_or_default();
             reply.compute_and_send_in_caller_task(move || respond(ttl, keys));
         });

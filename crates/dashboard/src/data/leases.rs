@@ -59,7 +59,11 @@ pub(crate) async fn list(
     let grants: Vec<_> = read_lease_table_on_core_thread(viewer, move |grants| {
         let found = page.into_iter().filter_map(|id| {
             let grant = grants.lease(id)?;
-            let keys: Vec<Bytes> = grant.keys().take(LEASE_KEYS_MAX + 1).cloned().collect();
+            let keys: Vec<Bytes> = grant
+                .keys()
+                .take(LEASE_KEYS_MAX + 1)
+                .map(Bytes::copy_from_slice)
+                .collect();
             Some((id, grant.ttl_seconds, keys))
         });
         found.collect()
@@ -119,7 +123,7 @@ fn leased_keys_up_to_search_limit(grants: &LeaseTable) -> Vec<(LeaseId, Bytes)> 
             grant
                 .keys()
                 .take(LEASE_KEYS_MAX)
-                .map(move |key| (id, key.clone()))
+                .map(move |key| (id, Bytes::copy_from_slice(key)))
         })
         .collect()
 }

@@ -106,7 +106,7 @@ fn rebuild_lease_table(imported: &BackendMetadata, store: &Store) -> LeaseTable 
     if !grants.is_empty() {
         for (key, pair) in store.view().live_keys(&Interval::all()) {
             if pair.lease() != LeaseId(0) {
-                grants.attach(&key.to_slice(), pair.lease());
+                grants.move_key(&key.to_slice(), LeaseId(0), pair.lease());
             }
         }
     }

@@ -5,6 +5,7 @@
 //!
 //! Source: etcd v3.7.1 server/lease/lessor.go (Grant, Revoke, Checkpoint).
 
+use bytes::Bytes;
 use kvorum_mvcc::Interval;
 use kvorum_proto::etcdserverpb::{LeaseCheckpointRequest, LeaseGrantRequest};
 use kvorum_proto::ids::LeaseId;
@@ -43,10 +44,10 @@ pub(super) fn revoke(
     id: LeaseId,
     effects: &mut Vec<ApplyEffect>,
 ) -> Result<ApplyResponse, NoResponse> {
-    let keys = state.grants.revoke(id).ok_or(RequestError::LeaseNotFound)?;
+    let lease = state.grants.revoke(id).ok_or(RequestError::LeaseNotFound)?;
     let ((), events) = state.with_write_txn(|writer| {
-        for key in keys {
-            writer.delete_range(&Interval::single(key));
+        for key in lease.keys() {
+            writer.delete_range(&Interval::single(Bytes::copy_from_slice(key)));
         }
     });
     effects.extend(events.map(ApplyEffect::Events));

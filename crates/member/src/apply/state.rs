@@ -72,7 +72,6 @@ impl ReplicatedState {
     /// Panics if an invariant is violated. Does a full scan.
     pub(super) fn check_invariants(&self) {
         self.store.check_invariants();
-        self.grants.check_invariants();
         let view = self.store.view();
         let all = Interval::all();
         let attached: Vec<_> = self

@@ -39,8 +39,8 @@ impl<'a> KvWriter<'a> {
 
     /// Writes a key and attaches it to `lease` (0 for none).
     pub(super) fn put(&mut self, key: &Bytes, value: &[u8], lease: LeaseId) {
-        self.txn.put(key, value, lease);
-        self.grants.attach(key, lease);
+        let previous = self.txn.put(key, value, lease);
+        self.grants.move_key(key, previous, lease);
     }
 
     /// Returns the number of deleted keys.
@@ -48,7 +48,7 @@ impl<'a> KvWriter<'a> {
         let deleted = self.txn.delete_range(interval);
         for (key, change) in &deleted {
             if change.lease() != LeaseId(0) {
-                self.grants.detach(key);
+                self.grants.move_key(key, change.lease(), LeaseId(0));
             }
         }
         deleted.len()

@@ -36,6 +36,7 @@ use kvorum_proto::ids::{LeaseId, Moment};
 use super::messages::{
     LeadershipCheckId, LeaseInput, LeaseOutput, LeaseRequestToken, RestoredLease,
 };
+use super::timer::{LeaseTimer, NEVER};
 use super::ttl_seconds_min;
 
 /// Interval between checks for expired leases.
@@ -55,44 +56,6 @@ const CHECKPOINTS_PER_ENTRY_MAX: usize = 1_000;
 const SPREAD_LEASES_MIN: usize = 1_000;
 /// Maximum lease expiries per second after a new leader has spread them out.
 const SPREAD_PER_SECOND_MAX: usize = 750;
-
-#[derive(Clone, Copy, Debug)]
-struct LeaseTimer {
-    ttl_seconds: i64,
-    remaining_seconds: i64,
-    /// When the lease expires; [`NEVER`] unless this member is the leader.
-    expiry: Moment,
-    /// When clearing the lease's TTL checkpoint was last proposed.
-    clear_proposed_at: Option<Moment>,
-    /// When the remaining TTL is next checkpointed; [`NEVER`] if not scheduled.
-    next_checkpoint: Moment,
-    /// This leader has proposed a TTL checkpoint for the lease, which may not be applied yet.
-    checkpoint_proposed: bool,
-    /// The number of this leader's unapplied proposals to clear the lease's TTL checkpoint.
-    clears_in_flight: u32,
-}
-
-impl LeaseTimer {
-    fn new(ttl_seconds: i64, remaining_seconds: i64, end: Moment) -> Self {
-        Self {
-            ttl_seconds,
-            remaining_seconds,
-            expiry: end,
-            clear_proposed_at: None,
-            next_checkpoint: NEVER,
-            checkpoint_proposed: false,
-            clears_in_flight: 0,
-        }
-    }
-
-    /// The lease TTL that a new leader would start from.
-    fn checkpointed_or_granted_ttl_seconds(&self) -> i64 {
-        match self.remaining_seconds {
-            0 => self.ttl_seconds,
-            remaining => remaining,
-        }
-    }
-}
 
 /// A keep-alive that waits for a quorum to confirm leadership.
 #[derive(Clone, Copy, Debug)]
@@ -114,8 +77,6 @@ pub struct LeaseCounters {
     pub expired: u64,
 }
 
-const NEVER: Moment = Moment(Duration::MAX);
-
 /// Tracks when each lease expires.
 ///
 /// Invariants:
@@ -123,7 +84,7 @@ const NEVER: Moment = Moment(Duration::MAX);
 /// - Each lease is in exactly one of `expiries`, `expired` and `in_flight`; the last two hold only expired
 ///   leases.
 /// - `waiting` and `waits_for` mirror each other and refer to existing leases.
-/// - `checkpoint_schedule` has every lease with a `next_checkpoint`.
+/// - `checkpoint_schedule` has every lease whose TTL checkpoint is scheduled.
 /// - On a non-leader, all of these are empty except `expiries`.
 #[derive(Debug)]
 pub struct LeaseDeadlines {
@@ -231,7 +192,7 @@ impl LeaseDeadlines {
         let clear = self
             .clearing
             .iter()
-            .filter_map(|id| self.leases[id].clear_proposed_at)
+            .filter_map(|id| self.leases[id].checkpoint().clear_proposed_at)
             .min();
         let clear = clear.map(|proposed| proposed + REVOKE_RETRY);
         let checkpoint = self.checkpoint_schedule.first().map(|(due, _)| *due);
@@ -295,7 +256,7 @@ impl LeaseDeadlines {
         let is_due = |(due, id): &(Moment, LeaseId)| {
             self.leases
                 .get(id)
-                .is_some_and(|lease| lease.next_checkpoint == *due)
+                .is_some_and(|lease| lease.checkpoint().next_due == *due)
         };
         assert!(
             self.checkpoint_schedule.iter().all(is_due),
@@ -339,7 +300,7 @@ impl LeaseDeadlines {
         }
         self.clearing.remove(&id);
         self.checkpoint_schedule
-            .remove(&(lease.next_checkpoint, id));
+            .remove(&(lease.checkpoint().next_due, id));
         self.respond_to_waiting_keep_alives(id, 0);
         self.propose_revokes(now);
     }
@@ -348,12 +309,13 @@ impl LeaseDeadlines {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
-        lease.remaining_seconds = remaining_seconds;
+        lease.checkpoint_mut().remaining_seconds = remaining_seconds;
         if remaining_seconds == 0 {
-            lease.clears_in_flight = lease.clears_in_flight.saturating_sub(1);
-            lease.checkpoint_proposed = false;
+            lease.checkpoint_mut().clears_in_flight =
+                lease.checkpoint().clears_in_flight.saturating_sub(1);
+            lease.checkpoint_mut().is_proposed = false;
         }
-        if remaining_seconds > 0 || lease.clear_proposed_at.take().is_none() {
+        if remaining_seconds > 0 || lease.checkpoint_mut().clear_proposed_at.take().is_none() {
             return;
         }
         self.clearing.remove(&id);
@@ -381,7 +343,7 @@ impl LeaseDeadlines {
             .leases
             .iter()
             .map(|(id, lease)| {
-                let remaining = match lease.remaining_seconds {
+                let remaining = match lease.checkpoint().remaining_seconds {
                     0 => self.ttl_with_minimum(lease.ttl_seconds),
                     remaining => seconds_to_duration(remaining),
                 };
@@ -421,7 +383,11 @@ impl LeaseDeadlines {
         self.in_flight.clear();
         self.checkpoint_schedule.clear();
         for lease in self.leases.values_mut() {
-            *lease = LeaseTimer::new(lease.ttl_seconds, lease.remaining_seconds, NEVER);
+            *lease = LeaseTimer::new(
+                lease.ttl_seconds,
+                lease.checkpoint().remaining_seconds,
+                NEVER,
+            );
         }
         self.expiries = self.leases.keys().map(|id| (NEVER, *id)).collect();
     }
@@ -478,11 +444,11 @@ impl LeaseDeadlines {
         if lease.expiry <= now {
             return;
         }
-        if lease.remaining_seconds == 0 && !lease.checkpoint_proposed {
+        if lease.checkpoint().remaining_seconds == 0 && !lease.checkpoint().is_proposed {
             self.renew(arrived, id);
-        } else if lease.clear_proposed_at.is_none() {
-            lease.clear_proposed_at = Some(now);
-            lease.clears_in_flight += 1;
+        } else if lease.checkpoint().clear_proposed_at.is_none() {
+            lease.checkpoint_mut().clear_proposed_at = Some(now);
+            lease.checkpoint_mut().clears_in_flight += 1;
             self.clearing.insert(id);
             self.outputs.push_back(LeaseOutput::ClearCheckpoint(id));
         }
@@ -531,9 +497,14 @@ impl LeaseDeadlines {
             let Some(lease) = self.leases.get_mut(id) else {
                 continue;
             };
-            if lease.clear_proposed_at.as_ref().is_some_and(is_late) {
-                lease.clear_proposed_at = Some(now);
-                lease.clears_in_flight += 1;
+            if lease
+                .checkpoint()
+                .clear_proposed_at
+                .as_ref()
+                .is_some_and(is_late)
+            {
+                lease.checkpoint_mut().clear_proposed_at = Some(now);
+                lease.checkpoint_mut().clears_in_flight += 1;
                 self.outputs.push_back(LeaseOutput::ClearCheckpoint(*id));
             }
         }
@@ -549,9 +520,10 @@ impl LeaseDeadlines {
         };
         if seconds_to_duration(lease.checkpointed_or_granted_ttl_seconds()) > interval {
             self.checkpoint_schedule
-                .remove(&(lease.next_checkpoint, id));
-            lease.next_checkpoint = now + interval;
-            self.checkpoint_schedule.insert((lease.next_checkpoint, id));
+                .remove(&(lease.checkpoint().next_due, id));
+            lease.checkpoint_mut().next_due = now + interval;
+            self.checkpoint_schedule
+                .insert((lease.checkpoint().next_due, id));
         }
     }
 
@@ -569,19 +541,20 @@ impl LeaseDeadlines {
             let Some(lease) = self.leases.get_mut(&id) else {
                 continue;
             };
-            lease.next_checkpoint = NEVER;
+            lease.checkpoint_mut().next_due = NEVER;
             let left = lease.expiry.since(now);
             if left.is_zero() {
                 continue;
             }
             if left > interval {
-                lease.next_checkpoint = now + interval;
-                self.checkpoint_schedule.insert((lease.next_checkpoint, id));
+                lease.checkpoint_mut().next_due = now + interval;
+                self.checkpoint_schedule
+                    .insert((lease.checkpoint().next_due, id));
             }
             // Round up, so that the next leader does not expire the lease early.
             let remaining_ttl = i64::try_from(left.as_secs_f64().ceil() as u64).unwrap_or(i64::MAX);
-            if lease.clears_in_flight == 0 && remaining_ttl < lease.ttl_seconds {
-                lease.checkpoint_proposed = true;
+            if lease.checkpoint().clears_in_flight == 0 && remaining_ttl < lease.ttl_seconds {
+                lease.checkpoint_mut().is_proposed = true;
                 checkpoints.push((id, remaining_ttl));
             }
         }

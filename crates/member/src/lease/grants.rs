@@ -1,10 +1,10 @@
 //! The replicated lease state: which leases exist and which keys are attached to them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use kvorum_proto::ids::LeaseId;
 
+use super::attached_keys::AttachedKeys;
 use super::messages::{LeaseInput, RestoredLease};
 
 /// A granted lease and its attached keys.
@@ -14,23 +14,22 @@ pub struct StoredLease {
     pub ttl_seconds: i64,
     /// The last checkpointed remaining TTL; 0 means no checkpoint, so the full TTL applies.
     pub remaining_seconds: i64,
-    keys: BTreeSet<Bytes>,
+    keys: AttachedKeys,
 }
 
 impl StoredLease {
     /// The attached keys, in ascending order.
-    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.keys.iter()
     }
 }
 
 /// All leases and their attached keys.
 ///
-/// Invariant: `lease_by_key` is the exact inverse of the leases' key sets, so a key has at most one lease.
+/// The reverse mapping is in the key index, which records each key's lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseTable {
     leases: BTreeMap<LeaseId, StoredLease>,
-    lease_by_key: BTreeMap<Bytes, LeaseId>,
 }
 
 impl LeaseTable {
@@ -92,53 +91,21 @@ impl LeaseTable {
             .is_some()
     }
 
-    /// Removes a lease and returns its keys, which the caller must delete.
-    pub fn revoke(&mut self, id: LeaseId) -> Option<BTreeSet<Bytes>> {
-        let keys = self.leases.remove(&id)?.keys;
-        for key in &keys {
-            self.lease_by_key.remove(key);
-        }
-        Some(keys)
+    /// Removes a lease and returns it. The caller must delete its keys.
+    pub fn revoke(&mut self, id: LeaseId) -> Option<StoredLease> {
+        self.leases.remove(&id)
     }
 
-    /// Attaches a key to a lease (0 for none), detaching it from its previous one.
-    pub fn attach(&mut self, key: &[u8], id: LeaseId) {
-        if self.lease_by_key.get(key) == Some(&id) {
-            return;
+    /// Moves a key from its `previous` lease to the `new` one. Lease 0 means none.
+    pub fn move_key(&mut self, key: &[u8], previous: LeaseId, new: LeaseId) {
+        if previous != new
+            && let Some(lease) = self.leases.get_mut(&previous)
+        {
+            lease.keys.remove(key);
         }
-        self.detach(key);
-        if let Some(grant) = self.leases.get_mut(&id) {
-            // Copy, because a slice would keep the whole log entry alive.
-            let key = Bytes::copy_from_slice(key);
-            grant.keys.insert(key.clone());
-            self.lease_by_key.insert(key, id);
+        if let Some(lease) = self.leases.get_mut(&new) {
+            lease.keys.insert(key);
         }
-    }
-
-    /// Detaches a key from its lease, if any.
-    pub fn detach(&mut self, key: &[u8]) {
-        let grant = self
-            .lease_by_key
-            .remove(key)
-            .and_then(|id| self.leases.get_mut(&id));
-        if let Some(grant) = grant {
-            grant.keys.remove(key);
-        }
-    }
-
-    /// Panics when the invariant of this type is broken.
-    pub fn check_invariants(&self) {
-        let held = self
-            .iter()
-            .flat_map(|(id, grant)| grant.keys().map(move |key| (key, id)));
-        let mut held: Vec<_> = held.collect();
-        held.sort_unstable();
-        let holders: Vec<_> = self
-            .lease_by_key
-            .iter()
-            .map(|(key, id)| (key, *id))
-            .collect();
-        assert_eq!(held, holders, "key-to-lease index is out of sync");
     }
 }
 
@@ -146,37 +113,33 @@ impl LeaseTable {
 mod tests {
     use super::*;
 
-    fn key(text: &'static str) -> Bytes {
-        Bytes::from_static(text.as_bytes())
-    }
+    const NONE: LeaseId = LeaseId(0);
 
     #[test]
     fn key_is_attached_to_lease_of_last_write() {
         let mut grants = LeaseTable::new();
-        let (a, b, none) = (LeaseId(1), LeaseId(-2), LeaseId(0));
+        let (a, b) = (LeaseId(1), LeaseId(-2));
         assert!(grants.grant(a, 10) && grants.grant(b, 10) && !grants.grant(a, 20));
-        for (lease, on_a, on_b) in [(a, 1, 0), (a, 1, 0), (b, 0, 1), (none, 0, 0), (b, 0, 1)] {
-            grants.attach(&key("k"), lease);
-            grants.check_invariants();
+        let mut previous = NONE;
+        for (lease, on_a, on_b) in [(a, 1, 0), (a, 1, 0), (b, 0, 1), (NONE, 0, 0), (b, 0, 1)] {
+            grants.move_key(b"k", previous, lease);
+            grants.move_key(b"unknown", lease, NONE);
+            previous = lease;
             let count = |id| grants.lease(id).unwrap().keys().count();
             assert_eq!((count(a), count(b)), (on_a, on_b));
         }
-        grants.detach(&key("k"));
-        grants.detach(&key("unknown"));
-        grants.check_invariants();
-        assert_eq!(grants.revoke(b), Some(BTreeSet::new()));
     }
 
     #[test]
-    fn lease_revoke_returns_sorted_keys_and_detaches_them() {
+    fn lease_revoke_returns_attached_keys_in_sorted_order() {
         let mut grants = LeaseTable::new();
         grants.grant(LeaseId(7), 5);
-        for text in ["b", "a", "c"] {
-            grants.attach(&key(text), LeaseId(7));
+        for key in [b"b", b"a", b"d", b"c", b"a"] {
+            grants.move_key(key, NONE, LeaseId(7));
         }
-        let keys: Vec<_> = grants.revoke(LeaseId(7)).unwrap().into_iter().collect();
-        assert_eq!(keys, [key("a"), key("b"), key("c")]);
-        grants.check_invariants();
+        grants.move_key(b"d", LeaseId(7), NONE);
+        let revoked = grants.revoke(LeaseId(7)).unwrap();
+        assert_eq!(Vec::from_iter(revoked.keys()), [b"a", b"b", b"c"]);
         assert_eq!(grants.revoke(LeaseId(7)), None);
         assert!(!grants.set_remaining_ttl(LeaseId(7), 1));
         assert!(grants.is_empty());

@@ -8,9 +8,11 @@
 //! A lease lives at least its TTL after the last acknowledged keep-alive. It may expire late, because a new
 //! leader resets TTLs, but never early.
 
+mod attached_keys;
 mod deadlines;
 mod grants;
 mod messages;
+mod timer;
 
 pub use deadlines::{
     CHECK_INTERVAL, EXPIRED_PER_CHECK_MAX, LeaseCounters, LeaseDeadlines, REVOKE_RETRY,

@@ -97,6 +97,10 @@ impl<K: Ord + Copy + Debug> KeyList for Vec<K> {
     }
 
     fn search(&self, key: &K) -> Result<usize, usize> {
+        // Revisions are appended in order, so most searches end here.
+        if self.last().is_some_and(|last| last < key) {
+            return Err(self.len());
+        }
         self.binary_search(key)
     }
 

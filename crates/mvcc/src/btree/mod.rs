@@ -23,6 +23,7 @@ mod keys;
 mod load;
 mod node;
 mod node_pool;
+mod outdated_leaves;
 mod packed;
 
 use std::ops::{AddAssign, Bound, SubAssign};
@@ -52,6 +53,17 @@ pub(crate) trait Weighted {
 
     /// The weight of one entry, in a unit the owner of the tree chooses; never negative.
     fn weight(&self) -> i64;
+
+    /// Whether a clone of the value updates a reference count.
+    fn is_reference_counted(&self) -> bool {
+        false
+    }
+
+    /// Whether `other` is an unmodified clone of this value. Must be cheaper than cloning, and may err towards
+    /// `false`.
+    fn is_clone_of(&self, _other: &Self) -> bool {
+        false
+    }
 }
 
 /// Entry count and total weight of a subtree or range. Negative when used as a delta.
@@ -168,6 +180,11 @@ impl<Ks: KeyList, V: Clone + Weighted> CowBTree<Ks, V> {
             }
         }
         removed
+    }
+
+    /// Frees the outdated leaves that were kept for reuse, and with them any removed values.
+    pub(crate) fn free_outdated_leaves(&mut self) {
+        self.node_pool.free_outdated_leaves();
     }
 
     /// Entries and weight of all keys before a bound: `Excluded(k)` leaves `k` out,

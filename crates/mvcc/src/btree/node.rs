@@ -401,7 +401,7 @@ impl<Ks: KeyList, V: Clone + Weighted> Leaf<Ks, V> {
                     entries: 1,
                     weight: value.weight(),
                 };
-                if Arc::get_mut(&mut self.keys).is_none() {
+                if Arc::strong_count(&self.keys) > 1 {
                     self.keys =
                         Arc::new(self.keys.clone_with_capacity(initial_leaf_capacity::<V>()));
                 }

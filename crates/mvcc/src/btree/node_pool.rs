@@ -12,6 +12,7 @@ use std::sync::Arc;
 use super::Weighted;
 use super::keys::{GROWTH_STEP, KeyList};
 use super::node::{BTreeNode, CHILDREN_MAX, ORDERED_LEAF_CAPACITY};
+use super::outdated_leaves::OutdatedLeaves;
 
 /// Maximum number of replaced nodes to track. Older ones are freed with their last view.
 const REPLACED_MAX: usize = 1024;
@@ -46,6 +47,7 @@ pub(super) struct NodePool<Ks: KeyList, V>(Option<Box<PooledNodes<Ks, V>>>);
 struct PooledNodes<Ks: KeyList, V> {
     /// Replaced nodes that a view may still share. Parents precede their children.
     replaced: VecDeque<Arc<BTreeNode<Ks, V>>>,
+    outdated: OutdatedLeaves<Ks, V>,
     /// Empty, unshared nodes by size class.
     free_leaves: [Vec<Arc<BTreeNode<Ks, V>>>; SIZE_CLASSES],
     free_inner: [Vec<Arc<BTreeNode<Ks, V>>>; SIZE_CLASSES],
@@ -68,6 +70,7 @@ impl<Ks: KeyList, V> Default for PooledNodes<Ks, V> {
     fn default() -> Self {
         PooledNodes {
             replaced: VecDeque::new(),
+            outdated: OutdatedLeaves::default(),
             free_leaves: [const { Vec::new() }; SIZE_CLASSES],
             free_inner: [const { Vec::new() }; SIZE_CLASSES],
         }
@@ -85,13 +88,20 @@ impl<Ks: KeyList, V: Clone + Weighted> NodePool<Ks, V> {
         }
     }
 
+    pub(super) fn free_outdated_leaves(&mut self) {
+        if let Some(nodes) = &mut self.0 {
+            nodes.replaced.clear();
+            nodes.outdated = OutdatedLeaves::default();
+        }
+    }
+
     /// Like `Arc::make_mut` for a tree node. A copied node gets capacity for `additional` more entries.
     pub(super) fn make_mut<'a>(
         &mut self,
         node: &'a mut Arc<BTreeNode<Ks, V>>,
         additional: usize,
     ) -> &'a mut BTreeNode<Ks, V> {
-        if Arc::get_mut(node).is_none() {
+        if Arc::strong_count(node) > 1 {
             let copy = self.copy_node(node, additional);
             let replaced = std::mem::replace(node, copy);
             if V::REUSES_NODES {
@@ -104,6 +114,11 @@ impl<Ks: KeyList, V: Clone + Weighted> NodePool<Ks, V> {
     }
 
     fn copy_node(&mut self, node: &BTreeNode<Ks, V>, additional: usize) -> Arc<BTreeNode<Ks, V>> {
+        if let (Some(nodes), BTreeNode::Leaf(leaf)) = (&mut self.0, node)
+            && let Some(copy) = nodes.outdated.take_updated_copy(leaf)
+        {
+            return copy;
+        }
         let size = size_class_ceil(node.capacity_for_copy(additional));
         let free = self
             .0
@@ -130,16 +145,15 @@ impl<Ks: KeyList, V: Clone + Weighted> PooledNodes<Ks, V> {
     /// Frees replaced nodes for reuse. Stops at the first that a view still shares, since all later ones were
     /// replaced after it.
     fn reclaim_unshared(&mut self) {
-        while let Some(front) = self.replaced.front_mut()
-            && let Some(node) = Arc::get_mut(front)
-        {
+        while let Some(node) = self.replaced.pop_front_if(|it| Arc::strong_count(it) == 1) {
+            let Some(mut node) = self.outdated.offer(node) else {
+                continue;
+            };
             // Clearing the node also releases its children, which come later in the queue.
-            node.clear();
+            Arc::get_mut(&mut node)
+                .expect("a reclaimed node is not shared")
+                .clear();
             let size = size_class_floor(node.capacity());
-            let node = self
-                .replaced
-                .pop_front()
-                .expect("the queue of replaced B-tree nodes must not be empty here");
             let free = self.free_list(&node, size);
             if free.len() < FREE_MAX {
                 free.push(node);

@@ -17,7 +17,7 @@
 //!   recomputed on a split.
 
 use std::borrow::Cow;
-use std::cmp::Ordering;
+use std::hint::select_unpredictable;
 
 use bytes::Bytes;
 
@@ -122,6 +122,13 @@ impl PackedKeys {
         &self.bytes[self.suffix_start(at)..self.ends[at] as usize]
     }
 
+    /// [`first_word`] of a suffix. Where possible, loads a whole word and masks the bytes of the next key.
+    fn first_word_of_suffix(&self, at: usize) -> u64 {
+        let (start, end) = (self.suffix_start(at), self.ends[at] as usize);
+        let bits = 8 * (end - start).min(8) as u32;
+        first_word(&self.bytes[start..]) & !u64::MAX.unbounded_shr(bits)
+    }
+
     fn keys(&self, range: std::ops::Range<usize>) -> impl Iterator<Item = KeyRef<'_>> + Clone {
         range.map(|at| self.key_at(at))
     }
@@ -159,14 +166,20 @@ impl KeyList for PackedKeys {
         let Some(suffix) = key.strip_prefix(prefix) else {
             return Err(if key < prefix { 0 } else { self.len() });
         };
+        let head = first_word(suffix);
+        let compare = |at| {
+            let by_head = self.first_word_of_suffix(at).cmp(&head);
+            by_head.then_with(|| self.suffix(at).cmp(suffix))
+        };
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low.midpoint(high);
-            match self.suffix(middle).cmp(suffix) {
-                Ordering::Less => low = middle + 1,
-                Ordering::Equal => return Ok(middle),
-                Ordering::Greater => high = middle,
+            let order = compare(middle);
+            if order.is_eq() {
+                return Ok(middle);
             }
+            low = select_unpredictable(order.is_lt(), middle + 1, low);
+            high = select_unpredictable(order.is_lt(), high, middle);
         }
         Err(low)
     }
@@ -259,6 +272,18 @@ impl KeyList for PackedKeys {
         first.truncate(common_prefix_len(&last, &first) + 1);
         first
     }
+}
+
+/// The first eight bytes as a number, padded with zeros. Unequal words order like their slices, which decides
+/// most comparisons without a call to `memcmp`.
+fn first_word(bytes: &[u8]) -> u64 {
+    if let Some(word) = bytes.first_chunk() {
+        return u64::from_be_bytes(*word);
+    }
+    let shifted = bytes.iter().enumerate();
+    shifted.fold(0, |word, (at, byte)| {
+        word | u64::from(*byte) << (56 - 8 * at)
+    })
 }
 
 fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {

@@ -70,6 +70,41 @@ pub(crate) enum KeyHistory {
     },
 }
 
+impl Weighted for KeyHistory {
+    fn weight(&self) -> i64 {
+        i64::from(!self.ends_with_tombstone())
+    }
+
+    fn is_reference_counted(&self) -> bool {
+        !matches!(self, Self::Inline { .. })
+    }
+
+    fn is_clone_of(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Array(changes, tail), Self::Array(other_changes, other_tail)) => {
+                Arc::ptr_eq(changes, other_changes) && tail == other_tail
+            }
+            (
+                Self::Chunked {
+                    older,
+                    buffer,
+                    slots,
+                },
+                Self::Chunked {
+                    older: other_older,
+                    buffer: other_buffer,
+                    slots: other_slots,
+                },
+            ) => {
+                Arc::ptr_eq(buffer, other_buffer)
+                    && slots == other_slots
+                    && older.as_ref().map(Arc::as_ptr) == other_older.as_ref().map(Arc::as_ptr)
+            }
+            _ => false,
+        }
+    }
+}
+
 type OlderChunks = CowBTree<Vec<Revision>, HistoryChunk>;
 
 impl Weighted for HistoryChunk {
@@ -81,7 +116,7 @@ impl Weighted for HistoryChunk {
 }
 
 /// Delta-encoded overwrites: same generation and lease, next version, sub revision 0.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct InlineDeltas {
     /// Each change's revision minus that of the previous change.
     revision_deltas: [u32; INLINE_DELTAS_MAX],

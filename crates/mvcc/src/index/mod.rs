@@ -8,7 +8,7 @@ mod history;
 
 use std::ops::Bound;
 
-use crate::btree::{BulkLoader, CowBTree, KeyRef, PackedKeys, Weighted};
+use crate::btree::{BulkLoader, CowBTree, KeyRef, PackedKeys};
 use crate::record::RecordSummary;
 use crate::{ChangeMeta, Interval, KvRecord, Revision};
 pub(crate) use history::KeyHistory;
@@ -19,14 +19,16 @@ pub(crate) struct KeyIndex {
     keys: CowBTree<PackedKeys, KeyHistory>,
 }
 
+/// A change that was added to the key index.
+pub(crate) struct AppendedChange {
+    pub(crate) record: KvRecord,
+    pub(crate) change: ChangeMeta,
+    /// The key's change before this one, which may be a tombstone.
+    pub(crate) previous: Option<ChangeMeta>,
+}
+
 /// Builds an index from sorted keys.
 pub(crate) type IndexLoader = BulkLoader<PackedKeys, KeyHistory>;
-
-impl Weighted for KeyHistory {
-    fn weight(&self) -> i64 {
-        i64::from(!self.ends_with_tombstone())
-    }
-}
 
 impl KeyIndex {
     pub(crate) fn from_loader(loader: IndexLoader) -> Self {
@@ -66,21 +68,36 @@ impl KeyIndex {
         self.keys.get(key)?.live_at(revision)
     }
 
-    /// Appends a change to the history of a key, which must already be in the index.
-    pub(crate) fn append_change(&mut self, key: &[u8], change: ChangeMeta) {
-        let pushed = self.keys.update(key, |history| history.push(change));
-        assert!(
-            pushed.is_some(),
-            "a key being updated must already be in the index"
-        );
+    /// Appends a change to a key's history. `make_record` gets the key's previous change, which may be a
+    /// tombstone.
+    pub(crate) fn append_change(
+        &mut self,
+        key: &[u8],
+        mut make_record: impl FnMut(Option<ChangeMeta>) -> KvRecord,
+    ) -> AppendedChange {
+        let mut change_after = |previous| {
+            let record = make_record(previous);
+            AppendedChange {
+                change: record.change_meta(),
+                record,
+                previous,
+            }
+        };
+        let existing = self.keys.update(key, |history| {
+            let appended = change_after(Some(history.newest()));
+            history.push(appended.change);
+            appended
+        });
+        existing.unwrap_or_else(|| {
+            let appended = change_after(None);
+            self.keys.insert(key, KeyHistory::new(appended.change));
+            appended
+        })
     }
 
-    pub(crate) fn insert_new_key(&mut self, key: &[u8], change: ChangeMeta) {
-        let before = self.keys.insert(key, KeyHistory::new(change));
-        assert!(
-            before.is_none(),
-            "a key being inserted must not be in the index yet"
-        );
+    /// Frees cached copies of index leaves, which keep compacted history alive.
+    pub(crate) fn free_outdated_leaves(&mut self) {
+        self.keys.free_outdated_leaves();
     }
 
     /// Removes a key's changes before `at`, or through `at` if `inclusive`. Removes the key if none remain.

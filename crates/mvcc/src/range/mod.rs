@@ -32,6 +32,9 @@ pub use pages::{RangePage, RangePageIter, RangeStreamError, STREAM_FIRST_CHUNK_K
 use reply::encoded_field_len;
 pub use reply::{RangeReply, RangeReplyChunks};
 
+/// A range that has returned this many bytes counts as a large list, and reads segment files ahead.
+const READ_AHEAD_AFTER_BYTES: usize = 256 << 10;
+
 /// A state that ranges can be read from: a view, or a transaction that sees its own writes.
 pub trait RangeSource {
     /// The view of the store that range requests read.
@@ -305,6 +308,9 @@ impl<'a> RangePlan<'a> {
             }
             bytes += self.content.response_bytes(&found.1);
             if bytes <= self.bytes_max {
+                if bytes > READ_AHEAD_AFTER_BYTES && fetched > 1 {
+                    view.log.prefetch_neighbours(&found.1);
+                }
                 records.push(self.content.load_record(view, &found)?);
             } else if !records.is_empty() {
                 records = SmallList::default();

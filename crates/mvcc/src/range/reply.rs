@@ -17,8 +17,11 @@ mod field {
 /// All field numbers are below 16, so tags take one byte.
 const TAG_BYTES: usize = 1;
 
-/// Target size of a response chunk. A larger pair becomes a chunk of its own.
+/// Target size of a response chunk.
 const CHUNK_BYTES: usize = 32 << 10;
+
+/// A pair of at least this size becomes a response chunk of its own, which saves a copy.
+const UNCOPIED_PAIR_BYTES_MIN: usize = 4 << 10;
 
 /// The result of a range request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,7 +132,7 @@ impl Iterator for RangeReplyChunks {
                 break;
             };
             put_pair_tag_and_length(&record, &mut self.buffer);
-            if record.encoded().len() >= CHUNK_BYTES {
+            if record.encoded().len() >= UNCOPIED_PAIR_BYTES_MIN {
                 self.large = Some(record.encoded().clone());
                 break;
             }

@@ -81,6 +81,19 @@ impl RecordLog {
         }
     }
 
+    /// Prefetches the part of the segment file around a large record, for a list that will probably need its
+    /// neighbours too.
+    pub(crate) fn prefetch_neighbours(&self, change: &ChangeMeta) {
+        /// Smaller records share a page with their neighbours anyway.
+        const RECORD_BYTES_MIN: u64 = 1 << 10;
+        let at = change.mod_revision();
+        if change.stored_bytes() >= RECORD_BYTES_MIN
+            && let Some(segment) = self.first_segment_from(at)
+        {
+            segment.prefetch_neighbours(at.into());
+        }
+    }
+
     /// Iterates over the records at or after `start`.
     pub(crate) fn iter_from(
         &self,

@@ -161,8 +161,10 @@ fn apply_to_store_and_model(
 ) {
     match op {
         TxnOp::Put { key, value, lease } => {
-            let record = txn.put(key, value, LeaseId(*lease));
+            let previous_lease = txn.put(key, value, LeaseId(*lease));
+            let record = txn.view().get(key).unwrap().unwrap();
             let before = model.pair_at(key, main);
+            assert_eq!(previous_lease.0, before.map_or(0, |before| before.lease));
             let expected = ModelChange {
                 main,
                 sub: *sub,

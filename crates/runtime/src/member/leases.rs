@@ -69,7 +69,7 @@ impl MemberHandle {
         let (sender, receiver) = oneshot::channel();
         self.inspect_core(move |core, _| {
             let grant = core.applied_state().grants().lease(id);
-            let keys = grant.map(|grant| grant.keys().cloned().collect());
+            let keys = grant.map(|grant| grant.keys().map(Bytes::copy_from_slice).collect());
             let _ = sender.send(keys.unwrap_or_default());
         });
         receiver.await.unwrap_or_default()

@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::encoded_len_varint;
 
-use super::keys::{KeyTableRow, KeyTableWriter};
+use super::keys::{KeyTableRow, KeyTableWriter, common_prefix_len};
 use super::layout::{self, RevisionTableWriter};
 use super::{SegmentEntry, SegmentId};
 
@@ -99,16 +99,9 @@ impl SegmentBuilder {
             .rows
             .first_main_revision()
             .expect("a segment must hold at least one change");
-        let key_bytes = &self.key_bytes;
-        let key = |(start, length, _): &(u32, u32, KeyTableRow)| {
-            let start = *start as usize;
-            &key_bytes[start..start + *length as usize]
-        };
-        // The sort is stable, so each key's changes stay in revision order.
-        self.keys.sort_by(|a, b| key(a).cmp(key(b)));
         let mut keys = KeyTableWriter::new(first);
-        for entry in &self.keys {
-            keys.push(key(entry), &entry.2);
+        for row in self.rows_in_key_order() {
+            keys.push(self.key_of_row(row), &self.keys[row].2);
         }
         let frames_end = self.file_bytes_before_tables();
         let keys = keys.finish();
@@ -116,5 +109,30 @@ impl SegmentBuilder {
             layout::encode_footer(self.id, frames_end, self.rows, &keys, self.stored_bytes);
         self.buffer.unsplit(footer);
         self.buffer.freeze()
+    }
+
+    fn key_of_row(&self, row: usize) -> &[u8] {
+        let (start, length, _) = self.keys[row];
+        &self.key_bytes[start as usize..][..length as usize]
+    }
+
+    /// Sorts the rows by key, then revision. The eight bytes after the common prefix are sorted as a number,
+    /// so whole keys are compared only where those are equal.
+    fn rows_in_key_order(&self) -> impl Iterator<Item = usize> {
+        let keys = || (0..self.keys.len()).map(|row| self.key_of_row(row));
+        let prefix = keys().reduce(|prefix, key| &prefix[..common_prefix_len(prefix, key)]);
+        let skipped = prefix.map_or(0, <[u8]>::len);
+        let word = |key: &[u8]| {
+            u64::from_be_bytes(std::array::from_fn(|at| {
+                *key.get(skipped + at).unwrap_or(&0)
+            }))
+        };
+        let mut rows: Vec<(u64, usize)> = keys().map(word).zip(0..).collect();
+        // Both sorts are stable, so each key's changes stay in revision order.
+        rows.sort_by_key(|(word, _)| *word);
+        for tied in rows.chunk_by_mut(|a, b| a.0 == b.0) {
+            tied.sort_by_key(|(_, row)| self.key_of_row(*row));
+        }
+        rows.into_iter().map(|(_, row)| row)
     }
 }

@@ -66,7 +66,7 @@ impl KeyTableWriter {
     }
 }
 
-fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
+pub(super) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 

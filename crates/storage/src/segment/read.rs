@@ -218,6 +218,14 @@ impl Segment {
         self.read_row(row).map(Some)
     }
 
+    /// Prefetches the block of the file that holds the change at `revision`, the first time it is asked for.
+    pub fn prefetch_neighbours(&self, revision: ChangeRevision) {
+        let row = self.lower_bound(revision);
+        if row < self.rows {
+            self.file.prefetch_block_once(self.frame_offset(row));
+        }
+    }
+
     /// Reads and verifies the change in `row`.
     ///
     /// # Errors

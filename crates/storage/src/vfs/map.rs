@@ -1,4 +1,4 @@
-//! Memory-mapped files: the only `unsafe` code in the workspace.
+//! Memory-mapped files.
 //!
 //! Point lookups are random, so kernel read-ahead is disabled. A miss then reads one page instead of 128 KiB,
 //! which would evict useful pages. Scans prefetch explicitly ([`MappedFile::prefetch`]).
@@ -8,10 +8,13 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use bytes::Bytes;
 use memmap2::{Advice, Mmap};
+
+/// The unit in which large lists read a mapped file ahead.
+const BLOCK_BYTES: usize = 256 << 10;
 
 /// The bytes of an immutable file. Clones share them.
 #[derive(Clone, Debug)]
@@ -19,6 +22,7 @@ pub struct MappedFile {
     bytes: Bytes,
     /// The memory mapping; `None` if the bytes are on the heap.
     map: Option<Arc<Mmap>>,
+    prefetched_blocks: Arc<[Once]>,
 }
 
 impl MappedFile {
@@ -26,6 +30,15 @@ impl MappedFile {
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
+    }
+
+    /// Prefetches the block around `offset`. Later calls for that block do nothing: it is probably still cached,
+    /// and a system call per value would slow down every list.
+    pub fn prefetch_block_once(&self, offset: usize) {
+        let block = offset / BLOCK_BYTES;
+        if let Some(once) = self.prefetched_blocks.get(block) {
+            once.call_once(|| self.prefetch(block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES));
+        }
     }
 
     /// Asks the kernel to read a range in the background. Only a hint; the range is clamped to the file.
@@ -42,7 +55,11 @@ impl MappedFile {
 
 impl From<Bytes> for MappedFile {
     fn from(bytes: Bytes) -> Self {
-        MappedFile { bytes, map: None }
+        MappedFile {
+            bytes,
+            map: None,
+            prefetched_blocks: Arc::default(),
+        }
     }
 }
 
@@ -61,6 +78,7 @@ pub(super) fn map_file(file: &File) -> io::Result<MappedFile> {
     let _ = map.advise(Advice::Random);
     Ok(MappedFile {
         bytes: Bytes::from_owner(SharedMmap(Arc::clone(&map))),
+        prefetched_blocks: map.chunks(BLOCK_BYTES).map(|_| Once::new()).collect(),
         map: Some(map),
     })
 }

@@ -39,7 +39,7 @@ pub(crate) struct HistoryChunk {
 }
 
 /// The slots of a shared change buffer that one key history can see. Never empty.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SlotRange {
     /// The first visible slot. Slot 0 is the buffer's first change, slot 1 its first delta cell.
     from: u8,
@@ -149,6 +149,10 @@ impl ChangeBuffer {
 
     /// The newest change at or below `at`.
     pub(super) fn floor(&self, slots: SlotRange, at: Revision) -> Option<ChangeMeta> {
+        let newest = self.newest(slots);
+        if newest.mod_revision() <= at {
+            return Some(newest);
+        }
         let count = self.partition_point(slots, |change| change.mod_revision() <= at);
         let before = count.checked_sub(1)?;
         Some(self.change_at(usize::from(slots.from) + before))
