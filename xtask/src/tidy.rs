@@ -21,9 +21,12 @@ const MARKERS: &[&str] = &[
     concat!("FIX", "ME"),
 ];
 
-/// The attribute that permits `unsafe`, and the only file that may use it.
+/// The attribute that permits `unsafe`, and the only files that may use it.
 const UNSAFE_ALLOWED: &str = concat!("allow(unsafe", "_code)");
-const UNSAFE_FILE: &str = "crates/storage/src/vfs/map.rs";
+const UNSAFE_FILES: [&str; 2] = [
+    "crates/storage/src/vfs/map.rs",
+    "crates/transport/src/send_ring.rs",
+];
 
 /// Module names that do not describe their contents.
 const GENERIC_MODULE_NAMES: &[&str] = &["util", "utils", "common", "helpers", "misc", "manager"];
@@ -57,9 +60,9 @@ fn check_file_style_rules(source: &Source, findings: &mut Vec<String>) {
             source.path
         ));
     }
-    if source.text.contains(UNSAFE_ALLOWED) && source.path != UNSAFE_FILE {
+    if source.text.contains(UNSAFE_ALLOWED) && !UNSAFE_FILES.contains(&source.path.as_str()) {
         findings.push(format!(
-            "{}: only {UNSAFE_FILE} may contain unsafe code",
+            "{}: only {UNSAFE_FILES:?} may contain unsafe code",
             source.path
         ));
     }

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use tokio::io::ReadBuf;
 use tokio::time::Sleep;
 
+use super::batched_tcp::is_batching_worthwhile;
 use super::completion::{Completion, CompletionQueue, PageEvent, ReplyFn};
 use super::frames::{ErrorCode, PREFACE};
 use super::framing::MessageDecoder;
@@ -89,7 +90,11 @@ enum SocketReadResult {
 pub(super) struct Http2ServerConnection {
     http2: Http2Session<CallState>,
     socket: AcceptedSocket,
-    shared: Arc<GrpcContext>,
+    #[expect(
+        clippy::redundant_allocation,
+        reason = "each turn clones it, and all threads share the inner reference count"
+    )]
+    shared: Arc<Arc<GrpcContext>>,
     peer: Arc<RemoteClient>,
     /// Serves non-gRPC requests. If `None`, they are rejected.
     pages: Option<HttpRequestTaskSpawner>,
@@ -138,7 +143,7 @@ impl Http2ServerConnection {
             received_data: false,
             has_failed: false,
             has_used_gzip: false,
-            shared,
+            shared: Arc::new(shared),
         };
         let shared = Arc::clone(&connection.shared);
         let rest = &first[PREFACE.len().min(first.len())..];
@@ -791,6 +796,9 @@ impl Future for Http2ServerConnection {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
         this.completions.drain_and_clear_waker(&mut this.batch);
+        let has_stream_output = matches!(this.batch.front(), Some(Completion::Poll { .. }));
+        this.socket
+            .set_write_batching(has_stream_output && is_batching_worthwhile());
         loop {
             let turn = self.poll_turn(cx);
             let could_read = self.http2.outbox.has_capacity();

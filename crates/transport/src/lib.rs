@@ -26,6 +26,7 @@
 
 pub mod arena;
 mod base64;
+mod batched_tcp;
 mod body;
 mod caller;
 pub mod completion;
@@ -53,6 +54,7 @@ mod peer;
 mod pings;
 mod reply;
 mod routes;
+mod send_ring;
 mod server;
 mod service;
 mod sniff;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
+use super::batched_tcp::BatchedTcpStream;
 use super::socket::AcceptedSocket;
 use super::tcp::enable_tcp_keepalive;
 use super::{HttpHandler, ListenerConfig, Service, SocketAddress};
@@ -97,7 +98,10 @@ impl Listener {
                 let (stream, address) = listener.accept().await?;
                 // Replies are already batched per turn, so Nagle's algorithm would only add latency.
                 stream.set_nodelay(true)?;
-                Ok((AcceptedSocket::Tcp(stream), address.to_string()))
+                Ok((
+                    AcceptedSocket::Tcp(BatchedTcpStream::new(stream)),
+                    address.to_string(),
+                ))
             }
             ListeningSocket::Unix(listener, _) => {
                 let (stream, _) = listener.accept().await?;

@@ -6,14 +6,15 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio_rustls::server::TlsStream;
 
+use crate::batched_tcp::BatchedTcpStream;
 use crate::tls::PeriodicRevocationCheck;
 
 /// An accepted connection.
 pub(super) enum AcceptedSocket {
-    Tcp(TcpStream),
+    Tcp(BatchedTcpStream),
     Unix(UnixStream),
     /// TLS over TCP or a Unix socket.
     Tls(Box<TlsSocket>),
@@ -41,6 +42,20 @@ impl TlsSocket {
 }
 
 impl AcceptedSocket {
+    /// Sets whether small writes share a system call with other connections. Only TCP supports this.
+    pub(super) fn set_write_batching(&mut self, is_batching: bool) {
+        match self {
+            Self::Tcp(stream) => stream.is_batching = is_batching,
+            Self::Unix(_) => {}
+            Self::Tls(tls) => tls
+                .stream
+                .get_mut()
+                .0
+                .socket
+                .set_write_batching(is_batching),
+        }
+    }
+
     pub(super) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -65,10 +80,11 @@ impl AcceptedSocket {
         }
     }
 
-    /// Flushes the socket. Only TLS buffers output: the part of a record that did not fit the socket buffer.
+    /// Sends the part of a TLS record or batched write that did not fit the socket buffer.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Self::Tcp(_) | Self::Unix(_) => Poll::Ready(Ok(())),
+            Self::Tcp(stream) => Pin::new(stream).poll_flush(cx),
+            Self::Unix(_) => Poll::Ready(Ok(())),
             Self::Tls(tls) => Pin::new(&mut tls.stream).poll_flush(cx),
         }
     }

@@ -81,6 +81,13 @@ impl<C> StreamTable<C> {
     }
 
     fn slot_index(&self, number: u32) -> Option<usize> {
+        // Clients use consecutive odd IDs, so the distance from the last slot usually gives the index.
+        let distance = self.slots.back()?.0.checked_sub(number)? as usize / 2;
+        if let Some(index) = (self.slots.len() - 1).checked_sub(distance)
+            && self.slots[index].0 == number
+        {
+            return Some(index);
+        }
         self.slots
             .binary_search_by_key(&number, |(number, _)| *number)
             .ok()
