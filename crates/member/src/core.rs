@@ -412,6 +412,15 @@ impl Core {
             .filter(move |&machine| self.is_ready(machine, now))
     }
 
+    /// Whether the next step of this state machine is short enough for a thread that has other duties.
+    pub fn is_next_step_quick(&self, machine: MemberComponent) -> bool {
+        match machine {
+            MemberComponent::Consensus | MemberComponent::Log | MemberComponent::Lease => true,
+            MemberComponent::Apply => self.queues.apply.front().is_none_or(|it| it.is_quick()),
+            MemberComponent::Compaction | MemberComponent::Checkpoint => false,
+        }
+    }
+
     /// Processes the queued inputs of one state machine. Apply handles only one input per step.
     pub fn step(&mut self, machine: MemberComponent, now: Moment) {
         match machine {

@@ -105,8 +105,8 @@ impl CoreCommand {
         }
     }
 
-    /// Whether a worker may execute this command without the core thread. True for small batches of common
-    /// client requests.
+    /// Whether the sender may execute this command without the core thread. True for small batches of common
+    /// client requests, and for the Raft messages and WAL writes that they cause.
     pub(super) fn can_run_inline(&self) -> bool {
         match self {
             Self::Batch(commands) => {
@@ -115,6 +115,12 @@ impl CoreCommand {
                     && commands.iter().map(Self::proposal_bytes).sum::<usize>() <= INLINE_BYTES_MAX
             }
             Self::Propose { data, .. } => data.len() <= INLINE_BYTES_MAX,
+            Self::Message { message, .. } => {
+                let bytes = message.entries.iter().map(|entry| entry.data().len());
+                message.entries.len() <= INLINE_COMMANDS_MAX
+                    && bytes.sum::<usize>() <= INLINE_BYTES_MAX
+            }
+            Self::WalJobDone(job) => job.is_small_write(),
             Self::Read(_) | Self::Lease { .. } => true,
             _ => false,
         }

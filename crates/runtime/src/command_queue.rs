@@ -1,17 +1,24 @@
 //! The queue of commands for the core thread.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
+use std::sync::{OnceLock, Weak};
 
 use super::command::CoreCommand;
 use super::turn::CommandListPool;
+
+/// Runs commands on the calling thread.
+pub(super) trait InlineExecutor: Send + Sync {
+    /// Executes a command on this thread, or returns it if it must go to the core thread.
+    fn try_execute_inline(&self, command: CoreCommand) -> Option<CoreCommand>;
+}
 
 /// Accepts commands from any thread while the core thread is running.
 #[derive(Default)]
 pub(super) struct CommandQueue {
     /// Set once, when the core thread starts.
     sender: OnceLock<Sender<CoreCommand>>,
+    inline: OnceLock<Weak<dyn InlineExecutor>>,
     /// Number of commands queued or being executed.
     unfinished: AtomicUsize,
     is_closed: AtomicBool,
@@ -20,9 +27,10 @@ pub(super) struct CommandQueue {
 
 impl CommandQueue {
     /// Starts accepting commands.
-    pub(super) fn open(&self, sender: Sender<CoreCommand>) {
+    pub(super) fn open(&self, sender: Sender<CoreCommand>, inline: Weak<dyn InlineExecutor>) {
         // Cannot fail: the command queue is opened only once.
         let _ = self.sender.set(sender);
+        let _ = self.inline.set(inline);
     }
 
     /// Rejects all further commands because the core thread is stopping.
@@ -43,6 +51,19 @@ impl CommandQueue {
         self.unfinished.fetch_add(1, Ordering::AcqRel);
         if let Err(refused) = sender.send(command) {
             refused.0.reject_as_stopped();
+        }
+    }
+
+    /// Executes a small command on this thread if the core thread is idle, and otherwise queues it.
+    pub(super) fn execute_or_send(&self, command: CoreCommand) {
+        let is_eligible = self.is_idle() && !self.is_closed() && command.can_run_inline();
+        let inline = self.inline.get().filter(|_| is_eligible);
+        let unexecuted = match inline.and_then(Weak::upgrade) {
+            Some(inline) => inline.try_execute_inline(command),
+            None => Some(command),
+        };
+        if let Some(command) = unexecuted {
+            self.send(command);
         }
     }
 

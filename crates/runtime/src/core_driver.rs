@@ -5,6 +5,9 @@
 //! itself: it proposes, writes the WAL, applies, and finds the response in its own queue. Commands that
 //! arrive meanwhile are queued, and the core thread takes them as one batch.
 //!
+//! In a cluster, the readers of peer streams and the WAL thread do the same with their messages and finished
+//! writes. There the caller never writes the WAL, and leaves any step that may take long to the core thread.
+//!
 //! Only the core thread waits for the lock on the state machines. It alone runs slow work: membership
 //! changes, defragmentation, compaction, inspection. It also runs everything while WAL writes are slow
 //! ([`WRITE_MAX`](super::core_thread::INLINE_WRITE_LATENCY_MAX)) or the process has a single worker, because
@@ -19,7 +22,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::command::CoreCommand;
-use super::command_queue::CommandQueue;
+use super::command_queue::{CommandQueue, InlineExecutor};
 use super::core_thread::{CoreThread, StopReason};
 
 /// The state machines and the queue of the core thread.
@@ -39,27 +42,6 @@ impl SharedCoreDriver {
             core: Mutex::new(None),
             allows_inline: workers > 1,
         }
-    }
-
-    /// Executes a command on this thread, or returns it if it must go to the core thread.
-    pub(super) fn try_execute_inline(&self, command: CoreCommand) -> Option<CoreCommand> {
-        if !self.allows_inline || !command.can_run_inline() {
-            return Some(command);
-        }
-        // A poisoned lock means a panic, which ends the process.
-        let Ok(mut guard) = self.core.try_lock() else {
-            return Some(command);
-        };
-        let core = guard.as_mut().filter(|core| core.allows_inline_execution());
-        let Some(core) = core.filter(|_| self.queue.is_idle()) else {
-            return Some(command);
-        };
-        let needs_wakeup = core.process_command_inline(command);
-        drop(guard);
-        if needs_wakeup {
-            self.queue.send(CoreCommand::Wake);
-        }
-        None
     }
 
     fn lock_core(&self) -> MutexGuard<'_, Option<CoreThread>> {
@@ -87,5 +69,29 @@ impl SharedCoreDriver {
         }
         let core = self.lock_core().take();
         core.map_or(StopReason::Requested, |core| core.shut_down(commands))
+    }
+}
+
+impl InlineExecutor for SharedCoreDriver {
+    fn try_execute_inline(&self, command: CoreCommand) -> Option<CoreCommand> {
+        if !self.allows_inline {
+            return Some(command);
+        }
+        // A poisoned lock means a panic, which ends the process.
+        let Ok(mut guard) = self.core.try_lock() else {
+            return Some(command);
+        };
+        let core = guard
+            .as_mut()
+            .filter(|core| core.allows_inline_execution(&command));
+        let Some(core) = core.filter(|_| self.queue.is_idle()) else {
+            return Some(command);
+        };
+        let needs_wakeup = core.process_command_inline(command);
+        drop(guard);
+        if needs_wakeup {
+            self.queue.send(CoreCommand::Wake);
+        }
+        None
     }
 }

@@ -22,7 +22,7 @@ use kvorum_proto::ids::{MemberId, Moment, RequestId};
 use tracing::{error, warn};
 
 use super::checkpoint_threads::CheckpointThreads;
-use super::command::CoreCommand;
+use super::command::{CoreCommand, INLINE_COMMANDS_MAX};
 use super::command_queue::CommandQueue;
 use super::compaction_pacer::CompactionPacer;
 use super::heartbeats::LateHeartbeatDetector;
@@ -118,6 +118,8 @@ pub(super) struct CoreThread {
     stop: Option<StopReason>,
     stop_after_removal_at: Option<Moment>,
     membership_changed: bool,
+    /// A view was published that the store and cluster metrics do not reflect yet.
+    has_unreported_view: bool,
     /// Peers for which a message was dropped in this iteration.
     unreachable: BTreeSet<MemberId>,
 }
@@ -169,6 +171,7 @@ impl CoreThread {
             stop: None,
             stop_after_removal_at: None,
             membership_changed: true,
+            has_unreported_view: true,
             unreachable: BTreeSet::new(),
         }
     }
@@ -202,22 +205,34 @@ impl CoreThread {
         received
     }
 
-    /// Whether a worker may drive the state machines, which requires that no step can take long.
-    pub(super) fn allows_inline_execution(&self) -> bool {
-        self.has_no_peers
+    /// Whether the sender of `command` may drive the state machines. Under load it may not, because the core
+    /// thread forms larger batches.
+    pub(super) fn allows_inline_execution(&self, command: &CoreCommand) -> bool {
+        let is_light_work = if self.has_no_peers {
+            !matches!(
+                command,
+                CoreCommand::Message { .. } | CoreCommand::WalJobDone(_)
+            )
+        } else {
+            let log = self.core.status();
+            let unapplied = log.last.0.saturating_sub(log.applied.0) as usize;
+            unapplied.max(self.waiters.len() + self.reads.len() + self.leases.len())
+                <= INLINE_COMMANDS_MAX
+        };
+        is_light_work
             && self.stop.is_none()
             && !self.core.applied_state().compaction_pending()
             && self.wal_threads.wal_load().latency().recent_average() <= INLINE_WRITE_LATENCY_MAX
     }
 
-    /// Runs one iteration of the state machines on a worker thread. Returns whether the core thread must be
+    /// Runs one iteration of the state machines on the sender's thread. Returns whether the core thread must be
     /// woken.
     pub(super) fn process_command_inline(&mut self, command: CoreCommand) -> bool {
         self.commands_in_iteration = 0;
         let now = self.clock.now();
         self.handle_command(command, now);
-        self.drive_state_machines();
-        self.stop.is_some() || self.next_deadline() < self.sleeps_until
+        let is_idle = self.step_state_machines(!self.has_no_peers);
+        !is_idle || self.stop.is_some() || self.next_deadline() < self.sleeps_until
     }
 
     /// Returns how long the core thread may sleep if no command arrives, or `None` if it must stop.
@@ -330,6 +345,11 @@ impl CoreThread {
     }
 
     fn drive_state_machines(&mut self) {
+        self.step_state_machines(false);
+    }
+
+    /// Steps the state machines until they are idle. Returns false if it stopped early, before a slow step.
+    fn step_state_machines(&mut self, only_quick_steps: bool) -> bool {
         self.wrote_inline = false;
         let now = self.clock.now();
         if !self.proposals.is_empty() {
@@ -337,6 +357,9 @@ impl CoreThread {
         }
         self.tick_if_due(now);
         while let Some(machine) = self.next_ready_machine(now) {
+            if only_quick_steps && !self.core.is_next_step_quick(machine) {
+                return false;
+            }
             if machine == MemberComponent::Compaction {
                 self.run_compaction_step(now);
                 continue;
@@ -349,6 +372,7 @@ impl CoreThread {
         self.time_out_expired_requests(now);
         self.stop_if_removed(now);
         self.update_metrics();
+        true
     }
 
     fn run_compaction_step(&mut self, now: Moment) {
@@ -370,8 +394,12 @@ impl CoreThread {
 
     fn update_metrics(&mut self) {
         let metrics = self.published.metrics();
-        measure::update_raft_and_store_gauges(metrics, &self.core, self.waiters.len());
-        self.log_cluster_changes_and_update_gauges();
+        measure::update_raft_gauges(metrics, &self.core, self.waiters.len());
+        if self.has_unreported_view {
+            measure::update_store_gauges(metrics, &self.core);
+            self.log_cluster_changes_and_update_gauges();
+            self.has_unreported_view = self.core.replay_progress().is_some();
+        }
         let metrics = self.published.metrics();
         self.baseline = self
             .baseline

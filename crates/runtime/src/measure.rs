@@ -34,15 +34,14 @@ impl CounterBaseline {
     }
 }
 
-pub(super) fn update_raft_and_store_gauges(
-    metrics: &Metrics,
-    core: &Core,
-    pending_proposals: usize,
-) {
+pub(super) fn update_raft_gauges(metrics: &Metrics, core: &Core, pending_proposals: usize) {
     let status = core.status();
     metrics.proposals_committed.set(status.committed.0 as f64);
     metrics.proposals_applied.set(status.applied.0 as f64);
     metrics.proposals_pending.set(pending_proposals as f64);
+}
+
+pub(super) fn update_store_gauges(metrics: &Metrics, core: &Core) {
     let apply = core.applied_state();
     let view = apply.read_view().keys;
     let sizes = apply.store_sizes();

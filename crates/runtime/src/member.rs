@@ -9,7 +9,7 @@ mod reads;
 use std::ops::Deref;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvorum_member::consensus::RaftStatus as ConsensusStatus;
 use kvorum_member::core::{self, Core};
@@ -18,7 +18,6 @@ use kvorum_proto::ids::MemberId;
 
 use super::command::CoreCommand;
 use super::command_queue::CommandQueue;
-use super::core_driver::SharedCoreDriver;
 use super::measure;
 use super::peer::PeerLinks;
 use super::published_state::PublishedState;
@@ -54,7 +53,6 @@ pub struct MemberHandle(Arc<MemberHandleInner>);
 struct MemberHandleInner {
     published: Arc<PublishedState>,
     queue: Arc<CommandQueue>,
-    driver: Arc<SharedCoreDriver>,
     /// The links to peers. Set once, before the core thread starts.
     links: OnceLock<PeerLinks>,
     settings: MemberSettings,
@@ -78,14 +76,12 @@ impl MemberHandle {
     pub(super) fn new(
         published: Arc<PublishedState>,
         queue: Arc<CommandQueue>,
-        driver: Arc<SharedCoreDriver>,
         request_ids: RequestIdGenerator,
         settings: MemberSettings,
     ) -> Self {
         Self(Arc::new(MemberHandleInner {
             published,
             queue,
-            driver,
             links: OnceLock::new(),
             settings,
             request_ids,
@@ -114,15 +110,15 @@ impl MemberHandle {
     }
 
     /// Records the execution time of a range or read-only transaction.
-    pub fn record_range_execution(&self, started: Instant, succeeded: bool) {
+    pub fn record_range_execution(&self, took: Duration, succeeded: bool) {
         let times = &self.0.range_histograms;
-        times.record_execution_duration(self.metrics(), succeeded, started.elapsed());
+        times.record_execution_duration(self.metrics(), succeeded, took);
     }
 
-    /// Records the total latency of a range request that arrived at `since`.
-    pub fn record_range_latency(&self, since: Instant) {
+    /// Records the time from a range request's arrival to its result.
+    pub fn record_range_latency(&self, took: Duration) {
         let times = &self.0.range_histograms;
-        times.record_request_duration(self.metrics(), since.elapsed());
+        times.record_request_duration(self.metrics(), took);
     }
 
     /// Calls `requests` with a new turn and submits the commands it adds as one batch. For code outside a
@@ -135,14 +131,8 @@ impl MemberHandle {
 
     /// Submits all commands collected during `turn` as one batch.
     pub fn submit_turn_commands(&self, turn: &mut Turn) {
-        let Some(command) = take_commands(turn, self.0.queue.list_pool()) else {
-            return;
-        };
-        if self.is_stopping() {
-            return command.reject_as_stopped();
-        }
-        if let Some(command) = self.0.driver.try_execute_inline(command) {
-            self.0.queue.send(command);
+        if let Some(command) = take_commands(turn, self.0.queue.list_pool()) {
+            self.0.queue.execute_or_send(command);
         }
     }
 

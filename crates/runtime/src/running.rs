@@ -140,7 +140,6 @@ impl RunningMember {
         let member = MemberHandle::new(
             Arc::clone(&published),
             Arc::clone(&queue),
-            Arc::clone(&driver),
             request_ids.0,
             options.member,
         );
@@ -173,7 +172,7 @@ impl RunningMember {
         let links = PeerLinks::start(local, initial_peers);
         member.set_peer_links(links.clone());
         let (sender, commands) = channel();
-        queue.open(sender);
+        queue.open(sender, Arc::<SharedCoreDriver>::downgrade(&driver));
         let (stop_sender, stop_reason) = oneshot::channel();
         let thread = CoreThread::new(
             core,

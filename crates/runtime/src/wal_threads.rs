@@ -151,7 +151,7 @@ fn spawn_job_thread(
                     Err(error) => CoreCommand::DiskFailed(format_error_chain(&error)),
                 };
                 let failed = matches!(command, CoreCommand::DiskFailed(_));
-                completions.send(command);
+                completions.execute_or_send(command);
                 if failed {
                     return;
                 }

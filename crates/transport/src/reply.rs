@@ -63,21 +63,19 @@ impl ReplySink {
         }
     }
 
-    /// Runs `work` now and replies with its result, or falls back to [`ReplySink::compute_and_send_in_caller_task`] if the client has too
-    /// many unread replies. Use only for short work, directly in [`Service::unary`](super::Service::handle_unary).
-    pub fn send_inline_or_defer(
-        mut self,
-        work: impl FnOnce() -> Result<ReplyBody, Status> + Send + 'static,
-    ) {
-        match &self.destination {
-            Some(caller) if caller.has_capacity => {
-                let result = work();
-                let reply_bytes = result.as_ref().map_or(0, ReplyBody::wire_len);
-                caller.completions.add_inline_reply_bytes(reply_bytes);
-                self.queue_reply(result);
-            }
-            _ => self.compute_and_send_in_caller_task(work),
+    /// Whether the client has few enough unread replies for [`ReplySink::send_inline`].
+    #[must_use]
+    pub fn can_send_inline(&self) -> bool {
+        self.destination.as_ref().is_some_and(|it| it.has_capacity)
+    }
+
+    /// Sends the result of a short read from within [`Service::handle_unary`](super::Service::handle_unary), and
+    /// counts it towards the client's unread replies.
+    pub fn send_inline(mut self, result: Result<ReplyBody, Status>) {
+        if let (Some(caller), Ok(body)) = (&self.destination, &result) {
+            caller.completions.add_inline_reply_bytes(body.wire_len());
         }
+        self.queue_reply(result);
     }
 
     /// Resolves when the call is canceled, its deadline expires or its connection closes. Costs one message

@@ -9,7 +9,7 @@ use kvorum_member::apply::{ApplyResponse, ReadView};
 use kvorum_member::check::{self, RequestRoute};
 use kvorum_member::spare::ReusableTxn;
 use kvorum_mvcc::View;
-use kvorum_mvcc::range::{RangeError, RangePageIter, RangeStreamError};
+use kvorum_mvcc::range::{RangeError, RangePageIter, RangeReply, RangeStreamError};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use prost::Message;
@@ -37,24 +37,29 @@ pub(super) fn range(
     }
     let serializable = request.serializable;
     let is_single_key = request.range_end.is_empty();
-    let member = api.member.clone();
     let since = Instant::now();
-    let run = move || {
-        let result = member.with_read_view(|view| {
-            exclude_reserved_keys_and_authorize_range(&member, &call, view, &mut request)?;
-            execute_range(&member, &view.keys, &request)
-        });
-        member.record_range_latency(since);
-        result
+    let mut read = move |member: &MemberHandle, started| {
+        member.with_read_view(|view| {
+            exclude_reserved_keys_and_authorize_range(member, &call, view, &mut request)
+                .inspect_err(|_| member.record_range_latency(since.elapsed()))?;
+            let result = view.keys.range_with_byte_limit(&request, REPLY_BYTES_MAX);
+            let now = Instant::now();
+            member.record_range_execution(now - started, result.is_ok());
+            member.record_range_latency(now - since);
+            encode_range_result(member, &view.keys, result)
+        })
     };
+    // A single key is read immediately. A range is deferred to the end of the turn, so that it delays no put.
+    let needs_no_quorum = serializable || api.member.can_skip_read_index();
+    if is_single_key && needs_no_quorum && reply.can_send_inline() {
+        return reply.send_inline(read(&api.member, since));
+    }
+    let member = api.member.clone();
+    let run = move || read(&member, Instant::now());
     // The read runs in the connection's task, not on the core thread, once there is buffer space for its
     // response.
     if serializable {
         return reply.compute_and_send_in_caller_task(run);
-    }
-    // A single key is read immediately. A range is deferred to the end of the turn, so that it delays no put.
-    if is_single_key && api.member.can_skip_read_index() {
-        return reply.send_inline_or_defer(run);
     }
     api.member
         .read_index(turn, move |confirmed| match confirmed {
@@ -81,14 +86,11 @@ const EAGER_ENCODE_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a response header: four varints with a one-byte tag each.
 const HEADER_BYTES_MAX: usize = 4 * (1 + 10);
 
-fn execute_range(
+fn encode_range_result(
     member: &MemberHandle,
     view: &View,
-    request: &RangeRequest,
+    result: Result<RangeReply, RangeError>,
 ) -> Result<ReplyBody, Status> {
-    let started = Instant::now();
-    let result = view.range_with_byte_limit(request, REPLY_BYTES_MAX);
-    member.record_range_execution(started, result.is_ok());
     let found = result.map_err(|error| match error {
         RangeError::Read(error) => to_grpc_status(error.into()),
         RangeError::TooLarge { bytes } => ReplyBody::too_large_error(bytes),
@@ -203,7 +205,7 @@ pub(super) fn txn(
             access::authorize_read(&member, &call, view, |it| it.check_txn(&request, None))?;
             kvorum_member::apply::read_txn(&view.keys, &request)
         });
-        member.record_range_execution(started, result.is_ok());
+        member.record_range_execution(started.elapsed(), result.is_ok());
         record_request_duration(member.metrics(), "ReadonlyTxn", true, since.elapsed());
         Ok(member.encode_response(&ApplyResponse::Txn(result.map_err(to_grpc_status)?)))
     };

@@ -194,7 +194,8 @@ impl GrpcConnection {
                     return Ok(());
                 }
                 Err(error) => {
-                    return Err(error).context("cannot read from the gRPC connection to the server");
+                    return Err(error)
+                        .context("cannot read from the gRPC connection to the server");
                 }
             }
             self.inbox.process_frames(&mut self.outbox, &mut on_event)?;

@@ -27,6 +27,7 @@ mod auth;
 mod checkpoint;
 mod cluster;
 mod compaction;
+mod cost;
 mod delete_range;
 mod digest;
 mod effect;

@@ -43,6 +43,8 @@ pub struct Consensus {
     /// The last committed index queued for apply.
     delivered: LogIndex,
     leadership: Leadership,
+    /// Term and index of the last append that this member acknowledged as a follower.
+    last_acknowledged: (u64, u64),
     /// Received snapshots whose WAL record is not durable yet, oldest first.
     installing: VecDeque<(AppendTicket, LogIndex)>,
     /// A checkpoint that still needs its WAL record.
@@ -229,6 +231,7 @@ impl Consensus {
             conf_snapshot_index: LogIndex(trimmed.0),
             fast_election: None,
             leadership: Leadership::default(),
+            last_acknowledged: (0, 0),
             replay_end: commit,
             bootstrap_ticket: None,
             starting: true,

@@ -49,7 +49,10 @@ impl CoreThread {
                 core::CoreOutput::Job(job) => self.start_wal_job(job),
                 core::CoreOutput::Free(freed) => self.checkpoint_threads.free_in_background(freed),
                 core::CoreOutput::StateJob(job) => self.checkpoint_threads.submit_job(job),
-                core::CoreOutput::Publish(view) => self.published.publish_view(view),
+                core::CoreOutput::Publish(view) => {
+                    self.has_unreported_view = true;
+                    self.published.publish_view(view);
+                }
                 core::CoreOutput::Reply { id, result } => {
                     self.complete_proposal(id, result, started, elapsed);
                 }

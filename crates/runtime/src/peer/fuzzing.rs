@@ -1,6 +1,5 @@
 //! The entry point for fuzzing peer streams.
 
-use bytes::BytesMut;
 use kvorum_proto::raftpb;
 
 use super::wire::{Frame, RaftStreamDecoder, RaftStreamEncoder, StreamKind, WireError};
@@ -9,12 +8,12 @@ use super::wire::{Frame, RaftStreamDecoder, RaftStreamEncoder, StreamKind, WireE
 #[must_use]
 pub fn encode_valid_raft_streams(messages: &[raftpb::Message]) -> Vec<Vec<u8>> {
     let encode = |kind: StreamKind| {
-        let (mut encoder, mut bytes) = (RaftStreamEncoder::new(kind), BytesMut::new());
+        let (mut encoder, mut bytes) = (RaftStreamEncoder::new(kind), Vec::new());
         for message in messages.iter().filter(|message| kind.can_carry(message)) {
             encoder.encode_message(message, &mut bytes);
         }
         encoder.encode_link_heartbeat(&mut bytes);
-        bytes.to_vec()
+        bytes
     };
     StreamKind::ALL.map(encode).into()
 }

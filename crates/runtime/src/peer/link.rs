@@ -257,7 +257,7 @@ impl PeerLink {
         let permit = Some(permit);
         self.local
             .queue
-            .send(CoreCommand::Message { message, permit });
+            .execute_or_send(CoreCommand::Message { message, permit });
     }
 
     pub(super) fn report_unreachable(&self) {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kvorum_proto::raftpb;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
@@ -128,7 +128,7 @@ pub(super) struct OutboundStreamBody {
 
 impl BodyChunkSource for OutboundStreamBody {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        let mut chunk = BytesMut::new();
+        let mut chunk = Vec::new();
         // Check the timer first, so that a busy stream still sends heartbeats.
         if self.ticks.poll_tick(cx).is_ready() {
             self.encoder.encode_link_heartbeat(&mut chunk);
@@ -154,7 +154,7 @@ impl BodyChunkSource for OutboundStreamBody {
             self.encoder.encode_message(&message, &mut chunk);
         }
         self.sent_bytes.add(chunk.len() as u64);
-        Poll::Ready(Some(chunk.freeze()))
+        Poll::Ready(Some(chunk.into()))
     }
 }
 

@@ -105,7 +105,7 @@ impl RaftStreamEncoder {
     }
 
     /// The stream's kind must be able to carry `message`.
-    pub(super) fn encode_message(&mut self, message: &raftpb::Message, out: &mut BytesMut) {
+    pub(super) fn encode_message(&mut self, message: &raftpb::Message, out: &mut Vec<u8>) {
         if self.kind == StreamKind::Messages {
             return encode_length_prefixed(message, out);
         }
@@ -117,6 +117,7 @@ impl RaftStreamEncoder {
             encode_length_prefixed(message, out);
             return self.position.advance_past(message);
         }
+        out.reserve(message.encoded_len() + LENGTH_BYTES * (message.entries.len() + 2));
         out.put_u8(ENTRIES);
         out.put_u64(message.entries.len() as u64);
         for entry in &message.entries {
@@ -127,7 +128,7 @@ impl RaftStreamEncoder {
         self.position.index += message.entries.len() as u64;
     }
 
-    pub(super) fn encode_link_heartbeat(&self, out: &mut BytesMut) {
+    pub(super) fn encode_link_heartbeat(&self, out: &mut Vec<u8>) {
         match self.kind {
             StreamKind::Appends => out.put_u8(LINK_HEARTBEAT),
             StreamKind::Messages => encode_length_prefixed(
@@ -141,7 +142,7 @@ impl RaftStreamEncoder {
     }
 }
 
-fn encode_length_prefixed(message: &raftpb::Message, out: &mut BytesMut) {
+fn encode_length_prefixed(message: &raftpb::Message, out: &mut Vec<u8>) {
     let length = message.encoded_len();
     out.reserve(LENGTH_BYTES + length);
     out.put_u64(length as u64);
@@ -252,7 +253,7 @@ impl RaftStreamDecoder {
         if count > ENTRIES_MAX {
             return Err(WireError::TooManyEntries(count));
         }
-        let mut ends = Vec::new();
+        let mut ends = Vec::with_capacity((count as usize).min(self.buffer.len() / LENGTH_BYTES));
         let mut end = 1 + LENGTH_BYTES;
         for _ in 0..count {
             let Some(next) = length_prefixed_block_end(&self.buffer, end)? else {
@@ -265,10 +266,10 @@ impl RaftStreamDecoder {
             return Ok(None);
         };
         let frame: Bytes = self.buffer.split_to(end + LENGTH_BYTES).freeze();
-        let entries = ends
-            .into_iter()
-            .map(|(start, end)| raftpb::Entry::decode(frame.slice(start..end)))
-            .collect::<Result<Vec<_>, _>>()?;
+        let mut entries = Vec::with_capacity(ends.len());
+        for (start, end) in ends {
+            entries.push(raftpb::Entry::decode(frame.slice(start..end))?);
+        }
         let message = raftpb::Message {
             r#type: Some(raftpb::MessageType::MsgApp as i32),
             from: Some(self.from),
@@ -304,7 +305,6 @@ fn read_u64_be(buffer: &[u8], start: usize) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
     use kvorum_proto::raftpb;
 
     use super::{Frame, RaftStreamDecoder, RaftStreamEncoder, StreamKind, WireError};
@@ -338,7 +338,7 @@ mod tests {
             RaftStreamEncoder::new(kind),
             RaftStreamDecoder::new(kind, 1, 2),
         );
-        let mut bytes = BytesMut::new();
+        let mut bytes = Vec::new();
         for message in messages {
             encoder.encode_link_heartbeat(&mut bytes);
             encoder.encode_message(message, &mut bytes);

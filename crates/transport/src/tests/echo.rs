@@ -96,10 +96,10 @@ impl Service for EchoService {
                         buffer.put_bytes(7, HERE_BYTES);
                     }))
                 };
-                if message == "queued" {
+                if message == "queued" || !reply.can_send_inline() {
                     reply.compute_and_send_in_caller_task(work);
                 } else {
-                    reply.send_inline_or_defer(work);
+                    reply.send_inline(work());
                 }
             }
             _ => drop(reply),

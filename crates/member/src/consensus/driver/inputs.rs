@@ -191,8 +191,8 @@ impl Consensus {
             tracing::warn!(%from, "raft message from peer refused: it is for another member");
             return;
         }
-        let has_entries = message.msg_type == MessageType::MsgAppend;
-        if has_entries && !self.is_peer_history_verified(from) {
+        let is_append = message.msg_type == MessageType::MsgAppend;
+        if is_append && !self.is_peer_history_verified(from) {
             // The leader will resend the dropped entries.
             return;
         }
@@ -216,12 +216,26 @@ impl Consensus {
         if self.read_request_proves_quorum(&message) {
             return self.respond_with_read_index(message);
         }
+        let (committed, queued) = (self.node.raft.raft_log.committed, self.node.raft.msgs.len());
+        let is_empty = message.entries.is_empty();
         if let Err(error) = self.node.step(message) {
-            tracing::debug!(
-                %from, %error,
-                "raft could not process a message from a peer; ignoring it"
-            );
+            tracing::debug!(%from, %error, "raft message from peer ignored");
         }
+        if is_append && self.node.raft.msgs.len() > queued {
+            let is_commit_notice = is_empty && self.node.raft.raft_log.committed > committed;
+            self.drop_repeated_acknowledgement(is_commit_notice);
+        }
+    }
+
+    /// Drops the response to an append that only announced a commit, if the leader was already sent the same
+    /// acknowledgement. If that one is lost, the leader's retry announces nothing new and is answered.
+    fn drop_repeated_acknowledgement(&mut self, is_commit_notice: bool) {
+        self.node.raft.msgs.pop_if(|response| {
+            let position = (response.term, response.index);
+            !response.reject
+                && std::mem::replace(&mut self.last_acknowledged, position) == position
+                && is_commit_notice
+        });
     }
 
     /// Returns whether a peer's message is safe on a first start, and may halt the member; see `first_start`.
