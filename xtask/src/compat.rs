@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compat_check_counts_only_tests_run_against_kvorum() {
+    fn compat_md_check_credits_only_the_kvorum_variant_of_a_test() {
         assert_eq!(test_function_name("config::tests::flag"), "flag");
         assert_eq!(test_function_name("page::kvorum"), "page");
         assert_eq!(test_function_name("page::official"), "official");

@@ -12,7 +12,7 @@ use crate::results::{
     self, BenchmarkResults, ComparedServer, RoundOutcome, RoundRecord, ScenarioInfo,
 };
 use crate::servers::{self, LocalCluster, LocalClusterConfig};
-use crate::suite::{ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize};
+use crate::suite::{ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize};
 use crate::usage::MachineInfo;
 
 pub(crate) struct ComparisonPlan {
@@ -88,7 +88,7 @@ pub(crate) fn run_comparison(
     Ok(results)
 }
 
-fn describe_scenario(spec: &ScenarioSpec, fixture: &ServerFixture) -> ScenarioInfo {
+fn describe_scenario(spec: &ScenarioSpec, fixture: &ScenarioClusterSpec) -> ScenarioInfo {
     let often = if fixture.is_fresh {
         "in each round"
     } else {
@@ -117,12 +117,12 @@ fn describe_scenario(spec: &ScenarioSpec, fixture: &ServerFixture) -> ScenarioIn
 /// Owns the running servers of both compared binaries for one scenario group.
 struct GroupRunner<'a> {
     plan: &'a ComparisonPlan,
-    fixture: &'a ServerFixture,
+    fixture: &'a ScenarioClusterSpec,
     running: Vec<Option<LocalCluster>>,
 }
 
 impl<'a> GroupRunner<'a> {
-    fn new(plan: &'a ComparisonPlan, fixture: &'a ServerFixture) -> Self {
+    fn new(plan: &'a ComparisonPlan, fixture: &'a ScenarioClusterSpec) -> Self {
         Self {
             plan,
             fixture,

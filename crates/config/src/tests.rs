@@ -676,7 +676,7 @@ fn peer_listen_port_zero_is_accepted() {
 }
 
 #[test]
-fn raft_timeouts_are_raised_to_the_minimum() {
+fn raft_read_timeout_is_raised_to_the_minimum() {
     let parsed = parse(&["--raft-read-timeout=1s"], &[]).expect("valid configuration");
     assert_eq!(parsed.config.raft_read_timeout.to_string(), "5s");
     assert_eq!(

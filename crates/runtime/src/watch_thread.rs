@@ -299,7 +299,7 @@ impl WatchThread {
                 requires_leader,
                 view,
             } => {
-                // Catch up on the events skipped while no watch stream was open.
+                // The watch hub gets no events while no stream is open. This input updates its stale view.
                 self.hub.step(now, WatchHubInput::Compacted { view });
                 let state = WatchStreamState {
                     target,

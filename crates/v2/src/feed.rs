@@ -56,7 +56,7 @@ impl<'a> V2EventFeed<'a> {
     }
 
     /// Forwards v2 events until the v3 watch ends, as it does after a snapshot whose history is compacted.
-    pub(crate) async fn forward_events(mut self) {
+    pub(crate) async fn dispatch_events_from_v3_watch(mut self) {
         while let Some(message) = self.messages.recv().await
             && let Ok(response) = WatchResponse::decode(message)
             && !response.canceled

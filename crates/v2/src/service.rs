@@ -58,7 +58,7 @@ impl V2Service {
             let feed = V2EventFeed::open(state);
             state.phase.send_replace(ServicePhase::Serving);
             tokio::select! {
-                () = feed.forward_events() => {}
+                () = feed.dispatch_events_from_v3_watch() => {}
                 () = self.expire_nodes_until_downgrade() => {}
             }
             state.phase.send_replace(ServicePhase::Importing);

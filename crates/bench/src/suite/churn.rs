@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use super::{
-    ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize, fixed_rate_puts,
+    ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize, fixed_rate_puts,
 };
 use crate::api;
 use crate::endpoint::ServerEndpoint;
@@ -45,7 +45,7 @@ pub(super) fn scenario_group(size: SuiteSize) -> ScenarioGroup {
         scenarios.push(hour.into_scenario("churn-hour"));
     }
     ScenarioGroup {
-        fixture: ServerFixture::empty_each_round(1).with_large_quota(),
+        fixture: ScenarioClusterSpec::empty_each_round(1).with_large_quota(),
         scenarios,
     }
 }

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::{
-    ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize, ensure_no_failed_calls,
-    failover, fixed_rate_puts, scale_load_to_suite_size, with_authenticated_user,
+    ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize,
+    ensure_no_failed_calls, failover, fixed_rate_puts, scale_load_to_suite_size,
+    with_authenticated_user,
 };
 use crate::endpoint::ServerEndpoint;
 use crate::keys::KeySpace;
@@ -18,18 +19,18 @@ const MEMBERS: usize = 3;
 pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
     vec![
         ScenarioGroup {
-            fixture: ServerFixture::empty_each_round(MEMBERS),
+            fixture: ScenarioClusterSpec::empty_each_round(MEMBERS),
             scenarios: load_scenarios(size),
         },
         ScenarioGroup {
-            fixture: ServerFixture {
+            fixture: ScenarioClusterSpec {
                 has_tls: true,
-                ..ServerFixture::empty_each_round(MEMBERS)
+                ..ScenarioClusterSpec::empty_each_round(MEMBERS)
             },
             scenarios: tls_scenarios(size),
         },
         ScenarioGroup {
-            fixture: ServerFixture::preloaded(MEMBERS, KeySpace::with_short_keys(100, 256)),
+            fixture: ScenarioClusterSpec::preloaded(MEMBERS, KeySpace::with_short_keys(100, 256)),
             scenarios: vec![leader_kill_scenario(size), leader_sigterm_scenario(size)],
         },
         member_join_group(
@@ -232,7 +233,7 @@ fn member_join_group(name: &str, keys: u64, rate: f64) -> ScenarioGroup {
         format!("a fourth member joins a cluster with {megabytes} MB; put, {rate} per second");
     ScenarioGroup {
         // Makes the new member receive a snapshot instead of the whole log.
-        fixture: ServerFixture::preloaded(MEMBERS, keys)
+        fixture: ScenarioClusterSpec::preloaded(MEMBERS, keys)
             .with_large_quota()
             .with_flag("--snapshot-count=10000"),
         scenarios: vec![

@@ -1,6 +1,6 @@
 //! Benchmark scenarios for one member's JSON gateway.
 
-use super::{ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize};
+use super::{ScenarioClusterSpec, ScenarioGroup, ScenarioSpec, SuiteSize};
 use crate::keys::KeySpace;
 use crate::load::{LoadConfig, LoadKind};
 
@@ -13,7 +13,7 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
     };
     let many = size.pick(4, 100, 100);
     vec![ScenarioGroup {
-        fixture: ServerFixture::empty_each_round(1),
+        fixture: ScenarioClusterSpec::empty_each_round(1),
         scenarios: vec![
             ScenarioSpec::from_load(
                 "json-put",

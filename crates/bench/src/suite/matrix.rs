@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::{
-    ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize, ensure_no_failed_calls,
+    ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize,
+    ensure_no_failed_calls,
 };
 use crate::keys::KeySpace;
 use crate::load::{LoadConfig, LoadKind};
@@ -54,7 +55,7 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
                 scenarios.push(cell);
             }
         }
-        let mut fixture = ServerFixture::preloaded(1, keys).with_large_quota();
+        let mut fixture = ScenarioClusterSpec::preloaded(1, keys).with_large_quota();
         fixture.is_fresh = *value_bytes >= FRESH_BYTES;
         ScenarioGroup { fixture, scenarios }
     };

@@ -81,13 +81,13 @@ impl SuiteSize {
 
 /// Scenarios that share a fixture.
 pub(crate) struct ScenarioGroup {
-    pub(crate) fixture: ServerFixture,
+    pub(crate) fixture: ScenarioClusterSpec,
     pub(crate) scenarios: Vec<ScenarioSpec>,
 }
 
 /// The servers and data a scenario starts with.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ServerFixture {
+pub(crate) struct ScenarioClusterSpec {
     pub(crate) members: usize,
     /// Whether each round gets new servers, instead of reusing them for the whole group.
     pub(crate) is_fresh: bool,
@@ -121,7 +121,7 @@ pub(crate) struct ScenarioContext<'a> {
     pub(crate) size: SuiteSize,
 }
 
-impl ServerFixture {
+impl ScenarioClusterSpec {
     fn empty_each_round(members: usize) -> Self {
         Self {
             members,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::{
-    ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize, lease,
+    ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize, lease,
     scale_load_to_suite_size, with_authenticated_user,
 };
 use crate::fan_out::BackgroundWatchers;
@@ -24,13 +24,13 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
     scenarios.push(idle_scenario());
     vec![
         ScenarioGroup {
-            fixture: ServerFixture::empty_each_round(1),
+            fixture: ScenarioClusterSpec::empty_each_round(1),
             scenarios,
         },
         ScenarioGroup {
-            fixture: ServerFixture {
+            fixture: ScenarioClusterSpec {
                 has_tls: true,
-                ..ServerFixture::empty_each_round(1)
+                ..ScenarioClusterSpec::empty_each_round(1)
             },
             scenarios: tls_scenarios(size),
         },

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 use super::{
-    ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize, churn,
+    ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize, churn,
     ensure_no_failed_calls, fixed_rate_puts, lease, watch_cache,
 };
 use crate::api;
@@ -27,7 +27,7 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
         churn::scenario_group(size),
         watch_cache::scenario_group(size),
         ScenarioGroup {
-            fixture: ServerFixture::empty_each_round(1),
+            fixture: ScenarioClusterSpec::empty_each_round(1),
             scenarios: vec![lease::memory_scenario(size)],
         },
     ];
@@ -60,7 +60,7 @@ fn many_keys_group(size: SuiteSize) -> ScenarioGroup {
         ..LoadConfig::new(LoadKind::Page)
     };
     ScenarioGroup {
-        fixture: ServerFixture::preloaded(1, keys).with_large_quota(),
+        fixture: ScenarioClusterSpec::preloaded(1, keys).with_large_quota(),
         scenarios: vec![
             memory_scenario(&format!(
                 "memory with {count_label} keys of 64 B and 256 B values"
@@ -187,7 +187,7 @@ fn maintenance_group(size: SuiteSize) -> ScenarioGroup {
     let reclaim = reclaim_scenario(size, puts());
     let overwritten = format!("{count_label} overwrites before each round");
     ScenarioGroup {
-        fixture: ServerFixture::preloaded(1, keys).with_large_quota(),
+        fixture: ScenarioClusterSpec::preloaded(1, keys).with_large_quota(),
         scenarios: vec![
             compaction
                 .with_preload_description(&overwritten)
@@ -331,7 +331,7 @@ fn large_restart_group(size: SuiteSize) -> ScenarioGroup {
     let keys = long_key_space(size.pick(3000, 10_000_000, 10_000_000));
     let count_label = size.pick("3,000", "10 M", "10 M");
     ScenarioGroup {
-        fixture: ServerFixture::preloaded(1, keys).with_large_quota(),
+        fixture: ScenarioClusterSpec::preloaded(1, keys).with_large_quota(),
         scenarios: vec![restart_scenario(
             "restart-large",
             &format!("restart with {count_label} keys"),
@@ -375,9 +375,9 @@ fn larger_than_memory_group(size: SuiteSize) -> ScenarioGroup {
     let description =
         "20 GB of data with 4 GiB of memory: put, 1,000 per second; range, sequential";
     ScenarioGroup {
-        fixture: ServerFixture {
+        fixture: ScenarioClusterSpec {
             memory_bytes: Some(limit),
-            ..ServerFixture::empty_each_round(1).with_large_quota()
+            ..ScenarioClusterSpec::empty_each_round(1).with_large_quota()
         },
         scenarios: vec![
             ScenarioSpec::new("larger-than-memory", description, run_round)

@@ -1,6 +1,6 @@
 //! Benchmark scenarios for one member's v2 API.
 
-use super::{ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize};
+use super::{ScenarioClusterSpec, ScenarioGroup, ScenarioSpec, SuiteSize};
 use crate::json_load;
 use crate::keys::KeySpace;
 use crate::load::{LoadConfig, LoadKind};
@@ -29,9 +29,9 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
         spec.load = Some(load);
         spec.with_preload_description(&format!("{} v2 nodes in one directory", keys.count))
     };
-    let fixture = ServerFixture {
+    let fixture = ScenarioClusterSpec {
         members: 1,
-        ..ServerFixture::default()
+        ..ScenarioClusterSpec::default()
     };
     vec![ScenarioGroup {
         fixture: fixture.with_flag("--enable-v2"),

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use kvorum_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use prost::Message;
 
-use super::{ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize};
+use super::{ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize};
 use crate::endpoint::ServerEndpoint;
 use crate::fan_out::BackgroundWatchers;
 use crate::fields::{ChunkedFields, ProtobufFields, header_revision};
@@ -37,7 +37,7 @@ pub(super) fn scenario_group(size: SuiteSize) -> ScenarioGroup {
         measure_start(&context.servers.target_all_members(), pods, page_keys)
     };
     ScenarioGroup {
-        fixture: ServerFixture::preloaded(1, pods).with_large_quota(),
+        fixture: ScenarioClusterSpec::preloaded(1, pods).with_large_quota(),
         scenarios: vec![
             ScenarioSpec::new("watch-cache", &description, run_round)
                 .with_figure("seconds", "time until the first event", "s")

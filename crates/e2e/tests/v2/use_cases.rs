@@ -60,7 +60,7 @@ fn a_lock_passes_to_the_waiting_client() {
 }
 
 #[test]
-fn queue_signals_start_and_yields_jobs_in_order() {
+fn v2_queue_recipe_notifies_watcher_and_lists_posted_keys_in_order() {
     let (_server, client) = start_kvorum_v2();
     let mut condition = client.send("GET /v2/keys/queue/condition?wait=true");
     for job in 0..12 {

@@ -88,7 +88,7 @@ impl CommitQueue {
     }
 
     /// Whether committed entries are waiting for apply to catch up.
-    pub(super) fn is_backed_up(&self) -> bool {
+    pub(super) fn has_apply_backlog(&self) -> bool {
         !self.waiting.is_empty()
     }
 }
@@ -118,7 +118,7 @@ mod tests {
             delivered = index;
         }
         assert_eq!(delivered, 32);
-        assert!(flow.is_backed_up());
+        assert!(flow.has_apply_backlog());
         flow.on_applied(LogIndex(1));
         assert_eq!(last_index(flow.next_batch()), Some(33));
         assert_eq!(last_index(flow.next_batch()), None);

@@ -344,7 +344,7 @@ impl Consensus {
                 break;
             }
             let progress = self.process_ready();
-            if !progress && self.flow.is_backed_up() {
+            if !progress && self.flow.has_apply_backlog() {
                 // Only committed entries remain, and apply is backlogged.
                 break;
             }

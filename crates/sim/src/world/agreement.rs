@@ -134,7 +134,7 @@ impl Simulation {
 
     /// Compares raft's configuration with the applied membership on each idle member that is not installing a
     /// snapshot.
-    pub(super) fn check_idle_memberships(&mut self) {
+    pub(super) fn check_membership_matches_raft_on_idle_members(&mut self) {
         // Raft knows all initial members from the start, but the membership has them only once their entries
         // are applied. Until then a member waits for its disk and merely looks idle.
         let founded = LogIndex(self.founders.len() as u64);

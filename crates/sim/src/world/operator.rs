@@ -114,7 +114,7 @@ impl Simulation {
 
     pub(super) fn run_operator_step(&mut self) {
         self.schedule_operator_step();
-        self.check_idle_memberships();
+        self.check_membership_matches_raft_on_idle_members();
         // Members that are still reading their logs have no member list, and all of them may be starting.
         let newest = self.newest_membership();
         let Some(membership) = newest.filter(|membership| membership.voters().next().is_some())

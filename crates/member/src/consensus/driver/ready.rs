@@ -83,7 +83,7 @@ impl Consensus {
 
     /// Returns whether the `Ready` contained anything besides committed entries.
     pub(super) fn process_ready(&mut self) -> bool {
-        let credit = if self.flow.is_backed_up() {
+        let credit = if self.flow.has_apply_backlog() {
             0
         } else {
             self.config.apply_credit_bytes / READIES_PER_CREDIT
