@@ -217,7 +217,7 @@ async fn detect_protocol_and_serve(
         (DetectedProtocol::Http2, None, _) => reject("gRPC is not served on this port"),
         (DetectedProtocol::Http1, _, None) => reject("HTTP/1 is not served on this port"),
         (DetectedProtocol::Tls, ..) => {
-            reject("the client started a TLS handshake on a port without TLS")
+            reject("the client started a TLS handshake on a port without TLS");
         }
         (DetectedProtocol::Unknown, ..) => reject("client protocol is neither HTTP/1 nor HTTP/2"),
     }

@@ -63,7 +63,7 @@ async fn compact(member: &MemberHandle, revision: i64) {
         // Another member compacted first.
         Err(RequestError::Compacted { .. }) => {}
         Err(error) => {
-            warn!(revision, %error, "cannot automatically compact the v3 key history, which v2 writes add to")
+            warn!(revision, %error, "cannot automatically compact the v3 key history, which v2 writes add to");
         }
     }
 }

@@ -404,10 +404,7 @@ pub(super) const BUGS: &[Bug] = &[
         name: "a key stays attached to its previous lease",
         file: "member/src/lease/grants.rs",
         drill: None,
-        change: (
-            "self.detach(key);\n        if let Some(grant)",
-            "if !BUG {\n            self.detach(key);\n        }\n        if let Some(grant)",
-        ),
+        change: ("if previous != new", "if !BUG && previous != new"),
     },
     Bug {
         name: "a digest depends on the order of an unordered map",

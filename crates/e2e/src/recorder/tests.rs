@@ -413,7 +413,7 @@ fn checker_reports_watch_event_with_unwritten_value() {
 #[test]
 fn checker_reports_write_applied_twice() {
     assert_violation("phantom write", |evidence| {
-        evidence.events.push(event(5, "c", "3"))
+        evidence.events.push(event(5, "c", "3"));
     });
 }
 
@@ -455,7 +455,7 @@ fn checker_reports_duplicate_watch_event() {
 #[test]
 fn checker_reports_out_of_order_events() {
     assert_violation("event gap or duplicate", |evidence| {
-        evidence.events.swap(0, 1)
+        evidence.events.swap(0, 1);
     });
 }
 
@@ -469,7 +469,7 @@ fn checker_reports_read_missing_an_earlier_write() {
 #[test]
 fn checker_reports_lost_lease() {
     assert_violation("wrong lease list", |evidence| {
-        evidence.final_state.leases.clear()
+        evidence.final_state.leases.clear();
     });
 }
 

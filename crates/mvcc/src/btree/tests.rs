@@ -16,6 +16,15 @@ impl<const IN_ORDER: bool> Weighted for TestValue<IN_ORDER> {
     fn weight(&self) -> i64 {
         i64::from(self.0.is_multiple_of(2))
     }
+
+    /// Sends most leaves through the cache of outdated leaves.
+    fn is_reference_counted(&self) -> bool {
+        !self.0.is_multiple_of(4)
+    }
+
+    fn is_clone_of(&self, other: &Self) -> bool {
+        self == other
+    }
 }
 
 #[derive(Clone, Debug)]

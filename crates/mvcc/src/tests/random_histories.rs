@@ -568,3 +568,21 @@ proptest! {
         }
     }
 }
+
+/// Hot leaves are copied by updating their previous version, which must not lose a change.
+#[test]
+fn overwrites_between_short_lived_views_keep_every_version() {
+    let mut store = Store::new();
+    for version in 1..=150 {
+        for key in [b"a", b"b", b"c"] {
+            let before = store.view();
+            let mut txn = store.begin();
+            txn.put(key, b"value", LeaseId(0));
+            txn.finish();
+            let versions = [before, store.view()]
+                .map(|view| view.key_metadata(key).map_or(0, |it| it.version()));
+            assert_eq!(versions, [version - 1, version]);
+        }
+    }
+    store.check_invariants();
+}

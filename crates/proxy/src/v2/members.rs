@@ -96,7 +96,7 @@ impl MemberTracker {
             match self.refresh_from_peer(&url).await {
                 Ok(()) => return,
                 Err(error) => {
-                    warn!(url, %error, "the v2 proxy failed to get the member list from a peer")
+                    warn!(url, %error, "the v2 proxy failed to get the member list from a peer");
                 }
             }
         }

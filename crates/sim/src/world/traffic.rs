@@ -261,7 +261,7 @@ impl Simulation {
                 );
             }
             Ok(Err(error)) => {
-                self.report_violation("responses must be decodable", error.to_string())
+                self.report_violation("responses must be decodable", error.to_string());
             }
             Err(error) => self.send_response(operation, Err(wire::refusal_reason(&error))),
         }
