@@ -12,7 +12,6 @@ use kvorum_proto::list;
 use crate::api;
 use crate::compare::ComparisonPlan;
 use crate::endpoint::ServerEndpoint;
-use crate::floor::Floor;
 use crate::keys::{KEY_BYTES_MIN, KeySpace};
 use crate::load::{LoadConfig, LoadKind};
 use crate::measure::RunDurations;
@@ -347,6 +346,21 @@ pub(crate) struct FloorArguments {
     /// Directory for the durable writes [default: the system's temporary directory]
     #[arg(long)]
     pub(crate) directory: Option<PathBuf>,
+}
+
+/// A load that `bench floor` sends to a bare server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Floor {
+    /// Echo with the message sizes of a range, 100 × 10
+    EchoRange,
+    /// Echo with the message sizes of a put, 100 × 10
+    EchoPut,
+    /// One durable write per batch of puts, 100 × 10
+    Durable,
+    /// Sequential puts, written durably by three processes and acknowledged by a majority
+    Replicated,
+    /// One durable write, then an event to each of 1,000 connections; counts events
+    FanOut,
 }
 
 impl FloorArguments {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 
-use crate::arguments::{FloorArguments, value_name};
+use crate::arguments::{Floor, FloorArguments, value_name};
 use crate::load::LoadJob;
 use crate::measure::{self, RunDurations, RunResult};
 use crate::page;
@@ -35,20 +35,6 @@ static FILLER: [u8; BUFFER_BYTES] = [b'x'; BUFFER_BYTES];
 
 /// Maximum wait for the next message.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Floor {
-    /// Echo with the message sizes of a range, 100 × 10
-    EchoRange,
-    /// Echo with the message sizes of a put, 100 × 10
-    EchoPut,
-    /// One durable write per batch of puts, 100 × 10
-    Durable,
-    /// Sequential puts, written durably by three processes and acknowledged by a majority
-    Replicated,
-    /// One durable write, then an event to each of 1,000 connections; counts events
-    FanOut,
-}
 
 #[derive(Clone, Copy)]
 struct FloorLoad {
