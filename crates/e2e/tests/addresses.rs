@@ -401,7 +401,10 @@ fn known_peers_metric_lists_all_members_including_self(subject: ServerUnderTest)
     expect_active(&cluster, 1);
     cluster.change_membership(&["member", "remove", &added]);
     expect(&cluster, &[(&added, 0)]);
-    expect_active(&cluster, 0);
+    // etcd resets the gauge only if the removed member happens to close its connections first.
+    if subject == ServerUnderTest::Kvorum {
+        expect_active(&cluster, 0);
+    }
     cluster.kill(0);
     cluster.launch(0);
     cluster.wait_ready(0);

@@ -58,9 +58,6 @@ async fn become_leader(client: &mut Client, work: impl Future) -> Result<(), Err
     let lease = client.lease_grant(60, None).await?.id();
     let mut won = client.campaign("election", "me", lease).await?;
     work.await;
-    let options = ResignOptions::new().with_leader(
-        won.take_leader()
-            .expect("a successful campaign must return a leader key"),
-    );
+    let options = ResignOptions::new().with_leader(won.take_leader().expect("a leader key"));
     client.resign(Some(options)).await.map(drop)
 }
