@@ -1,5 +1,3 @@
-//! The client-facing APIs: etcd's gRPC services and the HTTP/1 endpoints.
+//! etcd's gRPC services.
 
-pub mod http;
-pub mod member_health;
 pub mod v3;

@@ -8,7 +8,7 @@ use kvorum_cli::ParsedArgs;
 use kvorum_client::{Config, Endpoint, Tls, TlsOptions};
 use kvorum_config::Url;
 use kvorum_metrics::Metrics;
-use kvorum_transport::{SocketAddress, TransportServer, TransportSettings};
+use kvorum_transport::{GrpcMethod, SocketAddress, TransportServer, TransportSettings};
 use tracing::{info, warn};
 
 use crate::cache::RangeCache;
@@ -29,7 +29,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// A flag is invalid, or an address or a certificate cannot be used.
-pub async fn start(args: &ParsedArgs) -> Result<TransportServer> {
+pub async fn start(args: &ParsedArgs, methods: &'static [GrpcMethod]) -> Result<TransportServer> {
     check_resolver_and_leasing_flags(args)?;
     let address = endpoints::listen_address_flag(args);
     let listener_tls = tls::listener_tls(args, &address)?;
@@ -48,6 +48,7 @@ pub async fn start(args: &ParsedArgs) -> Result<TransportServer> {
     let cluster = Arc::new(UpstreamCluster::new(config, Arc::clone(&settings.metrics))?);
     let forwarder = Arc::new(new_forwarder(args, Arc::clone(&cluster), own.to_string()));
     let service = GrpcProxyService {
+        methods,
         request_bytes_max: settings.max_request_bytes,
         pipelines: Pipelines::start(
             Arc::clone(&forwarder),

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_api::http::StatusPagesHandler;
 use kvorum_config::Config;
 use kvorum_metrics::CONTENT_TYPE;
+use kvorum_pages::StatusPagesHandler;
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_transport::{
     HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, Status, http_responses,

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use kvorum_api::http::{
+use kvorum_config::{Config, version};
+use kvorum_metrics::Metrics;
+use kvorum_pages::{
     ActiveAlarm, HealthSource, HttpOptions, HttpPortKind, ProbeConsistency, ProbeResultSender,
     StatusPagesHandler,
 };
-use kvorum_config::{Config, version};
-use kvorum_metrics::Metrics;
 
 pub(crate) fn new_metrics_and_pprof_handler(
     config: &Config,

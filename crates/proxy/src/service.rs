@@ -18,6 +18,7 @@ use crate::watch::{ClientWatchStream, SharedWatches};
 const PIPELINED_HEADER_BYTES_MAX: usize = 4 << 10;
 
 pub(crate) struct GrpcProxyService {
+    pub(crate) methods: &'static [GrpcMethod],
     pub(crate) request_bytes_max: usize,
     pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) pipelines: Pipelines,
@@ -46,7 +47,7 @@ impl GrpcProxyService {
 
 impl Service for GrpcProxyService {
     fn methods(&self) -> &[GrpcMethod] {
-        kvorum_api::v3::METHODS
+        self.methods
     }
 
     fn handle_unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {

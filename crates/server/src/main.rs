@@ -6,5 +6,9 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    kvorum_server::run(std::env::args_os().skip(1), std::env::vars_os())
+    let services = kvorum_lifecycle::GrpcServices {
+        methods: kvorum_api::v3::METHODS,
+        create: kvorum_api::v3::create_services,
+    };
+    kvorum_lifecycle::run(services, std::env::args_os().skip(1), std::env::vars_os())
 }

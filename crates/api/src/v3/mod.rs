@@ -25,9 +25,10 @@ use prost::Message;
 use tokio::sync::Semaphore;
 
 use deferred_stream::DeferredStream;
+use kvorum_config::Config;
 use kvorum_metrics::{Counter, Metrics};
-use kvorum_runtime::MemberHandle;
 use kvorum_runtime::errors::{error_message, to_grpc_status};
+use kvorum_runtime::{MemberHandle, bootstrap};
 use kvorum_transport::{
     Call, Code, GrpcMethod, Metadata, ReplyBody, ReplySink, RequestPermit, RequestStream, Service,
     Status, StreamSink, Turn,
@@ -37,17 +38,17 @@ use methods::{AllowedCallers, RPCS, Rpc};
 
 /// Request limits of the gRPC services, from the flags.
 #[derive(Clone, Debug)]
-pub struct RequestLimits {
+struct RequestLimits {
     /// Largest proposal in bytes (`--max-request-bytes`).
-    pub request_bytes_max: usize,
+    request_bytes_max: usize,
     /// Maximum number of operations in a transaction (`--max-txn-ops`).
-    pub txn_ops_max: usize,
+    txn_ops_max: usize,
     /// The election timeout, which determines the minimum lease TTL.
-    pub election_timeout: std::time::Duration,
+    election_timeout: std::time::Duration,
 }
 
 /// All gRPC services of one member.
-pub struct GrpcApi {
+pub(crate) struct GrpcApi {
     member: MemberHandle,
     limits: RequestLimits,
     health: health::GrpcHealthService,
@@ -60,25 +61,29 @@ pub struct GrpcApi {
     cached_call_counter: OnceLock<(String, Arc<Counter>)>,
 }
 
-impl GrpcApi {
-    /// The services of a member. Recipes (lock, election) and snapshots run on `runtime`.
-    #[must_use]
-    pub fn new(
-        member: MemberHandle,
-        limits: RequestLimits,
-        metrics: Arc<Metrics>,
-        runtime: tokio::runtime::Handle,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            member,
-            limits,
-            health: health::GrpcHealthService::default(),
-            metrics,
-            runtime,
-            snapshots: Arc::new(Semaphore::new(snapshot::CONCURRENT_SNAPSHOTS_MAX)),
-            cached_call_counter: OnceLock::new(),
-        })
-    }
+/// Creates the gRPC services of a member.
+///
+/// # Panics
+/// If called outside a tokio runtime, which locks, elections and snapshots need.
+#[must_use]
+pub fn create_services(
+    config: &Config,
+    member: MemberHandle,
+    metrics: Arc<Metrics>,
+) -> Arc<dyn Service> {
+    Arc::new(GrpcDispatcher(Arc::new(GrpcApi {
+        member,
+        limits: RequestLimits {
+            request_bytes_max: config.max_request_bytes as usize,
+            txn_ops_max: usize::try_from(config.max_txn_ops).unwrap_or(usize::MAX),
+            election_timeout: bootstrap::election_timeout(config),
+        },
+        health: health::GrpcHealthService::default(),
+        metrics,
+        runtime: tokio::runtime::Handle::current(),
+        snapshots: Arc::new(Semaphore::new(snapshot::CONCURRENT_SNAPSHOTS_MAX)),
+        cached_call_counter: OnceLock::new(),
+    })))
 }
 
 /// Discards the requests of a gRPC stream that was rejected.
@@ -92,7 +97,7 @@ impl RequestStream for IgnoresRequests {
 }
 
 /// Dispatches gRPC calls from the transport to the services.
-pub struct GrpcDispatcher(pub Arc<GrpcApi>);
+struct GrpcDispatcher(Arc<GrpcApi>);
 
 /// The metric label for unary calls.
 const UNARY: &str = "unary";

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum_api::http::StatusPagesHandler;
 use kvorum_config::V2ProxyConfig;
 use kvorum_metrics::{CONTENT_TYPE, Metrics};
+use kvorum_pages::StatusPagesHandler;
 use kvorum_runtime::peer::Dialer;
 use kvorum_transport::{
     HttpBody, HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, OutgoingHttpBody,

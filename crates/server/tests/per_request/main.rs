@@ -173,7 +173,15 @@ impl InProcessServer {
             "--unsafe-no-fsync".to_owned(),
         ];
         std::thread::spawn(move || {
-            kvorum_server::run(arguments.into_iter().map(Into::into), std::iter::empty())
+            let services = kvorum_lifecycle::GrpcServices {
+                methods: kvorum_api::v3::METHODS,
+                create: kvorum_api::v3::create_services,
+            };
+            kvorum_lifecycle::run(
+                services,
+                arguments.into_iter().map(Into::into),
+                std::iter::empty(),
+            )
         });
         Self { folder }
     }

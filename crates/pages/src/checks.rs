@@ -2,14 +2,14 @@
 //!
 //! Source: v3.7.1 `server/etcdserver/api/etcdhttp/health.go`.
 
-use super::health_source::{ActiveAlarm, HealthSource, ProbeConsistency, run_probe_read};
-use super::query;
+use crate::health_source::{ActiveAlarm, HealthSource, ProbeConsistency, run_probe_read};
+use crate::query;
 use kvorum_metrics::Metrics;
 use kvorum_transport::HttpResponse;
 use kvorum_transport::http_responses;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum HealthCheckKind {
+pub(crate) enum HealthCheckKind {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
@@ -18,14 +18,14 @@ pub(super) enum HealthCheckKind {
 
 /// A group of health checks: `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum HealthCheckGroup {
+pub(crate) enum HealthCheckGroup {
     Live,
     Ready,
 }
 
 impl HealthCheckGroup {
     /// Returns the health check group, and the single check if a subpath names one.
-    pub(super) fn from_path(path: &str) -> Option<(Self, Option<HealthCheckKind>)> {
+    pub(crate) fn from_path(path: &str) -> Option<(Self, Option<HealthCheckKind>)> {
         for group in [Self::Live, Self::Ready] {
             let Some(rest) = path
                 .strip_prefix('/')
@@ -88,7 +88,7 @@ impl HealthCheckKind {
     }
 }
 
-pub(super) async fn handle_livez_or_readyz(
+pub(crate) async fn handle_livez_or_readyz(
     source: &dyn HealthSource,
     metrics: &Metrics,
     (group, only): (HealthCheckGroup, Option<HealthCheckKind>),

@@ -5,7 +5,7 @@
 use kvorum_transport::{HttpRequest, HttpResponse, http_responses};
 
 /// Checks the `Host` header against `--host-whitelist`.
-pub(super) fn check_host(whitelist: &[String], request: &HttpRequest) -> Result<(), HttpResponse> {
+pub(crate) fn check_host(whitelist: &[String], request: &HttpRequest) -> Result<(), HttpResponse> {
     let host = request.host_name();
     // The host whitelist protects against DNS rebinding. TLS requests skip it, because certificate
     // verification already prevents that.
@@ -20,7 +20,7 @@ pub(super) fn check_host(whitelist: &[String], request: &HttpRequest) -> Result<
 }
 
 /// Checks the origin of a WebSocket handshake against `--cors`, which browsers leave to the server.
-pub(super) fn check_websocket_origin(
+pub(crate) fn check_websocket_origin(
     origins: &[String],
     request: &HttpRequest,
 ) -> Result<(), HttpResponse> {
@@ -41,7 +41,7 @@ pub(super) fn check_websocket_origin(
 }
 
 /// The CORS headers for the response to `request`.
-pub(super) fn cors_headers(
+pub(crate) fn cors_headers(
     origins: &[String],
     request: &HttpRequest,
 ) -> Vec<(&'static str, String)> {

@@ -4,6 +4,7 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use crate::services::GrpcServices;
 use crate::start::{ExitReason, run_member_and_flush_logs};
 use crate::{downgrade, limits, proxies, signals};
 use kvorum_config::{self as config, STATUS_FAILED};
@@ -15,6 +16,7 @@ use kvorum_runtime::huge_pages::DeferredHugePages;
 /// Runs the server until it stops.
 #[must_use]
 pub fn run(
+    services: GrpcServices,
     arguments: impl Iterator<Item = OsString>,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> ExitCode {
@@ -26,7 +28,7 @@ pub fn run(
     if let Some(exit) = downgrade::convert_if_requested(&arguments) {
         return exit;
     }
-    if let Some(code) = proxies::run_proxy_if_requested(&arguments) {
+    if let Some(code) = proxies::run_proxy_if_requested(&arguments, services.methods) {
         return code;
     }
     let variables: Vec<(OsString, OsString)> = variables.collect();
@@ -46,21 +48,22 @@ pub fn run(
     for line in &parsed.notices {
         line.write();
     }
-    let (message, error) = match run_member_or_v2_proxy(&parsed.config, deferred_huge_pages) {
-        // Re-raise the signal, as the parent process expects.
-        Ok(ExitReason::Signal(signal)) => signal.reraise_and_exit(),
-        Ok(ExitReason::Downgrade(target)) => {
-            return downgrade::exec_data_directory_conversion(&parsed.config, target);
-        }
-        Ok(ExitReason::Stopped(StopReason::Requested | StopReason::Removed)) => {
-            return ExitCode::SUCCESS;
-        }
-        Ok(ExitReason::Stopped(StopReason::Fatal(reason))) => {
-            ("the member stopped after a fatal error", reason)
-        }
-        // etcd logs this message for every failed start.
-        Err(error) => ("discovery failed", format_error_chain(&*error)),
-    };
+    let (message, error) =
+        match run_member_or_v2_proxy(&parsed.config, services, deferred_huge_pages) {
+            // Re-raise the signal, as the parent process expects.
+            Ok(ExitReason::Signal(signal)) => signal.reraise_and_exit(),
+            Ok(ExitReason::Downgrade(target)) => {
+                return downgrade::exec_data_directory_conversion(&parsed.config, target);
+            }
+            Ok(ExitReason::Stopped(StopReason::Requested | StopReason::Removed)) => {
+                return ExitCode::SUCCESS;
+            }
+            Ok(ExitReason::Stopped(StopReason::Fatal(reason))) => {
+                ("the member stopped after a fatal error", reason)
+            }
+            // etcd logs this message for every failed start.
+            Err(error) => ("discovery failed", format_error_chain(&*error)),
+        };
     let error = limits::add_file_size_limit_hint(error);
     LogLine::fatal(message).field("error", error).write();
     ExitCode::from(STATUS_FAILED)
@@ -68,6 +71,7 @@ pub fn run(
 
 fn run_member_or_v2_proxy(
     config: &config::Config,
+    services: GrpcServices,
     deferred_huge_pages: Option<DeferredHugePages>,
 ) -> anyhow::Result<ExitReason> {
     if kvorum_proxy::v2::should_run_as_v2_proxy(config) {
@@ -79,6 +83,6 @@ fn run_member_or_v2_proxy(
              member's data"
         );
     }
-    run_member_and_flush_logs(config, deferred_huge_pages)
+    run_member_and_flush_logs(config, services, deferred_huge_pages)
         .or_else(|error| proxies::fall_back_to_v2_proxy(config, error).map(ExitReason::Signal))
 }

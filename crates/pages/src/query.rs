@@ -1,7 +1,7 @@
 //! Parses URL query strings.
 
 /// Form-decodes a query such as `a=1&b&c=%20`. A name without a value gets an empty one.
-pub(super) fn parse_pairs(query: &str) -> impl Iterator<Item = (String, String)> + '_ {
+pub(crate) fn parse_pairs(query: &str) -> impl Iterator<Item = (String, String)> + '_ {
     let parts = query.split('&').filter(|part| !part.is_empty());
     parts.map(|part| {
         let (name, value) = part.split_once('=').unwrap_or((part, ""));
@@ -9,7 +9,7 @@ pub(super) fn parse_pairs(query: &str) -> impl Iterator<Item = (String, String)>
     })
 }
 
-pub(super) fn non_empty_values(query: &str, name: &str) -> Vec<String> {
+pub(crate) fn non_empty_values(query: &str, name: &str) -> Vec<String> {
     let found = parse_pairs(query).filter(|(key, value)| key == name && !value.is_empty());
     found.map(|(_, value)| value).collect()
 }

@@ -7,7 +7,7 @@ use kvorum_transport::{
 };
 use kvorum_v2::V2Service;
 
-use super::{HttpOptions, access};
+use crate::{HttpOptions, access};
 
 /// The HTTP handler of a client port that serves the v2 API.
 pub struct V2HttpHandler {

@@ -6,9 +6,11 @@ mod ports;
 mod proxies;
 mod run;
 mod security;
+mod services;
 mod signals;
 mod start;
 mod systemd;
 mod upkeep;
 
 pub use run::run;
+pub use services::GrpcServices;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use kvorum_transport::{HttpRequest, HttpResponse, gzip, http_responses};
 
-use super::query;
+use crate::query;
 
 const PROFILE_SECONDS_DEFAULT: u64 = 30;
 
@@ -31,7 +31,7 @@ const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool 
                      This server is not a Go program, so the pages about Go's runtime do not exist here.\n";
 
 /// Handles requests under `/debug/`.
-pub(super) async fn handle_pprof_request(request: &HttpRequest) -> HttpResponse {
+pub(crate) async fn handle_pprof_request(request: &HttpRequest) -> HttpResponse {
     match request.path.trim_start_matches("/debug/") {
         "pprof" | "pprof/" => http_responses::ok_text(INDEX),
         "pprof/profile" => record_cpu_profile_and_respond(&request.query).await,

@@ -10,27 +10,33 @@ use kvorum_config::Config;
 use kvorum_proxy::commands::{ProxyMode, TOOL};
 use kvorum_proxy::v2::{self, V2ProxySecurity};
 use kvorum_runtime::bootstrap::{DiscoveryError, DiscoveryServiceError, MemberStartError};
-use kvorum_transport::TransportServer;
+use kvorum_transport::{GrpcMethod, TransportServer};
 
 use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer};
 use crate::signals::{StopSignal, StopSignalListener};
 use crate::{limits, systemd};
 
 /// Runs the `gateway` or `grpc-proxy` subcommand. Returns `None` if the arguments name no proxy.
-pub(crate) fn run_proxy_if_requested(arguments: &[OsString]) -> Option<ExitCode> {
+pub(crate) fn run_proxy_if_requested(
+    arguments: &[OsString],
+    methods: &'static [GrpcMethod],
+) -> Option<ExitCode> {
     let first = arguments.first()?;
     TOOL.root
         .children
         .iter()
         .find(|command| first == command.name)?;
-    let Err(failure) = parse_and_run_proxy_command(arguments) else {
+    let Err(failure) = parse_and_run_proxy_command(arguments, methods) else {
         return Some(ExitCode::SUCCESS);
     };
     failure.print_to_stderr();
     Some(failure.code.into())
 }
 
-fn parse_and_run_proxy_command(arguments: &[OsString]) -> Result<(), CommandError> {
+fn parse_and_run_proxy_command(
+    arguments: &[OsString],
+    methods: &'static [GrpcMethod],
+) -> Result<(), CommandError> {
     let words: Vec<_> = arguments
         .iter()
         .map(|word| word.as_encoded_bytes().to_vec())
@@ -41,10 +47,15 @@ fn parse_and_run_proxy_command(arguments: &[OsString]) -> Result<(), CommandErro
         print_text(&found.help_text());
         return Ok(());
     };
-    run_proxy_command(mode, &line).map_err(|error| CommandError::error(format!("{error:#}")))
+    run_proxy_command(mode, &line, methods)
+        .map_err(|error| CommandError::error(format!("{error:#}")))
 }
 
-fn run_proxy_command(mode: ProxyMode, args: &ParsedArgs) -> anyhow::Result<()> {
+fn run_proxy_command(
+    mode: ProxyMode,
+    args: &ParsedArgs,
+    methods: &'static [GrpcMethod],
+) -> anyhow::Result<()> {
     let mut log = Config::defaults().log;
     if matches!(mode, ProxyMode::Grpc) && args.bool_flag("debug") {
         log.level = "debug".to_owned();
@@ -53,7 +64,7 @@ fn run_proxy_command(mode: ProxyMode, args: &ParsedArgs) -> anyhow::Result<()> {
     let signal = serve_until_signal(async {
         match mode {
             ProxyMode::Gateway => kvorum_proxy::gateway::start(args).await.map(|()| None),
-            ProxyMode::Grpc => kvorum_proxy::grpc::start(args).await.map(Some),
+            ProxyMode::Grpc => kvorum_proxy::grpc::start(args, methods).await.map(Some),
         }
     })?;
     signal.reraise_and_exit()

@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use super::access;
-use super::checks::{self, HealthCheckGroup};
-use super::health_source::HealthSource;
-use super::{health, profiles};
+use crate::access;
+use crate::checks::{self, HealthCheckGroup};
+use crate::health_source::HealthSource;
+use crate::{health, profiles};
 use kvorum_metrics::{self as metrics, Metrics};
 use kvorum_transport::{HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture};
 use kvorum_transport::{gzip, http_responses};
@@ -70,7 +70,7 @@ impl StatusPagesHandler {
         }
     }
 
-    pub(super) fn options(&self) -> &HttpOptions {
+    pub(crate) fn options(&self) -> &HttpOptions {
         &self.inner.options
     }
 }

@@ -2,13 +2,13 @@
 //!
 //! Source: v3.7.1 `server/etcdserver/api/etcdhttp/health.go`.
 
-use super::health_source::{ActiveAlarm, HealthSource, ProbeConsistency, run_probe_read};
-use super::query;
+use crate::health_source::{ActiveAlarm, HealthSource, ProbeConsistency, run_probe_read};
+use crate::query;
 use kvorum_metrics::Metrics;
 use kvorum_transport::HttpResponse;
 use kvorum_transport::http_responses;
 
-pub(super) async fn handle_health_request(
+pub(crate) async fn handle_health_request(
     source: &dyn HealthSource,
     metrics: &Metrics,
     query: &str,

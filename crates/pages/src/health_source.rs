@@ -41,7 +41,7 @@ pub struct ProbeResultSender {
 }
 
 impl ProbeResultSender {
-    pub(super) fn new() -> (Self, oneshot::Receiver<Result<(), String>>) {
+    pub(crate) fn new() -> (Self, oneshot::Receiver<Result<(), String>>) {
         let (sender, receiver) = oneshot::channel();
         (Self { sender }, receiver)
     }
@@ -54,7 +54,7 @@ impl ProbeResultSender {
 }
 
 /// Runs a health check's test read. The error is the message shown in health responses.
-pub(super) async fn run_probe_read(
+pub(crate) async fn run_probe_read(
     source: &dyn HealthSource,
     read: ProbeConsistency,
 ) -> Result<(), String> {

@@ -8,17 +8,16 @@ use anyhow::anyhow;
 use tracing::info;
 
 use crate::security::ClientPortTlsConfigs;
-use kvorum_api::http::{
-    GatewayHttpHandler, HttpOptions, HttpPortKind, StatusPagesHandler, V2HttpHandler,
-};
-use kvorum_api::member_health::MemberHealthSource;
-use kvorum_api::v3::GrpcDispatcher;
 use kvorum_config::version;
 use kvorum_config::{Config, Url};
 use kvorum_dashboard::Dashboard;
 use kvorum_gateway::JsonGateway;
 use kvorum_logging::LogLine;
 use kvorum_metrics::Metrics;
+use kvorum_pages::{
+    GatewayHttpHandler, HttpOptions, HttpPortKind, MemberHealthSource, StatusPagesHandler,
+    V2HttpHandler,
+};
 use kvorum_runtime::{MemberHandle, MemberIdentity, RunningMember};
 use kvorum_traces::Tracer;
 use kvorum_transport::{
@@ -55,6 +54,8 @@ impl ListenerPurpose {
 
 /// Listeners that are bound but not yet accepting. Connections wait in the backlog.
 pub(crate) struct BoundListeners {
+    /// The limit on client connections, if there is one.
+    connections_max: Option<u64>,
     listeners: Vec<(ListenerPurpose, Listener)>,
     /// The dashboard, which starts with the peer ports, and is shared with the client ports.
     dashboard: Option<Dashboard>,
@@ -65,6 +66,7 @@ pub(crate) fn bind_all_listeners(
     config: &Config,
     peer_tls: Option<&Arc<TlsServer>>,
     security: &ClientPortTlsConfigs,
+    connections_max: Option<u64>,
 ) -> anyhow::Result<BoundListeners> {
     let clients = if config.listen_client_http_urls.is_empty() {
         ListenerPurpose::Clients
@@ -105,6 +107,7 @@ pub(crate) fn bind_all_listeners(
         }
     }
     Ok(BoundListeners {
+        connections_max,
         listeners,
         dashboard: None,
     })
@@ -203,14 +206,12 @@ impl ClientFacingServer {
 pub(crate) fn start_client_server(
     config: &Config,
     bound: BoundListeners,
-    services: Arc<GrpcDispatcher>,
+    services: Arc<dyn Service>,
     member: &MemberHandle,
     metrics: Arc<Metrics>,
-    connections_max: Option<u64>,
     tracer: Option<&Tracer>,
 ) -> ClientFacingServer {
     let gate = ReadinessGate::default();
-    let services: Arc<dyn Service> = services;
     let pages = |kind| {
         let health = Arc::new(MemberHealthSource(member.clone()));
         StatusPagesHandler::new(kind, http_options(config), health, Arc::clone(&metrics))
@@ -277,7 +278,7 @@ pub(crate) fn start_client_server(
     }
     let settings = TransportSettings {
         gate: Some(gate.clone()),
-        ..transport_settings(config, metrics, connections_max)
+        ..transport_settings(config, metrics, bound.connections_max)
     };
     ClientFacingServer {
         server: TransportServer::start(listeners, settings),

@@ -16,9 +16,9 @@ use tracing::{info, warn};
 
 use crate::ports;
 use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, expiry};
+use crate::services::GrpcServices;
 use crate::signals::{StopSignal, StopSignalListener};
 use crate::{limits, systemd, upkeep};
-use kvorum_api::v3::{GrpcApi, GrpcDispatcher, RequestLimits};
 use kvorum_auth::Authenticator;
 use kvorum_config::{self as config, Config, FeatureGate};
 use kvorum_logging as log;
@@ -51,15 +51,17 @@ pub(crate) enum ExitReason {
 /// Startup failed.
 pub(crate) fn run_member_and_flush_logs(
     config: &Config,
+    services: GrpcServices,
     deferred_huge_pages: Option<DeferredHugePages>,
 ) -> anyhow::Result<ExitReason> {
-    let exit = run_member(config, deferred_huge_pages);
+    let exit = run_member(config, services, deferred_huge_pages);
     log::flush();
     exit
 }
 
 fn run_member(
     config: &Config,
+    services: GrpcServices,
     deferred_huge_pages: Option<DeferredHugePages>,
 ) -> anyhow::Result<ExitReason> {
     let data = config.data_dir.as_ref();
@@ -80,7 +82,12 @@ fn run_member(
         .context("invalid --distributed-tracing-address")?;
     // Bind first, so that an address conflict is reported before anything is written.
     let bound = runtime.block_on(async {
-        ports::bind_all_listeners(config, security.server.as_ref(), &client_security)
+        ports::bind_all_listeners(
+            config,
+            security.server.as_ref(),
+            &client_security,
+            connections_max,
+        )
     })?;
     let mut certificates = security.certificates;
     certificates.extend(client_security.certificates);
@@ -100,10 +107,10 @@ fn run_member(
     ));
     let serving = serve_until_shutdown(
         config,
+        services,
         running,
         bound,
         metrics,
-        connections_max,
         tracer.as_ref(),
         initialized,
     );
@@ -186,10 +193,10 @@ const PUBLISH_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Opens the ports, publishes the member, and serves until a signal or a fatal error.
 async fn serve_until_shutdown(
     config: &Config,
+    services: GrpcServices,
     mut running: RunningMember,
     mut bound: ports::BoundListeners,
     metrics: Arc<Metrics>,
-    connections_max: Option<u64>,
     tracer: Option<&Tracer>,
     initialized: bool,
 ) -> anyhow::Result<ExitReason> {
@@ -211,22 +218,8 @@ async fn serve_until_shutdown(
     if config.initial_election_tick_advance {
         tokio::spawn(leader_transfer::fast_forward_first_election(member.clone()));
     }
-    let api = GrpcApi::new(
-        member.clone(),
-        api_limits(config),
-        Arc::clone(&metrics),
-        tokio::runtime::Handle::current(),
-    );
-    let services = Arc::new(GrpcDispatcher(api));
-    let server = ports::start_client_server(
-        config,
-        bound,
-        services,
-        &member,
-        metrics,
-        connections_max,
-        tracer,
-    );
+    let services = (services.create)(config, member.clone(), Arc::clone(&metrics));
+    let server = ports::start_client_server(config, bound, services, &member, metrics, tracer);
     ports::log_listening_ports(config, member.identity());
     let joining = async {
         if initialized {
@@ -292,14 +285,6 @@ async fn shut_down_gracefully(
     }
     info!("closed etcd server");
     downgrade.map_or(ExitReason::Signal(signal), ExitReason::Downgrade)
-}
-
-fn api_limits(config: &Config) -> RequestLimits {
-    RequestLimits {
-        request_bytes_max: config.max_request_bytes as usize,
-        txn_ops_max: usize::try_from(config.max_txn_ops).unwrap_or(usize::MAX),
-        election_timeout: bootstrap::election_timeout(config),
-    }
 }
 
 /// Publishes this member's name and client URLs through the log. Once that is applied, the member has a

@@ -6,6 +6,7 @@ mod gateway;
 mod handler;
 mod health;
 mod health_source;
+mod member_health;
 mod profiles;
 mod query;
 #[cfg(test)]
@@ -15,4 +16,5 @@ mod v2;
 pub use gateway::GatewayHttpHandler;
 pub use handler::{HttpOptions, HttpPortKind, StatusPagesHandler};
 pub use health_source::{ActiveAlarm, HealthSource, ProbeConsistency, ProbeResultSender};
+pub use member_health::MemberHealthSource;
 pub use v2::V2HttpHandler;

@@ -7,7 +7,7 @@ use kvorum_proto::etcdserverpb::AlarmType;
 use kvorum_proto::ids::MemberId;
 use tokio::sync::oneshot;
 
-use crate::http::{ActiveAlarm, HealthSource, ProbeConsistency, ProbeResultSender};
+use crate::health_source::{ActiveAlarm, HealthSource, ProbeConsistency, ProbeResultSender};
 use kvorum_member::backend::storage_version;
 use kvorum_runtime::MemberHandle;
 use kvorum_runtime::errors::error_message;

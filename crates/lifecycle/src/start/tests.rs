@@ -111,18 +111,12 @@ fn simultaneously_expiring_leases_are_revoked_in_bounded_batches() {
 #[test]
 fn grpc_services_can_be_called_in_process() {
     let fixture = SingleMemberFixture::start(&[]);
-    let limits = RequestLimits {
-        request_bytes_max: 1 << 20,
-        txn_ops_max: 128,
-        election_timeout: Duration::from_secs(1),
-    };
-    let (member, runtime) = (
-        fixture.running.member.clone(),
-        fixture.runtime.handle().clone(),
-    );
+    let member = fixture.running.member.clone();
     let metrics = Arc::new(Metrics::new(false));
-    let api = GrpcApi::new(member, limits, Arc::clone(&metrics), runtime);
-    let caller = InProcessCaller::new(Arc::new(GrpcDispatcher(api)), &metrics);
+    let _runtime_context = fixture.runtime.enter();
+    let services =
+        kvorum_api::v3::create_services(&Config::defaults(), member, Arc::clone(&metrics));
+    let caller = InProcessCaller::new(services, &metrics);
     let context = || CallContext {
         metadata: Metadata::default(),
         deadline: None,

@@ -9,7 +9,7 @@ use kvorum_transport::{
 };
 use kvorum_transport::{http_responses, websocket};
 
-use super::{StatusPagesHandler, access};
+use crate::{StatusPagesHandler, access};
 
 /// Source: v3.7.1 `server/embed/serve.go`, `accessController.ServeHTTP`.
 const COMMON_NAME_IGNORED: &str = "CommonName of client sending a request against gateway will be ignored and not used as expected";
