@@ -17,22 +17,20 @@ use kvorum_runtime::huge_pages::DeferredHugePages;
 #[must_use]
 pub fn run(
     services: GrpcServices,
-    arguments: impl Iterator<Item = OsString>,
-    variables: impl Iterator<Item = (OsString, OsString)>,
+    arguments: &[OsString],
+    variables: &[(OsString, OsString)],
 ) -> ExitCode {
     // Disable huge pages first, because memory already backed by huge pages keeps them.
     let deferred_huge_pages = DeferredHugePages::disable_for_now();
     log::install_panic_hook();
     signals::ignore_sigxfsz();
-    let arguments: Vec<OsString> = arguments.collect();
-    if let Some(exit) = downgrade::convert_if_requested(&arguments) {
+    if let Some(exit) = downgrade::convert_if_requested(arguments) {
         return exit;
     }
-    if let Some(code) = proxies::run_proxy_if_requested(&arguments, services.methods) {
+    if let Some(code) = proxies::run_proxy_if_requested(arguments, services.methods) {
         return code;
     }
-    let variables: Vec<(OsString, OsString)> = variables.collect();
-    let parsed = match config::parse(&arguments, &variables) {
+    let parsed = match config::parse(arguments, variables) {
         Ok(parsed) => parsed,
         Err(exit) => return ExitCode::from(exit.write_output()),
     };

@@ -10,5 +10,7 @@ fn main() -> ExitCode {
         methods: kvorum_api::v3::METHODS,
         create: kvorum_api::v3::create_services,
     };
-    kvorum_lifecycle::run(services, std::env::args_os().skip(1), std::env::vars_os())
+    let arguments: Vec<_> = std::env::args_os().skip(1).collect();
+    let variables: Vec<_> = std::env::vars_os().collect();
+    kvorum_lifecycle::run(services, &arguments, &variables)
 }

@@ -177,11 +177,7 @@ impl InProcessServer {
                 methods: kvorum_api::v3::METHODS,
                 create: kvorum_api::v3::create_services,
             };
-            kvorum_lifecycle::run(
-                services,
-                arguments.into_iter().map(Into::into),
-                std::iter::empty(),
-            )
+            kvorum_lifecycle::run(services, &arguments.map(Into::into), &[])
         });
         Self { folder }
     }
