@@ -24,6 +24,12 @@ pub struct WriteTxn<'a> {
 }
 
 impl Store {
+    /// Speeds up upcoming writes to at most [`PREFETCH_KEYS_MAX`](crate::PREFETCH_KEYS_MAX) keys by loading their
+    /// part of the index into the CPU cache.
+    pub fn prefetch(&self, keys: &[&[u8]]) {
+        self.view.index.prefetch(keys);
+    }
+
     /// Starts a write transaction. All its changes share one new revision.
     pub fn begin(&mut self) -> WriteTxn<'_> {
         let events = std::mem::take(&mut self.event_buffer);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
 use bytes::Bytes;
-use kvorum_mvcc::{DbSize, SegmentCounts, StoreCounters};
+use kvorum_mvcc::{DbSize, PREFETCH_KEYS_MAX, SegmentCounts, StoreCounters};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{InternalRaftRequest, Request};
 use kvorum_proto::ids::{LeaseId, LogIndex, MemberId, RequestId, Term};
@@ -14,6 +14,7 @@ use prost::Message as _;
 
 use super::compaction::{self, PendingCompactions};
 use super::entry_digest::EntrySubject;
+use super::prefetch::prefetch_keys;
 use super::response::RangeResult;
 use super::state::ReplicatedState;
 use super::{
@@ -266,7 +267,12 @@ impl Apply {
     fn apply_entries(&mut self, entries: Vec<raftpb::Entry>) {
         let mut effects = self.spare_effects.take();
         let mut fatal_error = None;
-        for entry in entries {
+        let mut entries = entries.into_iter();
+        for position in 0.. {
+            if position % PREFETCH_KEYS_MAX == 0 {
+                prefetch_keys(&self.state.store, entries.as_slice());
+            }
+            let Some(entry) = entries.next() else { break };
             let index = entry.index();
             if let Err(reason) = self.apply_entry(entry, &mut effects) {
                 fatal_error = Some(format!("cannot apply log entry {index}: {reason}"));

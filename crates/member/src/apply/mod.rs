@@ -35,6 +35,7 @@ mod entry_digest;
 mod lease;
 mod machine;
 mod preceding_writes;
+mod prefetch;
 mod put;
 mod response;
 mod state;

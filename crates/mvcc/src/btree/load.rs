@@ -4,6 +4,7 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 
 use super::keys::KeyList;
+use super::leaf_version::LeafVersion;
 use super::node::{
     BTreeNode, CHILDREN_MAX, ChildLink, InnerNode, LEAF_ENTRIES_MAX, Leaf, count_and_weigh,
 };
@@ -78,7 +79,11 @@ impl<Ks: KeyList, V: Clone + Weighted> BulkLoader<Ks, V> {
         let before = self.previous_leaf_keys.replace(Arc::clone(&keys));
         let separator = before.map(|before| before.separator_before(&keys));
         let sum = count_and_weigh(&values);
-        let node = BTreeNode::Leaf(Leaf { keys, values });
+        let node = BTreeNode::Leaf(Leaf {
+            keys,
+            values,
+            version: LeafVersion::default(),
+        });
         self.leaves.push(new_subtree(separator, node, sum));
     }
 }

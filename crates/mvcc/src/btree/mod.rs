@@ -20,11 +20,13 @@
 
 mod iter;
 mod keys;
+mod leaf_version;
 mod load;
 mod node;
 mod node_pool;
 mod outdated_leaves;
 mod packed;
+mod prefetch;
 
 use std::ops::{AddAssign, Bound, SubAssign};
 use std::sync::Arc;
@@ -39,6 +41,7 @@ use node::BTreeNode;
 use node_pool::NodePool;
 pub use packed::KeyRef;
 pub(crate) use packed::PackedKeys;
+pub use prefetch::PREFETCH_KEYS_MAX;
 
 /// A value's contribution to the weight of a range. The weight may change only inside [`CowBTree::update`] and
 /// [`CowBTree::insert`], which maintain the totals.
@@ -58,6 +61,9 @@ pub(crate) trait Weighted {
     fn is_reference_counted(&self) -> bool {
         false
     }
+
+    /// Loads the memory that cloning or updating the value will read into the CPU cache.
+    fn prefetch(&self) {}
 
     /// Whether `other` is an unmodified clone of this value. Must be cheaper than cloning, and may err towards
     /// `false`.

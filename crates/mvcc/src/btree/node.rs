@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::keys::{
     GROWTH_STEP, KeyBoundary, KeyList, insert_at, split_off_with_capacity, to_vec_with_capacity,
 };
+use super::leaf_version::LeafVersion;
 use super::node_pool::NodePool;
 use super::{CountAndWeight, Weighted};
 
@@ -16,6 +17,8 @@ pub(super) const LEAF_ENTRIES_MAX: usize = 32;
 /// Maximum entries per leaf of an append-only tree, which copies only its last leaf and can afford larger
 /// ones.
 const ORDERED_LEAF_ENTRIES_MAX: usize = 2 * LEAF_ENTRIES_MAX;
+// `LeafVersion` has one bit per entry.
+const _: () = assert!(ORDERED_LEAF_ENTRIES_MAX <= u64::BITS as usize);
 
 /// A leaf briefly holds one extra value before it splits.
 pub(super) const ORDERED_LEAF_CAPACITY: usize = ORDERED_LEAF_ENTRIES_MAX + 1;
@@ -35,6 +38,7 @@ pub(super) enum BTreeNode<Ks: KeyList, V> {
 pub(super) struct Leaf<Ks, V> {
     pub(super) keys: Arc<Ks>,
     pub(super) values: Vec<V>,
+    pub(super) version: LeafVersion,
 }
 
 /// `separators[i]` is above every key of child `i` and not above any key of child `i + 1`.
@@ -88,6 +92,7 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
                 single_key_list::<Ks>(key).clone_with_capacity(initial_leaf_capacity::<V>()),
             ),
             values: to_vec_with_capacity(&[value], initial_leaf_capacity::<V>()),
+            version: LeafVersion::default(),
         })
     }
 
@@ -109,6 +114,7 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
             BTreeNode::Leaf(leaf) => BTreeNode::Leaf(Leaf {
                 keys: Arc::clone(&leaf.keys),
                 values: to_vec_with_capacity(&leaf.values, capacity),
+                version: leaf.version.next(),
             }),
             BTreeNode::Inner(inner) => BTreeNode::Inner(InnerNode {
                 separators: Arc::clone(&inner.separators),
@@ -146,6 +152,7 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
         match (self, other) {
             (BTreeNode::Leaf(leaf), BTreeNode::Leaf(other)) => {
                 leaf.values.extend_from_slice(&other.values);
+                leaf.version = other.version.next();
                 match Arc::get_mut(&mut leaf.keys) {
                     // Reuse the pooled leaf's key list: it has capacity for the next key.
                     Some(keys) if V::APPEND_ONLY => keys.clone_from(&other.keys),
@@ -258,6 +265,7 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
         match pool.make_mut(this, 0) {
             BTreeNode::Leaf(leaf) => {
                 let at = leaf.keys.search(key).ok()?;
+                leaf.version.mark_changed(at);
                 let value = &mut leaf.values[at];
                 delta.weight -= value.weight();
                 let result = change_value(value);
@@ -392,6 +400,7 @@ impl<Ks: KeyList, V: Clone + Weighted> Leaf<Ks, V> {
     ) -> (Option<V>, Option<NodeSplit<Ks, V>>) {
         match self.keys.search(key) {
             Ok(at) => {
+                self.version.mark_changed(at);
                 let old = std::mem::replace(&mut self.values[at], value);
                 delta.weight = self.values[at].weight() - old.weight();
                 (Some(old), None)
@@ -426,6 +435,7 @@ impl<Ks: KeyList, V: Clone + Weighted> Leaf<Ks, V> {
         let right = BTreeNode::Leaf(Leaf {
             keys: Arc::new(keys),
             values,
+            version: LeafVersion::default(),
         });
         Some(NodeSplit {
             separator,
@@ -438,7 +448,7 @@ impl<Ks: KeyList, V: Clone + Weighted> Leaf<Ks, V> {
 }
 
 impl<Ks: KeyList, V: Clone + Weighted> InnerNode<Ks, V> {
-    fn child_index_for(&self, key: &Ks::Key) -> usize {
+    pub(super) fn child_index_for(&self, key: &Ks::Key) -> usize {
         self.separators.count_before(KeyBoundary::After(key))
     }
 

@@ -17,7 +17,7 @@
 //!   recomputed on a split.
 
 use std::borrow::Cow;
-use std::hint::select_unpredictable;
+use std::hint::{black_box, select_unpredictable};
 
 use bytes::Bytes;
 
@@ -106,6 +106,17 @@ impl PackedKeys {
         let back = range.start.max(middle) - middle..range.end.max(middle) - middle;
         self.bytes.extend_from_slice(&key.prefix[front]);
         self.bytes.extend_from_slice(&key.suffix[back]);
+    }
+
+    /// Loads the start, middle and end of the list into the CPU cache.
+    pub(super) fn prefetch(&self) {
+        fn touch<T: Copy>(items: &[T]) {
+            if let Some(last) = items.last() {
+                black_box([items[0], items[items.len() / 2], *last]);
+            }
+        }
+        touch(&self.ends);
+        touch(&self.bytes);
     }
 
     fn common_prefix(&self) -> &[u8] {

@@ -22,6 +22,7 @@
 
 mod chunk;
 
+use std::hint::black_box;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -77,6 +78,22 @@ impl Weighted for KeyHistory {
 
     fn is_reference_counted(&self) -> bool {
         !matches!(self, Self::Inline { .. })
+    }
+
+    fn prefetch(&self) {
+        match self {
+            Self::Inline { .. } => {}
+            Self::Array(changes, _) => {
+                black_box((
+                    Arc::strong_count(changes),
+                    changes.last().map(ChangeMeta::version),
+                ));
+            }
+            Self::Chunked { buffer, slots, .. } => {
+                black_box(Arc::strong_count(buffer));
+                buffer.prefetch_newest(*slots);
+            }
+        }
     }
 
     fn is_clone_of(&self, other: &Self) -> bool {

@@ -8,7 +8,7 @@ mod history;
 
 use std::ops::Bound;
 
-use crate::btree::{BulkLoader, CowBTree, KeyRef, PackedKeys};
+use crate::btree::{BulkLoader, CowBTree, KeyRef, PackedKeys, Weighted};
 use crate::record::RecordSummary;
 use crate::{ChangeMeta, Interval, KvRecord, Revision};
 pub(crate) use history::KeyHistory;
@@ -39,6 +39,11 @@ impl KeyIndex {
 
     pub(crate) fn history(&self, key: &[u8]) -> Option<&KeyHistory> {
         self.keys.get(key)
+    }
+
+    pub(crate) fn prefetch(&self, keys: &[&[u8]]) {
+        let histories = self.keys.prefetch(keys);
+        histories.into_iter().flatten().for_each(Weighted::prefetch);
     }
 
     /// Whether a record survives a compaction at `compacted`. One that is missing from the index was removed

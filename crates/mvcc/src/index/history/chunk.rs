@@ -125,6 +125,11 @@ impl ChangeBuffer {
         self.change_at(usize::from(slots.until) - 1)
     }
 
+    pub(super) fn prefetch_newest(&self, slots: SlotRange) {
+        let cell = &self.cells[usize::from(slots.until).saturating_sub(2)];
+        std::hint::black_box(cell.get().is_some());
+    }
+
     pub(super) fn changes(&self, slots: SlotRange) -> impl Iterator<Item = ChangeMeta> {
         (slots.from..slots.until).map(|slot| self.change_at(slot.into()))
     }
