@@ -146,6 +146,9 @@ pub trait VfsFile: Send + 'static {
     /// Preallocates the first `length` bytes without changing the file's length. Succeeds if preallocation is
     /// unsupported, and fails with `StorageFull` on a full disk.
     fn reserve(&mut self, length: u64) -> io::Result<()>;
+
+    /// Hints that the first `length` bytes will not be read soon and need not stay in the page cache.
+    fn evict_from_cache(&self, _length: u64) {}
     /// Truncates the file or extends it with zeros.
     fn set_length(&mut self, length: u64) -> io::Result<()>;
     /// Makes bytes and length durable.

@@ -185,6 +185,16 @@ impl VfsFile for OsFile {
         self.sync()
     }
 
+    #[cfg(target_os = "linux")]
+    fn evict_from_cache(&self, length: u64) {
+        // Without syncs the pages are dirty, and evicting them would write them out.
+        if self.sync != SyncMode::Never
+            && let Some(length) = std::num::NonZeroU64::new(length)
+        {
+            let _ = rustix::fs::fadvise(&self.file, 0, Some(length), rustix::fs::Advice::DontNeed);
+        }
+    }
+
     fn reserve(&mut self, length: u64) -> io::Result<()> {
         reserve(&self.file, length)
     }

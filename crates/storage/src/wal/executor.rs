@@ -240,6 +240,8 @@ impl<V: Vfs> BackgroundExecutor<V> {
         if is_first_use && preallocation_bytes(end, self.segment_bytes) == self.segment_bytes {
             preallocate_if_possible(file, self.segment_bytes).map_err(failed)?;
         }
+        // Written entries are not read before the next start, so the zeros can reuse their pages.
+        file.evict_from_cache(offset.saturating_sub(super::ZERO_FILL_AHEAD_BYTES));
         write_zeros(file, offset, length)
             .and_then(|()| file.sync())
             .map_err(failed)
