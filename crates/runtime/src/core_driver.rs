@@ -7,6 +7,7 @@
 //!
 //! In a cluster, the readers of peer streams and the WAL thread do the same with their messages and finished
 //! writes. There the caller never writes the WAL, and leaves any step that may take long to the core thread.
+//! It also writes the resulting messages to the peers' sockets.
 //!
 //! Only the core thread waits for the lock on the state machines. It alone runs slow work: membership
 //! changes, defragmentation, compaction, inspection. It also runs everything while WAL writes are slow
@@ -87,10 +88,13 @@ impl InlineExecutor for SharedCoreDriver {
         let Some(core) = core.filter(|_| self.queue.is_idle()) else {
             return Some(command);
         };
-        let needs_wakeup = core.process_command_inline(command);
+        let (needs_wakeup, flushes) = core.process_command_inline(command);
         drop(guard);
         if needs_wakeup {
             self.queue.send(CoreCommand::Wake);
+        }
+        for pending in flushes {
+            pending.flush();
         }
         None
     }

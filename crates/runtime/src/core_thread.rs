@@ -26,7 +26,7 @@ use super::command::{CoreCommand, INLINE_COMMANDS_MAX};
 use super::command_queue::CommandQueue;
 use super::compaction_pacer::CompactionPacer;
 use super::heartbeats::LateHeartbeatDetector;
-use super::peer::PeerLinks;
+use super::peer::{PeerLinks, PendingFlush};
 use super::waiters::{
     ExpiringWaiters, LeaseWaiter, PendingProposal, ReadIndexCallback, SequentialIdMap,
 };
@@ -122,6 +122,8 @@ pub(super) struct CoreThread {
     has_unreported_view: bool,
     /// Peers for which a message was dropped in this iteration.
     unreachable: BTreeSet<MemberId>,
+    /// While another thread drives the state machines: the messages that it will write itself.
+    inline_flushes: Option<Vec<PendingFlush>>,
 }
 
 impl CoreThread {
@@ -173,6 +175,7 @@ impl CoreThread {
             membership_changed: true,
             has_unreported_view: true,
             unreachable: BTreeSet::new(),
+            inline_flushes: None,
         }
     }
 
@@ -226,13 +229,19 @@ impl CoreThread {
     }
 
     /// Runs one iteration of the state machines on the sender's thread. Returns whether the core thread must be
-    /// woken.
-    pub(super) fn process_command_inline(&mut self, command: CoreCommand) -> bool {
+    /// woken, and the messages to flush once the state machines are unlocked.
+    pub(super) fn process_command_inline(
+        &mut self,
+        command: CoreCommand,
+    ) -> (bool, Vec<PendingFlush>) {
+        self.inline_flushes = Some(Vec::new());
         self.commands_in_iteration = 0;
         let now = self.clock.now();
         self.handle_command(command, now);
         let is_idle = self.step_state_machines(!self.has_no_peers);
-        !is_idle || self.stop.is_some() || self.next_deadline() < self.sleeps_until
+        let needs_wakeup =
+            !is_idle || self.stop.is_some() || self.next_deadline() < self.sleeps_until;
+        (needs_wakeup, self.inline_flushes.take().unwrap_or_default())
     }
 
     /// Returns how long the core thread may sleep if no command arrives, or `None` if it must stop.

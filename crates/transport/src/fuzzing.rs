@@ -52,14 +52,17 @@ pub fn fuzz_http1(bytes: &[u8]) -> bool {
             socket,
         };
         let (_running, stop) = watch::channel(false);
-        crate::http1::serve_connection(
-            io,
-            false,
-            Arc::default(),
-            Arc::new(FuzzEchoService),
-            SHARED.settings.header_timeout,
-            stop,
-        )
+        crate::flusher::run_with_flusher(|flusher| {
+            crate::http1::serve_connection(
+                io,
+                false,
+                Arc::default(),
+                Arc::new(FuzzEchoService),
+                SHARED.settings.header_timeout,
+                stop,
+                flusher,
+            )
+        })
         .await;
     });
     assert!(output.is_empty() || output.starts_with(b"HTTP/1."));

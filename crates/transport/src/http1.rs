@@ -13,6 +13,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::watch;
 
+use super::flusher::ConnectionFlusher;
 use super::http_body::HyperBodyAdapter;
 use super::socket::RewoundSocket;
 use super::stopping::wait_for_stop_signal;
@@ -36,6 +37,7 @@ pub(super) async fn serve_connection(
     handler: Arc<dyn HttpHandler>,
     header_timeout: Duration,
     mut shutdown: watch::Receiver<bool>,
+    flusher: ConnectionFlusher,
 ) {
     let (upgrades, upgraded) = mpsc::channel();
     let answer = service_fn(move |request| {
@@ -50,8 +52,12 @@ pub(super) async fn serve_connection(
             ),
             Err(refusal) => Box::pin(ready(refusal.into())),
         };
+        let flusher = flusher.clone();
         async move {
             let mut answer = reply.await;
+            if let OutgoingHttpBody::Chunked(chunks) = &mut answer.body {
+                chunks.set_flusher(flusher);
+            }
             if let Some((io, upgrades)) = upgrade
                 && let OutgoingHttpBody::WebSocket(session) = answer.body
             {

@@ -10,6 +10,8 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
+use crate::flusher::ConnectionFlusher;
+
 /// An incoming HTTP body.
 pub struct HttpBody(IncomingBodySource);
 
@@ -116,6 +118,9 @@ impl std::fmt::Debug for OutgoingHttpBody {
 pub trait BodyChunkSource: Send + 'static {
     /// Polls for the next non-empty chunk; `None` ends the body.
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>>;
+
+    /// Offers the body of an HTTP/1 response a way to send its chunks without waking the connection's task.
+    fn set_flusher(&mut self, _flusher: ConnectionFlusher) {}
 }
 
 /// Adapts an outgoing body to hyper.

@@ -33,6 +33,7 @@ pub mod completion;
 mod config;
 mod connection;
 mod dial;
+mod flusher;
 mod frames;
 mod framing;
 pub mod fuzzing;
@@ -80,6 +81,7 @@ pub use config::{
     TransportSettings,
 };
 pub use dial::{HttpConnection, IncomingResponse, OutgoingRequest};
+pub use flusher::ConnectionFlusher;
 pub use gate::ReadinessGate;
 pub use http_body::{BodyChunkSource, HttpBody, OutgoingHttpBody, ReadBodyError, WebSocketSession};
 pub use http_handler::{

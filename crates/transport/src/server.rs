@@ -12,6 +12,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use super::connection::{GrpcContext, Http2ServerConnection};
+use super::flusher::run_with_flusher;
 use super::opening::{ConnectionOpener, OpenedConnection};
 use super::routes::GrpcRouteTable;
 use super::sniff::DetectedProtocol;
@@ -204,14 +205,17 @@ async fn detect_protocol_and_serve(
         }
         (DetectedProtocol::Http1, _, Some(handler)) => {
             let io = RewoundSocket { first, socket };
-            Box::pin(http1::serve_connection(
-                io,
-                is_secure,
-                peer,
-                Arc::clone(handler),
-                endpoint.settings.header_timeout,
-                stop,
-            ))
+            run_with_flusher(|flusher| {
+                http1::serve_connection(
+                    io,
+                    is_secure,
+                    peer,
+                    Arc::clone(handler),
+                    endpoint.settings.header_timeout,
+                    stop,
+                    flusher,
+                )
+            })
             .await;
         }
         (DetectedProtocol::Http2, None, _) => reject("gRPC is not served on this port"),

@@ -256,8 +256,15 @@ impl CoreThread {
         } else if let Some(candidate) = elections::candidate_voted_for(&message) {
             self.published.lock_elections().vote = Some(candidate);
         }
-        if !self.links.send(message) && self.unreachable.insert(to) {
-            self.core.input(core::CoreInput::Unreachable(to));
+        // A commit notice is left to its task, so that it does not delay the reply to the client.
+        let is_commit_notice =
+            message.r#type() == raftpb::MessageType::MsgApp && message.entries.is_empty();
+        match (self.links.send(message), &mut self.inline_flushes) {
+            (Some(flush), Some(flushes)) if !is_commit_notice => flushes.push(flush),
+            (None, _) if self.unreachable.insert(to) => {
+                self.core.input(core::CoreInput::Unreachable(to));
+            }
+            _ => {}
         }
     }
 

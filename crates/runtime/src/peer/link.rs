@@ -17,7 +17,7 @@ use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
 use super::dialing::PeerUrlPicker;
-use super::outbox::{OutboundStreamBody, OutboxPushError, PeerOutbox};
+use super::outbox::{OutboundStreamBody, OutboxPushError, PeerOutbox, PendingFlush};
 use super::status::PeerReachabilityTracker;
 use super::wire::StreamKind;
 use super::{LocalMemberContext, pipeline, probe, reader};
@@ -176,24 +176,28 @@ impl PeerLink {
         self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues a message for the peer. Returns false if it was dropped.
-    pub(super) fn send(&self, message: Box<raftpb::Message>) -> bool {
+    /// Queues a message for the peer. Returns `None` if it was dropped.
+    pub(super) fn send(&self, message: Box<raftpb::Message>) -> Option<PendingFlush> {
         match self.send_on_stream(message) {
             Ok(sent) => sent,
             Err(message) => {
-                self.pipeline.try_send(message).is_ok() || self.record_dropped_message("pipeline")
+                let queued = self.pipeline.try_send(message);
+                queued
+                    .inspect_err(|_| self.record_dropped_message("pipeline"))
+                    .ok()?;
+                Some(PendingFlush::default())
             }
         }
     }
 
-    /// Queues a message on a stream opened by the peer. Returns false if it was dropped.
+    /// Queues a message on a stream opened by the peer. Returns `None` if it was dropped.
     ///
     /// # Errors
     /// Returns the message if no suitable stream is open.
     pub(super) fn send_on_stream(
         &self,
         message: Box<raftpb::Message>,
-    ) -> Result<bool, Box<raftpb::Message>> {
+    ) -> Result<Option<PendingFlush>, Box<raftpb::Message>> {
         let mut message = message;
         for kind in StreamKind::ALL {
             if !kind.can_carry(&message) {
@@ -204,9 +208,10 @@ impl PeerLink {
                 continue;
             };
             match outbox.push(message) {
-                Ok(()) => return Ok(true),
+                Ok(flush) => return Ok(Some(flush)),
                 Err((_, OutboxPushError::Full)) => {
-                    return Ok(self.record_dropped_message(kind.name()));
+                    self.record_dropped_message(kind.name());
+                    return Ok(None);
                 }
                 Err((back, OutboxPushError::Closed)) => message = back,
             }
@@ -224,7 +229,7 @@ impl PeerLink {
             None => Err((message, OutboxPushError::Closed)),
         };
         let message = match pushed {
-            Ok(()) => return true,
+            Ok(_) => return true,
             Err((_, OutboxPushError::Full)) => return false,
             Err((message, OutboxPushError::Closed)) => message,
         };
@@ -238,12 +243,11 @@ impl PeerLink {
         kept
     }
 
-    fn record_dropped_message(&self, through: &str) -> bool {
+    fn record_dropped_message(&self, through: &str) {
         self.sent_failures.increment();
         if self.status.active_since().is_some() {
             warn!("remote-peer-id" = %self.id, through, "dropped internal Raft message since sending buffer is full");
         }
-        false
     }
 
     /// Passes a Raft message to the core thread. Waits while too much data from this peer is already queued.

@@ -60,6 +60,7 @@ use link::PeerLink;
 use snapshot_slot::IncomingSnapshotSlot;
 
 pub use dialing::{Dialer, MIN_CLUSTER_VERSION};
+pub(crate) use outbox::PendingFlush;
 pub(crate) use snapshot::{InstallSnapshot, SnapshotChunk, SnapshotRejection};
 
 /// The local member's state and settings, shared by all peer links.
@@ -159,13 +160,13 @@ impl PeerLinks {
         }
     }
 
-    /// Queues a Raft message for its recipient. Returns false if it was dropped.
-    pub(crate) fn send(&self, message: Box<raftpb::Message>) -> bool {
+    /// Queues a Raft message for its recipient. Returns `None` if it was dropped.
+    pub(crate) fn send(&self, message: Box<raftpb::Message>) -> Option<PendingFlush> {
         let links = self.read_lock();
         match links.get(&MemberId(message.to())) {
             Some(link) => link.send(message),
             // The peer was removed or is not known yet. Consensus will retry.
-            None => true,
+            None => Some(PendingFlush::default()),
         }
     }
 

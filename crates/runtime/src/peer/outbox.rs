@@ -14,7 +14,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::wire::{RaftStreamEncoder, StreamKind};
 use kvorum_metrics::Counter;
-use kvorum_transport::BodyChunkSource;
+use kvorum_transport::{BodyChunkSource, ConnectionFlusher};
 
 /// Maximum number of queued messages per stream. Source: etcd v3.7.1 `rafthttp/peer.go`, `streamBufSize`.
 const QUEUED_MESSAGES_MAX: usize = 4096;
@@ -34,7 +34,35 @@ struct OutboxQueue {
     messages: VecDeque<Box<raftpb::Message>>,
     bytes: usize,
     reader: Option<Waker>,
+    flusher: Option<ConnectionFlusher>,
     closed: bool,
+}
+
+/// Gets a queued message onto the wire: by waking the stream's task when dropped, or through [`Self::flush`].
+#[derive(Debug, Default)]
+pub(crate) struct PendingFlush {
+    /// `None` if the task is awake, or an earlier message is about to wake it.
+    task: Option<Waker>,
+    flusher: Option<ConnectionFlusher>,
+}
+
+impl PendingFlush {
+    /// Writes to the socket on this thread, if possible. The caller must hold no locks.
+    pub(crate) fn flush(mut self) {
+        if let Some(flusher) = &self.flusher
+            && let Some(task) = self.task.take()
+        {
+            flusher.flush(&task);
+        }
+    }
+}
+
+impl Drop for PendingFlush {
+    fn drop(&mut self) {
+        if let Some(task) = self.task.take() {
+            task.wake();
+        }
+    }
 }
 
 impl PeerOutbox {
@@ -72,7 +100,7 @@ impl PeerOutbox {
     pub(super) fn push(
         &self,
         message: Box<raftpb::Message>,
-    ) -> Result<(), (Box<raftpb::Message>, OutboxPushError)> {
+    ) -> Result<PendingFlush, (Box<raftpb::Message>, OutboxPushError)> {
         let mut queue = self.lock();
         if queue.closed {
             return Err((message, OutboxPushError::Closed));
@@ -83,12 +111,10 @@ impl PeerOutbox {
         }
         queue.bytes += entry_data_bytes(&message);
         queue.messages.push_back(message);
-        let reader = queue.reader.take();
-        drop(queue);
-        if let Some(reader) = reader {
-            reader.wake();
-        }
-        Ok(())
+        Ok(PendingFlush {
+            task: queue.reader.take(),
+            flusher: queue.flusher.clone(),
+        })
     }
 
     /// Closes the stream and drops all queued messages.
@@ -127,6 +153,10 @@ pub(super) struct OutboundStreamBody {
 }
 
 impl BodyChunkSource for OutboundStreamBody {
+    fn set_flusher(&mut self, flusher: ConnectionFlusher) {
+        self.outbox.lock().flusher = Some(flusher);
+    }
+
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut chunk = Vec::new();
         // Check the timer first, so that a busy stream still sends heartbeats.
@@ -220,8 +250,12 @@ mod tests {
                 .push(vote_message(index))
                 .expect("queue should have capacity");
         }
-        let try_push =
-            |outbox: &PeerOutbox| outbox.push(vote_message(0)).map_err(|(_, error)| error);
+        let try_push = |outbox: &PeerOutbox| {
+            outbox
+                .push(vote_message(0))
+                .map(drop)
+                .map_err(|(_, error)| error)
+        };
         assert_eq!(try_push(&outbox), Err(OutboxPushError::Full));
         drop(body);
         assert_eq!(try_push(&outbox), Err(OutboxPushError::Closed));
