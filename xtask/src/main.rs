@@ -27,11 +27,12 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 
   codegen [--check]   generate code and OpenAPI files from proto/*.proto, or check that they are up to date
   dashboard           lint and type-check the dashboard, and check that its built files are up to date and small
-  dist [--target TRIPLE] [--output DIR] [--revision N] [--binaries DIR] [--fast]
+  dist [--target TRIPLE] [--output DIR] [--revision N] [--binaries DIR | --pgo FILE] [--fast]
                       build all packages into target/dist; --revision numbers the .deb and .rpm,
-                      --binaries packages existing binaries, --fast compresses less
+                      --binaries packages existing binaries, --pgo optimizes with a profile, --fast compresses less
   dist --merge A.tar B.tar ... [--output DIR]
                       combine the container images of several architectures
+  pgo                 profile the server under load; writes etcd.profdata and an optimized etcd to target/pgo
   package-tools       install the tools for the package tests into target/package-tools
   release-check install [--debug]
                       check `cargo install --git` and `--path`; builds in target/install-check
@@ -65,6 +66,7 @@ fn main() -> ExitCode {
         ["release-check", "reproducible", flags @ ..] => {
             dist::release_check::check_reproducible(flags)
         }
+        ["pgo"] => dist::pgo::record_profile_and_build_server(),
         ["tidy"] => tidy::run(),
         ["lint"] => lint::run(),
         ["peers"] => peers::install_third_party_programs(),

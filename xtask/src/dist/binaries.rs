@@ -16,7 +16,7 @@ pub(super) const BINARIES: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
 pub(super) const PACKAGES: [&str; 3] = ["kvorum-server", "kvorum-etcdctl", "kvorum-etcdutl"];
 
 /// Builds release binaries that embed their dependency list but no local paths. Returns their directory.
-pub(super) fn build(target: &str) -> Result<PathBuf> {
+pub(super) fn build(target: &str, binaries: &[&str], rust_flags: &[String]) -> Result<PathBuf> {
     let cargo_home = env::var_os("CARGO_HOME")
         .map(PathBuf::from)
         .or_else(|| Some(env::home_dir()?.join(".cargo")))
@@ -40,10 +40,13 @@ pub(super) fn build(target: &str) -> Result<PathBuf> {
                 target,
             ])
             .args(PACKAGES.map(|package| format!("--package={package}")))
+            .args(binaries.iter().map(|name| format!("--bin={name}")))
             .env("CARGO_TARGET_DIR", root().join("target"))
             .env(
                 "CARGO_ENCODED_RUSTFLAGS",
-                remap("--remap-path-prefix").join("\x1f"),
+                [&remap("--remap-path-prefix"), rust_flags]
+                    .concat()
+                    .join("\x1f"),
             )
             .env("CFLAGS", c_flags.join(" "))
             .env("CC_SHELL_ESCAPED_FLAGS", "1")

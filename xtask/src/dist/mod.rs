@@ -12,6 +12,7 @@ mod man;
 mod nfpm;
 mod oci;
 mod options;
+pub(crate) mod pgo;
 mod release;
 pub(crate) mod release_check;
 mod sbom;
@@ -43,7 +44,10 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
 fn write_artifacts(options: &Options) -> Result<()> {
     let built = match &options.binaries {
         Some(directory) => directory.clone(),
-        None => binaries::build(&options.target)?,
+        None => {
+            let flag = options.profile.as_deref().map(pgo::profile_use_flag);
+            binaries::build(&options.target, &binaries::BINARIES, flag.as_slice())?
+        }
     };
     let release = Release::new(options, &built)?;
     staging::generate_staged_files(&release, &built)?;

@@ -12,6 +12,8 @@ pub(super) struct Options {
     pub(super) target: String,
     /// Directory with binaries to package instead of building them.
     pub(super) binaries: Option<PathBuf>,
+    /// A profile from `cargo xtask pgo` to optimize with.
+    pub(super) profile: Option<PathBuf>,
     pub(super) output: PathBuf,
     /// Revision of the .deb and .rpm: the 1 in `0.1.0-1`.
     pub(super) revision: u32,
@@ -21,10 +23,15 @@ pub(super) struct Options {
     pub(super) merge: Vec<PathBuf>,
 }
 
+pub(super) fn host_target() -> String {
+    format!("{}-unknown-linux-gnu", std::env::consts::ARCH)
+}
+
 impl Options {
     pub(super) fn parse(arguments: &[&str]) -> Result<Self> {
         let mut options = Self {
-            target: format!("{}-unknown-linux-gnu", std::env::consts::ARCH),
+            target: host_target(),
+            profile: None,
             binaries: None,
             output: root().join("target/dist"),
             revision: 1,
@@ -40,6 +47,7 @@ impl Options {
             match option {
                 "--target" => options.target = value()?.to_owned(),
                 "--binaries" => options.binaries = Some(absolute(value()?)?),
+                "--pgo" => options.profile = Some(absolute(value()?)?),
                 "--output" => options.output = absolute(value()?)?,
                 "--revision" => {
                     options.revision = value()?
