@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Number of shards per metric. With more threads than this, some share a shard.
-const SHARDS: usize = 16;
+const SHARDS: usize = 32;
 
 fn thread_shard_index() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
