@@ -66,15 +66,35 @@ fn record_profile(profile: &Path) -> Result<()> {
                 "--warm-up=0.1",
             ])
             .args(["--scenarios", TRAINING_SCENARIOS, "--a"])
-            .arg(server)
+            .arg(&server)
             .arg("--out")
             .arg(scratch.path()),
     )?;
+    append_value_sections(&server, &counters)?;
     run_verbose(
         Command::new(profdata)
             .args(["merge", "-o"])
             .args([profile, &counters]),
     )
+}
+
+/// Mapped counter files lack the final section, the value profile, without which `llvm-profdata` rejects them.
+/// Appends the nearly empty one of a process that exits normally.
+fn append_value_sections(server: &Path, counters: &Path) -> Result<()> {
+    let complete = counters.with_file_name("complete.profraw");
+    output(
+        Command::new(server)
+            .arg("--version")
+            .env("LLVM_PROFILE_FILE", &complete),
+    )?;
+    let complete = fs::read(complete)?;
+    for entry in fs::read_dir(counters)? {
+        let path = entry?.path();
+        let mut bytes = fs::read(&path)?;
+        bytes.extend_from_slice(complete.get(bytes.len()..).unwrap_or_default());
+        fs::write(path, bytes)?;
+    }
+    Ok(())
 }
 
 /// Builds the way `dist` does, because a profile refers to symbol names that depend on features and build settings.
