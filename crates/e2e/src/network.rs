@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn proxy_forwards_eof() {
+    fn fault_proxy_forwards_connection_close_as_eof() {
         let network = FaultInjectingProxy::new(2);
         let (near, mut far) = connect_through_proxy(&network);
         drop(near);

@@ -250,7 +250,7 @@ fn check_urls_are_normalized(form: &str, set_up: impl Fn(&mut Command, &[(&str, 
 }
 
 #[test]
-fn sloppy_url_lists_work_in_flags_environment_and_file() {
+fn server_normalizes_url_lists_from_flags_environment_and_file() {
     check_urls_are_normalized("flags", |command, settings| {
         for (flag, value) in settings {
             command.arg(format!("--{flag}={value}"));

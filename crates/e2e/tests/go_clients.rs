@@ -32,14 +32,14 @@ fn assert_program_output(subject: ServerUnderTest, name: &str, verb: Option<&str
 }
 
 on_each_server!(
-    put_and_get_with_deadlines,
-    watch_prints_type_key_and_value,
-    service_discovery_by_prefix,
-    registration_is_kept_alive_and_revoked,
-    registration_disappears_after_a_kill,
+    go_client_puts_gets_and_deletes_a_unicode_key,
+    go_client_watch_receives_events_with_previous_values,
+    go_client_tracks_services_by_listing_and_watching_a_prefix,
+    go_client_keeps_a_lease_alive_and_revokes_it,
+    leased_key_expires_on_time_after_go_client_is_killed,
 );
 
-fn put_and_get_with_deadlines(subject: ServerUnderTest) {
+fn go_client_puts_gets_and_deletes_a_unicode_key(subject: ServerUnderTest) {
     assert_program_output(
         subject,
         "kv",
@@ -50,7 +50,7 @@ fn put_and_get_with_deadlines(subject: ServerUnderTest) {
     );
 }
 
-fn watch_prints_type_key_and_value(subject: ServerUnderTest) {
+fn go_client_watch_receives_events_with_previous_values(subject: ServerUnderTest) {
     assert_program_output(
         subject,
         "watch",
@@ -63,7 +63,7 @@ fn watch_prints_type_key_and_value(subject: ServerUnderTest) {
     );
 }
 
-fn service_discovery_by_prefix(subject: ServerUnderTest) {
+fn go_client_tracks_services_by_listing_and_watching_a_prefix(subject: ServerUnderTest) {
     assert_program_output(
         subject,
         "discovery",
@@ -74,7 +74,7 @@ fn service_discovery_by_prefix(subject: ServerUnderTest) {
     );
 }
 
-fn registration_is_kept_alive_and_revoked(subject: ServerUnderTest) {
+fn go_client_keeps_a_lease_alive_and_revokes_it(subject: ServerUnderTest) {
     assert_program_output(
         subject,
         "registration",
@@ -87,7 +87,7 @@ fn registration_is_kept_alive_and_revoked(subject: ServerUnderTest) {
     );
 }
 
-fn registration_disappears_after_a_kill(subject: ServerUnderTest) {
+fn leased_key_expires_on_time_after_go_client_is_killed(subject: ServerUnderTest) {
     // Expiry is checked every 500 ms, plus slack for a busy machine.
     const EXPIRY_SLACK: Duration = Duration::from_secs(3);
     const ALIVE: &str = "alive 5";

@@ -36,7 +36,7 @@ const CLIENT_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
 
 on_each_server!(
     connection_sending_garbage_is_closed,
-    malformed_http_is_answered_with_400,
+    malformed_or_oversized_http_requests_get_4xx_status,
     stalled_connections_do_not_block_other_clients,
     many_idle_connections_do_not_block_other_clients,
     ping_flood_closes_only_offending_connection,
@@ -98,7 +98,7 @@ fn connection_sending_garbage_is_closed(subject: ServerUnderTest) {
     block_on(assert_put_and_get_succeed(&server));
 }
 
-fn malformed_http_is_answered_with_400(subject: ServerUnderTest) {
+fn malformed_or_oversized_http_requests_get_4xx_status(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };

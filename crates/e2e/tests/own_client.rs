@@ -14,9 +14,9 @@ use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 
 on_each_server!(
     watch_resumes_after_server_restart,
-    dead_endpoint_is_skipped,
-    a_lock_has_one_owner,
-    an_election_has_one_leader,
+    client_skips_dead_endpoint,
+    client_mutex_passes_to_waiter_after_unlock,
+    client_election_passes_to_next_candidate_when_session_closes,
     namespace_sees_only_its_own_keys,
     mirror_yields_existing_keys_then_changes,
     writes_are_retried_only_on_opt_in
@@ -85,7 +85,7 @@ fn watch_resumes_after_server_restart(subject: ServerUnderTest) {
     });
 }
 
-fn dead_endpoint_is_skipped(subject: ServerUnderTest) {
+fn client_skips_dead_endpoint(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
@@ -100,7 +100,7 @@ fn dead_endpoint_is_skipped(subject: ServerUnderTest) {
     });
 }
 
-fn a_lock_has_one_owner(subject: ServerUnderTest) {
+fn client_mutex_passes_to_waiter_after_unlock(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
@@ -122,7 +122,7 @@ fn a_lock_has_one_owner(subject: ServerUnderTest) {
     });
 }
 
-fn an_election_has_one_leader(subject: ServerUnderTest) {
+fn client_election_passes_to_next_candidate_when_session_closes(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };

@@ -14,7 +14,10 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::SingleMemberServer;
 
-on_each_server!(ten_common_tasks_work, builder_options_take_effect);
+on_each_server!(
+    ten_tasks_of_the_client_guide_work,
+    fluent_client_request_options_take_effect
+);
 
 fn run_with_new_server_and_client(
     subject: ServerUnderTest,
@@ -37,7 +40,7 @@ async fn assert_reads(get: GetBuilder, expected: &str) {
     assert_eq!(pairs.collect::<Vec<_>>().join(" "), expected);
 }
 
-fn ten_common_tasks_work(subject: ServerUnderTest) {
+fn ten_tasks_of_the_client_guide_work(subject: ServerUnderTest) {
     run_with_new_server_and_client(subject, async |client| {
         assert_eq!(tasks::read_value(client).await?, None);
         tasks::write_key(client).await?;
@@ -71,7 +74,7 @@ fn ten_common_tasks_work(subject: ServerUnderTest) {
     });
 }
 
-fn builder_options_take_effect(subject: ServerUnderTest) {
+fn fluent_client_request_options_take_effect(subject: ServerUnderTest) {
     run_with_new_server_and_client(subject, async |client| {
         client.put("a", "1").await?;
         client.put("b", "2").await?;

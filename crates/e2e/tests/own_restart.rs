@@ -15,7 +15,7 @@ on_each_server!(
     lease_keep_alive_survives_restart,
     mirror_survives_restart_of_either_side,
     make_mirror_matches_official_etcdctl,
-    a_mirror_from_a_revision_keeps_the_prefix,
+    make_mirror_with_rev_copies_from_that_revision_and_keeps_prefix,
     mirror_from_compacted_revision_fails
 );
 
@@ -264,7 +264,7 @@ fn make_mirror_matches_official_etcdctl(subject: ServerUnderTest) {
     }
 }
 
-fn a_mirror_from_a_revision_keeps_the_prefix(subject: ServerUnderTest) {
+fn make_mirror_with_rev_copies_from_that_revision_and_keeps_prefix(subject: ServerUnderTest) {
     let (Some(from), Some(to)) = (
         SingleMemberServer::start(subject, &[]),
         SingleMemberServer::start(subject, &[]),

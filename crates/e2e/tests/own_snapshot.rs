@@ -16,9 +16,9 @@ use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
 
 on_each_server!(
     saved_snapshot_matches_official_etcdctl,
-    full_disk_preserves_existing_snapshot_file,
-    a_broken_transfer_leaves_no_file,
-    signal_or_timeout_leaves_no_file
+    snapshot_save_keeps_existing_file_when_file_size_limit_is_hit,
+    snapshot_save_leaves_no_file_after_broken_transfer,
+    snapshot_save_leaves_no_file_after_sigterm_or_timeout
 );
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -115,7 +115,7 @@ fn saved_snapshot_matches_official_etcdctl(subject: ServerUnderTest) {
 }
 
 /// A file size limit simulates a full disk.
-fn full_disk_preserves_existing_snapshot_file(subject: ServerUnderTest) {
+fn snapshot_save_keeps_existing_file_when_file_size_limit_is_hit(subject: ServerUnderTest) {
     let Some(server) = start_populated_server(subject) else {
         return;
     };
@@ -175,7 +175,7 @@ fn start_truncating_proxy(port: u16, bytes_max: usize) -> u16 {
     listen
 }
 
-fn a_broken_transfer_leaves_no_file(subject: ServerUnderTest) {
+fn snapshot_save_leaves_no_file_after_broken_transfer(subject: ServerUnderTest) {
     let Some(server) = start_populated_server(subject) else {
         return;
     };
@@ -194,7 +194,7 @@ fn a_broken_transfer_leaves_no_file(subject: ServerUnderTest) {
     assert_eq!(folder.file_names(), [""; 0]);
 }
 
-fn signal_or_timeout_leaves_no_file(subject: ServerUnderTest) {
+fn snapshot_save_leaves_no_file_after_sigterm_or_timeout(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::new_unstarted(subject, &[]) else {
         return;
     };

@@ -65,7 +65,7 @@ fn server_starts_on_data_from_release_0_1() {
 
 /// The members' peer ports are part of their data, so checkpoint and log are read without starting a server.
 #[test]
-fn release_0_1_cluster_data_keeps_its_hash() {
+fn etcdutl_migrate_preserves_hashkv_of_release_0_1_cluster_data() {
     for member in ["a", "b", "c"] {
         let folder = create_temp_dir();
         unpack_member_directory("cluster.tar.xz", member, &folder);

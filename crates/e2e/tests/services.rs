@@ -25,7 +25,7 @@ use prost::Message;
 on_each_server!(
     unlock_passes_lock_to_waiter,
     an_election_has_one_leader_at_a_time,
-    health_is_listed_and_watched,
+    grpc_health_list_and_watch_report_serving_status,
     downgrade_can_be_validated_enabled_and_canceled,
     infrequent_operations_update_metrics,
 );
@@ -152,7 +152,7 @@ fn an_election_has_one_leader_at_a_time(subject: ServerUnderTest) {
     });
 }
 
-fn health_is_listed_and_watched(subject: ServerUnderTest) {
+fn grpc_health_list_and_watch_report_serving_status(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };

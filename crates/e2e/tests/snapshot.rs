@@ -39,7 +39,7 @@ const HASH_BYTES: usize = 32;
 
 on_each_server!(
     snapshot_streams_chunks_followed_by_hash,
-    a_call_without_a_request_is_refused
+    snapshot_call_without_request_message_is_rejected
 );
 
 #[test]
@@ -360,7 +360,7 @@ fn snapshot_streams_chunks_followed_by_hash(subject: ServerUnderTest) {
     );
 }
 
-fn a_call_without_a_request_is_refused(subject: ServerUnderTest) {
+fn snapshot_call_without_request_message_is_rejected(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };

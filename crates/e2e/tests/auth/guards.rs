@@ -15,7 +15,7 @@ use crate::requests::*;
 on_each_server!(
     leases_txns_and_watches_cannot_bypass_key_permissions,
     cluster_rpcs_require_login_unlike_health_pages,
-    auth_enable_and_grant_permission_check_preconditions,
+    auth_enable_needs_root_and_grant_permission_needs_valid_range,
 );
 
 fn leases_txns_and_watches_cannot_bypass_key_permissions(subject: ServerUnderTest) {
@@ -78,7 +78,7 @@ fn cluster_rpcs_require_login_unlike_health_pages(subject: ServerUnderTest) {
     );
 }
 
-fn auth_enable_and_grant_permission_check_preconditions(subject: ServerUnderTest) {
+fn auth_enable_needs_root_and_grant_permission_needs_valid_range(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };

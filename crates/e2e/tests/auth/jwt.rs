@@ -14,7 +14,7 @@ use crate::client::{self, AuthClient, INVALID_TOKEN, PASSWORD};
 use crate::requests::*;
 
 on_each_server!(
-    any_auth_change_invalidates_jwts,
+    adding_a_role_invalidates_earlier_jwts_for_key_requests,
     invalid_token_options_fail_startup
 );
 
@@ -126,7 +126,7 @@ fn jwts_of_every_signing_method_interoperate_with_etcd() {
     }
 }
 
-fn any_auth_change_invalidates_jwts(subject: ServerUnderTest) {
+fn adding_a_role_invalidates_earlier_jwts_for_key_requests(subject: ServerUnderTest) {
     let keys = JwtKeyFiles::new("HS256");
     let Some((_server, root)) = keys.start_server(subject, &["priv-key"]) else {
         return;

@@ -31,11 +31,11 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 on_each_server!(
-    client_certificates_and_alpn_are_checked,
+    client_port_negotiates_alpn_and_requires_trusted_certificate,
     one_port_accepts_http_and_https,
     revoked_and_unlisted_clients_are_rejected,
     auto_tls_creates_a_certificate,
-    metrics_port_checks_the_clients_address,
+    metrics_port_rejects_client_whose_address_is_not_in_its_certificate,
     http_only_port_supports_tls,
 );
 
@@ -223,7 +223,7 @@ fn get_health(folder: &Path, certificate: Option<&str>, port: u16) -> String {
     block_on(client.get_health(port))
 }
 
-fn client_certificates_and_alpn_are_checked(subject: ServerUnderTest) {
+fn client_port_negotiates_alpn_and_requires_trusted_certificate(subject: ServerUnderTest) {
     let (folder, _ca) = create_ca_and_certificates();
     TestCa::new(&folder, "other-ca").issue_certificate("other", "other", &[]);
     let Some(server) = start_tls_server(subject, &folder, &CLIENT_AUTH) else {
@@ -345,7 +345,7 @@ fn auto_tls_creates_a_certificate(subject: ServerUnderTest) {
     assert_eq!(presented, Some(&[created][..]));
 }
 
-fn metrics_port_checks_the_clients_address(subject: ServerUnderTest) {
+fn metrics_port_rejects_client_whose_address_is_not_in_its_certificate(subject: ServerUnderTest) {
     let (folder, ca) = create_ca_and_certificates();
     ca.issue_certificate("elsewhere", "elsewhere", &["node.elsewhere.example"]);
     let port = free_port();

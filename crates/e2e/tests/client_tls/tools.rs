@@ -18,7 +18,7 @@ use super::{
 on_each_server!(
     every_etcdctl_works_with_certificates_users_and_both,
     mirror_writes_to_a_secured_cluster,
-    etcdctl_uses_a_given_token
+    etcdctl_authenticates_with_auth_jwt_token_flag
 );
 
 fn every_etcdctl_works_with_certificates_users_and_both(subject: ServerUnderTest) {
@@ -123,7 +123,7 @@ fn mirror_writes_to_a_secured_cluster(subject: ServerUnderTest) {
     fs::remove_dir_all(folder).expect("the directory exists");
 }
 
-fn etcdctl_uses_a_given_token(subject: ServerUnderTest) {
+fn etcdctl_authenticates_with_auth_jwt_token_flag(subject: ServerUnderTest) {
     let (folder, _ca) = create_ca_and_certificates();
     let jwt = split_command_line(
         &folder,

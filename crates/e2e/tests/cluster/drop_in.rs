@@ -17,8 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 // At a restart, Bitnami's container follows the log until one of five texts appears, and hangs if none does.
 // Source: bitnami/containers `libetcd.sh` (`is_node_still_a_member`).
 on_each_server!(
-    log_tells_bitnami_the_state_of_a_member,
-    log_tells_bitnami_about_a_foreign_cluster
+    member_logs_the_status_lines_that_bitnami_scripts_match,
+    member_logs_the_cluster_id_mismatch_that_bitnami_scripts_match
 );
 
 fn assert_logs(cluster: &TestCluster, member: usize, text: &str) {
@@ -30,7 +30,7 @@ fn assert_logs(cluster: &TestCluster, member: usize, text: &str) {
     );
 }
 
-fn log_tells_bitnami_the_state_of_a_member(subject: ServerUnderTest) {
+fn member_logs_the_status_lines_that_bitnami_scripts_match(subject: ServerUnderTest) {
     let Some(mut cluster) = TestCluster::start(&[subject; 3], &[]) else {
         return;
     };
@@ -69,7 +69,7 @@ fn log_tells_bitnami_the_state_of_a_member(subject: ServerUnderTest) {
     assert_logs(&cluster, 1, r#""level":"fatal""#);
 }
 
-fn log_tells_bitnami_about_a_foreign_cluster(subject: ServerUnderTest) {
+fn member_logs_the_cluster_id_mismatch_that_bitnami_scripts_match(subject: ServerUnderTest) {
     let Some(mut cluster) = TestCluster::new_unstarted(&[subject; 2], &[]) else {
         return;
     };

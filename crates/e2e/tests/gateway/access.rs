@@ -13,7 +13,7 @@ const KEY: &str = r#"{"key":"YQ=="}"#;
 on_each_server!(
     the_gateway_can_be_turned_off,
     gateway_serves_whitelisted_hosts_on_http_ports,
-    auth_rejects_client_certificates_with_common_name,
+    gateway_rejects_certificates_with_common_name_once_auth_is_enabled,
     websockets_take_tokens_from_subprotocol_or_cookie,
 );
 
@@ -72,7 +72,7 @@ fn gateway_serves_whitelisted_hosts_on_http_ports(subject: ServerUnderTest) {
     }
 }
 
-fn auth_rejects_client_certificates_with_common_name(subject: ServerUnderTest) {
+fn gateway_rejects_certificates_with_common_name_once_auth_is_enabled(subject: ServerUnderTest) {
     for protocol in [HttpProtocol::Http1Tls, HttpProtocol::Http2Tls] {
         let Some(setup) = GatewayFixture::start(subject, protocol, &["--bcrypt-cost=4"]) else {
             return;

@@ -95,7 +95,7 @@ fn unread_bodies_do_not_exhaust_http2_window() {
 }
 
 #[test]
-fn one_http2_connection_holds_more_than_a_thousand_watches() {
+fn gateway_serves_over_a_thousand_watches_on_one_http2_connection() {
     let setup = GatewayFixture::start_kvorum(HttpProtocol::Http2Tls, &[]);
     let watches: Vec<_> = (0..1100)
         .map(|_| setup.client.post("/v3/watch", WATCH))

@@ -18,17 +18,17 @@ const PUT: &str = r#"{"key":"YQ==","value":"MQ=="}"#;
 const NO_WATCHERS: &str = "etcd_debugging_mvcc_watcher_total 0";
 
 on_each_server!(
-    watches_deliver_events_until_the_client_leaves,
-    http2_streams_accept_later_requests,
+    gateway_watch_delivers_events_until_client_disconnects,
+    gateway_watch_over_http2_accepts_further_requests,
     websockets_carry_watches,
-    snapshots_end_with_their_checksum,
+    gateway_snapshot_stream_ends_with_its_checksum,
 );
 
 fn assert_put_event(line: &Value) {
     assert_eq!(line["result"]["events"][0]["kv"]["value"], "MQ==", "{line}");
 }
 
-fn watches_deliver_events_until_the_client_leaves(subject: ServerUnderTest) {
+fn gateway_watch_delivers_events_until_client_disconnects(subject: ServerUnderTest) {
     for protocol in [HttpProtocol::Http1, HttpProtocol::Http2Tls] {
         let Some(setup) = GatewayFixture::start(subject, protocol, &[]) else {
             return;
@@ -45,7 +45,7 @@ fn watches_deliver_events_until_the_client_leaves(subject: ServerUnderTest) {
     }
 }
 
-fn http2_streams_accept_later_requests(subject: ServerUnderTest) {
+fn gateway_watch_over_http2_accepts_further_requests(subject: ServerUnderTest) {
     let Some(setup) = GatewayFixture::start(subject, HttpProtocol::Http2Tls, &[]) else {
         return;
     };
@@ -93,7 +93,7 @@ fn websockets_carry_watches(subject: ServerUnderTest) {
     }
 }
 
-fn snapshots_end_with_their_checksum(subject: ServerUnderTest) {
+fn gateway_snapshot_stream_ends_with_its_checksum(subject: ServerUnderTest) {
     let Some(setup) = GatewayFixture::start(subject, HttpProtocol::Http1, &[]) else {
         return;
     };

@@ -117,7 +117,7 @@ fn line_matches(pattern: &str, line: &str) -> bool {
 }
 
 #[test]
-fn wrong_output_or_exit_status_is_rejected() {
+fn manual_transcript_rejects_wrong_output_or_exit_status() {
     // Expected output, actual output, whether the command succeeded, whether that is accepted.
     let cases = [
         ("a  b", " a b\n\n", true, true),

@@ -24,7 +24,7 @@ on_each_server!(
     self_signed_server_certificate_works_as_ca,
     certificate_common_name_identifies_user,
     client_logs_in_again_after_server_restart,
-    wrong_password_fails_without_retry
+    client_reports_authentication_failure_for_wrong_password
 );
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -416,7 +416,7 @@ fn client_logs_in_again_after_server_restart(subject: ServerUnderTest) {
     });
 }
 
-fn wrong_password_fails_without_retry(subject: ServerUnderTest) {
+fn client_reports_authentication_failure_for_wrong_password(subject: ServerUnderTest) {
     let Some((server, _)) = start_with_auth(subject) else {
         return;
     };

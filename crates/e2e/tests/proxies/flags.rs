@@ -162,7 +162,7 @@ fn namespace_confines_keys_and_proxies_list_each_other(subject: ServerUnderTest)
 
 /// Two unrelated members stand in for one that is current and one that lags.
 #[test]
-fn ordered_reads_skip_a_lagging_member() {
+fn grpc_proxy_with_serializable_ordering_skips_lagging_member() {
     let (mut current, lagging) = (start_member(), start_member());
     assert_etcdctl_prints(current.port(), "put k fresh", "OK");
     let endpoints = format!("{},{}", current.endpoint(), lagging.endpoint());

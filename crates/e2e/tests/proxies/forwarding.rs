@@ -31,10 +31,10 @@ fn proxies_forward_calls_and_streams() {
     }
 }
 
-on_each_server!(pipelined_calls_get_their_own_responses);
+on_each_server!(grpc_proxy_matches_responses_to_pipelined_calls);
 
 /// Together, the values put exceed the member's HTTP/2 flow control window, and some exceed one frame.
-fn pipelined_calls_get_their_own_responses(subject: ServerUnderTest) {
+fn grpc_proxy_matches_responses_to_pipelined_calls(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &["--max-concurrent-streams=50"]) else {
         return;
     };
@@ -158,7 +158,7 @@ fn shared_watch_fails_over_to_endpoint_discovered_by_auto_sync() {
 }
 
 #[test]
-fn keepalive_detects_a_frozen_member() {
+fn grpc_proxy_logs_unanswered_keepalive_ping_to_frozen_member() {
     let cluster = TestCluster::start(&[ServerUnderTest::Kvorum], &[]).expect("Kvorum is built");
     let (proxy, _) = start_proxy(
         "grpc-proxy",

@@ -35,7 +35,7 @@ async fn log_in(connection: &RawGrpcConnection, user: &str) -> String {
 }
 
 #[test]
-fn ten_thousand_identical_watches_cost_the_cluster_one() {
+fn grpc_proxy_coalesces_ten_thousand_identical_watches_into_one() {
     let server = start_member();
     let (_proxy, port) = start_proxy("grpc-proxy", &server.endpoint(), "");
     block_on(async {
@@ -61,9 +61,9 @@ fn ten_thousand_identical_watches_cost_the_cluster_one() {
     });
 }
 
-on_each_server!(cache_and_shared_watches_follow_permissions);
+on_each_server!(grpc_proxy_enforces_permissions_on_cached_reads_and_shared_watches);
 
-fn cache_and_shared_watches_follow_permissions(subject: ServerUnderTest) {
+fn grpc_proxy_enforces_permissions_on_cached_reads_and_shared_watches(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &["--bcrypt-cost=4"]) else {
         return;
     };

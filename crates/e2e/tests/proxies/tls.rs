@@ -89,7 +89,7 @@ fn proxies_use_mutual_tls_on_both_sides() {
 }
 
 #[test]
-fn grpc_proxy_checks_certificates_unless_told_otherwise() {
+fn grpc_proxy_rejects_untrusted_member_unless_verification_is_skipped() {
     let (server, folder) = start_tls_member("");
     let command = || proxy_command("grpc-proxy", free_port(), &server.endpoint());
     let outcome = run_to_completion(

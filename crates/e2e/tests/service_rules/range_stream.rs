@@ -19,8 +19,8 @@ const RANGE_STREAM: &str = "etcdserverpb.KV/RangeStream";
 const RANGE: &str = "etcdserverpb.KV/Range";
 
 on_each_server!(
-    small_keys_come_in_growing_chunks,
-    large_values_make_small_chunks,
+    range_stream_sends_small_values_in_growing_chunks,
+    range_stream_shrinks_chunks_for_large_values,
     unsupported_range_stream_options_are_rejected,
     range_stream_reads_a_single_revision,
 );
@@ -97,7 +97,7 @@ impl RangeStreamSummary {
     }
 }
 
-fn small_keys_come_in_growing_chunks(subject: ServerUnderTest) {
+fn range_stream_sends_small_values_in_growing_chunks(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
@@ -172,7 +172,7 @@ fn small_keys_come_in_growing_chunks(subject: ServerUnderTest) {
     });
 }
 
-fn large_values_make_small_chunks(subject: ServerUnderTest) {
+fn range_stream_shrinks_chunks_for_large_values(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &["--max-request-bytes", "65536"]) else {
         return;
     };

@@ -7,7 +7,7 @@ use kvorum_e2e::server::SingleMemberServer;
 use crate::client::{TIMEOUT, V2Client, start_kvorum_v2};
 
 #[test]
-fn service_registry_reports_registrations_and_expiries() {
+fn v2_recursive_watch_reports_sets_and_ttl_expiries() {
     let (mut server, client) = start_kvorum_v2();
     let mut watch = client.send("GET /v2/keys/services?wait=true&recursive=true&stream=true");
     let registered = client.expect_status(201, "PUT /v2/keys/services/web/1 value=host&ttl=600");
@@ -45,7 +45,7 @@ fn service_registry_reports_registrations_and_expiries() {
 }
 
 #[test]
-fn a_lock_passes_to_the_waiting_client() {
+fn v2_compare_and_delete_releases_lock_key_and_notifies_watcher() {
     let (_server, client) = start_kvorum_v2();
     client.expect_status(201, "PUT /v2/keys/lock?prevExist=false value=a");
     client.expect_status(412, "PUT /v2/keys/lock?prevExist=false value=b");
@@ -124,7 +124,7 @@ fn v2_limits_depth_keeps_semicolons_and_redirects_unclean_paths() {
 }
 
 #[test]
-fn v2_writes_compact_their_history_before_the_quota() {
+fn v2_writes_trigger_automatic_compaction_before_quota_is_reached() {
     let server = SingleMemberServer::start(
         ServerUnderTest::Kvorum,
         &["--enable-v2", "--quota-backend-bytes=1000000"],

@@ -33,7 +33,7 @@ fn debug_vars_report_the_same_raft_status_as_etcd() {
 /// If losing the leader counted as a leader change, etcd's standard alert would fire after half as many
 /// elections.
 #[test]
-fn losing_the_leader_is_not_a_leader_change() {
+fn leader_changes_metric_does_not_count_leader_loss() {
     let mut cluster = TestCluster::start(&[Kvorum; 2], &[]).unwrap();
     cluster.kill(1);
     let count_logged = |text| {

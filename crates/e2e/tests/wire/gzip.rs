@@ -10,7 +10,7 @@ use crate::{run_for_stdout, tool_command};
 
 on_each_server!(
     gzip_calls_work_up_to_the_message_limit,
-    gzip_metrics_count_network_bytes
+    metrics_page_supports_gzip_and_reports_process_network_bytes
 );
 
 fn gzip_calls_work_up_to_the_message_limit(subject: ServerUnderTest) {
@@ -28,7 +28,7 @@ fn gzip_calls_work_up_to_the_message_limit(subject: ServerUnderTest) {
     );
 }
 
-fn gzip_metrics_count_network_bytes(subject: ServerUnderTest) {
+fn metrics_page_supports_gzip_and_reports_process_network_bytes(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
