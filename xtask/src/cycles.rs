@@ -25,7 +25,7 @@ pub(crate) fn import_cycle_violations(sources: &[Source]) -> Result<Vec<String>>
     for (directory, files) in crates {
         let imports = build_import_graph(&files)
             .with_context(|| format!("cannot parse the imports in {directory}"))?;
-        found.extend(cycles(&imports).iter().map(|cycle| {
+        found.extend(find_cycles(&imports).iter().map(|cycle| {
             let modules = cycle.join(", ");
             format!("{directory}: the modules {modules} form an import cycle")
         }));
@@ -156,10 +156,10 @@ impl<'ast> Visit<'ast> for PathCollector {
 }
 
 /// Returns the strongly connected components with more than one module.
-fn cycles(imports: &Imports) -> Vec<Vec<String>> {
+fn find_cycles(imports: &Imports) -> Vec<Vec<String>> {
     let reach: Imports = imports
         .keys()
-        .map(|module| (module.clone(), reachable(imports, module)))
+        .map(|module| (module.clone(), modules_reachable_from(imports, module)))
         .collect();
     let mut cycles = BTreeSet::new();
     for (module, reachable) in &reach {
@@ -176,7 +176,7 @@ fn cycles(imports: &Imports) -> Vec<Vec<String>> {
     cycles.into_iter().collect()
 }
 
-fn reachable(imports: &Imports, module: &str) -> BTreeSet<String> {
+fn modules_reachable_from(imports: &Imports, module: &str) -> BTreeSet<String> {
     let mut reachable = BTreeSet::new();
     let mut next = vec![module];
     while let Some(module) = next.pop() {
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     fn cycles_in_files(files: &[(&str, &str)]) -> Vec<Vec<String>> {
-        cycles(&build_import_graph(files).expect("code that can be parsed"))
+        find_cycles(&build_import_graph(files).expect("code that can be parsed"))
     }
 
     #[test]

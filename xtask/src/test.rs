@@ -167,7 +167,7 @@ impl FailedTests {
         }
     }
 
-    fn summaries(self, program: &str) -> impl Iterator<Item = String> {
+    fn into_summaries(self, program: &str) -> impl Iterator<Item = String> {
         self.found.into_iter().map(move |(test, lines)| {
             let lines = lines.iter().map(|line| format!("\n    {line}"));
             format!("{program}: {test}{}", lines.collect::<String>())
@@ -323,7 +323,7 @@ fn run_and_tally_tests(
         println!("failed: {name}");
     }
     let summaries = tally.failures.len();
-    tally.failures.extend(failed_tests.summaries(name));
+    tally.failures.extend(failed_tests.into_summaries(name));
     if timed_out {
         let limit = PROGRAM_TIMEOUT.as_secs();
         tally

@@ -7,7 +7,7 @@ use kvorum_e2e::server::SingleMemberServer;
 use kvorum_e2e::{http, on_each_server};
 use kvorum_proto::authpb::permission::Type::{Readwrite, Write};
 use kvorum_proto::etcdserverpb::StatusResponse;
-use kvorum_proto::etcdserverpb::request_op::Request as Operation;
+use kvorum_proto::etcdserverpb::request_op::Request;
 
 use crate::client::{self, AuthClient, DENIED, NO_USER, OK, PASSWORD, WATCH_DENIED};
 use crate::requests::*;
@@ -26,9 +26,9 @@ fn leases_txns_and_watches_cannot_bypass_key_permissions(subject: ServerUnderTes
     root.assert_ok(grant_lease(1, 3600));
     root.assert_ok(put_with_lease("secret", 1));
     let put = |key, lease, prev_kv| {
-        txn_with_failure_op(Operation::RequestPut(put_request(key, lease, prev_kv)))
+        txn_with_failure_op(Request::RequestPut(put_request(key, lease, prev_kv)))
     };
-    let nested = |txn| txn_with_failure_op(Operation::RequestTxn(txn));
+    let nested = |txn| txn_with_failure_op(Request::RequestTxn(txn));
     let ann = root.login("ann");
     for (request, expected) in [
         (time_to_live(1, false), OK),

@@ -8,7 +8,7 @@ use kvorum_e2e::certificates::TestCa;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
 use kvorum_proto::authpb::permission::Type::{self, Read, Readwrite, Write};
-use kvorum_proto::etcdserverpb::request_op::Request as Operation;
+use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::{etcdserverpb as pb, v3electionpb as election};
 
 use crate::client::{AuthClient, FAST_HASHES, PASSWORD};
@@ -196,10 +196,8 @@ fn key_requests() -> Vec<RpcUnderTest> {
                     ..Default::default()
                 },
             ),
-            in_txn(Operation::RequestRange(read.clone())),
-            in_txn(Operation::RequestDeleteRange(delete_request(
-                key, end, true,
-            ))),
+            in_txn(Request::RequestRange(read.clone())),
+            in_txn(Request::RequestDeleteRange(delete_request(key, end, true))),
             rpc(
                 "KV/Range",
                 pb::RangeRequest {
@@ -217,8 +215,8 @@ fn key_requests() -> Vec<RpcUnderTest> {
     ] {
         let put = put_request(key, lease, prev_kv);
         all.extend([
-            in_txn(Operation::RequestTxn(txn_with_failure_op(
-                Operation::RequestPut(put.clone()),
+            in_txn(Request::RequestTxn(txn_with_failure_op(
+                Request::RequestPut(put.clone()),
             ))),
             rpc("KV/Put", put),
             rpc("KV/DeleteRange", delete_request(key, "", prev_kv)),

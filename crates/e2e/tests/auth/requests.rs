@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvorum_proto::authpb::permission::Type;
 use kvorum_proto::authpb::{Permission, UserAddOptions};
 use kvorum_proto::etcdserverpb as pb;
-use kvorum_proto::etcdserverpb::request_op::Request as Operation;
+use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::v3lockpb::LockRequest;
 use prost::Message;
@@ -61,7 +61,7 @@ pub(crate) fn delete_request(key: &str, end: &str, prev_kv: bool) -> pb::DeleteR
 }
 
 /// A transaction with one operation, in the branch that does not run.
-pub(crate) fn txn_with_failure_op(operation: Operation) -> pb::TxnRequest {
+pub(crate) fn txn_with_failure_op(operation: Request) -> pb::TxnRequest {
     pb::TxnRequest {
         failure: vec![pb::RequestOp {
             request: Some(operation),

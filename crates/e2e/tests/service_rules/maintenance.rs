@@ -159,7 +159,7 @@ async fn send_alarm_request(
 
 fn alarms_are_raised_listed_and_cleared(subject: ServerUnderTest) {
     use AlarmAction::{Activate, Deactivate, Get};
-    use AlarmType::{Corrupt, None as Any, Nospace};
+    use AlarmType::{Corrupt, Nospace};
     /// Alarms are not validated against the membership.
     const UNKNOWN_MEMBER: u64 = 42;
     let Some(server) = SingleMemberServer::start(subject, &[]) else {
@@ -171,27 +171,27 @@ fn alarms_are_raised_listed_and_cleared(subject: ServerUnderTest) {
         let (mine, other) = ((Nospace as i32, this), (Nospace as i32, UNKNOWN_MEMBER));
         let damage = (Corrupt as i32, UNKNOWN_MEMBER);
         let steps: &[(AlarmAction, u64, AlarmType, &[AlarmTypeAndMemberId])] = &[
-            (Get, 0, Any, &[]),
+            (Get, 0, AlarmType::None, &[]),
             (Deactivate, this, Nospace, &[]),
             (Activate, this, Nospace, &[mine]),
             (Activate, this, Nospace, &[mine]),
             (Activate, UNKNOWN_MEMBER, Nospace, &[other]),
             (Activate, UNKNOWN_MEMBER, Corrupt, &[damage]),
             // Activating or deactivating type NONE is a no-op.
-            (Activate, this, Any, &[]),
-            (Deactivate, this, Any, &[]),
+            (Activate, this, AlarmType::None, &[]),
+            (Deactivate, this, AlarmType::None, &[]),
             // Listing alarms filters by type and ignores the member ID.
-            (Get, 0, Any, &[other, mine, damage]),
-            (Get, this, Any, &[other, mine, damage]),
+            (Get, 0, AlarmType::None, &[other, mine, damage]),
+            (Get, this, AlarmType::None, &[other, mine, damage]),
             (Get, this, Nospace, &[other, mine]),
             (Get, 0, Corrupt, &[damage]),
             (Deactivate, this, Corrupt, &[]),
             (Deactivate, UNKNOWN_MEMBER, Corrupt, &[damage]),
             (Deactivate, UNKNOWN_MEMBER, Corrupt, &[]),
             (Deactivate, this, Nospace, &[mine]),
-            (Get, 0, Any, &[other]),
+            (Get, 0, AlarmType::None, &[other]),
             (Deactivate, UNKNOWN_MEMBER, Nospace, &[other]),
-            (Get, 0, Any, &[]),
+            (Get, 0, AlarmType::None, &[]),
         ];
         for (number, (action, member, kind, expected)) in steps.iter().enumerate() {
             let listed = send_alarm_request(&connection, *action, *member, *kind).await;
