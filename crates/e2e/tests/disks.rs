@@ -294,7 +294,7 @@ fn inode_exhaustion_blocks_writes_until_inodes_are_freed() {
             "{message}"
         );
 
-        fs::remove_dir_all(&folder).expect("the binary is installed");
+        fs::remove_dir_all(&folder).expect("the directory exists");
         wait_for_alarm_count(&connection, 0).await;
         connection.put_value_of_size("k", 1).await.expect("put");
     });

@@ -1,7 +1,7 @@
 //! Documented guarantees of `kvorum-client`: the examples run, every future is cancel-safe, and no response
 //! causes a panic.
 
-// Documentation examples.
+// The examples in the client's documentation are included as modules, so that the tests can run them.
 #[path = "../../client/docs/election.rs"]
 #[expect(unreachable_pub, reason = "an example is for other crates")]
 mod election;

@@ -50,9 +50,9 @@ impl Options {
                 "--pgo" => options.profile = Some(absolute(value()?)?),
                 "--output" => options.output = absolute(value()?)?,
                 "--revision" => {
-                    options.revision = value()?
-                        .parse()
-                        .context("invalid --revision: expected an unsigned integer")?;
+                    options.revision = value()?.parse().context(
+                        "--revision (the .deb and .rpm revision) must be an unsigned integer",
+                    )?;
                 }
                 "--fast" => options.fast = true,
                 "--merge" => {

@@ -420,7 +420,7 @@ fn peer_address_must_match_certificate_san(subject: ServerUnderTest) {
         return;
     };
     cluster.launch_all();
-    // A separate certificate for outgoing connections.
+    // Outgoing connections use their own certificate, so that only its SANs vary.
     let path = |name: &str| {
         let path = cluster.folder().join(name);
         path.to_str().expect("a path in UTF-8").to_owned()

@@ -73,7 +73,7 @@ fn snapshot_save_writes_to_fifo_without_replacing_it() {
     }
     assert!(fs::metadata(&pipe).expect("the pipe").file_type().is_fifo());
 
-    // Without a reader, etcdctl waits until it gets a signal.
+    // While nothing reads the FIFO, `snapshot save` waits until it gets a signal.
     let mut saving = etcdctl_command(&server.endpoint(), &[b"snapshot", b"save", b"pipe"]);
     let mut saving = BackgroundProcess::spawn(saving.current_dir(&folder.0));
     let waits = saving.wait_for_output_line("waiting for a reader of the pipe", 0, TIMEOUT);
