@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn chunked_fields_do_not_depend_on_chunk_size() {
+    fn incremental_protobuf_parser_yields_same_fields_for_any_chunk_size() {
         let message = KeyValue {
             key: vec![b'k'; 3].into(),
             value: vec![b'v'; 500].into(),

@@ -110,7 +110,7 @@ mod tests {
     use super::PreciseTimerGuard;
 
     #[test]
-    fn guard_minimizes_timer_slack_until_dropped() {
+    fn precise_timer_guard_minimizes_timer_slack_until_dropped() {
         let slack = || rustix::thread::current_timer_slack().unwrap();
         let usual = slack();
         let on_time = PreciseTimerGuard::new().unwrap();

@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn median_handles_empty_odd_and_even_input() {
+    fn median_is_middle_value_or_mean_of_middle_pair() {
         assert_eq!(median(vec![]), None);
         assert_eq!(median(vec![3.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median(vec![4.0, 1.0, 2.0, 3.0]), Some(2.5));

@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn ca_leaf_with_a_trusted_chain_is_accepted() {
+    fn leaf_marked_as_ca_is_accepted_only_with_a_trusted_chain() {
         let ca = new_ca_certificate("ca", None, |_| {});
         let leaf = new_ca_certificate("leaf", Some(&ca), |_| {});
         assert_eq!(verify_ca_leaf_chain(&ca, &[&leaf], Purpose::Client), Ok(()));
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn otherwise_invalid_ca_leaf_is_rejected() {
+    fn leaf_marked_as_ca_still_needs_valid_dates_purpose_and_issuers() {
         let ca = new_ca_certificate("ca", None, |_| {});
         let verify_leaf =
             |root: &Issuer, leaf: &Issuer| verify_ca_leaf_chain(root, &[leaf], Purpose::Client);

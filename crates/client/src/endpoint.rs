@@ -86,7 +86,7 @@ impl FromStr for Endpoint {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let text = list::bare(text);
+        let text = list::trim_quotes_and_whitespace(text);
         let refuse = |reason: &str| Error::BadEndpoint {
             endpoint: text.to_owned(),
             reason: reason.to_owned(),

@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_unknown_errors_print_their_grpc_code() {
+    fn grpc_status_prints_its_code_unless_it_is_an_etcd_error() {
         for (code, message, text) in [
             (Code::UNAVAILABLE, NO_LEADER, "etcdserver: no leader"),
             (Code::UNKNOWN, "x", "rpc error: code = Unknown desc = x"),

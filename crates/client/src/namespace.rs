@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_txn_keys_are_prefixed_and_results_stripped() {
+    fn namespace_prefix_is_added_to_nested_txns_and_stripped_from_keys() {
         let space = test_namespace(b"app/");
         let inner = Txn::new().and_then(RangeRequest {
             key: "deep".into(),

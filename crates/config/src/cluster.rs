@@ -57,9 +57,9 @@ pub fn parse_initial_cluster(text: &str) -> Result<InitialCluster, UrlError> {
     for part in list::items(text) {
         let (name, url) = part.split_once('=').unwrap_or((part, ""));
         cluster
-            .entry(list::bare(name).to_owned())
+            .entry(list::trim_quotes_and_whitespace(name).to_owned())
             .or_default()
-            .push(Url::parse_member(list::bare(url))?);
+            .push(Url::parse_member(list::trim_quotes_and_whitespace(url))?);
     }
     for urls in cluster.values_mut() {
         urls.sort_by_cached_key(Url::to_string);

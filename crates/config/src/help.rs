@@ -31,7 +31,7 @@ Environment:
 
 /// The help: every flag with its default, by section.
 #[must_use]
-pub fn text() -> String {
+pub fn help_text() -> String {
     let mut out = String::new();
     for (title, flags) in flags::SECTIONS {
         let shown = flags.iter().filter(|flag| !flag.help.is_empty());

@@ -54,7 +54,7 @@ pub use cluster::{BootstrapError, InitialCluster, format_initial_cluster, parse_
 pub use duration::GoDuration;
 pub use exit::{EarlyExit, STATUS_FAILED, STATUS_OK, STATUS_USAGE};
 pub use gates::{FeatureGate, FeatureGates, FeatureStage, GateError};
-pub use help::text as help_text;
+pub use help::help_text;
 pub use settings::{
     Config, DiscoveryConfig, QUOTA_BYTES_DEFAULT, ServerTlsFlags, TracingConfig, V2ProxyConfig,
 };
@@ -130,7 +130,7 @@ fn read_arguments(
         // Go prints the usage on standard error before the help on standard output.
         arguments::CommandLineError::HelpRequested => EarlyExit {
             stderr: format!("{}\n", help::USAGE),
-            ..EarlyExit::success(format!("{}\n", help::text()))
+            ..EarlyExit::success(format!("{}\n", help_text()))
         },
         arguments::CommandLineError::Usage(text) => EarlyExit::usage_error(&text, help::USAGE),
     })?;

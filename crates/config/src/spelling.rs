@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn typo_match_allows_only_one_edit() {
+    fn variable_names_match_despite_case_separators_or_one_typo() {
         assert!(eq_ignoring_case_and_separators(
             "ETCD_data-dir",
             "ETCD_DATA_DIR"

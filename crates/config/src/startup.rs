@@ -136,7 +136,7 @@ pub(super) fn derive_unset_values(
     }
     // Strip quotes from the member name, as in `--initial-cluster`. This comes last, because an existing data
     // directory may have them in its name.
-    config.name = list::bare(&config.name).to_owned();
+    config.name = list::trim_quotes_and_whitespace(&config.name).to_owned();
 }
 
 /// Advertises `host` instead of the default `localhost` if the listener is on `0.0.0.0`. Returns whether the

@@ -612,7 +612,7 @@ fn supported_flags_log_no_warning() {
 }
 
 #[test]
-fn deprecated_flags_warn_and_v2_deprecation_is_enforced() {
+fn deprecated_flags_warn_and_v2_deprecation_value_is_ignored() {
     let parsed = parse(&["--max-snapshots=5", "--v2-deprecation=gone"], &[]);
     let parsed = parsed.expect("valid configuration");
     assert_eq!(parsed.config.v2_deprecation, "write-only");
@@ -793,7 +793,7 @@ fn nonexistent_paths_with_stray_characters_are_rejected() {
 }
 
 #[test]
-fn misspelled_variable_is_rejected_unless_flag_is_set() {
+fn misspelled_variable_is_rejected_unless_the_correct_one_is_set() {
     for (variable, right) in [
         ("ETCD_DATA-DIR", "ETCD_DATA_DIR"),
         ("ETCD_data_dir", "ETCD_DATA_DIR"),

@@ -68,7 +68,7 @@ impl FlagValueType {
             None => return Err("not valid UTF-8".to_owned()),
         };
         // Environment files may leave quotes and whitespace around numbers and keywords.
-        let word = list::bare(text);
+        let word = list::trim_quotes_and_whitespace(text);
         match self {
             Self::Path(field) => {
                 reject_path_with_stray_characters(value)?;

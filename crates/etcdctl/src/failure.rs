@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn timeout_hint_includes_endpoint_and_advice() {
+    fn timeout_hint_depends_on_the_last_connection_error() {
         assert_hint_contains(None, "--command-timeout");
         assert_hint_contains(
             Some("connection error: node:1: Connection refused"),

@@ -31,8 +31,12 @@ pub(crate) fn parse_initial_cluster(text: &str) -> Result<PeerUrlsByName, String
     let mut members = PeerUrlsByName::new();
     for part in list::items(text) {
         let (name, address) = part.split_once('=').unwrap_or((part, ""));
-        let urls = members.entry(list::bare(name).to_owned()).or_default();
-        urls.push(normalize_peer_url(list::bare(address))?);
+        let urls = members
+            .entry(list::trim_quotes_and_whitespace(name).to_owned())
+            .or_default();
+        urls.push(normalize_peer_url(list::trim_quotes_and_whitespace(
+            address,
+        ))?);
     }
     members.values_mut().for_each(|urls| urls.sort());
     Ok(members)

@@ -40,7 +40,7 @@ fn lines_below_the_log_level_are_dropped() {
 }
 
 #[test]
-fn dev_null_log_output_discards_all_lines() {
+fn dev_null_among_log_outputs_disables_all_outputs() {
     let outputs = open_outputs(&BTreeSet::from(["/dev/null".into(), "stderr".into()]), None);
     assert!(outputs.expect("nothing to open").is_empty());
 }

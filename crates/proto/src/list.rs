@@ -23,15 +23,25 @@ const INVISIBLE: [char; 6] = [
 #[must_use]
 pub fn items(text: &str) -> Vec<&str> {
     let parts = strip_json_array_brackets(text).split([',', '\n', '\r']);
-    parts.map(bare).filter(|item| !item.is_empty()).collect()
+    parts
+        .map(trim_quotes_and_whitespace)
+        .filter(|item| !item.is_empty())
+        .collect()
 }
 
 /// Trims surrounding quotes, whitespace and zero-width characters.
 #[must_use]
-pub fn bare(text: &str) -> &str {
+pub fn trim_quotes_and_whitespace(text: &str) -> &str {
     text.trim_matches(|character: char| {
         character.is_whitespace() || QUOTES.contains(&character) || INVISIBLE.contains(&character)
     })
+}
+
+/// Former name of [`trim_quotes_and_whitespace`].
+#[deprecated(note = "renamed to `trim_quotes_and_whitespace`")]
+#[must_use]
+pub fn bare(text: &str) -> &str {
+    trim_quotes_and_whitespace(text)
 }
 
 /// Strips the brackets of `["a","b"]`, but not those of `[::1]:1,[::1]`.

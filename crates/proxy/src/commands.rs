@@ -73,12 +73,12 @@ const COMMON: &[FlagSpec] = &[
     ),
 ];
 
-const fn duration(name: &'static str, default: &'static str, usage: &'static str) -> FlagSpec {
+const fn duration_flag(name: &'static str, default: &'static str, usage: &'static str) -> FlagSpec {
     FlagSpec::new(name, FlagType::Duration, default, usage)
 }
 
 const GATEWAY: &[FlagSpec] = &[
-    duration(
+    duration_flag(
         "retry-delay",
         "1m0s",
         "Delay before retrying a failed endpoint",
@@ -163,17 +163,17 @@ const GRPC: &[FlagSpec] = &[
     ),
     FlagSpec::int("resolver-ttl", "0", "TTL of the registration in seconds"),
     FlagSpec::text("metrics-addr", "", "Additional URL for metrics and health"),
-    duration(
+    duration_flag(
         "endpoints-auto-sync-interval",
         "0s",
         "Interval for updating the endpoints from the member list (0 to disable)",
     ),
-    duration(
+    duration_flag(
         "dial-keepalive-time",
         "0s",
         "Interval between pings to members, at least 10s (0 to disable)",
     ),
-    duration(
+    duration_flag(
         "dial-keepalive-timeout",
         "20s",
         "Time to wait for a member to answer a ping",
@@ -182,17 +182,17 @@ const GRPC: &[FlagSpec] = &[
         "permit-without-stream",
         "Ping members even without open calls",
     ),
-    duration(
+    duration_flag(
         "grpc-keepalive-min-time",
         "5s",
         "Minimum interval between client pings",
     ),
-    duration(
+    duration_flag(
         "grpc-keepalive-interval",
         "2h0m0s",
         "Interval between pings to idle clients (0 to disable)",
     ),
-    duration(
+    duration_flag(
         "grpc-keepalive-timeout",
         "20s",
         "Time to wait for a client to answer a ping (0 to disable)",

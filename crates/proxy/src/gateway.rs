@@ -138,7 +138,7 @@ mod tests {
     use super::{SrvPreference, srv_rank};
 
     #[test]
-    fn gateway_splits_best_srv_priority_by_weight() {
+    fn tcp_gateway_picks_lowest_priority_srv_records_in_proportion_to_weight() {
         let records = [(2, 900), (1, 0), (1, 10), (1, 30)]
             .map(|(priority, weight)| SrvPreference { priority, weight });
         let mut rng = fastrand::Rng::with_seed(1);

@@ -36,7 +36,7 @@ use super::socket::AcceptedSocket;
 use super::stream::StreamState;
 use super::stream_call::{Http2StreamingCall, StreamCallProgress, StreamingCallParams};
 use super::unary::{UnaryAwaitingReply, UnaryReceivingRequest};
-use super::{Call as CallHead, Code, GRPC_OVERHEAD_BYTES, MethodKind, RemoteClient, ReplyBody};
+use super::{Call, Code, GRPC_OVERHEAD_BYTES, MethodKind, RemoteClient, ReplyBody};
 use super::{HttpHandler, HttpResponse};
 use super::{ReplySink, Service, Status, StreamSink, TransportSettings, Turn};
 use kvorum_config::GoDuration;
@@ -375,11 +375,11 @@ impl Http2ServerConnection {
             .saturating_add(GRPC_OVERHEAD_BYTES)
     }
 
-    fn build_service_call(&self, head: &ParsedHeaders, deadline: Option<Instant>) -> CallHead {
+    fn build_service_call(&self, head: &ParsedHeaders, deadline: Option<Instant>) -> Call {
         let ParsedHeaders::Call(found) = head else {
             unreachable!("only gRPC requests may reach the gRPC service");
         };
-        CallHead {
+        Call {
             method: found.method,
             index: found.index,
             metadata: found.metadata.clone(),

@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_http2_headers_are_malformed() {
+    fn requests_with_invalid_or_missing_http2_headers_are_rejected() {
         let cases: &[(&[(&str, &str)], bool)] = &[
             (
                 &[
@@ -549,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_never_splits_a_percent_escape() {
+    fn truncating_a_status_message_never_splits_a_percent_escape() {
         for (bytes_max, expected) in [
             (7, "ab%25cd"),
             (6, "ab%25c"),

@@ -99,7 +99,7 @@ fn gzip_calls_compress_only_large_replies() {
 }
 
 #[test]
-fn request_can_arrive_byte_by_byte() {
+fn request_sent_byte_by_byte_is_answered() {
     block_on_with_timeout(async {
         let server = start_server(|_| {});
         let client = server.connect().await;
@@ -253,7 +253,7 @@ fn rejected_requests_release_the_receive_window() {
 }
 
 #[test]
-fn transport_enforces_call_deadlines() {
+fn calls_past_their_grpc_timeout_fail_with_deadline_exceeded() {
     block_on_with_timeout(async {
         let server = start_server(|_| {});
         let client = server.connect().await;

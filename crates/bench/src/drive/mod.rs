@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_loop_sends_fewer_requests_during_stall() {
+    fn closed_loop_shows_a_stall_in_max_latency_but_not_in_p99() {
         let found = simulate_stalling_server(RequestPacing::Closed).tally;
         let found = found.latencies.percentiles();
         assert!(found.p99 < 1_100.0, "{found:?}");

@@ -29,7 +29,7 @@ fn assert_file_error(bytes: impl AsRef<[u8]>, error: &str) {
 }
 
 #[test]
-fn config_file_replaces_flags_and_variables() {
+fn flags_and_variables_are_ignored_when_a_config_file_is_given() {
     let scratch = TempDir::new().expect("create temporary directory");
     let path = scratch.path().join("etcd.yaml").display().to_string();
     std::fs::write(&path, "name: filed\n").expect("write configuration file");

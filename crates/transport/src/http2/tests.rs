@@ -319,7 +319,7 @@ fn oversized_reply_is_rejected_before_encoding() {
 }
 
 #[test]
-fn send_window_can_become_negative() {
+fn negative_send_window_blocks_data_until_it_is_positive_again() {
     let mut fixture = Http2Fixture::new();
     fixture
         .send_from_client(&request_frame(1, END_STREAM))

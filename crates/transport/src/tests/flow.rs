@@ -210,7 +210,7 @@ fn send_capacity_is_zero_at_byte_or_message_limit() {
 }
 
 #[test]
-fn dropping_unfinished_sink_fails_stream_with_internal() {
+fn stream_fails_with_internal_error_when_service_drops_it_unfinished() {
     let (sink, output) = StreamSink::channel();
     let twin = sink.clone();
     drop(sink);

@@ -128,7 +128,7 @@ mod tests {
     use super::{Reloadable, TlsError};
 
     #[test]
-    fn reloads_changed_files_and_keeps_last_valid_value() {
+    fn changed_tls_file_is_reloaded_unless_invalid_or_missing() {
         let directory = std::env::temp_dir().join(format!("kvorum-reload-{}", std::process::id()));
         fs::create_dir_all(&directory).expect("create directory");
         let file = directory.join("number");
