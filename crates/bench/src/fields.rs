@@ -70,7 +70,10 @@ impl<'a> ProtobufFields<'a> {
                 return Ok(value);
             }
         }
-        bail!("the server's response has a truncated protobuf varint, or one longer than 10 bytes")
+        if self.0.len() < 10 {
+            bail!("the server's response has a truncated protobuf varint");
+        }
+        bail!("the server's response has a protobuf varint longer than 10 bytes")
     }
 
     fn read_bytes(&mut self, bytes: usize) -> Result<&'a [u8]> {

@@ -155,8 +155,13 @@ impl JsonWorkload {
         // Expect one JSON object for the response, one for its header, and one per key-value pair.
         let is_complete = body.matches('}').count() == 2 + self.pairs;
         ensure!(
-            is_complete && body.len() > self.pairs * self.pair_bytes_min,
-            "the server's JSON response is too short or does not hold exactly {} key-value pairs: {body:.200}",
+            is_complete,
+            "the server's JSON response does not hold exactly {} key-value pairs: {body:.200}",
+            self.pairs
+        );
+        ensure!(
+            body.len() > self.pairs * self.pair_bytes_min,
+            "the server's JSON response is too short to hold {} values: {body:.200}",
             self.pairs
         );
         Ok(())

@@ -48,10 +48,16 @@ impl LogRotator {
             .spawn(move || {
                 // The first cleanup pass handles the rotated log files of earlier runs.
                 for rotated in std::iter::once(Ok(())).chain(rotations) {
-                    if let Err(error) = rotated.and(old.prune_and_compress(old.now())) {
+                    let cleaned = old.prune_and_compress(old.now());
+                    if let Err(error) = rotated {
                         tracing::warn!(
                             path = %old.log.display(), %error,
-                            "failed to rotate the log file, or to compress or delete old log files"
+                            "failed to rotate the log file"
+                        );
+                    } else if let Err(error) = cleaned {
+                        tracing::warn!(
+                            path = %old.log.display(), %error,
+                            "failed to clean up old log files"
                         );
                     }
                 }

@@ -44,6 +44,8 @@ static SHARED: LazyLock<Arc<GrpcContext>> = LazyLock::new(|| {
 });
 
 /// Fuzzes an HTTP/1 connection: the server answers with HTTP or not at all.
+///
+/// Returns whether the server wrote a `200 OK` response.
 pub fn fuzz_http1(bytes: &[u8]) -> bool {
     sniff::classify_first_bytes(bytes);
     let output = run_connection_with_input(bytes, async |socket| {
@@ -71,6 +73,8 @@ pub fn fuzz_http1(bytes: &[u8]) -> bool {
 
 /// Fuzzes an HTTP/2 connection after its preface, with pages and the methods `/f/Unary` and `/f/Bidi`: the
 /// invariants hold, and the server writes only whole frames and valid header blocks.
+///
+/// Returns whether the server wrote a DATA frame.
 pub fn fuzz_http2(bytes: &[u8]) -> bool {
     let output = run_connection_with_input(bytes, async |socket| {
         let peer = Arc::new(RemoteClient {

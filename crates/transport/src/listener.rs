@@ -15,7 +15,8 @@ use super::{HttpHandler, ListenerConfig, Service, SocketAddress};
 /// Length of the listen backlog. The kernel caps it at `net.core.somaxconn`, the value that Go uses.
 const BACKLOG: u32 = 4096;
 
-/// A bound socket. Connections wait in its backlog until a [`Server`](super::TransportServer) accepts them.
+/// A bound socket. Connections wait in its backlog until a [`TransportServer`](super::TransportServer)
+/// accepts them.
 pub struct Listener {
     bound: ListeningSocket,
     pub(super) config: ListenerConfig,

@@ -113,7 +113,6 @@ impl ChurnConfig {
             let (mut samples, mut compacted) = (Vec::new(), 0);
             let mut last_compaction = Instant::now();
             while Instant::now() < window.until {
-                // The sampling interval.
                 std::thread::sleep(self.sample_every);
                 let (live, revision) = api::key_count_and_revision(endpoint)?;
                 if last_compaction.elapsed() >= self.compact_every {

@@ -167,7 +167,7 @@ pub(super) fn parse_name(response: &[u8], start: usize) -> Option<(String, usize
                 text.push('.');
                 at += 1 + usize::from(length);
             }
-            // A DNS name compression pointer.
+            // The name continues at another offset (DNS name compression).
             0xc0.. => {
                 let low = *response.get(at + 1)?;
                 end = end.or(Some(at + 2));

@@ -69,7 +69,7 @@ pub(super) async fn add(mut line: ParsedArgs) -> Result<(), CommandError> {
         .await
         .map_err(from_client_error)?;
     let added = response.member.as_ref().map(|member| member.id);
-    // The `--initial-cluster` value for the new member.
+    // The user must pass this list as `--initial-cluster` to the new member.
     let listed = response.members.iter().flat_map(|member| {
         let shown = if Some(member.id) == added {
             &name

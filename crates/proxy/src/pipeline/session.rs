@@ -188,7 +188,7 @@ impl<C> ClientSession<C> {
                 (header.get_u8(), header.get_u8(), header.get_u32() & U31_MAX);
             ensure!(
                 length <= PAYLOAD_BYTES_MAX,
-                "the member's response is not HTTP/2, or one of its frames exceeds the size limit"
+                "the member sent an HTTP/2 frame of {length} bytes, above the limit of {PAYLOAD_BYTES_MAX} bytes; the endpoint may not speak HTTP/2"
             );
             if input.len() < FRAME_HEADER_BYTES + length {
                 break;
