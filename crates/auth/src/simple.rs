@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn full_table_drops_the_least_recently_used_tokens() {
+    fn least_recently_used_simple_tokens_are_dropped_at_the_token_limit() {
         let mut tokens = SimpleTokens::new(Duration::from_secs(1000));
         tokens.tokens_max = 8;
         let (busy, idle) = (issue_token_at(&tokens, 0), issue_token_at(&tokens, 1));

@@ -71,7 +71,7 @@ mod tests {
     const CORRUPT: i32 = AlarmType::Corrupt as i32;
 
     #[test]
-    fn alarm_type_none_cannot_be_raised_and_lists_all() {
+    fn alarm_type_none_is_never_raised_and_as_a_filter_matches_all_alarms() {
         let mut alarms = Alarms::new();
         assert!(!alarms.activate(MemberId(1), 0));
         assert!(alarms.activate(MemberId(2), CORRUPT));

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn ninety_minute_retention_keeps_newer_revisions() {
+    fn ninety_minute_retention_first_compacts_after_90_minutes_then_hourly() {
         // A retention of 90 minutes holds 15 revision samples, 6 minutes apart.
         let long = Retention::Time(Duration::from_secs(90 * MINUTE));
         let expected = [(90 * MINUTE, 1), (150 * MINUTE, 1 + 54 * MINUTE as i64)];

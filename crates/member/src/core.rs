@@ -416,7 +416,11 @@ impl Core {
     pub fn is_next_step_quick(&self, machine: MemberComponent) -> bool {
         match machine {
             MemberComponent::Consensus | MemberComponent::Log | MemberComponent::Lease => true,
-            MemberComponent::Apply => self.queues.apply.front().is_none_or(|it| it.is_quick()),
+            MemberComponent::Apply => self
+                .queues
+                .apply
+                .front()
+                .is_none_or(|it| it.is_quick_to_apply()),
             MemberComponent::Compaction | MemberComponent::Checkpoint => false,
         }
     }

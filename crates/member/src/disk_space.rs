@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_fails_if_space_was_taken_meanwhile() {
+    fn failed_disk_reserve_counts_as_low_space_and_is_retried() {
         let mut space = DiskSpaceTracker::new(false);
         space.on_free_space_measured(free_mebibytes(1000), NEEDS);
         space.on_reserve_result(false);

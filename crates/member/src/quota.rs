@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn full_store_recovers_ten_seconds_after_enough_was_freed() {
+    fn nospace_alarm_is_disarmed_ten_seconds_after_enough_space_is_freed() {
         assert_recovery_actions(
             &[(30, FULL), (15, FREED)],
             &[(40, RecoveryAction::ShrinkAndDisarm)],
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn members_without_alarm_defragment_first_and_never_disarm() {
+    fn member_without_own_nospace_alarm_defragments_but_never_disarms() {
         let other = QuotaUsage {
             has_alarm: false,
             ..FREED

@@ -224,7 +224,7 @@ fn health_reports_first_failure_reason() {
 }
 
 #[test]
-fn livez_and_readyz_run_their_checks() {
+fn livez_and_readyz_return_503_if_a_selected_check_fails() {
     assert_response(FakeMember::default(), "GET /livez", 200, "ok\n");
     assert_response(
         FakeMember::default(),

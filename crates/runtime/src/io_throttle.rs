@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn consistently_slow_disk_is_not_throttled() {
+    fn background_io_is_not_throttled_on_a_consistently_slow_disk() {
         let latency = WalLatency::default();
         (0..1000).for_each(|_| latency.record_write(micros(20_000)));
         let mut pace = IoThrottle::new(latency.clone(), MAX);

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kvorum_member::consensus::RaftStatus as ConsensusStatus;
+use kvorum_member::consensus::RaftStatus;
 use kvorum_member::core::{self, Core};
 use kvorum_member::quota::Quota;
 use kvorum_proto::ids::MemberId;
@@ -137,7 +137,7 @@ impl MemberHandle {
     }
 
     /// Runs `callback` on the core thread, between two steps of the state machines.
-    pub fn inspect_core(&self, callback: impl FnOnce(&Core, ConsensusStatus) + Send + 'static) {
+    pub fn inspect_core(&self, callback: impl FnOnce(&Core, RaftStatus) + Send + 'static) {
         self.0.queue.send(CoreCommand::Inspect(Box::new(callback)));
     }
 

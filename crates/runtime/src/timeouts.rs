@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeout_just_before_election_counts_as_leader_failure() {
+    fn request_is_linked_to_election_only_if_it_arrived_shortly_before() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let check = |since, elected: Option<u64>, expected: bool| {

@@ -159,7 +159,7 @@ mod tests {
     use super::{BATCH_SPANS_MAX, Exporter, OtlpSpan, QUEUED_SPANS_MAX, TracingConfig};
 
     #[test]
-    fn full_queue_drops_new_spans() {
+    fn exporter_drops_spans_when_its_queue_is_full() {
         // Nothing is exported, so the address is never dialed.
         let settings = TracingConfig {
             address: "127.0.0.1:1".to_owned(),

@@ -19,7 +19,7 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::membershippb::DowngradeInfoSetRequest;
 
-use super::{GrpcApi, access, decode_or_reject, ok_response, to_grpc_status as to_status};
+use super::{GrpcApi, access, decode_or_reject, ok_response, to_grpc_status};
 use kvorum_config::version;
 use kvorum_runtime::leader_transfer;
 use kvorum_transport::{Call, ReplySink, Turn};
@@ -35,13 +35,13 @@ pub(super) fn alarm(
     if request.action != AlarmAction::Get as i32
         && let Err(denied) = access::authorize(&api.member, &call, |it| it.check_root())
     {
-        return reply.send(Err(to_status(denied)));
+        return reply.send(Err(to_grpc_status(denied)));
     }
     match check::alarm(&request) {
         Ok(()) => {
             access::authorize_and_propose(api, turn, call, (&Payload::Alarm(request), None), reply);
         }
-        Err(error) => reply.send(Err(to_status(error))),
+        Err(error) => reply.send(Err(to_grpc_status(error))),
     }
 }
 
@@ -100,7 +100,9 @@ pub(super) fn hash(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
     reply.compute_and_send_in_caller_task(move || {
         let started = Instant::now();
         let view = member.keys_view();
-        let hash = view.hash_kv(0).map_err(|error| to_status(error.into()))?;
+        let hash = view
+            .hash_kv(0)
+            .map_err(|error| to_grpc_status(error.into()))?;
         member.metrics().hash.observe_duration(started.elapsed());
         ok_response(&HashResponse {
             header: Some(member.response_header(view.current_revision())),
@@ -117,7 +119,7 @@ pub(super) fn hash_kv(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
         let view = member.keys_view();
         let hash = view
             .hash_kv(request.revision)
-            .map_err(|error| to_status(error.into()))?;
+            .map_err(|error| to_grpc_status(error.into()))?;
         member
             .metrics()
             .hash_revision
@@ -150,12 +152,12 @@ pub(super) fn move_leader(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) 
                 let moved =
                     leader_transfer::transfer_leadership(&member, MemberId(request.target_id));
                 if tokio::time::timeout(limit, moved).await.is_err() {
-                    return Err(to_status(RequestError::TimeoutLeaderTransfer));
+                    return Err(to_grpc_status(RequestError::TimeoutLeaderTransfer));
                 }
                 ok_response(&MoveLeaderResponse { header: None })
             });
         }
-        Err(error) => reply.send(Err(to_status(error))),
+        Err(error) => reply.send(Err(to_grpc_status(error))),
     }
 }
 
@@ -163,7 +165,7 @@ pub(super) fn downgrade(api: &Arc<GrpcApi>, turn: &mut Turn, message: Bytes, rep
     let request: DowngradeRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
     let Ok(action) = DowngradeAction::try_from(request.action) else {
-        return reply.send(Err(to_status(RequestError::UnknownMethod)));
+        return reply.send(Err(to_grpc_status(RequestError::UnknownMethod)));
     };
     api.member.read_index(turn, move |confirmed| {
         let view = member.read_view();
@@ -178,7 +180,7 @@ pub(super) fn downgrade(api: &Arc<GrpcApi>, turn: &mut Turn, message: Bytes, rep
         });
         let target = match checked {
             Ok(target) => target,
-            Err(error) => return reply.send(Err(to_status(error))),
+            Err(error) => return reply.send(Err(to_grpc_status(error))),
         };
         let version = view
             .cluster
@@ -203,7 +205,7 @@ pub(super) fn downgrade(api: &Arc<GrpcApi>, turn: &mut Turn, message: Bytes, rep
             Payload::DowngradeInfoSet(set),
             move |outcome| match outcome {
                 Ok(_) => reply.send(respond()),
-                Err(error) => reply.send(Err(to_status(error))),
+                Err(error) => reply.send(Err(to_grpc_status(error))),
             },
         );
     });

@@ -65,7 +65,6 @@ enum AsymmetricSigningMethod {
 
 impl JwtKey {
     pub(super) fn parse(name: &str, files: &JwtKeyFileContents) -> Result<Self, AuthConfigError> {
-        use algorithms as a;
         let secret = |algorithm| match &files.private[..] {
             [] => Err(AuthConfigError::MissingKey),
             secret => Ok(Self::Secret(Box::new(hmac::Key::new(algorithm, secret)))),
@@ -74,27 +73,33 @@ impl JwtKey {
             "HS256" => return secret(hmac::HMAC_SHA256),
             "HS384" => return secret(hmac::HMAC_SHA384),
             "HS512" => return secret(hmac::HMAC_SHA512),
-            "RS256" => {
-                AsymmetricSigningMethod::Rsa(&a::RSA_PKCS1_SHA256, &a::RSA_PKCS1_2048_8192_SHA256)
-            }
-            "RS384" => {
-                AsymmetricSigningMethod::Rsa(&a::RSA_PKCS1_SHA384, &a::RSA_PKCS1_2048_8192_SHA384)
-            }
-            "RS512" => {
-                AsymmetricSigningMethod::Rsa(&a::RSA_PKCS1_SHA512, &a::RSA_PKCS1_2048_8192_SHA512)
-            }
-            "PS256" => {
-                AsymmetricSigningMethod::Rsa(&a::RSA_PSS_SHA256, &a::RSA_PSS_2048_8192_SHA256)
-            }
-            "PS384" => {
-                AsymmetricSigningMethod::Rsa(&a::RSA_PSS_SHA384, &a::RSA_PSS_2048_8192_SHA384)
-            }
-            "PS512" => {
-                AsymmetricSigningMethod::Rsa(&a::RSA_PSS_SHA512, &a::RSA_PSS_2048_8192_SHA512)
-            }
-            "ES256" => AsymmetricSigningMethod::Ecdsa(&a::ECDSA_P256_SHA256_FIXED_SIGNING),
-            "ES384" => AsymmetricSigningMethod::Ecdsa(&a::ECDSA_P384_SHA384_FIXED_SIGNING),
-            "ES512" => AsymmetricSigningMethod::Ecdsa(&a::ECDSA_P521_SHA512_FIXED_SIGNING),
+            "RS256" => AsymmetricSigningMethod::Rsa(
+                &algorithms::RSA_PKCS1_SHA256,
+                &algorithms::RSA_PKCS1_2048_8192_SHA256,
+            ),
+            "RS384" => AsymmetricSigningMethod::Rsa(
+                &algorithms::RSA_PKCS1_SHA384,
+                &algorithms::RSA_PKCS1_2048_8192_SHA384,
+            ),
+            "RS512" => AsymmetricSigningMethod::Rsa(
+                &algorithms::RSA_PKCS1_SHA512,
+                &algorithms::RSA_PKCS1_2048_8192_SHA512,
+            ),
+            "PS256" => AsymmetricSigningMethod::Rsa(
+                &algorithms::RSA_PSS_SHA256,
+                &algorithms::RSA_PSS_2048_8192_SHA256,
+            ),
+            "PS384" => AsymmetricSigningMethod::Rsa(
+                &algorithms::RSA_PSS_SHA384,
+                &algorithms::RSA_PSS_2048_8192_SHA384,
+            ),
+            "PS512" => AsymmetricSigningMethod::Rsa(
+                &algorithms::RSA_PSS_SHA512,
+                &algorithms::RSA_PSS_2048_8192_SHA512,
+            ),
+            "ES256" => AsymmetricSigningMethod::Ecdsa(&algorithms::ECDSA_P256_SHA256_FIXED_SIGNING),
+            "ES384" => AsymmetricSigningMethod::Ecdsa(&algorithms::ECDSA_P384_SHA384_FIXED_SIGNING),
+            "ES512" => AsymmetricSigningMethod::Ecdsa(&algorithms::ECDSA_P521_SHA512_FIXED_SIGNING),
             "EdDSA" => AsymmetricSigningMethod::Ed25519,
             "none" => return Err(AuthConfigError::Unsigned),
             _ => {
@@ -120,11 +125,11 @@ impl JwtKey {
                 "JWT {option} is not an unencrypted PEM key for {name}{size}"
             ))
         };
-        let private = match without_bom(&files.private) {
+        let private = match strip_utf8_bom(&files.private) {
             [] => None,
             pem => Some(PrivateKey::parse(method, pem).ok_or_else(|| unusable("priv-key"))?),
         };
-        let public = match (without_bom(&files.public), &private) {
+        let public = match (strip_utf8_bom(&files.public), &private) {
             ([], None) => return Err(AuthConfigError::MissingKey),
             ([], Some(private)) => private.public_key().to_vec(),
             (pem, _) => public_key_der(pem).ok_or_else(|| unusable("pub-key"))?,
@@ -212,6 +217,6 @@ fn public_key_der(pem: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
-fn without_bom(text: &[u8]) -> &[u8] {
+fn strip_utf8_bom(text: &[u8]) -> &[u8] {
     text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
 }

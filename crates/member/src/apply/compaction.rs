@@ -86,17 +86,17 @@ impl PendingCompactions {
         let done = self
             .waiting
             .partition_point(|(waits_for, ..)| *waits_for <= revision);
-        effects.extend(self.waiting.drain(..done).map(reply_effect));
+        effects.extend(self.waiting.drain(..done).map(into_reply_effect));
         Ok(effects)
     }
 
     /// Releases all deferred compaction responses when a snapshot replaces the state.
     pub(super) fn into_replies(self) -> impl Iterator<Item = ApplyEffect> {
-        self.waiting.into_iter().map(reply_effect)
+        self.waiting.into_iter().map(into_reply_effect)
     }
 }
 
-fn reply_effect((_, id, response): (i64, RequestId, ApplyResponse)) -> ApplyEffect {
+fn into_reply_effect((_revision, id, response): (i64, RequestId, ApplyResponse)) -> ApplyEffect {
     ApplyEffect::Reply {
         id,
         result: Ok(response),

@@ -14,7 +14,7 @@ const QUICK_ENTRY_BYTES_MAX: usize = 96 << 10;
 
 impl ApplyInput {
     /// Whether this input is certain to be handled quickly: a read index, or a few requests for single keys.
-    pub(crate) fn is_quick(&self) -> bool {
+    pub(crate) fn is_quick_to_apply(&self) -> bool {
         match self {
             Self::Committed(entries) => {
                 entries.len() <= QUICK_ENTRIES_MAX && entries.iter().all(is_quick_to_apply)
@@ -89,7 +89,7 @@ mod tests {
                 ..Default::default()
             };
             let input = ApplyInput::Committed(vec![entry; count]);
-            assert_eq!(input.is_quick(), expected, "{count} × {request:?}");
+            assert_eq!(input.is_quick_to_apply(), expected, "{count} × {request:?}");
         }
     }
 }

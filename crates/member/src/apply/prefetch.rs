@@ -53,7 +53,7 @@ mod tests {
     use super::likely_written_key;
 
     #[test]
-    fn finds_the_key_of_a_put_or_txn_unless_the_entry_is_truncated() {
+    fn prefetch_finds_key_of_put_or_txn_unless_entry_is_truncated() {
         let put = PutRequest {
             key: "key".into(),
             value: "value".into(),

@@ -23,7 +23,7 @@ use prost::{DecodeError, Message as _};
 use serde::Deserialize;
 
 use crate::auth;
-use crate::cluster::{ClusterMember, MembershipChange as MemberChange};
+use crate::cluster::{ClusterMember, MembershipChange};
 use crate::read_view::ClusterState;
 
 /// Reasons a database file cannot be imported.
@@ -164,7 +164,7 @@ impl BackendMetadata {
                         "member ID does not match its key in the database",
                     ));
                 }
-                self.cluster.membership.apply(MemberChange::Add(member));
+                self.cluster.membership.apply(MembershipChange::Add(member));
                 Ok(())
             }
             schema::MEMBERS_REMOVED => {
@@ -174,7 +174,7 @@ impl BackendMetadata {
                         "member is listed as both active and removed",
                     ));
                 }
-                self.cluster.membership.apply(MemberChange::Remove(id));
+                self.cluster.membership.apply(MembershipChange::Remove(id));
                 Ok(())
             }
             schema::AUTH_USERS => Ok(self

@@ -54,7 +54,7 @@ fn nested_txn_op(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp 
 }
 
 #[test]
-fn invalid_requests_return_etcd_errors() {
+fn malformed_or_oversized_requests_fail_validation_with_etcd_errors() {
     let check_range = |key: &'static str, sort_order, sort_target| {
         range(&RangeRequest {
             key: key.into(),
@@ -109,7 +109,7 @@ fn invalid_requests_return_etcd_errors() {
 }
 
 #[test]
-fn lease_grant_raises_short_and_rejects_excessive_ttls() {
+fn lease_grant_raises_ttl_to_minimum_and_rejects_ttl_above_maximum() {
     let check = |ttl: i64| {
         let mut request = LeaseGrantRequest { ttl, id: 1 };
         lease_grant(&mut request, Duration::from_secs(1)).map(|()| request.ttl)
@@ -144,7 +144,7 @@ fn compare_on_key(key: &'static str) -> Compare {
 }
 
 #[test]
-fn txn_comparisons_and_operations_are_validated() {
+fn txn_with_empty_key_or_empty_operation_is_rejected() {
     let empty_compare = TxnRequest {
         compare: vec![compare_on_key("")],
         ..TxnRequest::default()

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use kvorum_mvcc::{RecordImportError as StoreError, Store};
+use kvorum_mvcc::{RecordImportError, Store};
 use kvorum_proto::ids::LogIndex;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
 use kvorum_storage::checkpoint::{CheckpointFileError, ListedSegment, Manifest};
@@ -33,7 +33,7 @@ pub enum ReceiveError {
     File(#[from] BackendImportError),
     /// The key history is inconsistent.
     #[error(transparent)]
-    History(#[from] StoreError),
+    History(#[from] RecordImportError),
     /// The snapshot's index differs from the announced one.
     #[error("received snapshot has index {found}, but its raft message announced {named}")]
     IndexMismatch {

@@ -199,7 +199,7 @@ fn invalid_membership_changes_return_etcd_errors() {
 }
 
 #[test]
-fn set_attributes_updates_members_and_ignores_removed_ids() {
+fn setting_attributes_updates_member_ignores_removed_and_fails_for_unknown() {
     let mut known = membership_with(&[member(1, "", false), member(7, "c", false)]);
     known.apply(MembershipChange::Remove(MemberId(7)));
     assert!(known.set_attributes(MemberId(1), "n".to_owned(), loopback_urls(9)));

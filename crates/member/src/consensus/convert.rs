@@ -352,36 +352,34 @@ pub(crate) fn check_entry_order(
 /// Message types up to 18 have the same numbers in etcd and raft-rs. Higher and local-only types are
 /// rejected.
 fn message_type_from_wire(number: i32) -> Result<eraftpb::MessageType, ConvertError> {
-    use eraftpb::MessageType as Theirs;
-    use raftpb::MessageType as Ours;
-    let Ok(kind) = Ours::try_from(number) else {
+    let Ok(kind) = raftpb::MessageType::try_from(number) else {
         return Err(ConvertError::MessageType(number));
     };
     Ok(match kind {
-        Ours::MsgProp => Theirs::MsgPropose,
-        Ours::MsgApp => Theirs::MsgAppend,
-        Ours::MsgAppResp => Theirs::MsgAppendResponse,
-        Ours::MsgVote => Theirs::MsgRequestVote,
-        Ours::MsgVoteResp => Theirs::MsgRequestVoteResponse,
-        Ours::MsgSnap => Theirs::MsgSnapshot,
-        Ours::MsgHeartbeat => Theirs::MsgHeartbeat,
-        Ours::MsgHeartbeatResp => Theirs::MsgHeartbeatResponse,
-        Ours::MsgTransferLeader => Theirs::MsgTransferLeader,
-        Ours::MsgTimeoutNow => Theirs::MsgTimeoutNow,
-        Ours::MsgReadIndex => Theirs::MsgReadIndex,
-        Ours::MsgReadIndexResp => Theirs::MsgReadIndexResp,
-        Ours::MsgPreVote => Theirs::MsgRequestPreVote,
-        Ours::MsgPreVoteResp => Theirs::MsgRequestPreVoteResponse,
-        Ours::MsgHup
-        | Ours::MsgBeat
-        | Ours::MsgUnreachable
-        | Ours::MsgSnapStatus
-        | Ours::MsgCheckQuorum
-        | Ours::MsgStorageAppend
-        | Ours::MsgStorageAppendResp
-        | Ours::MsgStorageApply
-        | Ours::MsgStorageApplyResp
-        | Ours::MsgForgetLeader => return Err(ConvertError::MessageType(number)),
+        raftpb::MessageType::MsgProp => eraftpb::MessageType::MsgPropose,
+        raftpb::MessageType::MsgApp => eraftpb::MessageType::MsgAppend,
+        raftpb::MessageType::MsgAppResp => eraftpb::MessageType::MsgAppendResponse,
+        raftpb::MessageType::MsgVote => eraftpb::MessageType::MsgRequestVote,
+        raftpb::MessageType::MsgVoteResp => eraftpb::MessageType::MsgRequestVoteResponse,
+        raftpb::MessageType::MsgSnap => eraftpb::MessageType::MsgSnapshot,
+        raftpb::MessageType::MsgHeartbeat => eraftpb::MessageType::MsgHeartbeat,
+        raftpb::MessageType::MsgHeartbeatResp => eraftpb::MessageType::MsgHeartbeatResponse,
+        raftpb::MessageType::MsgTransferLeader => eraftpb::MessageType::MsgTransferLeader,
+        raftpb::MessageType::MsgTimeoutNow => eraftpb::MessageType::MsgTimeoutNow,
+        raftpb::MessageType::MsgReadIndex => eraftpb::MessageType::MsgReadIndex,
+        raftpb::MessageType::MsgReadIndexResp => eraftpb::MessageType::MsgReadIndexResp,
+        raftpb::MessageType::MsgPreVote => eraftpb::MessageType::MsgRequestPreVote,
+        raftpb::MessageType::MsgPreVoteResp => eraftpb::MessageType::MsgRequestPreVoteResponse,
+        raftpb::MessageType::MsgHup
+        | raftpb::MessageType::MsgBeat
+        | raftpb::MessageType::MsgUnreachable
+        | raftpb::MessageType::MsgSnapStatus
+        | raftpb::MessageType::MsgCheckQuorum
+        | raftpb::MessageType::MsgStorageAppend
+        | raftpb::MessageType::MsgStorageAppendResp
+        | raftpb::MessageType::MsgStorageApply
+        | raftpb::MessageType::MsgStorageApplyResp
+        | raftpb::MessageType::MsgForgetLeader => return Err(ConvertError::MessageType(number)),
     })
 }
 

@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn trim_to_bytes_drops_only_applied_entries() {
+    fn trimming_raft_log_to_size_limit_drops_only_applied_entries() {
         let mut log = log(&[(1, 1), (2, 1), (3, 2), (4, 2), (5, 2)]);
         log.trim_to_bytes(0);
         assert_eq!(log.trimmed_index(), 0, "nothing is applied");

@@ -24,7 +24,7 @@ use super::CoreOutput;
 use crate::apply::{self, ApplyEffect, RequestError};
 use crate::auth::{Principal, TokenChange};
 use crate::consensus::{
-    self, DataDirMismatch, Leadership, ReadToken, RejectReason, SnapshotNumber,
+    self, ConsensusOutput, DataDirMismatch, Leadership, ReadToken, RejectReason, SnapshotNumber,
 };
 use crate::lease;
 
@@ -86,15 +86,10 @@ impl Router {
         }
     }
 
-    pub(crate) fn route_consensus(
-        &mut self,
-        output: consensus::ConsensusOutput,
-        to: &mut Vec<RoutedOutput>,
-    ) {
-        use consensus::ConsensusOutput as From;
+    pub(crate) fn route_consensus(&mut self, output: ConsensusOutput, to: &mut Vec<RoutedOutput>) {
         to.push(match output {
-            From::Append(append) => RoutedOutput::Append(WalInput::Append(append)),
-            From::AppendSnapshot {
+            ConsensusOutput::Append(append) => RoutedOutput::Append(WalInput::Append(append)),
+            ConsensusOutput::AppendSnapshot {
                 ticket,
                 snapshot,
                 hard_state,
@@ -105,35 +100,45 @@ impl Router {
                 hard_state,
                 received,
             }),
-            From::Install(index) => RoutedOutput::Install(index),
-            From::SnapshotRefused(index) => RoutedOutput::DiscardSnapshot(index),
-            From::SendSnapshot(number, message) => RoutedOutput::SendSnapshot(number, message),
-            From::Commit(entries) => RoutedOutput::Apply(apply::ApplyInput::Committed(entries)),
-            From::ReadReady { tokens, index } => {
+            ConsensusOutput::Install(index) => RoutedOutput::Install(index),
+            ConsensusOutput::SnapshotRefused(index) => RoutedOutput::DiscardSnapshot(index),
+            ConsensusOutput::SendSnapshot(number, message) => {
+                RoutedOutput::SendSnapshot(number, message)
+            }
+            ConsensusOutput::Commit(entries) => {
+                RoutedOutput::Apply(apply::ApplyInput::Committed(entries))
+            }
+            ConsensusOutput::ReadReady { tokens, index } => {
                 RoutedOutput::Apply(apply::ApplyInput::ReadAt { tokens, index })
             }
-            From::Refused {
+            ConsensusOutput::Refused {
                 id: RequestId(0), ..
             } => return,
-            From::Refused { id, reason } => RoutedOutput::Shell(CoreOutput::Reply {
+            ConsensusOutput::Refused { id, reason } => RoutedOutput::Shell(CoreOutput::Reply {
                 id,
                 result: Err(to_request_error(reason)),
             }),
             // Without a leader there is no way to tell which proposals the snapshot covers, so stop waiting.
-            From::ReadRefused { token, .. } if token.0 >= INSTALLED_TOKENS => {
+            ConsensusOutput::ReadRefused { token, .. } if token.0 >= INSTALLED_TOKENS => {
                 RoutedOutput::Shell(CoreOutput::AnswersLost)
             }
-            From::ReadRefused { token, .. } if token.0 >= CONFIRM_TOKENS => RoutedOutput::Lease(
-                lease::LeaseInput::Unconfirmed(leadership_check_id_from_token(token)),
-            ),
-            From::ReadRefused { token, reason } => RoutedOutput::Shell(CoreOutput::ReadRefused {
-                token,
-                error: to_request_error(reason),
-            }),
-            From::Send(message) => RoutedOutput::Shell(CoreOutput::Send(message)),
-            From::Leadership(leadership) => return self.route_leadership_change(leadership, to),
-            From::Stop(reason) => RoutedOutput::Shell(CoreOutput::Stop { reason }),
-            From::WrongDisk(reason) => RoutedOutput::WrongDisk(reason),
+            ConsensusOutput::ReadRefused { token, .. } if token.0 >= CONFIRM_TOKENS => {
+                RoutedOutput::Lease(lease::LeaseInput::Unconfirmed(
+                    leadership_check_id_from_token(token),
+                ))
+            }
+            ConsensusOutput::ReadRefused { token, reason } => {
+                RoutedOutput::Shell(CoreOutput::ReadRefused {
+                    token,
+                    error: to_request_error(reason),
+                })
+            }
+            ConsensusOutput::Send(message) => RoutedOutput::Shell(CoreOutput::Send(message)),
+            ConsensusOutput::Leadership(leadership) => {
+                return self.route_leadership_change(leadership, to);
+            }
+            ConsensusOutput::Stop(reason) => RoutedOutput::Shell(CoreOutput::Stop { reason }),
+            ConsensusOutput::WrongDisk(reason) => RoutedOutput::WrongDisk(reason),
         });
     }
 

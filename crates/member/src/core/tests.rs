@@ -554,7 +554,7 @@ fn checkpointed_remaining_ttl_survives_leader_change() {
 
 /// Also guards against busy polling between steps: a pending compaction must not set the foreground deadline.
 #[test]
-fn compaction_runs_in_the_background() {
+fn physical_compaction_runs_in_steps_and_replies_after_the_last() {
     let mut fixture = CoreFixture::single_leader();
     for _ in 0..3 * COMPACT_STEP_RECORDS {
         fixture.put("a", "1");

@@ -256,7 +256,7 @@ fn remaining_ttl_is_rounded_down_to_seconds() {
 }
 
 #[test]
-fn lease_revokes_respect_rate_and_in_flight_limits() {
+fn lease_revokes_beyond_the_per_check_limit_wait_for_the_next_check() {
     let count = EXPIRED_PER_CHECK_MAX + 100;
     let mut leases = leader_deadlines();
     for id in 0..count as i64 {
@@ -448,7 +448,7 @@ fn lease_expiring_during_checkpoint_clear_is_not_renewed() {
 }
 
 #[test]
-fn reelection_fails_pending_keep_alives() {
+fn reelected_leader_rejects_pending_keep_alives() {
     let mut leases = leader_deadlines();
     assert_outputs(&mut leases, 0, granted_input(1, 60), &[]);
     assert_outputs(&mut leases, 60_000, keep_alive(1, 1), &[]);

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn push_fails_when_outbox_is_full_or_closed() {
+    async fn raft_message_is_refused_when_peer_queue_is_full_or_closed() {
         let (outbox, body) = PeerOutbox::new(
             StreamKind::Messages,
             Duration::from_secs(3600),

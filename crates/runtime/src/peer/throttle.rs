@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_uses_maximum_rate_at_normal_wal_latency() {
+    fn snapshot_is_sent_at_maximum_rate_at_normal_wal_latency() {
         let quick = Duration::from_micros(300);
         for work in [0, 50, 200] {
             let took = simulate_transfer_time(1 << 30, Duration::from_micros(work), quick);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_slows_down_at_high_wal_latency() {
+    fn snapshot_transfer_slows_down_at_high_wal_latency() {
         let took = simulate_transfer_time(1 << 30, Duration::ZERO, Duration::from_millis(5));
         assert!(took > Duration::from_secs(40), "{took:?} for 1 GiB");
     }

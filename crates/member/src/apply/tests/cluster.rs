@@ -79,7 +79,7 @@ fn membership_change_response_lists_all_members() {
 }
 
 #[test]
-fn removing_the_local_member_emits_removed_effect() {
+fn apply_reports_removal_of_the_local_member() {
     let mut fixture = ApplyFixture::new();
     fixture
         .apply_conf_change(&to_conf_change(&MembershipChange::Add(voting_member(
@@ -198,7 +198,7 @@ fn authentication_starts_disabled() {
 }
 
 #[test]
-fn applying_invalid_log_entries_stops_the_process() {
+fn invalid_log_entry_stops_apply_with_a_fatal_error() {
     use EntryType::{EntryConfChange, EntryConfChangeV2, EntryNormal};
     let empty = InternalRaftRequest {
         id: 5,

@@ -72,7 +72,7 @@ fn read_waits_until_its_index_is_applied() {
 }
 
 #[test]
-fn skipped_or_repeated_log_index_stops_the_process() {
+fn skipped_or_repeated_log_index_stops_apply() {
     for second in [1, 3] {
         let mut apply = Apply::new(local_identity());
         apply.input(ApplyInput::Committed(vec![put_entry(1), put_entry(second)]));

@@ -39,7 +39,7 @@ fn assert_encodes_as<M: prost::Message + Default + PartialEq + std::fmt::Debug>(
 }
 
 #[test]
-fn simple_responses_encode_like_prost() {
+fn responses_without_stored_records_encode_like_prost() {
     let member = pb::Member {
         id: 3,
         name: "m".to_owned(),
