@@ -226,9 +226,15 @@ pub enum RequestError {
     /// A downgrade is already running.
     #[error("a downgrade is already in progress")]
     DowngradeInProcess,
-    /// The request's action is unknown, or its membership change is malformed.
-    #[error("request has an unknown action or a malformed membership change")]
+    /// An `Alarm` or `Downgrade` request names an action that does not exist.
+    #[error("alarm or downgrade request has an unknown action")]
     UnknownMethod,
+    /// Consensus refused to propose a membership change that it could not convert.
+    #[error("membership change is malformed")]
+    MalformedMembershipChange,
+    /// Applying a membership change returned something other than a member list, which is a bug.
+    #[error("internal error: membership change did not return a member list")]
+    UnexpectedResponse,
     /// The client canceled the request.
     #[error("request canceled")]
     Canceled,

@@ -173,7 +173,9 @@ fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {
             FailedPrecondition,
             "etcdserver: cluster has a downgrade job in progress",
         ),
-        E::UnknownMethod => (Unknown, "etcdserver: unknown method"),
+        E::UnknownMethod | E::MalformedMembershipChange | E::UnexpectedResponse => {
+            (Unknown, "etcdserver: unknown method")
+        }
         E::Canceled => (Canceled, "etcdserver: request canceled"),
         E::DeadlineExceeded => (DeadlineExceeded, "etcdserver: context deadline exceeded"),
     }

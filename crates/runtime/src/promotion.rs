@@ -25,7 +25,7 @@ pub async fn promote_caught_up_learners_periodically(member: MemberHandle) {
     while !member.is_stopping() {
         sleep(CHECK_INTERVAL).await;
         let Ok(progress) = reconfigure::replication_progress(&member).await else {
-            // This member is not the leader.
+            // Only the leader tracks progress. Start over if this member is elected later.
             ready.clear();
             continue;
         };

@@ -148,7 +148,7 @@ impl SnapshotInstaller {
             return SnapshotRejection::NoSpace(text);
         }
         if error.is_fatal_disk_error() {
-            // The disk's contents are now unknown.
+            // Stop the member, because the disk's contents are unknown after such an error.
             error!(error = text, "cannot write the received snapshot to disk");
             self.member.stop_on_disk_failure(text.clone());
         }

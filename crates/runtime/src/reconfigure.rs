@@ -349,7 +349,7 @@ fn unexpected_response_error(response: &ApplyResponse) -> RequestError {
         ?response,
         "unexpected response type for a membership change"
     );
-    RequestError::UnknownMethod
+    RequestError::UnexpectedResponse
 }
 
 #[cfg(test)]

@@ -63,9 +63,12 @@ pub enum InvalidPair {
     /// A value in the etcd database is not valid JSON.
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    /// A string is not UTF-8 or cannot be parsed.
-    #[error("cannot parse database value {0:?}: not UTF-8, or malformed text")]
-    Text(String),
+    /// A string in the etcd database is not UTF-8.
+    #[error("database value {0:?} is not valid UTF-8")]
+    NotUtf8(String),
+    /// The stored cluster version cannot be parsed.
+    #[error("cluster version {0:?} is not in major.minor.patch format")]
+    ClusterVersion(String),
     /// A database record contradicts itself or another record.
     #[error("{0}")]
     Contradiction(&'static str),
@@ -216,7 +219,9 @@ impl BackendMetadata {
         match key {
             schema::cluster::CLUSTER_VERSION => {
                 let text = decode_utf8(value)?;
-                let version = text.parse().map_err(|_| InvalidPair::Text(text))?;
+                let version = text
+                    .parse()
+                    .map_err(|_| InvalidPair::ClusterVersion(text))?;
                 self.cluster.version = Some(version);
             }
             schema::cluster::DOWNGRADE => {
@@ -398,7 +403,7 @@ fn display_name(bucket: &[u8]) -> String {
 
 fn decode_utf8(bytes: &[u8]) -> Result<String, InvalidPair> {
     let text = String::from_utf8(bytes.to_vec());
-    text.map_err(|_| InvalidPair::Text(String::from_utf8_lossy(bytes).into_owned()))
+    text.map_err(|_| InvalidPair::NotUtf8(String::from_utf8_lossy(bytes).into_owned()))
 }
 
 fn copy_to_bytes(bytes: &[u8]) -> Bytes {

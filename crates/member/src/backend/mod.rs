@@ -378,7 +378,7 @@ impl BackendExport {
         if self.version >= WITH_VERSION {
             pairs.push((meta::STORAGE_VERSION, self.storage_version().into_bytes()));
         }
-        // -1: nothing was ever compacted.
+        // The compact revision is -1 until the first compaction.
         if keys.compact_revision() >= 0 {
             let compacted = RevisionKey {
                 main: keys.compact_revision(),

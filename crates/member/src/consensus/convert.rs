@@ -59,9 +59,20 @@ pub enum ConvertError {
         /// The entry's term.
         term: u64,
     },
-    /// A snapshot is unexpected, missing or has invalid metadata.
-    #[error("unexpected, missing or invalid snapshot in raft message")]
-    Snapshot,
+    /// A snapshot message arrived among ordinary messages.
+    #[error("raft snapshot message arrived outside a snapshot transfer")]
+    UnexpectedSnapshot,
+    /// The message of a snapshot transfer has the wrong type or no snapshot metadata.
+    #[error("raft message of a snapshot transfer describes no snapshot")]
+    MissingSnapshot,
+    /// A snapshot's index or term is zero, or its term is later than the message's.
+    #[error("raft snapshot has an impossible log position: index {index}, term {term}")]
+    SnapshotPosition {
+        /// The index of the snapshot's last entry.
+        index: u64,
+        /// The term of that entry.
+        term: u64,
+    },
     /// A snapshot's configuration is invalid or joint.
     #[error("raft snapshot has an invalid membership configuration")]
     Configuration,
@@ -219,7 +230,7 @@ pub(crate) fn message_from_wire(
         return Err(ConvertError::Sender);
     }
     if kind == eraftpb::MessageType::MsgSnapshot {
-        return Err(ConvertError::Snapshot);
+        return Err(ConvertError::UnexpectedSnapshot);
     }
     let mut out = eraftpb::Message {
         msg_type: kind,
@@ -252,7 +263,7 @@ pub(crate) fn snapshot_message_from_wire(
     message: &raftpb::Message,
 ) -> Result<eraftpb::Message, ConvertError> {
     if message.r#type.unwrap_or_default() != raftpb::MessageType::MsgSnap as i32 {
-        return Err(ConvertError::Snapshot);
+        return Err(ConvertError::MissingSnapshot);
     }
     if message.from() == 0 {
         return Err(ConvertError::Sender);
@@ -261,10 +272,13 @@ pub(crate) fn snapshot_message_from_wire(
         .snapshot
         .as_ref()
         .and_then(|snapshot| snapshot.metadata.as_ref())
-        .ok_or(ConvertError::Snapshot)?;
+        .ok_or(ConvertError::MissingSnapshot)?;
     let conf_state = metadata.conf_state.clone().unwrap_or_default();
     if metadata.index() == 0 || metadata.term() == 0 || metadata.term() > message.term() {
-        return Err(ConvertError::Snapshot);
+        return Err(ConvertError::SnapshotPosition {
+            index: metadata.index(),
+            term: metadata.term(),
+        });
     }
     validate_snapshot_conf_state(&conf_state)?;
     let mut converted = eraftpb::SnapshotMetadata {

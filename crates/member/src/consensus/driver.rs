@@ -598,7 +598,7 @@ fn to_send_output(message: raftpb::Message) -> ConsensusOutput {
 
 /// A deterministic pseudo-random election timeout in `ticks..2 * ticks`.
 fn election_timeout(seed: u64, member: MemberId, term: Term, ticks: usize) -> usize {
-    // The finalizer of SplitMix64, once per word.
+    // Mix with SplitMix64's finalizer, so that adjacent IDs and terms get unrelated timeouts.
     let mut hash = seed;
     for word in [member.0, term.0] {
         hash = (hash ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -295,6 +295,6 @@ fn to_request_error(reason: RejectReason) -> RequestError {
         // In etcd, a request without a leader times out.
         RejectReason::NoLeader => RequestError::Timeout,
         RejectReason::Removed => RequestError::Stopped,
-        RejectReason::Malformed => RequestError::UnknownMethod,
+        RejectReason::Malformed => RequestError::MalformedMembershipChange,
     }
 }

@@ -126,7 +126,7 @@ mod tests {
         let mut schedule = ThrottleSchedule::new(latency.clone());
         let (mut now, mut group) = (Duration::ZERO, Duration::ZERO);
         for _ in 0..(256 << 20) / CHUNK_BYTES {
-            // 200 WAL writes per second.
+            // Simulate only 200 WAL writes per second, fewer than the chunks sent at full rate.
             while group <= now {
                 latency.record_write(Duration::from_millis(5));
                 group += Duration::from_millis(5);

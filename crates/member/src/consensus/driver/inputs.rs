@@ -203,11 +203,12 @@ impl Consensus {
             return;
         }
         if !self.is_consistent_with_log(&message) {
-            tracing::warn!(
-                %from,
-                "raft message from peer refused: it is inconsistent with the local log, or \
-                 transfers leadership to this member while it cannot campaign"
-            );
+            let reason = if message.msg_type == MessageType::MsgTimeoutNow {
+                "it transfers leadership to this member, which cannot campaign"
+            } else {
+                "it is inconsistent with the local log"
+            };
+            tracing::warn!(%from, "raft message from peer refused: {reason}");
             return;
         }
         if message.msg_type == MessageType::MsgPropose {
@@ -284,7 +285,7 @@ impl Consensus {
         let raft = &self.node.raft;
         let last = raft.raft_log.last_index();
         let is_ahead = message.msg_type == MessageType::MsgHeartbeat && message.commit > last;
-        // A term has one leader.
+        // A term has one leader, so no peer can lead the term that this member leads.
         let is_from_leader = message.term > raft.term
             || message.term == raft.term && raft.state != StateRole::Leader;
         if !is_ahead || !is_from_leader {
@@ -460,11 +461,14 @@ impl Consensus {
                     );
                 }
             }
+            Ok(converted) if converted.to != self.config.member.0 => {
+                tracing::warn!(%from, "snapshot from peer refused: it is for another member");
+            }
             Ok(_) => {
                 tracing::warn!(
                     %from,
-                    "snapshot from peer refused: it is for another member, or this member has not \
-                     yet verified that its data directory matches the cluster"
+                    "snapshot from peer refused: this member has not yet verified that its data \
+                     directory matches the cluster"
                 );
             }
             Err(error) => tracing::warn!(%from, %error, "invalid snapshot from peer refused"),
