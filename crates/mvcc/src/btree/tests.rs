@@ -137,6 +137,18 @@ proptest! {
     }
 }
 
+/// Returns the number of entries in each leaf, in key order.
+fn leaf_lengths(node: &BTreeNode<Vec<u16>, TestValue>) -> Vec<usize> {
+    match node {
+        BTreeNode::Leaf(leaf) => vec![leaf.values.len()],
+        BTreeNode::Inner(inner) => inner
+            .children
+            .iter()
+            .flat_map(|child| leaf_lengths(&child.node))
+            .collect(),
+    }
+}
+
 #[test]
 fn ascending_inserts_leave_btree_leaves_full() {
     let mut tree = CowBTree::<Vec<u16>, TestValue>::default();
@@ -150,6 +162,14 @@ fn ascending_inserts_leave_btree_leaves_full() {
             entries: 10_000,
             weight: 0
         }
+    );
+    let full = super::node::LEAF_ENTRIES_MAX;
+    let mut expected = vec![full; 10_000 / full];
+    expected.push(10_000 % full);
+    assert_eq!(
+        leaf_lengths(tree.root.as_deref().expect("the tree has entries")),
+        expected,
+        "every leaf but the last must be full"
     );
     for key in 0..10_000u16 {
         assert_eq!(tree.remove(&key), Some(TestValue(1)));
