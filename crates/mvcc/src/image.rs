@@ -66,21 +66,36 @@ pub enum StoreRestoreError {
     /// A segment is damaged.
     #[error(transparent)]
     Damaged(#[from] SegmentDamage),
-    /// The segment files differ from those that the checkpoint lists.
+    /// A segment is not the one that the checkpoint lists at its position.
     #[error("found segment {found}, but the checkpoint lists segment {listed}")]
     SegmentMismatch {
-        /// The first unexpected segment; 0 if one is missing.
+        /// The first unexpected segment.
         found: SegmentId,
-        /// The segment that the checkpoint lists at the position of the mismatch; 0 for none.
+        /// The segment that the checkpoint lists in its place.
         listed: SegmentId,
     },
-    /// The segments' revision ranges overlap, or go beyond the checkpoint's revision.
-    #[error(
-        "the revisions in segment file {segment} overlap the previous segment or are newer than \
-         the checkpoint"
-    )]
+    /// There are fewer segments than the checkpoint lists.
+    #[error("the checkpoint lists segment {listed}, which is missing")]
+    MissingSegment {
+        /// The first missing segment.
+        listed: SegmentId,
+    },
+    /// There are more segments than the checkpoint lists.
+    #[error("found segment {found}, which the checkpoint does not list")]
+    UnlistedSegment {
+        /// The first extra segment.
+        found: SegmentId,
+    },
+    /// A segment's revisions do not start after those of the previous segment.
+    #[error("the revisions in segment {segment} overlap the previous segment")]
     OutOfOrder {
         /// The first segment that is out of order.
+        segment: SegmentId,
+    },
+    /// A segment's last revision or its ID had not been assigned when the checkpoint was taken.
+    #[error("segment {segment} is newer than the checkpoint that lists it")]
+    NewerThanCheckpoint {
+        /// The first segment that is too new.
         segment: SegmentId,
     },
     /// The size of the live data in the segments differs from the size that the checkpoint records.
@@ -193,11 +208,13 @@ fn check_segments_match_checkpoint_list(
     for number in 0..count {
         let listed = image.segments.get(number).copied();
         let found = segments.get(number).map(Segment::id);
-        if listed != found {
-            return Err(StoreRestoreError::SegmentMismatch {
-                found: found.unwrap_or(SegmentId(0)),
-                listed: listed.unwrap_or(SegmentId(0)),
-            });
+        match (found, listed) {
+            (Some(found), Some(listed)) if found != listed => {
+                return Err(StoreRestoreError::SegmentMismatch { found, listed });
+            }
+            (None, Some(listed)) => return Err(StoreRestoreError::MissingSegment { listed }),
+            (Some(found), None) => return Err(StoreRestoreError::UnlistedSegment { found }),
+            _ => {}
         }
     }
     Ok(())
@@ -206,14 +223,14 @@ fn check_segments_match_checkpoint_list(
 fn check_segment_order(image: &StoreImage, segments: &[Segment]) -> Result<(), StoreRestoreError> {
     let mut last = 0;
     for segment in segments {
-        let fits = segment.first_revision().main > last
-            && segment.last_revision().main <= image.current_revision
-            && segment.id() < image.next_segment;
-        if !fits {
-            let segment = segment.id();
-            return Err(StoreRestoreError::OutOfOrder { segment });
+        let id = segment.id();
+        if segment.first_revision().main <= last {
+            return Err(StoreRestoreError::OutOfOrder { segment: id });
         }
         last = segment.last_revision().main;
+        if last > image.current_revision || id >= image.next_segment {
+            return Err(StoreRestoreError::NewerThanCheckpoint { segment: id });
+        }
     }
     Ok(())
 }

@@ -444,8 +444,7 @@ fn restore_rejects_segments_that_do_not_match_checkpoint() {
     };
     let every: Vec<usize> = (0..all.len()).collect();
     assert_eq!(refused(&every), None);
-    let missing = StoreRestoreError::SegmentMismatch {
-        found: SegmentId(0),
+    let missing = StoreRestoreError::MissingSegment {
         listed: image.segments[all.len() - 1],
     };
     assert_eq!(refused(&every[..all.len() - 1]), Some(missing));
@@ -457,7 +456,7 @@ fn restore_rejects_segments_that_do_not_match_checkpoint() {
     older.current_revision = 20;
     let later = Store::restore(&older, all.clone()).err();
     assert!(
-        matches!(later, Some(StoreRestoreError::OutOfOrder { .. })),
+        matches!(later, Some(StoreRestoreError::NewerThanCheckpoint { .. })),
         "{later:?}"
     );
     let mut smaller = image.clone();
