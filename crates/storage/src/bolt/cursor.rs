@@ -134,10 +134,12 @@ impl<'r, S: ReadAt> TreeCursor<'r, S> {
             .find(|step| step.next < step.page.element_count())
             .map(|step| step.page.key(step.next));
         if page.key(0) < lowest {
-            return Err(self.reader.damaged_page_error(id, PageDamage::Key(0)));
+            return Err(self.reader.damaged_page_error(id, PageDamage::KeyOrder(0)));
         }
         if upper_bound.is_some_and(|upper_bound| page.key(last) >= upper_bound) {
-            return Err(self.reader.damaged_page_error(id, PageDamage::Key(last)));
+            return Err(self
+                .reader
+                .damaged_page_error(id, PageDamage::KeyOrder(last)));
         }
         Ok(())
     }
@@ -182,7 +184,7 @@ impl<'r, S: ReadAt> PairCursor<'r, S> {
             return Ok(None);
         };
         if leaf.is_bucket(index) {
-            return Err(reader.damaged_page_error(page, PageDamage::ElementKind(index)));
+            return Err(reader.damaged_page_error(page, PageDamage::NestedBucket(index)));
         }
         Ok(Some((leaf.key(index), leaf.value(index))))
     }

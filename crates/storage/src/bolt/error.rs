@@ -48,9 +48,12 @@ pub enum BoltReadError {
 /// What is wrong with a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaDamage {
-    /// The file is too short for this meta page, or the page could not be located.
-    #[error("meta page not found")]
+    /// The file is too short for this meta page.
+    #[error("the file ends before the end of this page")]
     Missing,
+    /// Page 0 is invalid, so the page size is unknown, and no page size leads to a valid page 1.
+    #[error("not valid at any supported page size")]
+    NotLocated,
     /// The magic number is not bbolt's.
     #[error("wrong bbolt magic number {0:#010x}")]
     Magic(u32),
@@ -86,12 +89,18 @@ pub enum PageDamage {
     /// An element extends past the page or overlaps another.
     #[error("bbolt page element {0} extends past the page or overlaps another element")]
     Element(usize),
-    /// A key is empty, too long, out of order, or outside its parent's bounds.
-    #[error("key of bbolt page element {0} is out of order, empty or too long")]
-    Key(usize),
-    /// A nested bucket, which etcd never creates, or a plain pair in the root tree.
-    #[error("bbolt page element {0} is an unexpected nested bucket or a key outside any bucket")]
-    ElementKind(usize),
+    /// The key of this element is empty or too long. The second field is its length.
+    #[error("key of bbolt page element {0} is {1} bytes long, must be 1 to {KEY_BYTES_MAX}")]
+    KeyLength(usize, usize),
+    /// A key is not above the previous one, or is outside its parent's bounds.
+    #[error("key of bbolt page element {0} is out of order")]
+    KeyOrder(usize),
+    /// A bucket contains another bucket, which etcd never creates.
+    #[error("bbolt page element {0} is an unexpected nested bucket")]
+    NestedBucket(usize),
+    /// The root tree contains a plain key-value pair.
+    #[error("bbolt page element {0} is a key outside any bucket")]
+    KeyOutsideBucket(usize),
     /// A bucket has no header, or an oversized inline page.
     #[error("element {0} is not a valid bbolt bucket")]
     Bucket(usize),

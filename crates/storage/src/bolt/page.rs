@@ -125,8 +125,11 @@ impl ValidatedPage {
             }
             previous_end = offsets.end;
             let key = &self.bytes[offsets.key..offsets.value];
-            if key <= previous_key || key.len() > KEY_BYTES_MAX {
-                return Err(PageDamage::Key(index));
+            if key.is_empty() || key.len() > KEY_BYTES_MAX {
+                return Err(PageDamage::KeyLength(index, key.len()));
+            }
+            if key <= previous_key {
+                return Err(PageDamage::KeyOrder(index));
             }
             previous_key = key;
         }

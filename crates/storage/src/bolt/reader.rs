@@ -261,7 +261,7 @@ impl<S: ReadAt> BoltReader<S> {
         index: usize,
     ) -> Result<Bucket, BoltReadError> {
         if !leaf.is_bucket(index) {
-            return Err(self.damaged_page_error(page, PageDamage::ElementKind(index)));
+            return Err(self.damaged_page_error(page, PageDamage::KeyOutsideBucket(index)));
         }
         let value = leaf.value(index);
         let unreadable = || self.damaged_page_error(page, PageDamage::Bucket(index));
@@ -364,5 +364,5 @@ fn probe_page_sizes_for_second_meta(
         }
         page_bytes *= 2;
     }
-    Ok(Err(MetaDamage::Missing))
+    Ok(Err(MetaDamage::NotLocated))
 }

@@ -64,17 +64,18 @@ fn corrupt_leaf_errors_report_page_and_offset() {
         2,
         16 + 8,
         &[0],
-        "corrupt database page 2 at offset 8192: key of bbolt page element 0 is out of order, empty or too long",
+        "corrupt database page 2 at offset 8192: key of bbolt page element 0 is 0 bytes long, must be 1 to 32768",
     );
     assert_error_after_overwrite(
         2,
         48,
         &[1],
-        "corrupt database page 2 at offset 8192: key of bbolt page element 1 is out of order, empty or too long",
+        "corrupt database page 2 at offset 8192: key of bbolt page element 1 is out of order",
     );
-    let twice = "corrupt database page 2 at offset 8192: key of bbolt page element 1 is out of order, empty or too long";
+    let twice =
+        "corrupt database page 2 at offset 8192: key of bbolt page element 1 is out of order";
     assert_error_after_overwrite(2, 48 + 1508 + 7, &[0], twice);
-    let nested = "corrupt database page 2 at offset 8192: bbolt page element 0 is an unexpected nested bucket or a key outside any bucket";
+    let nested = "corrupt database page 2 at offset 8192: bbolt page element 0 is an unexpected nested bucket";
     assert_error_after_overwrite(2, 16, &[1], nested);
 }
 
@@ -92,7 +93,7 @@ fn bolt_reader_reports_bad_child_pointers_in_branch_pages() {
         5,
         at,
         &[2],
-        "corrupt database page 2 at offset 8192: key of bbolt page element 0 is out of order, empty or too long",
+        "corrupt database page 2 at offset 8192: key of bbolt page element 0 is out of order",
     );
     // The branch page points to a later leaf too early, so the leaf's keys are not below the next element's
     // key.
@@ -100,7 +101,7 @@ fn bolt_reader_reports_bad_child_pointers_in_branch_pages() {
         5,
         at - 16,
         &[3],
-        "corrupt database page 3 at offset 12288: key of bbolt page element 1 is out of order, empty or too long",
+        "corrupt database page 3 at offset 12288: key of bbolt page element 1 is out of order",
     );
     assert_error_after_overwrite(
         5,
@@ -119,7 +120,7 @@ fn corrupt_bucket_entries_are_reported() {
         6,
         16,
         &[0],
-        "corrupt database page 6 at offset 24576: bbolt page element 0 is an unexpected nested bucket or a key outside any bucket",
+        "corrupt database page 6 at offset 24576: bbolt page element 0 is a key outside any bucket",
     );
     assert_error_after_overwrite(
         6,
@@ -146,22 +147,22 @@ fn corrupt_meta_pages_are_reported() {
         let error = BoltReader::open(&file[..]).map(drop).expect_err("damaged");
         assert_eq!(error.to_string(), expected);
     };
-    let none = "database file has no valid meta page (page 0: meta page not found; page 1: meta page not found)";
+    let none = "database file has no valid meta page (page 0: the file ends before the end of this page; page 1: not valid at any supported page size)";
     check(&|file| file.clear(), none);
     check(&|file| file.truncate(META_PAGE_BYTES - 1), none);
-    let magic = "database file has no valid meta page (page 0: wrong bbolt magic number 0x00000000; page 1: meta page not found)";
+    let magic = "database file has no valid meta page (page 0: wrong bbolt magic number 0x00000000; page 1: not valid at any supported page size)";
     check(&|file| file.fill(0), magic);
     let both = |file: &mut Vec<u8>, at: usize, byte: u8| {
         file[at] = byte;
         file[PAGE_BYTES + at] = byte;
     };
-    let version = "database file has no valid meta page (page 0: unknown bbolt format version 3; page 1: meta page not found)";
+    let version = "database file has no valid meta page (page 0: unknown bbolt format version 3; page 1: not valid at any supported page size)";
     check(&|file| both(file, 20, 3), version);
-    let checksum = "database file has no valid meta page (page 0: meta page checksum mismatch; page 1: meta page not found)";
+    let checksum = "database file has no valid meta page (page 0: meta page checksum mismatch; page 1: not valid at any supported page size)";
     check(&|file| both(file, 50, 3), checksum);
     let cut = "database file is truncated: 28671 bytes, expected 28672";
     check(&|file| file.truncate(7 * PAGE_BYTES - 1), cut);
-    let size = "database file has no valid meta page (page 0: invalid bbolt page size 5000; page 1: meta page not found)";
+    let size = "database file has no valid meta page (page 0: invalid bbolt page size 5000; page 1: not valid at any supported page size)";
     let uneven = |file: &mut Vec<u8>| {
         replace_meta(file, 5000, 7, 2);
         file[PAGE_BYTES + 16] = 0;
@@ -214,7 +215,7 @@ fn bolt_reader_rejects_oversized_keys() {
     let text = read_file(&file).unwrap_err().to_string();
     assert_eq!(
         text,
-        "corrupt database page 2 at offset 8192: key of bbolt page element 0 is out of order, empty or too long"
+        "corrupt database page 2 at offset 8192: key of bbolt page element 0 is 32769 bytes long, must be 1 to 32768"
     );
 }
 
