@@ -143,9 +143,12 @@ impl WatchClient {
                 "watch message without events arrived before the last fragment of a response: {message:?}"
             ));
         }
-        if message.created == watcher.created {
+        if message.created && watcher.created {
+            return Err(format!("duplicate watch create response: {message:?}"));
+        }
+        if !message.created && !watcher.created {
             return Err(format!(
-                "duplicate or missing watch create response: {message:?}"
+                "watch message arrived before the create response: {message:?}"
             ));
         }
         if message.created {
