@@ -68,7 +68,7 @@ impl Fuzzer {
             0 => file[at] ^= 1 << self.random.next_below(8),
             1 => file[at] = self.random.next_byte(),
             2 => file.truncate(at),
-            // Mutate the input with a boundary value.
+            // Boundary values in length and offset fields provoke overflows.
             3 => {
                 let number = *self
                     .random

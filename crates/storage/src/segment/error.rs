@@ -54,7 +54,7 @@ pub enum SegmentDamageKind {
     /// The revision table is not in order.
     #[error("the segment's revision table is out of order")]
     RowOrder,
-    /// A row of the key table cannot be read.
+    /// A row of the segment file's key table cannot be decoded.
     #[error("malformed key table in the segment")]
     KeyTable,
     /// A change does not match its checksum.
