@@ -100,7 +100,7 @@ mod tests {
     const INPUTS: usize = 4_000;
 
     #[test]
-    fn no_input_makes_a_parser_panic() {
+    fn parsers_do_not_panic_on_mutated_inputs() {
         for target in FuzzTarget::ALL {
             let mut fuzzer = Fuzzer::new(target, 1);
             for _ in 0..INPUTS {

@@ -75,44 +75,44 @@ fn inject_at_each_call(fault: DiskFault, crash_seeds: u64, counter: &str) {
 }
 
 #[test]
-fn survives_power_loss_before_each_disk_call() {
+fn member_survives_power_loss_before_each_disk_call() {
     inject_at_each_call(DiskFault::CrashBefore, 3, "power losses");
 }
 
 #[test]
-fn survives_power_loss_after_each_disk_call() {
+fn member_survives_power_loss_after_each_disk_call() {
     inject_at_each_call(DiskFault::CrashAfter, 3, "power losses");
 }
 
 /// After a failed sync Linux marks the pages clean. Unless `wal::open` rewrites the last group, a later
 /// power loss drops acknowledged entries.
 #[test]
-fn survives_io_error_at_each_disk_call() {
+fn member_survives_io_error_at_each_disk_call() {
     inject_at_each_call(DiskFault::IoError, 3, "disk calls failed");
 }
 
 /// If syncing a new WAL's parent directory fails, `wal::open` must sync it, or a power loss drops the whole WAL.
 #[test]
-fn survives_full_disk_at_each_disk_call() {
+fn member_survives_full_disk_at_each_disk_call() {
     inject_at_each_call(DiskFault::Full, 3, "disk calls refused by a full disk");
 }
 
 #[test]
-fn other_seeds_survive_power_loss_before_each_disk_call() {
+fn member_survives_power_loss_before_each_disk_call_with_more_seeds() {
     for seed in MORE_HISTORIES {
         inject_at_each_call_of_seed(seed, DiskFault::CrashBefore, 1, "power losses");
     }
 }
 
 #[test]
-fn other_seeds_survive_power_loss_after_each_disk_call() {
+fn member_survives_power_loss_after_each_disk_call_with_more_seeds() {
     for seed in MORE_HISTORIES {
         inject_at_each_call_of_seed(seed, DiskFault::CrashAfter, 1, "power losses");
     }
 }
 
 #[test]
-fn survives_hang_of_each_disk_job() {
+fn member_survives_hang_of_each_disk_job() {
     let (_, jobs) = count_disk_calls_and_jobs(0);
     for job in 0..jobs {
         run_trial(

@@ -34,14 +34,14 @@ impl KeyRequest {
         write.time = clock::now();
         write.value = form.bytes("value");
         write.previous_value = form.bytes("prevValue");
-        write.previous_index = form.number("prevIndex", V2ErrorCode::InvalidIndex)?;
-        let wait_index = form.number("waitIndex", V2ErrorCode::InvalidIndex)?;
-        write.is_recursive = form.flag("recursive")?;
+        write.previous_index = form.parse_number("prevIndex", V2ErrorCode::InvalidIndex)?;
+        let wait_index = form.parse_number("waitIndex", V2ErrorCode::InvalidIndex)?;
+        write.is_recursive = form.parse_flag("recursive")?;
         // The `sorted` parameter is validated but ignored, because directory listings are always sorted.
-        form.flag("sorted")?;
-        let wait = form.flag("wait")?;
-        write.is_directory = form.flag("dir")?;
-        let (quorum, stream) = (form.flag("quorum")?, form.flag("stream")?);
+        form.parse_flag("sorted")?;
+        let wait = form.parse_flag("wait")?;
+        write.is_directory = form.parse_flag("dir")?;
+        let (quorum, stream) = (form.parse_flag("quorum")?, form.parse_flag("stream")?);
         if wait && request.method != "GET" {
             return Err(
                 V2ErrorCode::InvalidField.with_cause("\"wait\" can only be used with GET requests")
@@ -50,16 +50,16 @@ impl KeyRequest {
         if form.get("prevValue").is_some_and(<[u8]>::is_empty) {
             return Err(V2ErrorCode::PrevValueRequired.with_cause("\"prevValue\" cannot be empty"));
         }
-        let no_value_on_success = form.flag("noValueOnSuccess")?;
+        let no_value_on_success = form.parse_flag("noValueOnSuccess")?;
         let has_ttl = form.get("ttl").is_some_and(|ttl| !ttl.is_empty());
         if has_ttl {
-            let ttl = i128::from(form.number("ttl", V2ErrorCode::InvalidTtl)?)
+            let ttl = i128::from(form.parse_number("ttl", V2ErrorCode::InvalidTtl)?)
                 * i128::from(NANOS_PER_SECOND);
             // An expiry time after the year 2262 means that the node never expires.
             write.expiry = i64::try_from(i128::from(write.time) + ttl).unwrap_or(0);
         }
-        write.previous_exists = form.optional_flag("prevExist")?;
-        write.is_refresh = form.optional_flag("refresh")? == Some(true);
+        write.previous_exists = form.parse_optional_flag("prevExist")?;
+        write.is_refresh = form.parse_optional_flag("refresh")? == Some(true);
         if write.is_refresh && !write.value.is_empty() {
             return Err(
                 V2ErrorCode::RefreshWithValue.with_cause("A value was provided on a refresh")
@@ -115,7 +115,7 @@ impl<'a> FormParams<'a> {
         Bytes::copy_from_slice(self.get(name).unwrap_or_default())
     }
 
-    fn number(&self, name: &str, code: V2ErrorCode) -> Result<u64, Error> {
+    fn parse_number(&self, name: &str, code: V2ErrorCode) -> Result<u64, Error> {
         let text = str::from_utf8(self.get(name).unwrap_or(b"0")).ok();
         let number = text
             .filter(|text| !text.starts_with('+'))
@@ -123,7 +123,7 @@ impl<'a> FormParams<'a> {
         number.ok_or_else(|| code.with_cause(format!("invalid value for \"{name}\"")))
     }
 
-    fn optional_flag(&self, name: &str) -> Result<Option<bool>, Error> {
+    fn parse_optional_flag(&self, name: &str) -> Result<Option<bool>, Error> {
         match self.get(name) {
             None => Ok(None),
             Some(b"1" | b"t" | b"T" | b"true" | b"True" | b"TRUE") => Ok(Some(true)),
@@ -135,10 +135,10 @@ impl<'a> FormParams<'a> {
     }
 
     /// etcd quotes the names of these flags in errors, but not those of the optional ones.
-    fn flag(&self, name: &str) -> Result<bool, Error> {
+    fn parse_flag(&self, name: &str) -> Result<bool, Error> {
         let invalid =
             |_| V2ErrorCode::InvalidField.with_cause(format!("invalid value for \"{name}\""));
-        Ok(self.optional_flag(name).map_err(invalid)? == Some(true))
+        Ok(self.parse_optional_flag(name).map_err(invalid)? == Some(true))
     }
 }
 

@@ -152,7 +152,7 @@ impl<Ks: KeyList, V: Clone + Weighted> PooledNodes<Ks, V> {
     /// replaced after it.
     fn reclaim_unshared(&mut self) {
         while let Some(node) = self.replaced.pop_front_if(|it| Arc::strong_count(it) == 1) {
-            let Some(mut node) = self.outdated.offer(node) else {
+            let Some(mut node) = self.outdated.cache_if_worthwhile(node) else {
                 continue;
             };
             // Clearing the node also releases its children, which come later in the queue.

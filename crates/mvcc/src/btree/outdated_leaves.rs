@@ -28,7 +28,10 @@ impl<Ks: KeyList, V> Default for OutdatedLeaves<Ks, V> {
 
 impl<Ks: KeyList, V: Clone + Weighted> OutdatedLeaves<Ks, V> {
     /// Caches an unshared node if that pays off. Returns the node to free: this one, or the one it evicts.
-    pub(super) fn offer(&mut self, node: Arc<BTreeNode<Ks, V>>) -> Option<Arc<BTreeNode<Ks, V>>> {
+    pub(super) fn cache_if_worthwhile(
+        &mut self,
+        node: Arc<BTreeNode<Ks, V>>,
+    ) -> Option<Arc<BTreeNode<Ks, V>>> {
         match &*node {
             BTreeNode::Leaf(leaf) if is_worth_caching(leaf) => {
                 self.0.resize(1 << SLOT_BITS, None);

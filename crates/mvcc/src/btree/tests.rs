@@ -210,7 +210,7 @@ impl PartialEq for ComparisonCountingKey {
 impl Eq for ComparisonCountingKey {}
 
 #[test]
-fn range_seek_and_count_take_logarithmic_time() {
+fn range_seek_and_count_need_logarithmically_many_comparisons() {
     for keys in [1_000, 30_000, 1_000_000u32] {
         let mut tree = CowBTree::<Vec<ComparisonCountingKey>, TestValue>::default();
         for key in 0..keys {

@@ -209,7 +209,7 @@ fn watch_from_compaction_revision_sees_delete_at_that_revision() {
 }
 
 #[test]
-fn no_op_request_does_not_bump_revision() {
+fn deleting_missing_key_keeps_revision_but_identical_put_bumps_it() {
     let mut store = Store::new();
     assert_eq!(store.current_revision(), 1);
     assert!(!delete(&mut store, "a"));
@@ -222,7 +222,7 @@ fn no_op_request_does_not_bump_revision() {
 }
 
 #[test]
-fn txn_range_below_compacted_revision_is_rejected() {
+fn txn_range_at_compacted_or_future_revision_is_rejected() {
     let mut store = example_store();
     assert_eq!(store.view().check_txn_range_revision(-1), Ok(()));
     let below = StoreReadError::Compacted {
@@ -345,7 +345,7 @@ fn range_stream_skips_no_key_between_chunks() {
 /// Mirrors etcd's quota test: 13 pages fit a small put and a few of 4 KiB, and compaction plus
 /// defragmentation frees the space again.
 #[test]
-fn compaction_and_defragmentation_free_a_small_quota() {
+fn compaction_lowers_size_in_use_and_defragmentation_lowers_total_size() {
     const QUOTA_BYTES: u64 = 13 * 4096;
     let mut store = Store::new();
     assert_eq!(store.view().sizes().total_bytes, STORE_BASE_BYTES);

@@ -546,7 +546,7 @@ fn checker_reports_event_that_bypasses_watch_filter() {
 }
 
 #[test]
-fn clock_jump_forward_shortens_lease() {
+fn checker_allows_early_lease_expiry_after_forward_clock_jump() {
     let mut history = valid_history();
     history
         .operations

@@ -124,7 +124,7 @@ fn disk_calls_fail_after_crash_until_restart() {
 }
 
 #[test]
-fn a_failed_sync_makes_nothing_durable() {
+fn crash_may_lose_write_whose_sync_failed() {
     let outcomes = contents_after_crash(|disk, file| {
         disk.sync_directory(Path::new("/")).unwrap();
         file.write_at(0, b"abc").unwrap();

@@ -412,7 +412,7 @@ impl Simulation {
         }
         self.boots += 1;
         self.count_event("starts");
-        if self.nodes[node_index].clock.drifts() {
+        if self.nodes[node_index].clock.is_drifting() {
             self.count_fault("drifting clocks");
         }
         let node = &self.nodes[node_index];

@@ -78,7 +78,7 @@ impl DriftingClock {
         }
     }
 
-    pub(super) fn drifts(&self) -> bool {
+    pub(super) fn is_drifting(&self) -> bool {
         self.rate_ppm != MILLION as u64
     }
 

@@ -186,7 +186,7 @@ fn divergence_audit_skips_members_with_unrelated_logs() {
 }
 
 #[test]
-fn harmless_differences_between_official_databases_raise_no_alarm() {
+fn harmless_differences_between_etcd_databases_are_not_divergence() {
     let mut cluster = ReplicaSet::new(3, 0, 0);
     cluster.commit(&grant(1));
     cluster.catch_up_and_audit_for(ROUND);

@@ -206,7 +206,7 @@ proptest! {
     }
 
     #[test]
-    fn chunked_encoding_matches_one_shot_encoding(changes in changes_strategy(), every in 1..50_usize) {
+    fn chunked_segment_encoding_matches_one_shot_encoding(changes in changes_strategy(), every in 1..50_usize) {
         prop_assert_eq!(encode_segment_in_chunks(3, &changes, every), encode_segment(3, &changes));
     }
 
@@ -369,7 +369,7 @@ fn segment_merge_detects_corruption_that_occurred_after_open() {
 }
 
 #[test]
-fn corruption_errors_report_file_and_offset() {
+fn segment_corruption_errors_report_file_and_offset() {
     let file = encode_segment(3, &sample_changes());
     let with = |at: usize, byte: u8| {
         let mut file = file.to_vec();

@@ -75,14 +75,14 @@ impl DirectWriter {
         file: &File,
         offset: u64,
         middle: &[u8],
-        start: usize,
+        middle_start: usize,
     ) -> io::Result<()> {
         self.buffer.resize(CHUNK_BYTES + BLOCK_BYTES, 0);
         let from = self.buffer.as_ptr().align_offset(BLOCK_BYTES);
         let Some(buffer) = self.buffer.get_mut(from..from.saturating_add(CHUNK_BYTES)) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
-        let mut at = offset + start as u64;
+        let mut at = offset + middle_start as u64;
         for chunk in middle.chunks(CHUNK_BYTES) {
             let buffer = &mut buffer[..chunk.len()];
             buffer.copy_from_slice(chunk);

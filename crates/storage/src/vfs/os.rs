@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn exclusive_create_rename_and_remove_work() {
+    fn exclusive_create_rejects_existing_file_and_rename_moves_it() {
         let dir = TestDir::new();
         let disk = OsVfs::default();
         drop(disk.open(&dir.file_path(), CREATE).unwrap());

@@ -39,7 +39,7 @@ fn drain_and_count_output(
 }
 
 #[test]
-fn stalled_watch_stream_has_bounded_memory_and_delays_nobody() {
+fn stalled_watch_stream_is_limited_by_its_window_and_delays_no_other() {
     const EVENTS: usize = 100_000;
     const WINDOW_BYTES: usize = 64 * 1024;
     let mut world = WatchHarness::new();

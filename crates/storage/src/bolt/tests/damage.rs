@@ -323,7 +323,7 @@ proptest! {
     }
 
     #[test]
-    fn corrupt_page_headers_never_panic(
+    fn bolt_reader_never_panics_on_corrupt_page_headers(
         changes in vec((any::<Index>(), any::<u8>()), 1..40)
     ) {
         let mut file = sample_file();

@@ -102,7 +102,7 @@ fn empty_file(page_bytes: u32, freelist: u64) -> Vec<u8> {
 }
 
 #[test]
-fn reader_supports_other_page_sizes_and_freelists() {
+fn bolt_reader_supports_other_page_sizes_and_freelists() {
     for page_bytes in [1 << 10, 1 << 12, 1 << 14, 1 << 16] {
         let mut file = empty_file(page_bytes, 2);
         let check = |file: &[u8], transaction: u64| {

@@ -93,7 +93,7 @@ fn assert_recovers_from_crash_at_every_call(seed: u64) {
 }
 
 #[test]
-fn crash_never_loses_acknowledged_records_or_invents_any() {
+fn wal_recovery_neither_loses_acknowledged_records_nor_invents_any() {
     for seed in 0..4 {
         assert_recovers_from_crash_at_every_call(seed);
     }
