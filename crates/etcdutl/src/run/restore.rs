@@ -171,11 +171,7 @@ fn restored_cluster_config(
         let id = initial_member_id(urls, token);
         let mut member = ClusterMember::new(id, urls.clone(), false);
         member.name.clone_from(name);
-        if members.insert(name.as_str(), member).is_some() {
-            return Err(CommandError::error(format!(
-                "member {name} is listed twice in --initial-cluster"
-            )));
-        }
+        members.insert(name.as_str(), member);
     }
     let this = members.get(name).map(ClusterMember::id);
     let bump = i64::try_from(bump);
