@@ -163,7 +163,7 @@ fn ascending_inserts_leave_btree_leaves_full() {
             weight: 0
         }
     );
-    let full = super::node::LEAF_ENTRIES_MAX;
+    let full = node::LEAF_ENTRIES_MAX;
     let mut expected = vec![full; 10_000 / full];
     expected.push(10_000 % full);
     assert_eq!(
