@@ -30,8 +30,8 @@ use kvorum_runtime::huge_pages::DeferredHugePages;
 use kvorum_runtime::peer::Dialer;
 use kvorum_runtime::{
     CoreSettings, MemberHandle, MemberSettings, MemberStartOptions, PeerSettings, RequestIdSource,
-    RunningMember, StopReason, auto_compaction, disk_space, leader_transfer, memory_purge,
-    promotion, versions,
+    RunningMember, StopReason, TaskSpawner, auto_compaction, disk_space, leader_transfer,
+    memory_purge, promotion, versions,
 };
 use kvorum_traces::Tracer;
 use kvorum_transport::TransportServer;
@@ -76,7 +76,8 @@ fn run_member(
         .worker_threads(config.worker_threads())
         .enable_all()
         .build()?;
-    runtime.spawn(memory_purge::run_memory_maintenance(deferred_huge_pages));
+    let tasks = TaskSpawner(runtime.handle().clone());
+    tasks.spawn(memory_purge::run_memory_maintenance(deferred_huge_pages));
     let metrics = Arc::new(Metrics::new(config.metrics == "extensive"));
     let tracer = Tracer::start(&config.tracing, runtime.handle())
         .context("invalid --distributed-tracing-address")?;
@@ -91,7 +92,7 @@ fn run_member(
     })?;
     let mut certificates = security.certificates;
     certificates.extend(client_security.certificates);
-    runtime.spawn(expiry::monitor_certificate_expiry(
+    tasks.spawn(expiry::monitor_certificate_expiry(
         certificates,
         Arc::clone(&metrics),
     ));
@@ -101,7 +102,7 @@ fn run_member(
     )?;
     let networking = (runtime.handle(), security.dialer);
     let running = bootstrap_and_start_member(config, &mut directory, &metrics, networking)?;
-    runtime.spawn(disk_space::spawn_monitor_thread(
+    tasks.spawn(disk_space::spawn_monitor_thread(
         running.member.clone(),
         disk,
     ));
@@ -128,7 +129,7 @@ fn bootstrap_and_start_member(
     (runtime, dialer): (&tokio::runtime::Handle, Dialer),
 ) -> anyhow::Result<RunningMember> {
     let authenticator = Arc::new(Authenticator::open(config, Arc::clone(metrics))?);
-    runtime.spawn(Arc::clone(&authenticator).reload_jwt_keys_periodically());
+    TaskSpawner(runtime.clone()).spawn(Arc::clone(&authenticator).reload_jwt_keys_periodically());
     let mut request_ids = None;
     let bootstrapped =
         bootstrap::bootstrap_member(config, directory, runtime, &dialer, |member| {
@@ -204,19 +205,20 @@ async fn serve_until_shutdown(
     let member = running.member.clone();
     let peer_server = ports::start_peer_server(config, &mut bound, &running, &metrics);
     upkeep::spawn_version_and_corruption_monitors(config, &member);
+    let tasks = TaskSpawner::current();
     if let Some(retention) = config::auto_compaction_retention(config)? {
-        tokio::spawn(auto_compaction::run_auto_compaction(
+        tasks.spawn(auto_compaction::run_auto_compaction(
             member.clone(),
             retention,
         ));
     }
     if config.kvorum_promote_learners {
-        tokio::spawn(promotion::promote_caught_up_learners_periodically(
+        tasks.spawn(promotion::promote_caught_up_learners_periodically(
             member.clone(),
         ));
     }
     if config.initial_election_tick_advance {
-        tokio::spawn(leader_transfer::fast_forward_first_election(member.clone()));
+        tasks.spawn(leader_transfer::fast_forward_first_election(member.clone()));
     }
     let services = (services.create)(config, member.clone(), Arc::clone(&metrics));
     let server = ports::start_client_server(config, bound, services, &member, metrics, tracer);

@@ -2,36 +2,37 @@
 
 use kvorum_config::{Config, FeatureGate};
 use kvorum_runtime::corruption::{self, DataInconsistencyError};
-use kvorum_runtime::{MemberHandle, versions};
+use kvorum_runtime::{MemberHandle, TaskSpawner, versions};
 use tokio::sync::oneshot;
 use tracing::info;
 
 /// Starts the tasks that compare versions and data with the peers.
 pub(crate) fn spawn_version_and_corruption_monitors(config: &Config, member: &MemberHandle) {
-    tokio::spawn(versions::keep_cluster_version_updated(member.clone()));
+    let tasks = TaskSpawner::current();
+    tasks.spawn(versions::keep_cluster_version_updated(member.clone()));
     let interval = config.downgrade_check_time.to_duration();
     if !interval.is_zero() {
-        tokio::spawn(versions::log_members_awaiting_downgrade_periodically(
+        tasks.spawn(versions::log_members_awaiting_downgrade_periodically(
             member.clone(),
             interval,
         ));
     }
     let interval = config.corrupt_check_time.to_duration();
     if !interval.is_zero() {
-        tokio::spawn(corruption::run_periodic_corruption_checks(
+        tasks.spawn(corruption::run_periodic_corruption_checks(
             member.clone(),
             interval,
         ));
     }
     if config.feature_gates.enabled(FeatureGate::CompactHashCheck) {
         let interval = config.compact_hash_check_time.to_duration();
-        tokio::spawn(corruption::check_compaction_hashes_periodically(
+        tasks.spawn(corruption::check_compaction_hashes_periodically(
             member.clone(),
             interval,
         ));
     }
     if config.kvorum_digest {
-        tokio::spawn(corruption::compare_digests_until_stopped(member.clone()));
+        tasks.spawn(corruption::compare_digests_until_stopped(member.clone()));
     }
 }
 

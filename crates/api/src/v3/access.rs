@@ -133,7 +133,7 @@ pub(super) fn resume_after_catching_up(
     resume: impl FnOnce(&Arc<GrpcApi>, &mut Turn, ReplySink) + Send + 'static,
 ) {
     let task = Arc::clone(api);
-    api.runtime.spawn(async move {
+    api.tasks.spawn(async move {
         match task.member.wait_for_read_index().await {
             Ok(()) => task
                 .member

@@ -28,7 +28,7 @@ impl DeferredStream {
             is_finished: false,
         })));
         let (task, waiting) = (Arc::clone(api), stream.clone());
-        api.runtime.spawn(async move {
+        api.tasks.spawn(async move {
             match task.member.wait_for_read_index().await {
                 Ok(()) => task.member.run_in_new_turn(|turn| {
                     waiting.open_and_replay_requests(&task, turn, call, replies);

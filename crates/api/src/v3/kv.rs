@@ -335,7 +335,7 @@ impl RangeStreamSender {
     fn spawn_send_task(self: &Arc<Self>) {
         let sender = Arc::clone(self);
         self.api
-            .runtime
+            .tasks
             .spawn(async move { sender.send_pages_until_full() });
     }
 

@@ -305,7 +305,7 @@ impl KeepAliveProcessor {
         number: u64,
     ) {
         let shared = Arc::clone(self);
-        self.api.runtime.spawn(async move {
+        self.api.tasks.spawn(async move {
             let result = lease_forwarding::keep_alive(&shared.api.member, id).await;
             drop(credit);
             let result = result.map(|ttl_seconds| lease::LeaseOutput::KeptAlive {

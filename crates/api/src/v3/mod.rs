@@ -28,7 +28,7 @@ use deferred_stream::DeferredStream;
 use kvorum_config::Config;
 use kvorum_metrics::{Counter, Metrics};
 use kvorum_runtime::errors::{error_message, to_grpc_status};
-use kvorum_runtime::{MemberHandle, bootstrap};
+use kvorum_runtime::{MemberHandle, TaskSpawner, bootstrap};
 use kvorum_transport::{
     Call, Code, GrpcMethod, Metadata, ReplyBody, ReplySink, RequestPermit, RequestStream, Service,
     Status, StreamSink, Turn,
@@ -53,7 +53,7 @@ pub(crate) struct GrpcApi {
     limits: RequestLimits,
     health: health::GrpcHealthService,
     metrics: Arc<Metrics>,
-    runtime: tokio::runtime::Handle,
+    tasks: TaskSpawner,
     /// Limits the number of concurrent snapshot streams.
     snapshots: Arc<Semaphore>,
     /// Caches the unary call counter for the first client API version seen, which covers nearly all calls. A
@@ -80,7 +80,7 @@ pub fn create_services(
         },
         health: health::GrpcHealthService::default(),
         metrics,
-        runtime: tokio::runtime::Handle::current(),
+        tasks: TaskSpawner::current(),
         snapshots: Arc::new(Semaphore::new(snapshot::CONCURRENT_SNAPSHOTS_MAX)),
         cached_call_counter: OnceLock::new(),
     })))
@@ -307,7 +307,7 @@ impl GrpcApi {
         H: FnOnce() -> Result<ReplyBody, Status> + Send + 'static,
     {
         let canceled = reply.closed();
-        self.runtime.spawn(async move {
+        self.tasks.spawn(async move {
             // Check cancellation first, so that nothing stays acquired for a caller that is gone.
             tokio::select! {
                 biased;

@@ -211,7 +211,7 @@ impl RequestStream for ObserveLeaderStream {
         };
         let (session, replies) = (self.session.clone(), self.replies.clone());
         let capacity_freed = Arc::clone(&self.capacity_freed);
-        self.task = Some(self.session.api.runtime.spawn(async move {
+        self.task = Some(self.session.api.tasks.spawn(async move {
             if let Err(error) = stream_leader_changes(
                 &session,
                 &lock_queue_key_prefix(&request.name),

@@ -56,7 +56,7 @@ impl LockQueueEntry {
             Self::create_or_find_key(session.clone(), lock_queue_key_prefix(name), lease, value);
         session
             .api
-            .runtime
+            .tasks
             .spawn(async move { drop(sender.send(creation.await)) });
         let stopped = || Err(session::recipe_error_status(RequestError::Stopped));
         let mut entry = receiver.await.unwrap_or_else(|_| stopped())?;
