@@ -1,7 +1,7 @@
 //! One server process.
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::LocalClusterConfig;
 use super::limit::MemoryCgroup;
+use super::port::ReservedPort;
 use crate::api;
 use crate::endpoint::ServerEndpoint;
 
@@ -26,7 +27,8 @@ pub(super) struct ServerProcess {
     name: String,
     folder: PathBuf,
     pub(super) client: ServerEndpoint,
-    peer: SocketAddr,
+    _client_port: ReservedPort,
+    peer_port: ReservedPort,
     process: Option<Child>,
 }
 
@@ -35,17 +37,19 @@ impl ServerProcess {
         let folder = parent.join(name);
         fs::create_dir(&folder)
             .with_context(|| format!("cannot create member directory {}", folder.display()))?;
+        let client_port = ReservedPort::new().context("cannot reserve a client port")?;
         Ok(Self {
             name: name.to_owned(),
             folder,
-            client: ServerEndpoint::parse(&free_address()?.to_string(), tls)?,
-            peer: free_address()?,
+            client: ServerEndpoint::parse(&client_port.address.to_string(), tls)?,
+            _client_port: client_port,
+            peer_port: ReservedPort::new().context("cannot reserve a peer port")?,
             process: None,
         })
     }
 
     pub(super) fn peer_url(&self) -> String {
-        self.url(self.peer)
+        self.url(self.peer_port.address)
     }
 
     fn url(&self, address: SocketAddr) -> String {
@@ -194,9 +198,4 @@ fn last_log_lines(log: &str) -> String {
     const LINES: usize = 12;
     let lines: Vec<&str> = log.lines().collect();
     lines[lines.len().saturating_sub(LINES)..].join("\n")
-}
-
-/// Returns a loopback address with a currently unused port.
-fn free_address() -> Result<SocketAddr> {
-    Ok(TcpListener::bind(("127.0.0.1", 0))?.local_addr()?)
 }

@@ -3,6 +3,7 @@
 mod certificates;
 mod limit;
 mod member;
+mod port;
 
 use std::fs;
 use std::path::{Path, PathBuf};
