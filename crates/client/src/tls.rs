@@ -15,7 +15,7 @@ use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::sign::SingleCertAndKey;
 
 use crate::error::Error;
-use crate::trust::{self, certificates, tls_file_error};
+use crate::trust::{self, load_certificates, tls_file_error};
 
 /// TLS options. The default trusts the system's root certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl Tls {
         let mut config = match (&options.cert_file, &options.key_file) {
             (None, None) => builder.with_no_client_auth(),
             (Some(cert), Some(key)) => {
-                let chain = certificates(cert)?;
+                let chain = load_certificates(cert)?;
                 let bad = |error: &dyn std::fmt::Display| tls_file_error(key, error);
                 let key_bytes = PrivateKeyDer::from_pem_file(key).map_err(|error| bad(&error))?;
                 let pair = trust::certified_key(chain, key_bytes, builder.crypto_provider());

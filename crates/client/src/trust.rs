@@ -39,11 +39,17 @@ pub(crate) fn tls_file_error(file: &Path, error: &dyn std::fmt::Display) -> Erro
     Error::Tls(format!("cannot load TLS file {}: {error}", file.display()))
 }
 
+/// Former name of [`load_certificates`].
+#[deprecated(note = "renamed to `load_certificates`")]
+pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    load_certificates(file)
+}
+
 /// Reads all certificates from a PEM file.
 ///
 /// # Errors
 /// [`Error::Tls`] if the file is unreadable or contains no certificate.
-pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+pub fn load_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let bad = |error: &dyn std::fmt::Display| tls_file_error(file, error);
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_file_iter(file)
         .map_err(|error| bad(&error))?
@@ -80,16 +86,16 @@ pub fn certified_key(
 /// Loads the certificates in `file`, or else the system's roots, which may be empty.
 ///
 /// # Errors
-/// See [`certificates`].
+/// See [`load_certificates`].
 pub fn load_trusted_roots(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Error> {
     if let Some(file) = file {
-        return certificates(file);
+        return load_certificates(file);
     }
     let from_env = std::env::var_os(BUNDLE_VARIABLE).map(PathBuf::from);
     let bundles = SYSTEM_BUNDLES.iter().map(PathBuf::from);
     let mut all = from_env.into_iter().chain(bundles);
     Ok(all
-        .find_map(|file| certificates(&file).ok())
+        .find_map(|file| load_certificates(&file).ok())
         .unwrap_or_default())
 }
 

@@ -332,7 +332,7 @@ async fn publish_member_attributes_and_initial_version(
 
 /// Retries until the proposal is applied. Failures are transient, such as a missing leader. The payload is
 /// idempotent, so it is also safe to retry when a snapshot hid the outcome
-/// ([`kvorum_member::core::CoreOutput::AnswersLost`]).
+/// ([`kvorum_member::core::CoreOutput::RepliesLost`]).
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `publishV3`.
 async fn propose_until_applied(member: &MemberHandle, payload: &Payload) -> Result<(), StopReason> {
     use kvorum_member::apply::RequestError;

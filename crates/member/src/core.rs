@@ -38,7 +38,7 @@
 //!
 //! A member that falls too far behind gets a snapshot ([`CoreInput::Snapshot`]). It may cover local proposals,
 //! which are then never applied individually and get no reply. So the member requests a read index after
-//! installing it. Once that index is applied, [`CoreOutput::AnswersLost`] fails the proposals that are still
+//! installing it. Once that index is applied, [`CoreOutput::RepliesLost`] fails the proposals that are still
 //! waiting. Entries after the snapshot get their replies as usual.
 //!
 //! # Replay

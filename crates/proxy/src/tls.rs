@@ -89,7 +89,7 @@ pub(crate) fn cluster_tls_options(args: &ParsedArgs) -> Result<TlsOptions> {
         server_name: None,
     };
     if let Some(path) = &options.cert_file {
-        let chain = trust::certificates(path)?;
+        let chain = trust::load_certificates(path)?;
         let (_, leaf) = x509_parser::parse_x509_certificate(
             chain
                 .first()

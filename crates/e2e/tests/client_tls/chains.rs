@@ -54,8 +54,9 @@ pub(crate) fn issue_certificate(
 
 /// Whether the server answers a client that presents `chain` and signs with the key of `signer`.
 fn server_accepts_chain(folder: &Path, port: u16, chain: &[&str], signer: &str) -> bool {
-    let read =
-        |name| trust::certificates(&folder.join(format!("{name}.pem"))).expect("a certificate");
+    let read = |name| {
+        trust::load_certificates(&folder.join(format!("{name}.pem"))).expect("a certificate")
+    };
     let key = PrivateKeyDer::from_pem_file(folder.join(format!("{signer}.key"))).expect("a key");
     let key = default_provider()
         .key_provider

@@ -94,7 +94,7 @@ pub enum CoreOutput {
     /// The new view for readers. Comes before all outputs that depend on it.
     Publish(ReadView),
     /// The result of a request, at most one per request. A request that was lost with its leader never gets one and
-    /// times out. See also [`CoreOutput::AnswersLost`].
+    /// times out. See also [`CoreOutput::RepliesLost`].
     Reply {
         /// The request's ID.
         id: RequestId,
@@ -109,7 +109,7 @@ pub enum CoreOutput {
     /// A snapshot was installed and everything committed by then is applied. Proposals made before the last
     /// [`CoreInput::Snapshot`] that still have no reply are unlikely to get one: they are either in the snapshot
     /// or lost. Later proposals are unaffected.
-    AnswersLost,
+    RepliesLost,
     /// These linearizable reads may run on the last published view.
     ReadReady(Vec<ReadToken>),
     /// A linearizable read failed to get a read index.

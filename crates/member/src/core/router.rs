@@ -120,7 +120,7 @@ impl Router {
             }),
             // Without a leader there is no way to tell which proposals the snapshot covers, so stop waiting.
             ConsensusOutput::ReadRefused { token, .. } if token.0 >= INSTALLED_TOKENS => {
-                RoutedOutput::Shell(CoreOutput::AnswersLost)
+                RoutedOutput::Shell(CoreOutput::RepliesLost)
             }
             ConsensusOutput::ReadRefused { token, .. } if token.0 >= CONFIRM_TOKENS => {
                 RoutedOutput::Lease(lease::LeaseInput::Unconfirmed(

@@ -147,7 +147,7 @@ impl Core {
     fn route_ready_reads(&mut self, mut tokens: Vec<ReadToken>) {
         for token in tokens.extract_if(.., |token| token.0 >= CONFIRM_TOKENS) {
             if token.0 >= INSTALLED_TOKENS {
-                self.outputs.push_back(CoreOutput::AnswersLost);
+                self.outputs.push_back(CoreOutput::RepliesLost);
                 continue;
             }
             let round = router::leadership_check_id_from_token(token);

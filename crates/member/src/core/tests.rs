@@ -241,7 +241,7 @@ impl CoreFixture {
             CoreOutput::Send(message) => self.sent.push(*message),
             CoreOutput::Stop { reason } => self.stopped = Some(reason),
             CoreOutput::Accepted { .. }
-            | CoreOutput::AnswersLost
+            | CoreOutput::RepliesLost
             | CoreOutput::Free(_)
             | CoreOutput::ReadRefused { .. }
             | CoreOutput::Watch(_)

@@ -57,7 +57,7 @@ impl CoreThread {
                     self.complete_proposal(id, result, started, elapsed);
                 }
                 core::CoreOutput::Accepted { id } => self.waiters.cancel_deadline(id),
-                core::CoreOutput::AnswersLost => self.fail_proposals_predating_snapshot(),
+                core::CoreOutput::RepliesLost => self.fail_proposals_predating_snapshot(),
                 core::CoreOutput::ReadReady(tokens) => {
                     for token in tokens {
                         if let Some(waiter) = self.reads.take(token) {

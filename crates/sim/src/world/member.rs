@@ -123,7 +123,7 @@ impl Simulation {
                 CoreOutput::StateJob(job) => self.submit_disk_job(node_index, DiskJob::State(job)),
                 CoreOutput::Publish(view) => self.publish_view(node_index, view),
                 CoreOutput::Reply { id, result } => self.on_proposal_result(node_index, id, result),
-                CoreOutput::AnswersLost => self.abandon_proposals_before_snapshot(node_index),
+                CoreOutput::RepliesLost => self.abandon_proposals_before_snapshot(node_index),
                 CoreOutput::ReadReady(tokens) => {
                     for token in tokens {
                         self.on_read_index_ready(node_index, token.0);

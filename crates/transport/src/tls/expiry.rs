@@ -53,7 +53,7 @@ impl CertificateExpiryTracker {
 
     fn for_ca_bundle(file: PathBuf) -> Option<Self> {
         let path = file.clone();
-        let load = move || Ok(earliest_expiry(&trust::certificates(&file)?));
+        let load = move || Ok(earliest_expiry(&trust::load_certificates(&file)?));
         let not_after = Reloadable::new(vec![path.clone()], load).ok()?;
         Some(Self { path, not_after })
     }

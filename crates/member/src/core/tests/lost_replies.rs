@@ -51,7 +51,7 @@ fn snapshot_containing_request(fixture: &CoreFixture, request: u64) -> CoreInput
 
 fn count_lost_reply_notices(fixture: &CoreFixture) -> usize {
     let lines = fixture.trace.iter();
-    lines.filter(|line| *line == "AnswersLost").count()
+    lines.filter(|line| *line == "RepliesLost").count()
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn replies_skipped_by_snapshot_are_reported_after_catchup() {
             .iter()
             .position(|line| line.starts_with(start))
     };
-    assert!(position("Reply") < position("AnswersLost"));
+    assert!(position("Reply") < position("RepliesLost"));
 }
 
 #[test]
