@@ -235,6 +235,21 @@ fn running_server_rewrites_corrupt_manifest() {
 }
 
 #[test]
+fn startup_reports_a_missing_checkpoint_and_keeps_its_segments() {
+    let mut server = start_with_scrubbed_checkpoint();
+    server.kill();
+    let manifest = state_files_with_suffix(&server, "manifest").remove(0);
+    let contents = fs::read(&manifest).expect("a manifest");
+    fs::remove_file(&manifest).expect("the manifest can be removed");
+    let ProcessOutput { code, stderr, .. } =
+        run_to_completion(&mut server.launch_command(server.port()), "", TIMEOUT);
+    assert_eq!(code, Some(1), "{stderr}");
+    assert!(stderr.contains("there is no checkpoint in"), "{stderr}");
+    fs::write(&manifest, contents).expect("the manifest can be put back");
+    server.restart();
+}
+
+#[test]
 fn startup_reports_corruption_with_file_and_offset() {
     let mut server = start_with_scrubbed_checkpoint();
     server.kill();

@@ -38,7 +38,19 @@ pub enum OpenError {
         /// The inconsistency between the segments.
         error: StoreRestoreError,
     },
-    /// Entries are missing between the checkpoint (if any) and the start of the WAL.
+    /// The WAL does not start at the first entry, and there is no checkpoint.
+    #[error(
+        "log entries are missing: the write-ahead log begins at index {first}, and there is no \
+         checkpoint in {directory}; put the missing files back, or restore this member from its \
+         peers or a backup"
+    )]
+    NoCheckpoint {
+        /// The state directory.
+        directory: String,
+        /// The first index of the log.
+        first: u64,
+    },
+    /// Entries are missing between the checkpoint and the start of the WAL.
     #[error(
         "log entries are missing: the write-ahead log begins at index {first}, but the \
          checkpoint in {directory} ends at {}; put the missing files back, or restore this \
@@ -49,7 +61,7 @@ pub enum OpenError {
         directory: String,
         /// The first index of the log.
         first: u64,
-        /// The checkpoint's index; 0 if there is none.
+        /// The checkpoint's index.
         state: LogIndex,
     },
     /// The checkpoint belongs to a different WAL, or the WAL's tail is missing.
@@ -126,10 +138,9 @@ pub fn open_preloaded<V: Vfs>(
     let (manifest, adopted) = select_manifest(directory, &recovered)?;
     let Some(manifest) = manifest else {
         if recovered.snapshot.index() > 0 {
-            return Err(OpenError::Gap {
+            return Err(OpenError::NoCheckpoint {
                 directory: directory_name(),
                 first: recovered.snapshot.index() + 1,
-                state: LogIndex(0),
             });
         }
         return Ok(OpenedCheckpoint {
