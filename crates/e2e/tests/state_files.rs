@@ -237,6 +237,8 @@ fn running_server_rewrites_corrupt_manifest() {
 #[test]
 fn startup_reports_a_missing_checkpoint_and_keeps_its_segments() {
     let mut server = start_with_scrubbed_checkpoint();
+    // The WAL is written in order, so this put waits for the checkpoint's WAL record.
+    put_keys(&server, 1);
     server.kill();
     let manifest = state_files_with_suffix(&server, "manifest").remove(0);
     let contents = fs::read(&manifest).expect("a manifest");
