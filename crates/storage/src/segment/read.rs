@@ -170,9 +170,9 @@ impl Segment {
         }
         // Guess the row by interpolation, which is exact if the revisions have no gaps. Otherwise search
         // exponentially from the guess.
-        let span = (self.last.main - self.first.main).max(1) as u128;
-        let into = (revision.main - self.first.main) as u128;
-        let guess = (into * (self.rows - 1) as u128 / span) as usize;
+        let span = (self.last.main - self.first.main).max(1) as u64;
+        let into = (revision.main - self.first.main) as u64;
+        let guess = (into.saturating_mul(self.rows as u64 - 1) / span) as usize;
         let (mut low, mut high, mut step) = (guess + 1, self.rows - 1, 1);
         if self.revision_at(guess) < revision {
             while low + step < high && self.revision_at(low + step) < revision {
@@ -218,11 +218,12 @@ impl Segment {
         self.read_row(row).map(Some)
     }
 
-    /// Prefetches the block of the file that holds the change at `revision`, the first time it is asked for.
+    /// Prefetches the block of the file that holds the change at `revision`, unless that was done recently.
     pub fn prefetch_neighbours(&self, revision: ChangeRevision) {
         let row = self.lower_bound(revision);
         if row < self.rows {
-            self.file.prefetch_block_once(self.frame_offset(row));
+            self.file
+                .prefetch_block_unless_recent(self.frame_offset(row));
         }
     }
 

@@ -8,10 +8,12 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use memmap2::{Advice, Mmap};
+
+use super::recent_prefetches::RecentPrefetches;
 
 /// The unit in which large lists read a mapped file ahead.
 const BLOCK_BYTES: usize = 256 << 10;
@@ -21,8 +23,7 @@ const BLOCK_BYTES: usize = 256 << 10;
 pub struct MappedFile {
     bytes: Bytes,
     /// The memory mapping; `None` if the bytes are on the heap.
-    map: Option<Arc<Mmap>>,
-    prefetched_blocks: Arc<[Once]>,
+    map: Option<(Arc<Mmap>, Arc<RecentPrefetches>)>,
 }
 
 impl MappedFile {
@@ -32,19 +33,21 @@ impl MappedFile {
         &self.bytes
     }
 
-    /// Prefetches the block around `offset`. Later calls for that block do nothing: it is probably still cached,
-    /// and a system call per value would slow down every list.
-    pub fn prefetch_block_once(&self, offset: usize) {
+    /// Prefetches the block around `offset`, unless that was done in the last few seconds: it is then probably
+    /// still cached, and a system call per value would slow down every list.
+    pub fn prefetch_block_unless_recent(&self, offset: usize) {
         let block = offset / BLOCK_BYTES;
-        if let Some(once) = self.prefetched_blocks.get(block) {
-            once.call_once(|| self.prefetch(block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES));
+        if let Some((_, recent)) = &self.map
+            && recent.record_if_due(block)
+        {
+            self.prefetch(block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES);
         }
     }
 
     /// Asks the kernel to read a range in the background. Only a hint; the range is clamped to the file.
     pub fn prefetch(&self, range: Range<usize>) {
         let end = range.end.min(self.bytes.len());
-        if let Some(map) = &self.map
+        if let Some((map, _)) = &self.map
             && range.start < end
         {
             // If the prefetch hint fails, pages are simply read on first access.
@@ -55,11 +58,7 @@ impl MappedFile {
 
 impl From<Bytes> for MappedFile {
     fn from(bytes: Bytes) -> Self {
-        MappedFile {
-            bytes,
-            map: None,
-            prefetched_blocks: Arc::default(),
-        }
+        MappedFile { bytes, map: None }
     }
 }
 
@@ -76,10 +75,10 @@ pub(super) fn map_file(file: &File) -> io::Result<MappedFile> {
     let map = Arc::new(unsafe { Mmap::map(file) }?);
     // If `madvise` fails, the kernel merely reads ahead more than necessary.
     let _ = map.advise(Advice::Random);
+    let recent = RecentPrefetches::new(map.len().div_ceil(BLOCK_BYTES));
     Ok(MappedFile {
         bytes: Bytes::from_owner(SharedMmap(Arc::clone(&map))),
-        prefetched_blocks: map.chunks(BLOCK_BYTES).map(|_| Once::new()).collect(),
-        map: Some(map),
+        map: Some((map, Arc::new(recent))),
     })
 }
 

@@ -18,6 +18,7 @@ mod direct;
 mod map;
 mod os;
 mod output;
+mod recent_prefetches;
 
 use std::io;
 use std::path::Path;
