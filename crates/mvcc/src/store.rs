@@ -83,7 +83,7 @@ impl Store {
     pub(crate) fn append_record(
         &mut self,
         key: &[u8],
-        mut make_record: impl FnMut(Option<ChangeMeta>, &mut RecordArena) -> KvRecord,
+        make_record: impl FnOnce(Option<ChangeMeta>, &mut RecordArena) -> KvRecord,
     ) -> KvRecord {
         let (view, arena) = (&mut self.view, &mut self.record_arena);
         let AppendedChange {

@@ -1,7 +1,7 @@
 //! The key-value state at one moment, for any number of readers.
 //!
-//! A view is immutable. It serves every revision from its compacted to its current one, regardless of later
-//! writes and compactions.
+//! A view serves every revision from its compacted to its current one, regardless of later writes and compactions.
+//! Its index may gain newer changes of a key, so every lookup must be limited to such a revision.
 //!
 //! Index metadata ([`ChangeMeta`]) is in memory, so reading it cannot fail. A [`KvRecord`] may come from a segment;
 //! if that is corrupt, the read fails and the process must stop.
@@ -156,8 +156,7 @@ impl View {
 
     /// Returns the key's current metadata, or `None` if the key does not exist.
     pub fn key_metadata(&self, key: &[u8]) -> Option<ChangeMeta> {
-        let newest = self.index.history(key)?.newest();
-        Some(newest).filter(|newest| !newest.is_tombstone())
+        self.index.live_at(key, self.current)
     }
 
     /// The puts and deletes of a key up to a revision, newest first, as far back as the last compaction.
@@ -172,7 +171,7 @@ impl View {
                 .filter(|_| revision >= self.compacted)?
                 .floor(Revision::end_of(revision))
         };
-        std::iter::successors(floor(up_to), move |newer| {
+        std::iter::successors(floor(up_to.min(self.current)), move |newer| {
             floor(newer.mod_revision().main - 1)
         })
         .filter(|change| !change.is_tombstone() || change.mod_revision().main >= self.compacted)
@@ -206,8 +205,7 @@ impl View {
     ) -> impl Iterator<Item = (KeyRef<'a>, ChangeMeta)> {
         self.index
             .iter_ascending(interval)
-            .map(|(key, history)| (key, history.newest()))
-            .filter(|(_, newest)| !newest.is_tombstone())
+            .filter_map(|(key, history)| Some((key, history.live_at(self.current)?)))
     }
 
     /// Returns the current pairs of an interval, ascending by key.

@@ -95,12 +95,6 @@ impl<Ks: KeyList, V: Clone + Weighted> NodePool<Ks, V> {
         }
     }
 
-    pub(super) fn prefetch_outdated_version(&self, node: &BTreeNode<Ks, V>) {
-        if let (Some(nodes), BTreeNode::Leaf(leaf)) = (&self.0, node) {
-            nodes.outdated.prefetch(leaf);
-        }
-    }
-
     /// Like `Arc::make_mut` for a tree node. A copied node gets capacity for `additional` more entries.
     pub(super) fn make_mut<'a>(
         &mut self,

@@ -6,7 +6,6 @@
 //!
 //! Versions of a leaf share their key list until a key is added or removed, so its address identifies them.
 
-use std::hint::black_box;
 use std::sync::Arc;
 
 use super::Weighted;
@@ -64,22 +63,6 @@ impl<Ks: KeyList, V: Clone + Weighted> OutdatedLeaves<Ks, V> {
         }
         outdated.version = current.version.next();
         slot.take()
-    }
-
-    /// Loads the values that [`Self::take_updated_copy`] will compare into the CPU cache.
-    pub(super) fn prefetch(&self, current: &Leaf<Ks, V>) {
-        let cached = self.0.get(slot_of(current)).and_then(Option::as_deref);
-        if let Some(BTreeNode::Leaf(outdated)) = cached
-            && Arc::ptr_eq(&outdated.keys, &current.keys)
-        {
-            for at in current
-                .version
-                .changed_since(outdated.version, current.values.len())
-            {
-                black_box(outdated.values[at].is_reference_counted());
-                current.values[at].prefetch();
-            }
-        }
     }
 }
 

@@ -33,9 +33,6 @@ impl<V: Clone + Weighted> CowBTree<PackedKeys, V> {
                 keys_of(node).prefetch();
             }
         }
-        for node in &*nodes {
-            self.node_pool.prefetch_outdated_version(node);
-        }
         for ((value, leaf), key) in values.iter_mut().zip(nodes).zip(keys) {
             *value = leaf.get(key);
         }

@@ -11,7 +11,9 @@
 //! - Most keys have one change, stored inline in the index leaf in 32 bytes.
 //! - A few changes are stored in an immutable array. Up to two plain overwrites follow inline as deltas (a
 //!   [`InlineDeltas`]), so only every third change replaces the array.
-//! - Longer histories use a [`HistoryChunk`] with spare capacity, so most writes to a hot key do not allocate.
+//! - Longer histories use a [`ChangeBuffer`] with spare capacity, so most writes to a hot key neither allocate nor
+//!   copy index nodes ([`KeyHistory::try_overwrite_in_place`]). Clones share that buffer and may see later changes,
+//!   so a view must always read at a revision that it has.
 //!
 //! Full chunks of the largest size move into a tree, so writes stay cheap even after a million changes.
 //!
@@ -30,7 +32,7 @@ use kvorum_proto::ids::LeaseId;
 
 use crate::btree::{CowBTree, Weighted};
 use crate::{ChangeMeta, Revision};
-use chunk::{ChangeBuffer, HistoryChunk, SlotRange};
+use chunk::{ChangeBuffer, HistoryChunk};
 
 /// A key history with this many changes is converted from an array to chunks instead of growing.
 const ARRAY_CHANGES_MAX: usize = 16;
@@ -67,7 +69,10 @@ pub(crate) enum KeyHistory {
         older: Option<Arc<OlderChunks>>,
         /// The chunk with the key's newest changes.
         buffer: Arc<ChangeBuffer>,
-        slots: SlotRange,
+        /// The slots of `buffer` before this one are compacted.
+        first_slot: u8,
+        /// Whether the key is deleted in this version of the index, whatever `buffer` has gained since.
+        is_deleted: bool,
     },
 }
 
@@ -89,10 +94,7 @@ impl Weighted for KeyHistory {
                     changes.last().map(ChangeMeta::version),
                 ));
             }
-            Self::Chunked { buffer, slots, .. } => {
-                black_box(Arc::strong_count(buffer));
-                buffer.prefetch_newest(*slots);
-            }
+            Self::Chunked { buffer, .. } => buffer.prefetch_newest(),
         }
     }
 
@@ -105,16 +107,18 @@ impl Weighted for KeyHistory {
                 Self::Chunked {
                     older,
                     buffer,
-                    slots,
+                    first_slot,
+                    is_deleted,
                 },
                 Self::Chunked {
                     older: other_older,
                     buffer: other_buffer,
-                    slots: other_slots,
+                    first_slot: other_first_slot,
+                    is_deleted: other_is_deleted,
                 },
             ) => {
                 Arc::ptr_eq(buffer, other_buffer)
-                    && slots == other_slots
+                    && (first_slot, is_deleted) == (other_first_slot, other_is_deleted)
                     && older.as_ref().map(Arc::as_ptr) == other_older.as_ref().map(Arc::as_ptr)
             }
             _ => false,
@@ -240,6 +244,13 @@ fn first_chunk(chunks: &OlderChunks) -> Option<(Revision, HistoryChunk)> {
     Some((*revision, chunk.clone()))
 }
 
+fn assert_is_newer(change: &ChangeMeta, newest: &ChangeMeta) {
+    assert!(
+        change.mod_revision() > newest.mod_revision(),
+        "changes must be appended in revision order"
+    );
+}
+
 fn last_change(changes: &[ChangeMeta]) -> ChangeMeta {
     *changes
         .last()
@@ -297,19 +308,22 @@ impl KeyHistory {
         let first = changes
             .next()
             .expect("a key's history must have at least one change");
-        let HistoryChunk { buffer, slots } = HistoryChunk::with_capacity(first, 1);
-        let older = None;
-        let mut history = KeyHistory::Chunked {
-            older,
-            buffer,
-            slots,
-        };
+        let mut history = KeyHistory::from_chunk(None, HistoryChunk::with_capacity(first, 1));
         changes.for_each(|change| history.push(change));
         history
     }
 
-    /// The key's newest change, which may be a tombstone.
-    pub(crate) fn newest(&self) -> ChangeMeta {
+    fn from_chunk(older: Option<Arc<OlderChunks>>, newest: HistoryChunk) -> Self {
+        KeyHistory::Chunked {
+            older,
+            first_slot: newest.slots.from,
+            is_deleted: newest.buffer.newest().is_tombstone(),
+            buffer: newest.buffer,
+        }
+    }
+
+    /// The key's newest change, which may be a tombstone. Only for the writer.
+    pub(super) fn newest(&self) -> ChangeMeta {
         match self {
             KeyHistory::Inline {
                 main,
@@ -330,14 +344,15 @@ impl KeyHistory {
                 ChangeMeta::new(at, create, i64::from(*version), *lease, *stored_bytes)
             }
             KeyHistory::Array(changes, tail) => tail.newest(last_change(changes)),
-            KeyHistory::Chunked { buffer, slots, .. } => buffer.newest(*slots),
+            KeyHistory::Chunked { buffer, .. } => buffer.newest(),
         }
     }
 
-    pub(crate) fn ends_with_tombstone(&self) -> bool {
+    fn ends_with_tombstone(&self) -> bool {
         match self {
             KeyHistory::Inline { version, .. } => *version == 0,
-            _ => self.newest().is_tombstone(),
+            KeyHistory::Array(..) => self.newest().is_tombstone(),
+            KeyHistory::Chunked { is_deleted, .. } => *is_deleted,
         }
     }
 
@@ -352,11 +367,14 @@ impl KeyHistory {
             KeyHistory::Chunked {
                 older,
                 buffer,
-                slots,
-            } => buffer.floor(*slots, at).or_else(|| {
-                let (_, chunk) = older.as_deref()?.floor(&at)?;
-                chunk.buffer.floor(chunk.slots, at)
-            }),
+                first_slot,
+                ..
+            } => buffer
+                .floor(buffer.slots_from(*first_slot), at)
+                .or_else(|| {
+                    let (_, chunk) = older.as_deref()?.floor(&at)?;
+                    chunk.buffer.floor(chunk.slots, at)
+                }),
         }
     }
 
@@ -391,12 +409,20 @@ impl KeyHistory {
             && (!is_tombstone || at.main == compacted)
     }
 
+    /// Appends a put to an existing key without changing `self`, so the index nodes above it need no copies.
+    /// Returns `false` if the change needs [`KeyHistory::push`].
+    pub(super) fn try_overwrite_in_place(&self, newest: &ChangeMeta, change: &ChangeMeta) -> bool {
+        let KeyHistory::Chunked { buffer, .. } = self else {
+            return false;
+        };
+        assert_is_newer(change, newest);
+        // A delete or a re-creation changes the key counts in the index nodes.
+        !newest.is_tombstone() && !change.is_tombstone() && buffer.try_push(change)
+    }
+
     pub(crate) fn push(&mut self, change: ChangeMeta) {
         let newest = self.newest();
-        assert!(
-            change.mod_revision() > newest.mod_revision(),
-            "changes must be appended in revision order"
-        );
+        assert_is_newer(&change, &newest);
         match self {
             KeyHistory::Inline { .. } => {
                 *self = match InlineDeltas::default().try_append(&newest, &change) {
@@ -414,14 +440,7 @@ impl KeyHistory {
                 let all = changes.iter().chain(newer).copied();
                 let length = changes.len() + count;
                 *self = match HistoryChunk::try_from_changes(all.clone(), length) {
-                    Some(HistoryChunk { buffer, slots }) => {
-                        let older = None;
-                        KeyHistory::Chunked {
-                            older,
-                            buffer,
-                            slots,
-                        }
-                    }
+                    Some(chunk) => KeyHistory::from_chunk(None, chunk),
                     // Keep the history in an array: each change that cannot be delta-encoded would need a
                     // chunk of its own, which takes more memory.
                     None if changes.len() < ARRAY_CHANGES_MAX => {
@@ -433,30 +452,28 @@ impl KeyHistory {
             KeyHistory::Chunked {
                 older,
                 buffer,
-                slots,
+                first_slot,
+                is_deleted,
             } => {
-                if let Some(longer) = buffer.push(*slots, &change) {
-                    *slots = longer;
+                if buffer.try_push(&change) {
+                    *is_deleted = change.is_tombstone();
                     return;
                 }
-                let is_full = buffer.is_full(*slots);
-                let grown = is_full
-                    .then(|| buffer.copy_to_larger_buffer(*slots))
-                    .flatten();
-                if let Some(grown) = grown {
-                    (*buffer, *slots) = (grown.buffer, grown.slots);
+                let (slots, is_full) = (buffer.slots_from(*first_slot), buffer.is_full());
+                let grown = is_full.then(|| buffer.copy_to_larger_buffer(slots));
+                if let Some(grown) = grown.flatten() {
+                    *self = KeyHistory::from_chunk(older.take(), grown);
                     return self.push(change);
                 }
                 // If this change could not be delta-encoded, the next may not be either, so start with a
                 // small buffer.
                 let next =
                     HistoryChunk::with_capacity(change, if is_full { usize::MAX } else { 1 });
-                let before = HistoryChunk {
-                    buffer: std::mem::replace(buffer, next.buffer),
-                    slots: std::mem::replace(slots, next.slots),
-                };
-                let first_revision = before.buffer.oldest(before.slots).mod_revision();
-                Arc::make_mut(older.get_or_insert_default()).insert(&first_revision, before);
+                let first_revision = buffer.oldest(slots).mod_revision();
+                let buffer = Arc::clone(buffer);
+                Arc::make_mut(older.get_or_insert_default())
+                    .insert(&first_revision, HistoryChunk { buffer, slots });
+                *self = KeyHistory::from_chunk(older.take(), next);
             }
         }
     }
@@ -476,7 +493,8 @@ impl KeyHistory {
         if let KeyHistory::Chunked {
             older,
             buffer,
-            slots: held,
+            first_slot,
+            ..
         } = self
         {
             if let Some(chunks) = older {
@@ -487,11 +505,12 @@ impl KeyHistory {
                 }
                 *older = None;
             }
-            let dead = buffer.partition_point(*held, is_dead);
+            let held = buffer.slots_from(*first_slot);
+            let dead = buffer.partition_point(held, is_dead);
             if held.len() - dead > SHRINK_TO_ARRAY_AT {
-                let changes = buffer.changes(*held).take(dead);
+                let changes = buffer.changes(held).take(dead);
                 changes.for_each(|change| on_removed(&change));
-                *held = held.without_first(dead);
+                *first_slot = held.without_first(dead).from;
                 return true;
             }
         }
@@ -504,7 +523,7 @@ impl KeyHistory {
         is_left
     }
 
-    /// All changes in the key's history, oldest first.
+    /// All changes in the key's history, oldest first. Only for the writer.
     pub(crate) fn changes(&self) -> Vec<ChangeMeta> {
         match self {
             KeyHistory::Inline { .. } => vec![self.newest()],
@@ -515,12 +534,14 @@ impl KeyHistory {
             KeyHistory::Chunked {
                 older,
                 buffer,
-                slots,
+                first_slot,
+                ..
             } => {
                 let older = older.iter();
                 let chunks = older.flat_map(|chunks| chunks.iter_ascending(Bound::Unbounded));
                 let older = chunks.flat_map(|(_, chunk)| chunk.buffer.changes(chunk.slots));
-                older.chain(buffer.changes(*slots)).collect()
+                let newer = buffer.changes(buffer.slots_from(*first_slot));
+                older.chain(newer).collect()
             }
         }
     }
@@ -545,9 +566,14 @@ impl KeyHistory {
                 );
                 tail.check_invariants();
             }
-            KeyHistory::Chunked { older, slots, .. } => {
+            KeyHistory::Chunked {
+                older,
+                buffer,
+                first_slot,
+                ..
+            } => {
                 assert!(
-                    slots.len() > 0,
+                    buffer.slots_from(*first_slot).len() > 0,
                     "the newest chunk of a key's history must not be empty"
                 );
                 let Some(chunks) = older else {

@@ -78,26 +78,22 @@ impl KeyIndex {
     pub(crate) fn append_change(
         &mut self,
         key: &[u8],
-        mut make_record: impl FnMut(Option<ChangeMeta>) -> KvRecord,
+        make_record: impl FnOnce(Option<ChangeMeta>) -> KvRecord,
     ) -> AppendedChange {
-        let mut change_after = |previous| {
-            let record = make_record(previous);
-            AppendedChange {
-                change: record.change_meta(),
-                record,
-                previous,
-            }
-        };
-        let existing = self.keys.update(key, |history| {
-            let appended = change_after(Some(history.newest()));
-            history.push(appended.change);
-            appended
-        });
-        existing.unwrap_or_else(|| {
-            let appended = change_after(None);
-            self.keys.insert(key, KeyHistory::new(appended.change));
-            appended
-        })
+        let existing = self.keys.get(key).map(|it| (it, it.newest()));
+        let previous = existing.map(|(_, newest)| newest);
+        let record = make_record(previous);
+        let change = record.change_meta();
+        match existing {
+            Some((history, newest)) if history.try_overwrite_in_place(&newest, &change) => {}
+            Some(_) => _ = self.keys.update(key, |history| history.push(change)),
+            None => _ = self.keys.insert(key, KeyHistory::new(change)),
+        }
+        AppendedChange {
+            record,
+            change,
+            previous,
+        }
     }
 
     /// Frees cached copies of index leaves, which keep compacted history alive.

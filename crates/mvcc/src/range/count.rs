@@ -54,7 +54,8 @@ fn count_by_undoing_changes(
         let history = view.index.history(change.key());
         let history =
             history.expect("a key changed after an uncompacted revision must be in the index");
-        if history.newest().mod_revision() == change.mod_revision() {
+        let newest = history.floor(Revision::end_of(view.current));
+        if newest.is_some_and(|newest| newest.mod_revision() == change.mod_revision()) {
             count += i64::from(history.live_at(revision).is_some());
             count -= i64::from(!change.is_tombstone());
         }

@@ -586,3 +586,30 @@ fn overwrites_between_short_lived_views_keep_every_version() {
     }
     store.check_invariants();
 }
+
+/// The histories of hot keys grow in place, so views find changes that are newer than themselves.
+#[test]
+fn views_ignore_later_changes_of_hot_keys() {
+    let (mut store, mut views) = (Store::new(), Vec::new());
+    let all = Interval::all();
+    let observe = |view: &View| {
+        let now = view.current_revision();
+        let keys: Vec<_> = view.live_keys(&all).map(|(_, change)| change).collect();
+        let changes: Vec<_> = view.key_changes_newest_first(b"a", i64::MAX).collect();
+        let counts = [now - 1, now].map(|revision| view.count(&all, revision));
+        (view.key_metadata(b"a"), keys, changes, counts)
+    };
+    for round in 0..200 {
+        let mut txn = store.begin();
+        match round % 13 {
+            0 => _ = txn.put(&[b'b', round], b"cold", LeaseId(0)),
+            7 => drop(txn.delete_range(&Interval::from_wire("a".into(), "".into()))),
+            _ => _ = txn.put(b"a", b"hot", LeaseId(0)),
+        }
+        txn.finish();
+        views.push((store.view(), observe(&store.view())));
+    }
+    for (view, observed) in &views {
+        assert_eq!(observe(view), *observed);
+    }
+}

@@ -1,11 +1,11 @@
 //! Consecutive changes of one key in a shared, append-only buffer.
 //!
-//! The writer appends to a buffer even while views share it. Each cell is written once and each holder reads
-//! only its own slot range, so nothing is copied. If two holders append at the same position, the second
-//! finds the cell taken and starts a new buffer.
+//! The writer appends to a buffer even while views share it. Each cell is written once, before the length covers it.
+//! A view therefore finds changes newer than itself, and skips them by their revision.
 //!
 //! The first change is stored in full, the others as deltas: mainly revision and size.
 
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use kvorum_proto::ids::LeaseId;
@@ -38,11 +38,11 @@ pub(crate) struct HistoryChunk {
     pub(super) slots: SlotRange,
 }
 
-/// The slots of a shared change buffer that one key history can see. Never empty.
+/// The slots of a change buffer that belong to a key's history. Never empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SlotRange {
-    /// The first visible slot. Slot 0 is the buffer's first change, slot 1 its first delta cell.
-    from: u8,
+    /// Slot 0 is the buffer's first change, slot 1 its first delta cell.
+    pub(super) from: u8,
     until: u8,
 }
 
@@ -65,6 +65,8 @@ impl SlotRange {
 #[derive(Debug)]
 pub(crate) struct ChangeBuffer<Cells: ?Sized = [OnceLock<ChangeDelta>]> {
     first: ChangeMeta,
+    /// Number of used slots, including `first`. Only the store's writer changes it.
+    len: AtomicU8,
     cells: Cells,
 }
 
@@ -105,28 +107,42 @@ impl HistoryChunk {
     ) -> Option<Self> {
         let mut chunk = HistoryChunk::with_capacity(changes.next()?, capacity);
         for change in changes {
-            chunk.slots = chunk.buffer.push(chunk.slots, &change)?;
+            if !chunk.buffer.try_push(&change) {
+                return None;
+            }
         }
+        chunk.slots = chunk.buffer.slots_from(0);
         Some(chunk)
     }
 }
 
 fn allocate_buffer<const CELLS: usize>(first: ChangeMeta) -> Arc<ChangeBuffer> {
     let cells = [const { OnceLock::new() }; CELLS];
-    Arc::new(ChangeBuffer { first, cells })
+    let len = AtomicU8::new(1);
+    Arc::new(ChangeBuffer { first, len, cells })
 }
 
 impl ChangeBuffer {
+    fn len(&self) -> u8 {
+        self.len.load(Ordering::Acquire)
+    }
+
+    /// The slots from `from` to the newest change so far.
+    pub(super) fn slots_from(&self, from: u8) -> SlotRange {
+        let until = self.len();
+        SlotRange { from, until }
+    }
+
     pub(super) fn oldest(&self, slots: SlotRange) -> ChangeMeta {
         self.change_at(slots.from.into())
     }
 
-    pub(super) fn newest(&self, slots: SlotRange) -> ChangeMeta {
-        self.change_at(usize::from(slots.until) - 1)
+    pub(super) fn newest(&self) -> ChangeMeta {
+        self.change_at(usize::from(self.len()) - 1)
     }
 
-    pub(super) fn prefetch_newest(&self, slots: SlotRange) {
-        let cell = &self.cells[usize::from(slots.until).saturating_sub(2)];
+    pub(super) fn prefetch_newest(&self) {
+        let cell = &self.cells[usize::from(self.len()).saturating_sub(2)];
         std::hint::black_box(cell.get().is_some());
     }
 
@@ -154,7 +170,7 @@ impl ChangeBuffer {
 
     /// The newest change at or below `at`.
     pub(super) fn floor(&self, slots: SlotRange, at: Revision) -> Option<ChangeMeta> {
-        let newest = self.newest(slots);
+        let newest = self.change_at(usize::from(slots.until) - 1);
         if newest.mod_revision() <= at {
             return Some(newest);
         }
@@ -163,18 +179,23 @@ impl ChangeBuffer {
         Some(self.change_at(usize::from(slots.from) + before))
     }
 
-    pub(super) fn is_full(&self, slots: SlotRange) -> bool {
-        usize::from(slots.until) > self.cells.len()
+    pub(super) fn is_full(&self) -> bool {
+        usize::from(self.len()) > self.cells.len()
     }
 
-    /// Appends a change and returns the extended slot range, or `None` if the change cannot be delta-encoded
-    /// or the next cell is not free.
-    pub(super) fn push(&self, slots: SlotRange, change: &ChangeMeta) -> Option<SlotRange> {
-        let slot = usize::from(slots.until);
-        let cell = self.cells.get(slot - 1)?;
-        cell.set(self.encode_delta(slot, change)?).ok()?;
-        let until = slots.until + 1;
-        Some(SlotRange { until, ..slots })
+    /// Appends a change. Returns `false` if the buffer is full or the change cannot be delta-encoded.
+    pub(super) fn try_push(&self, change: &ChangeMeta) -> bool {
+        let slot = self.len();
+        let Some(cell) = self.cells.get(usize::from(slot) - 1) else {
+            return false;
+        };
+        let Some(delta) = self.encode_delta(slot.into(), change) else {
+            return false;
+        };
+        let was_free = cell.set(delta).is_ok();
+        assert!(was_free, "a key history must have only one writer");
+        self.len.store(slot + 1, Ordering::Release);
+        true
     }
 
     /// Copies the changes to a larger buffer. Returns `None` if there is no larger size or they cannot be
