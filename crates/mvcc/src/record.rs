@@ -34,6 +34,8 @@ mod field {
 /// All field numbers are below 16, so tags take one byte.
 const TAG_BYTES: usize = 1;
 
+const VARINT_BYTES_MAX: usize = 10;
+
 /// One change of one key. Cheap to clone: one reference count.
 ///
 /// Frequently used fields are cached; the others are decoded on demand.
@@ -61,31 +63,23 @@ struct DecodedFields {
 impl DecodedFields {
     /// Parses [`KvRecord::encoded`] from `key_end` on. Returns `None` if it is malformed.
     fn parse(encoded: &[u8], key_end: usize) -> Option<Self> {
-        let mut fields = DecodedFields::default();
         let mut rest = encoded.get(key_end..)?;
-        let mut before = field::KEY;
-        while rest.has_remaining() {
-            let (number, wire) = decode_key(&mut rest).ok()?;
-            let payload = decode_varint(&mut rest).ok()?;
-            let (is_value, is_bytes) = (number == field::VALUE, wire == WireType::LengthDelimited);
-            if number <= before || is_value != is_bytes || !is_bytes && wire != WireType::Varint {
-                return None;
-            }
-            before = number;
-            match number {
-                field::CREATE_REVISION => fields.create_revision = payload as i64,
-                field::MOD_REVISION => fields.mod_revision = payload as i64,
-                field::VERSION => fields.version = payload as i64,
-                field::VALUE => {
-                    let start = encoded.len() - rest.len();
-                    rest = rest.get(usize::try_from(payload).ok()?..)?;
-                    fields.value = start..encoded.len() - rest.len();
-                }
-                field::LEASE => fields.lease = payload as i64,
-                _ => return None,
-            }
-        }
-        Some(fields)
+        let number = |field, rest: &mut &[u8]| take_varint(field, WireType::Varint, rest);
+        let create_revision = number(field::CREATE_REVISION, &mut rest)? as i64;
+        let mod_revision = number(field::MOD_REVISION, &mut rest)? as i64;
+        let version = number(field::VERSION, &mut rest)? as i64;
+        let value_bytes = take_varint(field::VALUE, WireType::LengthDelimited, &mut rest)?;
+        let value_start = encoded.len() - rest.len();
+        rest = rest.get(usize::try_from(value_bytes).ok()?..)?;
+        let value = value_start..encoded.len() - rest.len();
+        let lease = number(field::LEASE, &mut rest)? as i64;
+        rest.is_empty().then_some(DecodedFields {
+            create_revision,
+            mod_revision,
+            version,
+            value,
+            lease,
+        })
     }
 }
 
@@ -385,6 +379,24 @@ impl<'a> RecordSummary<'a> {
     }
 }
 
+/// Consumes the tag of a field and the varint after it. Returns 0 if another field comes next, and `None` if the
+/// varint is malformed.
+#[inline]
+fn take_varint(number: u32, wire: WireType, rest: &mut &[u8]) -> Option<u64> {
+    if rest.first() != Some(&((number << 3) as u8 | wire as u8)) {
+        return Some(0);
+    }
+    let mut value = 0;
+    for (at, byte) in rest[TAG_BYTES..].iter().take(VARINT_BYTES_MAX).enumerate() {
+        value |= u64::from(byte & 0x7f) << (7 * at);
+        if *byte < 0x80 {
+            *rest = &rest[TAG_BYTES + at + 1..];
+            return (at < VARINT_BYTES_MAX - 1 || *byte <= 1).then_some(value);
+        }
+    }
+    None
+}
+
 /// Splits an encoded record into its key and the bytes after it.
 fn split_key_field(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut rest = encoded;
@@ -413,7 +425,7 @@ fn put_varint_field(number: u32, value: i64, out: &mut BytesMut) {
 
 /// Encodes on the stack first, because `BytesMut` is slow to append single bytes.
 fn put_tag_and_varint(number: u32, wire: WireType, value: u64, out: &mut BytesMut) {
-    let mut buffer = [0; TAG_BYTES + 10];
+    let mut buffer = [0; TAG_BYTES + VARINT_BYTES_MAX];
     let mut free = &mut buffer[..];
     encode_key(number, wire, &mut free);
     encode_varint(value, &mut free);

@@ -133,11 +133,11 @@ impl PackedKeys {
         &self.bytes[self.suffix_start(at)..self.ends[at] as usize]
     }
 
-    /// [`first_word`] of a suffix. Where possible, loads a whole word and masks the bytes of the next key.
+    /// The first word of a suffix, without the bytes of the next key; see [`word_at`].
     fn first_word_of_suffix(&self, at: usize) -> u64 {
         let (start, end) = (self.suffix_start(at), self.ends[at] as usize);
         let bits = 8 * (end - start).min(8) as u32;
-        first_word(&self.bytes[start..]) & !u64::MAX.unbounded_shr(bits)
+        word_at(&self.bytes, start) & !u64::MAX.unbounded_shr(bits)
     }
 
     fn keys(&self, range: std::ops::Range<usize>) -> impl Iterator<Item = KeyRef<'_>> + Clone {
@@ -174,13 +174,18 @@ impl KeyList for PackedKeys {
 
     fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let prefix = self.common_prefix();
-        let Some(suffix) = key.strip_prefix(prefix) else {
+        let split = key.split_at_checked(prefix.len());
+        let Some((_, suffix)) = split.filter(|(start, _)| are_equal(start, prefix)) else {
             return Err(if key < prefix { 0 } else { self.len() });
         };
-        let head = first_word(suffix);
+        let head = word_at(key, prefix.len());
         let compare = |at| {
             let by_head = self.first_word_of_suffix(at).cmp(&head);
-            by_head.then_with(|| self.suffix(at).cmp(suffix))
+            by_head.then_with(|| match self.suffix(at) {
+                // The word covers the shorter suffix, so the longer one starts with it.
+                stored if stored.len().min(suffix.len()) <= 8 => stored.len().cmp(&suffix.len()),
+                stored => stored.cmp(suffix),
+            })
         };
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -285,16 +290,29 @@ impl KeyList for PackedKeys {
     }
 }
 
-/// The first eight bytes as a number, padded with zeros. Unequal words order like their slices, which decides
-/// most comparisons without a call to `memcmp`.
-fn first_word(bytes: &[u8]) -> u64 {
-    if let Some(word) = bytes.first_chunk() {
-        return u64::from_be_bytes(*word);
+/// The eight bytes from `start` as a number, padded with zeros. Unequal words order like their slices, which
+/// decides most comparisons without a call to `memcmp`.
+fn word_at(bytes: &[u8], start: usize) -> u64 {
+    // Near the end, load the last word and shift out the bytes before `start`.
+    let from = start.min(bytes.len().saturating_sub(8));
+    if let Some(word) = bytes[from..].first_chunk() {
+        return u64::from_be_bytes(*word).unbounded_shl(8 * (start - from) as u32);
     }
-    let shifted = bytes.iter().enumerate();
+    let shifted = bytes[start..].iter().enumerate();
     shifted.fold(0, |word, (at, byte)| {
         word | u64::from(*byte) << (56 - 8 * at)
     })
+}
+
+/// Compares slices of the same length. Short ones take two overlapping words instead of a call to `memcmp`.
+fn are_equal(a: &[u8], b: &[u8]) -> bool {
+    match a.len() {
+        8..=16 => a.first_chunk::<8>() == b.first_chunk() && a.last_chunk::<8>() == b.last_chunk(),
+        17..=32 => {
+            a.first_chunk::<16>() == b.first_chunk() && a.last_chunk::<16>() == b.last_chunk()
+        }
+        _ => a == b,
+    }
 }
 
 fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
