@@ -197,6 +197,9 @@ fn encode_run_chunk(
     let building = builder
         .as_mut()
         .expect("segment encoder called after its last chunk");
+    if *next == Revision::default() {
+        building.reserve(records.totals().entries as usize);
+    }
     let end = building.file_bytes_before_tables() + budget_bytes.max(1) as u64;
     for (at, logged) in records.iter_ascending(Bound::Included(next)) {
         if building.file_bytes_before_tables() >= end {

@@ -3,9 +3,13 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::encoded_len_varint;
 
-use super::keys::{KeyTableRow, KeyTableWriter, common_prefix_len};
+use super::key_order::sort_by_key_bytes;
+use super::keys::{KeyTableRow, KeyTableWriter};
 use super::layout::{self, RevisionTableWriter};
 use super::{SegmentEntry, SegmentId};
+
+/// Rows that are fetched together before they are encoded, so that their cache misses overlap.
+const GATHERED_ROWS: usize = 64;
 
 /// Encodes a segment incrementally; only the tables stay in memory until the end.
 /// [`super::HISTORY_SEGMENT_BYTES`] take about 10 ms, so use it in the background.
@@ -37,6 +41,12 @@ impl SegmentBuilder {
             keys: Vec::new(),
             stored_bytes: 0,
         }
+    }
+
+    /// Allocates the tables for this many more changes, so that they are not copied as they grow.
+    pub fn reserve(&mut self, changes: usize) {
+        self.keys.reserve_exact(changes);
+        self.rows.reserve(changes);
     }
 
     /// Appends the next change to the segment.
@@ -100,8 +110,16 @@ impl SegmentBuilder {
             .first_main_revision()
             .expect("a segment must hold at least one change");
         let mut keys = KeyTableWriter::new(first);
-        for row in self.rows_in_key_order() {
-            keys.push(self.key_of_row(row), &self.keys[row].2);
+        let order = sort_by_key_bytes(self.keys.len(), |row| self.key_of_row(row));
+        let mut gathered = Vec::with_capacity(GATHERED_ROWS);
+        for rows in order.chunks(GATHERED_ROWS) {
+            gathered.extend(
+                rows.iter()
+                    .map(|row| (self.key_of_row(*row), self.keys[*row].2)),
+            );
+            for (key, row) in gathered.drain(..) {
+                keys.push(key, &row);
+            }
         }
         let frames_end = self.file_bytes_before_tables();
         let keys = keys.finish();
@@ -114,25 +132,5 @@ impl SegmentBuilder {
     fn key_of_row(&self, row: usize) -> &[u8] {
         let (start, length, _) = self.keys[row];
         &self.key_bytes[start as usize..][..length as usize]
-    }
-
-    /// Sorts the rows by key, then revision. The eight bytes after the common prefix are sorted as a number,
-    /// so whole keys are compared only where those are equal.
-    fn rows_in_key_order(&self) -> impl Iterator<Item = usize> {
-        let keys = || (0..self.keys.len()).map(|row| self.key_of_row(row));
-        let prefix = keys().reduce(|prefix, key| &prefix[..common_prefix_len(prefix, key)]);
-        let skipped = prefix.map_or(0, <[u8]>::len);
-        let word = |key: &[u8]| {
-            u64::from_be_bytes(std::array::from_fn(|at| {
-                *key.get(skipped + at).unwrap_or(&0)
-            }))
-        };
-        let mut rows: Vec<(u64, usize)> = keys().map(word).zip(0..).collect();
-        // Both sorts are stable, so each key's changes stay in revision order.
-        rows.sort_by_key(|(word, _)| *word);
-        for tied in rows.chunk_by_mut(|a, b| a.0 == b.0) {
-            tied.sort_by_key(|(_, row)| self.key_of_row(*row));
-        }
-        rows.into_iter().map(|(_, row)| row)
     }
 }

@@ -67,7 +67,10 @@ impl KeyTableWriter {
 }
 
 pub(super) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
+    let matched = 8 * words.take_while(|(a, b)| a == b).count();
+    let tails = a[matched..].iter().zip(&b[matched..]);
+    matched + tails.take_while(|(a, b)| a == b).count()
 }
 
 /// Reads a key table in order of key, then revision.

@@ -78,6 +78,10 @@ pub(super) struct RevisionTableWriter {
 }
 
 impl RevisionTableWriter {
+    pub(super) fn reserve(&mut self, rows: usize) {
+        self.rows.reserve_exact(rows * ROW_BYTES);
+    }
+
     pub(super) fn push(&mut self, revision: ChangeRevision, offset: u64, frees_bytes: u64) {
         assert!(
             revision.main >= 0,

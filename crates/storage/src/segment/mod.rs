@@ -41,6 +41,7 @@
 
 mod build;
 mod error;
+mod key_order;
 mod keys;
 mod layout;
 mod merge;
