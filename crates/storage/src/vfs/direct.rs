@@ -14,7 +14,7 @@ use std::os::unix::fs::FileExt;
 use rustix::fs::OFlags;
 
 /// Minimum size of a direct I/O write. Shorter writes are not worth the extra system calls.
-pub(super) const DIRECT_BYTES_MIN: usize = 128 << 10;
+pub(super) const DIRECT_BYTES_MIN: usize = 80 << 10;
 
 /// Alignment of a direct write's offset, length and buffer.
 const BLOCK_BYTES: usize = 4096;

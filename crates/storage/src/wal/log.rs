@@ -40,7 +40,7 @@ use super::{FULL_ALLOCATION_DIVISOR, WalOptions};
 /// Maximum size of one zero-fill job, which bounds the wait of a write that catches up with it.
 const ZERO_STEP_BYTES: u64 = 1 << 20;
 /// Zero-filling pauses while the average WAL write is larger than this.
-const ZERO_GROUP_BYTES_MAX: usize = 128 << 10;
+const ZERO_GROUP_BYTES_MAX: usize = 80 << 10;
 /// Smoothing factor for the moving average of WAL write sizes.
 const GROUP_AVERAGE_WINDOW: usize = 8;
 /// A WAL write buffer is reused if its capacity is at most this many times the average write, and at most
