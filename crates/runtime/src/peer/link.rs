@@ -252,6 +252,13 @@ impl PeerLink {
 
     /// Passes a Raft message to the core thread. Waits while too much data from this peer is already queued.
     pub(super) async fn deliver_to_core(&self, message: Box<raftpb::Message>) {
+        if matches!(
+            message.r#type(),
+            raftpb::MessageType::MsgProp | raftpb::MessageType::MsgReadIndex
+        ) && let Some(appends) = &*self.lock_outbox(StreamKind::Appends)
+        {
+            appends.release_commit_notices();
+        }
         let entries = message.entries.iter().map(|entry| entry.data().len());
         let bytes = MESSAGE_OVERHEAD_BYTES + entries.sum::<usize>();
         let permits = bytes.min(INBOUND_BYTES_MAX) as u32;

@@ -25,6 +25,7 @@
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp`.
 
+mod commit_notices;
 mod dialing;
 pub(crate) mod digests;
 pub mod fuzzing;

@@ -4,14 +4,16 @@
 //! overflow the message is dropped and the peer is reported as unreachable, which makes consensus send less.
 
 use std::collections::VecDeque;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_proto::raftpb;
-use tokio::time::{Interval, MissedTickBehavior, interval};
+use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval, sleep};
 
+use super::commit_notices::CommitNoticeHolder;
 use super::wire::{RaftStreamEncoder, StreamKind};
 use kvorum_metrics::Counter;
 use kvorum_transport::{BodyChunkSource, ConnectionFlusher};
@@ -33,9 +35,28 @@ pub(super) struct PeerOutbox(Arc<Mutex<OutboxQueue>>);
 struct OutboxQueue {
     messages: VecDeque<Box<raftpb::Message>>,
     bytes: usize,
+    notices: CommitNoticeHolder,
     reader: Option<Waker>,
     flusher: Option<ConnectionFlusher>,
     closed: bool,
+}
+
+impl OutboxQueue {
+    /// Extends the burst of appends if entries are about to be sent, and ends it when `timer` fires.
+    fn track_burst(&mut self, mut timer: Pin<&mut Sleep>, cx: &mut Context<'_>) {
+        if self.messages.iter().any(|it| !it.entries.is_empty()) {
+            self.notices.on_entries_sent(Instant::now());
+        }
+        let Some(deadline) = self.notices.deadline() else {
+            return;
+        };
+        if timer.deadline() != deadline {
+            timer.as_mut().reset(deadline);
+        }
+        if timer.poll(cx).is_ready() {
+            self.messages.extend(self.notices.end_burst());
+        }
+    }
 }
 
 /// Gets a queued message onto the wire: by waking the stream's task when dropped, or through [`Self::flush`].
@@ -79,9 +100,11 @@ impl PeerOutbox {
         ticks.reset();
         let body = OutboundStreamBody {
             outbox: outbox.clone(),
+            kind,
             encoder: RaftStreamEncoder::new(kind),
             dequeued: VecDeque::new(),
             ticks,
+            burst_timer: Box::pin(sleep(Duration::ZERO)),
             sent_bytes,
         };
         (outbox, body)
@@ -109,12 +132,26 @@ impl PeerOutbox {
         if full {
             return Err((message, OutboxPushError::Full));
         }
+        let Some(message) = queue.notices.hold_if_notice(message) else {
+            return Ok(PendingFlush::default());
+        };
         queue.bytes += entry_data_bytes(&message);
         queue.messages.push_back(message);
         Ok(PendingFlush {
             task: queue.reader.take(),
             flusher: queue.flusher.clone(),
         })
+    }
+
+    /// Stops holding back commit notices, because the peer waits for them.
+    pub(super) fn release_commit_notices(&self) {
+        let mut queue = self.lock();
+        if let Some(notice) = queue.notices.end_burst() {
+            queue.messages.push_back(notice);
+            let reader = queue.reader.take();
+            drop(queue);
+            reader.into_iter().for_each(Waker::wake);
+        }
     }
 
     /// Closes the stream and drops all queued messages.
@@ -145,10 +182,13 @@ fn entry_data_bytes(message: &raftpb::Message) -> usize {
 
 pub(super) struct OutboundStreamBody {
     outbox: PeerOutbox,
+    kind: StreamKind,
     encoder: RaftStreamEncoder,
     /// Messages that were dequeued but not yet encoded.
     dequeued: VecDeque<Box<raftpb::Message>>,
     ticks: Interval,
+    /// Fires when a held commit notice is due.
+    burst_timer: Pin<Box<Sleep>>,
     sent_bytes: Arc<Counter>,
 }
 
@@ -169,6 +209,9 @@ impl BodyChunkSource for OutboundStreamBody {
             let mut queue = self.outbox.lock();
             if queue.closed {
                 return Poll::Ready(None);
+            }
+            if self.kind == StreamKind::Appends {
+                queue.track_burst(self.burst_timer.as_mut(), cx);
             }
             if queue.messages.is_empty() && chunk.is_empty() {
                 queue.reader = Some(cx.waker().clone());
@@ -200,9 +243,10 @@ mod tests {
     use std::time::Duration;
 
     use kvorum_proto::raftpb;
+    use tokio::time::{Instant, timeout};
 
     use super::{OutboxPushError, PeerOutbox, QUEUED_MESSAGES_MAX};
-    use crate::peer::wire::{RaftStreamDecoder, StreamKind};
+    use crate::peer::wire::{Frame, RaftStreamDecoder, StreamKind};
     use kvorum_transport::BodyChunkSource as _;
 
     fn vote_message(index: u64) -> Box<raftpb::Message> {
@@ -259,5 +303,40 @@ mod tests {
         assert_eq!(try_push(&outbox), Err(OutboxPushError::Full));
         drop(body);
         assert_eq!(try_push(&outbox), Err(OutboxPushError::Closed));
+    }
+
+    #[tokio::test]
+    async fn held_commit_notice_is_sent_when_no_append_follows() {
+        for is_released in [false, true] {
+            let (outbox, mut body) = PeerOutbox::new(
+                StreamKind::Appends,
+                Duration::from_secs(3600),
+                Default::default(),
+            );
+            // A released notice must not wait for the timer.
+            let delay = Duration::from_secs(if is_released { 3600 } else { 0 });
+            while outbox.lock().notices.deadline().is_none() {
+                outbox
+                    .lock()
+                    .notices
+                    .on_entries_sent(Instant::now() + delay);
+            }
+            let notice = Box::new(raftpb::Message {
+                r#type: Some(raftpb::MessageType::MsgApp as i32),
+                commit: Some(7),
+                ..raftpb::Message::default()
+            });
+            outbox.push(notice).expect("queue should have capacity");
+            assert!(outbox.lock().messages.is_empty());
+            if is_released {
+                outbox.release_commit_notices();
+            }
+            let chunk = timeout(Duration::from_secs(60), poll_fn(|cx| body.poll_chunk(cx))).await;
+            let mut decoder = RaftStreamDecoder::new(StreamKind::Appends, 1, 2);
+            decoder.push(&chunk.unwrap().expect("stream should be open"));
+            assert!(
+                matches!(decoder.next_frame(), Ok(Some(Frame::Message(it))) if it.commit() == 7)
+            );
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::dialing;
@@ -149,12 +149,19 @@ async fn read_messages_until_closed(
 ) -> PeerStreamError {
     let local = link.local_context();
     let mut decoder = RaftStreamDecoder::new(kind, link.id.0, local.identity.member.0);
+    // Postponing one timer is cheaper than registering a new one for each chunk.
+    let mut idle = std::pin::pin!(sleep(local.read_timeout));
     loop {
-        let chunk = match timeout(local.read_timeout, response.body.next_chunk()).await {
-            Err(_) => return PeerStreamError::TimedOut,
-            Ok(Err(error)) => return error.into(),
-            Ok(Ok(None)) => return PeerStreamError::Ended,
-            Ok(Ok(Some(chunk))) => chunk,
+        idle.as_mut().reset(Instant::now() + local.read_timeout);
+        let chunk = tokio::select! {
+            biased;
+            chunk = response.body.next_chunk() => chunk,
+            () = &mut idle => return PeerStreamError::TimedOut,
+        };
+        let chunk = match chunk {
+            Err(error) => return error.into(),
+            Ok(None) => return PeerStreamError::Ended,
+            Ok(Some(chunk)) => chunk,
         };
         link.received_bytes.add(chunk.len() as u64);
         decoder.push(&chunk);
