@@ -107,66 +107,89 @@ pub(super) type SequentialIdMap<K, W> = HashMap<K, W, BuildHasherDefault<Sequent
 
 /// Pending requests by key. All have the same timeout, so they expire in arrival order unless their deadline
 /// is canceled.
+///
+/// Most requests also finish in arrival order, so only those that were overtaken go into a hash table.
 pub(super) struct ExpiringWaiters<K, W> {
-    waiting: SequentialIdMap<K, W>,
-    without_deadline: SequentialIdMap<K, W>,
+    /// The newest requests, in arrival order, with their deadlines.
+    in_order: VecDeque<(Moment, K, W)>,
+    overtaken: SequentialIdMap<K, W>,
+    /// The deadlines of `overtaken`, and of some requests that have left it since.
     deadlines: VecDeque<(Moment, K)>,
+    without_deadline: SequentialIdMap<K, W>,
 }
 
 impl<K: Copy + Eq + Hash, W> Default for ExpiringWaiters<K, W> {
     fn default() -> Self {
         Self {
-            waiting: SequentialIdMap::default(),
-            without_deadline: SequentialIdMap::default(),
+            in_order: VecDeque::new(),
+            overtaken: SequentialIdMap::default(),
             deadlines: VecDeque::new(),
+            without_deadline: SequentialIdMap::default(),
         }
     }
 }
 
 impl<K: Copy + Eq + Hash, W> ExpiringWaiters<K, W> {
     pub(super) fn add(&mut self, key: K, waiter: W, deadline: Moment) {
-        self.waiting.insert(key, waiter);
-        self.deadlines.push_back((deadline, key));
+        self.in_order.push_back((deadline, key, waiter));
     }
 
     pub(super) fn take(&mut self, key: K) -> Option<W> {
-        let waiter = self.waiting.remove(&key);
-        if waiter.is_some() || self.without_deadline.is_empty() {
-            return waiter;
+        if let Some((_, _, waiter)) = self.in_order.pop_front_if(|(_, next, _)| *next == key) {
+            return Some(waiter);
         }
-        self.without_deadline.remove(&key)
+        let known = self.overtaken.remove(&key);
+        known
+            .or_else(|| self.without_deadline.remove(&key))
+            .or_else(|| self.overtake_until(key))
+    }
+
+    fn overtake_until(&mut self, key: K) -> Option<W> {
+        loop {
+            let (deadline, next, waiter) = self.in_order.pop_front()?;
+            if next == key {
+                return Some(waiter);
+            }
+            self.overtaken.insert(next, waiter);
+            self.deadlines.push_back((deadline, next));
+        }
     }
 
     /// Exempts a waiter from timing out, because its response is certain to come.
     pub(super) fn cancel_deadline(&mut self, key: K) {
-        if let Some(waiter) = self.waiting.remove(&key) {
+        if let Some(waiter) = self.take(key) {
             self.without_deadline.insert(key, waiter);
         }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.waiting.len() + self.without_deadline.len()
+        self.in_order.len() + self.overtaken.len() + self.without_deadline.len()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Moment> {
-        self.deadlines.front().map(|(deadline, _)| *deadline)
+        let overtaken = self.deadlines.front().map(|(deadline, _)| *deadline);
+        overtaken.or_else(|| self.in_order.front().map(|(deadline, ..)| *deadline))
     }
 
     pub(super) fn take_expired(&mut self, now: Moment) -> Vec<W> {
         let mut expired = Vec::new();
         while let Some((deadline, key)) = self.deadlines.front().copied()
-            && (deadline <= now || !self.waiting.contains_key(&key))
+            && (deadline <= now || !self.overtaken.contains_key(&key))
         {
             self.deadlines.pop_front();
-            expired.extend(self.waiting.remove(&key));
+            expired.extend(self.overtaken.remove(&key));
+        }
+        while let Some((.., waiter)) = self.in_order.pop_front_if(|(due, ..)| *due <= now) {
+            expired.push(waiter);
         }
         expired
     }
 
     pub(super) fn drain(&mut self) -> Vec<W> {
         self.deadlines.clear();
-        let all = self.waiting.drain().chain(self.without_deadline.drain());
-        all.map(|(_, waiter)| waiter).collect()
+        let older = self.overtaken.drain().chain(self.without_deadline.drain());
+        let newer = self.in_order.drain(..).map(|(.., waiter)| waiter);
+        older.map(|(_, waiter)| waiter).chain(newer).collect()
     }
 }
 
@@ -194,6 +217,18 @@ mod tests {
         assert_eq!(waiters.next_deadline(), Some(at_second(3)));
         assert_eq!(waiters.drain(), ["third"]);
         assert_eq!(waiters.len(), 0);
+    }
+
+    #[test]
+    fn overtaken_waiters_can_complete_or_expire_in_order() {
+        let mut waiters = ExpiringWaiters::default();
+        for key in 1..=5 {
+            waiters.add(key, key, at_second(key));
+        }
+        assert_eq!((waiters.take(3), waiters.take(2)), (Some(3), Some(2)));
+        assert_eq!(waiters.next_deadline(), Some(at_second(1)));
+        assert_eq!(waiters.take_expired(at_second(4)), [1, 4]);
+        assert_eq!((waiters.len(), waiters.take(5)), (1, Some(5)));
     }
 
     #[test]
