@@ -88,14 +88,12 @@ impl InlineExecutor for SharedCoreDriver {
         let Some(core) = core.filter(|_| self.queue.is_idle()) else {
             return Some(command);
         };
-        let (needs_wakeup, flushes) = core.process_command_inline(command);
+        let (needs_wakeup, outputs) = core.process_command_inline(command);
         drop(guard);
         if needs_wakeup {
             self.queue.send(CoreCommand::Wake);
         }
-        for pending in flushes {
-            pending.flush();
-        }
+        outputs.dispatch();
         None
     }
 }

@@ -30,7 +30,7 @@ use super::peer::{PeerLinks, PendingFlush};
 use super::waiters::{
     ExpiringWaiters, LeaseWaiter, PendingProposal, ReadIndexCallback, SequentialIdMap,
 };
-use super::wal_threads::WalThreads;
+use super::wal_threads::{PreparedWalJob, WalThreads};
 use super::{MonotonicClock, PublishedState, measure, timeouts};
 
 /// How long a removed member keeps talking to its peers.
@@ -122,8 +122,24 @@ pub(super) struct CoreThread {
     has_unreported_view: bool,
     /// Peers for which a message was dropped in this iteration.
     unreachable: BTreeSet<MemberId>,
-    /// While another thread drives the state machines: the messages that it will write itself.
-    inline_flushes: Option<Vec<PendingFlush>>,
+    /// Set while another thread drives the state machines.
+    inline_outputs: Option<InlineOutputs>,
+}
+
+/// What a thread that drove the state machines does once it has unlocked them.
+#[derive(Default)]
+#[must_use = "call `dispatch`"]
+pub(super) struct InlineOutputs {
+    messages: Vec<PendingFlush>,
+    /// The leader's own write. It comes after the appends, because followers take longer.
+    wal_write: Option<PreparedWalJob>,
+}
+
+impl InlineOutputs {
+    pub(super) fn dispatch(self) {
+        self.messages.into_iter().for_each(PendingFlush::flush);
+        self.wal_write.into_iter().for_each(PreparedWalJob::submit);
+    }
 }
 
 impl CoreThread {
@@ -175,7 +191,7 @@ impl CoreThread {
             membership_changed: true,
             has_unreported_view: true,
             unreachable: BTreeSet::new(),
-            inline_flushes: None,
+            inline_outputs: None,
         }
     }
 
@@ -229,19 +245,16 @@ impl CoreThread {
     }
 
     /// Runs one iteration of the state machines on the sender's thread. Returns whether the core thread must be
-    /// woken, and the messages to flush once the state machines are unlocked.
-    pub(super) fn process_command_inline(
-        &mut self,
-        command: CoreCommand,
-    ) -> (bool, Vec<PendingFlush>) {
-        self.inline_flushes = Some(Vec::new());
+    /// woken, and the outputs to dispatch once the state machines are unlocked.
+    pub(super) fn process_command_inline(&mut self, command: CoreCommand) -> (bool, InlineOutputs) {
+        self.inline_outputs = Some(InlineOutputs::default());
         self.commands_in_iteration = 0;
         let now = self.clock.now();
         self.handle_command(command, now);
         let is_idle = self.step_state_machines(!self.has_no_peers);
         let needs_wakeup =
             !is_idle || self.stop.is_some() || self.next_deadline() < self.sleeps_until;
-        (needs_wakeup, self.inline_flushes.take().unwrap_or_default())
+        (needs_wakeup, self.inline_outputs.take().unwrap_or_default())
     }
 
     /// Returns how long the core thread may sleep if no command arrives, or `None` if it must stop.

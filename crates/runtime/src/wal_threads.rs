@@ -47,6 +47,16 @@ impl WalLoad {
     }
 }
 
+/// A WAL job together with the queue of its thread.
+#[must_use = "the WAL waits for this job"]
+pub(super) struct PreparedWalJob(Sender<WalJob>, WalJob);
+
+impl PreparedWalJob {
+    pub(super) fn submit(self) {
+        let _ = self.0.send(self.1);
+    }
+}
+
 /// Routes WAL jobs to the foreground or background thread.
 pub(super) struct WalThreads {
     load: WalLoad,
@@ -105,14 +115,23 @@ impl WalThreads {
 
     /// Queues a WAL job. Send errors are ignored: a thread that has exited has already reported its failure.
     pub(super) fn submit_job(&self, job: WalJob) {
-        let lane = match job.lane() {
+        let _ = self.count_and_select_lane(&job).send(job);
+    }
+
+    /// Like [`Self::submit_job`], but the caller queues the job later. Its lane gets no other job until this one
+    /// is done, so it cannot be overtaken.
+    pub(super) fn prepare_job(&self, job: WalJob) -> PreparedWalJob {
+        PreparedWalJob(self.count_and_select_lane(&job).clone(), job)
+    }
+
+    fn count_and_select_lane(&self, job: &WalJob) -> &Sender<WalJob> {
+        match job.lane() {
             WalJobLane::Foreground => {
                 self.load.pending_jobs.fetch_add(1, Ordering::Relaxed);
                 &self.foreground
             }
             WalJobLane::Background => &self.background,
-        };
-        let _ = lane.send(job);
+        }
     }
 
     pub(super) fn wal_load(&self) -> &WalLoad {

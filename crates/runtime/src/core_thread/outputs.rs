@@ -106,6 +106,15 @@ impl CoreThread {
     /// group of an iteration is written inline: a chain of groups, as when many leases expire at once, would
     /// otherwise starve other commands.
     fn start_wal_job(&mut self, job: WalJob) {
+        if let Some(inline) = &mut self.inline_outputs
+            && !inline.messages.is_empty()
+            && inline.wal_write.is_none()
+            && self.published.is_leader()
+            && job.is_small_write()
+        {
+            inline.wal_write = Some(self.wal_threads.prepare_job(job));
+            return;
+        }
         let is_quiet = self.commands_in_iteration <= INLINE_COMMANDS_MAX && !self.wrote_inline;
         if !self.has_no_peers || !is_quiet || !job.is_small_write() {
             return self.wal_threads.submit_job(job);
@@ -259,8 +268,8 @@ impl CoreThread {
         // A commit notice is left to its task, so that it does not delay the reply to the client.
         let is_commit_notice =
             message.r#type() == raftpb::MessageType::MsgApp && message.entries.is_empty();
-        match (self.links.send(message), &mut self.inline_flushes) {
-            (Some(flush), Some(flushes)) if !is_commit_notice => flushes.push(flush),
+        match (self.links.send(message), &mut self.inline_outputs) {
+            (Some(flush), Some(inline)) if !is_commit_notice => inline.messages.push(flush),
             (None, _) if self.unreachable.insert(to) => {
                 self.core.input(core::CoreInput::Unreachable(to));
             }
