@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_member::apply::{ApplyResponse, ReadView};
+use kvorum_member::apply::{ApplyResponse, EncodedHeader, ReadView};
 use kvorum_member::check::{self, RequestRoute};
 use kvorum_member::spare::ReusableTxn;
 use kvorum_mvcc::View;
@@ -83,9 +83,6 @@ fn exclude_reserved_keys_and_authorize_range(
 /// Larger range responses are encoded while being sent, so a stalled client does not pin a full copy.
 const EAGER_ENCODE_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum size of a response header: four varints with a one-byte tag each.
-const HEADER_BYTES_MAX: usize = 4 * (1 + 10);
-
 fn encode_range_result(
     member: &MemberHandle,
     view: &View,
@@ -95,11 +92,8 @@ fn encode_range_result(
         RangeError::Read(error) => to_grpc_status(error.into()),
         RangeError::TooLarge { bytes } => ReplyBody::too_large_error(bytes),
     })?;
-    let header = member.response_header(view.current_revision());
-    let (mut buffer, bytes) = ([0; HEADER_BYTES_MAX], header.encoded_len());
-    // Cannot fail: the buffer fits the largest response header.
-    let _ = header.encode(&mut &mut buffer[..]);
-    let header = Some(&buffer[..bytes]);
+    let header = EncodedHeader::new(&member.response_header(view.current_revision()));
+    let header = Some(&*header);
     let length = found.encoded_len(header);
     if length > EAGER_ENCODE_BYTES_MAX {
         return Ok(ReplyBody::from_lazy_chunks(

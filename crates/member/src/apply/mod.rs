@@ -52,7 +52,8 @@ pub use digest::StateDigest;
 pub use effect::ApplyEffect;
 pub use machine::{Apply, ApplyInput, LocalIdentity, MEMBER_BITS};
 pub use response::{
-    ApplyResponse, AuthResult, DeleteRangeResult, PutResult, RangeResult, TxnOpResult, TxnResult,
+    ApplyResponse, AuthResult, DeleteRangeResult, EncodedHeader, PutResult, RangeResult,
+    TxnOpResult, TxnResult,
 };
 pub use txn::read_txn;
 

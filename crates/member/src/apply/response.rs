@@ -174,8 +174,13 @@ impl ApplyResponse {
 
     /// How many bytes [`ApplyResponse::encode`] appends.
     pub fn encoded_len(&self, header: &ResponseHeader) -> usize {
+        let header = ResponseHeader {
+            revision: self.revision(),
+            ..*header
+        };
         let mut length = ByteCounter::default();
-        self.encode_fields(&self.encode_header(header), &mut length);
+        // Only the header's length matters here.
+        self.encode_fields(&[0; HEADER_BYTES_MAX][..header.encoded_len()], &mut length);
         length.0
     }
 
@@ -314,19 +319,36 @@ fn revision_header(revision: i64) -> EncodedHeader {
 const HEADER_BYTES_MAX: usize = 4 * 11;
 
 /// An encoded response header, stored inline to avoid an allocation per response.
-struct EncodedHeader {
+#[derive(Debug)]
+pub struct EncodedHeader {
     bytes: [u8; HEADER_BYTES_MAX],
     length: usize,
 }
 
 impl EncodedHeader {
-    fn new(header: &ResponseHeader) -> Self {
-        let mut bytes = [0; HEADER_BYTES_MAX];
-        let mut unused = &mut bytes[..];
-        header
-            .encode(&mut unused)
-            .expect("a response header must fit in HEADER_BYTES_MAX");
-        let length = HEADER_BYTES_MAX - unused.len();
+    /// Encodes a header.
+    pub fn new(header: &ResponseHeader) -> Self {
+        let ResponseHeader {
+            cluster_id,
+            member_id,
+            revision,
+            raft_term,
+        } = *header;
+        // Every reply needs a header, and prost would check the buffer for each byte.
+        let (mut bytes, mut length) = ([0; HEADER_BYTES_MAX], 0);
+        for (field, mut value) in (1..).zip([cluster_id, member_id, revision as u64, raft_term]) {
+            if value == 0 {
+                continue;
+            }
+            bytes[length] = field << 3;
+            length += 1;
+            while value >= 0x80 {
+                bytes[length] = value as u8 | 0x80;
+                (length, value) = (length + 1, value >> 7);
+            }
+            bytes[length] = value as u8;
+            length += 1;
+        }
         Self { bytes, length }
     }
 }

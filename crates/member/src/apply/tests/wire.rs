@@ -230,3 +230,17 @@ fn read_only_txn_is_served_from_a_view() {
     assert_eq!(read(&future), Err(error));
     assert_eq!(Ok(fixture.apply_ok(Payload::Txn(txn))), expected);
 }
+
+#[test]
+fn header_is_encoded_as_prost_encodes_it() {
+    for number in [0, 1, 127, 128, 1 << 35, u64::MAX] {
+        let header = ResponseHeader {
+            cluster_id: number,
+            member_id: !number,
+            revision: number as i64,
+            raft_term: number / 2,
+        };
+        let encoded = crate::apply::EncodedHeader::new(&header);
+        assert_eq!(*encoded, prost::Message::encode_to_vec(&header));
+    }
+}
