@@ -25,6 +25,12 @@ impl CallStartTime {
     pub fn elapsed(self) -> Duration {
         self.0.elapsed()
     }
+
+    /// The time from the start of the call until `now`.
+    #[must_use]
+    pub fn elapsed_at(self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.0)
+    }
 }
 
 /// Per-method gRPC metrics, indexed like the service's method table.
@@ -73,8 +79,13 @@ impl GrpcMetrics {
 
     /// Records the start of a gRPC call in the metrics.
     pub fn record_call_started(&self, index: usize) -> CallStartTime {
+        self.record_call_started_at(index, Instant::now())
+    }
+
+    /// Like [`Self::record_call_started`], for callers that read the clock once for many calls.
+    pub fn record_call_started_at(&self, index: usize, now: Instant) -> CallStartTime {
         self.methods[index].started.increment();
-        CallStartTime(Instant::now())
+        CallStartTime(now)
     }
 
     /// Records a request message of `bytes` bytes.

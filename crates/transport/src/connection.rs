@@ -104,6 +104,8 @@ pub(super) struct Http2ServerConnection {
     /// Read requests that wait until the client has consumed earlier replies.
     deferred_reads: VecDeque<(u32, ReplyFn)>,
     abandoned_calls: usize,
+    /// Start and end time of unary calls. Read once per batch of requests or replies, and after each deferred read.
+    now: Instant,
     next_deadline: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
     keepalive: KeepalivePinger,
@@ -136,6 +138,7 @@ impl Http2ServerConnection {
             partial_frame: Vec::new(),
             deferred_reads: VecDeque::new(),
             abandoned_calls: 0,
+            now: Instant::now(),
             next_deadline: None,
             timer: None,
             keepalive: KeepalivePinger::new(settings),
@@ -181,6 +184,7 @@ impl Http2ServerConnection {
     }
 
     fn process_received_bytes(&mut self, turn: &mut Turn, bytes: &[u8]) {
+        self.now = Instant::now();
         self.received_data |= !bytes.is_empty();
         if self.partial_frame.is_empty() {
             let rest = self.receive_frames(turn, bytes);
@@ -277,7 +281,7 @@ impl Http2ServerConnection {
         }
         let (index, uses_gzip) = (headers.index, headers.uses_gzip);
         if headers.method.kind == MethodKind::Unary {
-            let started = self.shared.metrics.record_call_started(index);
+            let started = self.shared.metrics.record_call_started_at(index, self.now);
             let receiving = UnaryReceivingRequest::new(head, index, deadline, started);
             self.open_call(
                 stream,
@@ -493,7 +497,7 @@ impl Http2ServerConnection {
         self.shared
             .metrics
             .record_call_finished(index, code, started);
-        self.record_and_log_if_slow(index, started.elapsed(), &result);
+        self.record_and_log_if_slow(index, started.elapsed_at(self.now), &result);
         if let Some(call) = self.http2.call_mut(stream) {
             if let CallState::AwaitingReply(awaiting) = call {
                 while let Some(observer) = awaiting.observers.pop() {
@@ -569,7 +573,11 @@ impl Http2ServerConnection {
 
     fn run_and_reply(&mut self, stream: u32, work: ReplyFn) {
         match self.find_awaiting_call(stream) {
-            Some((index, started)) => self.send_unary_reply(stream, index, started, work()),
+            Some((index, started)) => {
+                let result = work();
+                self.now = Instant::now();
+                self.send_unary_reply(stream, index, started, result);
+            }
             None => self.abandoned_calls = self.abandoned_calls.saturating_sub(1),
         }
     }
@@ -596,6 +604,7 @@ impl Http2ServerConnection {
 
     /// Fails the calls whose deadline has passed and updates `next_deadline`.
     fn fail_expired_calls(&mut self, turn: &mut Turn, now: Instant) {
+        self.now = now;
         let is_expired = |call: &CallState| call.deadline().is_some_and(|deadline| deadline <= now);
         let expired: Vec<u32> = self
             .http2
@@ -677,6 +686,12 @@ impl Http2ServerConnection {
                 .completions
                 .drain_or_register_waker(&mut batch, cx.waker());
         if more {
+            if batch
+                .iter()
+                .any(|it| matches!(it, Completion::Reply { .. }))
+            {
+                self.now = Instant::now();
+            }
             let shared = Arc::clone(&self.shared);
             run_turn(&*shared.service, |turn| {
                 for completion in batch.drain(..) {
