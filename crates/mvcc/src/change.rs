@@ -84,7 +84,7 @@ impl ChangeMeta {
     }
 
     /// Size of the key-value pair as etcd stores it; of the key alone for a tombstone.
-    pub(crate) fn stored_bytes(&self) -> u64 {
+    pub fn stored_bytes(&self) -> u64 {
         u64::from(self.stored_bytes)
     }
 

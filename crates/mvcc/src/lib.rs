@@ -50,6 +50,7 @@ mod image;
 mod import;
 mod index;
 mod interval;
+mod lookup_many;
 pub mod range;
 mod record;
 mod record_arena;

@@ -5,22 +5,21 @@ use std::any::Any;
 /// Passed to the service with every call of a turn. The service collects work in it and does that work together in
 /// [`Service::end_turn`](super::Service::end_turn).
 #[derive(Default)]
-pub struct Turn(Option<Box<dyn Any>>);
+pub struct Turn(Vec<Box<dyn Any>>);
 
 impl Turn {
-    /// Returns the service's per-turn data, created at the first call.
+    /// Returns the per-turn data of this type, created at the first call. It must be empty between turns.
     pub fn data_or_default<T: Default + 'static>(&mut self) -> &mut T {
-        // A thread may serve several services. Their data is empty between turns, so nothing is lost here.
-        if !self.0.as_deref().is_some_and(<dyn Any>::is::<T>) {
-            self.0 = Some(Box::<T>::default());
+        if self.existing_data::<T>().is_none() {
+            self.0.push(Box::<T>::default());
         }
         self.existing_data()
             .expect("the data shared by a batch of requests must exist, as it was just initialized")
     }
 
-    /// Returns the service's per-turn data if there is any.
+    /// Returns the per-turn data of this type if there is any.
     pub fn existing_data<T: 'static>(&mut self) -> Option<&mut T> {
-        self.0.as_deref_mut()?.downcast_mut()
+        self.0.iter_mut().find_map(|data| data.downcast_mut())
     }
 }
 

@@ -18,7 +18,7 @@ use crate::root;
 /// Code that these scenarios never run is optimized for size, so they must cover every busy path.
 const TRAINING_SCENARIOS: &str = "put,put-sequential,put-user,put-watched,range,txn,list,page,watch,watch-streams,\
     lease-grant,keep-alive,mass-expiry,tls-*,json-*,snapshot,restart,put-compaction,put-reclaim,\
-    cluster-put-all,cluster-put-sequential,cluster-range,cluster-tls-*";
+    cluster-put-all,cluster-put-sequential,cluster-range,cluster-tls-*,matrix-16-1024-50,matrix-16-65536-50";
 
 /// Writes `etcd.profdata`, and a server that is optimized with it, to `target/pgo`.
 pub(crate) fn record_profile_and_build_server() -> Result<()> {

@@ -15,6 +15,7 @@ use kvorum_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutReque
 use prost::Message;
 use prost::encoding::WireType;
 
+use super::gets::{self, PendingGet};
 use super::{
     GrpcApi, access, decode, decode_error_status, decode_or_reject, reserved, to_grpc_status,
 };
@@ -31,27 +32,29 @@ pub(super) fn range(
     message: Bytes,
     reply: ReplySink,
 ) {
-    let mut request: RangeRequest = decode_or_reject!(message, reply);
+    let request: RangeRequest = decode_or_reject!(message, reply);
     if let Err(error) = check::range(&request) {
         return reply.send(Err(to_grpc_status(error)));
     }
     let serializable = request.serializable;
     let is_single_key = request.range_end.is_empty();
-    let since = Instant::now();
-    let mut read = move |member: &MemberHandle, started| {
-        member.with_read_view(|view| {
-            exclude_reserved_keys_and_authorize_range(member, &call, view, &mut request)
-                .inspect_err(|_| member.record_range_latency(since.elapsed()))?;
-            let result = view.keys.range_with_byte_limit(&request, REPLY_BYTES_MAX);
-            let now = Instant::now();
-            member.record_range_execution(now - started, result.is_ok());
-            member.record_range_latency(now - since);
-            encode_range_result(member, &view.keys, result)
-        })
-    };
-    // A single key is read immediately. A range is deferred to the end of the turn, so that it delays no put.
+    // A single key is read during the turn. A range is deferred until after it, so that it delays no put.
     let needs_no_quorum = serializable || api.member.can_skip_read_index();
-    if is_single_key && needs_no_quorum && reply.can_send_inline() {
+    let is_inline = is_single_key && needs_no_quorum && reply.can_send_inline();
+    if is_inline && gets::is_plain_get(&request) {
+        return gets::queue(
+            &api.member,
+            turn,
+            PendingGet {
+                call,
+                request,
+                reply,
+            },
+        );
+    }
+    let since = Instant::now();
+    let read = range_reader(call, request, since);
+    if is_inline {
         return reply.send_inline(read(&api.member, since));
     }
     let member = api.member.clone();
@@ -68,7 +71,26 @@ pub(super) fn range(
         });
 }
 
-fn exclude_reserved_keys_and_authorize_range(
+/// Returns a function that executes a range request, which arrived at `since`. It takes the current time.
+pub(super) fn range_reader(
+    call: Call,
+    mut request: RangeRequest,
+    since: Instant,
+) -> impl FnOnce(&MemberHandle, Instant) -> Result<ReplyBody, Status> {
+    move |member, started| {
+        member.with_read_view(|view| {
+            exclude_reserved_keys_and_authorize_range(member, &call, view, &mut request)
+                .inspect_err(|_| member.record_range_latency(since.elapsed()))?;
+            let result = view.keys.range_with_byte_limit(&request, REPLY_BYTES_MAX);
+            let now = Instant::now();
+            member.record_range_execution(now - started, result.is_ok());
+            member.record_range_latency(now - since);
+            encode_range_result(member, &view.keys, result)
+        })
+    }
+}
+
+pub(super) fn exclude_reserved_keys_and_authorize_range(
     member: &MemberHandle,
     call: &Call,
     view: &ReadView,
@@ -83,7 +105,7 @@ fn exclude_reserved_keys_and_authorize_range(
 /// Larger range responses are encoded while being sent, so a stalled client does not pin a full copy.
 const EAGER_ENCODE_BYTES_MAX: usize = 1 << 20;
 
-fn encode_range_result(
+pub(super) fn encode_range_result(
     member: &MemberHandle,
     view: &View,
     result: Result<RangeReply, RangeError>,

@@ -7,6 +7,7 @@ mod access;
 mod auth;
 mod cluster;
 mod deferred_stream;
+mod gets;
 mod health;
 mod kv;
 mod lease;
@@ -118,12 +119,15 @@ impl Service for GrpcDispatcher {
         if access::is_token_newer_than_applied(&api.member, &call) {
             return access::resume_after_catching_up(api, reply, |api, turn, reply| {
                 api.dispatch_unary(turn, call, message, reply);
+                // The transport does not end this turn.
+                gets::serve_pending(&api.member, turn);
             });
         }
         api.dispatch_unary(turn, call, message, reply);
     }
 
     fn end_turn(&self, turn: &mut Turn) {
+        gets::serve_pending(&self.0.member, turn);
         self.0.member.submit_turn_commands(turn);
     }
 

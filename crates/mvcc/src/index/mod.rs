@@ -8,7 +8,7 @@ mod history;
 
 use std::ops::Bound;
 
-use crate::btree::{BulkLoader, CowBTree, KeyRef, PackedKeys, Weighted};
+use crate::btree::{BulkLoader, CowBTree, KeyRef, PREFETCH_KEYS_MAX, PackedKeys, Weighted};
 use crate::record::RecordSummary;
 use crate::{ChangeMeta, Interval, KvRecord, Revision};
 pub(crate) use history::KeyHistory;
@@ -41,9 +41,11 @@ impl KeyIndex {
         self.keys.get(key)
     }
 
-    pub(crate) fn prefetch(&self, keys: &[&[u8]]) {
+    /// Looks up the first [`PREFETCH_KEYS_MAX`] keys, and loads their histories into the CPU cache.
+    pub(crate) fn prefetch(&self, keys: &[&[u8]]) -> [Option<&KeyHistory>; PREFETCH_KEYS_MAX] {
         let histories = self.keys.prefetch(keys);
         histories.into_iter().flatten().for_each(Weighted::prefetch);
+        histories
     }
 
     /// Whether a record survives a compaction at `compacted`. One that is missing from the index was removed

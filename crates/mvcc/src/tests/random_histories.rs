@@ -283,6 +283,18 @@ fn check_range(view: &View, model: &StoreModel, request: &RangeRequest, revision
     }
 }
 
+fn assert_batched_lookup_matches_get(view: &View) {
+    let indexed = view.index.iter().map(|(key, _)| key.to_bytes());
+    let keys: Vec<_> = indexed.chain(["missing".into()]).collect();
+    for keys in keys.chunks(crate::PREFETCH_KEYS_MAX) {
+        let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
+        for (key, change) in keys.iter().zip(view.look_up_many(&keys)) {
+            let record = change.map(|change| view.read_record(&change)).transpose();
+            assert_eq!(record, view.get(key));
+        }
+    }
+}
+
 fn assert_stream_matches_range(view: &View, request: &RangeRequest, revision: i64) {
     let request = RangeRequest {
         revision,
@@ -526,6 +538,7 @@ proptest! {
         world.store.check_invariants();
         world.views.push((world.store.view(), world.model.clone()));
         for (view, model) in &world.views {
+            assert_batched_lookup_matches_get(view);
             check_view(view, model, &requests);
         }
     }

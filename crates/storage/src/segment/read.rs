@@ -1,5 +1,6 @@
 //! Reading a segment.
 
+use std::hint::black_box;
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
@@ -168,11 +169,8 @@ impl Segment {
         if revision > self.last {
             return self.rows;
         }
-        // Guess the row by interpolation, which is exact if the revisions have no gaps. Otherwise search
-        // exponentially from the guess.
-        let span = (self.last.main - self.first.main).max(1) as u64;
-        let into = (revision.main - self.first.main) as u64;
-        let guess = (into.saturating_mul(self.rows as u64 - 1) / span) as usize;
+        // Search exponentially from the guess.
+        let guess = self.guess_row(revision);
         let (mut low, mut high, mut step) = (guess + 1, self.rows - 1, 1);
         if self.revision_at(guess) < revision {
             while low + step < high && self.revision_at(low + step) < revision {
@@ -197,6 +195,29 @@ impl Segment {
             }
         }
         low
+    }
+
+    /// Interpolates the row of a revision, which is exact if the revisions have no gaps.
+    fn guess_row(&self, revision: ChangeRevision) -> usize {
+        let span = (self.last.main - self.first.main).max(1) as u64;
+        let into = (revision.main.clamp(self.first.main, self.last.main) - self.first.main) as u64;
+        (into.saturating_mul(self.rows as u64 - 1) / span) as usize
+    }
+
+    /// Loads the table row at which [`Segment::find`] starts into the CPU cache.
+    pub fn touch_row(&self, revision: ChangeRevision) {
+        black_box(self.frame_offset(self.guess_row(revision)));
+    }
+
+    /// Loads the start of the change at `revision` into the CPU cache. The CPU itself reads further ahead.
+    pub fn touch_change(&self, revision: ChangeRevision) {
+        const CACHE_LINE_BYTES: usize = 64;
+        const LINES_MAX: usize = 6;
+        let row = self.lower_bound(revision).min(self.rows - 1);
+        let frame = self.raw_frame(row).unwrap_or_default();
+        for byte in frame.iter().step_by(CACHE_LINE_BYTES).take(LINES_MAX) {
+            black_box(*byte);
+        }
     }
 
     /// Reads the change at exactly `revision`.
