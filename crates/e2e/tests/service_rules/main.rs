@@ -1,6 +1,7 @@
 //! Tests for locks, elections, maintenance, health and range streams, plus slow-request warnings, shutdown,
 //! listeners and readiness. The expected responses are those of official etcd 3.7.1.
 
+mod concurrent_gets;
 mod election;
 mod health;
 mod listeners;
