@@ -45,7 +45,7 @@ mod tests {
 
     /// Without a second prefetch, a list reads evicted blocks one page at a time.
     #[test]
-    fn block_is_prefetched_again_after_it_may_have_been_evicted() {
+    fn prefetch_is_repeated_after_five_seconds() {
         let recent = RecentPrefetches::new(2);
         let due = [(0, 0), (0, 4), (1, 4), (0, 5), (1, 5), (2, 5)]
             .map(|(block, second)| recent.record_if_due_at(block, second));
