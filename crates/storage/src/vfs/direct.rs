@@ -1,39 +1,58 @@
 //! Direct I/O for large writes.
 //!
 //! The WAL is read only at the next start, and a received snapshot only on demand, so caching them wastes
-//! memory. Writing 1 MiB directly also takes a fifth of the CPU. Direct writes must be block-aligned, so the
-//! unaligned ends go through the page cache. One sync makes both durable.
+//! memory. Writing 1 MiB directly also takes a fifth of the CPU. Direct writes must be block-aligned, so
+//! unaligned ends go through the page cache, and one sync makes both durable. That is up to two more disk writes,
+//! which a log avoids by writing whole blocks.
 //!
-//! Invariant: nobody else writes the blocks of the aligned middle while it is written.
+//! Invariant: nobody else writes the blocks of a direct write while it runs.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use rustix::fs::OFlags;
 
-/// Minimum size of a direct I/O write. Shorter writes are not worth the extra system calls.
-pub(super) const DIRECT_BYTES_MIN: usize = 80 << 10;
-
-/// Alignment of a direct write's offset, length and buffer.
-const BLOCK_BYTES: usize = 4096;
+use super::{BLOCK_BYTES, DIRECT_BYTES_MIN};
 
 /// Bytes copied into aligned memory and written at once.
-const CHUNK_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 2 << 20;
 
 /// Writes with `O_DIRECT`, unless the file system rejects it.
 #[derive(Debug, Default)]
 pub(super) struct DirectWriter {
     unsupported: bool,
-    /// The buffer for direct I/O: one chunk plus alignment padding. Allocated on first use.
+    /// The buffer for direct I/O: up to one chunk, plus space to align it. It grows as needed.
     buffer: Vec<u8>,
 }
 
 impl DirectWriter {
     /// Writes all bytes without syncing. Returns `false` if the caller must use a buffered write instead.
     pub(super) fn try_write(&mut self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<bool> {
-        if self.unsupported || bytes.len() < DIRECT_BYTES_MIN {
+        if bytes.len() < DIRECT_BYTES_MIN {
+            return Ok(false);
+        }
+        let middle = block_aligned_range(offset, bytes.len());
+        let start = offset + middle.start as u64;
+        if !self.try_write_blocks(file, start, &[], &bytes[middle.clone()])? {
+            return Ok(false);
+        }
+        file.write_all_at(&bytes[..middle.start], offset)?;
+        file.write_all_at(&bytes[middle.end..], offset + middle.end as u64)?;
+        Ok(true)
+    }
+
+    /// Writes `front`, `back` and zeros up to the next block boundary at the aligned `offset`, without syncing.
+    /// Returns `false` if the caller must use a buffered write instead.
+    pub(super) fn try_write_blocks(
+        &mut self,
+        file: &File,
+        offset: u64,
+        front: &[u8],
+        back: &[u8],
+    ) -> io::Result<bool> {
+        if self.unsupported {
             return Ok(false);
         }
         let flags = rustix::fs::fcntl_getfl(file)?;
@@ -41,23 +60,19 @@ impl DirectWriter {
             self.unsupported = true;
             return Ok(false);
         }
-        let middle = block_aligned_range(offset, bytes.len());
-        let written = self.write_aligned_chunks(file, offset, &bytes[middle.clone()], middle.start);
+        let written =
+            self.write_aligned_chunks(file, offset, front.chain(back), front.len() + back.len());
         rustix::fs::fcntl_setfl(file, flags)?;
         match written {
-            Ok(()) => {}
             // Some file systems accept `O_DIRECT` but reject the write. The buffered fallback overwrites any
             // partial data.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 self.unsupported = true;
                 self.buffer = Vec::new();
-                return Ok(false);
+                Ok(false)
             }
-            Err(error) => return Err(error),
+            written => written.map(|()| true),
         }
-        file.write_all_at(&bytes[..middle.start], offset)?;
-        file.write_all_at(&bytes[middle.end..], offset + middle.end as u64)?;
-        Ok(true)
     }
 
     #[cfg(test)]
@@ -74,20 +89,23 @@ impl DirectWriter {
         &mut self,
         file: &File,
         offset: u64,
-        middle: &[u8],
-        middle_start: usize,
+        mut source: impl Read,
+        length: usize,
     ) -> io::Result<()> {
-        self.buffer.resize(CHUNK_BYTES + BLOCK_BYTES, 0);
+        let chunk_bytes = CHUNK_BYTES.min(length.next_multiple_of(BLOCK_BYTES));
+        if self.buffer.len() < chunk_bytes + BLOCK_BYTES {
+            self.buffer = vec![0; chunk_bytes.next_power_of_two() + BLOCK_BYTES];
+        }
         let from = self.buffer.as_ptr().align_offset(BLOCK_BYTES);
-        let Some(buffer) = self.buffer.get_mut(from..from.saturating_add(CHUNK_BYTES)) else {
+        let Some(buffer) = self.buffer.get_mut(from..from.saturating_add(chunk_bytes)) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
-        let mut at = offset + middle_start as u64;
-        for chunk in middle.chunks(CHUNK_BYTES) {
-            let buffer = &mut buffer[..chunk.len()];
-            buffer.copy_from_slice(chunk);
-            file.write_all_at(buffer, at)?;
-            at += chunk.len() as u64;
+        for start in (0..length).step_by(CHUNK_BYTES) {
+            let filled = CHUNK_BYTES.min(length - start);
+            let blocks = &mut buffer[..filled.next_multiple_of(BLOCK_BYTES)];
+            source.read_exact(&mut blocks[..filled])?;
+            blocks[filled..].fill(0);
+            file.write_all_at(blocks, offset + start as u64)?;
         }
         Ok(())
     }

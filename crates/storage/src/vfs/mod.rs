@@ -15,6 +15,8 @@
 pub(crate) mod crash_disk;
 #[cfg(target_os = "linux")]
 mod direct;
+#[cfg(target_os = "linux")]
+mod last_block;
 mod map;
 mod os;
 mod output;
@@ -35,6 +37,21 @@ pub const DIRECTORY_MODE: u32 = 0o700;
 pub const FILE_MODE: u32 = 0o600;
 /// The unit of atomic writes: after a crash a sector holds either its old or its new bytes.
 pub const SECTOR_BYTES: usize = 512;
+
+/// Alignment of a direct write's offset, length and buffer.
+const BLOCK_BYTES: usize = 4096;
+/// Minimum size of a direct I/O write. Shorter writes are not worth the extra system calls.
+const DIRECT_BYTES_MIN: usize = 80 << 10;
+
+/// The offset up to which [`VfsFile::append_through`] may write when it appends `length` bytes at `offset`.
+#[must_use]
+pub fn padded_append_end(offset: u64, length: usize) -> u64 {
+    let end = offset + length as u64;
+    match length {
+        ..DIRECT_BYTES_MIN => end,
+        _ => end.next_multiple_of(BLOCK_BYTES as u64),
+    }
+}
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,6 +161,11 @@ pub trait VfsFile: Send + 'static {
     }
     /// Writes all bytes; they and the length that makes them readable are durable on return.
     fn write_through(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Like [`VfsFile::write_through`], for a log that has only zeros after `offset`. It may rewrite the end of
+    /// the previous append, which must not have changed, and add zeros up to [`padded_append_end`].
+    fn append_through(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write_through(offset, bytes)
+    }
     /// Preallocates the first `length` bytes without changing the file's length. Succeeds if preallocation is
     /// unsupported, and fails with `StorageFull` on a full disk.
     fn reserve(&mut self, length: u64) -> io::Result<()>;

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 
 #[cfg(target_os = "linux")]
-use super::direct::DirectWriter;
+use super::{DIRECT_BYTES_MIN, direct::DirectWriter, last_block::LastBlock};
 use super::{DiskSpace, InodeCounts, MappedFile, OpenMode, Vfs, VfsFile, map};
 
 /// How writes are made durable.
@@ -56,6 +56,8 @@ impl Vfs for OsVfs {
             sync: self.sync,
             #[cfg(target_os = "linux")]
             direct: DirectWriter::default(),
+            #[cfg(target_os = "linux")]
+            last_block: LastBlock::default(),
         })
     }
 
@@ -134,6 +136,8 @@ pub struct OsFile {
     sync: SyncMode,
     #[cfg(target_os = "linux")]
     direct: DirectWriter,
+    #[cfg(target_os = "linux")]
+    last_block: LastBlock,
 }
 
 impl VfsFile for OsFile {
@@ -183,6 +187,34 @@ impl VfsFile for OsFile {
         }
         self.write_at(offset, bytes)?;
         self.sync()
+    }
+
+    #[cfg(target_os = "linux")]
+    fn append_through(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let before = self.last_block.bytes_before(offset);
+        let start = offset - before.map_or(0, <[u8]>::len) as u64;
+        let is_large = bytes.len() >= DIRECT_BYTES_MIN && self.sync != SyncMode::Never;
+        self.last_block.is_uncached = match before {
+            Some(before)
+                if is_large
+                    && self
+                        .direct
+                        .try_write_blocks(&self.file, start, before, bytes)? =>
+            {
+                self.sync()?;
+                true
+            }
+            Some(before) if self.last_block.is_uncached => {
+                self.write_through(start, &[before, bytes].concat())?;
+                false
+            }
+            _ => {
+                self.write_through(offset, bytes)?;
+                false
+            }
+        };
+        self.last_block.record_append(offset, bytes);
+        Ok(())
     }
 
     #[cfg(target_os = "linux")]
@@ -308,7 +340,7 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
-    use crate::vfs::{DIRECTORY_MODE, FILE_MODE};
+    use crate::vfs::{DIRECTORY_MODE, FILE_MODE, padded_append_end};
 
     /// A temporary directory that is removed on drop.
     struct TestDir(PathBuf);
@@ -384,6 +416,35 @@ mod tests {
                 assert_eq!(read.read_at(0, &mut found).unwrap(), expected.len());
                 assert!(found[..expected.len()] == expected, "{sync:?} {length}");
             }
+        }
+    }
+
+    #[test]
+    fn appends_of_any_size_keep_earlier_bytes_and_add_only_zeros() {
+        let lengths = [
+            8, 100_000, 200_008, 16, 24, 90_000, 81_912, 5000, 3_000_008, 4096, 131_072, 8, 300_000,
+        ];
+        for first_offset in [0, 56, 4096] {
+            let dir = TestDir::new();
+            let disk = OsVfs::default();
+            let mut file = disk.open(&dir.file_path(), CREATE).unwrap();
+            let mut expected = vec![9; first_offset];
+            file.write_through(0, &expected).unwrap();
+            let mut length_max = 0;
+            for (number, length) in lengths.into_iter().enumerate() {
+                let bytes: Vec<u8> = (0..length).map(|at| (at % 251 + number) as u8).collect();
+                let offset = expected.len() as u64;
+                file.append_through(offset, &bytes).unwrap();
+                expected.extend_from_slice(&bytes);
+                length_max = padded_append_end(offset, length).max(length_max);
+                assert!(file.length().unwrap() <= length_max, "append {number}");
+            }
+            let found = std::fs::read(dir.file_path()).unwrap();
+            let (records, padding) = found.split_at(expected.len());
+            assert!(records == expected, "from {first_offset}");
+            assert!(padding.iter().all(|byte| *byte == 0));
+            #[cfg(target_os = "linux")]
+            assert_eq!(padding.is_empty(), file.direct.is_unsupported());
         }
     }
 

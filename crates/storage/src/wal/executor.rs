@@ -97,7 +97,7 @@ impl<V: Vfs> WalExecutor<V> {
     ) -> Result<(), WalError> {
         let (name, file) = &mut self.current;
         assert_eq!(*name, segment, "writes must go to the current WAL file");
-        file.write_through(offset, bytes).map_err(|source| {
+        file.append_through(offset, bytes).map_err(|source| {
             WalError::from_io(
                 &self.directory.join(name.to_string()),
                 "writing WAL records",

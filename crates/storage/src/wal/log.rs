@@ -23,7 +23,8 @@
 //!
 //! - Each lane has at most one job in flight.
 //! - Tickets ascend, and `Persisted(n)` follows the writes of all appends up to `n` that needed a sync.
-//! - No group overlaps a zero-fill in flight, and no zero-fill starts before the end of the sealed data.
+//! - No group overlaps a zero-fill in flight, and no zero-fill starts before the end of the sealed data. Both
+//!   include the zeros that a large write may be padded with.
 //! - Files are removed one at a time, oldest first. The current file is never removed.
 
 use std::collections::VecDeque;
@@ -36,6 +37,7 @@ use super::file_name::{WalFileName, WalTempName};
 use super::frame::{WalEncoder, WalMetadata};
 use super::job::{JobId, WalDiskOp, WalJob, WalJobLane};
 use super::{FULL_ALLOCATION_DIVISOR, WalOptions};
+use crate::vfs::padded_append_end;
 
 /// Maximum size of one zero-fill job, which bounds the wait of a write that catches up with it.
 const ZERO_STEP_BYTES: u64 = 1 << 20;
@@ -485,7 +487,7 @@ impl WriteAheadLog {
             + bytes.len())
             / GROUP_AVERAGE_WINDOW;
         self.offset += bytes.len() as u64;
-        self.filled = self.filled.max(self.offset);
+        self.filled = self.filled.max(padded_append_end(offset, bytes.len()));
         self.group_must_sync = false;
         let ticket = self.group_ticket.take();
         self.sealed = Some((
@@ -573,7 +575,9 @@ impl WriteAheadLog {
             return false;
         };
         match work {
-            WalDiskOp::Write { offset, bytes, .. } => offset + bytes.len() as u64 > *zeros_from,
+            WalDiskOp::Write { offset, bytes, .. } => {
+                padded_append_end(*offset, bytes.len()) > *zeros_from
+            }
             WalDiskOp::Rotate { .. } => true,
             WalDiskOp::ZeroFill { .. }
             | WalDiskOp::PrepareNextFile { .. }

@@ -255,6 +255,54 @@ fn zero_fill_is_skipped_for_large_writes() {
     assert!(large <= 4 * (512 << 10), "{large}");
 }
 
+/// A direct write and a buffered one to the same block could undo each other.
+#[test]
+fn zero_fill_never_runs_in_the_block_that_a_large_write_pads() {
+    let options = WalOptions {
+        zero_fill_bytes: 100_000,
+        ..WalOptions::default()
+    };
+    for bytes in (98_000..102_000).step_by(104) {
+        let disk = CrashDisk::new();
+        let mut log = create(&disk, Path::new("/wal"), METADATA, options)
+            .unwrap()
+            .log;
+        let mut running = std::collections::VecDeque::new();
+        for index in 1..=3 {
+            log.append(WalAppend {
+                ticket: AppendTicket(index),
+                entries: vec![test_entry(1, index, bytes)],
+                ..WalAppend::default()
+            });
+            // The oldest job finishes, so writes and zero-fills start while one of the other kind is running.
+            for _ in 0..2 {
+                while let Some(output) = log.take_output() {
+                    if let WalOutput::Job(job) = output {
+                        running.push_back(job);
+                    }
+                }
+                assert_write_and_zero_fill_share_no_block(running.iter());
+                running.pop_front().inspect(|job| log.on_job_done(job.id));
+            }
+        }
+    }
+}
+
+fn assert_write_and_zero_fill_share_no_block<'a>(running: impl Iterator<Item = &'a WalJob>) {
+    let (mut write_end, mut zeros_from) = (0, u64::MAX);
+    for job in running {
+        match &job.work {
+            WalDiskOp::Write { offset, bytes, .. } => write_end = offset + bytes.len() as u64,
+            WalDiskOp::ZeroFill { offset, .. } => zeros_from = *offset,
+            _ => {}
+        }
+    }
+    assert!(
+        write_end.next_multiple_of(4096) <= zeros_from,
+        "{write_end} {zeros_from}"
+    );
+}
+
 #[test]
 fn commit_index_update_is_acknowledged_without_a_write() {
     let disk = CrashDisk::new();
