@@ -20,6 +20,7 @@ use std::borrow::Cow;
 use std::hint::{black_box, select_unpredictable};
 
 use bytes::Bytes;
+use kvorum_storage::segment::common_prefix_len;
 
 use super::keys::{GROWTH_STEP, KeyList, insert_at};
 
@@ -313,14 +314,6 @@ fn are_equal(a: &[u8], b: &[u8]) -> bool {
         }
         _ => a == b,
     }
-}
-
-fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
-    const STEP: usize = 16;
-    let steps = a.chunks_exact(STEP).zip(b.chunks_exact(STEP));
-    let matched = STEP * steps.take_while(|(a, b)| a == b).count();
-    let tails = a[matched..].iter().zip(&b[matched..]);
-    matched + tails.take_while(|(a, b)| a == b).count()
 }
 
 fn to_u32_offset(at: usize) -> u32 {

@@ -66,7 +66,10 @@ impl KeyTableWriter {
     }
 }
 
-pub(super) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
+/// Number of leading bytes that two keys share.
+#[inline]
+#[must_use]
+pub fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
     let matched = 8 * words.take_while(|(a, b)| a == b).count();
     let tails = a[matched..].iter().zip(&b[matched..]);

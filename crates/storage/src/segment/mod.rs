@@ -59,7 +59,7 @@ use bytes::Bytes;
 
 pub use build::SegmentBuilder;
 pub use error::{SegmentDamage, SegmentDamageKind};
-pub use keys::{KeyTableCursor, KeyTableRow};
+pub use keys::{KeyTableCursor, KeyTableRow, common_prefix_len};
 pub use merge::{SegmentChunk, SegmentMerger};
 pub use merged_keys::MergedKeyTables;
 pub use read::Segment;
