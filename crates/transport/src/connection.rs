@@ -23,7 +23,7 @@ use tokio::time::Sleep;
 
 use super::batched_tcp::is_batching_worthwhile;
 use super::completion::{Completion, CompletionQueue, PageEvent, ReplyFn};
-use super::frames::{ErrorCode, PREFACE};
+use super::frames::{ErrorCode, PREFACE, complete_frame};
 use super::framing::MessageDecoder;
 use super::head::{self, HeaderRejection, ParsedHeaders};
 use super::http2::{Http2Event, Http2Session};
@@ -183,21 +183,18 @@ impl Http2ServerConnection {
         self.http2.check_invariants();
     }
 
-    fn process_received_bytes(&mut self, turn: &mut Turn, bytes: &[u8]) {
+    fn process_received_bytes(&mut self, turn: &mut Turn, mut bytes: &[u8]) {
         self.now = Instant::now();
         self.received_data |= !bytes.is_empty();
-        if self.partial_frame.is_empty() {
-            let rest = self.receive_frames(turn, bytes);
-            self.partial_frame.extend_from_slice(rest);
-            return;
+        if !self.partial_frame.is_empty() {
+            let mut frame = std::mem::take(&mut self.partial_frame);
+            complete_frame(&mut frame, &mut bytes);
+            if !self.receive_frames(turn, &frame).is_empty() {
+                self.partial_frame = frame;
+                return;
+            }
         }
-        let mut buffered = std::mem::take(&mut self.partial_frame);
-        buffered.extend_from_slice(bytes);
-        let rest = self.receive_frames(turn, &buffered).len();
-        if rest > 0 {
-            buffered.drain(..buffered.len() - rest);
-            self.partial_frame = buffered;
-        }
+        self.partial_frame = self.receive_frames(turn, bytes).to_vec();
     }
 
     /// Processes all complete HTTP/2 frames and returns the remaining bytes.
@@ -719,14 +716,14 @@ impl Http2ServerConnection {
                     }
                 });
             }
-            let unwritten = self.http2.outbox.unwritten();
-            if unwritten.is_empty() {
+            let outbox = &self.http2.outbox;
+            if outbox.unwritten_bytes() == 0 {
                 return match self.socket.poll_flush(cx) {
                     Poll::Ready(Err(_)) => Poll::Ready(()),
                     Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
                 };
             }
-            match self.socket.poll_write(cx, unwritten) {
+            match outbox.with_unwritten(|slices| self.socket.poll_write_vectored(cx, slices)) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Ok(bytes)) if bytes > 0 => self.http2.outbox.mark_written(bytes),
                 Poll::Ready(_) => return Poll::Ready(()),
@@ -811,9 +808,8 @@ impl Future for Http2ServerConnection {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
         this.completions.drain_and_clear_waker(&mut this.batch);
-        let has_stream_output = matches!(this.batch.front(), Some(Completion::Poll { .. }));
         this.socket
-            .set_write_batching(has_stream_output && is_batching_worthwhile());
+            .set_write_batching(!this.batch.is_empty() && is_batching_worthwhile());
         loop {
             let turn = self.poll_turn(cx);
             let could_read = self.http2.outbox.has_capacity();

@@ -86,6 +86,19 @@ impl FrameHeader {
     }
 }
 
+/// Moves bytes from `input` to `frame` until it holds one whole frame or `input` is empty.
+pub(super) fn complete_frame(frame: &mut Vec<u8>, input: &mut &[u8]) {
+    let mut fill_to = |frame: &mut Vec<u8>, length: usize| {
+        let (taken, rest) = input.split_at(length.saturating_sub(frame.len()).min(input.len()));
+        frame.extend_from_slice(taken);
+        *input = rest;
+    };
+    fill_to(frame, HEADER_BYTES);
+    if let Some(header) = frame.first_chunk().copied().map(FrameHeader::parse) {
+        fill_to(frame, HEADER_BYTES + header.length);
+    }
+}
+
 pub(super) fn write_frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     let header = FrameHeader {
         length: payload.len(),

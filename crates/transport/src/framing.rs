@@ -38,6 +38,20 @@ impl MessageDecoder {
     }
 
     pub(super) fn push(&mut self, data: &[u8]) {
+        let needed = self.buffer.len() + data.len();
+        if needed > self.buffer.capacity() {
+            let start = if self.buffer.is_empty() {
+                data
+            } else {
+                &self.buffer
+            };
+            let length = start.first_chunk().and_then(|prefix| {
+                parse_message_length(*prefix, self.message_bytes_max, self.uses_gzip).ok()
+            });
+            let whole = PREFIX_BYTES + length.unwrap_or(0);
+            let wanted = whole.clamp(needed, needed.saturating_mul(GROWTH_FACTOR));
+            self.buffer.reserve(wanted - self.buffer.len());
+        }
         self.buffer.extend_from_slice(data);
     }
 
@@ -53,12 +67,6 @@ impl MessageDecoder {
         let length = parse_message_length(*prefix, self.message_bytes_max, self.uses_gzip)?;
         let is_compressed = prefix[0] != 0;
         if data.len() - PREFIX_BYTES < length {
-            let whole = PREFIX_BYTES + length;
-            if self.buffer.capacity() < whole {
-                let held = self.buffer.len();
-                let wanted = whole.min(held.saturating_mul(GROWTH_FACTOR));
-                self.buffer.reserve(wanted.saturating_sub(held));
-            }
             return Ok(None);
         }
         self.buffer.advance(PREFIX_BYTES);
@@ -156,6 +164,22 @@ mod tests {
         assert_decodes_to(b"\0\0\0\0", &[], Ok(false));
         assert_decodes_to(b"\0\0\0\0\x01", &[], Ok(true));
         assert_decodes_to(b"\0\0\0\0\x05fo", &[], Ok(true));
+    }
+
+    /// Each reallocation copies the whole buffer, used or not.
+    #[test]
+    fn large_message_reallocates_the_buffer_once() {
+        let length = 1_500_000_u32;
+        let data = [&[0][..], &length.to_be_bytes(), &vec![7; length as usize]].concat();
+        let mut decoder = MessageDecoder::new(data.len(), false);
+        let mut capacities = Vec::new();
+        for frame in data.chunks(16_384) {
+            assert_eq!(decoder.next().unwrap(), None);
+            decoder.push(frame);
+            capacities.push(decoder.buffer.capacity());
+        }
+        capacities.dedup();
+        assert_eq!(capacities, [16 * 16_384, data.len()]);
     }
 
     #[test]

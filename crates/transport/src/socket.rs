@@ -68,15 +68,17 @@ impl AcceptedSocket {
         }
     }
 
-    pub(super) fn poll_write(
+    pub(super) fn poll_write_vectored(
         &mut self,
         cx: &mut Context<'_>,
-        bytes: &[u8],
+        slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self {
-            Self::Tcp(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Unix(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Tls(tls) => tls.stream_unless_revoked(cx)?.poll_write(cx, bytes),
+            Self::Tcp(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Self::Unix(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Self::Tls(tls) => tls
+                .stream_unless_revoked(cx)?
+                .poll_write_vectored(cx, slices),
         }
     }
 
@@ -133,7 +135,7 @@ impl AsyncWrite for RewoundSocket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.socket.poll_write(cx, bytes)
+        self.socket.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -142,13 +144,7 @@ impl AsyncWrite for RewoundSocket {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         // TLS passes one slice per record; they are written in one system call.
-        match &mut self.socket {
-            AcceptedSocket::Tcp(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-            AcceptedSocket::Unix(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-            AcceptedSocket::Tls(tls) => tls
-                .stream_unless_revoked(cx)?
-                .poll_write_vectored(cx, slices),
-        }
+        self.socket.poll_write_vectored(cx, slices)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

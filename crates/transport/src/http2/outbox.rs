@@ -1,11 +1,15 @@
 //! The output buffer of a connection.
 //!
 //! The socket usually accepts all output at the end of a turn. So the connections of a thread share one
-//! allocation, and an outbox keeps it only while it has unwritten data.
+//! allocation, and an outbox keeps it only while it has unwritten data. Large payloads are not copied into it.
 
 use std::cell::Cell;
+use std::collections::VecDeque;
+use std::io::IoSlice;
 
-use crate::frames::{self, ErrorCode, FrameHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
+use bytes::{Buf, Bytes};
+
+use crate::frames::{self, ErrorCode, FrameHeader, PAYLOAD_BYTES_MAX};
 
 /// Once a connection's output buffer reaches this size, replies stay buffered in their streams and the socket
 /// is no longer read.
@@ -13,6 +17,12 @@ pub(crate) const OUTBOX_BYTES_MAX: usize = 256 * 1024;
 
 /// Output buffers above this size are freed instead of reused.
 const OUTBOX_BYTES_KEPT: usize = 4 * OUTBOX_BYTES_MAX;
+
+/// A payload of at least this size is written to the socket from where it is.
+const UNCOPIED_BYTES_MIN: usize = 4 << 10;
+
+/// Maximum slices per system call: enough for a full outbox of the smallest uncopied payloads.
+const SLICES_MAX: usize = 2 * OUTBOX_BYTES_MAX / UNCOPIED_BYTES_MIN;
 
 thread_local! {
     /// The most recently flushed output buffer, kept for reuse.
@@ -25,30 +35,80 @@ pub(crate) struct FrameOutbox {
     bytes: Vec<u8>,
     /// Number of leading bytes already written to the socket.
     sent: usize,
-    /// Stream ID and offset of the last frame, if it is a DATA frame that can be extended.
-    open_data: Option<(u32, usize)>,
+    /// The unwritten large payloads, each with the offset in `bytes` at which it belongs.
+    uncopied: VecDeque<(usize, Bytes)>,
+    uncopied_bytes: usize,
+    open_data: Option<OpenDataFrame>,
     /// Set when response headers or data are written.
     wrote_response: bool,
     /// The highest stream ID that the server has reset.
     highest_reset: u32,
 }
 
+/// The last frame of the outbox, if it is a DATA frame that can be extended.
+#[derive(Clone, Copy, Debug)]
+struct OpenDataFrame {
+    stream: u32,
+    header_offset: usize,
+    payload_bytes: usize,
+}
+
 impl FrameOutbox {
-    pub(crate) fn unwritten(&self) -> &[u8] {
-        &self.bytes[self.sent..]
+    pub(crate) fn unwritten_bytes(&self) -> usize {
+        self.bytes.len() - self.sent + self.uncopied_bytes
     }
 
     pub(crate) fn has_capacity(&self) -> bool {
-        self.bytes.len() - self.sent < OUTBOX_BYTES_MAX
+        self.unwritten_bytes() < OUTBOX_BYTES_MAX
     }
 
-    pub(crate) fn mark_written(&mut self, bytes: usize) {
-        self.sent += bytes;
-        self.open_data = None;
-        if self.sent == self.bytes.len() {
-            self.sent = 0;
-            self.recycle_buffer();
+    /// Calls `write` with the first unwritten bytes, which are usually all of them.
+    pub(crate) fn with_unwritten<R>(&self, write: impl FnOnce(&[IoSlice<'_>]) -> R) -> R {
+        if self.uncopied.is_empty() {
+            return write(&[IoSlice::new(&self.bytes[self.sent..])]);
         }
+        let mut start = self.sent;
+        let mut slices = Vec::with_capacity(2 * self.uncopied.len() + 1);
+        for (offset, payload) in &self.uncopied {
+            slices.extend([&self.bytes[start..*offset], payload].map(IoSlice::new));
+            start = *offset;
+        }
+        slices.push(IoSlice::new(&self.bytes[start..]));
+        slices.retain(|slice| !slice.is_empty());
+        slices.truncate(SLICES_MAX);
+        write(&slices)
+    }
+
+    pub(crate) fn mark_written(&mut self, mut bytes: usize) {
+        self.open_data = None;
+        while let Some((offset, payload)) = self.uncopied.front_mut()
+            && bytes > *offset - self.sent
+        {
+            bytes -= *offset - self.sent;
+            self.sent = *offset;
+            let written = bytes.min(payload.len());
+            payload.advance(written);
+            self.uncopied_bytes -= written;
+            bytes -= written;
+            if payload.is_empty() {
+                self.uncopied.pop_front();
+            }
+        }
+        self.sent += bytes;
+        if self.unwritten_bytes() == 0 {
+            self.recycle_buffer();
+        } else if self.sent >= OUTBOX_BYTES_MAX {
+            self.discard_written_bytes();
+        }
+    }
+
+    /// A slow socket may never accept everything, so the buffer cannot wait for that to shrink.
+    fn discard_written_bytes(&mut self) {
+        self.bytes.drain(..self.sent);
+        for (offset, _) in &mut self.uncopied {
+            *offset -= self.sent;
+        }
+        self.sent = 0;
     }
 
     fn take_spare_buffer_if_unallocated(&mut self) {
@@ -58,6 +118,8 @@ impl FrameOutbox {
     }
 
     fn recycle_buffer(&mut self) {
+        self.sent = 0;
+        self.uncopied = VecDeque::new();
         let mut buffer = std::mem::take(&mut self.bytes);
         buffer.clear();
         if buffer.capacity() <= OUTBOX_BYTES_KEPT {
@@ -92,26 +154,28 @@ impl FrameOutbox {
     }
 
     /// Writes `data` in as few DATA frames as possible.
-    pub(super) fn write_data(&mut self, stream: u32, mut data: &[u8]) {
+    pub(super) fn write_data(&mut self, stream: u32, data: &Bytes) {
         self.wrote_response = true;
         self.take_spare_buffer_if_unallocated();
-        // More large chunks usually follow, so reserve once instead of doubling repeatedly.
-        if data.len() >= PAYLOAD_BYTES_MAX && self.bytes.capacity() < OUTBOX_BYTES_MAX {
-            self.bytes.reserve(OUTBOX_BYTES_MAX);
-        }
-        while !data.is_empty() {
-            let frame_start = match self.open_data {
-                Some((open, offset)) if open == stream => offset,
+        let mut rest = &data[..];
+        while !rest.is_empty() {
+            let mut frame = match self.open_data {
+                Some(open) if open.stream == stream => open,
                 _ => self.start_data_frame(stream),
             };
-            let filled = self.bytes.len() - frame_start - HEADER_BYTES;
-            let (chunk, rest) = data.split_at(data.len().min(PAYLOAD_BYTES_MAX - filled));
-            self.bytes.extend_from_slice(chunk);
-            let [_, length @ ..] = ((filled + chunk.len()) as u32).to_be_bytes();
-            self.bytes[frame_start..frame_start + length.len()].copy_from_slice(&length);
-            data = rest;
-            let full = filled + chunk.len() == PAYLOAD_BYTES_MAX;
-            self.open_data = (!full).then_some((stream, frame_start));
+            let chunk;
+            (chunk, rest) = rest.split_at(rest.len().min(PAYLOAD_BYTES_MAX - frame.payload_bytes));
+            if chunk.len() >= UNCOPIED_BYTES_MIN {
+                self.uncopied
+                    .push_back((self.bytes.len(), data.slice_ref(chunk)));
+                self.uncopied_bytes += chunk.len();
+            } else {
+                self.bytes.extend_from_slice(chunk);
+            }
+            frame.payload_bytes += chunk.len();
+            let [_, length @ ..] = (frame.payload_bytes as u32).to_be_bytes();
+            self.bytes[frame.header_offset..][..length.len()].copy_from_slice(&length);
+            self.open_data = (frame.payload_bytes < PAYLOAD_BYTES_MAX).then_some(frame);
         }
     }
 
@@ -121,8 +185,8 @@ impl FrameOutbox {
         self.write(|out| frames::write_frame(out, frames::DATA, frames::END_STREAM, stream, &[]));
     }
 
-    fn start_data_frame(&mut self, stream: u32) -> usize {
-        let frame_start = self.bytes.len();
+    fn start_data_frame(&mut self, stream: u32) -> OpenDataFrame {
+        let header_offset = self.bytes.len();
         let header = FrameHeader {
             length: 0,
             kind: frames::DATA,
@@ -130,7 +194,11 @@ impl FrameOutbox {
             stream,
         };
         self.bytes.extend_from_slice(&header.to_bytes());
-        frame_start
+        OpenDataFrame {
+            stream,
+            header_offset,
+            payload_bytes: 0,
+        }
     }
 
     pub(super) fn write_window_update(&mut self, stream: u32, bytes: u32) {
@@ -152,5 +220,72 @@ impl FrameOutbox {
     pub(super) fn write_ping(&mut self, is_ack: bool, payload: [u8; 8]) {
         let flags = if is_ack { frames::ACK } else { 0 };
         self.write(|out| frames::write_frame(out, frames::PING, flags, 0, &payload));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Removes up to `bytes_max` bytes, as a socket would.
+    fn write_to_socket(outbox: &mut FrameOutbox, bytes_max: usize, wire: &mut Vec<u8>) {
+        let before = wire.len();
+        outbox.with_unwritten(|slices| {
+            for slice in slices {
+                let free = bytes_max - (wire.len() - before);
+                wire.extend_from_slice(&slice[..slice.len().min(free)]);
+            }
+        });
+        outbox.mark_written(wire.len() - before);
+    }
+
+    fn payload_of_data_frames(mut wire: &[u8]) -> Vec<u8> {
+        let mut payload = Vec::new();
+        while let Some((header, rest)) = wire.split_first_chunk() {
+            let header = FrameHeader::parse(*header);
+            assert_eq!((header.kind, header.stream), (frames::DATA, 1));
+            assert!(header.length <= PAYLOAD_BYTES_MAX);
+            payload.extend_from_slice(&rest[..header.length]);
+            wire = &rest[header.length..];
+        }
+        payload
+    }
+
+    #[test]
+    fn copied_and_uncopied_payloads_stay_in_order_across_partial_writes() {
+        let sizes = [1, 4095, 4096, 3000, 4000, 16_384, 7, 40_000, 4097, 3500];
+        let data: Bytes = (0..6_000_000_u32).map(|n| (n % 251) as u8).collect();
+        for write_bytes in [9, 4105, 16_393, 100_000, usize::MAX] {
+            let (mut outbox, mut wire, mut rest) = (FrameOutbox::default(), vec![], data.clone());
+            let mut sizes = sizes.iter().cycle();
+            while !rest.is_empty() || outbox.unwritten_bytes() > 0 {
+                while outbox.has_capacity() && !rest.is_empty() {
+                    let size = rest.len().min(*sizes.next().unwrap());
+                    outbox.write_data(1, &rest.split_to(size));
+                }
+                write_to_socket(&mut outbox, write_bytes, &mut wire);
+            }
+            assert!(payload_of_data_frames(&wire) == data, "{write_bytes}");
+        }
+    }
+
+    #[test]
+    fn large_payload_is_written_without_a_copy() {
+        let (mut outbox, data) = (FrameOutbox::default(), Bytes::from(vec![1; 10_000]));
+        outbox.write_data(1, &data);
+        outbox.with_unwritten(|slices| assert_eq!(slices[1].as_ptr(), data.as_ptr()));
+    }
+
+    /// Guards against keeping everything that was ever sent to a slow client.
+    #[test]
+    fn buffer_stays_bounded_if_the_socket_never_accepts_everything() {
+        let (mut outbox, event) = (FrameOutbox::default(), Bytes::from(vec![1; 1000]));
+        for _ in 0..100 {
+            while outbox.has_capacity() {
+                outbox.write_data(1, &event);
+            }
+            outbox.mark_written(100_000);
+            assert!(outbox.bytes.capacity() <= OUTBOX_BYTES_KEPT);
+        }
     }
 }

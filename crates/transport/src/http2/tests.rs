@@ -114,7 +114,10 @@ impl Http2Fixture {
     fn take_output(&mut self) -> Vec<u8> {
         self.http2.fill_outbox();
         self.http2.check_invariants();
-        let bytes = self.http2.outbox.unwritten().to_vec();
+        let mut bytes = Vec::new();
+        self.http2.outbox.with_unwritten(|slices| {
+            slices.iter().for_each(|slice| bytes.extend(&**slice));
+        });
         self.http2.outbox.mark_written(bytes.len());
         bytes
     }
@@ -411,7 +414,7 @@ fn output_buffer_is_bounded_when_client_stops_reading() {
             .send_unary_reply(stream, reply_of_size(100_000));
     }
     fixture.http2.fill_outbox();
-    assert!(fixture.http2.outbox.unwritten().len() < OUTBOX_BYTES_MAX + 150_000);
+    assert!(fixture.http2.outbox.unwritten_bytes() < OUTBOX_BYTES_MAX + 150_000);
     assert!(!fixture.http2.outbox.has_capacity());
     let mut sent = 0;
     while fixture.http2.has_streams() {
