@@ -57,63 +57,64 @@ pub(super) fn serve_pending(member: &MemberHandle, turn: &mut Turn) {
     let Some(since) = since.take() else { return };
     member.with_read_view(|view| {
         let started = Instant::now();
+        let mut answered = reject_denied(member, view, gets);
         let mut keys = [&[][..]; PREFETCH_KEYS_MAX];
         for (key, get) in keys.iter_mut().zip(&*gets) {
             *key = &get.request.key;
         }
         let changes = view.keys.look_up_many(&keys[..gets.len()]);
-        let (mut answered, mut succeeded, mut failed) = (0, 0, 0);
+        let (mut executed, mut succeeded) = (0, 0);
         for (get, change) in gets.drain(..).zip(changes) {
             if change.is_some_and(|change| change.stored_bytes() > RECORD_BYTES_MAX) {
-                let (read, member) = (
-                    kv::range_reader(get.call, get.request, since),
-                    member.clone(),
-                );
-                get.reply
-                    .compute_and_send_in_caller_task(move || read(&member, Instant::now()));
+                read_when_buffer_has_space(member, get, since);
                 continue;
             }
-            answered += 1;
-            match respond(member, view, get, change) {
-                Some(true) => succeeded += 1,
-                Some(false) => failed += 1,
-                None => {}
-            }
+            let result = read(view, change);
+            executed += 1;
+            succeeded += u32::from(result.is_ok());
+            get.reply
+                .send_inline(kv::encode_range_result(member, &view.keys, result));
         }
+        answered += executed;
+        // The reads overlap, so each is charged an equal share of their time.
         let now = Instant::now();
-        for number in 0..succeeded + failed {
-            member.record_range_execution((now - started) / answered, number < succeeded);
+        for number in 0..executed {
+            member.record_range_execution((now - started) / executed, number < succeeded);
         }
         (0..answered).for_each(|_| member.record_range_latency(now - since));
     });
 }
 
-/// Sends the response. Returns whether the read succeeded, or `None` if it was denied.
-fn respond(
-    member: &MemberHandle,
-    view: &ReadView,
-    mut get: PendingGet,
-    change: Option<ChangeMeta>,
-) -> Option<bool> {
-    if let Err(denied) =
-        kv::exclude_reserved_keys_and_authorize_range(member, &get.call, view, &mut get.request)
-    {
-        get.reply.send(Err(denied));
-        return None;
+/// Answers and removes the reads that their caller may not make. Returns how many there were.
+fn reject_denied(member: &MemberHandle, view: &ReadView, gets: &mut Vec<PendingGet>) -> u32 {
+    let (mut index, mut rejected) = (0, 0);
+    while let Some(PendingGet { call, request, .. }) = gets.get_mut(index) {
+        match kv::exclude_reserved_keys_and_authorize_range(member, call, view, request) {
+            Ok(()) => index += 1,
+            Err(denied) => {
+                gets.remove(index).reply.send(Err(denied));
+                rejected += 1;
+            }
+        }
     }
+    rejected
+}
+
+fn read_when_buffer_has_space(member: &MemberHandle, get: PendingGet, since: Instant) {
+    let read = kv::range_reader(get.call, get.request, since);
+    let member = member.clone();
+    get.reply
+        .compute_and_send_in_caller_task(move || read(&member, Instant::now()));
+}
+
+fn read(view: &ReadView, change: Option<ChangeMeta>) -> Result<RangeReply, RangeError> {
     let record = change
         .map(|change| view.keys.read_record(&change))
-        .transpose();
-    let result = match record {
-        Ok(record) => Ok(RangeReply {
-            count: record.is_some().into(),
-            records: record.into_iter().collect(),
-            more: false,
-        }),
-        Err(damage) => Err(RangeError::Read(damage.into())),
-    };
-    let succeeded = result.is_ok();
-    get.reply
-        .send_inline(kv::encode_range_result(member, &view.keys, result));
-    Some(succeeded)
+        .transpose()
+        .map_err(|damage| RangeError::Read(damage.into()))?;
+    Ok(RangeReply {
+        count: record.is_some().into(),
+        records: record.into_iter().collect(),
+        more: false,
+    })
 }

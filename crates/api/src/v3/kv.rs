@@ -105,6 +105,9 @@ pub(super) fn exclude_reserved_keys_and_authorize_range(
 /// Larger range responses are encoded while being sent, so a stalled client does not pin a full copy.
 const EAGER_ENCODE_BYTES_MAX: usize = 1 << 20;
 
+/// A response whose pairs average more than this is sent straight from its records, which saves a copy.
+const COPIED_PAIR_BYTES_MAX: usize = 16 << 10;
+
 pub(super) fn encode_range_result(
     member: &MemberHandle,
     view: &View,
@@ -117,7 +120,8 @@ pub(super) fn encode_range_result(
     let header = EncodedHeader::new(&member.response_header(view.current_revision()));
     let header = Some(&*header);
     let length = found.encoded_len(header);
-    if length > EAGER_ENCODE_BYTES_MAX {
+    let has_large_pairs = length > COPIED_PAIR_BYTES_MAX * found.records.len().max(1);
+    if length > EAGER_ENCODE_BYTES_MAX || has_large_pairs {
         return Ok(ReplyBody::from_lazy_chunks(
             length,
             found.into_chunks(header),

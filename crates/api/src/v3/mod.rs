@@ -119,16 +119,13 @@ impl Service for GrpcDispatcher {
         if access::is_token_newer_than_applied(&api.member, &call) {
             return access::resume_after_catching_up(api, reply, |api, turn, reply| {
                 api.dispatch_unary(turn, call, message, reply);
-                // The transport does not end this turn.
-                gets::serve_pending(&api.member, turn);
             });
         }
         api.dispatch_unary(turn, call, message, reply);
     }
 
     fn end_turn(&self, turn: &mut Turn) {
-        gets::serve_pending(&self.0.member, turn);
-        self.0.member.submit_turn_commands(turn);
+        self.0.end_turn(turn);
     }
 
     fn start_stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
@@ -148,6 +145,12 @@ impl Service for GrpcDispatcher {
 }
 
 impl GrpcApi {
+    /// Does the work that the calls of a turn have left in it.
+    fn end_turn(&self, turn: &mut Turn) {
+        gets::serve_pending(&self.member, turn);
+        self.member.submit_turn_commands(turn);
+    }
+
     fn dispatch_unary(
         self: &Arc<Self>,
         turn: &mut Turn,

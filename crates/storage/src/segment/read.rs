@@ -215,6 +215,10 @@ impl Segment {
         const LINES_MAX: usize = 6;
         let row = self.lower_bound(revision).min(self.rows - 1);
         let frame = self.raw_frame(row).unwrap_or_default();
+        // Touching an uncached large record would read one page, before `find` requests them all at once.
+        if frame.len() > PREFETCH_BYTES_MIN {
+            return;
+        }
         for byte in frame.iter().step_by(CACHE_LINE_BYTES).take(LINES_MAX) {
             black_box(*byte);
         }
