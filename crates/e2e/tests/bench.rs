@@ -292,8 +292,7 @@ fn smoke_test_scenarios(a: ServerUnderTest, b: Option<ServerUnderTest>, scenario
 
 #[test]
 fn bench_compare_command_runs_basic_scenarios() {
-    let scenarios =
-        "put,put-steady,page,watch-streams,put-watched,watchers-memory,mass-expiry,idle";
+    let scenarios = "put,put-steady,page,watch-streams,watch-streams-floor,put-watched,watchers-memory,mass-expiry,idle";
     smoke_test_scenarios(
         ServerUnderTest::Kvorum,
         Some(ServerUnderTest::Official351),

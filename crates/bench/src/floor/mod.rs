@@ -89,7 +89,12 @@ pub(crate) fn measure_floors(args: &FloorArguments) -> Result<String> {
     Ok(page::format_floor_table(&rows))
 }
 
-fn measure_round(floor: Floor, directory: &Path, times: RunDurations) -> Result<RunResult> {
+/// Starts the bare servers of `floor`, with their logs in `directory`, and measures them once.
+pub(crate) fn measure_round(
+    floor: Floor,
+    directory: &Path,
+    times: RunDurations,
+) -> Result<RunResult> {
     let load = floor.load();
     let followers = (0..load.followers).map(|_| BareProcess::spawn(floor, directory, &[]));
     let followers = followers.collect::<Result<Vec<_>>>()?;

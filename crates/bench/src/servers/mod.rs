@@ -168,6 +168,11 @@ impl LocalCluster {
         self.members[index].data_directory()
     }
 
+    /// The directory that holds the data directories of all members.
+    pub(crate) fn directory(&self) -> &Path {
+        &self.folder
+    }
+
     /// Sends SIGKILL and waits for the exit.
     pub(crate) fn kill(&mut self, index: usize) -> Result<()> {
         self.members[index].kill()

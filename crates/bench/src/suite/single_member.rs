@@ -2,15 +2,18 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use super::{
     ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize, lease,
     scale_load_to_suite_size, with_authenticated_user,
 };
+use crate::arguments::Floor;
 use crate::fan_out::BackgroundWatchers;
+use crate::floor;
 use crate::keys::KeySpace;
 use crate::load::{LoadConfig, LoadKind};
+use crate::measure::RunResult;
 use crate::results::RoundOutcome;
 use crate::usage::{MemoryUsage, ThreadCpuTimes};
 
@@ -174,11 +177,47 @@ fn watch_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
             "event to one of 1,000 watchers, each on its own connection",
             watch(size.pick(20, 1000, 1000)),
         ),
+        compared_with_floor(
+            "watch-streams-floor",
+            "event to one of 1,000 connections, then the bare server",
+            watch(size.pick(20, 1000, 1000)),
+            Floor::FanOut,
+        ),
         put_watched,
         memory
             .with_figure("resident", "resident memory", "MB")
             .with_figure("per_watcher", "memory per watcher", "B"),
     ]
+}
+
+/// Measures the floor right after the load, so that the machine's drift affects both alike.
+fn compared_with_floor(
+    name: &str,
+    description: &str,
+    load: LoadConfig,
+    floor: Floor,
+) -> ScenarioSpec {
+    let cpu_us = |run: RunResult| {
+        run.server
+            .map(|usage| usage.cpu_us)
+            .context("the server's CPU time was not measured")
+    };
+    let spec = ScenarioSpec::new(name, description, move |context| {
+        let target = context.servers.target_all_members();
+        let server = cpu_us(context.measure_load(&load, &target)?)?;
+        let bare = cpu_us(floor::measure_round(
+            floor,
+            context.servers.directory(),
+            context.times,
+        )?)?;
+        Ok(RoundOutcome::default()
+            .with_figure("server", server)
+            .with_figure("floor", bare)
+            .with_figure("ratio", server / bare))
+    });
+    spec.with_figure("server", "server CPU per event", "µs")
+        .with_figure("floor", "bare server's CPU per event", "µs")
+        .with_figure("ratio", "server CPU relative to the floor", "×")
 }
 
 fn measure_watcher_memory(
