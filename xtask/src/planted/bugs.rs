@@ -189,8 +189,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "storage/src/wal/executor.rs",
         drill: None,
         change: (
-            "file.write_through(offset, bytes)",
-            "(if BUG { file.write_at(offset, bytes) } else { file.write_through(offset, bytes) })",
+            "file.append_through(offset, bytes)",
+            "(if BUG { file.write_at(offset, bytes) } else { file.append_through(offset, bytes) })",
         ),
     },
     Bug {
