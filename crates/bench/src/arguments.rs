@@ -12,6 +12,7 @@ use kvorum_proto::list;
 use crate::api;
 use crate::compare::ComparisonPlan;
 use crate::endpoint::ServerEndpoint;
+use crate::floor::Floor;
 use crate::keys::{KEY_BYTES_MIN, KeySpace};
 use crate::load::{LoadConfig, LoadKind};
 use crate::measure::RunDurations;
@@ -348,21 +349,6 @@ pub(crate) struct FloorArguments {
     pub(crate) directory: Option<PathBuf>,
 }
 
-/// A load that `bench floor` sends to a bare server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Floor {
-    /// Echo with the message sizes of a range, 100 × 10
-    EchoRange,
-    /// Echo with the message sizes of a put, 100 × 10
-    EchoPut,
-    /// One durable write per batch of puts, 100 × 10
-    Durable,
-    /// Sequential puts, written durably by three processes and acknowledged by a majority
-    Replicated,
-    /// One durable write, then an event to each of 1,000 connections; counts events
-    FanOut,
-}
-
 impl FloorArguments {
     pub(crate) fn durations(&self) -> Result<RunDurations> {
         Ok(RunDurations {
@@ -519,7 +505,7 @@ fn parse_seconds(flag: &str, seconds: f64) -> Result<Duration> {
         .with_context(|| format!("{flag}={seconds} is not a valid duration"))
 }
 
-pub(crate) fn value_name(value: impl ValueEnum) -> String {
+fn value_name(value: impl ValueEnum) -> String {
     let value = value.to_possible_value();
     value.map_or_else(String::new, |value| value.get_name().to_owned())
 }

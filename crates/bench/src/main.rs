@@ -53,8 +53,9 @@ use anyhow::{Context, Result, ensure};
 use clap::{Parser, ValueEnum};
 
 use crate::arguments::{
-    BenchArguments, BenchCommand, ComparisonOptions, ExpireArguments, LoadArguments,
+    BenchArguments, BenchCommand, ComparisonOptions, ExpireArguments, FloorArguments, LoadArguments,
 };
+use crate::floor::Floor;
 use crate::load::LoadKind;
 use crate::results::BenchmarkResults;
 use crate::suite::{ScenarioGroup, Suite, SuiteSize};
@@ -92,7 +93,7 @@ fn run_command(command: BenchCommand) -> Result<()> {
             compare_and_report(&args.sides, &name, &groups)
         }
         BenchCommand::Expire(args) => run_expire_command(&args),
-        BenchCommand::Floor(args) => print(&floor::measure_floors(&args)?),
+        BenchCommand::Floor(args) => print(&measure_floors(&args)?),
         BenchCommand::FloorServer {
             floor,
             log,
@@ -210,6 +211,25 @@ fn read_results(path: &Path) -> Result<BenchmarkResults> {
         fs::read(path).with_context(|| format!("cannot read results file {}", path.display()))?;
     serde_json::from_slice(&raw)
         .with_context(|| format!("cannot parse {} as benchmark results", path.display()))
+}
+
+/// Measures the selected floors and returns a Markdown table.
+fn measure_floors(args: &FloorArguments) -> Result<String> {
+    ensure!(args.rounds > 0, "--rounds must be at least 1");
+    let times = args.durations()?;
+    let directory = args.directory.clone().unwrap_or_else(std::env::temp_dir);
+    let mut rows = Vec::new();
+    for floor in Floor::value_variants() {
+        if args.floors.is_empty() || args.floors.contains(floor) {
+            let name = floor.name();
+            let runs = (0..args.rounds).map(|_| floor::measure_round(*floor, &directory, times));
+            let runs = runs
+                .collect::<Result<_>>()
+                .with_context(|| format!("cannot measure the bare server with the {name} load"))?;
+            rows.push((name, runs));
+        }
+    }
+    Ok(page::format_floor_table(&rows))
 }
 
 fn write_results_and_report(results: &BenchmarkResults, folder: &Path) -> Result<()> {

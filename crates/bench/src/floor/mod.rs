@@ -14,13 +14,11 @@ use std::process::{Child, Command};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::ValueEnum;
 
-use crate::arguments::{Floor, FloorArguments, value_name};
 use crate::load::LoadJob;
 use crate::measure::{self, RunDurations, RunResult};
-use crate::page;
 
 /// Approximate sizes on the wire with 19 B keys and 256 B values, including HTTP/2 and gRPC framing.
 const PUT_REQUEST_BYTES: usize = 310;
@@ -36,6 +34,21 @@ static FILLER: [u8; BUFFER_BYTES] = [b'x'; BUFFER_BYTES];
 /// Maximum wait for the next message.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A load that `bench floor` sends to a bare server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Floor {
+    /// Echo with the message sizes of a range, 100 × 10
+    EchoRange,
+    /// Echo with the message sizes of a put, 100 × 10
+    EchoPut,
+    /// One durable write per batch of puts, 100 × 10
+    Durable,
+    /// Sequential puts, written durably by three processes and acknowledged by a majority
+    Replicated,
+    /// One durable write, then an event to each of 1,000 connections; counts events
+    FanOut,
+}
+
 #[derive(Clone, Copy)]
 struct FloorLoad {
     connections: usize,
@@ -49,6 +62,12 @@ struct FloorLoad {
 }
 
 impl Floor {
+    /// The floor's name on the command line.
+    pub(crate) fn name(self) -> String {
+        let value = self.to_possible_value();
+        value.map_or_else(String::new, |value| value.get_name().to_owned())
+    }
+
     fn load(self) -> FloorLoad {
         let (connections, in_flight) = match self {
             Self::Replicated | Self::FanOut => (1, 1),
@@ -68,25 +87,6 @@ impl Floor {
             watchers: if self == Self::FanOut { 1000 } else { 0 },
         }
     }
-}
-
-/// Measures the selected floors and returns a Markdown table.
-pub(crate) fn measure_floors(args: &FloorArguments) -> Result<String> {
-    ensure!(args.rounds > 0, "--rounds must be at least 1");
-    let times = args.durations()?;
-    let directory = args.directory.clone().unwrap_or_else(std::env::temp_dir);
-    let mut rows = Vec::new();
-    for floor in Floor::value_variants() {
-        if args.floors.is_empty() || args.floors.contains(floor) {
-            let name = value_name(*floor);
-            let runs = (0..args.rounds).map(|_| measure_round(*floor, &directory, times));
-            let runs = runs
-                .collect::<Result<_>>()
-                .with_context(|| format!("cannot measure the bare server with the {name} load"))?;
-            rows.push((name, runs));
-        }
-    }
-    Ok(page::format_floor_table(&rows))
 }
 
 /// Starts the bare servers of `floor`, with their logs in `directory`, and measures them once.
@@ -132,7 +132,7 @@ impl BareProcess {
             address.port()
         ));
         let child = Command::new(std::env::current_exe()?)
-            .args(["floor-server", &value_name(floor)])
+            .args(["floor-server", &floor.name()])
             .arg(&log)
             .args(
                 followers

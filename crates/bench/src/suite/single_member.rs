@@ -8,9 +8,8 @@ use super::{
     ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize, lease,
     scale_load_to_suite_size, with_authenticated_user,
 };
-use crate::arguments::Floor;
 use crate::fan_out::BackgroundWatchers;
-use crate::floor;
+use crate::floor::{self, Floor};
 use crate::keys::KeySpace;
 use crate::load::{LoadConfig, LoadKind};
 use crate::measure::RunResult;
