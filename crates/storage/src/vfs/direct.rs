@@ -5,7 +5,7 @@
 //! unaligned ends go through the page cache, and one sync makes both durable. That is up to two more disk writes,
 //! which a log avoids by writing whole blocks.
 //!
-//! Invariant: nobody else writes the blocks of a direct write while it runs.
+//! Invariant: a direct write never shares a block with a concurrent write.
 
 use std::fs::File;
 use std::io::{self, Read};

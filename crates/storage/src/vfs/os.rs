@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_of_any_size_keep_earlier_bytes_and_add_only_zeros() {
+    fn append_preserves_earlier_data_and_pads_with_zeros() {
         let lengths = [
             8, 100_000, 200_008, 16, 24, 90_000, 81_912, 5000, 3_000_008, 4096, 131_072, 8, 300_000,
         ];

@@ -257,7 +257,7 @@ fn zero_fill_is_skipped_for_large_writes() {
 
 /// A direct write and a buffered one to the same block could undo each other.
 #[test]
-fn zero_fill_never_runs_in_the_block_that_a_large_write_pads() {
+fn zero_fill_does_not_overlap_write_padding() {
     let options = WalOptions {
         zero_fill_bytes: 100_000,
         ..WalOptions::default()

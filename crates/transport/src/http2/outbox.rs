@@ -102,7 +102,7 @@ impl FrameOutbox {
         }
     }
 
-    /// A slow socket may never accept everything, so the buffer cannot wait for that to shrink.
+    /// Without this, the buffer would keep growing for a socket that never accepts all of it.
     fn discard_written_bytes(&mut self) {
         self.bytes.drain(..self.sent);
         for (offset, _) in &mut self.uncopied {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn copied_and_uncopied_payloads_stay_in_order_across_partial_writes() {
+    fn partial_writes_preserve_payload_order() {
         let sizes = [1, 4095, 4096, 3000, 4000, 16_384, 7, 40_000, 4097, 3500];
         let data: Bytes = (0..6_000_000_u32).map(|n| (n % 251) as u8).collect();
         for write_bytes in [9, 4105, 16_393, 100_000, usize::MAX] {
