@@ -108,7 +108,11 @@ enum InFlightForegroundJob {
 enum NextFileState {
     None,
     Preparing(WalTempName),
-    Ready(WalTempName),
+    /// The file starts with `zeros` bytes that were zero-filled.
+    Ready {
+        spare: WalTempName,
+        zeros: u64,
+    },
 }
 
 /// The write-ahead log of one member.
@@ -546,9 +550,9 @@ impl WriteAheadLog {
             return rotation;
         };
         let (spare, prepared) = match self.next_file {
-            NextFileState::Ready(spare) => {
+            NextFileState::Ready { spare, zeros } => {
                 self.next_file = NextFileState::None;
-                self.filled = self.filled.max(self.initial_zero_fill_bytes());
+                self.filled = self.filled.max(zeros);
                 (spare, true)
             }
             NextFileState::Preparing(spare) => (spare.other(), false),
@@ -609,8 +613,8 @@ impl WriteAheadLog {
 
     fn on_background_job_done(&mut self) {
         match self.background.take() {
-            Some((_, WalDiskOp::PrepareNextFile { spare, .. })) => {
-                self.next_file = NextFileState::Ready(spare);
+            Some((_, WalDiskOp::PrepareNextFile { spare, zeros })) => {
+                self.next_file = NextFileState::Ready { spare, zeros };
             }
             Some((_, WalDiskOp::Remove { segment })) => {
                 let removed = self.segments.pop_front();
@@ -634,7 +638,7 @@ impl WriteAheadLog {
         let ahead = self.options.zero_fill_bytes;
         let wanted = self.options.file_bytes.min(self.offset + ahead);
         let enough = self.filled - self.offset >= ahead.div_ceil(2) || self.filled >= wanted;
-        if is_rotating || enough || self.average_group_bytes > ZERO_GROUP_BYTES_MAX {
+        if is_rotating || enough || self.has_large_groups() {
             return None;
         }
         let length = ZERO_STEP_BYTES.min(wanted - self.filled);
@@ -668,7 +672,14 @@ impl WriteAheadLog {
     }
 
     fn initial_zero_fill_bytes(&self) -> u64 {
+        if self.has_large_groups() {
+            return 0;
+        }
         self.options.zero_fill_bytes.min(self.options.file_bytes)
+    }
+
+    fn has_large_groups(&self) -> bool {
+        self.average_group_bytes > ZERO_GROUP_BYTES_MAX
     }
 
     fn next_file_removal_job(&self) -> Option<WalDiskOp> {

@@ -220,6 +220,7 @@ fn zero_filled_bytes_for_entry_size(bytes: usize) -> u64 {
     const ENTRIES: u64 = 64;
     let options = WalOptions {
         zero_fill_bytes: 64 << 10,
+        file_bytes: 1 << 20,
         ..WalOptions::default()
     };
     let disk = CrashDisk::new();
@@ -229,7 +230,9 @@ fn zero_filled_bytes_for_entry_size(bytes: usize) -> u64 {
     loop {
         while let Some(output) = log.take_output() {
             if let WalOutput::Job(job) = output {
-                if let WalDiskOp::ZeroFill { length, .. } = job.work {
+                if let WalDiskOp::ZeroFill { length, .. }
+                | WalDiskOp::PrepareNextFile { zeros: length, .. } = job.work
+                {
                     zeros += length;
                 }
                 log.on_job_done(job.id);
@@ -249,10 +252,10 @@ fn zero_filled_bytes_for_entry_size(bytes: usize) -> u64 {
 #[test]
 fn zero_fill_is_skipped_for_large_writes() {
     let small = zero_filled_bytes_for_entry_size(32 << 10);
-    assert!(small >= 64 * (32 << 10), "{small}");
+    assert!(small >= 60 * (32 << 10), "{small}");
     // Some zero-filling happens before the average group size has adapted.
     let large = zero_filled_bytes_for_entry_size(512 << 10);
-    assert!(large <= 4 * (512 << 10), "{large}");
+    assert!(large <= 512 << 10, "{large}");
 }
 
 /// A direct write and a buffered one to the same block could undo each other.
