@@ -164,7 +164,13 @@ pub trait VfsFile: Send + 'static {
     /// Like [`VfsFile::write_through`], for a log that has only zeros after `offset`. It may rewrite the end of
     /// the previous append, which must not have changed, and add zeros up to [`padded_append_end`].
     fn append_through(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.write_through(offset, bytes)
+        // Padding here as well lets simulated disks find code that does not expect it.
+        let mut padded = bytes.to_vec();
+        padded.resize(
+            (padded_append_end(offset, bytes.len()) - offset) as usize,
+            0,
+        );
+        self.write_through(offset, &padded)
     }
     /// Preallocates the first `length` bytes without changing the file's length. Succeeds if preallocation is
     /// unsupported, and fails with `StorageFull` on a full disk.

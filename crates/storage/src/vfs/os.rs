@@ -189,6 +189,11 @@ impl VfsFile for OsFile {
         self.sync()
     }
 
+    #[cfg(not(target_os = "linux"))]
+    fn append_through(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write_through(offset, bytes)
+    }
+
     #[cfg(target_os = "linux")]
     fn append_through(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let before = self.last_block.bytes_before(offset);
