@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand};
 use kvorum_client::{Tls, TlsOptions};
 use kvorum_proto::list;
 
@@ -19,6 +19,7 @@ use crate::measure::RunDurations;
 use crate::servers;
 use crate::suite::{Suite, SuiteSize};
 use crate::target::TargetServers;
+use crate::value_name::value_name;
 
 /// Load generator and benchmark suite for etcd servers.
 #[derive(Parser)]
@@ -503,11 +504,6 @@ impl SuiteSize {
 fn parse_seconds(flag: &str, seconds: f64) -> Result<Duration> {
     Duration::try_from_secs_f64(seconds)
         .with_context(|| format!("{flag}={seconds} is not a valid duration"))
-}
-
-fn value_name(value: impl ValueEnum) -> String {
-    let value = value.to_possible_value();
-    value.map_or_else(String::new, |value| value.get_name().to_owned())
 }
 
 /// Derives a server's label from its `--version` output.

@@ -42,6 +42,7 @@ mod suite;
 mod tally;
 mod target;
 mod usage;
+mod value_name;
 mod workload;
 
 use std::fs;

@@ -19,6 +19,7 @@ use clap::ValueEnum;
 
 use crate::load::LoadJob;
 use crate::measure::{self, RunDurations, RunResult};
+use crate::value_name::value_name;
 
 /// Approximate sizes on the wire with 19 B keys and 256 B values, including HTTP/2 and gRPC framing.
 const PUT_REQUEST_BYTES: usize = 310;
@@ -64,8 +65,7 @@ struct FloorLoad {
 impl Floor {
     /// The floor's name on the command line.
     pub(crate) fn name(self) -> String {
-        let value = self.to_possible_value();
-        value.map_or_else(String::new, |value| value.get_name().to_owned())
+        value_name(self)
     }
 
     fn load(self) -> FloorLoad {

@@ -176,11 +176,10 @@ fn watch_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
             "event to one of 1,000 watchers, each on its own connection",
             watch(size.pick(20, 1000, 1000)),
         ),
-        compared_with_floor(
+        fan_out_compared_with_floor(
             "watch-streams-floor",
             "event to one of 1,000 connections, then the bare server",
             watch(size.pick(20, 1000, 1000)),
-            Floor::FanOut,
         ),
         put_watched,
         memory
@@ -190,12 +189,7 @@ fn watch_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
 }
 
 /// Measures the floor right after the load, so that the machine's drift affects both alike.
-fn compared_with_floor(
-    name: &str,
-    description: &str,
-    load: LoadConfig,
-    floor: Floor,
-) -> ScenarioSpec {
+fn fan_out_compared_with_floor(name: &str, description: &str, load: LoadConfig) -> ScenarioSpec {
     let cpu_us = |run: RunResult| {
         run.server
             .map(|usage| usage.cpu_us)
@@ -205,7 +199,7 @@ fn compared_with_floor(
         let target = context.servers.target_all_members();
         let server = cpu_us(context.measure_load(&load, &target)?)?;
         let bare = cpu_us(floor::measure_round(
-            floor,
+            Floor::FanOut,
             context.servers.directory(),
             context.times,
         )?)?;
