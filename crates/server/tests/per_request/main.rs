@@ -152,6 +152,7 @@ fn count_thread_wakeups(is_counted: impl Fn(&str) -> bool) -> usize {
 
 /// A test server that runs until the process exits.
 struct InProcessServer {
+    /// Holds the server's sockets, whose paths must be short.
     folder: PathBuf,
 }
 
@@ -162,8 +163,11 @@ impl InProcessServer {
         std::fs::create_dir(&folder).unwrap();
         let url = |name: &str| format!("unix://{}", folder.join(name).display());
         let peer = url("peer");
+        // Removing the data under the running server would stop it, so the next run does that.
+        let data = Path::new(env!("CARGO_TARGET_TMPDIR")).join("per-request");
+        let _ = std::fs::remove_dir_all(&data);
         let arguments = [
-            format!("--data-dir={}", folder.join("data").display()),
+            format!("--data-dir={}", data.display()),
             format!("--listen-client-urls={}", url("client")),
             format!("--advertise-client-urls={}", url("client")),
             format!("--listen-peer-urls={peer}"),
