@@ -146,10 +146,15 @@ impl Histogram {
 
     /// Records a value in the histogram.
     pub fn observe(&self, value: f64) {
+        self.observe_repeatedly(value, 1);
+    }
+
+    /// Records a value `times` times, at the cost of once.
+    pub fn observe_repeatedly(&self, value: f64, times: u32) {
         let bucket = self.bounds.partition_point(|bound| *bound < value);
         let shard = self.thread_shard();
-        shard.counts[bucket].fetch_add(1, Ordering::Relaxed);
-        add_float(&shard.sum, value);
+        shard.counts[bucket].fetch_add(times.into(), Ordering::Relaxed);
+        add_float(&shard.sum, value * f64::from(times));
     }
 
     /// Records a duration in the histogram, in seconds.
@@ -204,16 +209,16 @@ mod tests {
             for _ in 0..40 {
                 scope.spawn(|| {
                     counter.add(3);
-                    histogram.observe(0.5);
+                    histogram.observe_repeatedly(0.5, 3);
                     histogram.observe(8.0);
                 });
             }
         });
         assert_eq!(counter.value(), 120);
-        assert_eq!(histogram.sum(), 340.0);
+        assert_eq!(histogram.sum(), 380.0);
         assert_eq!(
             histogram.cumulative_counts(),
-            [(1.0, 40), (2.0, 40), (f64::INFINITY, 80)]
+            [(1.0, 120), (2.0, 120), (f64::INFINITY, 160)]
         );
     }
 }

@@ -3,12 +3,20 @@
 //! Reading one key is a chain of cache misses: index nodes, the segment's table, the record. Taking each step for all
 //! keys before the next lets the CPU overlap them.
 
-use kvorum_storage::segment::{Segment, SegmentDamage};
+use std::hint::black_box;
 
-use crate::{ChangeMeta, KvRecord, PREFETCH_KEYS_MAX, View};
+use kvorum_storage::segment::SegmentDamage;
+
+use crate::range::SingleKeyReply;
+use crate::{ChangeMeta, PREFETCH_KEYS_MAX, View};
+
+const CACHE_LINE_BYTES: usize = 64;
+
+/// Cache lines loaded per record. The CPU itself reads further ahead.
+const TOUCHED_LINES_MAX: usize = 6;
 
 impl View {
-    /// Like [`View::key_metadata`] for each key, and loads the records into the CPU cache for [`View::read_record`].
+    /// Like [`View::key_metadata`] for each key, and loads the records into the CPU cache for [`View::single_key_reply`].
     ///
     /// # Panics
     ///
@@ -20,22 +28,32 @@ impl View {
         );
         let histories = self.index.prefetch(keys);
         let changes = histories.map(|history| history?.live_at(self.current));
-        for touch in [Segment::touch_row, Segment::touch_change] {
-            for at in changes.iter().flatten().map(ChangeMeta::mod_revision) {
-                if let Some(segment) = self.log.first_segment_from(at) {
-                    touch(segment, at.into());
-                }
-            }
+        let in_segments = changes.map(|change| {
+            let at = change?.mod_revision();
+            Some((self.log.first_segment_from(at)?, at.into()))
+        });
+        for (segment, at) in in_segments.iter().flatten() {
+            segment.touch_row(*at);
+        }
+        let records = in_segments.map(|it| it.map(|(segment, at)| segment.bytes_to_touch(at)));
+        // The CPU overlaps only loads that are few instructions apart, so this loop does nothing else.
+        for record in records.into_iter().flatten() {
+            let lines = record.chunks(CACHE_LINE_BYTES).take(TOUCHED_LINES_MAX);
+            black_box(lines.fold(0, |mixed, line| mixed ^ line[0]));
         }
         changes
     }
 
-    /// Reads the record of a change that this view has returned.
+    /// Reads the record, if any, that [`View::look_up_many`] of this view has found for a key.
     ///
     /// # Errors
     ///
     /// [`SegmentDamage`] if its segment is corrupt.
-    pub fn read_record(&self, change: &ChangeMeta) -> Result<KvRecord, SegmentDamage> {
-        self.log.read(change)
+    pub fn single_key_reply(
+        &self,
+        change: Option<ChangeMeta>,
+    ) -> Result<SingleKeyReply<'_>, SegmentDamage> {
+        let pair = change.map(|change| self.log.borrow_encoded(&change));
+        pair.transpose().map(SingleKeyReply)
     }
 }

@@ -192,18 +192,29 @@ impl KvRecord {
         if encoded.is_empty() {
             return Some(KvRecord::revision_bump(mod_revision));
         }
-        let (key, rest) = split_key_field(&encoded)?;
-        let key_bytes = u32::try_from(key.len()).ok()?;
-        let key_end = encoded.len() - rest.len();
-        let fields = DecodedFields::parse(&encoded, key_end)?;
-        let fits =
-            key_end == bytes_field_len(key.len()) && fields.mod_revision == mod_revision.main;
-        fits.then_some(KvRecord {
+        let (key_bytes, fields) = KvRecord::validate(mod_revision, &encoded)?;
+        Some(KvRecord {
             mod_revision,
             key_bytes,
             is_tombstone: fields.version == 0,
             encoded,
         })
+    }
+
+    /// Whether `encoded` is the record of a put or delete at `mod_revision`.
+    pub(crate) fn is_valid(mod_revision: Revision, encoded: &[u8]) -> bool {
+        KvRecord::validate(mod_revision, encoded).is_some()
+    }
+
+    /// Returns the length of the key and the other fields, or `None` if the record is malformed.
+    fn validate(mod_revision: Revision, encoded: &[u8]) -> Option<(u32, DecodedFields)> {
+        let (key, rest) = split_key_field(encoded)?;
+        let key_bytes = u32::try_from(key.len()).ok()?;
+        let key_end = encoded.len() - rest.len();
+        let fields = DecodedFields::parse(encoded, key_end)?;
+        let fits =
+            key_end == bytes_field_len(key.len()) && fields.mod_revision == mod_revision.main;
+        fits.then_some((key_bytes, fields))
     }
 
     fn key_byte_range(&self) -> Range<usize> {

@@ -168,14 +168,15 @@ pub(super) struct RangeHistograms {
 }
 
 impl RangeHistograms {
-    /// Records the execution time of a range or read-only transaction.
+    /// Records `count` ranges or read-only transactions that each took `elapsed` to execute.
     pub(super) fn record_execution_duration(
         &self,
         metrics: &Metrics,
         succeeded: bool,
         elapsed: Duration,
+        count: u32,
     ) {
-        metrics.ranges.increment();
+        metrics.ranges.add(count.into());
         let look_up = || {
             metrics
                 .range_duration
@@ -184,14 +185,14 @@ impl RangeHistograms {
         if succeeded {
             self.execution_duration
                 .get_or_init(look_up)
-                .observe_duration(elapsed);
+                .observe_repeatedly(elapsed.as_secs_f64(), count);
         } else {
-            look_up().observe_duration(elapsed);
+            look_up().observe_repeatedly(elapsed.as_secs_f64(), count);
         }
     }
 
-    /// Records the time from a range request's arrival to its response.
-    pub(crate) fn record_request_duration(&self, metrics: &Metrics, elapsed: Duration) {
+    /// Records `count` range requests that each took `elapsed` from arrival to response.
+    pub(crate) fn record_request_duration(&self, metrics: &Metrics, elapsed: Duration, count: u32) {
         let look_up = || {
             metrics
                 .request_duration
@@ -199,7 +200,7 @@ impl RangeHistograms {
         };
         self.request_duration
             .get_or_init(look_up)
-            .observe_duration(elapsed);
+            .observe_repeatedly(elapsed.as_secs_f64(), count);
     }
 }
 

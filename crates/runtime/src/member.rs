@@ -112,13 +112,23 @@ impl MemberHandle {
     /// Records the execution time of a range or read-only transaction.
     pub fn record_range_execution(&self, took: Duration, succeeded: bool) {
         let times = &self.0.range_histograms;
-        times.record_execution_duration(self.metrics(), succeeded, took);
+        times.record_execution_duration(self.metrics(), succeeded, took, 1);
     }
 
     /// Records the time from a range request's arrival to its result.
     pub fn record_range_latency(&self, took: Duration) {
         let times = &self.0.range_histograms;
-        times.record_request_duration(self.metrics(), took);
+        times.record_request_duration(self.metrics(), took, 1);
+    }
+
+    /// Records `count` successful range requests that were executed together, in `took`, and answered after
+    /// `latency`. Each is charged an equal share of the execution time.
+    pub fn record_range_batch(&self, count: u32, took: Duration, latency: Duration) {
+        if let Some(share) = took.checked_div(count) {
+            let times = &self.0.range_histograms;
+            times.record_execution_duration(self.metrics(), true, share, count);
+            times.record_request_duration(self.metrics(), latency, count);
+        }
     }
 
     /// Calls `requests` with a new turn and submits the commands it adds as one batch. For code outside a

@@ -85,7 +85,7 @@ impl InProcessCaller {
         let mut call_metrics = CallMetricsGuard::new(&self.0.metrics, index);
         self.0.metrics.record_message_received(index, message.len());
         let mut reply = PendingReply::default();
-        let sink = ReplySink::new(STREAM, Arc::clone(&reply.completions), deadline, true);
+        let sink = ReplySink::new(STREAM, Arc::clone(&reply.completions), deadline, false);
         let service = &*self.0.service;
         run_turn(service, |turn| {
             service.handle_unary(turn, call, message, sink);

@@ -7,7 +7,6 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
@@ -117,9 +116,6 @@ pub(super) enum PageEvent {
 #[derive(Default)]
 pub(super) struct CompletionQueue {
     state: Mutex<CompletionQueueState>,
-    /// Bytes of replies encoded inline by the connection's task and not yet passed to HTTP/2. Reset only
-    /// after the whole queue is drained, so a reply may briefly count twice but is never missed.
-    inline_reply_bytes: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -147,20 +143,6 @@ impl CompletionQueue {
         if let Some(waker) = waker {
             wake_or_defer(waker);
         }
-    }
-
-    pub(super) fn add_inline_reply_bytes(&self, bytes: usize) {
-        self.inline_reply_bytes.fetch_add(bytes, Ordering::Relaxed);
-    }
-
-    pub(super) fn inline_reply_bytes(&self) -> usize {
-        self.inline_reply_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Resets the count of inline reply bytes. Call when the replies have reached HTTP/2, which then accounts
-    /// for them.
-    pub(super) fn reset_inline_reply_bytes(&self) {
-        self.inline_reply_bytes.store(0, Ordering::Relaxed);
     }
 
     /// Appends the queued completions to `batch` and clears the waker. Otherwise a task that replies inline

@@ -26,12 +26,12 @@ use super::completion::{Completion, CompletionQueue, PageEvent, ReplyFn};
 use super::frames::{ErrorCode, PREFACE, complete_frame};
 use super::framing::MessageDecoder;
 use super::head::{self, HeaderRejection, ParsedHeaders};
-use super::http2::{Http2Event, Http2Session};
+use super::http2::{Http2Event, Http2Session, StreamTable};
 use super::keepalive::KeepalivePinger;
 use super::page_call::{HttpRequestTaskHandle, HttpRequestTaskSpawner};
 use super::pings::PingRateLimiter;
 use super::routes::GrpcRouteTable;
-use super::service::run_turn;
+use super::service::{run_turn, with_thread_turn};
 use super::socket::AcceptedSocket;
 use super::stream::StreamState;
 use super::stream_call::{Http2StreamingCall, StreamCallProgress, StreamingCallParams};
@@ -53,6 +53,8 @@ const READ_BYTES: usize = 64 * 1024;
 
 thread_local! {
     static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+    /// Lent to idle connections, so that calls which end in their first turn use memory that this core has cached.
+    static SPARE_STREAM_TABLE: RefCell<StreamTable<CallState>> = RefCell::default();
 }
 
 /// The gRPC state shared by all connections of a listener.
@@ -148,11 +150,7 @@ impl Http2ServerConnection {
             has_used_gzip: false,
             shared: Arc::new(shared),
         };
-        let shared = Arc::clone(&connection.shared);
-        let rest = &first[PREFACE.len().min(first.len())..];
-        run_turn(&*shared.service, |turn| {
-            connection.process_received_bytes(turn, rest);
-        });
+        connection.run_request_turn(&first[PREFACE.len().min(first.len())..]);
         connection
     }
 
@@ -181,6 +179,22 @@ impl Http2ServerConnection {
     /// Panics if the HTTP/2 session is inconsistent. Used by the fuzzer.
     pub(super) fn check_invariants(&self) {
         self.http2.check_invariants();
+    }
+
+    /// Handles the requests in `bytes`, and sends the replies that the service has produced right away.
+    fn run_request_turn(&mut self, bytes: &[u8]) {
+        SPARE_STREAM_TABLE.with_borrow_mut(|spare| self.http2.swap_stream_table_if_idle(spare));
+        with_thread_turn(|turn| {
+            turn.inline_replies.start(&self.completions);
+            self.process_received_bytes(turn, bytes);
+            self.shared.service.end_turn(turn);
+            let replies = turn.inline_replies.finish();
+            if replies.len() > 0 && !self.has_failed {
+                self.now = Instant::now();
+                replies.for_each(|(stream, result)| self.reply_unless_abandoned(stream, result));
+            }
+        });
+        SPARE_STREAM_TABLE.with_borrow_mut(|spare| self.http2.swap_stream_table_if_idle(spare));
     }
 
     fn process_received_bytes(&mut self, turn: &mut Turn, mut bytes: &[u8]) {
@@ -297,7 +311,7 @@ impl Http2ServerConnection {
         let handler = self
             .shared
             .service
-            .start_stream(self.build_service_call(&head, deadline), sink);
+            .start_stream(build_service_call(&head, deadline, &self.peer), sink);
         let streaming = Http2StreamingCall::new(StreamingCallParams {
             stream,
             index,
@@ -376,19 +390,6 @@ impl Http2ServerConnection {
             .saturating_add(GRPC_OVERHEAD_BYTES)
     }
 
-    fn build_service_call(&self, head: &ParsedHeaders, deadline: Option<Instant>) -> Call {
-        let ParsedHeaders::Call(found) = head else {
-            unreachable!("only gRPC requests may reach the gRPC service");
-        };
-        Call {
-            method: found.method,
-            index: found.index,
-            metadata: found.metadata.clone(),
-            deadline,
-            peer: Arc::clone(&self.peer),
-        }
-    }
-
     fn handle_data(&mut self, turn: &mut Turn, stream: u32, data: &[u8], ended: bool) {
         let message_bytes_max = self.message_bytes_max();
         let Some(call) = self.http2.call_mut(stream) else {
@@ -434,25 +435,27 @@ impl Http2ServerConnection {
             }
         };
         let awaiting = receiving.to_awaiting_reply();
-        let (head, deadline) = (Arc::clone(&receiving.head), receiving.deadline);
+        let deadline = receiving.deadline;
+        let service_call = build_service_call(&receiving.head, deadline, &self.peer);
         self.shared
             .metrics
             .record_message_received(awaiting.index, message.len());
         *call = CallState::AwaitingReply(awaiting);
-        let head = self.build_service_call(&head, deadline);
-        let has_capacity = self.has_reply_capacity();
+        let unsent_bytes = self.http2.unsent_bytes() + turn.inline_replies.bytes();
         let sink = ReplySink::new(
             stream,
             Arc::clone(&self.completions),
             deadline,
-            has_capacity,
+            unsent_bytes <= UNSENT_BYTES_MAX,
         );
-        self.shared.service.handle_unary(turn, head, message, sink);
+        self.shared
+            .service
+            .handle_unary(turn, service_call, message, sink);
     }
 
-    /// Whether the replies that wait for the client, in the queue or in HTTP/2, are within their limit.
+    /// Whether the replies that wait for the client are within their limit.
     fn has_reply_capacity(&self) -> bool {
-        self.http2.unsent_bytes() + self.completions.inline_reply_bytes() <= UNSENT_BYTES_MAX
+        self.http2.unsent_bytes() <= UNSENT_BYTES_MAX
     }
 
     fn resume_stream(&mut self, turn: &mut Turn, stream: u32) {
@@ -550,10 +553,7 @@ impl Http2ServerConnection {
 
     fn handle_completion(&mut self, turn: &mut Turn, completion: Completion) {
         match completion {
-            Completion::Reply { stream, result } => match self.find_awaiting_call(stream) {
-                Some((index, started)) => self.send_unary_reply(stream, index, started, result),
-                None => self.abandoned_calls = self.abandoned_calls.saturating_sub(1),
-            },
+            Completion::Reply { stream, result } => self.reply_unless_abandoned(stream, result),
             Completion::Run { stream, work } if !self.has_reply_capacity() => {
                 self.deferred_reads.push_back((stream, work));
             }
@@ -565,6 +565,13 @@ impl Http2ServerConnection {
             }
             Completion::Page { stream, event } => self.handle_page_event(stream, event),
             Completion::Poll { stream } => self.resume_stream(turn, stream),
+        }
+    }
+
+    fn reply_unless_abandoned(&mut self, stream: u32, result: Result<ReplyBody, Status>) {
+        match self.find_awaiting_call(stream) {
+            Some((index, started)) => self.send_unary_reply(stream, index, started, result),
+            None => self.abandoned_calls = self.abandoned_calls.saturating_sub(1),
         }
     }
 
@@ -663,10 +670,7 @@ impl Http2ServerConnection {
             match self.socket.poll_read(cx, &mut buffer) {
                 Poll::Pending => SocketReadResult::Pending,
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
-                    let shared = Arc::clone(&self.shared);
-                    run_turn(&*shared.service, |turn| {
-                        self.process_received_bytes(turn, buffer.filled());
-                    });
+                    self.run_request_turn(buffer.filled());
                     SocketReadResult::Received
                 }
                 Poll::Ready(_) => SocketReadResult::Closed,
@@ -677,8 +681,7 @@ impl Http2ServerConnection {
     /// Processes the connection's queued completions and returns whether there were any.
     fn process_completions(&mut self, cx: &mut Context<'_>) -> bool {
         let mut batch = std::mem::take(&mut self.batch);
-        let is_whole_queue = batch.is_empty();
-        let more = !is_whole_queue
+        let more = !batch.is_empty()
             || self
                 .completions
                 .drain_or_register_waker(&mut batch, cx.waker());
@@ -695,9 +698,6 @@ impl Http2ServerConnection {
                     self.handle_completion(turn, completion);
                 }
             });
-        }
-        if is_whole_queue {
-            self.completions.reset_inline_reply_bytes();
         }
         self.batch = batch;
         more
@@ -789,6 +789,23 @@ impl CallState {
             // The deadline does not cover the time that the client takes to read the reply.
             Self::Draining | Self::Page(_) => None,
         }
+    }
+}
+
+fn build_service_call(
+    head: &ParsedHeaders,
+    deadline: Option<Instant>,
+    peer: &Arc<RemoteClient>,
+) -> Call {
+    let ParsedHeaders::Call(found) = head else {
+        unreachable!("only gRPC requests may reach the gRPC service");
+    };
+    Call {
+        method: found.method,
+        index: found.index,
+        metadata: found.metadata.clone(),
+        deadline,
+        peer: Arc::clone(peer),
     }
 }
 

@@ -46,6 +46,7 @@ mod http2;
 mod http_body;
 mod http_handler;
 pub mod http_responses;
+mod inline_replies;
 mod keepalive;
 mod listener;
 mod metadata;

@@ -1,12 +1,13 @@
 //! Replies to unary calls, from any thread.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use tokio::sync::oneshot;
 
 use super::completion::{Completion, CompletionQueue};
-use super::{Code, ReplyBody, Status};
+use super::{Code, ReplyBody, Status, Turn};
 
 /// Where a unary reply goes. Owned by the `ReplySink`, so a call needs no allocation shared with its
 /// connection.
@@ -14,8 +15,9 @@ struct ReplyDestination {
     stream: u32,
     completions: Arc<CompletionQueue>,
     deadline: Option<Instant>,
-    /// Whether the connection was within its limit of unsent replies when it dispatched the call.
-    has_capacity: bool,
+    /// The connection was within its limit of unsent replies when it dispatched the call, and the call has no
+    /// observer, which an inline reply would overtake.
+    allows_inline: AtomicBool,
 }
 
 /// Sends the reply to a unary call. Dropping it unused fails the call with `Internal`.
@@ -32,14 +34,14 @@ impl ReplySink {
         stream: u32,
         completions: Arc<CompletionQueue>,
         deadline: Option<Instant>,
-        has_capacity: bool,
+        allows_inline: bool,
     ) -> Self {
         Self {
             destination: Some(ReplyDestination {
                 stream,
                 completions,
                 deadline,
-                has_capacity,
+                allows_inline: allows_inline.into(),
             }),
         }
     }
@@ -63,19 +65,24 @@ impl ReplySink {
         }
     }
 
-    /// Whether the client has few enough unread replies for [`ReplySink::send_inline`].
+    /// Whether a short read may run in `turn` and reply with [`ReplySink::send_inline`]. It may not while the client
+    /// has too many unread replies, nor after the turn that read the request.
     #[must_use]
-    pub fn can_send_inline(&self) -> bool {
-        self.destination.as_ref().is_some_and(|it| it.has_capacity)
+    pub fn can_send_inline(&self, turn: &Turn) -> bool {
+        self.destination.as_ref().is_some_and(|caller| {
+            caller.allows_inline.load(Ordering::Relaxed)
+                && turn.inline_replies.accepts_replies_for(&caller.completions)
+        })
     }
 
-    /// Sends the result of a short read from within [`Service::handle_unary`](super::Service::handle_unary), and
-    /// counts it towards the client's unread replies.
-    pub fn send_inline(mut self, result: Result<ReplyBody, Status>) {
-        if let (Some(caller), Ok(body)) = (&self.destination, &result) {
-            caller.completions.add_inline_reply_bytes(body.wire_len());
+    /// Like [`ReplySink::send`], but cheaper if [`ReplySink::can_send_inline`] holds.
+    pub fn send_inline(mut self, turn: &mut Turn, result: Result<ReplyBody, Status>) {
+        if self.can_send_inline(turn)
+            && let Some(caller) = self.destination.take()
+        {
+            return turn.inline_replies.push(caller.stream, result);
         }
-        self.queue_reply(result);
+        self.send(result);
     }
 
     /// Resolves when the call is canceled, its deadline expires or its connection closes. Costs one message
@@ -94,6 +101,7 @@ impl ReplySink {
         observer: impl FnOnce(&Result<ReplyBody, Status>) + Send + 'static,
     ) {
         if let Some(caller) = &self.destination {
+            caller.allows_inline.store(false, Ordering::Relaxed);
             caller.completions.push(Completion::Observe {
                 stream: caller.stream,
                 observer: Box::new(observer),
@@ -119,15 +127,58 @@ impl ReplySink {
 
 impl Drop for ReplySink {
     fn drop(&mut self) {
-        self.queue_reply(Err(Status::new(
-            Code::Internal,
-            "the server dropped the call without a reply",
-        )));
+        if self.destination.is_some() {
+            let text = "the server dropped the call without a reply";
+            self.queue_reply(Err(Status::new(Code::Internal, text)));
+        }
     }
 }
 
 impl std::fmt::Debug for ReplySink {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("ReplySink").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    /// Replies to a call of `connection`. Returns how many completions reached the turn and the connection's queue.
+    fn reply_inline(
+        turn: &mut Turn,
+        connection: &Arc<CompletionQueue>,
+        prepare: impl FnOnce(&ReplySink),
+    ) -> (usize, usize) {
+        let sink = ReplySink::new(1, Arc::clone(connection), None, true);
+        prepare(&sink);
+        sink.send_inline(turn, Err(Status::deadline_exceeded()));
+        let mut queued = VecDeque::new();
+        connection.drain_and_clear_waker(&mut queued);
+        (turn.inline_replies.finish().len(), queued.len())
+    }
+
+    #[test]
+    fn inline_reply_skips_the_queue_only_in_a_request_turn_of_its_own_connection() {
+        let (own, other, mut turn) = (Arc::default(), Arc::default(), Turn::default());
+        turn.inline_replies.start(&own);
+        assert_eq!(reply_inline(&mut turn, &own, |_| {}), (1, 0));
+        assert_eq!(reply_inline(&mut turn, &own, |_| {}), (0, 1), "later turn");
+        turn.inline_replies.start(&other);
+        assert_eq!(
+            reply_inline(&mut turn, &own, |_| {}),
+            (0, 1),
+            "other client"
+        );
+    }
+
+    #[test]
+    fn inline_reply_does_not_overtake_an_observer() {
+        let (connection, mut turn) = (Arc::default(), Turn::default());
+        turn.inline_replies.start(&connection);
+        let observe = |sink: &ReplySink| sink.observe_result(|_| {});
+        assert_eq!(reply_inline(&mut turn, &connection, observe), (0, 2));
     }
 }

@@ -68,9 +68,17 @@ thread_local! {
 
 /// Runs `calls`, which passes calls to `service`, as one turn.
 pub(super) fn run_turn<R>(service: &dyn Service, calls: impl FnOnce(&mut Turn) -> R) -> R {
+    with_thread_turn(|turn| {
+        let result = calls(turn);
+        service.end_turn(turn);
+        result
+    })
+}
+
+/// Lends this thread's `Turn` to `run`, which must call [`Service::end_turn`].
+pub(super) fn with_thread_turn<R>(run: impl FnOnce(&mut Turn) -> R) -> R {
     let mut turn = TURN.take();
-    let result = calls(&mut turn);
-    service.end_turn(&mut turn);
+    let result = run(&mut turn);
     TURN.set(turn);
     result
 }

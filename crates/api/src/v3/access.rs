@@ -135,11 +135,9 @@ pub(super) fn resume_after_catching_up(
     let task = Arc::clone(api);
     api.tasks.spawn(async move {
         match task.member.wait_for_read_index().await {
-            Ok(()) => {
-                let mut turn = Turn::default();
-                resume(&task, &mut turn, reply);
-                task.end_turn(&mut turn);
-            }
+            Ok(()) => task
+                .member
+                .run_in_new_turn(|turn| resume(&task, turn, reply)),
             Err(error) => reply.send(Err(to_grpc_status(error))),
         }
     });

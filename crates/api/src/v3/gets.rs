@@ -2,17 +2,13 @@
 
 use std::time::Instant;
 
-use kvorum_member::apply::ReadView;
-use kvorum_mvcc::range::{RangeError, RangeReply};
-use kvorum_mvcc::{ChangeMeta, PREFETCH_KEYS_MAX};
+use kvorum_member::apply::{EncodedHeader, ReadView};
+use kvorum_mvcc::PREFETCH_KEYS_MAX;
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_runtime::MemberHandle;
-use kvorum_transport::{Call, ReplySink, Turn};
+use kvorum_transport::{Call, ReplyBody, ReplySink, Turn};
 
-use super::kv;
-
-/// A larger record waits for space in the connection's buffer, which may have filled up since the call arrived.
-const RECORD_BYTES_MAX: u64 = 16 << 10;
+use super::kv::{self, COPIED_PAIR_BYTES_MAX};
 
 /// A read that waits for the end of its turn.
 pub(super) struct PendingGet {
@@ -55,66 +51,67 @@ pub(super) fn serve_pending(member: &MemberHandle, turn: &mut Turn) {
         return;
     };
     let Some(since) = since.take() else { return };
+    let mut gets = std::mem::take(gets);
     member.with_read_view(|view| {
-        let started = Instant::now();
-        let mut answered = reject_denied(member, view, gets);
-        let mut keys = [&[][..]; PREFETCH_KEYS_MAX];
-        for (key, get) in keys.iter_mut().zip(&*gets) {
-            *key = &get.request.key;
-        }
-        let changes = view.keys.look_up_many(&keys[..gets.len()]);
-        let (mut executed, mut succeeded) = (0, 0);
-        for (get, change) in gets.drain(..).zip(changes) {
-            if change.is_some_and(|change| change.stored_bytes() > RECORD_BYTES_MAX) {
-                read_when_buffer_has_space(member, get, since);
-                continue;
-            }
-            let result = read(view, change);
-            executed += 1;
-            succeeded += u32::from(result.is_ok());
-            get.reply
-                .send_inline(kv::encode_range_result(member, &view.keys, result));
-        }
-        answered += executed;
-        // The reads overlap, so each is charged an equal share of their time.
-        let now = Instant::now();
-        for number in 0..executed {
-            member.record_range_execution((now - started) / executed, number < succeeded);
-        }
-        (0..answered).for_each(|_| member.record_range_latency(now - since));
+        reject_denied(member, view, &mut gets, since);
+        read_and_reply(member, view, turn, &mut gets, since);
     });
+    turn.data_or_default::<PendingGets>().gets = gets;
 }
 
-/// Answers and removes the reads that their caller may not make. Returns how many there were.
-fn reject_denied(member: &MemberHandle, view: &ReadView, gets: &mut Vec<PendingGet>) -> u32 {
-    let (mut index, mut rejected) = (0, 0);
+/// Answers and removes the reads that their caller may not make.
+fn reject_denied(
+    member: &MemberHandle,
+    view: &ReadView,
+    gets: &mut Vec<PendingGet>,
+    since: Instant,
+) {
+    let mut index = 0;
     while let Some(PendingGet { call, request, .. }) = gets.get_mut(index) {
         match kv::exclude_reserved_keys_and_authorize_range(member, call, view, request) {
             Ok(()) => index += 1,
             Err(denied) => {
+                member.record_range_latency(since.elapsed());
                 gets.remove(index).reply.send(Err(denied));
-                rejected += 1;
             }
         }
     }
-    rejected
 }
 
-fn read_when_buffer_has_space(member: &MemberHandle, get: PendingGet, since: Instant) {
+fn read_and_reply(
+    member: &MemberHandle,
+    view: &ReadView,
+    turn: &mut Turn,
+    gets: &mut Vec<PendingGet>,
+    since: Instant,
+) {
+    let started = Instant::now();
+    let mut keys = [&[][..]; PREFETCH_KEYS_MAX];
+    for (key, get) in keys.iter_mut().zip(&*gets) {
+        *key = &get.request.key;
+    }
+    let changes = view.keys.look_up_many(&keys[..gets.len()]);
+    let header = EncodedHeader::new(&member.response_header(view.keys.current_revision()));
+    let mut answered = 0;
+    for (get, change) in gets.drain(..).zip(changes) {
+        let is_small = change.is_none_or(|it| it.stored_bytes() <= COPIED_PAIR_BYTES_MAX as u64);
+        let Some(Ok(found)) = is_small.then(|| view.keys.single_key_reply(change)) else {
+            read_as_general_range(member, get, since);
+            continue;
+        };
+        let length = found.encoded_len(&header);
+        let body = ReplyBody::encode_in_arena(length, |out| found.encode_into(&header, out));
+        get.reply.send_inline(turn, Ok(body));
+        answered += 1;
+    }
+    let now = Instant::now();
+    member.record_range_batch(answered, now - started, now - since);
+}
+
+/// For a large record, which must wait for space in the connection's buffer, and to report a damaged one.
+fn read_as_general_range(member: &MemberHandle, get: PendingGet, since: Instant) {
     let read = kv::range_reader(get.call, get.request, since);
     let member = member.clone();
     get.reply
         .compute_and_send_in_caller_task(move || read(&member, Instant::now()));
-}
-
-fn read(view: &ReadView, change: Option<ChangeMeta>) -> Result<RangeReply, RangeError> {
-    let record = change
-        .map(|change| view.keys.read_record(&change))
-        .transpose()
-        .map_err(|damage| RangeError::Read(damage.into()))?;
-    Ok(RangeReply {
-        count: record.is_some().into(),
-        records: record.into_iter().collect(),
-        more: false,
-    })
 }

@@ -40,7 +40,7 @@ pub(super) fn range(
     let is_single_key = request.range_end.is_empty();
     // A single key is read during the turn. A range is deferred until after it, so that it delays no put.
     let needs_no_quorum = serializable || api.member.can_skip_read_index();
-    let is_inline = is_single_key && needs_no_quorum && reply.can_send_inline();
+    let is_inline = is_single_key && needs_no_quorum && reply.can_send_inline(turn);
     if is_inline && gets::is_plain_get(&request) {
         return gets::queue(
             &api.member,
@@ -55,7 +55,7 @@ pub(super) fn range(
     let since = Instant::now();
     let read = range_reader(call, request, since);
     if is_inline {
-        return reply.send_inline(read(&api.member, since));
+        return reply.send_inline(turn, read(&api.member, since));
     }
     let member = api.member.clone();
     let run = move || read(&member, Instant::now());
@@ -106,9 +106,9 @@ pub(super) fn exclude_reserved_keys_and_authorize_range(
 const EAGER_ENCODE_BYTES_MAX: usize = 1 << 20;
 
 /// A response whose pairs average more than this is sent straight from its records, which saves a copy.
-const COPIED_PAIR_BYTES_MAX: usize = 16 << 10;
+pub(super) const COPIED_PAIR_BYTES_MAX: usize = 16 << 10;
 
-pub(super) fn encode_range_result(
+fn encode_range_result(
     member: &MemberHandle,
     view: &View,
     result: Result<RangeReply, RangeError>,

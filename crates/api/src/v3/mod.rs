@@ -125,7 +125,8 @@ impl Service for GrpcDispatcher {
     }
 
     fn end_turn(&self, turn: &mut Turn) {
-        self.0.end_turn(turn);
+        gets::serve_pending(&self.0.member, turn);
+        self.0.member.submit_turn_commands(turn);
     }
 
     fn start_stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
@@ -145,12 +146,6 @@ impl Service for GrpcDispatcher {
 }
 
 impl GrpcApi {
-    /// Does the work that the calls of a turn have left in it.
-    fn end_turn(&self, turn: &mut Turn) {
-        gets::serve_pending(&self.member, turn);
-        self.member.submit_turn_commands(turn);
-    }
-
     fn dispatch_unary(
         self: &Arc<Self>,
         turn: &mut Turn,

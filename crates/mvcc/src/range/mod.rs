@@ -30,7 +30,7 @@ use crate::{ChangeMeta, Interval, KvRecord, SmallList, StoreReadError, View};
 use count::count_keys;
 pub use pages::{RangePage, RangePageIter, RangeStreamError, STREAM_FIRST_CHUNK_KEYS};
 use reply::encoded_field_len;
-pub use reply::{RangeReply, RangeReplyChunks};
+pub use reply::{RangeReply, RangeReplyChunks, SingleKeyReply};
 
 /// A range that has returned this many bytes counts as a large list, and reads segment files ahead.
 const READ_AHEAD_AFTER_BYTES: usize = 256 << 10;

@@ -45,18 +45,8 @@ impl RangeReply {
 
     /// Length of [`RangeReply::encode`].
     pub fn encoded_len(&self, header: Option<&[u8]>) -> usize {
-        let header = header.map_or(0, |header| encoded_field_len(header.len()));
-        let pairs = self
-            .records
-            .iter()
-            .map(|record| encoded_field_len(record.encoded().len()));
-        let more = if self.more { TAG_BYTES + 1 } else { 0 };
-        let count = if self.count == 0 {
-            0
-        } else {
-            TAG_BYTES + encoded_len_varint(self.count as u64)
-        };
-        header + pairs.sum::<usize>() + more + count
+        let pairs = self.records.iter().map(|record| &record.encoded()[..]);
+        response_len(header, pairs, self.more, self.count)
     }
 
     /// Encodes a `RangeResponse`. `header` is an encoded `ResponseHeader`. The pairs are copied, not
@@ -69,14 +59,8 @@ impl RangeReply {
 
     /// Like [`RangeReply::encode`], but appends to `out`.
     pub fn encode_into(&self, header: Option<&[u8]>, out: &mut impl BufMut) {
-        if let Some(header) = header {
-            put_header(header, out);
-        }
-        for record in &self.records {
-            put_pair_tag_and_length(record, out);
-            out.put_slice(record.encoded());
-        }
-        put_more_and_count(self.more, self.count, out);
+        let pairs = self.records.iter().map(|record| &record.encoded()[..]);
+        put_response(header, pairs, self.more, self.count, out);
     }
 
     /// Like [`RangeReply::encode`], but lazily and in chunks, so a large response to a slow client needs
@@ -106,6 +90,27 @@ impl RangeReply {
     }
 }
 
+/// The result of reading one key. It borrows the encoded pair, because counting references to a segment would make all
+/// reading threads write to the same cache line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SingleKeyReply<'a>(pub(crate) Option<&'a [u8]>);
+
+impl SingleKeyReply<'_> {
+    /// Number of bytes that [`SingleKeyReply::encode_into`] writes.
+    pub fn encoded_len(self, header: &[u8]) -> usize {
+        response_len(Some(header), self.0, false, self.count())
+    }
+
+    /// Appends a `RangeResponse` to `out`. `header` is an encoded `ResponseHeader`.
+    pub fn encode_into(self, header: &[u8], out: &mut impl BufMut) {
+        put_response(Some(header), self.0, false, self.count(), out);
+    }
+
+    fn count(self) -> i64 {
+        self.0.is_some().into()
+    }
+}
+
 /// Encodes a response chunk by chunk; see [`RangeReply::into_chunks`].
 #[derive(Debug)]
 pub struct RangeReplyChunks {
@@ -131,7 +136,7 @@ impl Iterator for RangeReplyChunks {
                 }
                 break;
             };
-            put_pair_tag_and_length(&record, &mut self.buffer);
+            put_pair_tag_and_length(record.encoded(), &mut self.buffer);
             if record.encoded().len() >= UNCOPIED_PAIR_BYTES_MIN {
                 self.large = Some(record.encoded().clone());
                 break;
@@ -142,15 +147,49 @@ impl Iterator for RangeReplyChunks {
     }
 }
 
+fn response_len<'a>(
+    header: Option<&[u8]>,
+    pairs: impl IntoIterator<Item = &'a [u8]>,
+    more: bool,
+    count: i64,
+) -> usize {
+    let header = header.map_or(0, |header| encoded_field_len(header.len()));
+    let pairs = pairs.into_iter().map(|pair| encoded_field_len(pair.len()));
+    let more = if more { TAG_BYTES + 1 } else { 0 };
+    let count = if count == 0 {
+        0
+    } else {
+        TAG_BYTES + encoded_len_varint(count as u64)
+    };
+    header + pairs.sum::<usize>() + more + count
+}
+
+fn put_response<'a>(
+    header: Option<&[u8]>,
+    pairs: impl IntoIterator<Item = &'a [u8]>,
+    more: bool,
+    count: i64,
+    out: &mut impl BufMut,
+) {
+    if let Some(header) = header {
+        put_header(header, out);
+    }
+    for pair in pairs {
+        put_pair_tag_and_length(pair, out);
+        out.put_slice(pair);
+    }
+    put_more_and_count(more, count, out);
+}
+
 fn put_header(header: &[u8], out: &mut impl BufMut) {
     encode_key(field::HEADER, WireType::LengthDelimited, out);
     encode_varint(header.len() as u64, out);
     out.put_slice(header);
 }
 
-fn put_pair_tag_and_length(record: &KvRecord, out: &mut impl BufMut) {
+fn put_pair_tag_and_length(pair: &[u8], out: &mut impl BufMut) {
     encode_key(field::KVS, WireType::LengthDelimited, out);
-    encode_varint(record.encoded().len() as u64, out);
+    encode_varint(pair.len() as u64, out);
 }
 
 fn put_more_and_count(more: bool, count: i64, out: &mut impl BufMut) {

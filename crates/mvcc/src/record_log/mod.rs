@@ -77,7 +77,16 @@ impl RecordLog {
         let at = change.mod_revision();
         match self.sealed.get(self.run_index_for(at)) {
             Some(sealed) => sealed.read(at),
-            None => Ok(run::read(&self.active, at)),
+            None => Ok(run::record_at(&self.active, at).clone()),
+        }
+    }
+
+    /// Like [`RecordLog::read`], but borrows the encoded record.
+    pub(crate) fn borrow_encoded(&self, change: &ChangeMeta) -> Result<&[u8], SegmentDamage> {
+        let at = change.mod_revision();
+        match self.sealed.get(self.run_index_for(at)) {
+            Some(sealed) => sealed.borrow_encoded(at),
+            None => Ok(run::record_at(&self.active, at).encoded()),
         }
     }
 

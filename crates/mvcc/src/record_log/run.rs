@@ -69,12 +69,27 @@ impl SealedRun {
     /// Reads the record at `at`, which must be a revision from the key index.
     pub(super) fn read(&self, at: Revision) -> Result<KvRecord, SegmentDamage> {
         match &self.records {
-            RunRecords::Memory(records) => Ok(read(records, at)),
+            RunRecords::Memory(records) => Ok(record_at(records, at).clone()),
             RunRecords::File(segment) => {
                 let stored = segment.find(at.into())?;
                 // The key table that the index was built from and the revision table disagree.
                 let stored = stored.ok_or_else(|| malformed_record_error(segment, at))?;
                 decode_record(segment, stored)
+            }
+        }
+    }
+
+    /// Like [`SealedRun::read`], but borrows the encoded record.
+    pub(super) fn borrow_encoded(&self, at: Revision) -> Result<&[u8], SegmentDamage> {
+        match &self.records {
+            RunRecords::Memory(records) => Ok(record_at(records, at).encoded()),
+            RunRecords::File(segment) => {
+                let row = segment.find_row_and_prefetch(at.into())?;
+                let stored = row.map(|row| segment.borrow_row(row)).transpose()?;
+                stored
+                    .map(|(_, encoded)| encoded)
+                    .filter(|encoded| KvRecord::is_valid(at, encoded))
+                    .ok_or_else(|| malformed_record_error(segment, at))
             }
         }
     }
@@ -110,11 +125,11 @@ impl SealedRun {
     }
 }
 
-/// Reads the record at `at`, which must be a revision from the key index.
-pub(super) fn read(records: &InMemoryRecords, at: Revision) -> KvRecord {
+/// Returns the record at `at`, which must be a revision from the key index.
+pub(super) fn record_at(records: &InMemoryRecords, at: Revision) -> &KvRecord {
     let logged = records.get(&at);
     let logged = logged.expect("every change in the key index must have a stored record");
-    logged.record.clone()
+    &logged.record
 }
 
 pub(super) fn count_from(records: &InMemoryRecords, start: Revision) -> i64 {

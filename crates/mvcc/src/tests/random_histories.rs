@@ -284,13 +284,21 @@ fn check_range(view: &View, model: &StoreModel, request: &RangeRequest, revision
 }
 
 fn assert_batched_lookup_matches_get(view: &View) {
+    const HEADER: &[u8] = b"header";
     let indexed = view.index.iter().map(|(key, _)| key.to_bytes());
     let keys: Vec<_> = indexed.chain(["missing".into()]).collect();
     for keys in keys.chunks(crate::PREFETCH_KEYS_MAX) {
         let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
         for (key, change) in keys.iter().zip(view.look_up_many(&keys)) {
-            let record = change.map(|change| view.read_record(&change)).transpose();
-            assert_eq!(record, view.get(key));
+            let request = RangeRequest {
+                key: key.to_vec().into(),
+                ..RangeRequest::default()
+            };
+            let expected = view.range(&request).unwrap().encode(Some(HEADER));
+            let (reply, mut encoded) = (view.single_key_reply(change).unwrap(), Vec::new());
+            reply.encode_into(HEADER, &mut encoded);
+            assert_eq!(encoded, expected);
+            assert_eq!(reply.encoded_len(HEADER), expected.len());
         }
     }
 }

@@ -204,6 +204,10 @@ fn flipped_segment_bit_is_detected_and_never_served() {
         let refused = matches!(history(&view), Err(StoreReadError::Damaged(_)));
         assert!(refused, "bit {bit}");
         assert!(view.hash_kv(0).is_err() && view.records().any(|record| record.is_err()));
+        if let Ok(reply) = view.single_key_reply(view.look_up_many(&[b"key-00"])[0]) {
+            let expected = intact.single_key_reply(intact.key_metadata(b"key-00"));
+            assert_eq!(Ok(reply), expected, "bit {bit}");
+        }
         for revision in 1..=intact.current_revision() {
             let request = RangeRequest {
                 revision,

@@ -209,19 +209,15 @@ impl Segment {
         black_box(self.frame_offset(self.guess_row(revision)));
     }
 
-    /// Loads the start of the change at `revision` into the CPU cache. The CPU itself reads further ahead.
-    pub fn touch_change(&self, revision: ChangeRevision) {
-        const CACHE_LINE_BYTES: usize = 64;
-        const LINES_MAX: usize = 6;
+    /// The unverified bytes that reading the change at `revision` will need, for loading them into the CPU cache.
+    /// Empty for a large change: touching it could read one page from disk, before `find` requests them all at once.
+    #[must_use]
+    pub fn bytes_to_touch(&self, revision: ChangeRevision) -> &[u8] {
         let row = self.lower_bound(revision).min(self.rows - 1);
-        let frame = self.raw_frame(row).unwrap_or_default();
-        // Touching an uncached large record would read one page, before `find` requests them all at once.
-        if frame.len() > PREFETCH_BYTES_MIN {
-            return;
-        }
-        for byte in frame.iter().step_by(CACHE_LINE_BYTES).take(LINES_MAX) {
-            black_box(*byte);
-        }
+        let frame = self.raw_frame(row).ok();
+        frame
+            .filter(|frame| frame.len() <= PREFETCH_BYTES_MIN)
+            .unwrap_or_default()
     }
 
     /// Reads the change at exactly `revision`.
@@ -230,17 +226,30 @@ impl Segment {
     ///
     /// [`SegmentDamage`] on a checksum mismatch.
     pub fn find(&self, revision: ChangeRevision) -> Result<Option<StoredChange>, SegmentDamage> {
+        let row = self.find_row_and_prefetch(revision)?;
+        row.map(|row| self.read_row(row)).transpose()
+    }
+
+    /// Returns the row of the change at exactly `revision`. Prefetches a large change, to avoid one disk read per
+    /// page.
+    ///
+    /// # Errors
+    ///
+    /// [`SegmentDamage`] if the tables are inconsistent.
+    pub fn find_row_and_prefetch(
+        &self,
+        revision: ChangeRevision,
+    ) -> Result<Option<usize>, SegmentDamage> {
         let row = self.lower_bound(revision);
         if row == self.rows || self.revision_at(row) != revision {
             return Ok(None);
         }
-        // Prefetch a large value, to avoid one disk read per page.
         let bytes = self.raw_frame(row)?.len();
         if bytes > PREFETCH_BYTES_MIN {
             let start = self.frame_offset(row);
             self.prefetch(start..start + bytes);
         }
-        self.read_row(row).map(Some)
+        Ok(Some(row))
     }
 
     /// Prefetches the block of the file that holds the change at `revision`, unless that was done recently.

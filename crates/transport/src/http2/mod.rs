@@ -40,7 +40,7 @@ use super::hpack::{HpackDecoder, HpackEncoder};
 
 pub(super) use outbox::{FrameOutbox, OUTBOX_BYTES_MAX};
 use stream::Http2Stream;
-use streams::StreamTable;
+pub(super) use streams::StreamTable;
 use window::ReceiveWindow;
 
 /// Receive window of a connection and of a stream, in bytes.
@@ -233,6 +233,13 @@ impl<C> Http2Session<C> {
 
     pub(super) fn has_streams(&self) -> bool {
         !self.streams.is_empty()
+    }
+
+    /// Exchanges the stream table for `spare`, an empty one, unless a stream is open.
+    pub(super) fn swap_stream_table_if_idle(&mut self, spare: &mut StreamTable<C>) {
+        if self.streams.is_empty() {
+            std::mem::swap(&mut self.streams, spare);
+        }
     }
 
     /// Reply bytes buffered in the streams, excluding the outbox.

@@ -18,7 +18,7 @@ use super::stream::Http2Stream;
 const STREAMS_KEPT: usize = 32;
 
 #[derive(Debug)]
-pub(super) struct StreamTable<C> {
+pub(crate) struct StreamTable<C> {
     slots: VecDeque<(u32, Option<Http2Stream<C>>)>,
     open: usize,
 }

@@ -72,7 +72,7 @@ impl Service for EchoService {
         &METHODS
     }
 
-    fn handle_unary(&self, _turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
+    fn handle_unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
         match call.method.service_and_method_name().1 {
             "Echo" if call.metadata.get_str("fail").is_some() => {
                 reply.send(Err(Status::new(Code::Unavailable, "etcdserver: 100% gone")));
@@ -96,10 +96,10 @@ impl Service for EchoService {
                         buffer.put_bytes(7, HERE_BYTES);
                     }))
                 };
-                if message == "queued" || !reply.can_send_inline() {
+                if message == "queued" || !reply.can_send_inline(turn) {
                     reply.compute_and_send_in_caller_task(work);
                 } else {
-                    reply.send_inline(work());
+                    reply.send_inline(turn, work());
                 }
             }
             _ => drop(reply),

@@ -8,7 +8,8 @@ use tokio::net::TcpStream;
 use super::client::{
     TEST_TIMEOUT, block_on_with_timeout, send_and_read_to_end, start_server, with_grpc_prefix,
 };
-use crate::frames::PREFACE;
+use super::encoder::frame;
+use crate::frames::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE};
 
 const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 const SETTINGS_ACK: &[u8] = &[0, 0, 0, 4, 1, 0, 0, 0, 0];
@@ -57,6 +58,23 @@ fn garbage_input_closes_only_its_own_connection() {
             assert!(!contains(&answer, b"200 OK"), "{}", bytes.escape_ascii());
             client.assert_usable().await;
         }
+    });
+}
+
+#[test]
+fn no_inline_reply_follows_a_fatal_goaway() {
+    const HEADER_BLOCK: &[u8] = b"\x83\x86\x44\x0f/test.Echo/Here\x5f\x10application/grpc";
+    const GOAWAY_PROTOCOL_ERROR: &[u8] = &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1];
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
+        let frames = [
+            frame(HEADERS, END_HEADERS, 1, HEADER_BLOCK),
+            frame(DATA, END_STREAM, 1, &with_grpc_prefix(b"")),
+            frame(DATA, 0, 0, b"stream 0 carries no data"),
+        ];
+        let request = preface_then_repeated(&frames.concat(), 1);
+        let answer = send_and_read_to_end(server.connect_tcp().await, &request).await;
+        assert!(answer.ends_with(GOAWAY_PROTOCOL_ERROR));
     });
 }
 
