@@ -291,6 +291,43 @@ fn zero_fill_does_not_overlap_write_padding() {
     }
 }
 
+#[test]
+fn write_waits_if_its_padding_reaches_a_running_zero_fill() {
+    let options = WalOptions {
+        zero_fill_bytes: 200_000,
+        ..WalOptions::default()
+    };
+    // The first write starts a zero-fill at about 200,000 bytes, and the second ends near that offset.
+    for second_bytes in (86_000..92_000).step_by(104) {
+        let disk = CrashDisk::new();
+        let opened = create(&disk, Path::new("/wal"), METADATA, options).unwrap();
+        let (mut log, mut running) = (opened.log, Vec::new());
+        while let Some(WalOutput::Job(job)) = log.take_output() {
+            log.on_job_done(job.id);
+        }
+        for (index, bytes) in [(1, 110_000), (2, second_bytes)] {
+            log.append(WalAppend {
+                ticket: AppendTicket(index),
+                entries: vec![test_entry(1, index, bytes)],
+                ..WalAppend::default()
+            });
+            while let Some(output) = log.take_output() {
+                match output {
+                    WalOutput::Job(job)
+                        if index == 1 && matches!(job.work, WalDiskOp::Write { .. }) =>
+                    {
+                        log.on_job_done(job.id);
+                    }
+                    WalOutput::Job(job) => running.push(job),
+                    WalOutput::Persisted(_) => {}
+                }
+            }
+        }
+        assert!(matches!(running[0].work, WalDiskOp::ZeroFill { .. }));
+        assert_write_and_zero_fill_share_no_block(running.iter());
+    }
+}
+
 fn assert_write_and_zero_fill_share_no_block<'a>(running: impl Iterator<Item = &'a WalJob>) {
     let (mut write_end, mut zeros_from) = (0, u64::MAX);
     for job in running {
