@@ -348,6 +348,7 @@ fn larger_than_memory_group(size: SuiteSize) -> ScenarioGroup {
     let large =
         KeySpace::with_short_keys(count(size.pick(2 << 20, 20 << 30, 20 << 30)), VALUE_BYTES);
     let rate = size.pick(200.0, 1000.0, 1000.0);
+    let repeats = size.pick(1, 5, 5);
     let measured = move |context: &ScenarioContext<'_>,
                          keys: KeySpace,
                          target: &TargetServers|
@@ -359,8 +360,15 @@ fn larger_than_memory_group(size: SuiteSize) -> ScenarioGroup {
             keys,
             ..LoadConfig::sequential(LoadKind::Range)
         };
-        let puts = context.measure_load(&fixed_rate_puts(keys, rate), target)?;
-        Ok((puts, context.measure_load(&reads, target)?))
+        // Loading takes minutes, so the scenario has one round and repeats only the measurement.
+        let run_with_median_p99 = |load: &LoadConfig| -> Result<RunResult> {
+            let runs = (0..repeats).map(|_| context.measure_load(load, target));
+            let mut runs = runs.collect::<Result<Vec<_>>>()?;
+            runs.sort_by(|a, b| a.latency_us.p99.total_cmp(&b.latency_us.p99));
+            Ok(runs.swap_remove(repeats / 2))
+        };
+        let puts = run_with_median_p99(&fixed_rate_puts(keys, rate))?;
+        Ok((puts, run_with_median_p99(&reads)?))
     };
     let run_round = move |context: &mut ScenarioContext<'_>| {
         let target = context.servers.target_all_members();
