@@ -171,7 +171,7 @@ fn kill_during_wal_rotation(server: &mut SingleMemberServer, when_full: bool) ->
         };
     }
     let bytes = fs::read(&last).expect("the WAL is readable");
-    match bytes[HEAD_BYTES..].iter().all(|byte| *byte == 0) {
+    match bytes.iter().skip(HEAD_BYTES).all(|byte| *byte == 0) {
         true => WalRotationStage::NextIsEmpty,
         false => WalRotationStage::NextIsUsed,
     }
