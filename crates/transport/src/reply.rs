@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn inline_reply_skips_the_queue_only_in_a_request_turn_of_its_own_connection() {
+    fn inline_reply_is_queued_outside_its_request_turn() {
         let (own, other, mut turn) = (Arc::default(), Arc::default(), Turn::default());
         turn.inline_replies.start(&own);
         assert_eq!(reply_inline(&mut turn, &own, |_| {}), (1, 0));

@@ -292,7 +292,7 @@ fn zero_fill_does_not_overlap_write_padding() {
 }
 
 #[test]
-fn write_waits_if_its_padding_reaches_a_running_zero_fill() {
+fn padded_write_waits_for_overlapping_zero_fill() {
     let options = WalOptions {
         zero_fill_bytes: 200_000,
         ..WalOptions::default()
