@@ -252,7 +252,7 @@ fn zero_filled_bytes_for_entry_size(bytes: usize) -> u64 {
 #[test]
 fn zero_fill_is_skipped_for_large_writes() {
     let small = zero_filled_bytes_for_entry_size(32 << 10);
-    assert!(small >= 60 * (32 << 10), "{small}");
+    assert!(small >= 64 * (32 << 10), "{small}");
     // Some zero-filling happens before the average group size has adapted.
     let large = zero_filled_bytes_for_entry_size(512 << 10);
     assert!(large <= 512 << 10, "{large}");
