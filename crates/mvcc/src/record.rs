@@ -10,12 +10,11 @@
 use std::fmt;
 use std::ops::Range;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
+use kvorum_proto::FieldBuffer;
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::mvccpb::KeyValue;
-use prost::encoding::{
-    WireType, decode_key, decode_varint, encode_key, encode_varint, encoded_len_varint,
-};
+use prost::encoding::{WireType, decode_key, decode_varint, encoded_len_varint};
 
 use crate::btree::KeyRef;
 use crate::record_arena::RecordArena;
@@ -118,19 +117,23 @@ impl KvRecord {
             version > 0,
             "a key-value record that is not a tombstone must have a positive version"
         );
-        let numbers = varint_field_len(create_revision)
-            + varint_field_len(mod_revision.main)
-            + varint_field_len(version)
-            + varint_field_len(lease.0);
-        let length = bytes_field_len(key.len()) + numbers + bytes_field_len(value.len());
-        let encoded = arena.allocate_with(length, |out| {
-            put_bytes_field(field::KEY, &key.parts(), out);
-            put_varint_field(field::CREATE_REVISION, create_revision, out);
-            put_varint_field(field::MOD_REVISION, mod_revision.main, out);
-            put_varint_field(field::VERSION, version, out);
-            put_bytes_field(field::VALUE, &[value], out);
-            put_varint_field(field::LEASE, lease.0, out);
-        });
+        let before_key = key_prefix(key.len());
+        let mut before_value = FieldBuffer::default();
+        before_value.put_nonzero_varint(field::CREATE_REVISION, create_revision as u64);
+        before_value.put_nonzero_varint(field::MOD_REVISION, mod_revision.main as u64);
+        before_value.put_nonzero_varint(field::VERSION, version as u64);
+        before_value.put_nonzero_length_prefix(field::VALUE, value.len());
+        let mut after_value = FieldBuffer::default();
+        after_value.put_nonzero_varint(field::LEASE, lease.0 as u64);
+        let [key_start, key_end] = key.parts();
+        let encoded = arena.concat(&[
+            &before_key,
+            key_start,
+            key_end,
+            &before_value,
+            value,
+            &after_value,
+        ]);
         KvRecord {
             encoded,
             mod_revision,
@@ -140,11 +143,9 @@ impl KvRecord {
     }
 
     pub(crate) fn tombstone(key: &[u8], mod_revision: Revision, arena: &mut RecordArena) -> Self {
-        let length = bytes_field_len(key.len()) + varint_field_len(mod_revision.main);
-        let encoded = arena.allocate_with(length, |out| {
-            put_bytes_field(field::KEY, &[key], out);
-            put_varint_field(field::MOD_REVISION, mod_revision.main, out);
-        });
+        let mut after_key = FieldBuffer::default();
+        after_key.put_nonzero_varint(field::MOD_REVISION, mod_revision.main as u64);
+        let encoded = arena.concat(&[&key_prefix(key.len()), key, &after_key]);
         KvRecord {
             encoded,
             mod_revision,
@@ -418,29 +419,10 @@ fn split_key_field(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(length)
 }
 
-/// Writes a protobuf bytes field with the concatenation of `parts`. Omits the field if it is empty.
-fn put_bytes_field(number: u32, parts: &[&[u8]], out: &mut BytesMut) {
-    let length: usize = parts.iter().map(|part| part.len()).sum();
-    if length > 0 {
-        put_tag_and_varint(number, WireType::LengthDelimited, length as u64, out);
-        parts.iter().for_each(|part| out.put_slice(part));
-    }
-}
-
-/// Writes a protobuf varint field, unless its value is zero.
-fn put_varint_field(number: u32, value: i64, out: &mut BytesMut) {
-    if value != 0 {
-        put_tag_and_varint(number, WireType::Varint, value as u64, out);
-    }
-}
-
-/// Encodes on the stack first, because `BytesMut` is slow to append single bytes.
-fn put_tag_and_varint(number: u32, wire: WireType, value: u64, out: &mut BytesMut) {
-    let mut buffer = [0; TAG_BYTES + VARINT_BYTES_MAX];
-    let mut free = &mut buffer[..];
-    encode_key(number, wire, &mut free);
-    encode_varint(value, &mut free);
-    out.extend_from_slice(&buffer[..TAG_BYTES + encoded_len_varint(value)]);
+fn key_prefix(key_bytes: usize) -> FieldBuffer {
+    let mut prefix = FieldBuffer::default();
+    prefix.put_nonzero_length_prefix(field::KEY, key_bytes);
+    prefix
 }
 
 fn bytes_field_len(length: usize) -> usize {
@@ -448,14 +430,6 @@ fn bytes_field_len(length: usize) -> usize {
         return 0;
     }
     TAG_BYTES + encoded_len_varint(length as u64) + length
-}
-
-fn varint_field_len(value: i64) -> usize {
-    if value == 0 {
-        0
-    } else {
-        TAG_BYTES + encoded_len_varint(value as u64)
-    }
 }
 
 fn length_as_u32(bytes: usize) -> u32 {

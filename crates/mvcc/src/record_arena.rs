@@ -38,22 +38,20 @@ impl RecordArena {
         }
     }
 
-    /// Allocates `length` bytes, which `fill` must append to the empty buffer that it gets.
-    pub(crate) fn allocate_with(
-        &mut self,
-        length: usize,
-        fill: impl FnOnce(&mut BytesMut),
-    ) -> Bytes {
+    /// Copies `parts` into one buffer.
+    #[inline]
+    pub(crate) fn concat(&mut self, parts: &[&[u8]]) -> Bytes {
+        let length = parts.iter().map(|part| part.len()).sum();
         if length > self.small_bytes_max {
-            let mut own = BytesMut::with_capacity(length);
-            fill(&mut own);
-            return own.freeze();
+            return parts.concat().into();
         }
         // The capacity is the chunk's free space: bytes split off for earlier records no longer count.
         if self.free.capacity() < length {
             self.free = BytesMut::with_capacity(CHUNK_BYTES);
         }
-        fill(&mut self.free);
+        for part in parts.iter().filter(|part| !part.is_empty()) {
+            self.free.extend_from_slice(part);
+        }
         self.free.split().freeze()
     }
 }
@@ -70,7 +68,8 @@ mod tests {
         let length = |number: u8| lengths[usize::from(number) % lengths.len()];
         let mut write = |number| {
             let bytes = vec![number; length(number)];
-            arena.allocate_with(bytes.len(), |out| out.extend_from_slice(&bytes))
+            let (front, back) = bytes.split_at(bytes.len() / 2);
+            arena.concat(&[front, back])
         };
         let written: Vec<_> = numbers.clone().map(&mut write).collect();
         for (number, bytes) in numbers.zip(&written) {

@@ -5,8 +5,11 @@
 //! library and the tools.
 
 pub mod address;
+mod field_buffer;
 pub mod ids;
 pub mod list;
+
+pub use field_buffer::FieldBuffer;
 
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident, $file:literal) => {

@@ -4,10 +4,10 @@
 //! only needs a tag and a length to become a field of it, so its bytes are copied rather than re-encoded.
 
 use bytes::Bytes;
+use kvorum_proto::FieldBuffer;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
 use kvorum_transport::arena;
 
@@ -19,8 +19,12 @@ mod field {
     pub(super) const HEADER: u32 = 100;
 }
 
-/// One byte for the request's field tag and two for the header's.
-const TAG_BYTES: usize = 3;
+/// Field numbers of `RequestHeader`.
+mod header_field {
+    pub(super) const ID: u32 = 1;
+    pub(super) const USERNAME: u32 = 2;
+    pub(super) const AUTH_REVISION: u32 = 3;
+}
 
 pub(super) enum RequestToPropose<'a> {
     /// A request built by the server, which still has to be encoded.
@@ -65,25 +69,31 @@ fn verbatim_field_number(payload: &Payload) -> Option<u32> {
 }
 
 fn wrap_encoded_request(header: &RequestHeader, field: u32, message: &[u8]) -> Bytes {
-    let header_bytes = header.encoded_len();
-    let lengths =
-        encoded_len_varint(message.len() as u64) + encoded_len_varint(header_bytes as u64);
-    let length = TAG_BYTES + lengths + message.len() + header_bytes;
-    arena::allocate(length, |entry| {
-        encode_key(field, WireType::LengthDelimited, entry);
-        encode_varint(message.len() as u64, entry);
-        entry.extend_from_slice(message);
-        encode_key(field::HEADER, WireType::LengthDelimited, entry);
-        // Encoding cannot fail: the buffer grows as needed.
-        let _ = header.encode_length_delimited(entry);
-    })
+    let RequestHeader {
+        id,
+        username,
+        auth_revision,
+    } = header;
+    let mut before_message = FieldBuffer::default();
+    before_message.put_length_prefix(field, message.len());
+    let mut before_username = FieldBuffer::default();
+    before_username.put_length_prefix(field::HEADER, header.encoded_len());
+    before_username.put_nonzero_varint(header_field::ID, *id);
+    before_username.put_nonzero_length_prefix(header_field::USERNAME, username.len());
+    let mut after_username = FieldBuffer::default();
+    after_username.put_nonzero_varint(header_field::AUTH_REVISION, *auth_revision);
+    arena::concat(&[
+        &before_message,
+        message,
+        &before_username,
+        username.as_bytes(),
+        &after_username,
+    ])
 }
 
 #[cfg(test)]
 mod tests {
-    use kvorum_member::auth::Principal;
     use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
-    use kvorum_proto::ids::RequestId;
 
     use super::*;
 
@@ -105,19 +115,21 @@ mod tests {
             (Payload::DeleteRange(delete.clone()), delete.encode_to_vec()),
             (Payload::Txn(TxnRequest::default()), Vec::new()),
         ];
+        let of_user = RequestHeader {
+            id: u64::MAX,
+            username: "ü".repeat(100),
+            auth_revision: 300,
+        };
         for (payload, message) in cases {
-            let header = || Principal::SERVER.to_header(RequestId(u64::MAX));
-            let spliced =
-                RequestToPropose::Encoded(&payload, &message.into()).encode_log_entry(header());
-            assert_eq!(
-                spliced,
-                RequestToPropose::Unencoded(payload).encode_log_entry(header())
-            );
-            assert_eq!(
-                spliced.len(),
-                spliced.to_vec().capacity(),
-                "capacity should equal length"
-            );
+            let message = Bytes::from(message);
+            for header in [&RequestHeader::default(), &of_user] {
+                let spliced = RequestToPropose::Encoded(&payload, &message);
+                let reencoded = RequestToPropose::Unencoded(payload.clone());
+                assert_eq!(
+                    spliced.encode_log_entry(header.clone()),
+                    reencoded.encode_log_entry(header.clone())
+                );
+            }
         }
     }
 }

@@ -35,6 +35,16 @@ pub fn allocate(length: usize, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
     })
 }
 
+/// Copies `parts` into one buffer.
+#[inline]
+pub fn concat(parts: &[&[u8]]) -> Bytes {
+    allocate(parts.iter().map(|part| part.len()).sum(), |buffer| {
+        for part in parts.iter().filter(|part| !part.is_empty()) {
+            buffer.extend_from_slice(part);
+        }
+    })
+}
+
 /// Copies `source` into the arena.
 pub(crate) fn copy(source: &[u8]) -> Bytes {
     allocate(source.len(), |buffer| buffer.extend_from_slice(source))

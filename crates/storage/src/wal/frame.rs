@@ -4,6 +4,7 @@
 //! decoder accepts a frame only if its length field, padding and record agree.
 
 use bytes::BufMut;
+use kvorum_proto::FieldBuffer;
 use kvorum_proto::etcdserverpb;
 use kvorum_proto::ids::{ClusterId, MemberId};
 use kvorum_proto::raftpb::{Entry, HardState};
@@ -101,34 +102,33 @@ impl WalEncoder {
     }
 
     pub(super) fn write_metadata(&mut self, metadata: &WalMetadata) {
-        let mut head = InlineProtoBuffer::new();
-        head.put_varint_field(1, metadata.node.0);
-        head.put_varint_field(2, metadata.cluster.0);
-        self.write_record(WalRecordType::Metadata, &[head.as_slice()]);
+        let mut head = FieldBuffer::default();
+        head.put_varint(1, metadata.node.0);
+        head.put_varint(2, metadata.cluster.0);
+        self.write_record(WalRecordType::Metadata, &[&head]);
     }
 
     pub(super) fn write_entry(&mut self, entry: &Entry) {
-        let mut head = InlineProtoBuffer::new();
+        let mut head = FieldBuffer::default();
         // Protobuf sign-extends negative enum values, although no entry type is negative.
-        head.put_varint_field(1, i64::from(entry.r#type.unwrap_or(0)) as u64);
-        head.put_varint_field(2, entry.term.unwrap_or(0));
-        head.put_varint_field(3, entry.index.unwrap_or(0));
+        head.put_varint(1, i64::from(entry.r#type.unwrap_or(0)) as u64);
+        head.put_varint(2, entry.term.unwrap_or(0));
+        head.put_varint(3, entry.index.unwrap_or(0));
         match &entry.data {
             Some(data) => {
-                head.put_byte(4 << 3 | 2);
-                head.put_varint(data.len() as u64);
-                self.write_record(WalRecordType::Entry, &[head.as_slice(), data]);
+                head.put_length_prefix(4, data.len());
+                self.write_record(WalRecordType::Entry, &[&head, data]);
             }
-            None => self.write_record(WalRecordType::Entry, &[head.as_slice()]),
+            None => self.write_record(WalRecordType::Entry, &[&head]),
         }
     }
 
     pub(super) fn write_hard_state(&mut self, state: &HardState) {
-        let mut head = InlineProtoBuffer::new();
-        head.put_varint_field(1, state.term.unwrap_or(0));
-        head.put_varint_field(2, state.vote.unwrap_or(0));
-        head.put_varint_field(3, state.commit.unwrap_or(0));
-        self.write_record(WalRecordType::State, &[head.as_slice()]);
+        let mut head = FieldBuffer::default();
+        head.put_varint(1, state.term.unwrap_or(0));
+        head.put_varint(2, state.vote.unwrap_or(0));
+        head.put_varint(3, state.commit.unwrap_or(0));
+        self.write_record(WalRecordType::State, &[&head]);
     }
 
     pub(super) fn write_snapshot(&mut self, snapshot: &Snapshot) {
@@ -149,63 +149,22 @@ impl WalEncoder {
             self.crc = crc32c::crc32c_append(self.crc, part);
             data_bytes += part.len();
         }
-        let mut head = InlineProtoBuffer::new();
-        head.put_byte(TAG_KIND);
-        head.put_byte(kind as u8);
-        head.put_byte(TAG_CRC);
-        head.put_varint(u64::from(self.crc));
+        let mut head = FieldBuffer::default();
+        head.put_varint(1, kind as u64);
+        head.put_varint(2, self.crc.into());
         if !parts.is_empty() {
-            head.put_byte(TAG_DATA);
-            head.put_varint(data_bytes as u64);
+            head.put_length_prefix(3, data_bytes);
         }
-        let size = head.as_slice().len() + data_bytes;
+        let size = head.len() + data_bytes;
         let padding = padding_len(size);
         self.bytes.reserve(LENGTH_BYTES + size + padding);
         self.bytes.put_u64_le(encode_length_field(size));
-        self.bytes.extend_from_slice(head.as_slice());
+        self.bytes.extend_from_slice(&head);
         for part in parts {
             self.bytes.extend_from_slice(part);
         }
         self.bytes
             .extend_from_slice(&[0; ALIGNMENT_BYTES][..padding]);
-    }
-}
-
-/// Encodes the protobuf fields that precede a payload, without allocating.
-struct InlineProtoBuffer {
-    /// The encoded protobuf fields. Large enough for four varint fields.
-    bytes: [u8; 48],
-    length: usize,
-}
-
-impl InlineProtoBuffer {
-    fn new() -> Self {
-        Self {
-            bytes: [0; 48],
-            length: 0,
-        }
-    }
-
-    fn put_byte(&mut self, byte: u8) {
-        self.bytes[self.length] = byte;
-        self.length += 1;
-    }
-
-    fn put_varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.put_byte(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.put_byte(value as u8);
-    }
-
-    fn put_varint_field(&mut self, number: u8, value: u64) {
-        self.put_byte(number << 3);
-        self.put_varint(value);
-    }
-
-    fn as_slice(&self) -> &[u8] {
-        &self.bytes[..self.length]
     }
 }
 
