@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use kvorum_member::apply::{EncodedHeader, ReadView};
+use kvorum_member::apply::{ReadView, encode_header};
 use kvorum_mvcc::PREFETCH_KEYS_MAX;
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_runtime::MemberHandle;
@@ -91,7 +91,7 @@ fn read_and_reply(
         *key = &get.request.key;
     }
     let changes = view.keys.look_up_many(&keys[..gets.len()]);
-    let header = EncodedHeader::new(&member.response_header(view.keys.current_revision()));
+    let header = encode_header(&member.response_header(view.keys.current_revision()));
     let mut answered = 0;
     for (get, change) in gets.drain(..).zip(changes) {
         let is_small = change.is_none_or(|it| it.stored_bytes() <= COPIED_PAIR_BYTES_MAX as u64);

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_member::apply::{ApplyResponse, EncodedHeader, ReadView};
+use kvorum_member::apply::{ApplyResponse, ReadView, encode_header};
 use kvorum_member::check::{self, RequestRoute};
 use kvorum_member::spare::ReusableTxn;
 use kvorum_mvcc::View;
@@ -117,7 +117,7 @@ fn encode_range_result(
         RangeError::Read(error) => to_grpc_status(error.into()),
         RangeError::TooLarge { bytes } => ReplyBody::too_large_error(bytes),
     })?;
-    let header = EncodedHeader::new(&member.response_header(view.current_revision()));
+    let header = encode_header(&member.response_header(view.current_revision()));
     let header = Some(&*header);
     let length = found.encoded_len(header);
     let has_large_pairs = length > COPIED_PAIR_BYTES_MAX * found.records.len().max(1);

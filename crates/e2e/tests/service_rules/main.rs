@@ -7,6 +7,7 @@ mod health;
 mod listeners;
 mod lock;
 mod maintenance;
+mod nested_txns;
 mod range_stream;
 mod stopping;
 mod warnings;

@@ -52,10 +52,10 @@ pub use digest::StateDigest;
 pub use effect::ApplyEffect;
 pub use machine::{Apply, ApplyInput, LocalIdentity, MEMBER_BITS};
 pub use response::{
-    ApplyResponse, AuthResult, DeleteRangeResult, EncodedHeader, PutResult, RangeResult,
-    TxnOpResult, TxnResult,
+    ApplyResponse, AuthResult, DeleteRangeResult, PutResult, RangeResult, TxnOpResult, TxnResult,
 };
 pub use txn::read_txn;
 
 pub use crate::read_view::{ClusterState, ReadView};
 pub use crate::request_error::RequestError;
+pub use wire::encode_header;

@@ -15,7 +15,7 @@ use kvorum_proto::etcdserverpb::{AlarmMember, Member, ResponseHeader};
 use kvorum_proto::ids::{LeaseId, LogIndex};
 use prost::Message as _;
 
-use super::wire::{self, ByteCounter, ProtoSink};
+use super::wire::{BufferSink, ByteCounter, NestedMessage, ProtoSink};
 use crate::auth;
 
 /// The response to a successfully applied request.
@@ -174,37 +174,26 @@ impl ApplyResponse {
 
     /// How many bytes [`ApplyResponse::encode`] appends.
     pub fn encoded_len(&self, header: &ResponseHeader) -> usize {
-        let header = ResponseHeader {
-            revision: self.revision(),
-            ..*header
-        };
         let mut length = ByteCounter::default();
-        // Only the header's length matters here.
-        self.encode_fields(&[0; HEADER_BYTES_MAX][..header.encoded_len()], &mut length);
+        self.write_fields(header, &mut length);
         length.0
     }
 
     /// Appends the encoded response, using `header` with its revision replaced.
     pub fn encode(&self, header: &ResponseHeader, out: &mut impl BufMut) {
-        self.encode_fields(&self.encode_header(header), &mut wire::BufferSink(out));
+        self.write_fields(header, &mut BufferSink(out));
     }
 
-    fn encode_header(&self, header: &ResponseHeader) -> EncodedHeader {
-        EncodedHeader::new(&ResponseHeader {
+    fn write_fields(&self, header: &ResponseHeader, out: &mut impl ProtoSink) {
+        out.write_header_field(&ResponseHeader {
             revision: self.revision(),
             ..*header
-        })
-    }
-
-    fn encode_fields(&self, header: &[u8], out: &mut dyn ProtoSink) {
+        });
         match self {
-            Self::Range(range) => return range.encode_fields(header, out),
-            Self::Put(put) => return put.encode_fields(header, out),
-            Self::DeleteRange(delete) => return delete.encode_fields(header, out),
-            Self::Txn(txn) => return txn.encode_fields(header, out),
-            _ => out.write_bytes_field(1, header),
-        }
-        match self {
+            Self::Range(range) => out.write_range_fields(&range.reply),
+            Self::Put(put) => put.write_body(out),
+            Self::DeleteRange(delete) => delete.write_body(out),
+            Self::Txn(txn) => txn.write_body(out),
             Self::LeaseGrant {
                 id, ttl_seconds, ..
             } => {
@@ -220,19 +209,19 @@ impl ApplyResponse {
                 out.write_int_field(2, i64::from(status.enabled));
                 out.write_int_field(3, status.revision as i64);
             }
-            Self::Auth { result: answer, .. } => answer.encode_fields(out),
+            Self::Auth { result, .. } => result.write_body(out),
             Self::MemberAdd { member, members } => {
                 out.write_bytes_field(2, &member.encode_to_vec());
                 write_members(3, members, out);
             }
             Self::Members(members) => write_members(2, members, out),
-            _ => {}
+            Self::Compaction { .. } | Self::LeaseRevoke { .. } | Self::Done { .. } => {}
         }
     }
 }
 
 impl AuthResult {
-    fn encode_fields(&self, out: &mut dyn ProtoSink) {
+    fn write_body(&self, out: &mut impl ProtoSink) {
         match self {
             Self::Names(names) => names.iter().for_each(|name| out.write_bytes_field(2, name)),
             Self::Permissions(permissions) => {
@@ -245,17 +234,8 @@ impl AuthResult {
     }
 }
 
-impl RangeResult {
-    fn encode_fields(&self, header: &[u8], out: &mut dyn ProtoSink) {
-        let mut bytes = Vec::with_capacity(self.reply.encoded_len(Some(header)));
-        self.reply.encode_into(Some(header), &mut bytes);
-        out.write_raw(&bytes);
-    }
-}
-
 impl PutResult {
-    fn encode_fields(&self, header: &[u8], out: &mut dyn ProtoSink) {
-        out.write_bytes_field(1, header);
+    fn write_body(&self, out: &mut impl ProtoSink) {
         if let Some(previous) = &self.previous {
             out.write_bytes_field(2, previous.encoded());
         }
@@ -263,8 +243,7 @@ impl PutResult {
 }
 
 impl DeleteRangeResult {
-    fn encode_fields(&self, header: &[u8], out: &mut dyn ProtoSink) {
-        out.write_bytes_field(1, header);
+    fn write_body(&self, out: &mut impl ProtoSink) {
         out.write_int_field(2, self.deleted);
         for previous in &self.previous {
             out.write_bytes_field(3, previous.encoded());
@@ -273,95 +252,63 @@ impl DeleteRangeResult {
 }
 
 impl TxnResult {
-    fn encode_fields(&self, header: &[u8], out: &mut dyn ProtoSink) {
-        out.write_bytes_field(1, header);
+    fn write_body(&self, out: &mut impl ProtoSink) {
         out.write_int_field(2, i64::from(self.succeeded));
         for response in &self.responses {
-            out.write_message_field(3, &|out| response.encode_fields(out));
+            out.write_message_field(3, response);
         }
     }
 }
 
-impl TxnOpResult {
-    fn encode_fields(&self, out: &mut dyn ProtoSink) {
+/// Encodes as a `ResponseOp`.
+impl NestedMessage for TxnOpResult {
+    fn write_fields(&self, out: &mut impl ProtoSink) {
         match self {
-            Self::Range(Some(range)) => {
-                out.write_message_field(1, &|out| {
-                    range.encode_fields(&revision_header(range.revision), out);
-                });
-            }
-            Self::Put(put) => {
-                out.write_message_field(2, &|out| {
-                    put.encode_fields(&revision_header(put.revision), out);
-                });
-            }
-            Self::DeleteRange(delete) => {
-                out.write_message_field(3, &|out| {
-                    delete.encode_fields(&revision_header(delete.revision), out);
-                });
-            }
-            Self::Txn(txn) => out.write_message_field(4, &|out| {
-                txn.encode_fields(&revision_header(txn.revision), out);
-            }),
+            Self::Range(Some(range)) => out.write_message_field(1, range),
+            Self::Put(put) => out.write_message_field(2, put),
+            Self::DeleteRange(delete) => out.write_message_field(3, delete),
+            Self::Txn(txn) => out.write_message_field(4, &**txn),
             Self::Range(None) | Self::Empty => {}
         }
     }
 }
 
-fn revision_header(revision: i64) -> EncodedHeader {
-    EncodedHeader::new(&ResponseHeader {
+impl NestedMessage for RangeResult {
+    fn write_fields(&self, out: &mut impl ProtoSink) {
+        out.write_header_field(&revision_header(self.revision));
+        out.write_range_fields(&self.reply);
+    }
+}
+
+impl NestedMessage for PutResult {
+    fn write_fields(&self, out: &mut impl ProtoSink) {
+        out.write_header_field(&revision_header(self.revision));
+        self.write_body(out);
+    }
+}
+
+impl NestedMessage for DeleteRangeResult {
+    fn write_fields(&self, out: &mut impl ProtoSink) {
+        out.write_header_field(&revision_header(self.revision));
+        self.write_body(out);
+    }
+}
+
+impl NestedMessage for TxnResult {
+    fn write_fields(&self, out: &mut impl ProtoSink) {
+        out.write_header_field(&revision_header(self.revision));
+        self.write_body(out);
+    }
+}
+
+fn revision_header(revision: i64) -> ResponseHeader {
+    ResponseHeader {
         revision,
         ..ResponseHeader::default()
-    })
-}
-
-/// Maximum size of an encoded response header: four varints of at most ten bytes, each with a one-byte tag.
-const HEADER_BYTES_MAX: usize = 4 * 11;
-
-/// An encoded response header, stored inline to avoid an allocation per response.
-#[derive(Debug)]
-pub struct EncodedHeader {
-    bytes: [u8; HEADER_BYTES_MAX],
-    length: usize,
-}
-
-impl EncodedHeader {
-    /// Encodes a header.
-    pub fn new(header: &ResponseHeader) -> Self {
-        let ResponseHeader {
-            cluster_id,
-            member_id,
-            revision,
-            raft_term,
-        } = *header;
-        // Every reply needs a header, and prost would check the buffer for each byte.
-        let (mut bytes, mut length) = ([0; HEADER_BYTES_MAX], 0);
-        for (field, mut value) in (1..).zip([cluster_id, member_id, revision as u64, raft_term]) {
-            if value == 0 {
-                continue;
-            }
-            bytes[length] = field << 3;
-            length += 1;
-            while value >= 0x80 {
-                bytes[length] = value as u8 | 0x80;
-                (length, value) = (length + 1, value >> 7);
-            }
-            bytes[length] = value as u8;
-            length += 1;
-        }
-        Self { bytes, length }
     }
 }
 
-impl std::ops::Deref for EncodedHeader {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        &self.bytes[..self.length]
-    }
-}
-
-fn write_members(field: u32, members: &[Member], out: &mut dyn ProtoSink) {
+fn write_members(field: u32, members: &[Member], out: &mut impl ProtoSink) {
     for member in members {
         out.write_bytes_field(field, &member.encode_to_vec());
     }

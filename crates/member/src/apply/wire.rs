@@ -4,65 +4,124 @@
 //! cannot disagree, and nested messages get their length prefix without a temporary buffer.
 
 use bytes::BufMut;
-use prost::encoding::{WireType, encode_varint, encoded_len_varint};
+use kvorum_mvcc::RangeReply;
+use kvorum_proto::FieldBuffer;
+use kvorum_proto::etcdserverpb::ResponseHeader;
+use prost::Message as _;
+use prost::encoding::{encoded_len_varint, key_len};
+
+/// Every response has its header in this field.
+const HEADER_FIELD: u32 = 1;
+
+/// A message that can be nested in a response.
+pub(super) trait NestedMessage {
+    fn write_fields(&self, out: &mut impl ProtoSink);
+}
 
 pub(super) trait ProtoSink {
-    fn write_raw(&mut self, bytes: &[u8]);
+    /// Writes an integer field, omitting zero as proto3 does.
+    fn write_int_field(&mut self, field: u32, number: i64);
 
-    fn write_varint(&mut self, number: u64);
+    /// Writes a field of bytes or an encoded message, even when empty.
+    fn write_bytes_field(&mut self, field: u32, bytes: &[u8]);
+
+    /// Writes a nested message, even when empty.
+    fn write_message_field(&mut self, field: u32, message: &impl NestedMessage);
+
+    fn write_header_field(&mut self, header: &ResponseHeader);
+
+    /// Writes the fields of a `RangeResponse` that follow its header.
+    fn write_range_fields(&mut self, reply: &RangeReply);
 }
 
 #[derive(Default)]
 pub(super) struct ByteCounter(pub(super) usize);
 
-impl ProtoSink for ByteCounter {
-    fn write_raw(&mut self, bytes: &[u8]) {
-        self.0 += bytes.len();
+impl ByteCounter {
+    fn measure(message: &impl NestedMessage) -> usize {
+        let mut length = Self::default();
+        message.write_fields(&mut length);
+        length.0
     }
 
-    fn write_varint(&mut self, number: u64) {
-        self.0 += encoded_len_varint(number);
+    fn add_length_delimited_field(&mut self, field: u32, length: usize) {
+        self.0 += key_len(field) + encoded_len_varint(length as u64) + length;
+    }
+}
+
+impl ProtoSink for ByteCounter {
+    fn write_int_field(&mut self, field: u32, number: i64) {
+        if number != 0 {
+            self.0 += key_len(field) + encoded_len_varint(number as u64);
+        }
+    }
+
+    fn write_bytes_field(&mut self, field: u32, bytes: &[u8]) {
+        self.add_length_delimited_field(field, bytes.len());
+    }
+
+    /// Visits the message only once. A second visit would double the time with each level of nesting.
+    fn write_message_field(&mut self, field: u32, message: &impl NestedMessage) {
+        self.add_length_delimited_field(field, Self::measure(message));
+    }
+
+    fn write_header_field(&mut self, header: &ResponseHeader) {
+        self.add_length_delimited_field(HEADER_FIELD, header.encoded_len());
+    }
+
+    fn write_range_fields(&mut self, reply: &RangeReply) {
+        self.0 += reply.encoded_len(None);
     }
 }
 
 pub(super) struct BufferSink<'a, B>(pub(super) &'a mut B);
 
-impl<B: BufMut> ProtoSink for BufferSink<'_, B> {
-    fn write_raw(&mut self, bytes: &[u8]) {
-        self.0.put_slice(bytes);
-    }
-
-    fn write_varint(&mut self, number: u64) {
-        encode_varint(number, self.0);
+impl<B: BufMut> BufferSink<'_, B> {
+    fn write_length_prefix(&mut self, field: u32, length: usize) {
+        let mut prefix = FieldBuffer::default();
+        prefix.put_length_prefix(field, length);
+        self.0.put_slice(&prefix);
     }
 }
 
-impl dyn ProtoSink + '_ {
-    /// Writes an integer field, omitting zero as proto3 does.
-    pub(super) fn write_int_field(&mut self, field: u32, number: i64) {
-        if number != 0 {
-            self.write_tag(field, WireType::Varint);
-            self.write_varint(number as u64);
-        }
+impl<B: BufMut> ProtoSink for BufferSink<'_, B> {
+    fn write_int_field(&mut self, field: u32, number: i64) {
+        let mut encoded = FieldBuffer::default();
+        encoded.put_nonzero_varint(field, number as u64);
+        self.0.put_slice(&encoded);
     }
 
-    /// Writes a protobuf field of bytes or an encoded message, even when empty.
-    pub(super) fn write_bytes_field(&mut self, field: u32, bytes: &[u8]) {
-        self.write_tag(field, WireType::LengthDelimited);
-        self.write_varint(bytes.len() as u64);
-        self.write_raw(bytes);
+    fn write_bytes_field(&mut self, field: u32, bytes: &[u8]) {
+        self.write_length_prefix(field, bytes.len());
+        self.0.put_slice(bytes);
     }
 
-    /// Writes a nested protobuf message, even when empty.
-    pub(super) fn write_message_field(&mut self, field: u32, write: &dyn Fn(&mut dyn ProtoSink)) {
-        let mut length = ByteCounter::default();
-        write(&mut length);
-        self.write_tag(field, WireType::LengthDelimited);
-        self.write_varint(length.0 as u64);
-        write(self);
+    fn write_message_field(&mut self, field: u32, message: &impl NestedMessage) {
+        self.write_length_prefix(field, ByteCounter::measure(message));
+        message.write_fields(self);
     }
 
-    fn write_tag(&mut self, field: u32, kind: WireType) {
-        self.write_varint(u64::from(field) << 3 | kind as u64);
+    fn write_header_field(&mut self, header: &ResponseHeader) {
+        self.write_bytes_field(HEADER_FIELD, &encode_header(header));
     }
+
+    fn write_range_fields(&mut self, reply: &RangeReply) {
+        reply.encode_into(None, self.0);
+    }
+}
+
+/// Encodes a response header without allocating.
+pub fn encode_header(header: &ResponseHeader) -> FieldBuffer {
+    let ResponseHeader {
+        cluster_id,
+        member_id,
+        revision,
+        raft_term,
+    } = *header;
+    let mut fields = FieldBuffer::default();
+    fields.put_nonzero_varint(1, cluster_id);
+    fields.put_nonzero_varint(2, member_id);
+    fields.put_nonzero_varint(3, revision as u64);
+    fields.put_nonzero_varint(4, raft_term);
+    fields
 }

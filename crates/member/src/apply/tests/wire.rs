@@ -215,6 +215,25 @@ fn headers_inside_txn_carry_only_a_revision() {
     assert_encodes_as(&response, message);
 }
 
+/// Hangs if the time to encode a response is exponential in its depth.
+#[test]
+fn deepest_txn_encodes_like_prost() {
+    use response_op::Response::ResponseTxn;
+    let mut txn = unconditional_txn(Vec::new());
+    let mut message = TxnResponse {
+        header: nested_header(0),
+        succeeded: true,
+        responses: Vec::new(),
+    };
+    for _ in 1..crate::check::TXN_DEPTH_MAX {
+        txn = unconditional_txn(vec![Request::RequestTxn(txn)]);
+        let response = Some(ResponseTxn(message.clone()));
+        message.responses = vec![pb::ResponseOp { response }];
+    }
+    message.header = header_at_revision(1);
+    assert_encodes_as(&ApplyFixture::new().apply_ok(Payload::Txn(txn)), message);
+}
+
 #[test]
 fn read_only_txn_is_served_from_a_view() {
     let mut fixture = ApplyFixture::new();
@@ -240,7 +259,7 @@ fn header_is_encoded_as_prost_encodes_it() {
             revision: number as i64,
             raft_term: number / 2,
         };
-        let encoded = crate::apply::EncodedHeader::new(&header);
+        let encoded = crate::apply::encode_header(&header);
         assert_eq!(*encoded, prost::Message::encode_to_vec(&header));
     }
 }
