@@ -8,7 +8,8 @@ use super::job::{WalDiskOp, WalJob};
 use super::preallocation_bytes;
 use crate::vfs::{FILE_MODE, OpenMode, Vfs, VfsFile};
 
-/// Zeros are written in chunks of this size.
+/// Zeros are written in aligned chunks of this size. The page cache can hold such a chunk as one folio, which is
+/// cheaper to overwrite and sync than several small ones.
 const ZEROS: &[u8] = &[0; 64 << 10];
 
 /// Write counters for metrics.
@@ -301,15 +302,32 @@ pub(super) fn create_preallocated_file<V: Vfs>(
 /// Zero-fills part of a WAL file. Stops silently on a full disk, since the unwritten part reads as zeros
 /// anyway.
 fn write_zeros(file: &mut impl VfsFile, offset: u64, length: u64) -> std::io::Result<()> {
-    let end = offset + length;
-    let mut at = offset;
-    let mut fill = || -> std::io::Result<()> {
-        while at < end {
-            let chunk = (end - at).min(ZEROS.len() as u64) as usize;
-            file.write_at(at, &ZEROS[..chunk])?;
-            at += chunk as u64;
-        }
-        Ok(())
-    };
-    ignore_disk_full(fill())
+    let mut chunks = aligned_chunks(offset, length);
+    ignore_disk_full(chunks.try_for_each(|(at, bytes)| file.write_at(at, &ZEROS[..bytes])))
+}
+
+/// Splits a part of a file at the multiples of the length of [`ZEROS`]. Yields offsets and lengths.
+fn aligned_chunks(offset: u64, length: u64) -> impl Iterator<Item = (u64, usize)> {
+    let (mut at, end) = (offset, offset + length);
+    std::iter::from_fn(move || {
+        let start = at;
+        at = end.min((start + 1).next_multiple_of(ZEROS.len() as u64));
+        (start < end).then_some((start, (at - start) as usize))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::aligned_chunks;
+
+    #[test]
+    fn zeros_are_aligned_after_the_first_chunk() {
+        let chunks = |offset, length| Vec::from_iter(aligned_chunks(offset, length));
+        assert_eq!(
+            chunks(100, 140_000),
+            [(100, 65_436), (65_536, 65_536), (131_072, 9_028)]
+        );
+        assert_eq!(chunks(65_536, 65_536), [(65_536, 65_536)]);
+        assert_eq!(chunks(100, 0), []);
+    }
 }

@@ -39,7 +39,8 @@ use super::job::{JobId, WalDiskOp, WalJob, WalJobLane};
 use super::{FULL_ALLOCATION_DIVISOR, WalOptions};
 use crate::vfs::padded_append_end;
 
-/// Maximum size of one zero-fill job, which bounds the wait of a write that catches up with it.
+/// Maximum size of one zero-fill job, which bounds the wait of a write that catches up with it. Jobs end at
+/// multiples of this size, so that they do not split the executor's aligned chunks.
 const ZERO_STEP_BYTES: u64 = 1 << 20;
 /// Zero-filling pauses while the average WAL write is larger than this.
 const ZERO_GROUP_BYTES_MAX: usize = 80 << 10;
@@ -641,7 +642,8 @@ impl WriteAheadLog {
         if is_rotating || enough || self.has_large_groups() {
             return None;
         }
-        let length = ZERO_STEP_BYTES.min(wanted - self.filled);
+        let boundary = (self.filled + 1).next_multiple_of(ZERO_STEP_BYTES);
+        let length = wanted.min(boundary) - self.filled;
         Some(WalDiskOp::ZeroFill {
             segment: self.current_file(),
             offset: self.filled,

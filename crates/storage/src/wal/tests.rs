@@ -258,6 +258,24 @@ fn zero_fill_is_skipped_for_large_writes() {
     assert!(large <= 512 << 10, "{large}");
 }
 
+#[test]
+fn zero_fill_jobs_end_at_whole_mebibytes() {
+    let opened = create(
+        &CrashDisk::new(),
+        Path::new("/wal"),
+        METADATA,
+        WalOptions::default(),
+    );
+    let (mut log, mut ends) = (opened.unwrap().log, Vec::new());
+    while let Some(WalOutput::Job(job)) = log.take_output() {
+        if let WalDiskOp::ZeroFill { offset, length, .. } = job.work {
+            ends.push(offset + length);
+        }
+        log.on_job_done(job.id);
+    }
+    assert_eq!(ends, [1 << 20, 2 << 20, 3 << 20]);
+}
+
 /// A direct write and a buffered one to the same block could undo each other.
 #[test]
 fn zero_fill_does_not_overlap_write_padding() {
