@@ -679,12 +679,18 @@ impl Http2ServerConnection {
     }
 
     /// Processes the connection's queued completions and returns whether there were any.
-    fn process_completions(&mut self, cx: &mut Context<'_>) -> bool {
+    ///
+    /// The waker is not registered if the turn `continues`. Otherwise a request that takes two reads would wake its own
+    /// task with the reply.
+    fn process_completions(&mut self, cx: &mut Context<'_>, continues: bool) -> bool {
         let mut batch = std::mem::take(&mut self.batch);
-        let more = !batch.is_empty()
-            || self
-                .completions
+        if batch.is_empty() && continues {
+            self.completions.drain_and_clear_waker(&mut batch);
+        } else if batch.is_empty() {
+            self.completions
                 .drain_or_register_waker(&mut batch, cx.waker());
+        }
+        let more = !batch.is_empty();
         if more {
             if batch
                 .iter()
@@ -768,7 +774,7 @@ impl Http2ServerConnection {
             {
                 self.run_and_reply(stream, work);
             }
-            progressed |= self.process_completions(cx);
+            progressed |= self.process_completions(cx, progressed);
             progressed |= self.poll_timer_and_fail_expired_calls(cx);
             if self.http2.is_shutdown_complete() {
                 return Poll::Ready(());
