@@ -199,7 +199,7 @@ impl CompletionQueue {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::collections::VecDeque;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -208,7 +208,13 @@ mod tests {
     use super::{Completion, CompletionQueue};
 
     #[derive(Default)]
-    struct WakeCounter(AtomicUsize);
+    pub(crate) struct WakeCounter(AtomicUsize);
+
+    impl WakeCounter {
+        pub(crate) fn take_count(&self) -> usize {
+            self.0.swap(0, Ordering::Relaxed)
+        }
+    }
 
     impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
@@ -224,7 +230,7 @@ mod tests {
         let mut batch = VecDeque::new();
         let push = |times| {
             (0..times).for_each(|stream| completions.push(Completion::Poll { stream }));
-            task.0.swap(0, Ordering::Relaxed)
+            task.take_count()
         };
         assert!(!completions.drain_or_register_waker(&mut batch, &waker));
         assert_eq!(push(3), 1, "a sleeping task is woken once");

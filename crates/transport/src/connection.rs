@@ -49,7 +49,7 @@ pub(super) const UNSENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 const ABANDONED_MAX: usize = 1024;
 
 /// Size of the read buffer that all connections of a thread share.
-const READ_BYTES: usize = 64 * 1024;
+pub(super) const READ_BYTES: usize = 64 * 1024;
 
 thread_local! {
     static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);

@@ -7,6 +7,7 @@ mod encoder;
 mod flow;
 mod hostile;
 mod requests;
+mod wakeups;
 
 use std::sync::atomic::Ordering;
 use std::task::Poll;
