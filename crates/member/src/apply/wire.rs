@@ -1,7 +1,7 @@
 //! Protobuf encoding that splices in already encoded records.
 //!
-//! The same function writes a response twice: into a [`ByteCounter`] to measure it, then into a [`BufferSink`]. The two
-//! cannot disagree, and nested messages get their length prefix without a temporary buffer.
+//! The same function writes a response twice: into a [`ByteCounter`] to measure it, then into a [`BufferSink`]. So
+//! nested messages get their length prefix without a temporary buffer. The two sinks must agree on each field's length.
 
 use bytes::BufMut;
 use kvorum_mvcc::RangeReply;
