@@ -70,7 +70,7 @@ mod write_txn;
 #[cfg(test)]
 mod tests;
 
-pub use btree::{KeyRef, PREFETCH_KEYS_MAX};
+pub use btree::{KeyPath, KeyRef, PREFETCH_KEYS_MAX};
 pub use change::ChangeMeta;
 pub use compaction::{CompactionStepResult, FinishedCompaction};
 pub use counts::StoreCounters;

@@ -26,8 +26,8 @@ impl View {
             keys.len() <= PREFETCH_KEYS_MAX,
             "too many keys for one lookup"
         );
-        let histories = self.index.prefetch(keys);
-        let changes = histories.map(|history| history?.live_at(self.current));
+        let found = self.index.prefetch(keys);
+        let changes = found.map(|found| found?.0.live_at(self.current));
         let in_segments = changes.map(|change| {
             let at = change?.mod_revision();
             Some((self.log.first_segment_from(at)?, at.into()))

@@ -6,7 +6,10 @@ use kvorum_proto::ids::LeaseId;
 
 use crate::range::{self, RangeReply, RangeSource};
 use crate::store::Store;
-use crate::{ChangeMeta, EventBatch, Interval, KeyEvent, KvRecord, Revision, StoreReadError, View};
+use crate::{
+    ChangeMeta, EventBatch, Interval, KeyEvent, KeyPath, KvRecord, PREFETCH_KEYS_MAX, Revision,
+    StoreReadError, View,
+};
 
 /// Maximum capacity of the reused event buffer, in events.
 const EVENT_BUFFER_KEPT: usize = 128;
@@ -24,10 +27,15 @@ pub struct WriteTxn<'a> {
 }
 
 impl Store {
-    /// Speeds up upcoming writes to at most [`PREFETCH_KEYS_MAX`](crate::PREFETCH_KEYS_MAX) keys by loading their
-    /// part of the index into the CPU cache.
-    pub fn prefetch(&self, keys: &[&[u8]]) {
-        self.view.index.prefetch(keys);
+    /// Speeds up upcoming writes to at most [`PREFETCH_KEYS_MAX`] keys by loading their part of the index into the
+    /// CPU cache. Returns their paths, for [`Store::expect_key_at`].
+    pub fn prefetch(&self, keys: &[&[u8]]) -> [Option<KeyPath>; PREFETCH_KEYS_MAX] {
+        self.view.index.prefetch(keys).map(|found| found?.1)
+    }
+
+    /// Makes lookups try `path` before they search, until the next call. A wrong or outdated path only costs time.
+    pub fn expect_key_at(&mut self, path: Option<KeyPath>) {
+        self.view.index.likely_path = path;
     }
 
     /// Starts a write transaction. All its changes share one new revision.

@@ -268,17 +268,20 @@ impl Apply {
         let mut effects = self.spare_effects.take();
         let mut fatal_error = None;
         let mut entries = entries.into_iter();
-        for position in 0.. {
-            if position % PREFETCH_KEYS_MAX == 0 {
-                prefetch_keys(&self.state.store, entries.as_slice());
+        let mut paths = [None; PREFETCH_KEYS_MAX];
+        for position in (0..PREFETCH_KEYS_MAX).cycle() {
+            if position == 0 {
+                paths = prefetch_keys(&self.state.store, entries.as_slice());
             }
             let Some(entry) = entries.next() else { break };
+            self.state.store.expect_key_at(paths[position]);
             let index = entry.index();
             if let Err(reason) = self.apply_entry(entry, &mut effects) {
                 fatal_error = Some(format!("cannot apply log entry {index}: {reason}"));
                 break;
             }
         }
+        self.state.store.expect_key_at(None);
         self.effects
             .push_back(ApplyEffect::Published(self.state.read_view()));
         self.effects.extend(effects.drain(..));

@@ -1,6 +1,6 @@
 //! Tells the store which keys the next entries will write. A wrong guess only costs time.
 
-use kvorum_mvcc::{PREFETCH_KEYS_MAX, Store};
+use kvorum_mvcc::{KeyPath, PREFETCH_KEYS_MAX, Store};
 use kvorum_proto::raftpb::Entry;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
@@ -11,18 +11,30 @@ const ENTRIES_MIN: usize = 4;
 const PUT_KEY: &[u32] = &[4, 1];
 const TXN_COMPARE_KEY: &[u32] = &[6, 1, 3];
 
-/// Prefetches the keys of the first [`PREFETCH_KEYS_MAX`] entries.
-pub(super) fn prefetch_keys(store: &Store, entries: &[Entry]) {
+/// Prefetches the keys of the first [`PREFETCH_KEYS_MAX`] entries, and returns the path of each entry's key.
+pub(super) fn prefetch_keys(
+    store: &Store,
+    entries: &[Entry],
+) -> [Option<KeyPath>; PREFETCH_KEYS_MAX] {
+    let mut paths = [None; PREFETCH_KEYS_MAX];
     if entries.len() < ENTRIES_MIN {
-        return;
+        return paths;
     }
-    let (mut keys, mut count) = ([&[][..]; PREFETCH_KEYS_MAX], 0);
-    let entries = entries.iter().take(PREFETCH_KEYS_MAX);
-    for key in entries.filter_map(|entry| likely_written_key(entry.data())) {
-        keys[count] = key;
-        count += 1;
+    let (mut keys, mut positions) = ([&[][..]; PREFETCH_KEYS_MAX], [0; PREFETCH_KEYS_MAX]);
+    let mut count = 0;
+    for (position, entry) in entries.iter().take(PREFETCH_KEYS_MAX).enumerate() {
+        if let Some(key) = likely_written_key(entry.data()) {
+            (keys[count], positions[count]) = (key, position);
+            count += 1;
+        }
     }
-    store.prefetch(&keys[..count]);
+    for (position, path) in positions[..count]
+        .iter()
+        .zip(store.prefetch(&keys[..count]))
+    {
+        paths[*position] = path;
+    }
+    paths
 }
 
 fn likely_written_key(request: &[u8]) -> Option<&[u8]> {

@@ -41,7 +41,8 @@ use node::BTreeNode;
 use node_pool::NodePool;
 pub use packed::KeyRef;
 pub(crate) use packed::PackedKeys;
-pub use prefetch::PREFETCH_KEYS_MAX;
+pub(crate) use prefetch::FoundValue;
+pub use prefetch::{KeyPath, PREFETCH_KEYS_MAX};
 
 /// A value's contribution to the weight of a range. The weight may change only inside [`CowBTree::update`] and
 /// [`CowBTree::insert`], which maintain the totals.

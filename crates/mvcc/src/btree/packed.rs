@@ -120,6 +120,14 @@ impl PackedKeys {
         touch(&self.bytes);
     }
 
+    /// Whether the key at index `at` equals `key`.
+    pub(super) fn is_at(&self, at: usize, key: &[u8]) -> bool {
+        let (prefix, suffix) = (self.common_prefix(), self.suffix(at));
+        key.len() == prefix.len() + suffix.len()
+            && are_equal(&key[..prefix.len()], prefix)
+            && are_equal(&key[prefix.len()..], suffix)
+    }
+
     fn common_prefix(&self) -> &[u8] {
         &self.bytes[..self.prefix_len as usize]
     }

@@ -353,3 +353,44 @@ fn packed_keys_can_be_inserted_in_any_order() {
         assert_packed_tree_matches_model(&tree, &model);
     }
 }
+
+/// Keys of several lengths, many of which are prefixes of others.
+fn numbered_key(number: u32) -> Vec<u8> {
+    format!("/registry/{number}").into_bytes()
+}
+
+#[test]
+fn path_finds_its_own_key_and_never_another() {
+    let mut tree = CowBTree::<PackedKeys, TestValue>::default();
+    for number in (0..6_000).step_by(2) {
+        tree.insert(&numbered_key(number), TestValue(number));
+    }
+    let mut paths = Vec::new();
+    for number in (2..6_000).step_by(62) {
+        let key = numbered_key(number);
+        let [Some((value, Some(path))), None, ..] = tree.prefetch(&[&key, b"absent"]) else {
+            panic!("key {number} needs a path, and an absent key has none");
+        };
+        assert_eq!(value, &TestValue(number));
+        assert_eq!(tree.get_by_path(&key, path), Some(value));
+        for at in 0..key.len() {
+            let mut other = key.clone();
+            other[at] ^= 1;
+            assert_eq!(tree.get_by_path(&other, path), None);
+            assert_eq!(tree.get_by_path(&key[..at], path), None);
+        }
+        assert_eq!(tree.get_by_path(&numbered_key(10 * number), path), None);
+        paths.push((number, path));
+    }
+    // Splits and merges move the keys, and finally make the tree shallower than the paths are long.
+    for changed in 0..12_000 {
+        match changed {
+            0..6_000 => tree.insert(&numbered_key(changed), TestValue(changed)),
+            _ => tree.remove(&numbered_key(changed - 6_000)),
+        };
+        for (number, path) in paths.iter().filter(|_| changed % 7 == 0) {
+            let found = tree.get_by_path(&numbered_key(*number), *path);
+            assert!(found.is_none_or(|value| value.0 == *number));
+        }
+    }
+}

@@ -8,7 +8,9 @@ mod history;
 
 use std::ops::Bound;
 
-use crate::btree::{BulkLoader, CowBTree, KeyRef, PREFETCH_KEYS_MAX, PackedKeys, Weighted};
+use crate::btree::{
+    BulkLoader, CowBTree, FoundValue, KeyPath, KeyRef, PREFETCH_KEYS_MAX, PackedKeys, Weighted,
+};
 use crate::record::RecordSummary;
 use crate::{ChangeMeta, Interval, KvRecord, Revision};
 pub(crate) use history::KeyHistory;
@@ -17,6 +19,8 @@ pub(crate) use history::KeyHistory;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyIndex {
     keys: CowBTree<PackedKeys, KeyHistory>,
+    /// Lookups try this path before they search.
+    pub(crate) likely_path: Option<KeyPath>,
 }
 
 /// A change that was added to the key index.
@@ -34,18 +38,26 @@ impl KeyIndex {
     pub(crate) fn from_loader(loader: IndexLoader) -> Self {
         KeyIndex {
             keys: loader.finish(),
+            likely_path: None,
         }
     }
 
     pub(crate) fn history(&self, key: &[u8]) -> Option<&KeyHistory> {
-        self.keys.get(key)
+        self.likely_path
+            .and_then(|path| self.keys.get_by_path(key, path))
+            .or_else(|| self.keys.get(key))
     }
 
     /// Looks up the first [`PREFETCH_KEYS_MAX`] keys, and loads their histories into the CPU cache.
-    pub(crate) fn prefetch(&self, keys: &[&[u8]]) -> [Option<&KeyHistory>; PREFETCH_KEYS_MAX] {
-        let histories = self.keys.prefetch(keys);
-        histories.into_iter().flatten().for_each(Weighted::prefetch);
-        histories
+    pub(crate) fn prefetch(
+        &self,
+        keys: &[&[u8]],
+    ) -> [Option<FoundValue<'_, KeyHistory>>; PREFETCH_KEYS_MAX] {
+        let found = self.keys.prefetch(keys);
+        for (history, _) in found.iter().flatten() {
+            history.prefetch();
+        }
+        found
     }
 
     /// Whether a record survives a compaction at `compacted`. One that is missing from the index was removed
@@ -72,7 +84,7 @@ impl KeyIndex {
 
     /// The change visible at `revision`, or `None` if the key did not exist.
     pub(crate) fn live_at(&self, key: &[u8], revision: i64) -> Option<ChangeMeta> {
-        self.keys.get(key)?.live_at(revision)
+        self.history(key)?.live_at(revision)
     }
 
     /// Appends a change to a key's history. `make_record` gets the key's previous change, which may be a
@@ -82,7 +94,7 @@ impl KeyIndex {
         key: &[u8],
         make_record: impl FnOnce(Option<ChangeMeta>) -> KvRecord,
     ) -> AppendedChange {
-        let existing = self.keys.get(key).map(|it| (it, it.newest()));
+        let existing = self.history(key).map(|it| (it, it.newest()));
         let previous = existing.map(|(_, newest)| newest);
         let record = make_record(previous);
         let change = record.change_meta();
