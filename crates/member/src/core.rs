@@ -328,7 +328,7 @@ impl Core {
             CoreInput::AdvanceElection => consensus::ConsensusInput::AdvanceElection,
             CoreInput::TransferLeader(to) => consensus::ConsensusInput::TransferLeader(to),
             CoreInput::JobDone(job) => return self.queues.jobs_done.push_back(job),
-            CoreInput::StateDone(done) => return self.queues.state_done.push_back(done),
+            CoreInput::StateDone(done) => return self.queues.state_done.push_back(*done),
             CoreInput::Defragment => {
                 // A checkpoint lets replaced segments be deleted.
                 self.checkpoints.request_checkpoint();

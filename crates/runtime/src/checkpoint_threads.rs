@@ -239,7 +239,7 @@ fn spawn_job_thread(
             let result = run(job, &mut queue);
             let failed = result.is_err();
             let command = match result {
-                Ok(done) => CoreCommand::CheckpointJobDone(done),
+                Ok(done) => CoreCommand::CheckpointJobDone(Box::new(done)),
                 Err(error) => CoreCommand::DiskFailed(format_error_chain(&error)),
             };
             done.send(command);

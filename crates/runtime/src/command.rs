@@ -37,7 +37,7 @@ pub(super) enum CoreCommand {
     ProposeChange {
         id: RequestId,
         /// The Raft configuration change, which carries the same request `id`.
-        change: raftpb::ConfChange,
+        change: Box<raftpb::ConfChange>,
         /// The waiter that receives the result of the membership change.
         pending: PendingProposal,
     },
@@ -67,7 +67,7 @@ pub(super) enum CoreCommand {
     /// A WAL job has finished.
     WalJobDone(WalJob),
     /// A checkpoint job has finished.
-    CheckpointJobDone(checkpoint::StateJobDone),
+    CheckpointJobDone(Box<checkpoint::StateJobDone>),
     /// The disk has failed; the process must stop.
     DiskFailed(String),
     /// Wake the core thread so that it recomputes its next deadline.
@@ -75,6 +75,9 @@ pub(super) enum CoreCommand {
     /// Stop the core thread.
     Stop,
 }
+
+// Each proposal is moved several times as a command, and larger values are moved by a call to `memcpy`.
+const _: () = assert!(size_of::<CoreCommand>() <= 128);
 
 /// A callback that reads the state machines between two steps.
 pub(super) type InspectFn = Box<dyn FnOnce(&Core, RaftStatus) + Send>;

@@ -309,7 +309,7 @@ impl CoreThread {
             } => {
                 let deadline = now + self.settings.request_timeout;
                 self.waiters.add(id, pending, deadline);
-                self.core.input(core::CoreInput::ProposeConfChange(change));
+                self.core.input(core::CoreInput::ProposeConfChange(*change));
             }
             CoreCommand::Message { message, permit } => {
                 if self.published.is_leader() {

@@ -200,7 +200,7 @@ impl PublishedState {
     }
 
     /// Replaces the published read view and the values derived from it.
-    pub(super) fn publish_view(&self, view: ReadView) {
+    pub(super) fn publish_view(&self, view: Arc<ReadView>) {
         // Permission changes reach the watch thread before the view and its events, so that no watcher sees a
         // change made after it lost its permission.
         if self.with_read_view(|old| old.cluster.auth.status()) != view.cluster.auth.status() {
@@ -211,7 +211,7 @@ impl PublishedState {
         let is_learner = is_learner(self.identity, &view);
         self.is_learner.store(is_learner, Ordering::Relaxed);
         self.stored_bytes.store(stored, Ordering::Relaxed);
-        self.view.store(Arc::new(view));
+        self.view.store(view);
     }
 
     /// Publishes the current Raft term and leader.
@@ -265,7 +265,7 @@ mod tests {
             1,
             "the put is not published yet"
         );
-        published.publish_view(view(&store));
+        published.publish_view(view(&store).into());
         assert_eq!(published.current_revision(), 2);
         assert_eq!(before.keys.current_revision(), 1);
     }

@@ -81,7 +81,7 @@ impl Apply {
     pub(crate) fn on_segment_written(&mut self, id: SegmentId, segment: Option<Segment>) {
         self.state.store.on_segment_written(id, segment);
         self.effects
-            .push_back(ApplyEffect::Published(self.state.read_view()));
+            .push_back(ApplyEffect::Published(self.state.read_view().into()));
     }
 
     pub(crate) fn push_effect(&mut self, effect: ApplyEffect) {

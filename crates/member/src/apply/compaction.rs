@@ -76,7 +76,7 @@ impl PendingCompactions {
         } = finished;
         // Publish a new view, because the old one keeps the removed records in memory.
         let mut effects = vec![
-            ApplyEffect::Published(state.read_view()),
+            ApplyEffect::Published(state.read_view().into()),
             ApplyEffect::CompactionFinished {
                 revision,
                 records: removed,

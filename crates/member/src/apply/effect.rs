@@ -1,5 +1,7 @@
 //! Outputs of the apply state machine.
 
+use std::sync::Arc;
+
 use kvorum_mvcc::{EventBatch, HashKv};
 use kvorum_proto::ids::{LogIndex, RequestId};
 use kvorum_proto::raftpb;
@@ -20,7 +22,7 @@ pub enum ApplyEffect {
     /// than the table of tokens has seen.
     Tokens(TokenChange),
     /// Publishes the view that readers see from now on.
-    Published(ReadView),
+    Published(Arc<ReadView>),
     /// The changes of one revision, for watchers.
     Events(EventBatch),
     /// The result of a request that this member proposed.

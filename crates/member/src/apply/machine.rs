@@ -161,7 +161,7 @@ impl Apply {
             ApplyInput::Defragment => {
                 self.state.store.defragment();
                 self.effects
-                    .push_back(ApplyEffect::Published(self.state.read_view()));
+                    .push_back(ApplyEffect::Published(self.state.read_view().into()));
             }
         }
     }
@@ -247,7 +247,7 @@ impl Apply {
         let leases = self.state.grants.to_restore_input();
         let revision = self.state.store.view().compact_revision();
         self.effects.extend([
-            ApplyEffect::Published(self.state.read_view()),
+            ApplyEffect::Published(self.state.read_view().into()),
             ApplyEffect::Lease(leases),
             ApplyEffect::MembershipChanged,
             ApplyEffect::AlarmsChanged,
@@ -283,7 +283,7 @@ impl Apply {
         }
         self.state.store.expect_key_at(None);
         self.effects
-            .push_back(ApplyEffect::Published(self.state.read_view()));
+            .push_back(ApplyEffect::Published(self.state.read_view().into()));
         self.effects.extend(effects.drain(..));
         self.spare_effects.put_back(effects);
         self.release_reads_up_to_applied_index();

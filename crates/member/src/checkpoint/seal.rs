@@ -30,7 +30,7 @@ pub(crate) fn capture_checkpoint(apply: &mut Apply) -> CapturedCheckpoint {
     let backend = BackendExport::new(apply);
     let metadata = backend.snapshot_metadata();
     let term = view.term;
-    apply.push_effect(ApplyEffect::Published(view));
+    apply.push_effect(ApplyEffect::Published(view.into()));
     CapturedCheckpoint {
         index: apply.applied_index(),
         term,

@@ -114,7 +114,7 @@ impl Core {
     }
 
     fn submit_state_job(&mut self, job: StateJob) {
-        self.outputs.push_back(CoreOutput::StateJob(job));
+        self.outputs.push_back(CoreOutput::StateJob(Box::new(job)));
     }
 
     /// Releases older files once the checkpoint's WAL record is durable.

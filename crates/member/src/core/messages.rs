@@ -1,5 +1,7 @@
 //! The inputs and outputs of [`Core`](super::Core).
 
+use std::sync::Arc;
+
 use kvorum_mvcc::{ReplacedRuns, watch};
 use kvorum_proto::ids::{LeaseId, LogIndex, MemberId, RequestId};
 use kvorum_proto::raftpb;
@@ -27,7 +29,7 @@ pub enum CoreInput {
     /// A WAL job ([`CoreOutput::Job`]) is done. A failed job is never reported: it stops the process.
     JobDone(JobId),
     /// A [`CoreOutput::StateJob`] is done.
-    StateDone(checkpoint::StateJobDone),
+    StateDone(Box<checkpoint::StateJobDone>),
     /// A client renews a lease. Answered by [`CoreOutput::Lease`].
     KeepAlive {
         /// Matches the keep-alive response to this request.
@@ -90,9 +92,9 @@ pub enum CoreOutput {
     Job(wal::WalJob),
     /// Run this segment or manifest job and report it with [`CoreInput::StateDone`]. Jobs of one lane run
     /// sequentially. Only the next start depends on them. If one fails, stop the process.
-    StateJob(checkpoint::StateJob),
+    StateJob(Box<checkpoint::StateJob>),
     /// The new view for readers. Comes before all outputs that depend on it.
-    Publish(ReadView),
+    Publish(Arc<ReadView>),
     /// The result of a request, at most one per request. A request that was lost with its leader never gets one and
     /// times out. See also [`CoreOutput::RepliesLost`].
     Reply {
@@ -120,7 +122,7 @@ pub enum CoreOutput {
         error: RequestError,
     },
     /// An input for the watch hub, which belongs to the shell.
-    Watch(watch::WatchHubInput),
+    Watch(Box<watch::WatchHubInput>),
     /// The response to a keep-alive or TTL request.
     Lease(lease::LeaseOutput),
     /// A message for the peer named in it. Messages may be lost or reordered, but a proposal must never be duplicated.
@@ -132,7 +134,7 @@ pub enum CoreOutput {
         /// The Raft message with the snapshot's metadata.
         message: Box<raftpb::Message>,
         /// The replicated state to send.
-        state: BackendExport,
+        state: Box<BackendExport>,
     },
     /// The outcome of a [`CoreInput::Snapshot`].
     SnapshotDone {
@@ -156,3 +158,6 @@ pub enum CoreOutput {
         reason: String,
     },
 }
+
+// Each reply is moved through several queues as an output, and larger values are moved by a call to `memcpy`.
+const _: () = assert!(size_of::<CoreOutput>() <= 128);

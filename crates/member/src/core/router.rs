@@ -255,7 +255,7 @@ impl Router {
 }
 
 fn to_watch_hub(input: watch::WatchHubInput) -> RoutedOutput {
-    RoutedOutput::Shell(CoreOutput::Watch(input))
+    RoutedOutput::Shell(CoreOutput::Watch(Box::new(input)))
 }
 
 /// The lease leadership check that this read token stands for.

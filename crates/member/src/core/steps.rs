@@ -225,7 +225,7 @@ impl Core {
         self.outputs.push_back(CoreOutput::SendSnapshot {
             number,
             message,
-            state,
+            state: Box::new(state),
         });
     }
 

@@ -8,6 +8,7 @@ mod stream;
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -90,12 +91,13 @@ fn format_output(output: &CoreOutput) -> String {
     let at = |view: &kvorum_mvcc::View| view.current_revision();
     match output {
         CoreOutput::Publish(view) => format!("Publish {:?} {}", view.applied, at(&view.keys)),
-        CoreOutput::Watch(watch::WatchHubInput::Events { batches, view }) => {
-            format!("Events {batches:?} {}", at(view))
-        }
-        CoreOutput::Watch(watch::WatchHubInput::Compacted { view }) => {
-            format!("Compacted {}", at(view))
-        }
+        CoreOutput::Watch(input) => match &**input {
+            watch::WatchHubInput::Events { batches, view } => {
+                format!("Events {batches:?} {}", at(view))
+            }
+            watch::WatchHubInput::Compacted { view } => format!("Compacted {}", at(view)),
+            other => format!("{other:?}"),
+        },
         other => format!("{other:?}"),
     }
 }
@@ -223,12 +225,12 @@ impl CoreFixture {
                 self.core.input(CoreInput::JobDone(job.id));
             }
             CoreOutput::StateJob(job) => {
-                let done = self.state.run(job, |_| ()).expect("the disk works");
-                self.core.input(CoreInput::StateDone(done));
+                let done = self.state.run(*job, |_| ()).expect("the disk works");
+                self.core.input(CoreInput::StateDone(Box::new(done)));
             }
             CoreOutput::Publish(view) => {
                 assert!(self.view.applied <= view.applied, "a view moved backwards");
-                self.view = view;
+                self.view = Arc::unwrap_or_clone(view);
             }
             CoreOutput::Reply { id, result } => {
                 assert!(

@@ -48,7 +48,7 @@ impl CoreThread {
             match output {
                 core::CoreOutput::Job(job) => self.start_wal_job(job),
                 core::CoreOutput::Free(freed) => self.checkpoint_threads.free_in_background(freed),
-                core::CoreOutput::StateJob(job) => self.checkpoint_threads.submit_job(job),
+                core::CoreOutput::StateJob(job) => self.checkpoint_threads.submit_job(*job),
                 core::CoreOutput::Publish(view) => {
                     self.has_unreported_view = true;
                     self.published.publish_view(view);
@@ -72,7 +72,7 @@ impl CoreThread {
                     }
                 }
                 core::CoreOutput::Watch(input) => {
-                    self.published.watch_handle().forward_core_output(input);
+                    self.published.watch_handle().forward_core_output(*input);
                 }
                 core::CoreOutput::Lease(response) => {
                     if let Some(waiter) = self.leases.remove(&lease_response_token(&response)) {
@@ -85,7 +85,7 @@ impl CoreThread {
                     message,
                     state,
                 } => {
-                    self.links.send_snapshot(number, message, state);
+                    self.links.send_snapshot(number, message, *state);
                 }
                 core::CoreOutput::SnapshotDone { .. } => {
                     self.published.metrics().snapshot_applying.set(0.0);

@@ -108,7 +108,18 @@ impl MemberHandle {
             commands.extend(self.no_space_alarm_proposal());
             return waiter.send_error(full);
         }
-        commands.extend(self.build_proposal_ignoring_quota(principal, request, bytes_max, waiter));
+        // The requests of one turn arrived together, so one reading of the clock serves them all.
+        let received_at = match commands.last() {
+            Some(CoreCommand::Propose { pending, .. }) => pending.received_at,
+            _ => Instant::now(),
+        };
+        commands.extend(self.build_proposal_ignoring_quota(
+            principal,
+            request,
+            bytes_max,
+            waiter,
+            received_at,
+        ));
     }
 
     fn build_proposal_ignoring_quota(
@@ -117,11 +128,12 @@ impl MemberHandle {
         request: RequestToPropose<'_>,
         bytes_max: usize,
         waiter: ProposalWaiter,
+        received_at: Instant,
     ) -> Option<CoreCommand> {
         let pending = PendingProposal {
             waiter,
             kind: measure::request_type_label(request.payload()),
-            received_at: Instant::now(),
+            received_at,
         };
         let id = self.0.request_ids.next();
         let data = request.encode_log_entry(principal.to_header(id));
@@ -162,7 +174,13 @@ impl MemberHandle {
         let alarm = quota::raise_nospace_request(self.identity().member);
         let waiter = ProposalWaiter::Internal(Box::new(|_| {}));
         let request = RequestToPropose::Unencoded(Payload::Alarm(alarm));
-        self.build_proposal_ignoring_quota(Principal::ANONYMOUS, request, usize::MAX, waiter)
+        self.build_proposal_ignoring_quota(
+            Principal::ANONYMOUS,
+            request,
+            usize::MAX,
+            waiter,
+            Instant::now(),
+        )
     }
 
     /// Proposes a membership change and returns the resulting member list.
@@ -185,7 +203,7 @@ impl MemberHandle {
         };
         self.0.queue.send(CoreCommand::ProposeChange {
             id,
-            change,
+            change: Box::new(change),
             pending,
         });
         receiver.await.unwrap_or(Err(RequestError::Stopped))

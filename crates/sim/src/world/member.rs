@@ -1,5 +1,6 @@
 //! Steps a member's state machines and handles their outputs.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_member::apply::{ApplyEffect, ApplyResponse, ReadView, RequestError};
@@ -120,8 +121,10 @@ impl Simulation {
         {
             match output {
                 CoreOutput::Job(job) => self.submit_disk_job(node_index, DiskJob::Log(job)),
-                CoreOutput::StateJob(job) => self.submit_disk_job(node_index, DiskJob::State(job)),
-                CoreOutput::Publish(view) => self.publish_view(node_index, view),
+                CoreOutput::StateJob(job) => self.submit_disk_job(node_index, DiskJob::State(*job)),
+                CoreOutput::Publish(view) => {
+                    self.publish_view(node_index, Arc::unwrap_or_clone(view))
+                }
                 CoreOutput::Reply { id, result } => self.on_proposal_result(node_index, id, result),
                 CoreOutput::RepliesLost => self.abandon_proposals_before_snapshot(node_index),
                 CoreOutput::ReadReady(tokens) => {
@@ -132,7 +135,7 @@ impl Simulation {
                 CoreOutput::ReadRefused { token, error } => {
                     self.respond_by_token(node_index, token.0, Err(wire::refusal_reason(&error)));
                 }
-                CoreOutput::Watch(input) => self.check_and_queue_watch_input(node_index, input),
+                CoreOutput::Watch(input) => self.check_and_queue_watch_input(node_index, *input),
                 CoreOutput::Lease(answer) => self.on_lease_output(node_index, &answer),
                 CoreOutput::Leadership(leadership) => {
                     self.log.write_line(self.now, || {
@@ -172,7 +175,7 @@ impl Simulation {
                     message,
                     state,
                 } => {
-                    self.send_snapshot(node_index, number, message, state);
+                    self.send_snapshot(node_index, number, message, *state);
                 }
                 CoreOutput::Stop { reason } if reason == REMOVED => {
                     self.stop_removed_member(node_index);
@@ -442,7 +445,7 @@ impl Simulation {
             process.lanes[lane].busy = false;
             process.core.input(match done {
                 DiskJobOutput::Log(job) => CoreInput::JobDone(job),
-                DiskJobOutput::State(done) => CoreInput::StateDone(done),
+                DiskJobOutput::State(done) => CoreInput::StateDone(Box::new(done)),
             });
             self.start_next_disk_job(node_index, lane);
         }
