@@ -63,9 +63,6 @@ pub(crate) trait Weighted {
         false
     }
 
-    /// Loads the memory that cloning or updating the value will read into the CPU cache.
-    fn prefetch(&self) {}
-
     /// Whether `other` is an unmodified clone of this value. Must be cheaper than cloning, and may err towards
     /// `false`.
     fn is_clone_of(&self, _other: &Self) -> bool {

@@ -85,19 +85,6 @@ impl Weighted for KeyHistory {
         !matches!(self, Self::Inline { .. })
     }
 
-    fn prefetch(&self) {
-        match self {
-            Self::Inline { .. } => {}
-            Self::Array(changes, _) => {
-                black_box((
-                    Arc::strong_count(changes),
-                    changes.last().map(ChangeMeta::version),
-                ));
-            }
-            Self::Chunked { buffer, .. } => buffer.prefetch_newest(),
-        }
-    }
-
     fn is_clone_of(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Array(changes, tail), Self::Array(other_changes, other_tail)) => {
@@ -266,6 +253,24 @@ impl KeyHistory {
     pub(crate) fn new(change: ChangeMeta) -> Self {
         KeyHistory::try_inline(&change)
             .unwrap_or_else(|| KeyHistory::from_array(Arc::from([change])))
+    }
+
+    /// Loads the start of the history's allocation into the CPU cache.
+    pub(super) fn prefetch_start(&self) {
+        match self {
+            Self::Inline { .. } => {}
+            Self::Array(changes, _) => _ = black_box(Arc::strong_count(changes)),
+            Self::Chunked { buffer, .. } => _ = black_box(buffer.is_full()),
+        }
+    }
+
+    /// Loads the newest change into the CPU cache. Its position may depend on [`KeyHistory::prefetch_start`]'s memory.
+    pub(super) fn prefetch_newest(&self) {
+        match self {
+            Self::Inline { .. } => {}
+            Self::Array(changes, _) => _ = black_box(changes.last().map(ChangeMeta::version)),
+            Self::Chunked { buffer, .. } => buffer.prefetch_newest(),
+        }
     }
 
     /// Stores a single change inline. Returns `None` if one of its numbers is too large for the inline

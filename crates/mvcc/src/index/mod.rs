@@ -9,7 +9,7 @@ mod history;
 use std::ops::Bound;
 
 use crate::btree::{
-    BulkLoader, CowBTree, FoundValue, KeyPath, KeyRef, PREFETCH_KEYS_MAX, PackedKeys, Weighted,
+    BulkLoader, CowBTree, FoundValue, KeyPath, KeyRef, PREFETCH_KEYS_MAX, PackedKeys,
 };
 use crate::record::RecordSummary;
 use crate::{ChangeMeta, Interval, KvRecord, Revision};
@@ -55,7 +55,10 @@ impl KeyIndex {
     ) -> [Option<FoundValue<'_, KeyHistory>>; PREFETCH_KEYS_MAX] {
         let found = self.keys.prefetch(keys);
         for (history, _) in found.iter().flatten() {
-            history.prefetch();
+            history.prefetch_start();
+        }
+        for (history, _) in found.iter().flatten() {
+            history.prefetch_newest();
         }
         found
     }

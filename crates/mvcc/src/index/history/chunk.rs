@@ -141,9 +141,16 @@ impl ChangeBuffer {
         self.change_at(usize::from(self.len()) - 1)
     }
 
+    /// Loads the first change, the newest, and the cell that the next will take.
     pub(super) fn prefetch_newest(&self) {
-        let cell = &self.cells[usize::from(self.len()).saturating_sub(2)];
-        std::hint::black_box(cell.get().is_some());
+        let newest = usize::from(self.len()).saturating_sub(2);
+        let next = (newest + 1).min(self.cells.len() - 1);
+        let is_used = |cell: usize| self.cells[cell].get().is_some();
+        std::hint::black_box((
+            self.first.mod_revision().main,
+            is_used(newest),
+            is_used(next),
+        ));
     }
 
     pub(super) fn changes(&self, slots: SlotRange) -> impl Iterator<Item = ChangeMeta> {
