@@ -47,7 +47,7 @@ pub fn concat(parts: &[&[u8]]) -> Bytes {
 
 /// Copies `source` into the arena.
 pub(crate) fn copy(source: &[u8]) -> Bytes {
-    allocate(source.len(), |buffer| buffer.extend_from_slice(source))
+    concat(&[source])
 }
 
 #[cfg(test)]
