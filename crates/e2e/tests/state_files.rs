@@ -10,7 +10,7 @@ use kvorum_e2e::http::{get, parse_metric_samples};
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::SingleMemberServer;
-use kvorum_proto::etcdserverpb::{PutRequest, PutResponse};
+use kvorum_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use kvorum_storage::checkpoint::{ListedSegment, Manifest};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -208,6 +208,44 @@ fn background_scrub_detects_corrupt_segment() {
     ] {
         assert!(log.contains(word), "no {word:?} in {log}");
     }
+}
+
+#[test]
+fn get_of_corrupt_value_stops_the_server_instead_of_replying() {
+    // A single checkpoint leaves nothing to merge, so only the get reads the value.
+    let flags = [
+        "--snapshot-count=60",
+        FLAGS[1],
+        "--experimental-kvorum-scrub-pause=0",
+    ];
+    let mut server =
+        SingleMemberServer::start(ServerUnderTest::Kvorum, &flags).expect("Kvorum is built");
+    put_keys(&server, 100);
+    wait_until("checkpoint", || {
+        !state_files_with_suffix(&server, "manifest").is_empty()
+    });
+    // After a restart, the first value can only come from the segment.
+    server.kill();
+    let segment = segments_in_manifest(&server).remove(0);
+    let bytes = fs::read(&segment).expect("a segment");
+    let value = bytes.windows(9).position(|window| window == b"vvvvvvvvv");
+    assert!(flip_bit(&segment, value.expect("a value")));
+    server.restart();
+    let get = |key: &'static str| -> Result<RangeResponse, RawGrpcError> {
+        let request = RangeRequest {
+            key: key.into(),
+            ..RangeRequest::default()
+        };
+        block_on(async {
+            let connection = RawGrpcConnection::open(server.port()).await?;
+            connection.call("etcdserverpb.KV/Range", &request).await
+        })
+    };
+    assert_eq!(get("key-1.").expect("an intact value").count, 1);
+    get("key-0.").expect_err("the value is corrupt");
+    assert!(!server.wait_exit().0.success());
+    let log = server.log_lines().join("\n");
+    assert!(log.contains(&file_name(&segment)), "{log}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Reads of single keys that arrive together on one connection.
 
 use kvorum_e2e::grpc::block_on;
+use kvorum_e2e::http::{get, parse_metric_samples};
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::SingleMemberServer;
@@ -54,4 +55,34 @@ fn concurrent_gets_return_the_same_as_sequential_reads(subject: ServerUnderTest)
             assert_eq!(response, expected, "{request:?}");
         }
     });
+}
+
+#[test]
+fn gets_that_are_served_together_are_counted_one_by_one() {
+    const GETS: u32 = 50;
+    let server = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+    block_on(async {
+        let connection = connect(&server).await;
+        let mut gets = JoinSet::new();
+        for _ in 0..GETS {
+            let connection = connection.clone();
+            let request = RangeRequest {
+                key: "key".into(),
+                ..RangeRequest::default()
+            };
+            gets.spawn(async move {
+                let _: RangeResponse = connection.call(RANGE, &request).await.expect("get");
+            });
+        }
+        gets.join_all().await;
+    });
+    let page = get(server.port(), "/metrics").expect("an HTTP response");
+    let samples = parse_metric_samples(&page.body);
+    for name in [
+        "etcd_mvcc_range_total",
+        r#"etcd_server_range_duration_seconds_count{success="true"}"#,
+        r#"etcd_server_request_duration_seconds_count{success="true",type="Range"}"#,
+    ] {
+        assert_eq!(samples.get(name), Some(&f64::from(GETS)), "{name}");
+    }
 }

@@ -125,7 +125,8 @@ proptest! {
     #[test]
     fn the_same_log_gives_the_same_state(
         entries in proptest::collection::vec(arbitrary_entry(), 1..60),
-        batches in proptest::collection::vec(1..6_usize, 1..6),
+        // Long batches prefetch their keys, in several groups.
+        batches in proptest::collection::vec(prop_oneof![1..6_usize, 6..40_usize], 1..6),
         records_max in 1..9_usize,
     ) {
         let log: Vec<_> = (1..).zip(entries)
