@@ -123,7 +123,7 @@ impl Simulation {
                 CoreOutput::Job(job) => self.submit_disk_job(node_index, DiskJob::Log(job)),
                 CoreOutput::StateJob(job) => self.submit_disk_job(node_index, DiskJob::State(*job)),
                 CoreOutput::Publish(view) => {
-                    self.publish_view(node_index, Arc::unwrap_or_clone(view))
+                    self.publish_view(node_index, Arc::unwrap_or_clone(view));
                 }
                 CoreOutput::Reply { id, result } => self.on_proposal_result(node_index, id, result),
                 CoreOutput::RepliesLost => self.abandon_proposals_before_snapshot(node_index),
