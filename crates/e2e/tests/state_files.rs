@@ -211,7 +211,7 @@ fn background_scrub_detects_corrupt_segment() {
 }
 
 #[test]
-fn get_of_corrupt_value_stops_the_server_instead_of_replying() {
+fn reading_corrupt_value_stops_the_server() {
     // A single checkpoint leaves nothing to merge, so only the get reads the value.
     let flags = [
         "--snapshot-count=60",

@@ -58,7 +58,7 @@ fn concurrent_gets_return_the_same_as_sequential_reads(subject: ServerUnderTest)
 }
 
 #[test]
-fn gets_that_are_served_together_are_counted_one_by_one() {
+fn metrics_count_each_get_in_a_batch() {
     const GETS: u32 = 50;
     let server = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
     block_on(async {

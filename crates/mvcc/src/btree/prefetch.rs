@@ -16,7 +16,7 @@ pub const PREFETCH_KEYS_MAX: usize = 16;
 
 /// Where a key was in the tree: one byte per level, lowest byte first, with the position in that level's node.
 ///
-/// Only a hint. Inserts and removals can move the key, so whoever follows a path compares the key at its end.
+/// A path is only a hint: inserts and removals can move the key, so a lookup checks the key that it finds there.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyPath(NonZeroU64);
 
