@@ -5,6 +5,7 @@
 
 mod client;
 pub(crate) mod server;
+mod transfer;
 
 use std::io::{self, Read};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -20,6 +21,7 @@ use clap::ValueEnum;
 use crate::load::LoadJob;
 use crate::measure::{self, RunDurations, RunResult};
 use crate::value_name::value_name;
+pub(crate) use transfer::measure_transfer;
 
 /// Approximate sizes on the wire with 19 B keys and 256 B values, including HTTP/2 and gRPC framing.
 const PUT_REQUEST_BYTES: usize = 310;

@@ -16,7 +16,7 @@ use crate::keys::{self, KeySpace};
 use crate::results::RoundOutcome;
 use crate::target::TargetServers;
 use crate::usage::{self, CpuTime};
-use crate::{api, load};
+use crate::{api, floor, load};
 
 /// Maximum wait for a page or for the first event.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -41,6 +41,8 @@ pub(super) fn scenario_group(size: SuiteSize) -> ScenarioGroup {
         scenarios: vec![
             ScenarioSpec::new("watch-cache", &description, run_round)
                 .with_figure("seconds", "time until the first event", "s")
+                .with_figure("floor", "time to move the bytes between bare sockets", "s")
+                .with_figure("ratio", "time relative to the floor", "×")
                 .with_figure("cpu", "server CPU", "s")
                 .with_figure("generator_cpu", "generator CPU", "s")
                 .with_figure("growth", "peak growth of anonymous memory", "MB")
@@ -65,7 +67,11 @@ fn measure_start(target: &TargetServers, pods: KeySpace, page_keys: u64) -> Resu
     })?;
     let server = CpuTime::for_processes(pids)?.since(server);
     let own = CpuTime::for_current_process()?.since(own);
+    let page_bytes = page_keys as usize * (pods.key_bytes + pods.value_bytes);
+    let bare = floor::measure_transfer((pods.count / page_keys) as usize, page_bytes)?;
     Ok(RoundOutcome::default()
+        .with_figure("floor", bare.as_secs_f64())
+        .with_figure("ratio", took.div_duration_f64(bare))
         .with_figure("seconds", took.as_secs_f64())
         .with_figure("cpu", server.total_us() as f64 / 1e6)
         .with_figure("generator_cpu", own.total_us() as f64 / 1e6)
