@@ -5,10 +5,13 @@
 //! unaligned ends go through the page cache, and one sync makes both durable. That is up to two more disk writes,
 //! which a log avoids by writing whole blocks.
 //!
+//! The bytes must be aligned in memory too, so they are copied, unless they come from an
+//! [`AppendBuffer`](super::AppendBuffer).
+//!
 //! Invariant: a direct write never shares a block with a concurrent write.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, IoSlice, Read};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
@@ -44,6 +47,7 @@ impl DirectWriter {
     }
 
     /// Writes `front`, `back` and zeros up to the next block boundary at the aligned `offset`, without syncing.
+    /// `front` is shorter than a block, and `back` is at least two blocks long.
     /// Returns `false` if the caller must use a buffered write instead.
     pub(super) fn try_write_blocks(
         &mut self,
@@ -60,8 +64,11 @@ impl DirectWriter {
             self.unsupported = true;
             return Ok(false);
         }
-        let written =
-            self.write_aligned_chunks(file, offset, front.chain(back), front.len() + back.len());
+        let written = if back.as_ptr().addr() % BLOCK_BYTES == front.len() {
+            write_in_place(file, offset, front, back)
+        } else {
+            self.write_aligned_chunks(file, offset, front.chain(back), front.len() + back.len())
+        };
         rustix::fs::fcntl_setfl(file, flags)?;
         match written {
             // Some file systems accept `O_DIRECT` but reject the write. The buffered fallback overwrites any
@@ -76,7 +83,7 @@ impl DirectWriter {
     }
 
     #[cfg(test)]
-    pub(super) fn has_written(&self) -> bool {
+    pub(super) fn has_copied(&self) -> bool {
         !self.buffer.is_empty()
     }
 
@@ -109,6 +116,37 @@ impl DirectWriter {
         }
         Ok(())
     }
+}
+
+#[repr(align(4096))]
+struct Block([u8; BLOCK_BYTES]);
+
+impl Block {
+    /// Copies two parts to the start of the block. Returns the whole block, or nothing if both are empty.
+    fn fill(&mut self, first: &[u8], second: &[u8]) -> &[u8] {
+        let length = first.len() + second.len();
+        self.0[..first.len()].copy_from_slice(first);
+        self.0[first.len()..length].copy_from_slice(second);
+        &self.0[..length.next_multiple_of(BLOCK_BYTES)]
+    }
+}
+
+/// Writes the whole blocks of `back` from where they are, and copies only the first and the last block.
+fn write_in_place(file: &File, mut offset: u64, front: &[u8], back: &[u8]) -> io::Result<()> {
+    let middle = block_aligned_range(front.len() as u64, back.len());
+    let (mut first, mut last) = (Block([0; BLOCK_BYTES]), Block([0; BLOCK_BYTES]));
+    let first = first.fill(front, &back[..middle.start]);
+    let last = last.fill(&back[middle.end..], &[]);
+    let mut unwritten = &mut [first, &back[middle], last].map(IoSlice::new)[..];
+    while !unwritten.is_empty() {
+        let written = rustix::io::retry_on_intr(|| rustix::io::pwritev(file, unwritten, offset))?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        offset += written as u64;
+        IoSlice::advance_slices(&mut unwritten, written);
+    }
+    Ok(())
 }
 
 /// The part of a write that covers whole blocks, as indices into its bytes.

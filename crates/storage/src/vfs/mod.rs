@@ -11,6 +11,7 @@
 //! Anything else may survive fully, in 512-byte sectors, or not at all. `write_through` covers only its own
 //! range, not earlier `write_at` calls on the same file.
 
+mod append_buffer;
 #[cfg(test)]
 pub(crate) mod crash_disk;
 #[cfg(target_os = "linux")]
@@ -27,6 +28,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+pub use append_buffer::AppendBuffer;
 pub use map::MappedFile;
 pub use os::{OsFile, OsVfs, SyncMode};
 pub use output::BufferedFileWriter;

@@ -345,7 +345,7 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
-    use crate::vfs::{DIRECTORY_MODE, FILE_MODE, padded_append_end};
+    use crate::vfs::{AppendBuffer, DIRECTORY_MODE, FILE_MODE, padded_append_end};
 
     /// A temporary directory that is removed on drop.
     struct TestDir(PathBuf);
@@ -429,7 +429,8 @@ mod tests {
         let lengths = [
             8, 100_000, 200_008, 16, 24, 90_000, 81_912, 5000, 3_000_008, 4096, 131_072, 8, 300_000,
         ];
-        for first_offset in [0, 56, 4096] {
+        let cases = [0, 56, 4096].map(|offset| [(offset, true), (offset, false)]);
+        for (first_offset, is_aligned) in cases.concat() {
             let dir = TestDir::new();
             let disk = OsVfs::default();
             let mut file = disk.open(&dir.file_path(), CREATE).unwrap();
@@ -439,7 +440,10 @@ mod tests {
             for (number, length) in lengths.into_iter().enumerate() {
                 let bytes: Vec<u8> = (0..length).map(|at| (at % 251 + number) as u8).collect();
                 let offset = expected.len() as u64;
-                file.append_through(offset, &bytes).unwrap();
+                let mut buffer = AppendBuffer::default();
+                buffer.restart_at(offset + u64::from(!is_aligned));
+                buffer.extend(&[&bytes]);
+                file.append_through(offset, &buffer).unwrap();
                 expected.extend_from_slice(&bytes);
                 length_max = padded_append_end(offset, length).max(length_max);
                 assert!(file.length().unwrap() <= length_max, "append {number}");
@@ -476,12 +480,19 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn large_writes_use_direct_io_if_supported() {
+    fn direct_io_copies_only_bytes_that_are_misaligned_in_memory() {
         let dir = TestDir::new();
         let mut file = OsVfs::default().open(&dir.file_path(), CREATE).unwrap();
-        file.write_uncached(0, &vec![7; 1 << 20]).unwrap();
+        let mut buffer = AppendBuffer::default();
+        for offset in [0, 100_000] {
+            buffer.restart_at(offset);
+            buffer.extend(&[&vec![7; 100_000]]);
+            file.append_through(offset, &buffer).unwrap();
+        }
+        assert!(!file.direct.has_copied());
+        file.write_uncached(0, &buffer).unwrap();
         // Direct I/O was either used or found to be unsupported.
-        assert_ne!(file.direct.has_written(), file.direct.is_unsupported());
+        assert_ne!(file.direct.has_copied(), file.direct.is_unsupported());
     }
 
     #[test]

@@ -3,7 +3,6 @@
 //! Records are hand-encoded directly into the group's buffer, because this is on the path of every put. The
 //! decoder accepts a frame only if its length field, padding and record agree.
 
-use bytes::BufMut;
 use kvorum_proto::FieldBuffer;
 use kvorum_proto::etcdserverpb;
 use kvorum_proto::ids::{ClusterId, MemberId};
@@ -12,6 +11,7 @@ use kvorum_proto::walpb::Snapshot;
 use prost::Message;
 
 use super::error::WalDamage;
+use crate::vfs::AppendBuffer;
 
 /// Every WAL frame begins at a file offset that is a multiple of this.
 pub(super) const ALIGNMENT_BYTES: usize = 8;
@@ -59,7 +59,7 @@ pub struct WalMetadata {
 /// Appends records to a buffer and carries the running checksum from one to the next.
 #[derive(Clone, Debug)]
 pub(super) struct WalEncoder {
-    bytes: Vec<u8>,
+    bytes: AppendBuffer,
     crc: u32,
 }
 
@@ -67,7 +67,7 @@ impl WalEncoder {
     /// Creates a WAL record encoder. `crc` is the previous record's checksum; 0 for a new WAL.
     pub(super) fn new(crc: u32) -> Self {
         Self {
-            bytes: Vec::new(),
+            bytes: AppendBuffer::default(),
             crc,
         }
     }
@@ -83,11 +83,11 @@ impl WalEncoder {
 
     /// Empties the buffer but keeps the running checksum.
     pub(super) fn take_bytes(&mut self) -> Vec<u8> {
-        self.swap_buffer(Vec::new())
+        std::mem::take(&mut self.bytes).to_vec()
     }
 
     /// Like `take_bytes`, but continues in `buffer`, which must be empty.
-    pub(super) fn swap_buffer(&mut self, buffer: Vec<u8>) -> Vec<u8> {
+    pub(super) fn swap_buffer(&mut self, buffer: AppendBuffer) -> AppendBuffer {
         debug_assert!(
             buffer.is_empty(),
             "the WAL encoder's replacement buffer must be empty"
@@ -95,17 +95,23 @@ impl WalEncoder {
         std::mem::replace(&mut self.bytes, buffer)
     }
 
+    /// Starts a group that will be written at `offset`. The buffer must be empty.
+    pub(super) fn start_group(&mut self, offset: u64) {
+        self.bytes.restart_at(offset);
+        self.write_crc_record();
+    }
+
     /// Writes a record that repeats the running checksum. Every WAL file and every group commit starts with
     /// one.
     pub(super) fn write_crc_record(&mut self) {
-        self.write_record(WalRecordType::Crc, &[]);
+        self.write_record(WalRecordType::Crc, &[], &[]);
     }
 
     pub(super) fn write_metadata(&mut self, metadata: &WalMetadata) {
         let mut head = FieldBuffer::default();
         head.put_varint(1, metadata.node.0);
         head.put_varint(2, metadata.cluster.0);
-        self.write_record(WalRecordType::Metadata, &[&head]);
+        self.write_record(WalRecordType::Metadata, &head, &[]);
     }
 
     pub(super) fn write_entry(&mut self, entry: &Entry) {
@@ -117,9 +123,9 @@ impl WalEncoder {
         match &entry.data {
             Some(data) => {
                 head.put_length_prefix(4, data.len());
-                self.write_record(WalRecordType::Entry, &[&head, data]);
+                self.write_record(WalRecordType::Entry, &head, data);
             }
-            None => self.write_record(WalRecordType::Entry, &[&head]),
+            None => self.write_record(WalRecordType::Entry, &head, &[]),
         }
     }
 
@@ -128,7 +134,7 @@ impl WalEncoder {
         head.put_varint(1, state.term.unwrap_or(0));
         head.put_varint(2, state.vote.unwrap_or(0));
         head.put_varint(3, state.commit.unwrap_or(0));
-        self.write_record(WalRecordType::State, &[&head]);
+        self.write_record(WalRecordType::State, &head, &[]);
     }
 
     pub(super) fn write_snapshot(&mut self, snapshot: &Snapshot) {
@@ -139,32 +145,24 @@ impl WalEncoder {
             term: Some(snapshot.term.unwrap_or(0)),
             conf_state: snapshot.conf_state.clone(),
         };
-        self.write_record(WalRecordType::Snapshot, &[&whole.encode_to_vec()]);
+        self.write_record(WalRecordType::Snapshot, &whole.encode_to_vec(), &[]);
     }
 
-    /// Writes one frame whose data is the concatenation of `parts`.
-    fn write_record(&mut self, kind: WalRecordType, parts: &[&[u8]]) {
-        let mut data_bytes = 0;
-        for part in parts {
-            self.crc = crc32c::crc32c_append(self.crc, part);
-            data_bytes += part.len();
-        }
+    /// Writes one frame whose data is `fields` followed by `payload`.
+    fn write_record(&mut self, kind: WalRecordType, fields: &[u8], payload: &[u8]) {
+        self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, fields), payload);
+        let data_bytes = fields.len() + payload.len();
         let mut head = FieldBuffer::default();
         head.put_varint(1, kind as u64);
         head.put_varint(2, self.crc.into());
-        if !parts.is_empty() {
+        if kind != WalRecordType::Crc {
             head.put_length_prefix(3, data_bytes);
         }
         let size = head.len() + data_bytes;
-        let padding = padding_len(size);
-        self.bytes.reserve(LENGTH_BYTES + size + padding);
-        self.bytes.put_u64_le(encode_length_field(size));
-        self.bytes.extend_from_slice(&head);
-        for part in parts {
-            self.bytes.extend_from_slice(part);
-        }
+        let length = encode_length_field(size).to_le_bytes();
+        let padding = &[0; ALIGNMENT_BYTES][..padding_len(size)];
         self.bytes
-            .extend_from_slice(&[0; ALIGNMENT_BYTES][..padding]);
+            .extend(&[&length, &head, fields, payload, padding]);
     }
 }
 

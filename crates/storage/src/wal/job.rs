@@ -1,6 +1,7 @@
 //! The disk jobs that the WAL emits.
 
 use super::file_name::{WalFileName, WalTempName};
+use crate::vfs::AppendBuffer;
 
 /// Identifies a job. Unique within one open WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +57,7 @@ pub enum WalDiskOp {
         /// The file offset to write at.
         offset: u64,
         /// The encoded WAL records to write.
-        bytes: Vec<u8>,
+        bytes: AppendBuffer,
     },
     /// Truncate the current WAL file and start the next.
     Rotate {

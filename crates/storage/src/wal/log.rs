@@ -37,7 +37,7 @@ use super::file_name::{WalFileName, WalTempName};
 use super::frame::{WalEncoder, WalMetadata};
 use super::job::{JobId, WalDiskOp, WalJob, WalJobLane};
 use super::{FULL_ALLOCATION_DIVISOR, WalOptions};
-use crate::vfs::padded_append_end;
+use crate::vfs::{AppendBuffer, padded_append_end};
 
 /// Maximum size of one zero-fill job, which bounds the wait of a write that catches up with it. Jobs end at
 /// multiples of this size, so that they do not split the executor's aligned chunks.
@@ -139,7 +139,7 @@ pub struct WriteAheadLog {
     /// Moving average of the sizes of recent WAL writes.
     average_group_bytes: usize,
     /// An empty buffer to reuse for the next WAL write.
-    spare_buffer: Vec<u8>,
+    spare_buffer: AppendBuffer,
 
     foreground: Option<InFlightForegroundJob>,
     /// A file rotation that starts once the write in flight completes.
@@ -169,7 +169,7 @@ impl WriteAheadLog {
             group_must_sync: false,
             last_ticket: None,
             average_group_bytes: 0,
-            spare_buffer: Vec::new(),
+            spare_buffer: AppendBuffer::default(),
             foreground: None,
             pending_rotation: None,
             sealed: None,
@@ -327,12 +327,12 @@ impl WriteAheadLog {
             return;
         };
         let useful = self.average_group_bytes.saturating_mul(SPARE_GROUPS_MAX);
-        bytes.clear();
+        bytes.restart_at(self.offset);
         if (self.spare_buffer.capacity()..=useful.min(SPARE_BYTES_MAX)).contains(&bytes.capacity())
         {
             self.spare_buffer = bytes;
         } else if self.spare_buffer.capacity() > useful {
-            self.spare_buffer = Vec::new();
+            self.spare_buffer = AppendBuffer::default();
         }
     }
 
@@ -401,7 +401,7 @@ impl WriteAheadLog {
 
     fn add_record_to_group(&mut self, encode: impl FnOnce(&mut WalEncoder)) {
         if self.group.buffered_bytes() == 0 {
-            self.group.write_crc_record();
+            self.group.start_group(self.offset);
         }
         encode(&mut self.group);
     }

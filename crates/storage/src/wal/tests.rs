@@ -77,6 +77,39 @@ fn missing_wal_file_error_names_neighbouring_files() {
         if *before == files[0].to_string() && *after == files[2].to_string()));
 }
 
+/// Otherwise direct I/O would have to copy them.
+#[test]
+fn large_groups_are_aligned_in_memory_like_in_the_file() {
+    let disk = CrashDisk::new();
+    let options = WalOptions {
+        file_bytes: 250_000,
+        ..OPTIONS
+    };
+    let mut log = create(&disk, Path::new("/wal"), METADATA, options)
+        .unwrap()
+        .log;
+    let mut writes = 0;
+    for index in 1..=8 {
+        log.append(WalAppend {
+            ticket: AppendTicket(index),
+            entries: vec![test_entry(1, index, 100_000)],
+            ..WalAppend::default()
+        });
+        while let Some(output) = log.take_output() {
+            let WalOutput::Job(job) = output else {
+                continue;
+            };
+            if let WalDiskOp::Write { offset, bytes, .. } = &job.work {
+                assert_eq!(bytes.as_ptr().addr() as u64 % 4096, offset % 4096);
+                writes += 1;
+            }
+            log.on_job_done(job.id);
+            log.recycle_buffer(job);
+        }
+    }
+    assert_eq!(writes, 8);
+}
+
 #[test]
 fn wal_appends_during_a_write_are_batched() {
     let disk = CrashDisk::new();
