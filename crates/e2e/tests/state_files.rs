@@ -12,6 +12,7 @@ use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use kvorum_storage::checkpoint::{ListedSegment, Manifest};
+use prost::Message;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -38,6 +39,19 @@ async fn try_put_keys(port: u16, keys: u32) -> Result<(), RawGrpcError> {
         let _: PutResponse = response?;
     }
     Ok(())
+}
+
+/// Calls a method of the KV service on a new connection.
+fn call<Response: Message + Default>(
+    server: &SingleMemberServer,
+    method: &str,
+    request: &impl Message,
+) -> Result<Response, RawGrpcError> {
+    block_on(async {
+        let connection = RawGrpcConnection::open(server.port()).await?;
+        let path = format!("etcdserverpb.KV/{method}");
+        connection.call(&path, request).await
+    })
 }
 
 fn read_metric(server: &SingleMemberServer, name: &str) -> f64 {
@@ -212,7 +226,7 @@ fn background_scrub_detects_corrupt_segment() {
 
 #[test]
 fn reading_corrupt_value_stops_the_server() {
-    // A single checkpoint leaves nothing to merge, so only the get reads the value.
+    // A single checkpoint leaves nothing to merge, so only the requests read the value.
     let flags = [
         "--snapshot-count=60",
         FLAGS[1],
@@ -230,22 +244,29 @@ fn reading_corrupt_value_stops_the_server() {
     let bytes = fs::read(&segment).expect("a segment");
     let value = bytes.windows(9).position(|window| window == b"vvvvvvvvv");
     assert!(flip_bit(&segment, value.expect("a value")));
-    server.restart();
-    let get = |key: &'static str| -> Result<RangeResponse, RawGrpcError> {
-        let request = RangeRequest {
-            key: key.into(),
-            ..RangeRequest::default()
+    // The list starts with a value so large that it reads the corrupt one only while sending.
+    for (key, range_end) in [("key-0.", ""), ("a", "z")] {
+        server.restart();
+        let large = PutRequest {
+            key: "a".into(),
+            value: vec![b'a'; 1 << 20].into(),
+            ..PutRequest::default()
         };
-        block_on(async {
-            let connection = RawGrpcConnection::open(server.port()).await?;
-            connection.call("etcdserverpb.KV/Range", &request).await
-        })
-    };
-    assert_eq!(get("key-1.").expect("an intact value").count, 1);
-    get("key-0.").expect_err("the value is corrupt");
-    assert!(!server.wait_exit().0.success());
-    let log = server.log_lines().join("\n");
-    assert!(log.contains(&file_name(&segment)), "{log}");
+        let _: PutResponse = call(&server, "Put", &large).expect("the put succeeds");
+        let read = |key: &'static str, range_end: &'static str| {
+            let request = RangeRequest {
+                key: key.into(),
+                range_end: range_end.into(),
+                ..RangeRequest::default()
+            };
+            call::<RangeResponse>(&server, "Range", &request)
+        };
+        assert_eq!(read("key-1.", "").expect("an intact value").count, 1);
+        assert!(read(key, range_end).is_err(), "{key} to {range_end}");
+        assert!(!server.wait_exit().0.success());
+        let log = server.log_lines().join("\n");
+        assert!(log.contains(&file_name(&segment)), "{log}");
+    }
 }
 
 #[test]

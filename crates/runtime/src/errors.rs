@@ -5,6 +5,7 @@
 
 use kvorum_member::apply::RequestError;
 
+use kvorum_storage::segment::SegmentDamage;
 use kvorum_transport::{Code, Status};
 
 /// Returns the gRPC status that etcd sends for this error.
@@ -25,6 +26,15 @@ pub fn error_message(error: RequestError) -> &'static str {
 pub fn cancel_reason(error: RequestError) -> String {
     let (code, text) = grpc_code_and_message(error);
     format!("rpc error: code = {} desc = {text}", code.name())
+}
+
+/// Stops the process, because a member with a corrupt file must not respond.
+///
+/// # Panics
+///
+/// Always. The panic hook logs the message and exits.
+pub fn exit_on_damage(damage: SegmentDamage) -> ! {
+    panic!("the key-value store cannot be read: {damage}")
 }
 
 fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {
@@ -54,7 +64,7 @@ fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {
             "etcdserver: mvcc: required revision is a future revision",
         ),
         // Stored data is corrupt, which is fatal. The panic hook ends the process.
-        E::Damaged(damage) => panic!("the key-value store cannot be read: {damage}"),
+        E::Damaged(damage) => exit_on_damage(damage),
         E::NoSpace => (
             ResourceExhausted,
             "etcdserver: mvcc: database space exceeded",

@@ -9,7 +9,7 @@ use kvorum_member::apply::{ApplyResponse, ReadView, encode_header};
 use kvorum_member::check::{self, RequestRoute};
 use kvorum_member::spare::ReusableTxn;
 use kvorum_mvcc::View;
-use kvorum_mvcc::range::{RangeError, RangePageIter, RangeReply, RangeStreamError};
+use kvorum_mvcc::range::{LazyRangeReply, RangeError, RangePageIter, RangeStreamError};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use prost::Message;
@@ -19,6 +19,7 @@ use super::gets::{self, PendingGet};
 use super::{
     GrpcApi, access, decode, decode_error_status, decode_or_reject, reserved, to_grpc_status,
 };
+use kvorum_runtime::errors::exit_on_damage;
 use kvorum_runtime::{MemberHandle, record_request_duration};
 use kvorum_transport::{
     Call, Code, REPLY_BYTES_MAX, ReplyBody, ReplySink, RequestPermit, RequestStream, Status,
@@ -111,7 +112,7 @@ pub(super) const COPIED_PAIR_BYTES_MAX: usize = 16 << 10;
 fn encode_range_result(
     member: &MemberHandle,
     view: &View,
-    result: Result<RangeReply, RangeError>,
+    result: Result<LazyRangeReply, RangeError>,
 ) -> Result<ReplyBody, Status> {
     let found = result.map_err(|error| match error {
         RangeError::Read(error) => to_grpc_status(error.into()),
@@ -120,13 +121,17 @@ fn encode_range_result(
     let header = encode_header(&member.response_header(view.current_revision()));
     let header = Some(&*header);
     let length = found.encoded_len(header);
-    let has_large_pairs = length > COPIED_PAIR_BYTES_MAX * found.records.len().max(1);
-    if length > EAGER_ENCODE_BYTES_MAX || has_large_pairs {
-        return Ok(ReplyBody::from_lazy_chunks(
-            length,
-            found.into_chunks(header),
-        ));
+    let is_small = |pairs: usize| {
+        length <= EAGER_ENCODE_BYTES_MAX && length <= COPIED_PAIR_BYTES_MAX * pairs.max(1)
+    };
+    if !found.pair_count_if_read().is_some_and(is_small) {
+        let chunks = found.into_chunks(header);
+        let chunks = chunks.map(|chunk| chunk.unwrap_or_else(|damage| exit_on_damage(damage)));
+        return Ok(ReplyBody::from_lazy_chunks(length, chunks));
     }
+    let found = found
+        .read_all()
+        .unwrap_or_else(|damage| exit_on_damage(damage));
     Ok(ReplyBody::encode_in_arena(length, |out| {
         found.encode_into(header, out);
     }))

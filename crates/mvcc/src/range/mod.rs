@@ -8,12 +8,13 @@
 //! ascending.
 //!
 //! Everything except sorting by value uses only the index. Records are read only for the returned pairs, and
-//! not at all for `keys_only`.
+//! not at all for `keys_only`. Most records of a large response are read only as it is sent.
 //!
 //! Source: etcd v3.7.1, `server/etcdserver/txn/range.go` (`executeRange`).
 
 mod count;
 mod pages;
+mod records;
 mod reply;
 
 use std::cmp::Reverse;
@@ -29,11 +30,9 @@ use crate::interval::IntervalEnd;
 use crate::{ChangeMeta, Interval, KvRecord, SmallList, StoreReadError, View};
 use count::count_keys;
 pub use pages::{RangePage, RangePageIter, RangeStreamError, STREAM_FIRST_CHUNK_KEYS};
+use records::{RangeRecords, ReturnedFields};
 use reply::encoded_field_len;
-pub use reply::{RangeReply, RangeReplyChunks, SingleKeyReply};
-
-/// A range that has returned this many bytes counts as a large list, and reads segment files ahead.
-const READ_AHEAD_AFTER_BYTES: usize = 256 << 10;
+pub use reply::{LazyRangeReply, RangeReply, RangeReplyChunks, SingleKeyReply};
 
 /// A state that ranges can be read from: a view, or a transaction that sees its own writes.
 pub trait RangeSource {
@@ -57,7 +56,8 @@ pub fn execute<R: RangeSource + ?Sized>(
     reader: &R,
     request: &RangeRequest,
 ) -> Result<RangeReply, StoreReadError> {
-    Ok(evaluate_range(reader.view(), request, usize::MAX)?.0)
+    let (reply, _) = evaluate_range(reader.view(), request, usize::MAX)?;
+    Ok(reply.read_all()?)
 }
 
 /// Reasons a size-limited range fails.
@@ -94,8 +94,8 @@ impl View {
         execute(self, request)
     }
 
-    /// Like [`View::range`], but fails if the encoded pairs exceed `bytes_max`. The index has their sizes, so
-    /// little more than `bytes_max` is read before failing.
+    /// Like [`View::range`], but leaves most values of a large response unread, and fails if the encoded pairs
+    /// exceed `bytes_max`. The index has their sizes.
     ///
     /// # Errors
     ///
@@ -104,7 +104,7 @@ impl View {
         &self,
         request: &RangeRequest,
         bytes_max: usize,
-    ) -> Result<RangeReply, RangeError> {
+    ) -> Result<LazyRangeReply, RangeError> {
         let (reply, bytes) = evaluate_range(self, request, bytes_max)?;
         if bytes > bytes_max {
             return Err(RangeError::TooLarge { bytes });
@@ -119,12 +119,12 @@ fn evaluate_range(
     view: &View,
     request: &RangeRequest,
     bytes_max: usize,
-) -> Result<(RangeReply, usize), StoreReadError> {
+) -> Result<(LazyRangeReply, usize), StoreReadError> {
     let revision = view.resolve_read_revision(request.revision)?;
     let interval = Interval::from_wire(request.key.clone(), request.range_end.clone());
     if request.count_only {
         let count = count_keys(view, &interval, revision)?;
-        return Ok((RangeReply::count_only(count), 0));
+        return Ok((RangeReply::count_only(count).into(), 0));
     }
     let plan = RangePlan::new(request, bytes_max);
     let FetchedPairs {
@@ -139,7 +139,7 @@ fn evaluate_range(
         count_keys(view, &interval, revision)?
     };
     let more = fetched > plan.limit;
-    let reply = RangeReply {
+    let reply = LazyRangeReply {
         records,
         more,
         count,
@@ -149,7 +149,7 @@ fn evaluate_range(
 
 struct FetchedPairs {
     /// The fetched records; empty if the byte limit was exceeded.
-    records: SmallList<KvRecord>,
+    records: RangeRecords,
     /// Number of pairs fetched before applying the limit.
     fetched: usize,
     /// Encoded size of the pairs to return. Pairs built from the index alone are not counted.
@@ -158,48 +158,6 @@ struct FetchedPairs {
 
 /// A key and the change visible at the read revision.
 type KeyAndChange<'a> = (KeyRef<'a>, ChangeMeta);
-
-/// The fields of each pair that the response includes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ReturnedFields {
-    Full,
-    WithoutValue,
-    /// Key, revisions and version, as if read from the index alone.
-    KeyOnly,
-}
-
-impl ReturnedFields {
-    fn load_record(
-        self,
-        view: &View,
-        (key, change): &KeyAndChange<'_>,
-    ) -> Result<KvRecord, SegmentDamage> {
-        match self {
-            ReturnedFields::Full => view.log.read(change),
-            ReturnedFields::WithoutValue => Ok(KvRecord::without_value(*key, change, true)),
-            ReturnedFields::KeyOnly => Ok(KvRecord::without_value(*key, change, false)),
-        }
-    }
-
-    /// A pair's size in the response; 0 if values are omitted.
-    fn response_bytes(self, change: &ChangeMeta) -> usize {
-        match self {
-            ReturnedFields::Full => encoded_field_len(change.stored_bytes() as usize),
-            ReturnedFields::WithoutValue | ReturnedFields::KeyOnly => 0,
-        }
-    }
-
-    fn load_records(
-        self,
-        view: &View,
-        found: &[KeyAndChange<'_>],
-    ) -> Result<SmallList<KvRecord>, SegmentDamage> {
-        found
-            .iter()
-            .map(|found| self.load_record(view, found))
-            .collect()
-    }
-}
 
 /// The execution plan of a range request.
 struct RangePlan<'a> {
@@ -272,7 +230,7 @@ impl<'a> RangePlan<'a> {
             let lengths = records.iter().map(|record| record.encoded().len());
             let bytes = lengths.map(encoded_field_len).sum();
             return Ok(FetchedPairs {
-                records,
+                records: records.into(),
                 fetched,
                 bytes,
             });
@@ -287,7 +245,7 @@ impl<'a> RangePlan<'a> {
             found.clear();
         }
         Ok(FetchedPairs {
-            records: self.content.load_records(view, &found)?,
+            records: RangeRecords::collect(view, self.content, &found)?,
             fetched,
             bytes,
         })
@@ -300,7 +258,7 @@ impl<'a> RangePlan<'a> {
         interval: &Interval,
         revision: i64,
     ) -> Result<FetchedPairs, SegmentDamage> {
-        let (mut records, mut fetched, mut bytes) = (SmallList::default(), 0, 0);
+        let (mut records, mut fetched, mut bytes) = (RangeRecords::default(), 0, 0);
         self.for_each_match(view, interval, revision, |found| {
             fetched += 1;
             if fetched > self.limit {
@@ -308,12 +266,9 @@ impl<'a> RangePlan<'a> {
             }
             bytes += self.content.response_bytes(&found.1);
             if bytes <= self.bytes_max {
-                if bytes > READ_AHEAD_AFTER_BYTES && fetched > 1 {
-                    view.log.prefetch_neighbours(&found.1);
-                }
-                records.push(self.content.load_record(view, &found)?);
-            } else if !records.is_empty() {
-                records = SmallList::default();
+                records.push(view, self.content, &found)?;
+            } else if !records.read.is_empty() {
+                records = RangeRecords::default();
             }
             Ok(())
         })?;
@@ -383,10 +338,8 @@ impl<'a> RangePlan<'a> {
         view: &View,
         found: &[KeyAndChange<'_>],
     ) -> Result<SmallList<KvRecord>, SegmentDamage> {
-        let mut pairs = Vec::with_capacity(found.len());
-        for (key, change) in found {
-            pairs.push((view.log.read(change)?, (*key, *change)));
-        }
+        let records = RangeRecords::collect(view, ReturnedFields::Full, found)?.read_all()?;
+        let mut pairs: Vec<_> = records.into_vec().into_iter().zip(found).collect();
         if self.descending {
             pairs.sort_by(|(a, _), (b, _)| b.value().cmp(a.value()));
         } else {
@@ -396,8 +349,8 @@ impl<'a> RangePlan<'a> {
         if self.content == ReturnedFields::Full {
             return Ok(pairs.into_iter().map(|(record, _)| record).collect());
         }
-        let found: Vec<KeyAndChange<'_>> = pairs.into_iter().map(|(_, found)| found).collect();
-        self.content.load_records(view, &found)
+        let found: Vec<KeyAndChange<'_>> = pairs.into_iter().map(|(_, found)| *found).collect();
+        RangeRecords::collect(view, self.content, &found)?.read_all()
     }
 }
 

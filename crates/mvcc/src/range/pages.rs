@@ -11,7 +11,8 @@ use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_storage::segment::SegmentDamage;
 use thiserror::Error;
 
-use super::{KeyAndChange, RangePlan, RangeReply, ReturnedFields, count_keys, has_revision_filter};
+use super::records::{RangeRecords, ReturnedFields};
+use super::{KeyAndChange, RangePlan, RangeReply, count_keys, has_revision_filter};
 use crate::btree::KeyRef;
 use crate::interval::IntervalEnd;
 use crate::{Interval, KvRecord, SmallList, StoreReadError, View};
@@ -107,7 +108,7 @@ impl RangePageIter {
         Ok(RangeChunk {
             more,
             unread_interval: found.last().map(|(key, _)| interval_after_key(*key, rest)),
-            records: self.content.load_records(&self.view, &found)?,
+            records: RangeRecords::collect(&self.view, self.content, &found)?.read_all()?,
         })
     }
 

@@ -2,8 +2,11 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_proto::etcdserverpb::{RangeResponse, ResponseHeader};
+use kvorum_storage::segment::SegmentDamage;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
+use super::records::RangeRecords;
+use crate::record_log::RecordQueue;
 use crate::{KvRecord, SmallList};
 
 /// Field numbers of `etcdserverpb.RangeResponse`.
@@ -63,6 +66,52 @@ impl RangeReply {
         put_response(header, pairs, self.more, self.count, out);
     }
 
+    /// Converts the reply to a protobuf `RangeResponse`; keys and values share the buffers of the records.
+    pub fn to_message(&self, header: Option<ResponseHeader>) -> RangeResponse {
+        let kvs = self.records.iter().map(KvRecord::to_key_value);
+        RangeResponse {
+            header,
+            kvs: kvs.collect(),
+            more: self.more,
+            count: self.count,
+        }
+    }
+}
+
+/// The result of a range request, with values that may not have been read yet.
+#[derive(Debug)]
+pub struct LazyRangeReply {
+    pub(super) records: RangeRecords,
+    pub(super) more: bool,
+    pub(super) count: i64,
+}
+
+impl LazyRangeReply {
+    /// Total length of [`LazyRangeReply::into_chunks`].
+    pub fn encoded_len(&self, header: Option<&[u8]>) -> usize {
+        let read = self.records.read.iter().map(|record| &record.encoded()[..]);
+        response_len(header, read, self.more, self.count) + self.records.queued_bytes
+    }
+
+    /// Number of pairs, or `None` if some have not been read yet.
+    pub fn pair_count_if_read(&self) -> Option<usize> {
+        let RangeRecords { read, queued, .. } = &self.records;
+        queued.is_empty().then_some(read.len())
+    }
+
+    /// Reads the remaining values.
+    ///
+    /// # Errors
+    ///
+    /// [`SegmentDamage`] if a segment is corrupt.
+    pub fn read_all(self) -> Result<RangeReply, SegmentDamage> {
+        Ok(RangeReply {
+            records: self.records.read_all()?,
+            more: self.more,
+            count: self.count,
+        })
+    }
+
     /// Like [`RangeReply::encode`], but lazily and in chunks, so a large response to a slow client needs
     /// memory for only one chunk. Large pairs are not copied.
     pub fn into_chunks(self, header: Option<&[u8]>) -> RangeReplyChunks {
@@ -73,19 +122,19 @@ impl RangeReply {
         RangeReplyChunks {
             buffer,
             large: None,
-            records: self.records.into_vec().into_iter(),
+            read: self.records.read.into_vec().into_iter(),
+            queued: self.records.queued,
             end: Some((self.more, self.count)),
         }
     }
+}
 
-    /// Converts the reply to a protobuf `RangeResponse`; keys and values share the buffers of the records.
-    pub fn to_message(&self, header: Option<ResponseHeader>) -> RangeResponse {
-        let kvs = self.records.iter().map(KvRecord::to_key_value);
-        RangeResponse {
-            header,
-            kvs: kvs.collect(),
-            more: self.more,
-            count: self.count,
+impl From<RangeReply> for LazyRangeReply {
+    fn from(reply: RangeReply) -> Self {
+        Self {
+            records: reply.records.into(),
+            more: reply.more,
+            count: reply.count,
         }
     }
 }
@@ -111,30 +160,36 @@ impl SingleKeyReply<'_> {
     }
 }
 
-/// Encodes a response chunk by chunk; see [`RangeReply::into_chunks`].
+/// Encodes a response chunk by chunk; see [`LazyRangeReply::into_chunks`].
 #[derive(Debug)]
 pub struct RangeReplyChunks {
     buffer: BytesMut,
     /// A large key-value pair to emit next. Its protobuf tag and length ended the previous chunk.
     large: Option<Bytes>,
-    records: std::vec::IntoIter<KvRecord>,
+    read: std::vec::IntoIter<KvRecord>,
+    queued: RecordQueue,
     /// The response's trailing `more` and `count` fields, until they are encoded.
     end: Option<(bool, i64)>,
 }
 
 impl Iterator for RangeReplyChunks {
-    type Item = Bytes;
+    /// After an error, the earlier chunks are still valid, but the process must stop.
+    type Item = Result<Bytes, SegmentDamage>;
 
-    fn next(&mut self) -> Option<Bytes> {
+    fn next(&mut self) -> Option<Self::Item> {
         if let Some(large) = self.large.take() {
-            return Some(large);
+            return Some(Ok(large));
         }
         while self.buffer.len() < CHUNK_BYTES {
-            let Some(record) = self.records.next() else {
-                if let Some((more, count)) = self.end.take() {
-                    put_more_and_count(more, count, &mut self.buffer);
+            let record = match self.read.next().map(Ok).or_else(|| self.queued.next()) {
+                Some(Ok(record)) => record,
+                Some(Err(damage)) => return Some(Err(damage)),
+                None => {
+                    if let Some((more, count)) = self.end.take() {
+                        put_more_and_count(more, count, &mut self.buffer);
+                    }
+                    break;
                 }
-                break;
             };
             put_pair_tag_and_length(record.encoded(), &mut self.buffer);
             if record.encoded().len() >= UNCOPIED_PAIR_BYTES_MIN {
@@ -143,7 +198,7 @@ impl Iterator for RangeReplyChunks {
             }
             self.buffer.put_slice(record.encoded());
         }
-        (!self.buffer.is_empty()).then(|| self.buffer.split().freeze())
+        (!self.buffer.is_empty()).then(|| Ok(self.buffer.split().freeze()))
     }
 }
 

@@ -12,6 +12,7 @@
 //! - every index entry has its record in the run that covers its revision.
 
 mod lengths;
+mod queue;
 mod run;
 
 use std::ops::RangeInclusive;
@@ -23,6 +24,7 @@ use crate::record::RecordSummary;
 use crate::{ChangeMeta, KvRecord, Revision};
 pub(crate) use lengths::LengthOrSummary;
 use lengths::RecordLengthIter;
+pub(crate) use queue::{LocatedRecord, RecordQueue};
 use run::{ChecksumMode, RecordSummaryIter, RunIter, SealedRun};
 pub(crate) use run::{InMemoryRecords, RunRecords, to_segment_entry};
 
@@ -90,17 +92,22 @@ impl RecordLog {
         }
     }
 
-    /// Prefetches the part of the segment file around a large record, for a list that will probably need its
-    /// neighbours too.
-    pub(crate) fn prefetch_neighbours(&self, change: &ChangeMeta) {
-        /// Smaller records share a page with their neighbours anyway.
-        const RECORD_BYTES_MIN: u64 = 1 << 10;
+    /// Finds the record that a key index entry refers to, without touching its file.
+    pub(crate) fn locate(&self, change: &ChangeMeta) -> LocatedRecord {
         let at = change.mod_revision();
-        if change.stored_bytes() >= RECORD_BYTES_MIN
-            && let Some(segment) = self.first_segment_from(at)
-        {
-            segment.prefetch_neighbours(at.into());
-        }
+        let sealed = self.sealed.get(self.run_index_for(at));
+        let records = match sealed.map(|sealed| &sealed.records) {
+            None => &self.active,
+            Some(RunRecords::Memory(records)) => records,
+            Some(RunRecords::File(segment)) => {
+                return LocatedRecord::File {
+                    segment: Arc::clone(segment),
+                    at,
+                    bytes: change.stored_bytes() as usize,
+                };
+            }
+        };
+        LocatedRecord::Memory(run::record_at(records, at).clone())
     }
 
     /// Iterates over the records at or after `start`.

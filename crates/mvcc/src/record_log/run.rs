@@ -70,12 +70,7 @@ impl SealedRun {
     pub(super) fn read(&self, at: Revision) -> Result<KvRecord, SegmentDamage> {
         match &self.records {
             RunRecords::Memory(records) => Ok(record_at(records, at).clone()),
-            RunRecords::File(segment) => {
-                let stored = segment.find(at.into())?;
-                // The key table that the index was built from and the revision table disagree.
-                let stored = stored.ok_or_else(|| malformed_record_error(segment, at))?;
-                decode_record(segment, stored)
-            }
+            RunRecords::File(segment) => read_from_segment(segment, at),
         }
     }
 
@@ -146,13 +141,24 @@ pub(super) fn bytes_freed_by_compacting(
     sum.weight as u64
 }
 
+/// Reads the record at `at`, which must be a revision from the key index.
+pub(super) fn read_from_segment(
+    segment: &Segment,
+    at: Revision,
+) -> Result<KvRecord, SegmentDamage> {
+    let stored = segment.find(at.into())?;
+    // The key table that the index was built from and the revision table disagree.
+    let stored = stored.ok_or_else(|| malformed_record_error(segment, at))?;
+    decode_record(segment, stored)
+}
+
 fn decode_record(segment: &Segment, stored: StoredChange) -> Result<KvRecord, SegmentDamage> {
     let at = stored.revision.into();
     KvRecord::decode(at, stored.encoded).ok_or_else(|| malformed_record_error(segment, at))
 }
 
 /// The error for a record with a valid checksum but invalid contents.
-fn malformed_record_error(segment: &Segment, at: Revision) -> SegmentDamage {
+pub(super) fn malformed_record_error(segment: &Segment, at: Revision) -> SegmentDamage {
     SegmentDamage {
         segment: segment.id(),
         offset: 0,

@@ -3,6 +3,7 @@
 mod costs;
 mod disk;
 mod known_answers;
+mod large_lists;
 mod model;
 mod random_histories;
 mod segments;

@@ -10,6 +10,7 @@ use prost::Message;
 
 use super::disk::FakeSegmentDisk;
 use super::model::{ModelChange, StoreModel};
+use crate::range::LazyRangeReply;
 use crate::range::{RangePage, RangePageIter};
 use crate::{
     DbRecordLength, EventBatch, HistoryPageLimits, Interval, KvRecord, Store, StoreReadError, View,
@@ -272,7 +273,8 @@ fn check_range(view: &View, model: &StoreModel, request: &RangeRequest, revision
     for header in [None, Some(&b"\x18\x07"[..])] {
         let bytes = reply.encode(header);
         assert_eq!(bytes.len(), reply.encoded_len(header));
-        let chunks: Vec<Bytes> = reply.clone().into_chunks(header).collect();
+        let chunks = LazyRangeReply::from(reply.clone()).into_chunks(header);
+        let chunks: Vec<Bytes> = chunks.map(|chunk| chunk.expect("undamaged")).collect();
         assert_eq!(chunks.concat(), bytes);
         let message = RangeResponse::decode(bytes).expect("a response decodes");
         assert_eq!(message, reply.to_message(message.header));

@@ -56,7 +56,7 @@ fn write_checkpoint(disk: &mut FakeSegmentDisk, store: &mut Store) {
     assert!(disk.try_commit_checkpoint(store));
 }
 
-fn all_keys_request() -> RangeRequest {
+pub(super) fn all_keys_request() -> RangeRequest {
     RangeRequest {
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from_static(b"\0"),
@@ -224,7 +224,7 @@ fn flipped_segment_bit_is_detected_and_never_served() {
 
 /// Restores a store whose values are corrupt on disk, so any operation that succeeds on it has read no
 /// values.
-fn restore_with_corrupt_values(disk: &FakeSegmentDisk, store: &mut Store) -> Store {
+pub(super) fn restore_with_corrupt_values(disk: &FakeSegmentDisk, store: &mut Store) -> Store {
     restore_with_corrupt_values_in(disk, store, |_| true)
 }
 
@@ -303,6 +303,7 @@ fn key_listings_counts_and_writes_read_no_values() {
         store
             .view()
             .range_with_byte_limit(&all_keys_request(), limit)
+            .map(|reply| reply.read_all().expect("undamaged"))
     };
     assert_eq!(within(all), Ok(whole.clone()));
     assert_eq!(within(all - 1), Err(RangeError::TooLarge { bytes: all }));
@@ -319,8 +320,8 @@ fn key_listings_counts_and_writes_read_no_values() {
     );
     // The size of an oversized range also comes from the index.
     assert_eq!(
-        view.range_with_byte_limit(&all_keys_request(), 0),
-        Err(RangeError::TooLarge { bytes: all })
+        view.range_with_byte_limit(&all_keys_request(), 0).err(),
+        Some(RangeError::TooLarge { bytes: all })
     );
     assert_eq!(view.live_keys(&Interval::all()).count(), KEYS - 1);
     assert!(view.get(b"key-00").is_err() && view.range(&all_keys_request()).is_err());

@@ -252,13 +252,15 @@ impl Segment {
         Ok(Some(row))
     }
 
-    /// Prefetches the block of the file that holds the change at `revision`, unless that was done recently.
-    pub fn prefetch_neighbours(&self, revision: ChangeRevision) {
-        let row = self.lower_bound(revision);
-        if row < self.rows {
-            self.file
-                .prefetch_block_unless_recent(self.frame_offset(row));
-        }
+    /// Prefetches the blocks of the file that hold the change at `revision`, unless that was done recently.
+    /// Returns the number of bytes requested.
+    #[must_use]
+    pub fn prefetch_neighbours(&self, revision: ChangeRevision) -> usize {
+        let row = self.lower_bound(revision).min(self.rows - 1);
+        let start = self.frame_offset(row);
+        let bytes = self.raw_frame(row).map_or(0, <[u8]>::len);
+        self.file
+            .prefetch_blocks_unless_recent(start..start + bytes)
     }
 
     /// Reads and verifies the change in `row`.

@@ -33,15 +33,21 @@ impl MappedFile {
         &self.bytes
     }
 
-    /// Prefetches the block around `offset`, unless that was done in the last few seconds: it is then probably
-    /// still cached, and a system call per value would slow down every list.
-    pub fn prefetch_block_unless_recent(&self, offset: usize) {
-        let block = offset / BLOCK_BYTES;
-        if let Some((_, recent)) = &self.map
-            && recent.record_if_due(block)
-        {
-            self.prefetch(block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES);
+    /// Prefetches the blocks that overlap `range`, and returns their size. It skips those prefetched in the last
+    /// few seconds: they are probably still cached, and a system call per value would slow down every list.
+    #[must_use]
+    pub fn prefetch_blocks_unless_recent(&self, range: Range<usize>) -> usize {
+        let Some((_, recent)) = &self.map else {
+            return 0;
+        };
+        let mut requested = 0;
+        for block in range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES) {
+            if recent.record_if_due(block) {
+                self.prefetch(block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES);
+                requested += BLOCK_BYTES;
+            }
         }
+        requested
     }
 
     /// Asks the kernel to read a range in the background. Only a hint; the range is clamped to the file.

@@ -511,6 +511,23 @@ mod tests {
     }
 
     #[test]
+    fn every_overlapping_block_is_prefetched_once() {
+        const BLOCK: usize = 256 << 10;
+        let dir = TestDir::new();
+        let mut file = OsVfs::default().open(&dir.file_path(), CREATE).unwrap();
+        file.set_length(4 * BLOCK as u64).unwrap();
+        let map = file.map().unwrap();
+        let blocks = [
+            0..BLOCK,
+            9..10,
+            BLOCK - 1..2 * BLOCK + 1,
+            3 * BLOCK..5 * BLOCK,
+        ]
+        .map(|range| map.prefetch_blocks_unless_recent(range) / BLOCK);
+        assert_eq!(blocks, [1, 0, 2, 1]);
+    }
+
+    #[test]
     fn files_and_directories_are_owner_only() {
         let dir = TestDir::new();
         drop(OsVfs::default().open(&dir.file_path(), CREATE).unwrap());
