@@ -481,18 +481,24 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn direct_io_copies_only_bytes_that_are_misaligned_in_memory() {
-        let dir = TestDir::new();
-        let mut file = OsVfs::default().open(&dir.file_path(), CREATE).unwrap();
-        let mut buffer = AppendBuffer::default();
-        for offset in [0, 100_000] {
-            buffer.restart_at(offset);
-            buffer.extend(&[&vec![7; 100_000]]);
-            file.append_through(offset, &buffer).unwrap();
-        }
-        assert!(!file.direct.has_copied());
-        file.write_uncached(0, &buffer).unwrap();
-        // Direct I/O was either used or found to be unsupported.
-        assert_ne!(file.direct.has_copied(), file.direct.is_unsupported());
+        let [aligned, misaligned] = [0, 8].map(|shift| {
+            let dir = TestDir::new();
+            let mut file = OsVfs::default().open(&dir.file_path(), CREATE).unwrap();
+            let mut offset = 0;
+            // The appends have a partial last block, both a partial first and last, only a first, and neither.
+            for length in [100_000, 100_000, 127_680, 131_072] {
+                let mut buffer = AppendBuffer::default();
+                buffer.restart_at(offset + shift);
+                buffer.extend(&[&vec![7; length]]);
+                file.append_through(offset, &buffer).unwrap();
+                offset += length as u64;
+            }
+            file.direct
+        });
+        assert!(!aligned.has_copied());
+        assert_ne!(misaligned.has_copied(), misaligned.is_unsupported());
+        // A wrongly aligned write would be taken for missing support, and be repeated through the page cache.
+        assert_eq!(aligned.is_unsupported(), misaligned.is_unsupported());
     }
 
     #[test]
