@@ -480,6 +480,19 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
+    fn large_writes_use_direct_io_if_supported() {
+        let dir = TestDir::new();
+        let mut file = OsVfs::default().open(&dir.file_path(), CREATE).unwrap();
+        // Misaligned bytes are copied, which shows that direct I/O was used.
+        let mut buffer = AppendBuffer::default();
+        buffer.restart_at(8);
+        buffer.extend(&[&vec![7; 1 << 20]]);
+        file.write_uncached(0, &buffer).unwrap();
+        assert_ne!(file.direct.has_copied(), file.direct.is_unsupported());
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
     fn direct_io_copies_only_bytes_that_are_misaligned_in_memory() {
         let [aligned, misaligned] = [0, 8].map(|shift| {
             let dir = TestDir::new();
