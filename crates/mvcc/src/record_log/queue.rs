@@ -82,16 +82,14 @@ impl RecordQueue {
     /// Prefetches the next batch once the reader has reached the last one.
     fn read_ahead(&mut self) {
         while self.prefetched <= self.last_batch && self.prefetched < self.records.len() {
-            let mut bytes = 0;
-            let batch = self.records.range(self.prefetched..).take_while(|record| {
-                let has_room = bytes < READ_AHEAD_BYTES;
-                if has_room {
-                    bytes += record.prefetch();
-                }
-                has_room
-            });
-            self.last_batch = batch.count();
-            self.prefetched += self.last_batch;
+            let (start, mut bytes) = (self.prefetched, 0);
+            while bytes < READ_AHEAD_BYTES
+                && let Some(record) = self.records.get(self.prefetched)
+            {
+                bytes += record.prefetch();
+                self.prefetched += 1;
+            }
+            self.last_batch = self.prefetched - start;
         }
     }
 }

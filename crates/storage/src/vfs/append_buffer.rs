@@ -26,6 +26,11 @@ impl AppendBuffer {
         self.storage.resize(self.start, 0);
     }
 
+    /// Empties the buffer.
+    pub fn clear(&mut self) {
+        self.storage.truncate(self.start);
+    }
+
     /// Appends all `parts`.
     #[inline]
     pub fn extend(&mut self, parts: &[&[u8]]) {

@@ -327,7 +327,7 @@ impl WriteAheadLog {
             return;
         };
         let useful = self.average_group_bytes.saturating_mul(SPARE_GROUPS_MAX);
-        bytes.restart_at(self.offset);
+        bytes.clear();
         if (self.spare_buffer.capacity()..=useful.min(SPARE_BYTES_MAX)).contains(&bytes.capacity())
         {
             self.spare_buffer = bytes;
