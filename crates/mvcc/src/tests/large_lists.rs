@@ -89,7 +89,7 @@ fn large_range_stream_returns_every_value() {
 }
 
 #[test]
-fn large_list_reports_a_corrupt_value_when_it_gets_there() {
+fn large_list_detects_corruption_while_streaming() {
     let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
     (0..KEYS).for_each(|number| put(&mut store, &key(number), &value(number)));
     put(&mut store, &key(KEYS), "value to corrupt");

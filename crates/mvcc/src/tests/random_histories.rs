@@ -10,8 +10,7 @@ use prost::Message;
 
 use super::disk::FakeSegmentDisk;
 use super::model::{ModelChange, StoreModel};
-use crate::range::LazyRangeReply;
-use crate::range::{RangePage, RangePageIter};
+use crate::range::{LazyRangeReply, RangePage, RangePageIter};
 use crate::{
     DbRecordLength, EventBatch, HistoryPageLimits, Interval, KvRecord, Store, StoreReadError, View,
     WriteTxn,

@@ -86,7 +86,7 @@ mod tests {
     use super::{AppendBuffer, BLOCK_BYTES, DIRECT_BYTES_MIN};
 
     #[test]
-    fn large_contents_stay_aligned_with_the_file_through_growth_and_reuse() {
+    fn buffer_stays_aligned_after_growth_and_reuse() {
         let mut buffer = AppendBuffer::default();
         for (offset, part_bytes) in [(56, 700), (4096, 30_000), (12_280, 90_000), (8, 700)] {
             buffer.restart_at(offset as u64);
@@ -104,7 +104,7 @@ mod tests {
 
     /// The WAL reuses a buffer only if it is not much larger than the recent writes.
     #[test]
-    fn small_contents_get_no_padding() {
+    fn small_buffer_is_not_padded() {
         let mut buffer = AppendBuffer::default();
         buffer.restart_at(4000);
         buffer.extend(&[&[1; 300]]);

@@ -493,7 +493,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn direct_io_copies_only_bytes_that_are_misaligned_in_memory() {
+    fn direct_io_copies_only_unaligned_buffers() {
         let [aligned, misaligned] = [0, 8].map(|shift| {
             let dir = TestDir::new();
             let mut file = OsVfs::default().open(&dir.file_path(), CREATE).unwrap();

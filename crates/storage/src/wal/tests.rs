@@ -77,9 +77,8 @@ fn missing_wal_file_error_names_neighbouring_files() {
         if *before == files[0].to_string() && *after == files[2].to_string()));
 }
 
-/// Otherwise direct I/O would have to copy them.
 #[test]
-fn large_groups_are_aligned_in_memory_like_in_the_file() {
+fn large_groups_are_aligned_for_direct_io() {
     let disk = CrashDisk::new();
     let options = WalOptions {
         file_bytes: 250_000,
