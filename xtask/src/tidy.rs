@@ -23,7 +23,8 @@ const MARKERS: &[&str] = &[
 
 /// The attribute that permits `unsafe`, and the only files that may use it.
 const UNSAFE_ALLOWED: &str = concat!("allow(unsafe", "_code)");
-const UNSAFE_FILES: [&str; 2] = [
+const UNSAFE_FILES: [&str; 3] = [
+    "crates/server/src/allocator.rs",
     "crates/storage/src/vfs/map.rs",
     "crates/transport/src/send_ring.rs",
 ];

@@ -31,7 +31,7 @@ use kvorum_runtime::peer::Dialer;
 use kvorum_runtime::{
     CoreSettings, MemberHandle, MemberSettings, MemberStartOptions, PeerSettings, RequestIdSource,
     RunningMember, StopReason, TaskSpawner, auto_compaction, disk_space, leader_transfer,
-    memory_purge, promotion, versions,
+    promotion, versions,
 };
 use kvorum_traces::Tracer;
 use kvorum_transport::TransportServer;
@@ -77,7 +77,9 @@ fn run_member(
         .enable_all()
         .build()?;
     let tasks = TaskSpawner(runtime.handle().clone());
-    tasks.spawn(memory_purge::run_memory_maintenance(deferred_huge_pages));
+    if let Some(deferred) = deferred_huge_pages {
+        tasks.spawn(deferred.enable_once_process_grows());
+    }
     let metrics = Arc::new(Metrics::new(config.metrics == "extensive"));
     let tracer = Tracer::start(&config.tracing, runtime.handle())
         .context("invalid --distributed-tracing-address")?;

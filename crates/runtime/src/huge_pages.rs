@@ -6,12 +6,18 @@
 //! collapses existing pages.
 
 use std::fs;
+use std::time::Duration;
 
 use rustix::param::page_size;
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
 /// Huge pages are enabled once anonymous memory exceeds this size.
 const HUGE_PAGE_THRESHOLD_BYTES: u64 = 16 << 20;
+
+/// The interval between checks starts short and doubles, because loading a large checkpoint grows the process
+/// at startup.
+const CHECK_INTERVAL_INITIAL: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Exists while huge pages are disabled because the process is still small.
 #[derive(Debug)]
@@ -24,6 +30,16 @@ impl DeferredHugePages {
     pub fn disable_for_now() -> Option<Self> {
         let was_enabled = !transparent_huge_pages_are_disabled().ok()?;
         (was_enabled && disable_transparent_huge_pages(true).is_ok()).then_some(Self(()))
+    }
+
+    /// Waits until the process has outgrown the threshold, and then re-enables huge pages.
+    pub async fn enable_once_process_grows(mut self) {
+        let mut interval = CHECK_INTERVAL_INITIAL;
+        while let Some(still_deferred) = self.enable_if_process_grew() {
+            self = still_deferred;
+            tokio::time::sleep(interval).await;
+            interval = (interval * 2).min(CHECK_INTERVAL_MAX);
+        }
     }
 
     /// Re-enables huge pages and returns `None` if the process has outgrown the threshold.

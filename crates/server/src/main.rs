@@ -1,11 +1,12 @@
 //! The `etcd` binary.
 
+mod allocator;
+
 use std::process::ExitCode;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
+    // If no thread can be started, `--version` still works, and a server fails with a better message.
+    let _ = allocator::purge_in_background();
     let services = kvorum_lifecycle::GrpcServices {
         methods: kvorum_api::v3::METHODS,
         create: kvorum_api::v3::create_services,

@@ -1,0 +1,91 @@
+//! The allocator, and the thread that returns its unused memory to the OS.
+//!
+//! By default, mimalloc purges freed memory on whichever thread allocates next. That holds up a request for
+//! tens of milliseconds after a burst, and never happens in an idle process, which could keep gigabytes.
+
+#![allow(unsafe_code)] // The `mimalloc` crate has no safe interface for options and purges.
+
+use std::ffi::c_long;
+use std::time::Duration;
+use std::{io, thread};
+
+use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t, mi_thread_init};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// A purge also takes memory that a busy server is about to reuse, and faulting it back in is slow.
+const PURGE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// `mi_option_purge_delay` in `mimalloc.h`, which the bindings do not name.
+const PURGE_DELAY_OPTION: mi_option_t = 15;
+
+/// Long enough that the purge thread always comes first. A negative delay would disable its purges too.
+const PURGE_DELAY_MILLISECONDS: c_long = 3_600_000;
+
+/// Moves purging to a thread of its own. Call it before starting any other thread.
+pub(crate) fn purge_in_background() -> io::Result<()> {
+    postpone_automatic_purges();
+    spawn_purge_thread(PURGE_INTERVAL)
+}
+
+fn postpone_automatic_purges() {
+    // SAFETY: The call stores one integer without synchronization, and no other thread is allocating yet.
+    unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MILLISECONDS) };
+}
+
+fn spawn_purge_thread(interval: Duration) -> io::Result<()> {
+    let purge_forever = move || {
+        // SAFETY: Any thread may call this at any time. Without it, `mi_collect` may do nothing.
+        unsafe { mi_thread_init() };
+        loop {
+            thread::sleep(interval);
+            // SAFETY: Any thread may call this at any time; it releases only memory that is free.
+            unsafe { mi_collect(true) };
+        }
+    };
+    let builder = thread::Builder::new().name("purge".to_owned());
+    builder.spawn(purge_forever).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::hint::black_box;
+    use std::thread;
+    use std::time::{Duration, Instant};
+
+    use super::{postpone_automatic_purges, spawn_purge_thread};
+
+    const BURST_MIB: u64 = 256;
+    const RETAINED_MIB_MAX: u64 = 64;
+    /// Longer than mimalloc's default delay of one second.
+    const AUTOMATIC_PURGE_WAIT: Duration = Duration::from_millis(1500);
+    const POLL_INTERVAL: Duration = Duration::from_millis(20);
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// Measures the whole process, so it must stay the only test of this binary.
+    #[test]
+    fn only_the_purge_thread_returns_freed_memory() {
+        postpone_automatic_purges();
+        let burst = || drop(black_box(vec![vec![1_u8; 1 << 20]; BURST_MIB as usize]));
+        thread::spawn(burst).join().unwrap();
+
+        thread::sleep(AUTOMATIC_PURGE_WAIT);
+        drop(black_box(Vec::<u8>::with_capacity(1 << 20)));
+        assert!(anonymous_mib() >= BURST_MIB, "an allocation has purged");
+
+        spawn_purge_thread(POLL_INTERVAL).unwrap();
+        let started = Instant::now();
+        while anonymous_mib() > RETAINED_MIB_MAX {
+            assert!(started.elapsed() < TIMEOUT, "{} MiB", anonymous_mib());
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    fn anonymous_mib() -> u64 {
+        let rollup = std::fs::read_to_string("/proc/self/smaps_rollup").unwrap();
+        let line = rollup.lines().find_map(|it| it.strip_prefix("Anonymous:"));
+        let kib = line.unwrap().trim().trim_end_matches(" kB");
+        kib.parse::<u64>().unwrap() >> 10
+    }
+}
