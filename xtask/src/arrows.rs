@@ -226,6 +226,7 @@ const ALLOWED_EXTERNAL: &[(&str, &[&str])] = &[
             "crc32c",
             "memmap2",
             "nix",
+            "prefetch-index",
             "prost",
             "rustix",
             "thiserror",

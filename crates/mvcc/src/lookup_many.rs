@@ -3,17 +3,13 @@
 //! Reading one key is a chain of cache misses: index nodes, the segment's table, the record. Taking each step for all
 //! keys before the next lets the CPU overlap them.
 
-use std::hint::black_box;
-
 use kvorum_storage::segment::SegmentDamage;
 
 use crate::range::SingleKeyReply;
 use crate::{ChangeMeta, PREFETCH_KEYS_MAX, View};
 
-const CACHE_LINE_BYTES: usize = 64;
-
-/// Cache lines loaded per record. The CPU itself reads further ahead.
-const TOUCHED_LINES_MAX: usize = 6;
+/// The CPU itself reads further ahead in a longer record.
+const CACHED_RECORD_BYTES_MAX: usize = 512;
 
 impl View {
     /// Like [`View::key_metadata`] for each key, and loads the records into the CPU cache for [`View::single_key_reply`].
@@ -27,19 +23,19 @@ impl View {
             "too many keys for one lookup"
         );
         let found = self.index.prefetch(keys);
-        let changes = found.map(|found| found?.0.live_at(self.current));
-        let in_segments = changes.map(|change| {
-            let at = change?.mod_revision();
-            Some((self.log.first_segment_from(at)?, at.into()))
-        });
-        for (segment, at) in in_segments.iter().flatten() {
-            segment.touch_row(*at);
+        let mut changes = [None; PREFETCH_KEYS_MAX];
+        let mut in_segments = [None; PREFETCH_KEYS_MAX];
+        for (position, found) in found[..keys.len()].iter().enumerate() {
+            changes[position] = found.and_then(|(history, _)| history.live_at(self.current));
+            if let Some(at) = changes[position].as_ref().map(ChangeMeta::mod_revision)
+                && let Some(segment) = self.log.first_segment_from(at)
+            {
+                segment.cache_row(at.into());
+                in_segments[position] = Some((segment, at));
+            }
         }
-        let records = in_segments.map(|it| it.map(|(segment, at)| segment.bytes_to_touch(at)));
-        // The CPU overlaps only loads that are few instructions apart, so this loop does nothing else.
-        for record in records.into_iter().flatten() {
-            let lines = record.chunks(CACHE_LINE_BYTES).take(TOUCHED_LINES_MAX);
-            black_box(lines.fold(0, |mixed, line| mixed ^ line[0]));
+        for (segment, at) in in_segments.iter().flatten() {
+            segment.cache_change((*at).into(), CACHED_RECORD_BYTES_MAX);
         }
         changes
     }

@@ -6,6 +6,7 @@
 
 pub mod bolt;
 pub mod checkpoint;
+pub mod cpu_cache;
 pub mod reserve;
 pub mod segment;
 pub mod vfs;

@@ -17,15 +17,19 @@
 //!   recomputed on a split.
 
 use std::borrow::Cow;
-use std::hint::{black_box, select_unpredictable};
+use std::hint::select_unpredictable;
 
 use bytes::Bytes;
+use kvorum_storage::cpu_cache;
 use kvorum_storage::segment::common_prefix_len;
 
 use super::keys::{GROWTH_STEP, KeyList, insert_at};
 
 /// A leaf splits above this many key bytes, even if it has few keys.
 const KEY_BYTES_MAX: usize = 8 * 1024;
+
+/// Loading more of a list costs more than the few misses of a binary search.
+const PREFETCHED_BYTES_MAX: usize = 256;
 
 /// A borrowed key, split into prefix and suffix.
 #[derive(Clone, Copy, Debug)]
@@ -109,15 +113,14 @@ impl PackedKeys {
         self.bytes.extend_from_slice(&key.suffix[back]);
     }
 
-    /// Loads the start, middle and end of the list into the CPU cache.
+    /// Starts loading the keys into the CPU cache.
     pub(super) fn prefetch(&self) {
-        fn touch<T: Copy>(items: &[T]) {
-            if let Some(last) = items.last() {
-                black_box([items[0], items[items.len() / 2], *last]);
-            }
+        cpu_cache::prefetch_slice(&self.ends, PREFETCHED_BYTES_MAX);
+        cpu_cache::prefetch_slice(&self.bytes, PREFETCHED_BYTES_MAX);
+        // A search starts in the middle, which long keys push beyond the limit.
+        if let Some(middle) = self.bytes.get(self.bytes.len() / 2) {
+            cpu_cache::prefetch(middle);
         }
-        touch(&self.ends);
-        touch(&self.bytes);
     }
 
     /// Whether the key at index `at` equals `key`.

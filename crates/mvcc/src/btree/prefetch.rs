@@ -5,8 +5,9 @@
 //!
 //! The lookup also records each key's [`KeyPath`], so that a write can find the key again without searching.
 
-use std::hint::black_box;
 use std::num::NonZeroU64;
+
+use kvorum_storage::cpu_cache;
 
 use super::node::BTreeNode;
 use super::{CowBTree, KeyList, PackedKeys, Weighted};
@@ -43,12 +44,13 @@ impl<V: Clone + Weighted> CowBTree<PackedKeys, V> {
                 if let BTreeNode::Inner(inner) = node {
                     let at = inner.child_index_for(key);
                     *node = &inner.children[at].node;
+                    cpu_cache::prefetch(*node);
                     *path |= (at as u64).unbounded_shl(shift);
                 }
             }
             shift += BITS_PER_LEVEL;
             for (node, _) in &*cursors {
-                black_box(keys_of(node).len());
+                cpu_cache::prefetch(keys_of(node));
             }
             for (node, _) in &*cursors {
                 keys_of(node).prefetch();
@@ -58,6 +60,7 @@ impl<V: Clone + Weighted> CowBTree<PackedKeys, V> {
             if let BTreeNode::Leaf(leaf) = node
                 && let Ok(at) = leaf.keys.search(key)
             {
+                cpu_cache::prefetch(&leaf.values[at]);
                 let path = NonZeroU64::new(*path | (at as u64).unbounded_shl(shift));
                 *found = Some((&leaf.values[at], path.map(KeyPath)));
             }

@@ -24,11 +24,11 @@
 
 mod chunk;
 
-use std::hint::black_box;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use kvorum_proto::ids::LeaseId;
+use kvorum_storage::cpu_cache;
 
 use crate::btree::{CowBTree, Weighted};
 use crate::{ChangeMeta, Revision};
@@ -255,21 +255,21 @@ impl KeyHistory {
             .unwrap_or_else(|| KeyHistory::from_array(Arc::from([change])))
     }
 
-    /// Loads the start of the history's allocation into the CPU cache.
+    /// Starts loading the newest change into the CPU cache, or the header of its buffer.
     pub(super) fn prefetch_start(&self) {
         match self {
             Self::Inline { .. } => {}
-            Self::Array(changes, _) => _ = black_box(Arc::strong_count(changes)),
-            Self::Chunked { buffer, .. } => _ = black_box(buffer.is_full()),
+            Self::Array(changes, _) => {
+                changes.last().into_iter().for_each(cpu_cache::prefetch);
+            }
+            Self::Chunked { buffer, .. } => buffer.prefetch_header(),
         }
     }
 
-    /// Loads the newest change into the CPU cache. Its position may depend on [`KeyHistory::prefetch_start`]'s memory.
+    /// Starts loading the newest change of a buffer, whose header [`KeyHistory::prefetch_start`] has requested.
     pub(super) fn prefetch_newest(&self) {
-        match self {
-            Self::Inline { .. } => {}
-            Self::Array(changes, _) => _ = black_box(changes.last().map(ChangeMeta::version)),
-            Self::Chunked { buffer, .. } => buffer.prefetch_newest(),
+        if let Self::Chunked { buffer, .. } = self {
+            buffer.prefetch_newest();
         }
     }
 

@@ -7,9 +7,11 @@ use super::key_order::sort_by_key_bytes;
 use super::keys::{KeyTableRow, KeyTableWriter};
 use super::layout::{self, RevisionTableWriter};
 use super::{SegmentEntry, SegmentId};
+use crate::cpu_cache;
 
 /// Rows that are fetched together before they are encoded, so that their cache misses overlap.
-const GATHERED_ROWS: usize = 64;
+const PREFETCHED_ROWS: usize = 64;
+const PREFETCHED_KEY_BYTES: usize = 128;
 
 /// Encodes a segment incrementally; only the tables stay in memory until the end.
 /// [`super::HISTORY_SEGMENT_BYTES`] take about 10 ms, so use it in the background.
@@ -111,14 +113,15 @@ impl SegmentBuilder {
             .expect("a segment must hold at least one change");
         let mut keys = KeyTableWriter::new(first);
         let order = sort_by_key_bytes(self.keys.len(), |row| self.key_of_row(row));
-        let mut gathered = Vec::with_capacity(GATHERED_ROWS);
-        for rows in order.chunks(GATHERED_ROWS) {
-            gathered.extend(
-                rows.iter()
-                    .map(|row| (self.key_of_row(*row), self.keys[*row].2)),
-            );
-            for (key, row) in gathered.drain(..) {
-                keys.push(key, &row);
+        for rows in order.chunks(PREFETCHED_ROWS) {
+            for row in rows {
+                cpu_cache::prefetch(&self.keys[*row]);
+            }
+            for row in rows {
+                cpu_cache::prefetch_slice(self.key_of_row(*row), PREFETCHED_KEY_BYTES);
+            }
+            for row in rows {
+                keys.push(self.key_of_row(*row), &self.keys[*row].2);
             }
         }
         let frames_end = self.file_bytes_before_tables();

@@ -1,6 +1,5 @@
 //! Reading a segment.
 
-use std::hint::black_box;
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use super::layout::{
     TRAILER_BYTES, VERSION, frame_checksum, freed_bytes_table_len,
 };
 use super::{ChangeRevision, SegmentId, StoredChange};
+use crate::cpu_cache;
 use crate::vfs::MappedFile;
 
 /// A segment record larger than this is prefetched before it is read. Up to four cached pages, the page
@@ -169,8 +169,11 @@ impl Segment {
         if revision > self.last {
             return self.rows;
         }
-        // Search exponentially from the guess.
         let guess = self.guess_row(revision);
+        if self.revision_at(guess) == revision {
+            return guess;
+        }
+        // Search exponentially from the guess.
         let (mut low, mut high, mut step) = (guess + 1, self.rows - 1, 1);
         if self.revision_at(guess) < revision {
             while low + step < high && self.revision_at(low + step) < revision {
@@ -204,20 +207,16 @@ impl Segment {
         (into.saturating_mul(self.rows as u64 - 1) / span) as usize
     }
 
-    /// Loads the table row at which [`Segment::find`] starts into the CPU cache.
-    pub fn touch_row(&self, revision: ChangeRevision) {
-        black_box(self.frame_offset(self.guess_row(revision)));
+    /// Starts loading the table row at which [`Segment::find`] begins, and the next, into the CPU cache.
+    pub fn cache_row(&self, revision: ChangeRevision) {
+        let start = self.row_offset(self.guess_row(revision));
+        cpu_cache::prefetch_slice(&self.bytes()[start..], 2 * ROW_BYTES);
     }
 
-    /// The unverified bytes that reading the change at `revision` will need, for loading them into the CPU cache.
-    /// Empty for a large change: touching it could read one page from disk, before `find` requests them all at once.
-    #[must_use]
-    pub fn bytes_to_touch(&self, revision: ChangeRevision) -> &[u8] {
+    /// Starts loading up to `bytes_max` bytes of the change at `revision` into the CPU cache.
+    pub fn cache_change(&self, revision: ChangeRevision, bytes_max: usize) {
         let row = self.lower_bound(revision).min(self.rows - 1);
-        let frame = self.raw_frame(row).ok();
-        frame
-            .filter(|frame| frame.len() <= PREFETCH_BYTES_MIN)
-            .unwrap_or_default()
+        cpu_cache::prefetch_slice(self.raw_frame(row).unwrap_or_default(), bytes_max);
     }
 
     /// Reads the change at exactly `revision`.

@@ -10,6 +10,8 @@ use std::sync::{Arc, OnceLock};
 
 use kvorum_proto::ids::LeaseId;
 
+use kvorum_storage::cpu_cache;
+
 use crate::{ChangeMeta, Revision};
 
 /// Number of delta cells in each size of change buffer. The buffers take 96, 192, 384 and 1,024 bytes, which
@@ -141,16 +143,15 @@ impl ChangeBuffer {
         self.change_at(usize::from(self.len()) - 1)
     }
 
-    /// Loads the first change, the newest, and the cell that the next will take.
+    pub(super) fn prefetch_header(&self) {
+        cpu_cache::prefetch(&self.first);
+        cpu_cache::prefetch(&self.len);
+    }
+
+    /// Starts loading the newest change, and the cell that the next will take.
     pub(super) fn prefetch_newest(&self) {
         let newest = usize::from(self.len()).saturating_sub(2);
-        let next = (newest + 1).min(self.cells.len() - 1);
-        let is_used = |cell: usize| self.cells[cell].get().is_some();
-        std::hint::black_box((
-            self.first.mod_revision().main,
-            is_used(newest),
-            is_used(next),
-        ));
+        cpu_cache::prefetch_slice(&self.cells[newest..], 2 * size_of_val(&self.cells[0]));
     }
 
     pub(super) fn changes(&self, slots: SlotRange) -> impl Iterator<Item = ChangeMeta> {
