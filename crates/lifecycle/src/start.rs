@@ -74,6 +74,7 @@ fn run_member(
     let connections_max = limits::client_connections_max(limits::raise_open_file_limit())?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.worker_threads())
+        .on_thread_unpark(kvorum_transport::on_worker_unpark)
         .enable_all()
         .build()?;
     let tasks = TaskSpawner(runtime.handle().clone());

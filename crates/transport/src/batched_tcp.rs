@@ -9,7 +9,7 @@
 //! - Queued bytes go out before any later write, and before the shutdown.
 //! - A writer is in at most one batch, so batches cannot deadlock on the writers' locks.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::os::fd::AsFd;
@@ -27,8 +27,12 @@ use crate::send_ring::{SENDS_MAX, SendRing};
 /// Larger writes are not batched, because the copy would cost more than the system call.
 const BATCHED_BYTES_MAX: usize = 4 << 10;
 
-/// A new batch of sends starts only if at least this many tasks are waiting for a worker.
+/// Events and queued replies start a batch if at least this many tasks are waiting for a worker.
 const WAITING_TASKS_MIN: usize = 8;
+
+/// Any reply starts a batch once the worker has run this many turns without sleeping. Tokio does not tell how many
+/// connections with new requests are waiting, so the past has to predict it.
+const BUSY_TURNS_MIN: usize = 16;
 
 type SendBatch = Vec<Arc<Mutex<QueuedWriter>>>;
 
@@ -36,13 +40,31 @@ thread_local! {
     static RING: RefCell<SendRing> = RefCell::new(SendRing::open());
     /// This thread's unsent batch. Shared with the task that sends it, which another worker may steal.
     static BATCH: Arc<Mutex<SendBatch>> = Arc::default();
+    /// Connection turns since this worker last woke up. `None` unless its runtime calls [`on_worker_unpark`].
+    static TURNS_AWAKE: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
-/// Whether enough connections are about to write for a batch to pay off, and io_uring is available.
-pub(super) fn is_batching_worthwhile() -> bool {
-    let is_busy = BATCH.with(|batch| !lock(batch).is_empty())
-        || Handle::current().metrics().global_queue_depth() >= WAITING_TASKS_MIN;
-    is_busy && RING.with_borrow(SendRing::is_available)
+/// A hook for Tokio's `on_thread_unpark`, which lets busy workers batch their replies to reads.
+pub fn on_worker_unpark() {
+    TURNS_AWAKE.set(Some(0));
+}
+
+/// Counts a connection's turn, and returns whether its writes should join a batch: enough other connections are
+/// about to write, and io_uring is available.
+pub(super) fn begin_turn_and_decide_batching(has_completions: bool) -> bool {
+    TURNS_AWAKE.set(TURNS_AWAKE.get().map(|turns| turns.saturating_add(1)));
+    is_worker_busy(has_completions) && RING.with_borrow(SendRing::is_available)
+}
+
+fn is_worker_busy(has_completions: bool) -> bool {
+    let has_stayed_awake = TURNS_AWAKE
+        .get()
+        .is_some_and(|turns| turns > BUSY_TURNS_MIN);
+    let are_tasks_waiting = || {
+        BATCH.with(|batch| !lock(batch).is_empty())
+            || Handle::current().metrics().global_queue_depth() >= WAITING_TASKS_MIN
+    };
+    has_stayed_awake || has_completions && are_tasks_waiting()
 }
 
 pub(super) struct BatchedTcpStream {
@@ -237,6 +259,21 @@ mod tests {
         for (mut client, number) in clients.into_iter().zip(0..) {
             let read = timeout(Duration::from_secs(30), client.read_u32()).await;
             assert_eq!(read.unwrap().unwrap(), number);
+        }
+    }
+
+    #[test]
+    fn replies_to_reads_are_batched_only_after_many_turns_without_sleep() {
+        let first_busy_turn = || {
+            (0..10 * BUSY_TURNS_MIN).find(|_| {
+                begin_turn_and_decide_batching(false);
+                is_worker_busy(false)
+            })
+        };
+        assert_eq!(first_busy_turn(), None, "this thread has no unpark hook");
+        for _ in 0..2 {
+            on_worker_unpark();
+            assert_eq!(first_busy_turn(), Some(BUSY_TURNS_MIN));
         }
     }
 

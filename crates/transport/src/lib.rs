@@ -75,6 +75,7 @@ pub mod websocket;
 
 pub use kvorum_metrics::{Code, GrpcMethod, MethodKind};
 
+pub use batched_tcp::on_worker_unpark;
 pub use body::{REPLY_BYTES_MAX, ReplyBody};
 pub use caller::{CallContext, InProcessCaller, StreamEvent, StreamingCall};
 pub use config::{
