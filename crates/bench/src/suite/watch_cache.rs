@@ -43,6 +43,8 @@ pub(super) fn scenario_group(size: SuiteSize) -> ScenarioGroup {
                 .with_figure("seconds", "time until the first event", "s")
                 .with_figure("floor", "time to move the bytes between bare sockets", "s")
                 .with_figure("ratio", "time relative to the floor", "×")
+                .with_figure("repeat_seconds", "time of an immediate repeat", "s")
+                .with_figure("repeat_ratio", "the repeat relative to the floor", "×")
                 .with_figure("cpu", "server CPU", "s")
                 .with_figure("generator_cpu", "generator CPU", "s")
                 .with_figure("growth", "peak growth of anonymous memory", "MB")
@@ -59,20 +61,25 @@ fn measure_start(target: &TargetServers, pods: KeySpace, page_keys: u64) -> Resu
         CpuTime::for_processes(pids)?,
         CpuTime::for_current_process()?,
     );
-    let (took, peak) = sample_peak_memory_during(pids, || {
+    let time_start = || {
         let began = Instant::now();
         let revision = list_pods(target.first_endpoint()?, pods, page_keys)?;
         watch_until_first_event(target, pods, revision)?;
         Ok(began.elapsed())
-    })?;
+    };
+    let (took, peak) = sample_peak_memory_during(pids, time_start)?;
     let server = CpuTime::for_processes(pids)?.since(server);
     let own = CpuTime::for_current_process()?.since(own);
+    // The first start finds whatever the page cache has kept since the last round; the repeat finds everything.
+    let (repeat, _) = sample_peak_memory_during(pids, time_start)?;
     let page_bytes = page_keys as usize * (pods.key_bytes + pods.value_bytes);
     let bare = floor::measure_transfer((pods.count / page_keys) as usize, page_bytes)?;
     Ok(RoundOutcome::default()
         .with_figure("floor", bare.as_secs_f64())
         .with_figure("ratio", took.div_duration_f64(bare))
         .with_figure("seconds", took.as_secs_f64())
+        .with_figure("repeat_seconds", repeat.as_secs_f64())
+        .with_figure("repeat_ratio", repeat.div_duration_f64(bare))
         .with_figure("cpu", server.total_us() as f64 / 1e6)
         .with_figure("generator_cpu", own.total_us() as f64 / 1e6)
         .with_figure("growth", peak.saturating_sub(before) as f64 / 1e6)
