@@ -3,6 +3,7 @@
 
 use std::io::Write;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
@@ -13,7 +14,11 @@ use crate::results::{
 };
 use crate::servers::{self, LocalCluster, LocalClusterConfig};
 use crate::suite::{ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize};
-use crate::usage::MachineInfo;
+use crate::usage::{self, MachineInfo};
+
+/// Servers count as finished with a preload once they have written nothing for this long.
+const QUIET_TIME: Duration = Duration::from_millis(100);
+const BACKGROUND_WRITES_WAIT_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) struct ComparisonPlan {
     /// One or two server binaries with their labels.
@@ -171,9 +176,25 @@ impl<'a> GroupRunner<'a> {
             has_tls: self.fixture.has_tls,
         })?;
         if let Some(keys) = self.fixture.keys {
-            load::preload_keys(keys, keys.count, &servers.target_all_members())?;
+            let target = servers.target_all_members();
+            load::preload_keys(keys, keys.count, &target)?;
+            wait_for_background_writes(|| usage::disk_bytes_written(&target.pids));
+            rustix::fs::sync();
         }
         Ok(servers)
+    }
+}
+
+/// Waits until the servers have stopped writing. A preload is acknowledged before all its data is in their files, and
+/// the scenario should not pay for the rest.
+fn wait_for_background_writes(mut bytes_written: impl FnMut() -> u64) {
+    let (began, mut before) = (Instant::now(), bytes_written());
+    while began.elapsed() < BACKGROUND_WRITES_WAIT_MAX {
+        std::thread::sleep(QUIET_TIME);
+        let now = bytes_written();
+        if std::mem::replace(&mut before, now) == now {
+            return;
+        }
     }
 }
 
@@ -203,4 +224,16 @@ fn print_round_result(scenario: &str, side: char, outcome: &RoundOutcome) -> Res
         writeln!(output, "{scenario:<26} {side} {name} {number:.3}")?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::wait_for_background_writes;
+
+    #[test]
+    fn wait_ends_at_the_first_interval_without_writes() {
+        let mut totals = [10, 20, 30, 30, 40].into_iter();
+        wait_for_background_writes(|| totals.next().unwrap());
+        assert_eq!(totals.as_slice(), [40]);
+    }
 }

@@ -158,6 +158,15 @@ pub(crate) fn approximate_anonymous_bytes(pids: &[u32]) -> Result<u64> {
     pids.iter().map(of_process).sum()
 }
 
+/// Returns the bytes that the processes have written to files so far, or 0 if the kernel does not count them.
+pub(crate) fn disk_bytes_written(pids: &[u32]) -> u64 {
+    let of_process = |pid| {
+        let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+        parse_number_field(&text, "write_bytes:")
+    };
+    pids.iter().filter_map(of_process).sum()
+}
+
 /// The unit of `st_blocks`, in bytes.
 const BLOCK: u64 = 512;
 
@@ -180,12 +189,12 @@ pub(crate) fn file_disk_bytes(file: &Path) -> u64 {
 /// Converts a line like `VmRSS: 1234 kB` to bytes. Returns 0 if it is missing.
 fn parse_memory_field(text: &str, name: &str) -> u64 {
     const KIB: u64 = 1024;
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    let number = line.and_then(|rest| rest.split_ascii_whitespace().next());
-    number
-        .and_then(|number| number.parse::<u64>().ok())
-        .unwrap_or(0)
-        * KIB
+    parse_number_field(text, name).unwrap_or(0) * KIB
+}
+
+fn parse_number_field(text: &str, name: &str) -> Option<u64> {
+    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
+    rest.split_ascii_whitespace().next()?.parse().ok()
 }
 
 /// Returns the one-minute load average.
