@@ -27,6 +27,7 @@ const _: () = assert!(
 #[derive(Debug, Default)]
 pub(super) struct CommitQueue {
     waiting: VecDeque<raftpb::Entry>,
+    waiting_bytes: u64,
     /// Last index and size of each batch that was delivered but not yet applied, in order.
     unconfirmed: VecDeque<(LogIndex, u64)>,
     unconfirmed_bytes: u64,
@@ -46,7 +47,8 @@ impl CommitQueue {
     }
 
     pub(super) fn push(&mut self, entries: impl Iterator<Item = raftpb::Entry>) {
-        self.waiting.extend(entries);
+        let counted = entries.inspect(|entry| self.waiting_bytes += entry_bytes(entry));
+        self.waiting.extend(counted);
     }
 
     /// The next batch of committed entries, if there is one and flow control allows it.
@@ -58,12 +60,13 @@ impl CommitQueue {
         let mut batch = Vec::with_capacity(self.waiting.len().min(BATCH_ENTRIES_MAX));
         while let Some(entry) = self.waiting.pop_front() {
             let index = LogIndex(entry.index());
-            bytes += entry.data.as_ref().map_or(0, |data| data.len() as u64) + ENTRY_OVERHEAD_BYTES;
+            bytes += entry_bytes(&entry);
             batch.push(entry);
             let full =
                 bytes >= BATCH_BYTES_MAX.min(self.credit_bytes) || batch.len() >= BATCH_ENTRIES_MAX;
             if full || index == self.boundary || self.waiting.is_empty() {
                 self.unconfirmed.push_back((index, bytes));
+                self.waiting_bytes -= bytes;
                 self.unconfirmed_bytes += bytes;
                 break;
             }
@@ -74,6 +77,7 @@ impl CommitQueue {
     /// Drops the queued entries, which a snapshot has superseded.
     pub(super) fn clear(&mut self) {
         self.waiting.clear();
+        self.waiting_bytes = 0;
     }
 
     /// Returns the flow control credit of all batches applied up to `index`.
@@ -91,6 +95,15 @@ impl CommitQueue {
     pub(super) fn has_apply_backlog(&self) -> bool {
         !self.waiting.is_empty()
     }
+
+    /// The size of all entries that are not yet applied, whether delivered or not.
+    pub(super) fn bytes(&self) -> u64 {
+        self.waiting_bytes + self.unconfirmed_bytes
+    }
+}
+
+fn entry_bytes(entry: &raftpb::Entry) -> u64 {
+    entry.data().len() as u64 + ENTRY_OVERHEAD_BYTES
 }
 
 #[cfg(test)]
@@ -122,6 +135,19 @@ mod tests {
         flow.on_applied(LogIndex(1));
         assert_eq!(last_index(flow.next_batch()), Some(33));
         assert_eq!(last_index(flow.next_batch()), None);
+    }
+
+    #[test]
+    fn entries_count_until_they_are_applied_or_superseded() {
+        const BYTES: u64 = 100 + ENTRY_OVERHEAD_BYTES;
+        let mut flow = CommitQueue::new(LogIndex(3), APPLY_CREDIT_BYTES);
+        flow.push(entries(1, 5, 100));
+        assert_eq!(last_index(flow.next_batch()), Some(3));
+        assert_eq!(flow.bytes(), 5 * BYTES);
+        flow.on_applied(LogIndex(3));
+        assert_eq!(flow.bytes(), 2 * BYTES);
+        flow.clear();
+        assert_eq!(flow.bytes(), 0);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use super::pending_appends::PendingAppends;
 use super::reads::PendingReads;
 use super::{
     ConsensusInput, ConsensusOutput, Leadership, MESSAGES_IN_FLIGHT_MAX, PeerProgress, Proposal,
-    RaftConfig, RaftRole, RaftStatus, SnapshotNumber, UNCOMMITTED_BYTES_MAX, convert, raft_logger,
+    RaftConfig, RaftRole, RaftStatus, SnapshotNumber, UNAPPLIED_BYTES_MAX, convert, raft_logger,
 };
 use crate::spare::ReusableVec;
 
@@ -205,7 +205,7 @@ impl Consensus {
             pre_vote: config.pre_vote,
             read_only_option: raft::ReadOnlyOption::Safe,
             batch_append: true,
-            max_uncommitted_size: UNCOMMITTED_BYTES_MAX,
+            max_uncommitted_size: UNAPPLIED_BYTES_MAX,
             max_committed_size_per_ready: config.apply_credit_bytes / READIES_PER_CREDIT,
             ..Default::default()
         };

@@ -79,8 +79,9 @@ pub const MESSAGE_BYTES_MAX: u64 = 1024 * 1024;
 /// Source: etcd 3.7.1 `server/etcdserver/raft.go`, `maxInflightMsgs`.
 pub const MESSAGES_IN_FLIGHT_MAX: usize = 512;
 
-/// Proposals are rejected beyond this many uncommitted bytes.
-pub const UNCOMMITTED_BYTES_MAX: u64 = 512 * 1024 * 1024;
+/// Proposals are rejected beyond this many bytes between proposal and apply. Committed entries count too, or
+/// overload would build a backlog in which every request times out.
+pub const UNAPPLIED_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 /// Maximum number of proposals queued while there is no leader.
 pub const HELD_PROPOSALS_MAX: usize = 10_000;

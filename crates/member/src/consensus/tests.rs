@@ -5,6 +5,7 @@
 mod cluster;
 mod command;
 mod member;
+mod overload;
 mod random_disks;
 mod render;
 mod scripts;

@@ -5,7 +5,7 @@ use kvorum_storage::wal::WalAppend;
 use raft::Ready;
 use raft::eraftpb::{self, MessageType};
 
-use super::super::{ConsensusOutput, RejectReason, UNCOMMITTED_BYTES_MAX, convert};
+use super::super::{ConsensusOutput, RejectReason, UNAPPLIED_BYTES_MAX, convert};
 use super::{Consensus, READIES_PER_CREDIT, to_send_output};
 
 impl Consensus {
@@ -56,9 +56,8 @@ impl Consensus {
         entries: Vec<eraftpb::Entry>,
         bytes: usize,
     ) -> Result<(), RejectReason> {
-        let raft = &mut self.node.raft;
-        let uncommitted = raft.uncommitted_size();
-        if uncommitted > 0 && (uncommitted + bytes) as u64 > UNCOMMITTED_BYTES_MAX {
+        let unapplied = self.unapplied_bytes();
+        if unapplied > 0 && unapplied + bytes as u64 > UNAPPLIED_BYTES_MAX {
             return Err(RejectReason::TooManyRequests);
         }
         let mut message = eraftpb::Message {
@@ -68,7 +67,20 @@ impl Consensus {
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(entries.into());
         // All other reasons for raft-rs to drop a proposal were ruled out earlier.
-        raft.step(message).map_err(|_| RejectReason::Removed)
+        self.node
+            .raft
+            .step(message)
+            .map_err(|_| RejectReason::Removed)
+    }
+
+    fn unapplied_bytes(&self) -> u64 {
+        // raft-rs counts an entry until it hands it over for applying, and keeps a stale count after a step-down.
+        let in_raft = if self.is_leader() {
+            self.node.raft.uncommitted_size()
+        } else {
+            0
+        };
+        in_raft as u64 + self.flow.bytes()
     }
 
     pub(super) fn request_read_index_for_pending_reads(&mut self) {

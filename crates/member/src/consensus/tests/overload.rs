@@ -1,0 +1,59 @@
+//! The limit on the bytes between proposal and apply.
+
+use std::sync::LazyLock;
+
+use super::super::{ConsensusOutput, UNAPPLIED_BYTES_MAX};
+use super::cluster::RaftTestCluster;
+use super::member::{PausableComponent, TestMember, config};
+
+const PROPOSAL_BYTES: usize = 15 << 20;
+const FITTING_PROPOSALS: usize = UNAPPLIED_BYTES_MAX as usize / PROPOSAL_BYTES;
+
+static PROPOSAL: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; PROPOSAL_BYTES]);
+
+/// Returns how many of `count` large proposals the member accepts. Its messages are lost.
+fn count_accepted(member: &mut TestMember, count: usize) -> usize {
+    member.outputs.clear();
+    for id in 1..=count {
+        member.propose(id as u64, &PROPOSAL);
+        member.sync_until_idle();
+    }
+    member.sent.clear();
+    let is_rejection =
+        |output: &&ConsensusOutput| matches!(output, ConsensusOutput::Refused { .. });
+    count - member.outputs.iter().filter(is_rejection).count()
+}
+
+/// If only uncommitted entries counted, a backlog in apply could grow until every request times out.
+#[test]
+fn committed_entries_count_against_the_limit_until_they_are_applied() {
+    let mut cluster = RaftTestCluster::new(1);
+    let member = &mut cluster.members[0];
+    member.pause(PausableComponent::Apply);
+    assert_eq!(
+        count_accepted(member, 2 * FITTING_PROPOSALS),
+        FITTING_PROPOSALS
+    );
+    member.resume(PausableComponent::Apply);
+    assert_eq!(
+        count_accepted(member, 2 * FITTING_PROPOSALS),
+        2 * FITTING_PROPOSALS
+    );
+}
+
+/// raft-rs keeps a leader's count of uncommitted bytes after it steps down.
+#[test]
+fn leader_deposed_at_the_limit_accepts_proposals_as_a_follower() {
+    let mut cluster = RaftTestCluster::new(3);
+    let old = cluster.elect_leader();
+    cluster.members[old].pause(PausableComponent::Network);
+    let accepted = count_accepted(&mut cluster.members[old], FITTING_PROPOSALS + 1);
+    assert_eq!(accepted, FITTING_PROPOSALS);
+
+    for _ in 0..4 * config(1).election_ticks {
+        cluster.tick();
+    }
+    cluster.members[old].resume(PausableComponent::Network);
+    assert_ne!(cluster.elect_leader(), old);
+    assert_eq!(count_accepted(&mut cluster.members[old], 1), 1);
+}
