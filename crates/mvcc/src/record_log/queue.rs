@@ -107,11 +107,38 @@ impl Iterator for RecordQueue {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use kvorum_proto::ids::LeaseId;
+    use kvorum_storage::segment::{Segment, SegmentBuilder, SegmentEntry, SegmentId};
 
     use super::{LocatedRecord, READ_AHEAD_BYTES, RecordQueue};
     use crate::record_arena::RecordArena;
     use crate::{KvRecord, Revision};
+
+    #[test]
+    fn record_whose_length_differs_from_the_index_is_damage() {
+        let (at, mut arena) = (Revision::start_of(2), RecordArena::unshared());
+        let record = KvRecord::new_put(b"key", b"value", LeaseId(0), 2, at, 1, &mut arena);
+        let length = record.encoded().len();
+        let mut builder = SegmentBuilder::new(SegmentId(1));
+        builder.push(&SegmentEntry {
+            revision: at.into(),
+            key: b"key",
+            create_revision: 2,
+            version: 1,
+            lease: 0,
+            stored_bytes: length as u32,
+            frees_bytes: 0,
+            encoded: record.encoded(),
+        });
+        let segment = Arc::new(Segment::open(SegmentId(1), builder.finish()).unwrap());
+        let is_readable = [length - 1, length, length + 1].map(|bytes| {
+            let segment = Arc::clone(&segment);
+            LocatedRecord::File { segment, at, bytes }.read().is_ok()
+        });
+        assert_eq!(is_readable, [false, true, false]);
+    }
 
     #[test]
     fn queue_stays_one_to_two_batches_ahead() {

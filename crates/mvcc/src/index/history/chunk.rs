@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use kvorum_proto::ids::LeaseId;
-
 use kvorum_storage::cpu_cache;
 
 use crate::{ChangeMeta, Revision};
