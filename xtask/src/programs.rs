@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::root;
 
 /// The executables produced by a workspace build.
+#[derive(Default)]
 pub(crate) struct Programs {
     /// The test executables, sorted by package.
     pub(crate) tests: Vec<TestProgram>,
@@ -23,18 +24,16 @@ pub(crate) struct TestProgram {
     pub(crate) package: String,
     /// Name of the library, the binary or the file below `tests`.
     pub(crate) target: String,
-    path: PathBuf,
-    directory: PathBuf,
+    pub(crate) path: PathBuf,
+    pub(crate) directory: PathBuf,
 }
 
 impl TestProgram {
-    /// Returns a command with the working directory that `cargo test` would use.
-    pub(crate) fn command(&self) -> Command {
-        let mut command = Command::new(&self.path);
+    /// Gives `command` the working directory that `cargo test` would use.
+    pub(crate) fn set_environment(&self, command: &mut Command) {
         command
             .current_dir(&self.directory)
             .env("CARGO_MANIFEST_DIR", &self.directory);
-        command
     }
 }
 
@@ -53,10 +52,7 @@ impl Programs {
             .output()
             .context("cannot start cargo")?;
         ensure!(output.status.success(), "the workspace does not build");
-        let mut programs = Self {
-            tests: Vec::new(),
-            binaries: Vec::new(),
-        };
+        let mut programs = Self::default();
         for line in output.stdout.split(|byte| *byte == b'\n') {
             if !line.is_empty() {
                 programs.record_artifact(
