@@ -1,7 +1,7 @@
 //! Tests for the peer port: responses, error messages and handling of invalid input.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use kvorum_e2e::cluster::TestCluster;
@@ -37,6 +37,9 @@ pub(crate) fn send_http_request(
         .expect("the request is sent");
     // The server may reject the request before reading the whole body.
     let _ = stream.write_all(body);
+    // After responding, official members may keep the connection for 5 s unless the client closes its side.
+    let _ = stream.peek(&mut [0]);
+    let _ = stream.shutdown(Shutdown::Write);
     read_http_response(&mut stream)
 }
 

@@ -234,11 +234,10 @@ fn puts_succeed_during_snapshot_transfer(subject: ServerUnderTest) {
     network.heal();
     cluster.wait_ready(member);
     cluster.wait_for_equal_hashes();
-    assert!(others.iter().any(|&other| cluster.wait_for_log_line(
-        other,
-        "sent database snapshot",
-        TIMEOUT
-    )));
+    cluster.poll_until("the sender's log line", || {
+        let mut lines = others.iter().flat_map(|&other| cluster.log_lines(other));
+        lines.find(|line| line.contains("sent database snapshot"))
+    });
     assert_eq!(snapshots_in_flight(&cluster, member, "receive"), 0.0);
 }
 
