@@ -26,7 +26,7 @@ fn count_accepted(member: &mut TestMember, count: usize) -> usize {
 
 /// If only uncommitted entries counted, a backlog in apply could grow until every request times out.
 #[test]
-fn committed_entries_count_against_the_limit_until_they_are_applied() {
+fn byte_limit_includes_committed_unapplied_entries() {
     let mut cluster = RaftTestCluster::new(1);
     let member = &mut cluster.members[0];
     member.pause(PausableComponent::Apply);
@@ -43,7 +43,7 @@ fn committed_entries_count_against_the_limit_until_they_are_applied() {
 
 /// raft-rs keeps a leader's count of uncommitted bytes after it steps down.
 #[test]
-fn leader_deposed_at_the_limit_accepts_proposals_as_a_follower() {
+fn overloaded_leader_accepts_proposals_after_stepping_down() {
     let mut cluster = RaftTestCluster::new(3);
     let old = cluster.elect_leader();
     cluster.members[old].pause(PausableComponent::Network);
