@@ -27,6 +27,7 @@ pub mod name_server;
 pub mod network;
 pub mod official;
 pub mod peers;
+mod ports;
 pub mod process;
 pub mod recorder;
 pub mod rng;

@@ -1,7 +1,6 @@
 //! A single server process with its own port and data directory.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,6 +9,7 @@ use std::time::Duration;
 
 use crate::machine_time::StallTolerantStopwatch;
 use crate::peers::ServerUnderTest;
+pub use crate::ports::free_port;
 use crate::process::BackgroundProcess;
 
 /// Timeout for server startup; generous, to allow for a busy machine.
@@ -17,8 +17,6 @@ pub(crate) const START_LIMIT: Duration = Duration::from_secs(120);
 /// How long a process may take to exit after a signal.
 const STOP_LIMIT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Ports for test servers, below the kernel's ephemeral port range.
-const PORTS: std::ops::Range<u32> = 18_000..32_000;
 
 /// A single-member cluster. Dropping it kills the process and, unless the test failed, removes its data.
 pub struct SingleMemberServer {
@@ -337,23 +335,4 @@ pub fn create_temp_dir() -> PathBuf {
     let folder = Path::new(&std::env::temp_dir()).join(name);
     fs::create_dir_all(&folder).expect("failed to create temporary directory");
     folder
-}
-
-/// Returns an unused port. Each process starts searching at a different offset, so concurrent test runs
-/// rarely collide. A collision shows up as a failed start.
-///
-/// # Panics
-/// If no port is free.
-pub fn free_port() -> u16 {
-    static COUNT: AtomicU32 = AtomicU32::new(0);
-    let length = PORTS.end - PORTS.start;
-    let start = std::process::id().wrapping_mul(97);
-    for _ in 0..length {
-        let step = COUNT.fetch_add(1, Ordering::Relaxed);
-        let port = (PORTS.start + start.wrapping_add(step) % length) as u16;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
-    panic!("no free port for a test server");
 }
