@@ -181,6 +181,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &[
             "kvorum-cli",
             "kvorum-client",
+            "kvorum-etcdutl",
             "kvorum-proto",
             "kvorum-storage",
             "kvorum-transport",
