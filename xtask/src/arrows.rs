@@ -33,6 +33,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-auth",
         &[
+            "kvorum-net",
             "kvorum-proto",
             "kvorum-member",
             "kvorum-config",
@@ -42,6 +43,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-transport",
         &[
+            "kvorum-net",
             "kvorum-proto",
             "kvorum-client",
             "kvorum-config",
@@ -132,6 +134,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-lifecycle",
         &[
+            "kvorum-net",
             "kvorum-auth",
             "kvorum-cli",
             "kvorum-config",
@@ -160,7 +163,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-member",
         ],
     ),
-    ("kvorum-client", &["kvorum-proto"]),
+    ("kvorum-net", &[]),
+    ("kvorum-client", &["kvorum-net", "kvorum-proto"]),
     ("kvorum-examples", &["kvorum-client"]),
     ("kvorum-cli", &[]),
     (

@@ -20,7 +20,6 @@ use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsConnector;
 
 use crate::endpoint::{DialAddress, Endpoint};
 use crate::error::{Code, Error, Status};
@@ -120,10 +119,7 @@ impl EndpointConnection {
             Some(tls) => tls.clone(),
             None => Tls::new(&TlsOptions::default()).map_err(io::Error::other)?,
         };
-        let name = tls
-            .server_name(endpoint.tls_server_name())
-            .map_err(io::Error::other)?;
-        let handshake = TlsConnector::from(tls.config()).connect(name, socket);
+        let handshake = tls.connect(socket, endpoint.tls_server_name(), "h2");
         let failed = |error| io::Error::other(format!("authentication handshake failed: {error}"));
         let secured = handshake.await.map_err(failed)?;
         // Some servers select no ALPN protocol but still speak HTTP/2.

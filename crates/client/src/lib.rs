@@ -50,7 +50,6 @@ pub mod trust;
 mod txn;
 pub mod verifier_override;
 mod watch;
-mod x509_v1;
 
 pub use client::{Client, Config};
 #[expect(deprecated, reason = "released programs use these names")]

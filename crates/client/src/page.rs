@@ -1,12 +1,10 @@
 //! Fetches HTTP pages, such as `/metrics`, from a member.
 
 use std::io;
-use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 
 use crate::client::Config;
 use crate::endpoint::{DialAddress, Endpoint};
@@ -70,13 +68,8 @@ where
         Some(tls) => tls.clone(),
         None => Tls::new(&TlsOptions::default()).map_err(io::Error::other)?,
     };
-    let name = tls
-        .server_name(endpoint.tls_server_name())
-        .map_err(io::Error::other)?;
-    let mut without_http2 = tls.config().as_ref().clone();
-    without_http2.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let connector = TlsConnector::from(Arc::new(without_http2));
-    http_get(endpoint, path, connector.connect(name, socket).await?).await
+    let secured = tls.connect(socket, endpoint.tls_server_name(), "http/1.1");
+    http_get(endpoint, path, secured.await?).await
 }
 
 async fn http_get<S>(endpoint: &Endpoint, path: &str, mut socket: S) -> io::Result<String>

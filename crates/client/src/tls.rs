@@ -5,17 +5,20 @@
 //!
 //! Source: v3.7.1 `client/v3/config.go`, `newTLSConfig`; `client/v3/internal/endpoint`.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kvorum_net::Problem;
+use kvorum_net::files::{CertKeyFiles, ReloadingPair};
+use kvorum_net::handshake::{AllowedCertNames, Connector, Protocols, Trust};
+use kvorum_net::x509::Certificate;
 use rustls::ClientConfig;
-use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{PrivateKeyDer, ServerName};
-use rustls::sign::SingleCertAndKey;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::error::Error;
-use crate::trust::{self, load_certificates, tls_file_error};
+use crate::trust::tls_error;
 
 /// TLS options. The default trusts the system's root certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,13 +35,14 @@ pub struct TlsOptions {
     pub skip_verify: bool,
 }
 
-/// A TLS configuration loaded from [`TlsOptions`].
+/// A TLS configuration loaded from [`TlsOptions`]. When the files change, new connections use the new ones.
 ///
 /// ```no_run
 #[doc = include_str!("../docs/secure.rs")]
 /// ```
 #[derive(Clone, Debug)]
 pub struct Tls {
+    connector: Connector,
     config: Arc<ClientConfig>,
     server_name: Option<String>,
 }
@@ -49,27 +53,38 @@ impl Tls {
     /// # Errors
     /// [`Error::Tls`] if a file is unreadable or invalid.
     pub fn new(options: &TlsOptions) -> Result<Self, Error> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| Error::Tls(error.to_string()))?;
-        let verifier = if options.skip_verify {
-            trust::accept_any_server_verifier(provider)
+        Self::load(options, |_| Ok(()))
+    }
+
+    /// Like [`Self::new`], for a proxy. The cluster takes a certificate's common name as the user of every call,
+    /// so a certificate that has one is not used, now or after a renewal.
+    ///
+    /// # Errors
+    /// [`Error::Tls`] if a file is unreadable or invalid, or the certificate has a common name.
+    pub fn for_proxy(options: &TlsOptions) -> Result<Self, Error> {
+        Self::load(options, |certificate| match certificate.common_name() {
+            "" => Ok(()),
+            _ => Err(Problem::new(
+                "the proxy's --cert has a common name, so every client would get that user's rights",
+                "use a certificate without one",
+            )),
+        })
+    }
+
+    fn load(
+        options: &TlsOptions,
+        check: fn(&Certificate) -> Result<(), Problem>,
+    ) -> Result<Self, Error> {
+        let trust = if options.skip_verify {
+            Trust::everyone()
         } else {
-            trust::server_verifier(options.ca_file.as_deref(), provider)?
+            Trust::open(options.ca_file.as_deref(), AllowedCertNames::All).map_err(tls_error)?
         };
-        let builder = builder
-            .dangerous()
-            .with_custom_certificate_verifier(verifier);
-        let mut config = match (&options.cert_file, &options.key_file) {
-            (None, None) => builder.with_no_client_auth(),
+        let pair = match (&options.cert_file, &options.key_file) {
+            (None, None) => None,
             (Some(cert), Some(key)) => {
-                let chain = load_certificates(cert)?;
-                let bad = |error: &dyn std::fmt::Display| tls_file_error(key, error);
-                let key_bytes = PrivateKeyDer::from_pem_file(key).map_err(|error| bad(&error))?;
-                let pair = trust::certified_key(chain, key_bytes, builder.crypto_provider());
-                let pair = SingleCertAndKey::from(pair.map_err(|error| bad(&error))?);
-                builder.with_client_cert_resolver(Arc::new(pair))
+                let (cert, key) = (cert.clone(), key.clone());
+                Some(ReloadingPair::open(CertKeyFiles { cert, key }, check).map_err(tls_error)?)
             }
             (cert, key) => {
                 let shown = |file: &Option<PathBuf>| file.clone().unwrap_or_default();
@@ -80,14 +95,34 @@ impl Tls {
                 )));
             }
         };
-        config.alpn_protocols = vec![b"h2".to_vec()];
+        let connector = Connector::new(Protocols::default(), trust, pair).map_err(tls_error)?;
         Ok(Self {
-            config: Arc::new(config),
+            config: Arc::new(connector.config(Some("h2"))),
+            connector,
             server_name: options.server_name.clone(),
         })
     }
 
-    /// The underlying `rustls` configuration.
+    /// Performs the handshake with the server at `host`, and offers it the application protocol `alpn`, such as
+    /// `h2`.
+    ///
+    /// # Errors
+    /// The handshake fails, or the server's certificate is rejected. The text has the cause and a remedy.
+    pub async fn connect<S>(
+        &self,
+        socket: S,
+        host: &str,
+        alpn: &str,
+    ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<S>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let host = self.server_name.as_deref().unwrap_or(host);
+        self.connector.connect(socket, host, Some(alpn)).await
+    }
+
+    /// A `rustls` configuration for programs that perform the handshake themselves. Unlike [`Self::connect`],
+    /// it keeps the CAs that were loaded first.
     pub fn config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.config)
     }

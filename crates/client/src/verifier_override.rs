@@ -4,12 +4,12 @@
 use std::fmt;
 use std::sync::Arc;
 
+use kvorum_net::handshake::{Protocols, verify_tls12_signature, verify_tls13_signature};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-
-use crate::x509_v1;
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 /// The result of verifying a certificate.
 pub type VerificationResult = Result<(), Error>;
@@ -71,6 +71,20 @@ pub fn wrap_client_chain(
     + 'static,
 ) -> Arc<dyn ClientCertVerifier> {
     Arc::new(OverridingVerifier { verifier, judge })
+}
+
+pub(crate) fn is_webpki_error(error: &Error, expected: &webpki::Error) -> bool {
+    matches!(error, Error::InvalidCertificate(CertificateError::Other(other)) if other.0.downcast_ref() == Some(expected))
+}
+
+/// Returns the algorithms for a second check if `webpki` failed only because it cannot parse X.509 version 1.
+fn algorithms_for_v1(error: Error) -> Result<WebPkiSupportedAlgorithms, Error> {
+    if !is_webpki_error(&error, &webpki::Error::UnsupportedCertVersion) {
+        return Err(error);
+    }
+    Ok(Protocols::default()
+        .provider
+        .signature_verification_algorithms)
 }
 
 struct OverridingVerifier<V: ?Sized, J> {
@@ -173,7 +187,7 @@ where
     ) -> Result<HandshakeSignatureValid, Error> {
         self.verifier
             .verify_tls12_signature(message, cert, dss)
-            .or_else(|error| x509_v1::reverify_tls12_signature(error, message, cert, dss))
+            .or_else(|error| verify_tls12_signature(message, cert, dss, &algorithms_for_v1(error)?))
     }
 
     fn verify_tls13_signature(
@@ -184,7 +198,7 @@ where
     ) -> Result<HandshakeSignatureValid, Error> {
         self.verifier
             .verify_tls13_signature(message, cert, dss)
-            .or_else(|error| x509_v1::reverify_tls13_signature(error, message, cert, dss))
+            .or_else(|error| verify_tls13_signature(message, cert, dss, &algorithms_for_v1(error)?))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -63,31 +63,31 @@ const CONNECTION_ERROR_HINTS: [(&str, &str); 9] = [
     ),
     ("lookup", "Cannot resolve the host name: check --endpoints."),
     (
-        "UnknownIssuer",
+        "signed by unknown authority",
         "The server's certificate is not trusted: specify its CA with --cacert.",
     ),
     (
-        "not valid for name",
+        "subjectAltName",
         "The server's certificate does not match the endpoint's host name.",
     ),
     (
-        "certificate expired",
+        "certificate has expired",
         "The server's certificate has expired.",
     ),
     (
-        "CertificateRequired",
+        "certificate required",
         "The server requires a client certificate: use --cert and --key.",
     ),
     (
-        "UnknownCA",
+        "unknown certificate authority",
         "The server does not trust the client certificate in --cert.",
     ),
     (
-        "invalid peer certificate",
+        "failed to verify certificate",
         "The server's certificate is invalid.",
     ),
     (
-        "received corrupt message",
+        "does not look like a TLS handshake",
         "The server does not use TLS on this port: use http:// in --endpoints.",
     ),
 ];
@@ -188,7 +188,7 @@ mod tests {
             "server is running",
         );
         assert_hint_contains(
-            Some("node:1: invalid peer certificate: UnknownIssuer"),
+            Some("node:1: x509: certificate signed by unknown authority"),
             "--cacert",
         );
         assert_hint_contains(Some("node:1: something new"), "something new");

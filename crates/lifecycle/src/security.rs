@@ -2,6 +2,7 @@
 //!
 //! Source: etcd v3.7.1 `server/embed/etcd.go`, `server/embed/config.go`.
 
+mod check;
 mod clients;
 pub(crate) mod expiry;
 mod peers;
@@ -12,9 +13,12 @@ use std::path::{Path, PathBuf};
 use kvorum_config::{Config, ServerTlsFlags, Url, supported_cipher_suite_ids, weak_cipher_suites};
 use kvorum_transport::{
     AllowedCertNames, CertKeyFiles, PortRole, TlsError, TlsVersions, TransportTlsOptions,
+    ensure_self_signed,
 };
 use tracing::{info, warn};
 
+#[allow(unused_imports)]
+pub(crate) use check::certificate_problems;
 pub(crate) use clients::ClientPortTlsConfigs;
 pub(crate) use peers::PeerTlsAndDialer;
 
@@ -72,7 +76,7 @@ fn ensure_self_signed_certificate(
 ) -> Result<CertKeyFiles, TlsError> {
     let hosts: Vec<&str> = urls.iter().map(Url::host).collect();
     let folder = Path::new(&config.data_dir).join("fixtures").join(name);
-    CertKeyFiles::ensure_self_signed(&folder, &hosts, config.self_signed_cert_validity)
+    ensure_self_signed(&folder, &hosts, config.self_signed_cert_validity)
 }
 
 /// Logs the TLS settings with etcd's message and fields.

@@ -37,7 +37,7 @@ pub async fn start(args: &ParsedArgs, methods: &'static [GrpcMethod]) -> Result<
         listeners::bind_address(SocketAddress::Tcp(address.clone()), listener_tls.as_ref())
             .with_context(|| format!("cannot listen on {address}"))?;
     let own = listeners::tcp_address(&listener).context("--listen-addr is not a TCP address")?;
-    let cluster_tls = tls::cluster_tls_options(args)?;
+    let cluster_tls = tls::cluster_tls_options(args);
     let endpoints = endpoints::find_endpoints(args, &cluster_tls, own).await?;
     let endpoints: Vec<_> = endpoints
         .into_iter()
@@ -126,7 +126,7 @@ fn client_config(args: &ParsedArgs, endpoints: &[Endpoint], tls: &TlsOptions) ->
     };
     Ok(Config {
         tls: (*tls != TlsOptions::default())
-            .then(|| Tls::new(tls))
+            .then(|| Tls::for_proxy(tls))
             .transpose()?,
         dial_timeout: DIAL_TIMEOUT,
         request_bytes_max: size_flag("max-send-bytes", defaults.request_bytes_max),

@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use kvorum_cli::ParsedArgs;
-use kvorum_client::{TlsOptions, trust};
+use kvorum_client::TlsOptions;
 use kvorum_config::{supported_cipher_suite_ids, weak_cipher_suites};
 use kvorum_proto::address::Authority;
-use kvorum_transport::{CertKeyFiles, TlsServer, TlsVersions, TransportTlsOptions};
+use kvorum_transport::{
+    CertKeyFiles, TlsServer, TlsVersions, TransportTlsOptions, ensure_self_signed,
+};
 use tracing::warn;
 
 pub(crate) fn optional_path_flag(args: &ParsedArgs, flag: &str) -> Option<PathBuf> {
@@ -38,7 +40,7 @@ pub(crate) fn listener_tls(
                 .map_err(anyhow::Error::msg)?
                 .host;
             let directory = args.path_flag("data-dir").join("fixtures/proxy");
-            CertKeyFiles::ensure_self_signed(
+            ensure_self_signed(
                 &directory,
                 &[host.resolvable()],
                 args.uint_flag("self-signed-cert-validity"),
@@ -80,7 +82,7 @@ fn parse_tls_versions(args: &ParsedArgs, has_cipher_suites: bool) -> Result<TlsV
     })
 }
 
-pub(crate) fn cluster_tls_options(args: &ParsedArgs) -> Result<TlsOptions> {
+pub(crate) fn cluster_tls_options(args: &ParsedArgs) -> TlsOptions {
     let options = TlsOptions {
         ca_file: optional_path_flag(args, "cacert"),
         cert_file: optional_path_flag(args, "cert"),
@@ -88,25 +90,10 @@ pub(crate) fn cluster_tls_options(args: &ParsedArgs) -> Result<TlsOptions> {
         skip_verify: args.bool_flag("insecure-skip-tls-verify"),
         server_name: None,
     };
-    if let Some(path) = &options.cert_file {
-        let chain = trust::load_certificates(path)?;
-        let (_, leaf) = x509_parser::parse_x509_certificate(
-            chain
-                .first()
-                .context("--cert file contains no certificate")?,
-        )?;
-        ensure!(
-            leaf.subject()
-                .iter_common_name()
-                .all(|name| name.as_slice().is_empty()),
-            "the proxy's --cert has a common name, so every client would get that user's rights; \
-             use a certificate without one"
-        );
-    }
     if options.skip_verify {
         warn!(
             "--insecure-skip-tls-verify was given, so the members' certificates are not verified"
         );
     }
-    Ok(options)
+    options
 }

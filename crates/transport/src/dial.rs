@@ -7,6 +7,7 @@ use std::time::Duration;
 use http::header::HOST;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
+use kvorum_net::handshake::ReadFailure;
 use kvorum_proto::address::Authority;
 use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 use tokio::task::AbortHandle;
@@ -90,6 +91,7 @@ pub struct HttpConnection {
     host: String,
     sender: SendRequest<HyperBodyAdapter>,
     driver: AbortHandle,
+    tls_failure: ReadFailure,
 }
 
 impl HttpConnection {
@@ -132,14 +134,19 @@ impl HttpConnection {
         tls: Option<(&TlsClient, &str)>,
     ) -> io::Result<Self> {
         match tls {
-            Some((tls, name)) => Self::from_stream(tls.connect(stream, name).await?, host).await,
-            None => Self::from_stream(stream, host).await,
+            Some((tls, name)) => {
+                let stream = tls.connect(stream, name).await?;
+                let failure = stream.filter.clone();
+                Self::from_stream(stream, host, failure).await
+            }
+            None => Self::from_stream(stream, host, ReadFailure::default()).await,
         }
     }
 
     async fn from_stream(
         stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
         host: &str,
+        tls_failure: ReadFailure,
     ) -> io::Result<Self> {
         let (sender, connection) = handshake(TokioIo::new(stream))
             .await
@@ -150,6 +157,7 @@ impl HttpConnection {
             host: host.to_owned(),
             sender,
             driver,
+            tls_failure,
         })
     }
 
@@ -164,7 +172,12 @@ impl HttpConnection {
     /// # Errors
     /// The connection failed or the response is not valid HTTP.
     pub async fn send(&mut self, request: OutgoingRequest) -> io::Result<IncomingResponse> {
-        self.sender.ready().await.map_err(io::Error::other)?;
+        // An alert about our certificate arrives after the handshake, and `hyper` reports only a closed connection.
+        let failed = |error| match self.tls_failure.problem() {
+            Some(problem) => io::Error::other(problem.clone()),
+            None => io::Error::other(error),
+        };
+        self.sender.ready().await.map_err(failed)?;
         let mut builder = http::Request::builder()
             .method(request.method)
             .uri(request.path)
@@ -175,11 +188,7 @@ impl HttpConnection {
         let request = builder
             .body(HyperBodyAdapter::new(request.body))
             .map_err(io::Error::other)?;
-        let response = self
-            .sender
-            .send_request(request)
-            .await
-            .map_err(io::Error::other)?;
+        let response = self.sender.send_request(request).await.map_err(failed)?;
         let (head, body) = response.into_parts();
         Ok(IncomingResponse {
             status: head.status.as_u16(),

@@ -54,6 +54,7 @@ mod opening;
 mod page_call;
 mod peer;
 mod pings;
+mod rejections;
 mod reply;
 mod routes;
 mod send_ring;
@@ -104,6 +105,6 @@ pub use stream::{
 pub use tcp::enable_tcp_keepalive;
 pub use tls::{
     AllowedCertNames, CertKeyFiles, CertificateExpiryTracker, TlsClient, TlsError, TlsServer,
-    TlsVersions, TransportTlsOptions,
+    TlsVersions, TransportTlsOptions, ensure_self_signed,
 };
 pub use turn::Turn;

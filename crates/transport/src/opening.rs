@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::timeout;
 
+use super::rejections::RejectionSummaries;
 use super::sniff::{self, DetectedProtocol};
 use super::socket::{AcceptedSocket, RewoundSocket, TlsSocket};
 use super::tls::HandshakeFailure;
@@ -21,6 +22,7 @@ pub(super) struct ConnectionOpener {
     pub(super) port_role: PortRole,
     /// Time limit for the detection of the protocol.
     pub(super) sniff_timeout: Duration,
+    pub(super) summaries: RejectionSummaries,
 }
 
 /// A connection with a known protocol.
@@ -109,6 +111,9 @@ impl ConnectionOpener {
     }
 
     pub(super) fn log_rejection(&self, address: &str, error: &str) {
+        if !self.summaries.is_first(self.port_role, address, error) {
+            return;
+        }
         tracing::warn!(
             "remote-addr" = address,
             error,
@@ -122,9 +127,11 @@ impl ConnectionOpener {
         let HandshakeFailure {
             server_name,
             names,
-            error,
+            problem,
             client_closed,
         } = rejection;
+        let error = problem.cause.as_str();
+        let remedy = Some(problem.remedy.as_str()).filter(|it| !it.is_empty());
         let side = self.port_role.name();
         // A client that closes during the TLS handshake is logged only at debug level: load balancer health
         // checks do this.
@@ -135,20 +142,14 @@ impl ConnectionOpener {
                 error,
                 "rejected connection on {side} endpoint",
             );
-        } else if let Some((addresses, hosts)) = names {
+        } else if self.summaries.is_first(self.port_role, address, error) {
             tracing::warn!(
                 "remote-addr" = address,
                 "server-name" = server_name,
-                "ip-addresses" = ?addresses,
-                "dns-names" = ?hosts,
+                "ip-addresses" = names.as_ref().map(|it| tracing::field::debug(&it.0)),
+                "dns-names" = names.as_ref().map(|it| tracing::field::debug(&it.1)),
                 error,
-                "rejected connection on {side} endpoint",
-            );
-        } else {
-            tracing::warn!(
-                "remote-addr" = address,
-                "server-name" = server_name,
-                error,
+                remedy,
                 "rejected connection on {side} endpoint",
             );
         }

@@ -93,6 +93,7 @@ impl TransportServer {
                     serves_http2: service.is_some(),
                     port_role: settings.port_role,
                     sniff_timeout: settings.sniff_timeout,
+                    summaries: Default::default(),
                 },
                 settings: settings.clone(),
                 stop: stopped.clone(),

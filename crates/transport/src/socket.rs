@@ -5,9 +5,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
+use kvorum_net::handshake::ServerStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
-use tokio_rustls::server::TlsStream;
 
 use crate::batched_tcp::BatchedTcpStream;
 use crate::tls::PeriodicRevocationCheck;
@@ -22,7 +22,7 @@ pub(super) enum AcceptedSocket {
 
 /// A connection after its TLS handshake.
 pub(super) struct TlsSocket {
-    pub(super) stream: TlsStream<RewoundSocket>,
+    pub(super) stream: ServerStream<RewoundSocket>,
     /// Rechecks the client's certificate against the CRL. `None` without a revocation list or a client
     /// certificate.
     pub(super) revocation: Option<PeriodicRevocationCheck>,
@@ -33,7 +33,7 @@ impl TlsSocket {
     fn stream_unless_revoked(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> io::Result<Pin<&mut TlsStream<RewoundSocket>>> {
+    ) -> io::Result<Pin<&mut ServerStream<RewoundSocket>>> {
         if let Some(revocation) = &mut self.revocation {
             revocation.poll(cx)?;
         }
@@ -51,6 +51,7 @@ impl AcceptedSocket {
                 .stream
                 .get_mut()
                 .0
+                .stream
                 .socket
                 .set_write_batching(is_batching),
         }

@@ -2,17 +2,18 @@
 //!
 //! These use the TLS stack's cryptography directly, because the `jsonwebtoken` crate lacks ES512.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::rsa::PublicEncryptingKey;
 use aws_lc_rs::signature::{
     self as algorithms, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair as _,
     ParsedPublicKey, RsaEncoding, RsaKeyPair, RsaParameters, VerificationAlgorithm,
 };
-use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject as _;
-use x509_parser::pem::Pem;
+use kvorum_net::Problem;
+use kvorum_net::files::pem::PemFile;
+use kvorum_net::x509::Certificate;
 
 use crate::options::{AuthConfigError, JwtOptions};
 
@@ -21,6 +22,8 @@ use crate::options::{AuthConfigError, JwtOptions};
 pub(super) struct JwtKeyFileContents {
     private: Vec<u8>,
     public: Vec<u8>,
+    private_path: PathBuf,
+    public_path: PathBuf,
 }
 
 impl JwtKeyFileContents {
@@ -39,6 +42,8 @@ impl JwtKeyFileContents {
         Ok(Self {
             private: read(options.private_key.as_deref())?,
             public: read(options.public_key.as_deref())?,
+            private_path: options.private_key.clone().unwrap_or_default(),
+            public_path: options.public_key.clone().unwrap_or_default(),
         })
     }
 }
@@ -116,30 +121,74 @@ impl JwtKey {
         method: AsymmetricSigningMethod,
         files: &JwtKeyFileContents,
     ) -> Result<Self, AuthConfigError> {
-        let unusable = |option: &str| {
-            let size = match method {
-                AsymmetricSigningMethod::Rsa(..) => " with 2048 to 8192 bits",
-                AsymmetricSigningMethod::Ecdsa(_) | AsymmetricSigningMethod::Ed25519 => "",
+        let wrong_type = || {
+            let needed = match method {
+                AsymmetricSigningMethod::Rsa(..) => "an RSA key with 2048 to 8192 bits",
+                AsymmetricSigningMethod::Ecdsa(_) => {
+                    "a key on the curve of the method: P-256, P-384 or P-521"
+                }
+                AsymmetricSigningMethod::Ed25519 => "an Ed25519 key",
             };
+            Problem::new("the key has another type or size", format!("use {needed}"))
+        };
+        let unusable = |option: &str, path: &Path, problem: Problem| {
             AuthConfigError::Invalid(format!(
-                "JWT {option} is not an unencrypted PEM key for {name}{size}"
+                "JWT {option} is not an unencrypted PEM key for {name}: {}: {problem}",
+                path.display()
             ))
         };
-        let private = match strip_utf8_bom(&files.private) {
-            [] => None,
-            pem => Some(PrivateKey::parse(method, pem).ok_or_else(|| unusable("priv-key"))?),
-        };
-        let public = match (strip_utf8_bom(&files.public), &private) {
-            ([], None) => return Err(AuthConfigError::MissingKey),
-            ([], Some(private)) => private.public_key().to_vec(),
-            (pem, _) => public_key_der(pem).ok_or_else(|| unusable("pub-key"))?,
-        };
+        let private = (!files.private.is_empty()).then(|| {
+            let file = PemFile::parse(&files.private);
+            // etcd ignores the label, so any block may be the key.
+            let key = file
+                .blocks
+                .iter()
+                .find_map(|it| PrivateKey::parse(method, &it.der));
+            key.ok_or_else(|| file.private_key().err().unwrap_or_else(wrong_type))
+        });
+        let private = private
+            .transpose()
+            .map_err(|it| unusable("priv-key", &files.private_path, it))?;
         let algorithm: &'static dyn VerificationAlgorithm = match method {
             AsymmetricSigningMethod::Rsa(_, parameters) => parameters,
             AsymmetricSigningMethod::Ecdsa(signing) => &**signing,
             AsymmetricSigningMethod::Ed25519 => &algorithms::ED25519,
         };
-        let public = ParsedPublicKey::new(algorithm, public).map_err(|_| unusable("pub-key"))?;
+        let parse = |der: &[u8]| {
+            // `ParsedPublicKey` checks the size of an RSA key only when it verifies, so every token would fail.
+            let has_good_size = !matches!(method, AsymmetricSigningMethod::Rsa(..))
+                || PublicEncryptingKey::from_der(der).is_ok()
+                || RsaParameters::public_modulus_len(der)
+                    .is_ok_and(|bits| (2048..=8192).contains(&bits));
+            ParsedPublicKey::new(algorithm, der)
+                .ok()
+                .filter(|_| has_good_size)
+        };
+        let public = match (&files.public[..], &private) {
+            ([], None) => return Err(AuthConfigError::MissingKey),
+            ([], Some(private)) => parse(private.public_key()).ok_or_else(wrong_type),
+            (pem, _) => {
+                let file = PemFile::parse(pem);
+                let key =
+                    file.blocks
+                        .iter()
+                        .find_map(|block| match Certificate::parse(&block.der) {
+                            // The other certificates of a chain are not the signer's.
+                            Ok(certificate) => Some(parse(certificate.public_key_der())),
+                            Err(_) => parse(&block.der).map(Some),
+                        });
+                let has_key =
+                    key.is_some() || file.blocks.iter().any(|it| it.label.contains("PUBLIC"));
+                key.flatten().ok_or_else(|| {
+                    if has_key {
+                        wrong_type()
+                    } else {
+                        file.missing("public key")
+                    }
+                })
+            }
+        };
+        let public = public.map_err(|it| unusable("pub-key", &files.public_path, it))?;
         let key = Self::Pair(public, private.map(Box::new));
         match key.sign(b"probe") {
             Some(signature) if !key.verify(b"probe", &signature) => {
@@ -166,9 +215,7 @@ impl JwtKey {
 }
 
 impl PrivateKey {
-    fn parse(method: AsymmetricSigningMethod, pem: &[u8]) -> Option<Self> {
-        let der = PrivateKeyDer::from_pem_slice(pem).ok()?;
-        let der = der.secret_der();
+    fn parse(method: AsymmetricSigningMethod, der: &[u8]) -> Option<Self> {
         Some(match method {
             AsymmetricSigningMethod::Rsa(padding, _) => {
                 let pair = RsaKeyPair::from_pkcs8(der).or_else(|_| RsaKeyPair::from_der(der));
@@ -203,20 +250,4 @@ impl PrivateKey {
             Self::Ed25519(pair) => pair.sign(message).as_ref().to_vec(),
         })
     }
-}
-
-/// Returns the first public key in a PEM file, which may be part of a certificate.
-fn public_key_der(pem: &[u8]) -> Option<Vec<u8>> {
-    let mut blocks = Pem::iter_from_buffer(pem).map_while(Result::ok);
-    blocks.find_map(|block| match block.parse_x509() {
-        Ok(certificate) => Some(certificate.public_key().raw.to_vec()),
-        Err(_) => block
-            .label
-            .contains("PUBLIC")
-            .then(|| block.contents.clone()),
-    })
-}
-
-fn strip_utf8_bom(text: &[u8]) -> &[u8] {
-    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
 }

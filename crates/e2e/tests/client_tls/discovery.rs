@@ -47,7 +47,7 @@ fn discovery_uses_tls_and_logs_no_password(subject: ServerUnderTest) {
             ready,
         ),
         (&bare, "--discovery-insecure-skip-tls-verify", "", ready),
-        (&url, "", user, "UnknownIssuer"),
+        (&url, "", user, "signed by unknown authority"),
         (
             &url,
             ca,
@@ -58,7 +58,7 @@ fn discovery_uses_tls_and_logs_no_password(subject: ServerUnderTest) {
             &url,
             "--discovery-cacert={}/missing.pem",
             user,
-            "No such file",
+            "missing.pem: no such file",
         ),
         (
             &plain,

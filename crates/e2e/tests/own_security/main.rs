@@ -176,7 +176,7 @@ fn a_certificate_for_another_host_is_refused(subject: ServerUnderTest) {
     let get = [&flags[..], &["get", "a"]].concat();
     let outcome = run_etcdctl(&peers::kvorum_etcdctl_binary(), &server.endpoint(), &get);
     assert_eq!(outcome.code, Some(1));
-    let expected_error = "certificate not valid for name";
+    let expected_error = "x509: cannot validate certificate for 127.0.0.1";
     assert!(
         outcome.stderr.contains(expected_error),
         "{}",

@@ -103,7 +103,7 @@ fn grpc_proxy_rejects_untrusted_member_unless_verification_is_skipped() {
             .args(["--debug", "--cacert"])
             .arg(folder.join("other-ca.pem")),
     );
-    wait_for_log(&distrustful, "UnknownIssuer");
+    wait_for_log(&distrustful, "signed by unknown authority");
     let flags = expand_folder_placeholder(
         &folder,
         "--insecure-skip-tls-verify --auto-tls --data-dir={}",

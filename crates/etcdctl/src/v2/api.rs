@@ -280,7 +280,7 @@ impl V2HttpClient {
                 | io::ErrorKind::Other
                     if url.is_tls() =>
                 {
-                    RequestStage::Handshake.endpoint_error(format!("tls: {error}"))
+                    RequestStage::Handshake.endpoint_error(error.to_string())
                 }
                 _ => RequestStage::Dialing.endpoint_error(format!(
                     "dial {network} {host}: connect: {}",

@@ -15,7 +15,6 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsConnector;
 use tracing::{debug, info, warn};
 
 use super::PipelineQueue;
@@ -111,14 +110,8 @@ impl EndpointPipeline {
             .tls
             .clone()
             .map_or_else(|| Tls::new(&TlsOptions::default()), Ok)?;
-        let name = tls
-            .server_name(name.unwrap_or_default())
-            .map_err(anyhow::Error::msg)?;
-        Ok(Box::new(
-            TlsConnector::from(tls.config())
-                .connect(name, socket)
-                .await?,
-        ))
+        let secured = tls.connect(socket, name.unwrap_or_default(), "h2");
+        Ok(Box::new(secured.await?))
     }
 
     async fn forward_calls_until_disconnected(

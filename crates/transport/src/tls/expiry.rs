@@ -2,13 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use kvorum_client::trust;
-use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::CertificateDer;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use kvorum_net::files::{Reloadable, Roots};
+use kvorum_net::x509::Certificate;
 
-use super::reload::Reloadable;
-use super::{CertKeyFiles, TransportTlsOptions, pair};
+use super::{CertKeyFiles, TransportTlsOptions};
 
 /// Tracks when a certificate chain or CA bundle expires. As for handshakes, a new certificate counts only
 /// once its key is in place.
@@ -43,9 +40,9 @@ impl CertificateExpiryTracker {
     fn for_cert_and_key(files: CertKeyFiles) -> Option<Self> {
         let (path, key) = (files.cert.clone(), files.key.clone());
         let load = move || {
-            Ok(earliest_expiry(
-                &pair::load_certified_key(&files, &default_provider())?.cert,
-            ))
+            let (pair, _) = files.load()?;
+            let chain = pair.cert.iter().flat_map(|der| Certificate::parse(der));
+            Ok(chain.map(|it| it.not_after()).min())
         };
         let not_after = Reloadable::new(vec![path.clone(), key], load).ok()?;
         Some(Self { path, not_after })
@@ -53,16 +50,11 @@ impl CertificateExpiryTracker {
 
     fn for_ca_bundle(file: PathBuf) -> Option<Self> {
         let path = file.clone();
-        let load = move || Ok(earliest_expiry(&trust::load_certificates(&file)?));
+        let load = move || {
+            let roots = Roots::load(Some(&file))?;
+            Ok(roots.certificates.iter().map(Certificate::not_after).min())
+        };
         let not_after = Reloadable::new(vec![path.clone()], load).ok()?;
         Some(Self { path, not_after })
     }
-}
-
-fn earliest_expiry(certificates: &[CertificateDer<'_>]) -> Option<i64> {
-    certificates
-        .iter()
-        .filter_map(|der| X509Certificate::from_der(der).ok())
-        .map(|(_, certificate)| certificate.validity().not_after.timestamp())
-        .min()
 }

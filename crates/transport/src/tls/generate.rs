@@ -8,6 +8,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use kvorum_net::files::FileError;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair, KeyUsagePurpose, PKCS_ECDSA_P521_SHA512,
@@ -20,45 +21,49 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 const VALIDITY_YEARS_MAX: u32 = 1000;
 
-impl CertKeyFiles {
-    /// Generates a self-signed certificate for `hosts`, unless `directory` already has one.
-    ///
-    /// # Errors
-    /// `years` is not between 1 and 1000, or the directory is not writable.
-    pub fn ensure_self_signed(
-        directory: &Path,
-        hosts: &[&str],
-        years: u64,
-    ) -> Result<Self, TlsError> {
-        let validity = u32::try_from(years)
-            .ok()
-            .filter(|years| *years <= VALIDITY_YEARS_MAX);
-        let validity = match validity {
-            Some(0) => return Err(TlsError::ZeroValidity),
-            Some(years) => YEAR * years,
-            None => return Err(TlsError::ValidityTooLong),
-        };
-        let files = Self {
-            cert: directory.join("cert.pem"),
-            key: directory.join("key.pem"),
-        };
-        if files.cert.exists() && files.key.exists() {
-            return Ok(files);
+/// Generates a self-signed certificate for `hosts`, unless `directory` already has a usable one.
+///
+/// # Errors
+/// `years` is not between 1 and 1000, or the directory is not writable.
+pub fn ensure_self_signed(
+    directory: &Path,
+    hosts: &[&str],
+    years: u64,
+) -> Result<CertKeyFiles, TlsError> {
+    let validity = u32::try_from(years)
+        .ok()
+        .filter(|years| *years <= VALIDITY_YEARS_MAX);
+    let validity = match validity {
+        Some(0) => return Err(TlsError::ZeroValidity),
+        Some(years) => YEAR * years,
+        None => return Err(TlsError::ValidityTooLong),
+    };
+    let files = CertKeyFiles {
+        cert: directory.join("cert.pem"),
+        key: directory.join("key.pem"),
+    };
+    if files.cert.exists() && files.key.exists() {
+        match files.load() {
+            // A crash or a full disk can leave an empty file, or halves of two pairs.
+            Err(error @ FileError::Invalid(_)) => {
+                warn!(
+                    error = error.problem().cause,
+                    "replacing the damaged self-signed certificate"
+                );
+            }
+            Ok(_) | Err(FileError::Unreadable(_)) => return Ok(files),
         }
-        let write_error = |error: io::Error| TlsError::Open {
-            path: directory.to_owned(),
-            reason: error.to_string(),
-        };
-        let mut builder = DirBuilder::new();
-        builder.recursive(true).mode(0o700);
-        builder.create(directory).map_err(write_error)?;
-        let (cert, key) = generate_self_signed_pem(hosts, validity)?;
-        write_atomically(&files.cert, &cert, 0o644).map_err(write_error)?;
-        info!(path = %files.cert.display(), "created cert file");
-        write_atomically(&files.key, &key, 0o600).map_err(write_error)?;
-        info!(path = %files.key.display(), "created key file");
-        Ok(files)
     }
+    let write_error = |error: io::Error| FileError::unreadable(directory, &error);
+    let mut builder = DirBuilder::new();
+    builder.recursive(true).mode(0o700);
+    builder.create(directory).map_err(write_error)?;
+    let (cert, key) = generate_self_signed_pem(hosts, validity)?;
+    write_atomically(&files.cert, &cert, 0o644).map_err(write_error)?;
+    info!(path = %files.cert.display(), "created cert file");
+    write_atomically(&files.key, &key, 0o600).map_err(write_error)?;
+    info!(path = %files.key.display(), "created key file");
+    Ok(files)
 }
 
 /// Generates a self-signed certificate for `hosts` and returns it with its private key, both in PEM.

@@ -1,22 +1,16 @@
 //! TLS for incoming and outgoing connections.
 //!
 //! [`TlsServer`] and [`TlsClient`] share [`TransportTlsOptions`]: both trust the same CAs, and the server certificate
-//! doubles as the client certificate unless one is configured. Files can be replaced at run time (`reload`).
-//!
-//! Session resumption is disabled, because it would bypass replaced or revoked certificates.
+//! doubles as the client certificate unless one is configured. Files can be replaced at run time.
+//! [`kvorum_net`] reads them and verifies the chains; this module adds the checks of etcd's listeners.
 //!
 //! Source: etcd v3.7.1 `client/pkg/transport/listener.go` (`TLSInfo`), `listener_tls.go`.
 
-mod certificate;
 mod client;
-mod client_verifier;
-mod error_text;
 mod expiry;
 mod generate;
 mod names;
-mod pair;
 mod protocols;
-mod reload;
 mod revocation;
 mod server;
 
@@ -25,7 +19,9 @@ use std::time::Duration;
 
 pub use client::TlsClient;
 pub use expiry::CertificateExpiryTracker;
-pub use names::AllowedCertNames;
+pub use generate::ensure_self_signed;
+pub use kvorum_net::files::CertKeyFiles;
+pub use kvorum_net::handshake::AllowedCertNames;
 pub use protocols::TlsVersions;
 pub use server::TlsServer;
 
@@ -68,39 +64,14 @@ impl TransportTlsOptions {
     }
 }
 
-/// Paths of a certificate chain and its private key, both in PEM.
-#[derive(Clone, Debug)]
-pub struct CertKeyFiles {
-    /// Path of the certificate file.
-    pub cert: PathBuf,
-    /// Path of the private key file.
-    pub key: PathBuf,
-}
-
 /// An error in the TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A TLS file cannot be read.
-    #[error("open {path}: {reason}")]
-    Open {
-        /// Path of the unreadable file.
-        path: PathBuf,
-        /// Why the file cannot be read.
-        reason: String,
-    },
-    /// A TLS file has invalid content.
-    #[error("invalid TLS file {path}: {reason}")]
-    Content {
-        /// Path of the invalid file.
-        path: PathBuf,
-        /// What is wrong with the file's content.
-        reason: String,
-    },
-    /// The CA bundle is unusable.
-    #[error("{0}")]
-    Authorities(#[from] kvorum_client::Error),
+    /// A TLS file cannot be used.
+    #[error(transparent)]
+    File(#[from] kvorum_net::files::FileError),
     /// There is no CA to verify client certificates.
-    #[error("no trusted CA to verify client certificates")]
+    #[error("no trusted CA to verify client certificates; set a CA file")]
     NoAuthority,
     /// No certificate is configured.
     #[error("a TLS listener requires a certificate and key")]

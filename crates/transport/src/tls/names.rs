@@ -1,59 +1,11 @@
-//! Checks certificate names against an allowlist and against the client's address.
+//! Checks certificate names against the client's address.
 //!
-//! Source: etcd v3.7.1 `client/pkg/transport/listener.go` (`baseConfig`), `listener_tls.go` (`checkCertSAN`,
-//! `isHostInDNS`).
+//! Source: etcd v3.7.1 `client/pkg/transport/listener_tls.go` (`checkCertSAN`, `isHostInDNS`).
 
 use std::net::IpAddr;
 
 use kvorum_client::reverse_lookup;
-use rustls::client::verify_server_name;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::ParsedCertificate;
 use tokio::net::lookup_host;
-
-use super::certificate::CertificateIdentity;
-
-/// The names that a TLS certificate must have, in addition to being valid.
-#[derive(Clone, Debug, Default)]
-pub enum AllowedCertNames {
-    /// A certificate with any name is allowed.
-    #[default]
-    All,
-    /// The certificate's common name must be in this list.
-    CommonNames(Vec<String>),
-    /// The certificate must be valid for one of these DNS names or IP addresses.
-    Hosts(Vec<String>),
-}
-
-impl AllowedCertNames {
-    /// Checks a certificate against the allowlist.
-    ///
-    /// # Errors
-    /// The certificate has no allowed name.
-    pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), rustls::Error> {
-        let is_allowed = match self {
-            Self::All => true,
-            Self::CommonNames(names) => {
-                CertificateIdentity::parse_der(certificate).is_some_and(|read| {
-                    !read.common_name.is_empty() && names.contains(&read.common_name)
-                })
-            }
-            Self::Hosts(hosts) => {
-                let parsed = ParsedCertificate::try_from(certificate)?;
-                hosts.iter().any(|host| is_valid_for_host(&parsed, host))
-            }
-        };
-        if is_allowed {
-            return Ok(());
-        }
-        let text = "client certificate authentication failed";
-        Err(rustls::Error::General(text.to_owned()))
-    }
-}
-
-fn is_valid_for_host(certificate: &ParsedCertificate<'_>, host: &str) -> bool {
-    ServerName::try_from(host).is_ok_and(|name| verify_server_name(certificate, &name).is_ok())
-}
 
 /// Checks that a subject alternative name matches `address`, directly or through DNS. A certificate without
 /// such names matches any address.
@@ -61,13 +13,13 @@ fn is_valid_for_host(certificate: &ParsedCertificate<'_>, host: &str) -> bool {
 /// # Errors
 /// No name matches. The message is etcd's.
 pub(super) async fn check_san_matches_address(
-    certificate: &CertificateIdentity,
+    hosts: &[String],
+    addresses: &[IpAddr],
     address: IpAddr,
 ) -> Result<(), String> {
-    let CertificateIdentity {
-        hosts, addresses, ..
-    } = certificate;
-    if addresses.contains(&address) || hosts.is_empty() && addresses.is_empty() {
+    if addresses.iter().any(|it| it.to_canonical() == address)
+        || hosts.is_empty() && addresses.is_empty()
+    {
         return Ok(());
     }
     if hosts.is_empty() {
@@ -123,21 +75,18 @@ async fn any_host_resolves_to(hosts: &[String], address: IpAddr) -> Result<bool,
 mod tests {
     use std::net::IpAddr;
 
-    use super::{CertificateIdentity, check_san_matches_address};
+    use super::check_san_matches_address;
 
     #[tokio::test]
     async fn client_address_must_match_certificate_san() {
-        let certificate = |hosts: &[&str], addresses: &[&str]| CertificateIdentity {
-            hosts: hosts.iter().map(|&host| host.to_owned()).collect(),
-            addresses: addresses
-                .iter()
-                .map(|text| text.parse().expect("valid address"))
-                .collect(),
-            ..CertificateIdentity::default()
-        };
         let address: IpAddr = "127.0.0.1".parse().expect("valid address");
         let check = async |hosts: &[&str], addresses: &[&str]| {
-            check_san_matches_address(&certificate(hosts, addresses), address).await
+            let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
+            let addresses: Vec<IpAddr> = addresses
+                .iter()
+                .map(|text| text.parse().expect("valid address"))
+                .collect();
+            check_san_matches_address(&hosts, &addresses, address).await
         };
         assert_eq!(check(&[], &[]).await, Ok(()));
         assert_eq!(check(&[], &["10.0.0.1", "127.0.0.1"]).await, Ok(()));

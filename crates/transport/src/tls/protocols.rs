@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use kvorum_net::handshake::Protocols;
 use rustls::SupportedProtocolVersion;
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::aws_lc_rs;
 use rustls::version::{TLS12, TLS13};
 
 use super::TransportTlsOptions;
@@ -31,23 +32,16 @@ impl TlsVersions {
     }
 }
 
-pub(super) struct VersionsAndSuites {
-    pub(super) provider: Arc<CryptoProvider>,
-    pub(super) versions: &'static [&'static SupportedProtocolVersion],
-}
-
-impl VersionsAndSuites {
-    /// As in Go, TLS 1.3 suites are not configurable.
-    pub(super) fn new(options: &TransportTlsOptions) -> Self {
-        let mut provider = aws_lc_rs::default_provider();
-        if !options.cipher_suites.is_empty() {
-            provider.cipher_suites.retain(|suite| {
-                suite.tls13().is_some() || options.cipher_suites.contains(&suite.suite().into())
-            });
-        }
-        Self {
-            provider: Arc::new(provider),
-            versions: options.versions.to_rustls(),
-        }
+/// As in Go, TLS 1.3 suites are not configurable.
+pub(super) fn enabled_protocols(options: &TransportTlsOptions) -> Protocols {
+    let mut provider = aws_lc_rs::default_provider();
+    if !options.cipher_suites.is_empty() {
+        provider.cipher_suites.retain(|suite| {
+            suite.tls13().is_some() || options.cipher_suites.contains(&suite.suite().into())
+        });
+    }
+    Protocols {
+        provider: Arc::new(provider),
+        versions: options.versions.to_rustls(),
     }
 }

@@ -1,33 +1,31 @@
 //! Certificate revocation lists (CRLs). As in etcd, only serial numbers are compared.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
-use std::{fs, io};
 
-use rustls::pki_types::CertificateRevocationListDer;
-use rustls::pki_types::pem::PemObject as _;
+use kvorum_net::Problem;
+use kvorum_net::files::{Reloadable, read_revoked_serials};
+use kvorum_net::x509::Serial;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tracing::warn;
 
 use super::TlsError;
-use super::certificate::{self, CertificateSerial};
-use super::pair::open_error;
-use super::reload::Reloadable;
 
 /// How often an open connection compares its client's certificates with the revocation list.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The serial numbers in a CRL file, reloaded when it changes.
 #[derive(Clone, Debug)]
-pub(super) struct RevocationList(Arc<Reloadable<BTreeSet<CertificateSerial>>>);
+pub(super) struct RevocationList(Arc<Reloadable<BTreeSet<Serial>>>);
 
 /// Ends a connection whose certificate is revoked after the handshake. gRPC clients stay connected for months.
 pub(crate) struct PeriodicRevocationCheck {
     list: RevocationList,
-    serials: Vec<CertificateSerial>,
+    serials: Vec<Serial>,
     address: String,
     timer: Interval,
     is_revoked: bool,
@@ -40,13 +38,7 @@ impl RevocationList {
     /// The file cannot be read or is malformed.
     pub(super) fn open(file: &Path) -> Result<Self, TlsError> {
         let file = file.to_owned();
-        let serials = Reloadable::new(vec![file.clone()], move || {
-            let bytes = fs::read(&file).map_err(|error| open_error(&file, &error))?;
-            parse_der_or_pem_crls(&bytes).ok_or_else(|| TlsError::Content {
-                path: file.clone(),
-                reason: "x509: malformed crl".to_owned(),
-            })
-        })?;
+        let serials = Reloadable::new(vec![file.clone()], move || read_revoked_serials(&file))?;
         Ok(Self(Arc::new(serials)))
     }
 
@@ -56,10 +48,11 @@ impl RevocationList {
     /// etcd's text for a revoked certificate.
     pub(super) fn check_and_monitor_connection(
         &self,
-        serials: Vec<CertificateSerial>,
+        serials: Vec<Serial>,
         address: &str,
-    ) -> Result<PeriodicRevocationCheck, String> {
-        self.ensure_not_revoked(&serials)?;
+    ) -> Result<PeriodicRevocationCheck, Problem> {
+        self.ensure_not_revoked(&serials)
+            .map_err(|cause| Problem::new(cause, "give the client a new certificate"))?;
         let mut timer = interval_at(Instant::now() + RECHECK_INTERVAL, RECHECK_INTERVAL);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Ok(PeriodicRevocationCheck {
@@ -71,7 +64,7 @@ impl RevocationList {
         })
     }
 
-    fn ensure_not_revoked(&self, serials: &[CertificateSerial]) -> Result<(), String> {
+    fn ensure_not_revoked(&self, serials: &[Serial]) -> Result<(), String> {
         let revoked = self.0.get_or_reload();
         let Some(serial) = serials.iter().find(|serial| revoked.contains(*serial)) else {
             return Ok(());
@@ -101,15 +94,4 @@ impl PeriodicRevocationCheck {
         }
         Err(io::ErrorKind::ConnectionAborted.into())
     }
-}
-
-fn parse_der_or_pem_crls(bytes: &[u8]) -> Option<BTreeSet<CertificateSerial>> {
-    certificate::parse_revoked_serials(bytes).or_else(|| {
-        let mut all: Option<BTreeSet<CertificateSerial>> = None;
-        for list in CertificateRevocationListDer::pem_slice_iter(bytes) {
-            all.get_or_insert_default()
-                .extend(certificate::parse_revoked_serials(&list.ok()?)?);
-        }
-        all
-    })
 }

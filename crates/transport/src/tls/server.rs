@@ -1,46 +1,30 @@
 //! Server-side TLS handshakes.
 
-use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
-use rustls::ServerConfig;
-use rustls::pki_types::CertificateDer;
-use rustls::server::{Acceptor, NoServerSessionStorage, WebPkiClientVerifier};
+use kvorum_net::Problem;
+use kvorum_net::files::ReloadingPair;
+use kvorum_net::handshake::{Acceptor, ServerStream, Trust};
+use kvorum_net::x509::Chain;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
-use tokio_rustls::LazyConfigAcceptor;
-use tokio_rustls::server::TlsStream;
 
-use super::certificate::CertificateIdentity;
-use super::client_verifier;
-use super::error_text::handshake_error_text;
 use super::names::check_san_matches_address;
-use super::pair::ReloadingCertResolver;
-use super::protocols::VersionsAndSuites;
-use super::reload::Reloadable;
+use super::protocols::enabled_protocols;
 use super::revocation::{PeriodicRevocationCheck, RevocationList};
 use super::{HANDSHAKE_TIMEOUT, TlsError, TransportTlsOptions};
 
 /// TLS configuration of a listener.
 #[derive(Debug)]
 pub struct TlsServer {
-    /// The rustls configurations, reloaded when the CA bundle changes.
-    configs: Reloadable<AlpnServerConfigs>,
+    acceptor: Acceptor,
     revoked: Option<RevocationList>,
     checks_address: bool,
 }
 
-struct AlpnServerConfigs {
-    /// The configuration that negotiates HTTP/2 through ALPN.
-    http2: Arc<ServerConfig>,
-    /// The TLS configuration that ignores ALPN, as Go does for clients that offer HTTP/1 but not HTTP/2.
-    http1: Arc<ServerConfig>,
-}
-
 /// A connection after its TLS handshake.
 pub(crate) struct SecuredConnection<S> {
-    pub(crate) stream: TlsStream<S>,
+    pub(crate) stream: ServerStream<S>,
     pub(crate) revocation: Option<PeriodicRevocationCheck>,
     /// The common name in the client's certificate.
     pub(crate) common_name: Option<String>,
@@ -48,22 +32,14 @@ pub(crate) struct SecuredConnection<S> {
     pub(crate) offers_http1: bool,
 }
 
-/// The fields of a client hello that are needed after the handshake.
-#[derive(Default)]
-struct ClientHelloFields {
-    /// The server name (SNI), or empty.
-    server_name: String,
-    offers_http1: bool,
-}
-
 /// Details of a failed TLS handshake, for the log.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct HandshakeFailure {
     /// The server name (SNI), or empty.
     pub(crate) server_name: String,
     /// IP addresses and DNS names of the client certificate, if its chain was valid.
     pub(crate) names: Option<(Vec<IpAddr>, Vec<String>)>,
-    pub(crate) error: String,
+    pub(crate) problem: Problem,
     /// The client closed the connection during the handshake.
     pub(crate) client_closed: bool,
 }
@@ -74,19 +50,18 @@ impl TlsServer {
     /// # Errors
     /// A file cannot be used, or there is no certificate.
     pub fn new(options: &TransportTlsOptions) -> Result<Self, TlsError> {
-        let files = options.ca_file.iter().cloned().collect();
         let pair = options.pair.clone().ok_or(TlsError::MissingCertificate)?;
-        let pair = ReloadingCertResolver::open(pair, VersionsAndSuites::new(options).provider)?;
-        let reload_options = options.clone();
+        let pair = ReloadingPair::open(pair, |_| Ok(()))?;
+        let clients = (options.ca_file.is_some() || options.requires_client_cert)
+            .then(|| Trust::open(options.ca_file.as_deref(), options.allowed.clone()))
+            .transpose()?;
+        if clients.as_ref().is_some_and(Trust::is_empty) {
+            return Err(TlsError::NoAuthority);
+        }
+        let crl_file = options.crl_file.as_deref();
         Ok(Self {
-            configs: Reloadable::new(files, move || {
-                AlpnServerConfigs::new(&reload_options, Arc::clone(&pair))
-            })?,
-            revoked: options
-                .crl_file
-                .as_deref()
-                .map(RevocationList::open)
-                .transpose()?,
+            acceptor: Acceptor::new(enabled_protocols(options), pair, clients)?,
+            revoked: crl_file.map(RevocationList::open).transpose()?,
             checks_address: options.checks_address,
         })
     }
@@ -101,150 +76,63 @@ impl TlsServer {
         address: &str,
         serves_http2: bool,
     ) -> Result<SecuredConnection<S>, HandshakeFailure> {
-        let mut hello = ClientHelloFields::default();
-        let handshake = timeout(
+        let accepted = timeout(
             HANDSHAKE_TIMEOUT,
-            self.handshake(socket, serves_http2, &mut hello),
+            self.acceptor.accept(socket, serves_http2),
         )
-        .await;
-        let server_name = hello.server_name;
-        let handshake = handshake.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let stream = match handshake {
-            Ok(stream) => stream,
-            Err(error) => {
-                return Err(HandshakeFailure {
-                    server_name,
-                    error: handshake_error_text(&error),
-                    client_closed: error.kind() == io::ErrorKind::UnexpectedEof,
-                    ..HandshakeFailure::default()
-                });
-            }
-        };
-        let (_, session) = stream.get_ref();
+        .await
+        .map_err(|_| HandshakeFailure {
+            server_name: String::new(),
+            names: None,
+            problem: Problem::new("i/o timeout", "check the network between the two sides"),
+            client_closed: false,
+        })?
+        .map_err(|error| HandshakeFailure {
+            server_name: error.server_name,
+            names: None,
+            problem: error.problem,
+            client_closed: error.client_closed,
+        })?;
         let (mut common_name, mut revocation) = (None, None);
-        if let Some(chain) = session.peer_certificates() {
-            let (leaf, check) = self
-                .check_address_and_revocation(chain, address)
-                .await
-                .map_err(|refused| {
-                    let RejectedCertificate { error, certificate } = refused;
-                    let CertificateIdentity {
-                        hosts, addresses, ..
-                    } = certificate;
-                    HandshakeFailure {
-                        server_name,
-                        names: Some((addresses, hosts)),
-                        error,
-                        client_closed: false,
-                    }
-                })?;
-            common_name = Some(leaf.common_name);
-            revocation = check;
+        if let Some(chain) = &accepted.chain {
+            let leaf = chain.leaf();
+            let checked = self.check_address_and_revocation(chain, address).await;
+            revocation = checked.map_err(|problem| HandshakeFailure {
+                server_name: accepted.server_name,
+                names: Some((leaf.addresses().to_vec(), leaf.hosts().to_vec())),
+                problem,
+                client_closed: false,
+            })?;
+            common_name = Some(leaf.common_name().to_owned());
         }
         Ok(SecuredConnection {
-            stream,
+            stream: accepted.stream,
             revocation,
             common_name,
-            offers_http1: hello.offers_http1,
+            offers_http1: accepted.offers_http1,
         })
     }
 
-    async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
-        &self,
-        socket: S,
-        serves_http2: bool,
-        fields: &mut ClientHelloFields,
-    ) -> io::Result<TlsStream<S>> {
-        let started = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
-        let hello = started.client_hello();
-        if let Some(name) = hello.server_name() {
-            name.clone_into(&mut fields.server_name);
-        }
-        let offers = |protocol: &[u8]| {
-            let mut offered = hello.alpn().into_iter().flatten();
-            offered.any(|offered| offered == protocol)
-        };
-        let configs = self.configs.get_or_reload();
-        fields.offers_http1 = offers(b"http/1.1");
-        let config = if !serves_http2 || fields.offers_http1 && !offers(b"h2") {
-            &configs.http1
-        } else {
-            &configs.http2
-        };
-        started.into_stream(Arc::clone(config)).await
-    }
-
-    /// Checks a verified certificate chain against the client's address and the CRL, and returns the client's
-    /// certificate.
+    /// Checks a verified certificate chain against the client's address and the CRL.
     async fn check_address_and_revocation(
         &self,
-        chain: &[CertificateDer<'_>],
+        chain: &Chain,
         address: &str,
-    ) -> Result<(CertificateIdentity, Option<PeriodicRevocationCheck>), RejectedCertificate> {
-        let mut certificates = Vec::new();
-        for certificate in chain {
-            let read = CertificateIdentity::parse_der(certificate);
-            certificates.push(read.ok_or_else(|| RejectedCertificate {
-                error: "x509: malformed certificate".to_owned(),
-                certificate: CertificateIdentity::default(),
-            })?);
+    ) -> Result<Option<PeriodicRevocationCheck>, Problem> {
+        // A unix socket has no address to compare with the certificate.
+        if let (true, Ok(remote)) = (self.checks_address, address.parse::<SocketAddr>()) {
+            let (leaf, remote) = (chain.leaf(), remote.ip().to_canonical());
+            let look_up = check_san_matches_address(leaf.hosts(), leaf.addresses(), remote);
+            let checked = timeout(HANDSHAKE_TIMEOUT, look_up).await;
+            checked.unwrap_or_else(|_| Err("i/o timeout".to_owned())).map_err(|cause| {
+                let remedy = format!("add {remote} to the subjectAltName of certificate {leaf}, or make one of its names resolve to that address");
+                Problem::new(cause, remedy)
+            })?;
         }
-        let checked = async {
-            // A unix socket has no address to compare with the certificate.
-            let remote = address.parse::<SocketAddr>().ok();
-            if let (true, Some(address), Some(leaf)) =
-                (self.checks_address, remote, certificates.first())
-            {
-                let look_up = check_san_matches_address(leaf, address.ip().to_canonical());
-                let timed_out = |_| "i/o timeout".to_owned();
-                timeout(HANDSHAKE_TIMEOUT, look_up)
-                    .await
-                    .map_err(timed_out)??;
-            }
-            let serials = certificates.iter().map(|it| it.serial.clone());
-            let revoked = self.revoked.as_ref();
-            revoked
-                .map(|list| list.check_and_monitor_connection(serials.collect(), address))
-                .transpose()
-        };
-        let checked = checked.await;
-        let certificate = certificates.into_iter().next().unwrap_or_default();
-        match checked {
-            Ok(revocation) => Ok((certificate, revocation)),
-            Err(error) => Err(RejectedCertificate { error, certificate }),
-        }
+        let serials = || chain.certificates().map(|it| it.serial().clone()).collect();
+        let revoked = self.revoked.as_ref();
+        revoked
+            .map(|list| list.check_and_monitor_connection(serials(), address))
+            .transpose()
     }
-}
-
-impl AlpnServerConfigs {
-    fn new(
-        options: &TransportTlsOptions,
-        pair: Arc<ReloadingCertResolver>,
-    ) -> Result<Self, TlsError> {
-        let VersionsAndSuites { provider, versions } = VersionsAndSuites::new(options);
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(versions)?;
-        let verifier = if options.ca_file.is_some() || options.requires_client_cert {
-            let (ca_file, allowed) = (options.ca_file.as_deref(), options.allowed.clone());
-            client_verifier::client_cert_verifier(ca_file, allowed, provider)?
-        } else {
-            WebPkiClientVerifier::no_client_auth()
-        };
-        let mut config = builder
-            .with_client_cert_verifier(verifier)
-            .with_cert_resolver(pair);
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-        let http1 = Arc::new(config.clone());
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Self {
-            http2: Arc::new(config),
-            http1,
-        })
-    }
-}
-
-struct RejectedCertificate {
-    error: String,
-    certificate: CertificateIdentity,
 }

@@ -11,12 +11,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tracing::warn;
 
-use super::TlsError;
+use super::error::FileError;
 
 /// A value that is loaded from files, and loaded again when they change.
-pub(super) struct Reloadable<T> {
+pub struct Reloadable<T> {
     files: Vec<PathBuf>,
-    load: Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>,
+    load: Box<dyn Fn() -> Result<T, FileError> + Send + Sync>,
     current: Mutex<LoadedValue<T>>,
 }
 
@@ -46,10 +46,10 @@ impl<T> Reloadable<T> {
     ///
     /// # Errors
     /// The error of `load`.
-    pub(super) fn new(
+    pub fn new(
         files: Vec<PathBuf>,
-        load: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,
-    ) -> Result<Self, TlsError> {
+        load: impl Fn() -> Result<T, FileError> + Send + Sync + 'static,
+    ) -> Result<Self, FileError> {
         let loaded_from = versions_if_old_enough(read_file_versions(&files));
         let value = Arc::new(load()?);
         Ok(Self {
@@ -65,7 +65,7 @@ impl<T> Reloadable<T> {
 
     /// Returns the value, reloaded if its files have changed. If they are unusable, returns the last valid
     /// value.
-    pub(super) fn get_or_reload(&self) -> Arc<T> {
+    pub fn get_or_reload(&self) -> Arc<T> {
         // The value behind a poisoned lock is still a good one.
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         // The TLS files are small and in the page cache, so this thread may read them. Others need the same
@@ -110,7 +110,8 @@ fn versions_if_old_enough(stamps: Vec<Option<FileVersion>>) -> Option<Vec<Option
 
 fn read_file_versions(files: &[PathBuf]) -> Vec<Option<FileVersion>> {
     let stamp = |file: &PathBuf| {
-        let found = fs::metadata(file).ok()?;
+        // A pipe, as in `--cert <(command)`, can be read only once.
+        let found = fs::metadata(file).ok().filter(fs::Metadata::is_file)?;
         Some(FileVersion {
             device: found.dev(),
             inode: found.ino(),
@@ -125,7 +126,8 @@ fn read_file_versions(files: &[PathBuf]) -> Vec<Option<FileVersion>> {
 mod tests {
     use std::fs;
 
-    use super::{Reloadable, TlsError};
+    use super::{FileError, Reloadable};
+    use crate::Problem;
 
     #[test]
     fn changed_tls_file_is_reloaded_unless_invalid_or_missing() {
@@ -135,10 +137,8 @@ mod tests {
         let path = file.clone();
         let load = move || {
             let text = fs::read_to_string(&path).unwrap_or_default();
-            text.parse::<u32>().map_err(|error| TlsError::Content {
-                path: path.clone(),
-                reason: error.to_string(),
-            })
+            text.parse::<u32>()
+                .map_err(|error| FileError::invalid(&path, Problem::new(error.to_string(), "")))
         };
         assert!(Reloadable::new(vec![file.clone()], load.clone()).is_err());
         fs::write(&file, "1").expect("write file");

@@ -1,0 +1,16 @@
+//! Reads certificates, keys, trusted CAs and revocation lists from files, and reloads them.
+//!
+//! Source: etcd v3.7.1 `client/pkg/tlsutil/tlsutil.go`; Go 1.26 `crypto/tls` (`X509KeyPair`).
+
+mod error;
+mod pair;
+pub mod pem;
+mod reload;
+mod revocation;
+mod roots;
+
+pub use error::FileError;
+pub use pair::{CertKeyFiles, ReloadingPair, read_certificates};
+pub use reload::Reloadable;
+pub use revocation::read_revoked_serials;
+pub use roots::Roots;
