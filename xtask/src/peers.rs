@@ -41,7 +41,7 @@ struct ThirdPartyProgram {
     build: fn(&Path) -> Result<()>,
 }
 
-const PEERS: [ThirdPartyProgram; 17] = [
+const PEERS: [ThirdPartyProgram; 18] = [
     ThirdPartyProgram {
         name: "etcd-3.7.1",
         sources: &["go/go.mod", "go/go.sum"],
@@ -60,6 +60,14 @@ const PEERS: [ThirdPartyProgram; 17] = [
         build: |directory| {
             let modules = [("server", "etcd"), ("etcdutl", "etcdutl")];
             build_etcd(directory, "etcd-3.6", &modules, "3.6.14")
+        },
+    },
+    ThirdPartyProgram {
+        name: "etcd-3.5.36",
+        sources: &["etcd-3.5"],
+        build: |directory| {
+            let modules = [("server", "etcd"), ("etcdutl", "etcdutl")];
+            build_etcd(directory, "etcd-3.5", &modules, "3.5.36")
         },
     },
     ThirdPartyProgram {

@@ -13,6 +13,8 @@ pub enum ServerUnderTest {
     Official371,
     /// Official etcd 3.6.14.
     Official3614,
+    /// Official etcd 3.5.36, a late 3.5.
+    Official3536,
     /// Official etcd 3.5.1.
     Official351,
     /// Official etcd 3.4.23.
@@ -35,6 +37,7 @@ impl ServerUnderTest {
         match self {
             ServerUnderTest::Official371 => Some("etcd-3.7.1"),
             ServerUnderTest::Official3614 => Some("etcd-3.6.14"),
+            ServerUnderTest::Official3536 => Some("etcd-3.5.36"),
             ServerUnderTest::Official351 => Some("etcd-3.5.1"),
             ServerUnderTest::Official3423 => Some("etcd-3.4.23"),
             ServerUnderTest::Kvorum => None,
