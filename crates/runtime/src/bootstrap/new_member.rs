@@ -4,7 +4,8 @@
 //! lists this member as started, this member has lost its WAL. It must not bootstrap again, because it has
 //! forgotten its votes and acknowledgments. Members are matched by peer URL as well as by id: a replaced
 //! member's id differs from the one derived from its flags, and it would otherwise found a second, empty
-//! cluster under the old id.
+//! cluster under the old id. Peers that were founded with another token are ignored, so a cluster can be rebuilt
+//! in place.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/bootstrap.go` (`bootstrapNewClusterNoWAL`,
 //! `bootstrapExistingClusterNoWAL`), `cluster_util.go` (`isMemberBootstrapped`, `getClusterFromRemotePeers`,
@@ -121,13 +122,14 @@ pub(super) async fn plan_bootstrap(
     let own = members.iter().find(|member| member.name == config.name);
     // Flag validation guarantees that this member's name is in `--initial-cluster`.
     let own = own.cloned().unwrap_or_default();
-    check_not_started_before(
-        MemberListRequests::send_to_all(dialer, &peer_urls, timeout),
-        &own,
-        None,
-    )
-    .await?;
     let cluster = cluster_id(members.iter().map(ClusterMember::id));
+    let founding = OwnCluster::Founding {
+        id: cluster,
+        token: &config.initial_cluster_token,
+        members: &members,
+    };
+    let requests = MemberListRequests::send_to_all(dialer, &peer_urls, timeout);
+    check_not_started_before(requests, &own, founding).await?;
     let identity = MemberIdentity {
         cluster,
         member: own.id(),
@@ -187,20 +189,58 @@ pub(super) async fn check_no_peer_lists_member_as_started(
     let own = own.cloned().unwrap_or_default();
     let timeout = Duration::from_secs(1) + election_timeout(config);
     let requests = MemberListRequests::send_to_all(dialer, &others, timeout);
-    check_not_started_before(requests, &own, Some(identity.cluster)).await
+    check_not_started_before(requests, &own, OwnCluster::Restored(identity.cluster)).await
 }
 
-/// Fails if a peer lists this member as started. If `cluster` is given, peers of other clusters are ignored.
+/// The cluster that a starting member takes itself to be part of.
+#[derive(Clone, Copy)]
+enum OwnCluster<'a> {
+    /// The cluster that a snapshot was restored into.
+    Restored(ClusterId),
+    /// The cluster that the flags describe.
+    Founding {
+        id: ClusterId,
+        token: &'a str,
+        members: &'a [ClusterMember],
+    },
+}
+
+impl OwnCluster<'_> {
+    /// Whether a peer's cluster is this one. The flags of a member that joined later give another cluster ID, but
+    /// the token still shows in the ID of any founding member.
+    fn matches(self, cluster: ClusterId, running: &[ClusterMember]) -> bool {
+        match self {
+            Self::Restored(id) => id == cluster,
+            Self::Founding { id, token, members } => {
+                let has_our_token = |peer: &ClusterMember| {
+                    peer.id() == initial_member_id(&peer.peer_urls, token)
+                        || members.iter().any(|it| it.id() == peer.id())
+                };
+                id == cluster || running.iter().any(has_our_token)
+            }
+        }
+    }
+}
+
+/// Fails if a peer of this member's cluster lists it as started.
 async fn check_not_started_before(
     mut requests: MemberListRequests,
     own: &ClusterMember,
-    cluster: Option<ClusterId>,
+    cluster: OwnCluster<'_>,
 ) -> Result<(), NewMemberError> {
     while let Some((peer_cluster, running)) = requests.next_response().await {
-        if cluster.is_some_and(|cluster| cluster != peer_cluster) {
+        let known = find_by_id_or_url(&running, own);
+        // `member add` does not print the token, so a member that was just added need not have it.
+        let was_just_added = matches!(cluster, OwnCluster::Founding { .. })
+            && known.is_some_and(|known| !known.is_started());
+        if !cluster.matches(peer_cluster, &running) && !was_just_added {
+            warn!(
+                cluster_id = %peer_cluster,
+                "ignoring a peer of another cluster; if this member belongs to that one, check \
+                 --initial-cluster-token and --initial-cluster-state"
+            );
             continue;
         }
-        let known = find_by_id_or_url(&running, own);
         if let Some(known) = known.filter(|known| has_started_before(known)) {
             return Err(already_bootstrapped_error(known.id(), &running, own));
         }

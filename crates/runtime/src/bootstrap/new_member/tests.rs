@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kvorum_member::cluster::ClusterMember;
+use kvorum_member::cluster::identity::initial_member_id;
 use kvorum_proto::ids::{ClusterId, MemberId};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{
-    MemberListRequests, NewMemberError, check_not_started_before, find_cluster_to_join,
+    MemberListRequests, NewMemberError, OwnCluster, check_not_started_before, find_cluster_to_join,
     match_members_by_peer_urls,
 };
 use crate::peer::Dialer;
@@ -81,24 +82,40 @@ async fn lagging_peer_does_not_prevent_joining() {
     assert_eq!(found.expect("one list should match").own_id, MemberId(8));
 }
 
+/// Flags that give this cluster ID and no member ID that the mock peers list.
+const fn flags_of_cluster(id: u64) -> OwnCluster<'static> {
+    OwnCluster::Founding {
+        id: ClusterId(id),
+        token: "token",
+        members: &[],
+    }
+}
+
+/// The cluster of the mock peers.
+const SAME: OwnCluster<'static> = flags_of_cluster(0xab);
+const OTHER: OwnCluster<'static> = flags_of_cluster(0xcd);
+
 /// Runs the already-started check for the member on port 2 against peers that return `lists`, in order.
-async fn check_not_started_with_mock_peers(lists: &[&'static str]) -> Result<(), NewMemberError> {
+async fn check_not_started_with_mock_peers(
+    lists: &[&str],
+    cluster: OwnCluster<'_>,
+) -> Result<(), NewMemberError> {
     let mut listeners = Vec::new();
     for _ in lists {
         listeners.push(bind_loopback().await);
     }
     let urls: BTreeSet<String> = listeners.iter().map(listener_url).collect();
     let requests = MemberListRequests::send_to_all(&Dialer::default(), &urls, TIMEOUT);
-    let lists = lists.to_vec();
+    let lists: Vec<String> = lists.iter().map(|&list| list.to_owned()).collect();
     tokio::spawn(async move {
         let mut open = Vec::new();
         for (listener, list) in listeners.into_iter().zip(lists) {
-            open.push(serve_member_list_once(listener, list).await);
+            open.push(serve_member_list_once(listener, &list).await);
         }
         std::future::pending::<()>().await;
     });
     let own = new_member(2, "b", "http://127.0.0.1:2");
-    check_not_started_before(requests, &own, None).await
+    check_not_started_before(requests, &own, cluster).await
 }
 
 const FIRST_MEMBER_ONLY: &str =
@@ -119,7 +136,7 @@ async fn wiped_replacement_member_is_recognized_by_peer_url() {
         &[FIRST_MEMBER_ONLY, REPLACED],
         &[FOUNDERS, REPLACED],
     ] {
-        let error = check_not_started_with_mock_peers(lists)
+        let error = check_not_started_with_mock_peers(lists, SAME)
             .await
             .expect_err("member has started before")
             .to_string();
@@ -135,8 +152,28 @@ async fn wiped_replacement_member_is_recognized_by_peer_url() {
 }
 
 #[tokio::test]
+async fn peers_with_another_token_are_ignored() {
+    let never_started = REPLACED.replace(r#","clientURLs":["http://d"]"#, "");
+    for list in [REPLACED, &never_started] {
+        let checked = check_not_started_with_mock_peers(&[list], OTHER).await;
+        checked.expect("the old cluster is not this member's");
+    }
+}
+
+#[tokio::test]
+async fn wiped_member_with_a_later_member_list_is_recognized_by_token() {
+    let founder = initial_member_id(&["http://127.0.0.1:1".to_owned()], "token");
+    let list = REPLACED.replace(r#""id":1,"#, &format!(r#""id":{},"#, founder.0));
+    let checked = check_not_started_with_mock_peers(&[&list], OTHER).await;
+    assert!(matches!(
+        checked,
+        Err(NewMemberError::AlreadyBootstrapped { .. })
+    ));
+}
+
+#[tokio::test]
 async fn added_member_cannot_bootstrap_new_cluster() {
-    let error = check_not_started_with_mock_peers(&[ADDED])
+    let error = check_not_started_with_mock_peers(&[ADDED], OTHER)
         .await
         .expect_err("member must join instead");
     assert!(
@@ -154,7 +191,7 @@ async fn founding_members_do_not_wait_for_unresponsive_peers() {
     let requests = MemberListRequests::send_to_all(&Dialer::default(), &urls, TIMEOUT);
     let _open = tokio::spawn(serve_member_list_once(founder, FOUNDERS));
     let own = new_member(2, "b", "http://127.0.0.1:2");
-    check_not_started_before(requests, &own, None)
+    check_not_started_before(requests, &own, SAME)
         .await
         .expect("bootstrap should succeed");
 }
