@@ -168,7 +168,7 @@ fn data_directory_round_trips_through_official_etcd() {
     let folder = ours.data_directory();
     assert!(folder.join("member/state/format").exists());
     assert!(
-        !folder.join("member/snap").exists(),
+        !folder.join("member/snap/db").exists(),
         "a copy of member/snap/db must fail rather than be empty"
     );
     let before = block_on(async {
@@ -209,7 +209,7 @@ fn data_directory_round_trips_through_official_etcd() {
     });
     assert_eq!(shown(&back), shown(&after));
     assert!(
-        !folder.join("member/snap").exists(),
-        "member/snap must be moved aside"
+        !folder.join("member/snap/db").exists(),
+        "member/snap/db must be moved aside"
     );
 }

@@ -1,8 +1,7 @@
 //! Tests that start official servers on Kvorum's data directory, and vice versa.
 //!
 //! Our WAL uses etcd's format and is complete in these tests. Official 3.7.1 replays it to the same state;
-//! older releases reject the 3.7 entries. Files they leave in `member/snap` are imported, or moved aside if
-//! our state is up to date.
+//! older releases refuse to start. Files they leave in `member/snap` are moved aside.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -43,21 +42,22 @@ fn etcd_3_7_replays_our_wal_to_same_state() {
     check_official_wal_replay(ServerUnderTest::Official371, ExpectedReplayResult::Replays);
 }
 
+/// Part of the error that etcd 3.4 to 3.6 exit with.
+const REFUSAL: &str = "this is a Kvorum data directory";
+
 #[test]
 fn etcd_3_5_rejects_our_wal_as_too_new() {
-    let text = "invalid downgrade; server version is lower than determined cluster version";
     check_official_wal_replay(
         ServerUnderTest::Official351,
-        ExpectedReplayResult::Refuses(text),
+        ExpectedReplayResult::Refuses(REFUSAL),
     );
 }
 
-/// etcd 3.4 panics at the first entry type that was introduced in 3.5.
 #[test]
 fn etcd_3_4_rejects_our_wal_as_too_new() {
     check_official_wal_replay(
         ServerUnderTest::Official3423,
-        ExpectedReplayResult::Refuses("panic: not implemented"),
+        ExpectedReplayResult::Refuses(REFUSAL),
     );
 }
 
@@ -257,13 +257,17 @@ fn official_server_cannot_open_directory_locked_by_kvorum() {
             .expect("the official server exits");
         let log = second.output_lines().join("\n");
         assert!(!status.success(), "{subject:?} ignored the lock:\n{log}");
-        assert!(log.contains("file already locked"), "{subject:?}:\n{log}");
+        let reason = match subject {
+            ServerUnderTest::Official371 => "file already locked",
+            _ => REFUSAL,
+        };
+        assert!(log.contains(reason), "{subject:?}:\n{log}");
         put(&ours, "after");
         let before = current_revision(&ours);
         ours.terminate();
         ours.launch();
         ours.wait_ready();
-        assert!(!ours.data_directory().join("member/snap").exists());
+        assert!(!ours.data_directory().join("member/snap/db").exists());
         assert_eq!(current_revision(&ours), before, "{subject:?}");
     }
 }

@@ -133,7 +133,7 @@ fn check_migration_round_trip(subject: ServerUnderTest, version: &str) {
     assert!(ours.wait_for_log_line(TAKEOVER_LOG_LINE, TIMEOUT));
     let member = ours.data_directory().join("member");
     assert!(member.join("official-1/db").exists());
-    assert!(!member.join("snap").exists());
+    assert!(!member.join("snap/db").exists());
     assert_eq!(read_visible_state(&ours), before);
     // Imported data survives a restart.
     ours.restart();

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use kvorum_cli::{CommandError, ParsedArgs, go, input};
+use kvorum_member::official;
 use kvorum_storage::bolt::{BoltReadError, BoltReader, Patch, rewrite};
 use kvorum_storage::vfs::{BufferedFileWriter, FILE_MODE, OpenMode, OsFile, OsVfs, Vfs as _};
 
@@ -77,7 +78,8 @@ pub(crate) fn file_error(path: &Path, error: &dyn Display) -> CommandError {
 }
 
 pub(crate) fn is_kvorum_data_dir(data_directory: &Path) -> bool {
-    data_directory.join("member").join("state").exists()
+    let member = data_directory.join("member");
+    official::has_own_state(&OsVfs::default(), &member).unwrap_or(false)
 }
 
 pub(crate) fn file_size(path: &Path) -> Result<u64, CommandError> {

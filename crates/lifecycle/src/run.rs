@@ -11,6 +11,7 @@ use kvorum_config::{self as config, STATUS_FAILED};
 use kvorum_logging::format_error_chain;
 use kvorum_logging::{self as log, LogLine};
 use kvorum_runtime::StopReason;
+use kvorum_runtime::bootstrap::describe_directory_failure;
 use kvorum_runtime::huge_pages::DeferredHugePages;
 
 /// Runs the server until it stops.
@@ -59,8 +60,11 @@ pub fn run(
             Ok(ExitReason::Stopped(StopReason::Fatal(reason))) => {
                 ("the member stopped after a fatal error", reason)
             }
-            // etcd logs this message for every failed start.
-            Err(error) => ("discovery failed", format_error_chain(&*error)),
+            Err(error) => match describe_directory_failure(&parsed.config, &*error) {
+                Some(text) => ("cannot use the data directory", text),
+                // etcd logs this message for every failed start.
+                None => ("discovery failed", format_error_chain(&*error)),
+            },
         };
     let error = limits::add_file_size_limit_hint(error);
     LogLine::fatal(message).field("error", error).write();

@@ -4,6 +4,7 @@
 //! <data-dir>/            0700; other modes only cause a warning
 //!   member/              locked by the process that runs the member
 //!     wal/               the write-ahead log, in etcd's format; locked separately
+//!     snap/              holds no database, only a file that keeps etcd from starting
 //!     state/             the checkpoint
 //!       format           "kvorum-state N": the format of everything below `state`
 //! ```
@@ -15,6 +16,8 @@
 //!
 //! Source: v3.7.1 `server/etcdmain/etcd.go` (`identifyDataDirOrDie`),
 //! `client/pkg/fileutil/fileutil.go` (`TouchDirAll`, `CheckDirPermission`, `IsDirWriteable`).
+
+mod access;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write as _};
@@ -28,6 +31,9 @@ use kvorum_storage::checkpoint::{FORMAT, FORMAT_NAME, FORMAT_WORD, format_file_c
 use kvorum_storage::vfs::OsVfs;
 
 use kvorum_logging::LogLine;
+
+pub use access::DirectoryProblem;
+pub(crate) use access::find_access_problems;
 
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
@@ -94,6 +100,17 @@ pub fn detect_and_log_kind(directory: &Path) -> Result<DataDirectoryKind, Direct
         line.write();
     }
     Ok(contents)
+}
+
+/// Makes the checks of [`detect_and_log_kind`] and [`DataDirectory::open`] that only read.
+pub(crate) fn check_kind_and_format(directory: &Path) -> Result<(), DirectoryError> {
+    detect_directory_kind(directory)?;
+    read_format_version(&directory.join("member/state").join(FORMAT_NAME)).map(drop)
+}
+
+/// Whether the `member` directory holds an etcd backend file.
+pub(crate) fn has_official_backend(member: &Path) -> bool {
+    member.join("snap").join("db").exists()
 }
 
 fn detect_directory_kind(
@@ -203,12 +220,6 @@ impl DataDirectory {
     #[must_use]
     pub fn format_version(&self) -> Option<u32> {
         self.format
-    }
-
-    /// Whether the directory holds an etcd backend file.
-    #[must_use]
-    pub fn has_official_backend(&self) -> bool {
-        self.member.join("snap").join("db").exists()
     }
 
     /// Converts the data directory for the given etcd version. `log` is the WAL directory.

@@ -144,8 +144,12 @@ fn expected_digest() -> String {
 
 /// Returns an etcd database file with the first `to` entries applied.
 fn etcd_database(to: usize) -> Vec<u8> {
+    etcd_database_after(&sample_entries()[..to])
+}
+
+fn etcd_database_after(entries: &[Entry]) -> Vec<u8> {
     let mut apply = Apply::new(local_identity());
-    apply_entries(&mut apply, &sample_entries()[..to]);
+    apply_entries(&mut apply, entries);
     let backend = BackendExport::new(&apply).with_format_version(OLD);
     let mut sizing = BackendSizer::new(&backend);
     while sizing.step(100).expect("the database can be encoded") {}
@@ -246,7 +250,7 @@ fn run_wal_jobs(opened: &mut wal::OpenWal<Disk>) -> Result<(), wal::WalError> {
 fn start_and_digest(disk: &Disk) -> Result<String, Box<dyn std::error::Error>> {
     let member = member_directory();
     official::clean_up_interrupted_conversion(disk, &member)?;
-    let opened = wal::open(disk, &member.join("wal"), wal_options())?;
+    let mut opened = wal::open(disk, &member.join("wal"), wal_options())?;
     if disk.exists(&member.join("snap/db"))? {
         official::take_over(
             disk,
@@ -257,7 +261,8 @@ fn start_and_digest(disk: &Disk) -> Result<String, Box<dyn std::error::Error>> {
         )?;
     }
     let directory = CheckpointDir::new(disk.clone(), member.join("state"));
-    let state = checkpoint::open(&directory, opened.recovered, local_identity())?;
+    let state = checkpoint::open(&directory, opened.recovered.clone(), local_identity())?;
+    official::claim_directory(disk, &member, &mut opened, &state.recovered)?;
     let mut apply = state.apply;
     let commit = state.recovered.hard_state.commit();
     let entries = state.recovered.entries;
@@ -267,6 +272,21 @@ fn start_and_digest(disk: &Disk) -> Result<String, Box<dyn std::error::Error>> {
         .collect();
     apply_entries(&mut apply, &committed);
     Ok(state_digest(&mut apply))
+}
+
+const GUARD: &str = "snap/0000000000000000-0000000000000000.snap";
+
+fn member_has(disk: &Disk, name: &str) -> bool {
+    let exists = disk.exists(&member_directory().join(name));
+    exists.expect("the path can be checked")
+}
+
+/// With neither its database nor the guard, etcd would replay the WAL on an empty store.
+fn assert_etcd_cannot_start_empty(disk: &Disk, context: &str) {
+    assert!(
+        member_has(disk, "snap/db") || member_has(disk, GUARD),
+        "{context}"
+    );
 }
 
 /// Runs `work` with a power loss before and after each disk call, and `check` after each. Returns the number
@@ -305,15 +325,12 @@ fn takeover_is_atomic_across_power_loss() {
         &disk_with_etcd_directory(),
         start_and_digest,
         |disk, context| {
+            assert_etcd_cannot_start_empty(disk, context);
             let found = start_and_digest(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
             assert_eq!(found, expected, "{context}");
-            let snap = disk
-                .exists(&member_directory().join("snap"))
-                .expect("the path can be checked");
-            let kept = disk
-                .exists(&member_directory().join("official-1/db"))
-                .expect("the path can be checked");
-            assert!(!snap && kept, "{context}: the official files are kept");
+            let names = ["snap/db", GUARD, "official-1/db", "official-2"];
+            let found = names.map(|name| member_has(disk, name));
+            assert_eq!(found, [false, true, true, false], "{context}");
         },
     );
     assert!(calls > 30, "{calls} disk calls are too few for a takeover");
@@ -395,11 +412,8 @@ fn failed_conversion_to_etcd_leaves_a_usable_directory() {
     let prepared = disk_with_etcd_directory();
     start_and_digest(&prepared).expect("no fault is planned");
     fail_at_each_call(&prepared, convert_to_etcd, |disk, context| {
-        let half = member_directory().join("snap.new/db");
-        assert!(
-            !disk.exists(&half).expect("the path can be checked"),
-            "{context}"
-        );
+        assert!(!member_has(disk, "snap/tmp.kvorum"), "{context}");
+        assert_etcd_cannot_start_empty(disk, context);
         let found = start_and_digest(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
         assert_eq!(found, expected, "{context}");
     });
@@ -460,6 +474,7 @@ fn snapshot_restore_is_atomic_across_power_loss() {
             );
             restore_snapshot(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
         }
+        assert_etcd_cannot_start_empty(disk, context);
         let found = start_and_digest(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
         assert_eq!(found, expected, "{context}");
     });
@@ -482,11 +497,13 @@ fn conversion_to_etcd_is_atomic_across_power_loss() {
     let prepared = disk_with_etcd_directory();
     start_and_digest(&prepared).expect("no fault is planned");
     crash_at_each_call(&prepared.deep_copy(), convert_to_etcd, |disk, context| {
+        assert_etcd_cannot_start_empty(disk, context);
         // etcd must be able to start: the database exists and matches the WAL.
         let state = disk
             .exists(&member_directory().join("state"))
             .expect("the path can be checked");
         if !state {
+            assert!(!member_has(disk, GUARD), "{context}");
             let file = disk.open(&member_directory().join("snap/db"), OpenMode::Read);
             let reader = BoltReader::open(file.expect(context)).expect(context);
             let imported =
@@ -517,6 +534,83 @@ fn lagging_member_disk() -> Disk {
         .run(checkpoint::StateJob::AdoptSnapshot, |_| ())
         .expect("the first checkpoint is adopted");
     disk
+}
+
+/// The sample entries and a compaction at `revision`, without the entries in `skipped`.
+fn history(skipped: &[u64], revision: i64) -> Vec<Entry> {
+    let mut entries = sample_entries();
+    let request = InternalRaftRequest {
+        header: None,
+        id: 5,
+        payload: Some(Payload::Compaction(CompactionRequest {
+            revision,
+            physical: false,
+        })),
+    };
+    entries.push(Entry {
+        index: Some(entries.len() as u64 + 1),
+        data: Some(request.encode_to_vec().into()),
+        ..entries[1].clone()
+    });
+    for entry in &mut entries {
+        if skipped.contains(&entry.index()) {
+            entry.data = None;
+        }
+    }
+    entries
+}
+
+/// A member on whose directory etcd has run and applied `applied`. The WAL has all of `log`.
+fn disk_with_both_formats(log: &[Entry], applied: &[Entry], has_snapshot: bool) -> Disk {
+    let disk = lagging_member_disk();
+    let path = member_directory().join("wal");
+    let mut opened = wal::open(&disk, &path, wal_options()).expect("the WAL is intact");
+    let (index, term) = (Some(log.len() as u64), Some(TERM));
+    opened.log.append(WalAppend {
+        ticket: AppendTicket(1),
+        hard_state: Some(HardState {
+            commit: index,
+            ..opened.recovered.hard_state
+        }),
+        entries: log[OWN_LOG..].to_vec(),
+        must_sync: true,
+    });
+    if has_snapshot {
+        let conf_state = None;
+        let record = Snapshot {
+            index,
+            term,
+            conf_state,
+        };
+        opened.log.append_snapshot(AppendTicket(2), &record, None);
+    }
+    run_wal_jobs(&mut opened).expect("WAL writes succeed");
+    make_directory(&disk, &member_directory().join("snap"));
+    let database = member_directory().join("snap/db");
+    write_synced_file(&disk, &database, &etcd_database_after(applied));
+    disk
+}
+
+#[test]
+fn newer_database_replaces_our_state_only_if_it_follows_from_it() {
+    // Our checkpoint is at revision 5.
+    for compacted in [4, 8] {
+        let log = history(&[], compacted);
+        let mut expected = Apply::new(local_identity());
+        apply_entries(&mut expected, &log);
+        let expected = state_digest(&mut expected);
+        let lacking_a_key = history(&[4], compacted);
+        for (applied, has_snapshot) in [(&log, false), (&log, true), (&lacking_a_key, false)] {
+            let disk = disk_with_both_formats(&log, applied, has_snapshot);
+            let found = start_and_digest(&disk).expect("the member starts");
+            assert_eq!(found, expected, "{compacted} {has_snapshot}");
+        }
+        let disk = disk_with_both_formats(&log, &lacking_a_key, true);
+        let before = disk.files();
+        let error = start_and_digest(&disk).expect_err("the database lacks a key");
+        assert!(error.to_string().contains("does not follow"), "{error}");
+        assert_eq!(disk.files(), before);
+    }
 }
 
 fn state_directory(disk: &Disk) -> CheckpointDir<Disk> {

@@ -172,12 +172,10 @@ impl BackendMetadata {
             }
             schema::MEMBERS_REMOVED => {
                 let id = schema::decode_member_key(key)?;
-                if self.cluster.membership.member(id).is_some() {
-                    return Err(InvalidPair::Contradiction(
-                        "member is listed as both active and removed",
-                    ));
+                // `snapshot restore` of 3.4 keeps the removed IDs, and may give one of them to a new member.
+                if self.cluster.membership.member(id).is_none() {
+                    self.cluster.membership.apply(MembershipChange::Remove(id));
                 }
-                self.cluster.membership.apply(MembershipChange::Remove(id));
                 Ok(())
             }
             schema::AUTH_USERS => Ok(self

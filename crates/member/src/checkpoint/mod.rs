@@ -39,4 +39,5 @@ pub use receive::{ReceiveError, import_snapshot, persist_snapshot};
 pub(crate) use machine::Checkpointer;
 #[cfg(test)]
 pub(crate) use open::state_from_checkpoint;
+pub(crate) use open::{check, current_manifest, load_state};
 pub(crate) use seal::capture_checkpoint;

@@ -134,15 +134,12 @@ pub fn open_preloaded<V: Vfs>(
     mut recovered: RecoveredRaftState,
     local: LocalIdentity,
 ) -> Result<OpenedCheckpoint, OpenError> {
-    let directory_name = || directory.path().display().to_string();
     let (manifest, adopted) = select_manifest(directory, &recovered)?;
+    if adopted {
+        directory.install_received_manifest()?;
+    }
     let Some(manifest) = manifest else {
-        if recovered.snapshot.index() > 0 {
-            return Err(OpenError::NoCheckpoint {
-                directory: directory_name(),
-                first: recovered.snapshot.index() + 1,
-            });
-        }
+        check_wal_is_complete(directory, &recovered)?;
         return Ok(OpenedCheckpoint {
             apply: Apply::new(local),
             recovered,
@@ -165,6 +162,55 @@ pub fn open_preloaded<V: Vfs>(
     })
 }
 
+/// Checks that [`open()`] would succeed, without changing any file.
+pub(crate) fn check<V: Vfs>(
+    directory: &CheckpointDir<V>,
+    mut recovered: RecoveredRaftState,
+) -> Result<(), OpenError> {
+    let Some(manifest) = current_manifest(directory, &recovered)? else {
+        return check_wal_is_complete(directory, &recovered);
+    };
+    load_checkpoint(directory, &manifest)?;
+    align_wal_with_checkpoint(directory, &manifest, &mut recovered)
+}
+
+/// Returns the manifest that [`open()`] would use.
+pub(crate) fn current_manifest<V: Vfs>(
+    directory: &CheckpointDir<V>,
+    recovered: &RecoveredRaftState,
+) -> Result<Option<Manifest>, OpenError> {
+    Ok(select_manifest(directory, recovered)?.0)
+}
+
+/// Loads a checkpoint regardless of the WAL, without changing any file.
+pub(crate) fn load_state<V: Vfs>(
+    directory: &CheckpointDir<V>,
+    manifest: &Manifest,
+    local: LocalIdentity,
+) -> Result<Apply, OpenError> {
+    let (imported, store) = load_checkpoint(directory, manifest)?;
+    Ok(Apply::restore(
+        local,
+        imported,
+        store,
+        manifest.segments.clone(),
+    ))
+}
+
+/// Without a checkpoint, the WAL must begin with the first entry.
+fn check_wal_is_complete<V: Vfs>(
+    directory: &CheckpointDir<V>,
+    recovered: &RecoveredRaftState,
+) -> Result<(), OpenError> {
+    match recovered.snapshot.index() {
+        0 => Ok(()),
+        start => Err(OpenError::NoCheckpoint {
+            directory: directory.path().display().to_string(),
+            first: start + 1,
+        }),
+    }
+}
+
 /// Selects the manifest to open. Also returns whether it is a received snapshot's, which takes effect once
 /// the WAL records it.
 fn select_manifest<V: Vfs>(
@@ -178,10 +224,7 @@ fn select_manifest<V: Vfs>(
     }
     let received = directory.load_received_manifest()?;
     match received.filter(|manifest| manifest.index == start && start.0 > 0) {
-        Some(received) => {
-            directory.install_received_manifest()?;
-            Ok((Some(received), true))
-        }
+        Some(received) => Ok((Some(received), true)),
         None => Ok((own, false)),
     }
 }

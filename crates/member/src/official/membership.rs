@@ -1,84 +1,116 @@
 //! Recovers the true membership from data written by etcd before 3.6.
 //!
-//! Those releases read the membership from the v2 store, so the copy in their database can be wrong
-//! unnoticed: `snapshot restore` of 3.4 leaves the old cluster's members in it, and some 3.5 releases miss
-//! learner promotions. Trusting it would make us wait for votes from members that no longer exist.
+//! Those releases read the membership from the v2 store, which they rebuild from the newest `.snap` file and the
+//! log after it. The copy in their database can be wrong unnoticed: `snapshot restore` of 3.4 leaves the old
+//! cluster's members in it, and 3.5.1 never updates a member once it is added, so peer URLs, client URLs and
+//! promotions are missing.
 //!
-//! Source: etcd v3.5.36, `server/etcdserver/api/membership/cluster.go`
-//! (`CleanupZombieMembersIfNeeded`, `SyncLearnerPromotionIfNeeded`).
+//! Source: etcd v3.5.1, `server/etcdserver/api/membership/cluster.go` (`Recover`,
+//! `ValidateConfigurationChange`), `store.go` (`unsafeSaveMemberToBackend`).
 
-use kvorum_proto::raftpb::{ConfChange, Entry, EntryType, Snapshot, SnapshotMetadata};
+use kvorum_mvcc::Store;
+use kvorum_proto::raftpb::{ConfChange, Entry, EntryType, Snapshot};
 use prost::Message as _;
 
+use super::OFFLINE_IDENTITY;
+use crate::apply::{Apply, ApplyEffect, ApplyInput};
+use crate::backend::import::BackendMetadata;
 use crate::backend::{V2StoreError, v2_store};
 use crate::cluster::{Membership, MembershipChange};
+use crate::legacy_v2::V2Effect;
 
-pub(super) fn apply_conf_changes(mut store: Membership, entries: &[Entry]) -> Membership {
-    let changes = entries
-        .iter()
-        .filter(|entry| entry.r#type() == EntryType::EntryConfChange)
-        .filter_map(|entry| ConfChange::decode(entry.data()).ok())
-        .filter_map(|change| MembershipChange::from_wire(&change).ok());
-    for change in changes {
-        // Every member rejects an invalid membership change.
-        if store.check_change(&change).is_ok() {
-            store.apply(change);
-        }
+fn decode_conf_change(entry: &Entry) -> Option<MembershipChange> {
+    if entry.r#type() != EntryType::EntryConfChange {
+        return None;
     }
-    store
+    MembershipChange::from_wire(&ConfChange::decode(entry.data()).ok()?).ok()
 }
 
-/// The v2 store decides who is a member or learner; the database has the newer attributes.
-pub(super) fn reconcile_with_v2_store(database: &Membership, store: &Membership) -> Membership {
-    let mut corrected = Membership::new();
-    for member in store.members() {
-        let known = database.member(member.id()).unwrap_or(member);
-        let mut known = known.clone();
-        known.is_learner = member.is_learner;
-        corrected.apply(MembershipChange::Add(known));
+pub(super) fn apply_conf_change(store: &mut Membership, entry: &Entry) {
+    // Every member rejects an invalid membership change.
+    if let Some(change) = decode_conf_change(entry).filter(|it| store.check_change(it).is_ok()) {
+        store.apply(change);
     }
-    let removed = store.removed_ids().chain(database.removed_ids());
-    for id in removed {
-        if corrected.member(id).is_none() {
-            corrected.apply(MembershipChange::Remove(id));
-        }
-    }
-    corrected
 }
 
-/// Corrects the membership of a snapshot from an etcd leader. Returns `None` if it is already right.
+/// Empties the entries that add a learner beyond etcd's limit. etcd logs such a request and rejects it when it is
+/// applied, while we check the limit before. Late 3.5 releases let the limit be raised, which shows in `database`.
+pub(super) fn blank_rejected_learners(
+    entries: &mut [Entry],
+    start: &Membership,
+    database: &Membership,
+) {
+    let mut store = start.clone();
+    for entry in entries {
+        if let Some(MembershipChange::Add(added)) = decode_conf_change(entry)
+            && added.is_learner
+            && store.check_learner_limit(1).is_err()
+            && database.member(added.id()).is_none()
+            && !database.is_removed(added.id())
+        {
+            (entry.r#type, entry.data) = (None, None);
+        }
+        apply_conf_change(&mut store, entry);
+    }
+}
+
+/// Applies the membership changes and published attributes among `entries`. Fails with the reason why one cannot be
+/// applied.
+pub(super) fn replay_membership(
+    start: Membership,
+    entries: &[Entry],
+) -> Result<Membership, String> {
+    let mut metadata = BackendMetadata::default();
+    metadata.cluster.membership = start;
+    let mut apply = Apply::restore(OFFLINE_IDENTITY, metadata, Store::new(), Vec::new());
+    for entry in entries {
+        // These are the entries that change etcd's own records in the v2 store.
+        let effect = V2Effect::from_entry(entry, &apply.cluster().membership);
+        if !matches!(effect, Some(V2Effect::Skip(_))) {
+            continue;
+        }
+        let index = Some(apply.applied_index().0 + 1);
+        let renumbered = Entry {
+            index,
+            ..entry.clone()
+        };
+        apply.input(ApplyInput::Committed(vec![renumbered]));
+        while let Some(effect) = apply.take_effect() {
+            if let ApplyEffect::Stop(reason) = effect {
+                return Err(reason);
+            }
+        }
+    }
+    Ok(apply.cluster().membership.clone())
+}
+
+/// Corrects the membership of a snapshot from an etcd leader. Returns `None` if it is already right. Later releases
+/// derive the v2 store that they send from their database, so it is right for all of them.
 ///
 /// # Errors
 ///
-/// [`V2StoreError`] if a correction is needed and the snapshot's v2 store is corrupt.
+/// [`V2StoreError`] if the snapshot's v2 store is corrupt.
 pub fn correct_membership_from_snapshot(
     database: &Membership,
     snapshot: &Snapshot,
 ) -> Result<Option<Membership>, V2StoreError> {
-    let metadata = snapshot.metadata.clone().unwrap_or_default();
-    let store = snapshot.data.as_deref().unwrap_or_default();
-    if store.is_empty() || matches_conf_state(database, &metadata) {
+    if snapshot.data().is_empty() {
         return Ok(None);
     }
-    let store = v2_store::decode_membership(store)?;
-    Ok(Some(reconcile_with_v2_store(database, &store)))
-}
-
-fn matches_conf_state(database: &Membership, metadata: &SnapshotMetadata) -> bool {
-    let state = metadata.conf_state.clone().unwrap_or_default();
-    let same = |mut ids: Vec<u64>, is_learner: bool| {
-        ids.sort_unstable();
-        let members = database.members();
-        let members = members.filter(|member| member.is_learner == is_learner);
-        members.map(|member| member.id().0).eq(ids)
-    };
-    same(state.voters, false) && same(state.learners, true)
+    let mut store = v2_store::decode_membership(snapshot.data())?;
+    for id in database.removed_ids() {
+        if store.member(id).is_none() {
+            store.apply(MembershipChange::Remove(id));
+        }
+    }
+    let has_members = store.members().next().is_some();
+    Ok((has_members && store != *database).then_some(store))
 }
 
 #[cfg(test)]
 mod tests {
+    use kvorum_proto::etcdserverpb::Request;
     use kvorum_proto::ids::MemberId;
-    use kvorum_proto::raftpb::ConfState;
 
     use super::*;
     use crate::cluster::ClusterMember;
@@ -97,61 +129,82 @@ mod tests {
     }
 
     fn snapshot_with_members(store: &Membership) -> Snapshot {
-        let ids = |is_learner: bool| {
-            let members = store.members();
-            let members = members.filter(|member| member.is_learner == is_learner);
-            members.map(|member| member.id().0).collect()
-        };
-        let conf_state = ConfState {
-            voters: ids(false),
-            learners: ids(true),
-            ..ConfState::default()
-        };
         Snapshot {
             data: Some(v2_store::encode_membership(store, None).to_string().into()),
-            metadata: Some(SnapshotMetadata {
-                conf_state: Some(conf_state),
-                index: Some(1),
-                term: Some(1),
-            }),
+            metadata: None,
+        }
+    }
+
+    fn learner(id: u64, url: &str) -> ClusterMember {
+        ClusterMember::new(MemberId(id), vec![url.to_owned()], true)
+    }
+
+    fn conf_change_entry(change: &MembershipChange) -> Entry {
+        let wire = change.to_wire(1, &Membership::new());
+        Entry {
+            r#type: Some(EntryType::EntryConfChange as i32),
+            data: Some(wire.encode_to_vec().into()),
+            ..Entry::default()
         }
     }
 
     #[test]
     fn stale_database_membership_is_corrected_from_v2_store() {
-        let mut database = membership_with(&[(1, false), (2, true), (3, false)]);
-        database.set_attributes(MemberId(2), "two".to_owned(), Vec::new());
-        let store = membership_with(&[(1, false), (2, false)]);
-        let right =
-            correct_membership_from_snapshot(&database, &snapshot_with_members(&store)).unwrap();
-        let mut expected = store.clone();
-        expected.set_attributes(MemberId(2), "two".to_owned(), Vec::new());
-        assert_eq!(right, Some(expected));
+        let mut store = membership_with(&[(1, false), (2, false)]);
+        store.set_attributes(MemberId(2), "two".to_owned(), vec!["http://c".to_owned()]);
+        let snapshot = snapshot_with_members(&store);
+        let mut moved = store.clone();
+        moved.apply(MembershipChange::Update(learner(1, "http://old")));
+        for database in [
+            membership_with(&[(1, false), (2, true), (3, false)]),
+            membership_with(&[(1, false), (2, false)]),
+            moved,
+        ] {
+            let corrected = correct_membership_from_snapshot(&database, &snapshot).unwrap();
+            assert_eq!(corrected.as_ref(), Some(&store));
+        }
         assert_eq!(
-            correct_membership_from_snapshot(&store, &snapshot_with_members(&store)).unwrap(),
+            correct_membership_from_snapshot(&store, &snapshot).unwrap(),
             None
         );
     }
 
     #[test]
     fn conf_changes_after_the_snapshot_update_its_membership() {
-        let store = membership_with(&[(1, false)]);
-        let learner = ClusterMember::new(MemberId(2), vec!["http://p:2".to_owned()], true);
-        let same_url = ClusterMember::new(MemberId(3), vec!["http://p:2".to_owned()], false);
         let changes = [
-            MembershipChange::Add(learner),
-            MembershipChange::Add(same_url),
+            MembershipChange::Add(learner(2, "http://old")),
+            MembershipChange::Add(learner(3, "http://old")),
+            MembershipChange::Update(learner(2, "http://p:2")),
             MembershipChange::Promote(MemberId(2)),
         ];
-        let entry = |change: &MembershipChange| Entry {
-            r#type: Some(EntryType::EntryConfChange as i32),
-            data: Some(change.to_wire(1, &store).encode_to_vec().into()),
-            ..Entry::default()
+        let mut entries: Vec<Entry> = changes.iter().map(conf_change_entry).collect();
+        let publish = Request {
+            method: "PUT".to_owned(),
+            path: "/0/members/2/attributes".to_owned(),
+            val: r#"{"name":"two","clientURLs":["http://c"]}"#.to_owned(),
+            id: 7,
+            ..Request::default()
         };
-        let entries: Vec<Entry> = changes.iter().map(entry).collect();
-        assert_eq!(
-            apply_conf_changes(store, &entries),
-            membership_with(&[(1, false), (2, false)])
-        );
+        entries.push(Entry {
+            data: Some(publish.encode_to_vec().into()),
+            ..Entry::default()
+        });
+        let mut expected = membership_with(&[(1, false), (2, false)]);
+        expected.set_attributes(MemberId(2), "two".to_owned(), vec!["http://c".to_owned()]);
+        let replayed = replay_membership(membership_with(&[(1, false)]), &entries);
+        assert_eq!(replayed, Ok(expected));
+    }
+
+    #[test]
+    fn second_learner_counts_only_if_etcd_accepted_it() {
+        let start = membership_with(&[(1, false), (2, true)]);
+        let with_third = membership_with(&[(1, false), (2, true), (3, true)]);
+        for database in [&start, &with_third] {
+            let add = MembershipChange::Add(learner(3, "http://p:3"));
+            let mut entries = [conf_change_entry(&add)];
+            blank_rejected_learners(&mut entries, &start, database);
+            let replayed = replay_membership(start.clone(), &entries);
+            assert_eq!(replayed.as_ref(), Ok(database));
+        }
     }
 }

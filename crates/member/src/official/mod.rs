@@ -7,28 +7,35 @@
 //! membership. We have a checkpoint in `member/state`. There are three conversions:
 //!
 //! - [`take_over()`] runs when we start on etcd's directory. It imports the database, applies the committed
-//!   entries after N and writes a checkpoint. The WAL stays, and `member/snap` is kept under a new name.
+//!   entries after N and writes a checkpoint. The WAL stays, and [`claim_directory`] moves etcd's files aside.
 //! - [`restore_member`] creates a member of a new cluster from a database (`etcdutl snapshot restore`).
 //! - [`migrate_to_etcd`] exports a database for a given release and records its index in the WAL (`etcdutl
 //!   migrate --to-etcd`).
 //!
 //! # Crash safety
 //!
-//! New files are written and synced under a staging name, then committed with one rename. A takeover moves
-//! etcd's files only after that. If both formats are present, after a crash or because etcd has run since,
-//! the one with the higher index wins. [`clean_up_interrupted_conversion`] removes leftovers.
+//! Two rules hold after every step: etcd serves all the data or refuses to start (`snap_directory`), and we never
+//! give up our state for one that does not follow from it (`lineage`).
+//!
+//! New files are written and synced under a staging name, then committed with one rename.
+//! [`clean_up_interrupted_conversion`] removes leftovers. A takeover passes through these states:
 //!
 //! ```text
-//! member/snap/db  member/wal                           official
-//! member/snap/db  member/wal  member/state.new         official; state.new is discarded
-//! member/snap/db  member/wal  member/state             ours, which is at least as new
-//! member/official-1/db  member/wal  member/state       ours
+//! snap/db                 wal                  etcd's
+//! snap/db                 wal  state.new       etcd's; state.new is discarded
+//! snap/db                 wal  state           either can start
+//! snap/db snap/GUARD      wal  state           ours; etcd may refuse
+//! official-1/db snap/GUARD  wal  state         ours; etcd refuses
 //! ```
 
 mod checkpoint_writer;
+mod database;
+mod lineage;
 mod membership;
+mod plan;
 mod restore;
 mod snap;
+mod snap_directory;
 mod space;
 mod take_over;
 mod to_etcd;
@@ -38,21 +45,38 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use kvorum_proto::ids::LogIndex;
+use kvorum_proto::ids::{LogIndex, MemberId, RequestId};
 use kvorum_storage::bolt::BoltReadError;
 use kvorum_storage::checkpoint::CheckpointFileError;
 use kvorum_storage::vfs::{OpenMode, Vfs, VfsFile as _};
-use kvorum_storage::wal::WalError;
+use kvorum_storage::wal::{self, WalError};
 
+use crate::apply::LocalIdentity;
 use crate::backend::import::BackendImportError;
 use crate::cluster::Version;
 
+pub use lineage::has_own_state;
 pub use membership::correct_membership_from_snapshot;
+pub use plan::find_start_obstacles;
 pub use restore::{RestoreClusterConfig, RestorePaths, is_empty_for_restore, restore_member};
 pub use snap::SnapFileError;
-pub use take_over::{TakeoverOutcome, TakeoverReport, clean_up_interrupted_conversion, take_over};
+pub use snap_directory::write_guard;
+pub use take_over::{
+    TakeoverOutcome, TakeoverReport, claim_directory, clean_up_interrupted_conversion, take_over,
+};
 pub use to_etcd::{MigrationReport, migrate_to_etcd};
 pub use v2_data::{V2DataPolicy, load_v2_store_from_snapshot};
+
+/// The directory below `member` in which etcd keeps its database and `.snap` files.
+const SNAP: &str = "snap";
+const DATABASE: &str = "db";
+/// The directory below `member` that holds Kvorum's checkpoint.
+const STATE: &str = "state";
+/// The identity for a state that is only inspected.
+const OFFLINE_IDENTITY: LocalIdentity = LocalIdentity {
+    member: MemberId(0),
+    first_request: RequestId(u64::MAX),
+};
 
 /// Reasons a data directory cannot be converted. Nothing is changed unless the disk itself failed.
 #[derive(Debug, thiserror::Error)]
@@ -136,6 +160,19 @@ pub enum ConversionError {
         /// The last entry in the log.
         end: LogIndex,
     },
+    /// The directory holds both formats, and the WAL continues only etcd's, which may lack our data.
+    #[error(
+        "etcd database {} does not follow from Kvorum's data in {}, or has been compacted too far to \
+         tell; nothing was changed; replace the member or restore a snapshot, or move {1} out of the \
+         data directory to continue with etcd's data",
+        file.display(), state.display()
+    )]
+    Unrelated {
+        /// The path of the database.
+        file: PathBuf,
+        /// The directory of our checkpoint.
+        state: PathBuf,
+    },
     /// A log entry cannot be applied on top of the database.
     #[error("cannot replay the WAL on top of etcd database {}: {reason}", file.display())]
     Entry {
@@ -171,6 +208,13 @@ fn megabytes(bytes: u64) -> u64 {
 }
 
 impl ConversionError {
+    /// Whether a file could not be created or written because the disk is full.
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        matches!(self, Self::Disk { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
+    }
+
     fn wrap_io_error(file: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> Self {
         let file = file.to_owned();
         move |source| Self::Disk {
@@ -271,4 +315,17 @@ fn unused_numbered_name<V: Vfs>(
         }
         number += 1;
     }
+}
+
+fn sync_wal<V: Vfs>(opened: &mut wal::OpenWal<V>) -> Result<(), ConversionError> {
+    while let Some(output) = opened.log.take_output() {
+        if let wal::WalOutput::Job(job) = output {
+            match job.lane() {
+                wal::WalJobLane::Foreground => opened.executor.run(&job)?,
+                wal::WalJobLane::Background => opened.background.run(&job)?,
+            }
+            opened.log.on_job_done(job.id);
+        }
+    }
+    Ok(())
 }

@@ -1,7 +1,8 @@
 //! Restores a database file as a member of a new cluster.
 //!
-//! Members restored from the same file with the same member list form one cluster. Each log starts with one
-//! entry per member, committed in term 1, and the checkpoint is at the last of them.
+//! Members restored from the same file with the same member list form one cluster. Its log starts with one
+//! entry per member, committed in term 1, and the checkpoint is at the last of them. The WAL has only the snapshot
+//! record for these entries, so that no release of etcd can replay it on an empty database.
 //!
 //! Source: etcd v3.7.1, `etcdutl/snapshot/v3_snapshot.go` (`Restore`).
 
@@ -9,20 +10,18 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use kvorum_proto::ids::{LogIndex, MemberId, RequestId, Term};
-use kvorum_proto::raftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState};
+use kvorum_proto::raftpb::HardState;
 use kvorum_proto::walpb;
 use kvorum_storage::bolt::BoltReader;
 use kvorum_storage::checkpoint::{CheckpointDir, FORMAT_NAME, format_file_contents};
 use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs};
-use kvorum_storage::wal::{self, AppendTicket, WalAppend, WalMetadata};
-use prost::Message as _;
+use kvorum_storage::wal::{self, AppendTicket, WalMetadata};
 
 use super::checkpoint_writer::OfflineCheckpointWriter;
-use super::take_over::{EtcdDatabase, STATE, import_key_history};
-use super::to_etcd::sync_wal;
+use super::database::{EtcdDatabase, import_key_history};
 use super::{
-    ConversionError, exists, recreate_directory, remove_directory, rename, space, sync_directory,
-    write_file,
+    ConversionError, STATE, exists, recreate_directory, remove_directory, rename, snap_directory,
+    space, sync_directory, sync_wal, write_file,
 };
 use crate::apply::{Apply, LocalIdentity};
 use crate::cluster::identity::cluster_id;
@@ -125,9 +124,10 @@ fn write_staging_dirs<V: Vfs>(
     let new = paths.staging_member_dir();
     vfs.create_directory(&new, DIRECTORY_MODE)
         .map_err(ConversionError::wrap_io_error(&new, "create"))?;
-    let first = write_restored_checkpoint(vfs, path, reader, config, &new.join(STATE))?;
+    let record = write_restored_checkpoint(vfs, path, reader, config, &new.join(STATE))?;
     let log = paths.log.map_or_else(|| new.join(LOG), staging_path);
-    write_initial_wal(vfs, &log, config, first)?;
+    write_initial_wal(vfs, &log, config, &record)?;
+    snap_directory::write_guard(vfs, &new)?;
     sync_directory(vfs, &new)
 }
 
@@ -162,18 +162,14 @@ fn staging_path(path: &Path) -> PathBuf {
     name.into()
 }
 
-struct FoundingLogEntries {
-    entries: Vec<Entry>,
-    conf_state: ConfState,
-}
-
+/// Returns the WAL's snapshot record for the checkpoint.
 fn write_restored_checkpoint<V: Vfs>(
     vfs: &V,
     path: &Path,
     reader: BoltReader<V::File>,
     config: &RestoreClusterConfig,
     state: &Path,
-) -> Result<FoundingLogEntries, ConversionError> {
+) -> Result<walpb::Snapshot, ConversionError> {
     recreate_directory(vfs, state)?;
     let mut database = EtcdDatabase::from_reader(path.to_owned(), reader)?;
     let mut writer =
@@ -183,12 +179,9 @@ fn write_restored_checkpoint<V: Vfs>(
     for member in &config.members {
         membership.apply(MembershipChange::Add(member.clone()));
     }
-    let entries: Vec<Entry> = (1..)
-        .zip(membership.members())
-        .map(add_member_entry)
-        .collect();
+    let last = membership.members().count() as u64;
     database.imported.cluster.membership = membership;
-    database.imported.applied = LogIndex(entries.len() as u64);
+    database.imported.applied = LogIndex(last);
     database.imported.term = TERM;
     let local = LocalIdentity {
         member: config.local_id,
@@ -202,33 +195,18 @@ fn write_restored_checkpoint<V: Vfs>(
         format_file_contents().as_bytes(),
     )?;
     sync_directory(vfs, state)?;
-    let conf_state = apply.conf_state();
-    Ok(FoundingLogEntries {
-        entries,
-        conf_state,
-    })
-}
-
-fn add_member_entry((index, member): (u64, &ClusterMember)) -> Entry {
-    let change = ConfChange {
-        id: None,
-        r#type: Some(ConfChangeType::ConfChangeAddNode as i32),
-        node_id: Some(member.id().0),
-        context: Some(member.to_json().into()),
-    };
-    Entry {
+    Ok(walpb::Snapshot {
+        index: Some(last),
         term: Some(TERM.0),
-        index: Some(index),
-        r#type: Some(EntryType::EntryConfChange as i32),
-        data: Some(change.encode_to_vec().into()),
-    }
+        conf_state: Some(apply.conf_state()),
+    })
 }
 
 fn write_initial_wal<V: Vfs>(
     vfs: &V,
     log: &Path,
     config: &RestoreClusterConfig,
-    initial: FoundingLogEntries,
+    record: &walpb::Snapshot,
 ) -> Result<(), ConversionError> {
     let ids = config.members.iter().map(ClusterMember::id);
     let metadata = WalMetadata {
@@ -236,23 +214,13 @@ fn write_initial_wal<V: Vfs>(
         cluster: cluster_id(ids),
     };
     let mut opened = wal::create(vfs, log, metadata, wal::WalOptions::default())?;
-    let last = initial.entries.len() as u64;
     let hard_state = HardState {
         term: Some(TERM.0),
-        vote: initial.conf_state.voters.first().copied(),
-        commit: Some(last),
+        vote: (record.conf_state.as_ref()).and_then(|state| state.voters.first().copied()),
+        commit: record.index,
     };
-    opened.log.append(WalAppend {
-        ticket: AppendTicket(1),
-        hard_state: Some(hard_state),
-        entries: initial.entries,
-        must_sync: true,
-    });
-    let record = walpb::Snapshot {
-        index: Some(last),
-        term: Some(TERM.0),
-        conf_state: Some(initial.conf_state),
-    };
-    opened.log.append_snapshot(AppendTicket(2), &record, None);
+    opened
+        .log
+        .append_received_snapshot(AppendTicket(1), record, hard_state);
     sync_wal(&mut opened)
 }

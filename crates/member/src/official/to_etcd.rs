@@ -11,19 +11,16 @@ use kvorum_storage::vfs::{BufferedFileWriter, FILE_MODE, OpenMode, Vfs};
 use kvorum_storage::wal::{self, AppendTicket};
 
 use super::checkpoint_writer::OfflineCheckpointWriter;
-use super::take_over::{STATE, clean_up_interrupted_conversion};
+use super::take_over::clean_up_interrupted_conversion;
 use super::{
-    ConversionError, exists, recreate_directory, remove_directory, rename, snap, space,
-    sync_directory, unused_numbered_name, write_file,
+    ConversionError, DATABASE, SNAP, STATE, rename, snap, snap_directory, space, sync_directory,
+    sync_wal, unused_numbered_name,
 };
 use crate::apply::{Apply, ApplyEffect, ApplyInput, LocalIdentity};
 use crate::backend::{BackendEncoder, BackendExport, BackendSizer};
 use crate::checkpoint;
 use crate::cluster::Version;
 
-/// Staging name of etcd's `snap` directory.
-pub(super) const NEW_SNAP: &str = "snap.new";
-const SNAP: &str = "snap";
 /// After a migration to etcd, Kvorum's state directory is kept as a backup named `kvorum-N`.
 const BACKUP_PREFIX: &str = "kvorum";
 /// Step sizes for encoding the database.
@@ -50,7 +47,7 @@ pub struct MigrationReport {
 ///
 /// 1. Take a checkpoint at the last committed entry C.
 /// 2. Append the snapshot record {C} to the WAL.
-/// 3. Rename the new `snap` directory into place. From now on etcd can start.
+/// 3. Add the `.snap` file and then the database to `snap`. From now on etcd can start.
 /// 4. Move our state aside. From now on starting Kvorum is a takeover.
 ///
 /// # Errors
@@ -84,46 +81,29 @@ pub fn migrate_to_etcd<V: Vfs>(
             &state,
             "release the reserved disk space in",
         ))?;
-    let new = member.join(NEW_SNAP);
+    snap_directory::write_guard(vfs, member)?;
+    // etcd creates a database even if it then refuses to start.
+    snap_directory::move_etcd_files_aside(vfs, member)?;
     let view = apply.read_view();
     let record = walpb::Snapshot {
         index: Some(view.applied.0),
         term: Some(view.term.0),
         conf_state: Some(apply.conf_state()),
     };
-    let written = write_snap_directory(vfs, &new, &backend).and_then(|()| {
-        opened
-            .log
-            .append_snapshot(AppendTicket(1), &record, Some(hard_state));
-        sync_wal(&mut opened)?;
-        switch_to_etcd_files(vfs, member)
-    });
-    let kept = written.inspect_err(|_| {
-        // Report the original error. If cleanup fails, the next start repeats it.
-        let _ = remove_directory(vfs, &new);
-    })?;
+    opened
+        .log
+        .append_snapshot(AppendTicket(1), &record, Some(hard_state));
+    sync_wal(&mut opened)?;
+    write_etcd_files(vfs, member, &backend)?;
+    let kept = member.join(unused_numbered_name(vfs, member, BACKUP_PREFIX)?);
+    rename(vfs, &state, &kept)?;
+    sync_directory(vfs, member)?;
     Ok(MigrationReport {
-        database: member.join(SNAP).join("db"),
+        database: member.join(SNAP).join(DATABASE),
         applied: view.applied,
         revision: view.keys.current_revision(),
         kept,
     })
-}
-
-/// Renames the new `snap` directory into place and moves our state aside. Returns the state's new path.
-fn switch_to_etcd_files<V: Vfs>(vfs: &V, member: &Path) -> Result<PathBuf, ConversionError> {
-    let target = member.join(SNAP);
-    if exists(vfs, &target)? {
-        // etcd creates this directory even if it then finds the WAL locked.
-        let aside = member.join(unused_numbered_name(vfs, member, "official")?);
-        rename(vfs, &target, &aside)?;
-    }
-    rename(vfs, &member.join(NEW_SNAP), &target)?;
-    sync_directory(vfs, member)?;
-    let kept = member.join(unused_numbered_name(vfs, member, BACKUP_PREFIX)?);
-    rename(vfs, &member.join(STATE), &kept)?;
-    sync_directory(vfs, member)?;
-    Ok(kept)
 }
 
 /// Applies the committed WAL entries and returns the updated hard state. For a single voter, every entry
@@ -153,18 +133,22 @@ fn apply_committed_entries<V: Vfs>(
     Ok(hard_state)
 }
 
-fn write_snap_directory<V: Vfs>(
+fn write_etcd_files<V: Vfs>(
     vfs: &V,
-    new: &Path,
+    member: &Path,
     backend: &BackendExport,
 ) -> Result<(), ConversionError> {
-    recreate_directory(vfs, new)?;
-    write_database(vfs, &new.join("db"), backend)?;
     let snapshot = backend.raft_snapshot();
     let metadata = snapshot.metadata.clone().unwrap_or_default();
     let name = snap::file_name(Term(metadata.term()), LogIndex(metadata.index()));
-    write_file(vfs, &new.join(name), &snap::encode_snap_file(&snapshot))?;
-    sync_directory(vfs, new)
+    // etcd refuses to start on a `.snap` file without a database.
+    snap_directory::add_file(vfs, member, &name, &snap::encode_snap_file(&snapshot))?;
+    let write = |path: &Path| write_database(vfs, path, backend);
+    snap_directory::add_file_with(vfs, member, DATABASE, write).inspect_err(|_| {
+        // Report the original error. The next start moves the file aside if it stays.
+        let _ = vfs.remove(&member.join(SNAP).join(&name));
+    })?;
+    snap_directory::remove_guard(vfs, member)
 }
 
 fn write_database<V: Vfs>(
@@ -189,18 +173,5 @@ fn write_database<V: Vfs>(
         std::io::Write::write_all(&mut output, &blob).map_err(failed())?;
     }
     output.finish().map_err(failed())?;
-    Ok(())
-}
-
-pub(super) fn sync_wal<V: Vfs>(opened: &mut wal::OpenWal<V>) -> Result<(), ConversionError> {
-    while let Some(output) = opened.log.take_output() {
-        if let wal::WalOutput::Job(job) = output {
-            match job.lane() {
-                wal::WalJobLane::Foreground => opened.executor.run(&job)?,
-                wal::WalJobLane::Background => opened.background.run(&job)?,
-            }
-            opened.log.on_job_done(job.id);
-        }
-    }
     Ok(())
 }

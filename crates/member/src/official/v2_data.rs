@@ -26,21 +26,35 @@ pub enum V2DataPolicy {
     Keep,
 }
 
-/// Returns the v2 store as of the last committed entry, if it is to be kept.
-pub(super) fn rebuild_v2_store_from_snap_and_wal<V: Vfs>(
+/// Reads the v2 store and its members at the start of the WAL. The members are `None` if etcd has no record of them.
+pub(super) fn read_snap_file<V: Vfs>(
     vfs: &V,
+    directory: &Path,
+    recovered: &RecoveredRaftState,
+) -> Result<(Arc<LegacyStore>, Option<Membership>), ConversionError> {
+    let start = &recovered.snapshot;
+    if start.index() == 0 {
+        return Ok((Arc::default(), Some(Membership::new())));
+    }
+    let file = directory.join(snap::file_name(Term(start.term()), LogIndex(start.index())));
+    if !exists(vfs, &file)? {
+        return Ok(Default::default());
+    }
+    let (store, membership) = decode_snap_file(read_file(vfs, &file)?)
+        .map_err(|damage| ConversionError::Snap { file, damage })?;
+    let has_members = membership.members().next().is_some();
+    Ok((store, has_members.then_some(membership)))
+}
+
+/// Returns the v2 store as of the last committed entry, if it is to be kept. The first argument is the state at the
+/// start of the WAL.
+pub(super) fn rebuild_v2_store(
+    (mut store, mut membership): (Arc<LegacyStore>, Membership),
     directory: &Path,
     recovered: &RecoveredRaftState,
     database: &BackendMetadata,
     policy: V2DataPolicy,
 ) -> Result<Option<Arc<LegacyStore>>, ConversionError> {
-    let start = &recovered.snapshot;
-    let file = directory.join(snap::file_name(Term(start.term()), LogIndex(start.index())));
-    let (mut store, mut membership) = Default::default();
-    if start.index() > 0 && exists(vfs, &file)? {
-        (store, membership) = decode_snap_file(read_file(vfs, &file)?)
-            .map_err(|damage| ConversionError::Snap { file, damage })?;
-    }
     let version = database.cluster.version;
     let committed = recovered.hard_state.commit().max(database.applied.0);
     let mut has_unapplied_writes = false;
@@ -51,7 +65,7 @@ pub(super) fn rebuild_v2_store_from_snap_and_wal<V: Vfs>(
                 effect.apply(&mut store, version);
             }
         }
-        membership = membership::apply_conf_changes(membership, std::slice::from_ref(entry));
+        membership::apply_conf_change(&mut membership, entry);
     }
     if policy == V2DataPolicy::Keep && has_v2_store(version) {
         return Ok(Some(store));

@@ -3,6 +3,7 @@
 //! As in etcd, an existing WAL overrides all bootstrap flags. An etcd data directory is taken over in place
 //! ([`official`]). A directory in an unknown format is rejected.
 
+mod directory_check;
 mod discovery;
 mod discovery_v2;
 mod member_lists;
@@ -24,8 +25,10 @@ use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::wal::{self, BackgroundExecutor, WalError, WalExecutor, WalMetadata};
 use tokio::runtime::Handle;
-use tracing::info;
+use tracing::{info, warn};
 
+pub use crate::data_directory::DirectoryProblem;
+pub use directory_check::{check_data_directory, describe_directory_failure};
 pub use discovery::{DiscoveryError, DiscoveryServiceError};
 pub(crate) use member_lists::{find_by_id_or_url, has_started_before};
 pub use new_member::NewMemberError;
@@ -34,7 +37,7 @@ pub use settings::{checkpoint_policy, election_timeout, request_timeout};
 use settings::{configured_vfs, consensus_config, new_lease_deadlines, wal_options};
 
 use crate::MemberIdentity;
-use crate::data_directory::DataDirectory;
+use crate::data_directory::{DataDirectory, has_official_backend};
 use crate::peer::Dialer;
 use kvorum_config::{BootstrapError, Config};
 
@@ -68,6 +71,21 @@ pub enum MemberStartError {
         /// Path of the etcd data directory.
         directory: String,
     },
+    /// The data directory has our state but no WAL.
+    #[error(
+        "{directory} holds a member's data (member/state), but {wal} has no write-ahead log; nothing \
+         was changed; check --wal-dir, or if the log is lost, empty the data directory and replace \
+         the member"
+    )]
+    StateWithoutLog {
+        /// Path of the data directory.
+        directory: String,
+        /// Path of the WAL directory.
+        wal: String,
+    },
+    /// `member/snap` cannot be prepared.
+    #[error(transparent)]
+    SnapDirectory(ConversionError),
     /// The member's checkpoint cannot be opened.
     #[error(transparent)]
     State(#[from] OpenError),
@@ -123,11 +141,39 @@ pub fn bootstrap_member(
     official::clean_up_interrupted_conversion(&configured_vfs(config), directory.member_path())?;
     if is_initialized(config)? {
         restart::restart_from_wal(config, directory, runtime, dialer, first_request)
-    } else if directory.has_official_backend() {
-        let directory = config.data_dir.display().to_string();
+    } else {
+        check_no_data_without_wal(config)?;
+        bootstrap_new_member(config, directory, runtime, dialer, first_request)
+    }
+}
+
+/// A new member would serve an empty store next to the old data, and later overwrite it.
+fn check_no_data_without_wal(config: &Config) -> Result<(), MemberStartError> {
+    let member = config.member_directory();
+    let directory = config.data_dir.display().to_string();
+    if official::has_own_state(&configured_vfs(config), &member)? {
+        let wal = config.wal_directory().display().to_string();
+        Err(MemberStartError::StateWithoutLog { directory, wal })
+    } else if has_official_backend(&member) {
         Err(MemberStartError::OfficialWithoutLog { directory })
     } else {
-        bootstrap_new_member(config, directory, runtime, dialer, first_request)
+        Ok(())
+    }
+}
+
+/// A member has to start on a full disk, so that it can free space. The next start prepares `member/snap`.
+fn tolerate_full_disk<T: Default>(
+    prepared: Result<T, ConversionError>,
+) -> Result<T, MemberStartError> {
+    match prepared {
+        Err(error) if error.is_disk_full() => {
+            warn!(
+                %error,
+                "the disk is too full to prepare member/snap; do not start etcd on this data directory"
+            );
+            Ok(T::default())
+        }
+        prepared => prepared.map_err(MemberStartError::SnapDirectory),
     }
 }
 
@@ -155,6 +201,9 @@ fn bootstrap_new_member(
         metadata,
         wal_options(config),
     )?;
+    // Not before the WAL exists: etcd could still found a member here, and the guard would block its next start.
+    let guarded = official::write_guard(&configured_vfs(config), directory.member_path());
+    tolerate_full_disk(guarded)?;
     let apply = Apply::new(LocalIdentity {
         member: identity.member,
         first_request: first_request(identity.member),

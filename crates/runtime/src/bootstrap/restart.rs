@@ -16,13 +16,15 @@ use kvorum_storage::wal::{self, WalError, WalMetadata};
 use tokio::runtime::Handle;
 use tracing::{info, warn};
 
-use super::settings::{configured_vfs, consensus_config, new_lease_deadlines, wal_options};
+use super::settings::{
+    configured_vfs, consensus_config, new_lease_deadlines, v2_data_policy, wal_options,
+};
 use super::{
     BootstrappedMember, MemberStartError, build_initial_core, checkpoint_directory, new_member,
-    require_peer_confirmation_on_first_start,
+    require_peer_confirmation_on_first_start, tolerate_full_disk,
 };
 use crate::MemberIdentity;
-use crate::data_directory::DataDirectory;
+use crate::data_directory::{DataDirectory, has_official_backend};
 use crate::peer::Dialer;
 
 /// Retry interval while another process holds the WAL lock.
@@ -43,7 +45,7 @@ pub(super) fn restart_from_wal(
         let prepared = checkpoint::preload_checkpoint(&files);
         (log.join(), prepared)
     });
-    let opened = opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    let mut opened = opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     if let Some(repair) = &opened.repair {
         warn!(
             file = %repair.file.display(),
@@ -54,17 +56,26 @@ pub(super) fn restart_from_wal(
              acknowledged"
         );
     }
-    let recovered = opened.recovered;
+    let recovered = wal::RecoveredRaftState {
+        entries: std::mem::take(&mut opened.recovered.entries),
+        ..opened.recovered.clone()
+    };
     let WalMetadata { node, cluster } = recovered.metadata;
     let local = LocalIdentity {
         member: node,
         first_request: first_request(node),
     };
-    if directory.has_official_backend() {
-        take_over_etcd_directory(config, directory, &recovered, local)?;
-    }
+    let takeover = has_official_backend(directory.member_path())
+        .then(|| take_over_etcd_directory(config, directory, &recovered, local))
+        .transpose()?;
     let wal_commit = recovered.hard_state.commit();
     let state = checkpoint::open_preloaded(&files, prepared, recovered, local)?;
+    let (vfs, member) = (configured_vfs(config), directory.member_path());
+    let claimed = official::claim_directory(&vfs, member, &mut opened, &state.recovered);
+    let kept = tolerate_full_disk(claimed)?;
+    if let Some(outcome) = takeover {
+        log_takeover(outcome, &kept.unwrap_or_else(|| member.join("snap")));
+    }
     if !state.removed.is_empty() {
         info!(
             files = ?state.removed,
@@ -169,24 +180,25 @@ fn build_force_new_cluster_entries(
     Ok(rescue.changes)
 }
 
-/// Converts etcd's backend into a checkpoint and logs where the original is kept.
+/// Converts etcd's backend into a checkpoint, if it is needed.
 fn take_over_etcd_directory(
     config: &Config,
     directory: &DataDirectory,
     recovered: &wal::RecoveredRaftState,
     local: LocalIdentity,
-) -> Result<(), MemberStartError> {
+) -> Result<TakeoverOutcome, MemberStartError> {
     let member = directory.member_path();
     info!(
         path = %member.join("snap").join("db").display(),
         "found an etcd database (member/snap/db) in the data directory"
     );
-    let v2 = if config.enable_v2 {
-        official::V2DataPolicy::Keep
-    } else {
-        official::V2DataPolicy::Refuse
-    };
-    match official::take_over(&configured_vfs(config), member, recovered, local, v2)? {
+    let (vfs, v2) = (configured_vfs(config), v2_data_policy(config));
+    Ok(official::take_over(&vfs, member, recovered, local, v2)?)
+}
+
+/// `kept` is the directory of etcd's files.
+fn log_takeover(outcome: TakeoverOutcome, kept: &Path) {
+    match outcome {
         TakeoverOutcome::Imported(taken) => {
             info!(
                 database = %taken.database.display(),
@@ -195,17 +207,16 @@ fn take_over_etcd_directory(
                 replayed_entries = taken.replayed,
                 changes = taken.changes,
                 revision = taken.revision,
-                kept = %taken.kept.display(),
+                kept = %kept.display(),
                 "took over etcd's data directory and converted it to Kvorum's format"
             );
         }
-        TakeoverOutcome::MovedAside(kept) => info!(
+        TakeoverOutcome::NotNeeded => warn!(
             kept = %kept.display(),
-            "moved etcd's database aside without importing it: Kvorum's own data is at least as \
-             recent"
+            "moved etcd's database aside without importing it: Kvorum's own data and the \
+             write-ahead log hold every write"
         ),
     }
-    Ok(())
 }
 
 /// Opens the WAL. Like etcd, waits and logs warnings while another process holds the lock.

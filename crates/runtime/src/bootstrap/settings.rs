@@ -5,6 +5,7 @@ use std::time::Duration;
 use kvorum_member::checkpoint::CheckpointPolicy;
 use kvorum_member::consensus;
 use kvorum_member::lease::LeaseDeadlines;
+use kvorum_member::official::V2DataPolicy;
 use kvorum_proto::ids::MemberId;
 use kvorum_storage::vfs::{OsVfs, SyncMode};
 use kvorum_storage::wal;
@@ -21,6 +22,14 @@ pub(super) fn configured_vfs(config: &Config) -> OsVfs {
     } else {
         SyncMode::Dsync
     })
+}
+
+pub(super) fn v2_data_policy(config: &Config) -> V2DataPolicy {
+    if config.enable_v2 {
+        V2DataPolicy::Keep
+    } else {
+        V2DataPolicy::Refuse
+    }
 }
 
 pub(super) fn wal_options(config: &Config) -> wal::WalOptions {

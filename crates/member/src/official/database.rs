@@ -1,0 +1,204 @@
+//! etcd's database file as the source of a conversion.
+
+use std::path::{Path, PathBuf};
+
+use kvorum_mvcc::{Revision, Store};
+use kvorum_proto::ids::{LogIndex, Term};
+use kvorum_storage::bolt::BoltReader;
+use kvorum_storage::vfs::{OpenMode, Vfs};
+use kvorum_storage::wal::RecoveredRaftState;
+
+use super::checkpoint_writer::OfflineCheckpointWriter;
+use super::{ConversionError, DATABASE, exists, snap};
+use crate::backend::import::{
+    BackendImportError, BackendMetadata, ImportedRecord, KeyBucketReader,
+};
+use crate::cluster::{SERVER_VERSION, Version};
+use crate::legacy_v2::has_v2_store;
+
+/// An open etcd database and its metadata.
+pub(super) struct EtcdDatabase<F> {
+    pub(super) path: PathBuf,
+    pub(super) reader: BoltReader<F>,
+    pub(super) imported: BackendMetadata,
+    pub(super) version: Option<Version>,
+    /// Releases before etcd 3.6 read the membership from the v2 store.
+    pub(super) is_before_3_6: bool,
+}
+
+impl<F: kvorum_storage::vfs::VfsFile> EtcdDatabase<F> {
+    pub(super) fn open<V: Vfs<File = F>>(vfs: &V, snap: &Path) -> Result<Self, ConversionError> {
+        Self::open_at(vfs, snap.join(DATABASE))
+    }
+
+    /// Switches to a snapshot from the leader that etcd had recorded in the WAL but not installed yet.
+    ///
+    /// Source: etcd v3.7.1, `server/storage/backend.go` (`RecoverSnapshotBackend`).
+    pub(super) fn or_received_snapshot<V: Vfs<File = F>>(
+        self,
+        vfs: &V,
+        recovered: &RecoveredRaftState,
+    ) -> Result<Self, ConversionError> {
+        let start = LogIndex(recovered.snapshot.index());
+        let received = self
+            .path
+            .with_file_name(snap::received_database_name(start));
+        if self.imported.applied < start && exists(vfs, &received)? {
+            return Self::open_at(vfs, received);
+        }
+        Ok(self)
+    }
+
+    pub(super) fn open_at<V: Vfs<File = F>>(
+        vfs: &V,
+        path: PathBuf,
+    ) -> Result<Self, ConversionError> {
+        let file = vfs.open(&path, OpenMode::Read);
+        let file = file.map_err(ConversionError::wrap_io_error(&path, "open"))?;
+        let reader = BoltReader::open(file).map_err(ConversionError::wrap_read_error(&path))?;
+        Self::from_reader(path, reader)
+    }
+
+    pub(super) fn from_reader(
+        path: PathBuf,
+        reader: BoltReader<F>,
+    ) -> Result<Self, ConversionError> {
+        let mut imported = match BackendMetadata::read(&reader) {
+            // etcd leaves an empty database if it exits before applying anything.
+            Err(BackendImportError::NoBucket(_)) => BackendMetadata::default(),
+            read => read.map_err(ConversionError::wrap_import_error(&path))?,
+        };
+        // etcd 3.4 and 3.5 keep the storage version of a newer snapshot that they were restored from.
+        let is_before_3_6 =
+            imported.storage_version.is_none() || has_v2_store(imported.cluster.version);
+        let written = imported.storage_version.as_deref();
+        let version = written.and_then(|text| text.parse().ok());
+        let version = version.or(imported.cluster.version);
+        // After the takeover, our own storage version applies.
+        imported.storage_version = None;
+        Ok(Self {
+            path,
+            reader,
+            imported,
+            version,
+            is_before_3_6,
+        })
+    }
+
+    /// Returns the term of the last applied entry, which databases before 3.5 do not record.
+    pub(super) fn check_version_and_wal_match(
+        &self,
+        recovered: &RecoveredRaftState,
+    ) -> Result<Term, ConversionError> {
+        let file = || self.path.clone();
+        for version in [self.version, self.imported.cluster.version] {
+            let newer =
+                version.filter(|found| found.without_patch() > SERVER_VERSION.without_patch());
+            if let Some(version) = newer {
+                let file = file();
+                return Err(ConversionError::Newer { file, version });
+            }
+        }
+        let start = LogIndex(recovered.snapshot.index());
+        let end = LogIndex(start.0 + recovered.entries.len() as u64);
+        let applied = self.imported.applied;
+        let stored_term = self.imported.term;
+        let term =
+            term_at(recovered, applied).filter(|term| stored_term.0 == 0 || *term == stored_term);
+        let Some(term) = term else {
+            return Err(ConversionError::WalMismatch {
+                file: file(),
+                applied,
+                start,
+                end,
+            });
+        };
+        Ok(term)
+    }
+
+    /// Calls `visit` with each record of the key history, oldest first.
+    pub(super) fn for_each_record(
+        &self,
+        mut visit: impl FnMut(ImportedRecord) -> Result<(), ConversionError>,
+    ) -> Result<(), ConversionError> {
+        let failed = ConversionError::wrap_import_error(&self.path);
+        let mut records = match KeyBucketReader::new(&self.reader) {
+            Err(BackendImportError::NoBucket(_)) => return Ok(()),
+            records => records.map_err(&failed)?,
+        };
+        while let Some(record) = records.next().map_err(&failed)? {
+            visit(record)?;
+        }
+        Ok(())
+    }
+
+    /// Whether the database records neither an applied entry nor a key.
+    pub(super) fn is_blank(&self) -> Result<bool, ConversionError> {
+        let mut is_blank = self.imported.applied.0 == 0;
+        if is_blank {
+            self.for_each_record(|_| {
+                is_blank = false;
+                Ok(())
+            })?;
+        }
+        Ok(is_blank)
+    }
+}
+
+/// The term of an entry of the log; none when the log does not have it.
+pub(super) fn term_at(recovered: &RecoveredRaftState, index: LogIndex) -> Option<Term> {
+    let start = recovered.snapshot.index();
+    match index.0.checked_sub(start)?.checked_sub(1) {
+        None => Some(Term(recovered.snapshot.term.unwrap_or_default())),
+        Some(at) => {
+            let entry = recovered.entries.get(usize::try_from(at).ok()?)?;
+            Some(Term(entry.term()))
+        }
+    }
+}
+
+/// Streams the key history into segments and returns the store and its record count. A positive
+/// `bump_revision` raises the revision and compacts everything below.
+pub(super) fn import_key_history<F: kvorum_storage::vfs::VfsFile, V: Vfs>(
+    database: &EtcdDatabase<F>,
+    writer: &mut OfflineCheckpointWriter<V>,
+    bump_revision: i64,
+) -> Result<(Store, u64), ConversionError> {
+    let EtcdDatabase {
+        path,
+        reader,
+        imported,
+        ..
+    } = database;
+    let mut store = OfflineCheckpointWriter::<V>::new_store();
+    let failed = |error| ConversionError::History {
+        file: path.clone(),
+        error,
+    };
+    let mut changes =
+        KeyBucketReader::new(reader).map_err(ConversionError::wrap_import_error(path))?;
+    let (mut count, mut last) = (0, 0);
+    while let Some(change) = changes
+        .next()
+        .map_err(ConversionError::wrap_import_error(path))?
+    {
+        store
+            .import_record(change.revision, change.is_tombstone, &change.stored)
+            .map_err(failed)?;
+        count += 1;
+        last = change.revision.main;
+        writer.write_pending_segments(&mut store)?;
+    }
+    let mut compacted = imported.compact_revision();
+    if bump_revision > 0 {
+        last = last.saturating_add(bump_revision);
+        let at = Revision::start_of(last);
+        store.import_record(at, false, &[]).map_err(failed)?;
+        compacted = compacted.max(last);
+    }
+    store
+        .finish_import(imported.current_revision(last), compacted)
+        .map_err(|damage| failed(damage.into()))?;
+    writer.write_pending_segments(&mut store)?;
+    Ok((store, count))
+}

@@ -1,0 +1,125 @@
+//! Works out what a takeover has to do and what stands in its way, without writing anything.
+
+use std::path::Path;
+
+use kvorum_proto::raftpb::Entry;
+use kvorum_storage::checkpoint::CheckpointDir;
+use kvorum_storage::vfs::Vfs;
+use kvorum_storage::wal::{self, RecoveredRaftState};
+
+use super::database::EtcdDatabase;
+use super::v2_data::{self, V2DataPolicy};
+use super::{ConversionError, DATABASE, SNAP, STATE, exists, lineage, membership, space};
+use crate::backend::import::BackendMetadata;
+use crate::checkpoint;
+use crate::consensus::FOUNDING_TERM;
+use crate::legacy_v2::has_v2_store;
+
+/// A database with corrected metadata, and the committed entries to replay on top of it.
+pub(super) struct PlannedImport<F> {
+    pub(super) database: EtcdDatabase<F>,
+    pub(super) entries: Vec<Entry>,
+    /// Each reason why the import cannot be done.
+    pub(super) obstacles: Vec<ConversionError>,
+}
+
+/// Returns `None` if the database is not needed.
+pub(super) fn plan_takeover<V: Vfs>(
+    vfs: &V,
+    member: &Path,
+    database: Result<EtcdDatabase<V::File>, ConversionError>,
+    recovered: &RecoveredRaftState,
+    v2: V2DataPolicy,
+) -> Result<Option<PlannedImport<V::File>>, ConversionError> {
+    let database = database.and_then(|database| database.or_received_snapshot(vfs, recovered));
+    let Some(mut database) = lineage::select_database(vfs, member, database, recovered)? else {
+        return Ok(None);
+    };
+    let snap = member.join(SNAP);
+    let (v2_store, members) = v2_data::read_snap_file(vfs, &snap, recovered)?;
+    let cluster = &database.imported.cluster;
+    let mut log = recovered.clone();
+    if let Some(members) = members.as_ref().filter(|_| has_v2_store(cluster.version)) {
+        membership::blank_rejected_learners(&mut log.entries, members, &cluster.membership);
+    }
+    let mut obstacles = Vec::new();
+    let start = (v2_store, members.clone().unwrap_or_default());
+    let legacy_v2 = v2_data::rebuild_v2_store(start, &snap, &log, &database.imported, v2);
+    let legacy_v2 = legacy_v2.unwrap_or_else(|error| {
+        obstacles.push(error);
+        None
+    });
+    if log.snapshot.index() == 0 && database.is_blank()? {
+        // The log has everything. It is replayed here only if the running member would get another result.
+        let is_plain_replay = legacy_v2.is_none() && log.entries == recovered.entries;
+        if obstacles.is_empty() && (is_plain_replay || log.hard_state.commit() == 0) {
+            return Ok(None);
+        }
+        database.imported = BackendMetadata::default();
+    }
+    database.imported.cluster.legacy_v2 = legacy_v2;
+    match database.check_version_and_wal_match(&log) {
+        Ok(term) => database.imported.term = term,
+        Err(error) => obstacles.push(error),
+    }
+    let (applied, commit) = (database.imported.applied.0, log.hard_state.commit());
+    // After a restore, the database may still list the members of the old cluster, whatever its version.
+    let last_term = log.entries.last().map_or(log.snapshot.term(), Entry::term);
+    let is_unused = last_term <= FOUNDING_TERM;
+    let later = log.entries.partition_point(|it| it.index() <= applied);
+    let mut entries = log.entries.split_off(later);
+    if let Some(members) = members.filter(|_| database.is_before_3_6 || is_unused) {
+        match membership::replay_membership(members, &log.entries) {
+            Ok(members) => database.imported.cluster.membership = members,
+            Err(reason) => {
+                let file = database.path.clone();
+                obstacles.push(ConversionError::Entry { file, reason });
+            }
+        }
+    }
+    entries.retain(|entry| entry.index() <= commit);
+    let entries_bytes = entries.iter().map(|entry| entry.data().len() as u64).sum();
+    let (path, reader) = (&database.path, &database.reader);
+    if let Err(error) = space::check_space_for_import(vfs, member, path, reader, entries_bytes) {
+        // A running server can disturb the exact estimate. The size of the file has to do then.
+        let is_undecided = matches!(error, ConversionError::Database { .. });
+        obstacles.push(error);
+        if is_undecided {
+            let bytes = reader.database_bytes().saturating_add(entries_bytes);
+            obstacles.extend(space::check_free_space(vfs, member, bytes).err());
+        }
+    }
+    Ok(Some(PlannedImport {
+        database,
+        entries,
+        obstacles,
+    }))
+}
+
+/// Returns every reason why a start on this `member` directory and WAL would fail. Takes no lock and changes
+/// nothing. Files that a running server changes meanwhile can look damaged.
+pub fn find_start_obstacles<V: Vfs>(
+    vfs: &V,
+    member: &Path,
+    log: &Path,
+    v2: V2DataPolicy,
+) -> Vec<ConversionError> {
+    let find = || {
+        // A running server writes an entry to the WAL first, so the database has to be read first.
+        let database = exists(vfs, &member.join(SNAP).join(DATABASE))?
+            .then(|| EtcdDatabase::open(vfs, &member.join(SNAP)));
+        let recovered = wal::read(vfs, log)?;
+        let plan = database.map(|database| plan_takeover(vfs, member, database, &recovered, v2));
+        let Some(mut planned) = plan.transpose()?.flatten() else {
+            let directory = CheckpointDir::new(vfs.clone(), member.join(STATE));
+            checkpoint::check(&directory, recovered)?;
+            return Ok(Vec::new());
+        };
+        // By now, a running server may have reused the pages of the state that was opened above.
+        let reopened = EtcdDatabase::open_at(vfs, planned.database.path);
+        let scanned = reopened.and_then(|database| database.for_each_record(|_| Ok(())));
+        planned.obstacles.extend(scanned.err());
+        Ok(planned.obstacles)
+    };
+    find().unwrap_or_else(|error| vec![error])
+}
