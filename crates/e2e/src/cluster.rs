@@ -210,6 +210,24 @@ impl TestCluster {
         self.reset_initial_cluster_flags();
     }
 
+    /// Gives a member another peer port for its next start, and returns its new peer URL.
+    pub fn change_peer_port(&mut self, index: usize) -> String {
+        let node = &mut self.nodes[index];
+        node.peer_port = free_port();
+        node.advertised_peer_port = node.peer_port;
+        node.peer_url()
+    }
+
+    /// The server that the member runs, or will run at its next start.
+    pub fn server_under_test(&self, index: usize) -> ServerUnderTest {
+        self.nodes[index].subject
+    }
+
+    /// The member's name.
+    pub fn member_name(&self, index: usize) -> &str {
+        &self.nodes[index].name
+    }
+
     /// Switches to https peer URLs. Each member also needs certificate flags. Call it before the first start.
     pub fn enable_peer_tls(&mut self) {
         for node in &mut self.nodes {
