@@ -1,6 +1,6 @@
 //! The storage quota, and how many bytes each request counts against it.
 //!
-//! Only the proposing member checks the quota. If its logical size plus the request's cost reaches it, the
+//! Only the proposing member checks the quota. If its size in use plus the request's cost reaches it, the
 //! member rejects the request and proposes a `NOSPACE` alarm. From that entry on, every member rejects
 //! requests that add data, so apply never depends on local size or configuration.
 //!
@@ -57,7 +57,7 @@ impl Quota {
     }
 }
 
-/// Checks that a request fits in the quota, given the store's logical size. Requests with no cost always fit.
+/// Checks that a request fits in the quota, given the store's size in use. Requests with no cost always fit.
 ///
 /// # Errors
 /// `NoSpace`; the caller then proposes [`raise_nospace_request`].
@@ -123,8 +123,8 @@ pub const RECOVERED_PERCENT: u64 = 90;
 /// How long usage must stay low before the alarm is cleared. Long enough for etcd scripts that compact,
 /// defragment and disarm to see the behavior they expect.
 pub const RECOVERY_DELAY: Duration = Duration::from_secs(10);
-/// The delay before members without an alarm defragment. They go first, or a put through one of them would
-/// raise a new alarm.
+/// The delay before members without an alarm defragment. They go first, so that no member still reports a full
+/// store once the alarm is gone.
 pub const SHRINK_DELAY: Duration = Duration::from_secs(8);
 
 /// A member's current storage usage and alarms.
@@ -410,7 +410,7 @@ mod tests {
             ..FREED
         };
         assert_recovery_actions(&[(9, other)], &[(8, RecoveryAction::Shrink)]);
-        // The alarm was cleared manually without defragmenting, so the next put would raise it again.
+        // The alarm was cleared manually without defragmenting, so the store still looks full.
         let disarmed = QuotaUsage {
             is_alarm_raised: false,
             ..other

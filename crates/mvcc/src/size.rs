@@ -15,9 +15,9 @@ pub const RECORD_OVERHEAD_BYTES: u64 = 80;
 /// Logical size of the store, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DbSize {
-    /// The size that the quota applies to; never below `in_use_bytes`.
+    /// The reported database size; never below `in_use_bytes`.
     pub total_bytes: u64,
-    /// Size of the records that have not been compacted.
+    /// Size of the records that have not been compacted. The quota applies to it.
     pub in_use_bytes: u64,
 }
 

@@ -29,7 +29,7 @@ pub struct PublishedState {
     authenticator: Arc<Authenticator>,
     /// The newest read view, replaced after each batch of applied entries.
     view: ArcSwap<ReadView>,
-    /// Size of the store as of `view`, for quota checks.
+    /// Bytes in use as of `view`, for quota checks.
     stored_bytes: AtomicU64,
     /// Whether this member is a learner, as of `view`.
     is_learner: AtomicBool,
@@ -56,7 +56,7 @@ impl PublishedState {
             metrics,
             watch,
             authenticator,
-            stored_bytes: AtomicU64::new(view.keys.sizes().total_bytes),
+            stored_bytes: AtomicU64::new(view.keys.sizes().in_use_bytes),
             is_learner: AtomicBool::new(is_learner(identity, &view)),
             view: ArcSwap::from_pointee(view),
             term: AtomicU64::new(0),
@@ -143,7 +143,8 @@ impl PublishedState {
         read(&self.view.load())
     }
 
-    /// Size of the store in bytes, for the quota.
+    /// Bytes in use, for the quota. Space that a compaction has freed does not count, because it needs no
+    /// defragmentation to be used again.
     pub(super) fn stored_bytes(&self) -> u64 {
         self.stored_bytes.load(Ordering::Relaxed)
     }
@@ -207,7 +208,7 @@ impl PublishedState {
             self.watch
                 .permissions_changed(Arc::clone(&view.cluster.auth));
         }
-        let stored = view.keys.sizes().total_bytes;
+        let stored = view.keys.sizes().in_use_bytes;
         let is_learner = is_learner(self.identity, &view);
         self.is_learner.store(is_learner, Ordering::Relaxed);
         self.stored_bytes.store(stored, Ordering::Relaxed);

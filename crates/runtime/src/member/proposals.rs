@@ -98,16 +98,75 @@ impl MemberHandle {
         bytes_max: usize,
         waiter: ProposalWaiter,
     ) {
-        let cost = quota::request_cost(request.payload());
+        if self.fits_quota(request.payload()) {
+            return self.add_proposal(commands, principal, request, bytes_max, waiter);
+        }
+        if self.can_skip_read_index()
+            || !self.has_leader()
+            || self.0.is_disk_low.load(Ordering::Relaxed)
+        {
+            // Checking the quota again keeps a stalled thread from raising an alarm that was cleared meanwhile.
+            let alarm = self.no_space_alarm_proposal();
+            commands.extend(alarm.filter(|_| !self.fits_quota(request.payload())));
+            return waiter.send_error(RequestError::NoSpace);
+        }
+        // Catch up with the log before refusing: a compaction and `alarm disarm` may just have been acknowledged by
+        // another member.
+        let (member, payload) = (self.clone(), request.payload().clone());
+        let (name, revision) = (principal.name.to_owned(), principal.revision);
+        commands.push(CoreCommand::Read(Box::new(move |_| {
+            let principal = Principal {
+                name: &name,
+                revision,
+            };
+            member.propose_or_refuse_now(principal, payload, bytes_max, waiter);
+        })));
+    }
+
+    fn propose_or_refuse_now(
+        &self,
+        principal: Principal<'_>,
+        payload: Payload,
+        bytes_max: usize,
+        waiter: ProposalWaiter,
+    ) {
+        if !self.fits_quota(&payload) {
+            // The alarm is queued first, so that a client that has the error also finds the alarm.
+            if let Some(alarm) = self.no_space_alarm_proposal() {
+                self.0.queue.send(alarm);
+            }
+            return waiter.send_error(RequestError::NoSpace);
+        }
+        let request = RequestToPropose::Unencoded(payload);
+        let proposal = self.build_proposal_ignoring_quota(
+            principal,
+            request,
+            bytes_max,
+            waiter,
+            Instant::now(),
+        );
+        if let Some(proposal) = proposal {
+            self.0.queue.send(proposal);
+        }
+    }
+
+    fn fits_quota(&self, payload: &Payload) -> bool {
         // A full disk counts as an exhausted quota.
         let quota = match self.0.is_disk_low.load(Ordering::Relaxed) {
             true => Quota::Bytes(0),
             false => self.0.settings.quota,
         };
-        if let Err(full) = quota::check(self.stored_bytes(), quota, cost) {
-            commands.extend(self.no_space_alarm_proposal());
-            return waiter.send_error(full);
-        }
+        quota::check(self.stored_bytes(), quota, quota::request_cost(payload)).is_ok()
+    }
+
+    fn add_proposal(
+        &self,
+        commands: &mut Vec<CoreCommand>,
+        principal: Principal<'_>,
+        request: RequestToPropose<'_>,
+        bytes_max: usize,
+        waiter: ProposalWaiter,
+    ) {
         // The requests of one turn arrived together, so one reading of the clock serves them all.
         let received_at = match commands.last() {
             Some(CoreCommand::Propose { pending, .. }) => pending.received_at,
