@@ -227,9 +227,7 @@ async fn serve_until_shutdown(
     let server = ports::start_client_server(config, bound, services, &member, metrics, tracer);
     ports::log_listening_ports(config, member.identity());
     let joining = async {
-        if initialized {
-            upkeep::run_startup_defrag_and_corruption_check(config, &member).await?;
-        }
+        upkeep::run_startup_defrag_and_corruption_check(config, &member, initialized).await?;
         anyhow::Ok(publish_member_attributes_and_initial_version(config, &member).await)
     };
     let stopped = tokio::select! {

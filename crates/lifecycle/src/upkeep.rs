@@ -36,19 +36,21 @@ pub(crate) fn spawn_version_and_corruption_monitors(config: &Config, member: &Me
     }
 }
 
-/// Runs the startup defragmentation and corruption check before a member restarted on existing data serves
-/// clients.
+/// Runs the startup defragmentation and corruption check before a member serves clients. `has_restarted` is false
+/// at the first start, when there is no data to compare.
 pub(crate) async fn run_startup_defrag_and_corruption_check(
     config: &Config,
     member: &MemberHandle,
+    has_restarted: bool,
 ) -> Result<(), DataInconsistencyError> {
     let threshold_megabytes = config.bootstrap_defrag_threshold_megabytes;
     if threshold_megabytes > 0 {
         defragment_if_above_threshold(member, threshold_megabytes.saturating_mul(1 << 20)).await;
     }
-    if config
-        .feature_gates
-        .enabled(FeatureGate::InitialCorruptCheck)
+    if has_restarted
+        && config
+            .feature_gates
+            .enabled(FeatureGate::InitialCorruptCheck)
     {
         corruption::run_initial_corruption_check(member).await?;
     }

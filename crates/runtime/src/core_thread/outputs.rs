@@ -227,7 +227,12 @@ impl CoreThread {
             ApplyEffect::ClusterVersionChanged { from, to } => {
                 cluster_log::log_cluster_version_change(*from, *to);
             }
-            ApplyEffect::Checkpointed(_) => self.last_checkpoint_at = self.clock.now(),
+            ApplyEffect::Checkpointed(index) => {
+                self.last_checkpoint_at = self.clock.now();
+                // A checkpoint takes the place of etcd's Raft snapshot, and scripts wait for this line.
+                // Source: etcd v3.7.1 `server/etcdserver/server.go`, `snapshot`.
+                info!(snapshot_index = index.0, "saved snapshot to disk");
+            }
             ApplyEffect::Removed => self.stop = Some(StopReason::Removed),
             _ => {}
         }
