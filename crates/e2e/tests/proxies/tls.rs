@@ -93,7 +93,11 @@ fn grpc_proxy_rejects_untrusted_member_unless_verification_is_skipped() {
     let (server, folder) = start_tls_member("");
     let command = || proxy_command("grpc-proxy", free_port(), &server.endpoint());
     let outcome = run_to_completion(
-        command().arg("--cert").arg(folder.join("server.pem")),
+        command()
+            .arg("--cert")
+            .arg(folder.join("server.pem"))
+            .arg("--key")
+            .arg(folder.join("server.key")),
         "",
         LIMIT,
     );
