@@ -68,6 +68,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-proto",
             "kvorum-storage",
             "kvorum-mvcc",
+            "kvorum-v2-store",
             "kvorum-member",
             "kvorum-logging",
             "kvorum-metrics",
