@@ -18,6 +18,8 @@ pub mod password;
 mod permission_order;
 mod role;
 mod store;
+#[cfg(test)]
+mod tests;
 mod token_change;
 
 pub use access::{PermissionChecker, Principal};
