@@ -142,5 +142,8 @@ pub(crate) fn to_server_status(status: kvorum_client::Status) -> Status {
 }
 
 pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
-    M::decode(message).map_err(|error| Status::new(Code::Internal, error.to_string()))
+    M::decode(message).map_err(|error| {
+        kvorum_runtime::errors::txn_nesting_status(&error)
+            .unwrap_or_else(|| Status::new(Code::Internal, error.to_string()))
+    })
 }

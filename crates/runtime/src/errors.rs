@@ -28,6 +28,15 @@ pub fn cancel_reason(error: RequestError) -> String {
     format!("rpc error: code = {} desc = {text}", code.name())
 }
 
+/// The status for a transaction that is nested too deeply even to be decoded; `None` for any other decoding error.
+#[must_use]
+pub fn txn_nesting_status(error: &prost::DecodeError) -> Option<Status> {
+    // The decoder tells its reason, and the fields that it was in, only as text.
+    let text = error.to_string();
+    (text.contains("RequestOp.request") && text.ends_with("recursion limit reached"))
+        .then(|| to_grpc_status(RequestError::TooManyOps))
+}
+
 /// Stops the process, because a member with a corrupt file must not respond.
 ///
 /// # Panics

@@ -28,7 +28,7 @@ use tokio::sync::Semaphore;
 use deferred_stream::DeferredStream;
 use kvorum_config::Config;
 use kvorum_metrics::{Counter, Metrics};
-use kvorum_runtime::errors::{error_message, to_grpc_status};
+use kvorum_runtime::errors::{error_message, to_grpc_status, txn_nesting_status};
 use kvorum_runtime::{MemberHandle, TaskSpawner, bootstrap};
 use kvorum_transport::{
     Call, Code, GrpcMethod, Metadata, ReplyBody, ReplySink, RequestPermit, RequestStream, Service,
@@ -336,10 +336,10 @@ fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
 }
 
 fn decode_error_status(error: &prost::DecodeError) -> Status {
-    Status::new(
-        Code::Internal,
-        format!("grpc: error unmarshalling request: {error}"),
-    )
+    txn_nesting_status(error).unwrap_or_else(|| {
+        let text = format!("grpc: error unmarshalling request: {error}");
+        Status::new(Code::Internal, text)
+    })
 }
 
 /// Decodes the request, or replies with an error and returns.
