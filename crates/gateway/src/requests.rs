@@ -9,8 +9,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::json::{self, JsonObjectSplitter};
 use crate::schema::Message;
 
-/// How much larger than the largest gRPC message its JSON form may be, for base64, names and indentation.
-const JSON_SIZE_FACTOR: usize = 4;
+/// How much larger than the largest gRPC message its JSON form may be. Base64 adds a third, and some encoders
+/// write `+` as the six characters of a Unicode escape.
+const JSON_SIZE_FACTOR: usize = 8;
 
 /// Maximum number of requests in the body of one streaming call.
 const BODY_VALUES_MAX: usize = 100_000;

@@ -1,4 +1,5 @@
-//! Sends the requests of a script to official etcd and to ours, and compares status, headers and parsed bodies.
+//! Sends the requests of a script to official etcd and to ours, and compares status, headers, parsed bodies and
+//! the order of their fields.
 //!
 //! A request is a line `STATUS METHOD PATH BODY`, followed by indented options:
 //!
@@ -106,6 +107,11 @@ fn compare_script_with_etcd(script: &str, protocol: HttpProtocol) {
                     .flat_map(str::split_whitespace)
                     .for_each(|name| remove_field_recursively(line, name));
             }
+            if case.option_values("ignore").next().is_some() {
+                let (ours, theirs) = (found.field_order.clone(), expected.field_order.clone());
+                found.field_order = first_shared_names(&ours, &theirs);
+                expected.field_order = first_shared_names(&theirs, &ours);
+            }
             (found == expected, expected.to_string())
         };
         if !matches || found.status != case.status {
@@ -176,11 +182,14 @@ struct RecordedResponse {
     headers: Vec<String>,
     /// Each line of the body, and whether it ends with a line feed.
     lines: Vec<(Value, bool)>,
+    /// The names of all JSON fields, as they follow each other in the text.
+    field_order: Vec<String>,
 }
 
 impl std::fmt::Display for RecordedResponse {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "{} {:?}", self.status, self.headers)?;
+        write!(formatter, " {}", self.field_order.join(","))?;
         self.lines.iter().try_for_each(|(line, has_feed)| {
             write!(formatter, " {line}{}", if *has_feed { "\\n" } else { "" })
         })
@@ -208,8 +217,16 @@ impl ScriptRunner {
             .option_values("lines")
             .next()
             .map_or(usize::MAX, |count| count.parse().expect("a number"));
+        let mut field_order = Vec::new();
         let lines = std::iter::from_fn(|| response.next_line())
             .take(count)
+            .inspect(|line| {
+                let pieces: Vec<_> = line.split('"').collect();
+                let names = pieces
+                    .windows(3)
+                    .filter(|it| it[0].trim_end().ends_with(['{', ',']) && it[2].starts_with(':'));
+                field_order.extend(names.map(|it| it[1].to_owned()));
+            })
             .map(|line| {
                 // Go's protobuf library varies the spaces in its errors from build to build.
                 let json = serde_json::from_str(&line.replace('\u{a0}', " "));
@@ -236,6 +253,7 @@ impl ScriptRunner {
             status: response.status,
             headers: headers.collect(),
             lines,
+            field_order,
         }
     }
 
@@ -246,6 +264,17 @@ impl ScriptRunner {
                 text.replace(name, value)
             })
     }
+}
+
+/// The first occurrences of the `names` that `others` has too: an ignored field may be missing or longer on one side.
+fn first_shared_names(names: &[String], others: &[String]) -> Vec<String> {
+    let mut shared = Vec::new();
+    for name in names {
+        if others.contains(name) && !shared.contains(name) {
+            shared.push(name.clone());
+        }
+    }
+    shared
 }
 
 fn remove_field_recursively(value: &mut Value, name: &str) {

@@ -62,7 +62,7 @@ fn gateway_does_not_buffer_large_unread_range_responses() {
 fn refused_requests_leave_an_http1_connection_usable() {
     let setup = GatewayFixture::start_kvorum(HttpProtocol::Http1, &["--max-request-bytes=1024"]);
     let mut socket = setup.client.connect_tcp();
-    let large = " ".repeat(4 << 20);
+    let large = " ".repeat(5 << 20);
     for (path, body, status) in [
         ("kv/txn", &*large, 429),
         ("unknown", &large, 404),

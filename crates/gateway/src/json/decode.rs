@@ -1,6 +1,8 @@
 //! JSON to protobuf, in one pass.
 //!
-//! Source of the rules and error texts: `google.golang.org/protobuf/encoding/protojson` with `DiscardUnknown`.
+//! Source of the rules and error texts: `google.golang.org/protobuf/encoding/protojson` with `DiscardUnknown`. That
+//! library drops a misspelled name, so the field gets its default: a comparison turns into its opposite, or a
+//! lease loses its TTL. Here a name in another letter case counts, and an unknown enum value is an error.
 
 use std::borrow::Cow;
 
@@ -12,6 +14,11 @@ use crate::schema::{Field, Kind, Label, Message};
 
 /// Maximum length of an invalid value quoted in an error message.
 const EXCERPT_BYTES_MAX: usize = 256;
+
+/// The nesting of messages in a transaction of 32 levels, with the request and operation around each level. Only
+/// transactions can exceed it, so they get the same error as over gRPC.
+const MESSAGE_DEPTH_MAX: usize = 2 * 32 + 1;
+const TOO_MANY_OPERATIONS: &str = "etcdserver: too many operations in txn request";
 
 /// Transcodes the first JSON value of `text` into a protobuf message. Blank text is the empty message.
 ///
@@ -25,9 +32,13 @@ pub fn decode(message: &Message, text: &[u8]) -> Result<Vec<u8>> {
     let mut decoder = JsonToProtobuf {
         parser: JsonParser::new(text),
         out: Vec::with_capacity(text.len()),
+        depth: 0,
     };
     let first = decoder.parser.next_value()?;
     if let Err(error) = decoder.decode_message(message, first) {
+        if decoder.depth > MESSAGE_DEPTH_MAX {
+            return Err(error);
+        }
         // A JSON syntax error further on, such as a missing bracket, is the likelier cause.
         let mut parser = JsonParser::new(text);
         parser
@@ -41,16 +52,27 @@ pub fn decode(message: &Message, text: &[u8]) -> Result<Vec<u8>> {
 struct JsonToProtobuf<'a> {
     parser: JsonParser<'a>,
     out: Vec<u8>,
+    /// The number of open messages.
+    depth: usize,
 }
 
 impl<'a> JsonToProtobuf<'a> {
     fn decode_message(&mut self, Message(fields): &Message, first: JsonToken<'a>) -> Result<()> {
         self.expect_token_kind(first, TokenKind::Object)?;
+        self.depth += 1;
+        if self.depth > MESSAGE_DEPTH_MAX {
+            return Err(DecodeError(TOO_MANY_OPERATIONS.to_owned()));
+        }
         let (mut seen, mut has_oneof) = (0_u64, false);
         while let Some(key) = self.parser.next_key()? {
             let (name, value) = (self.token_text(key)?, self.parser.next_value()?);
             let is_named = |field: &Field| field.name == name || field.json_name == name;
-            let Some(index) = fields.iter().position(is_named) else {
+            // A client may send a field under several names, in case the server knows only one.
+            let respelled = || {
+                let index = fields.iter().position(|it| is_same_word(it.name, &name));
+                index.filter(|index| seen & (1 << index) == 0)
+            };
+            let Some(index) = fields.iter().position(is_named).or_else(respelled) else {
                 self.parser.skip_value(value)?;
                 continue;
             };
@@ -72,6 +94,7 @@ impl<'a> JsonToProtobuf<'a> {
                 Label::OneOf(_) | Label::Single => self.decode_field_value(field, value)?,
             }
         }
+        self.depth -= 1;
         Ok(())
     }
 
@@ -96,17 +119,7 @@ impl<'a> JsonToProtobuf<'a> {
                 parse_exact_integer::<u32>(&self.token_text(token)?).map(u64::from)
             }
             (Kind::Uint64, _) => parse_exact_integer(&self.token_text(token)?),
-            (Kind::Enum(values), TokenKind::String) => {
-                let name = self.token_text(token)?;
-                let Some((_, number)) = values.iter().find(|(known, _)| *known == name) else {
-                    // Ignore an unknown enum name. Like an unknown field, it may come from a newer client.
-                    return Ok(());
-                };
-                Some(*number as u64)
-            }
-            (Kind::Enum(_), _) => {
-                parse_exact_integer::<i32>(&self.token_text(token)?).map(|number| number as u64)
-            }
+            (Kind::Enum(values), _) => Some(self.decode_enum(field, values, token)? as u64),
             (Kind::Bool | Kind::String | Kind::Bytes, _) => None,
         };
         let varint = varint.ok_or_else(|| self.invalid_value_error(field, token))?;
@@ -115,6 +128,31 @@ impl<'a> JsonToProtobuf<'a> {
             encode_varint(varint, &mut self.out);
         }
         Ok(())
+    }
+
+    fn decode_enum(
+        &self,
+        field: &Field,
+        values: &[(&str, i32)],
+        token: JsonToken<'a>,
+    ) -> Result<i32> {
+        let text = self.token_text(token)?;
+        let found = if token.kind == TokenKind::String {
+            values.iter().find(|(name, _)| is_same_word(name, &text))
+        } else {
+            let number = parse_exact_integer(&text);
+            let number = number.ok_or_else(|| self.invalid_value_error(field, token))?;
+            // The service refuses unknown sort options, with an error that clients know.
+            if field.name.starts_with("sort_") {
+                return Ok(number);
+            }
+            values.iter().find(|(_, known)| *known == number)
+        };
+        found.map(|(_, number)| *number).ok_or_else(|| {
+            let names: Vec<_> = values.iter().map(|(name, _)| *name).collect();
+            let DecodeError(error) = self.invalid_value_error(field, token);
+            DecodeError(format!("{error}; expected one of {}", names.join(", ")))
+        })
     }
 
     fn decode_length_delimited(&mut self, field: &Field, token: JsonToken<'a>) -> Result<()> {
@@ -177,6 +215,15 @@ impl<'a> JsonToProtobuf<'a> {
             self.parser.format_position(token)
         ))
     }
+}
+
+/// Whether two names differ only in letter case, underscores and hyphens.
+fn is_same_word(known: &str, written: &str) -> bool {
+    fn letters(name: &str) -> impl Iterator<Item = u8> {
+        let letters = name.bytes().filter(|byte| !b"_-".contains(byte));
+        letters.map(|byte| byte.to_ascii_lowercase())
+    }
+    letters(known).eq(letters(written))
 }
 
 fn excerpt(token: JsonToken<'_>) -> Cow<'_, str> {

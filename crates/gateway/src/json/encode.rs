@@ -4,9 +4,11 @@
 //! sent chunk by chunk. It relies on the layout that our services write, where the elements of a list are adjacent
 //! and no other field occurs twice.
 
+use std::borrow::Cow;
+
 use bytes::{Buf as _, Bytes};
 use kvorum_transport::http_responses::json_string;
-use prost::encoding::decode_varint;
+use prost::encoding::{WireType, decode_key, decode_varint};
 
 use super::scalars::encode_base64;
 use crate::schema::{Field, Kind, Label, Message};
@@ -33,8 +35,29 @@ pub fn encode(
 ) -> Result<(), EncodeError> {
     out.reserve(bytes.len() / 2 * 3 + EXTRA_BYTES);
     let mut encoder = ProtobufToJson::new(message, bytes.len());
-    encoder.transcode_fields(bytes, out, usize::MAX)?;
+    encoder.transcode_fields(&sort_fields(bytes)?, out, usize::MAX)?;
     encoder.stack.is_empty().then_some(()).ok_or(EncodeError)
+}
+
+/// Sorts the outermost fields by number, the order in which etcd writes JSON. A service may have moved a large field
+/// to the end, to send it without a copy.
+fn sort_fields(message: &[u8]) -> Result<Cow<'_, [u8]>, EncodeError> {
+    let (mut fields, mut rest) = (Vec::new(), message);
+    while !rest.is_empty() {
+        let start = rest;
+        let (number, kind) = decode_key(&mut rest).map_err(|_| EncodeError)?;
+        let value = decode_varint(&mut rest).map_err(|_| EncodeError)?;
+        if kind == WireType::LengthDelimited {
+            rest.split_off(..value as usize).ok_or(EncodeError)?;
+        }
+        fields.push((number, &start[..start.len() - rest.len()]));
+    }
+    if fields.is_sorted_by_key(|(number, _)| number) {
+        return Ok(message.into());
+    }
+    fields.sort_by_key(|(number, _)| *number);
+    let sorted: Vec<_> = fields.into_iter().map(|(_, bytes)| bytes).collect();
+    Ok(sorted.concat().into())
 }
 
 /// The JSON form of a message, produced chunk by chunk from the chunks of its protobuf form.

@@ -118,11 +118,14 @@ fn json_nesting_is_limited_in_known_and_unknown_fields() {
         decode(txn_route().request, text.as_bytes())
     };
     let transactions = |times| nested(r#"{"success":[{"request_txn":"#, "}]}", times);
-    let deepest = transactions(DEPTH_MAX / 3).unwrap();
+    let deepest = transactions(32).unwrap();
     assert!(TxnRequest::decode(&deepest[..]).is_ok());
     assert_eq!(nested(r#"{"x":"#, "}", DEPTH_MAX - 1), Ok(Vec::new()));
+    for levels in [33, 60, 100_000] {
+        let error = transactions(levels).unwrap_err().0;
+        assert_eq!(error, "etcdserver: too many operations in txn request");
+    }
     for result in [
-        transactions(DEPTH_MAX / 3 + 1),
         nested(r#"{"x":"#, "}", DEPTH_MAX),
         nested("[", "]", 100_000),
     ] {
@@ -138,4 +141,54 @@ fn json_errors_truncate_long_invalid_values() {
     let text = format!(r#"{{"success":"{}"}}"#, "x".repeat(10_000));
     let error = decode(txn_route().request, text.as_bytes()).unwrap_err().0;
     assert!(error.len() < 400 && error.ends_with("xxx..."), "{error}");
+}
+
+#[test]
+fn names_in_another_letter_case_mean_what_they_say() {
+    for (path, written, exact) in [
+        (
+            "/v3/kv/txn",
+            r#"{"Compare":[{"result":"not_equal","TARGET":"Value"},{"result":"NotEqual"}]}"#,
+            r#"{"compare":[{"result":3,"target":3},{"result":3}]}"#,
+        ),
+        (
+            "/v3/lease/grant",
+            r#"{"ttl":60,"id":1}"#,
+            r#"{"TTL":60,"ID":1}"#,
+        ),
+        ("/v3/lease/grant", r#"{"TTL":60,"ttl":5}"#, r#"{"TTL":60}"#),
+        (
+            "/v3/kv/put",
+            r#"{"prevKV":true,"x":1}"#,
+            r#"{"prev_kv":true}"#,
+        ),
+        (
+            "/v3/auth/role/grant",
+            r#"{"perm":{"perm_type":"read-write"}}"#,
+            r#"{"perm":{"permType":2}}"#,
+        ),
+    ] {
+        let decode = |text: &str| decode(Route::find(path).unwrap().request, text.as_bytes());
+        assert_eq!(decode(written), Ok(decode(exact).unwrap()), "{written}");
+    }
+}
+
+#[test]
+fn unknown_enum_values_are_rejected_with_the_known_ones() {
+    for value in [r#""!=""#, r#""""#, r#""3""#, "4", "-1"] {
+        let text = format!(r#"{{"compare":[{{"result":{value}}}]}}"#);
+        let error = decode(txn_route().request, text.as_bytes()).unwrap_err().0;
+        let expected = format!("result: {value}; expected one of EQUAL, GREATER, LESS, NOT_EQUAL");
+        assert!(error.ends_with(&expected), "{error}");
+    }
+}
+
+#[test]
+fn stream_replies_list_their_fields_by_number() {
+    let (message, mut json) = (Route::find("/v3/maintenance/snapshot").unwrap(), Vec::new());
+    encode(message.response, b"\x10\x01\x22\x01v\x1a\x01a", &mut json).unwrap();
+    assert_eq!(
+        json,
+        br#"{"remaining_bytes":"1","blob":"YQ==","version":"v"}"#
+    );
 }
