@@ -49,6 +49,31 @@ const FILES: [(&str, &str, &str); 4] = [
     ),
 ];
 
+/// The calls under `/dashboard/api/`. No other call is served.
+const CALLS: [&str; 14] = [
+    "login",
+    "overview",
+    "latency",
+    "slow",
+    "configuration",
+    "keys",
+    "search",
+    "largest",
+    "value",
+    "history",
+    "watch",
+    "leases",
+    "locks",
+    "users",
+];
+
+pub(crate) fn routes() -> impl Iterator<Item = String> {
+    let files = FILES.map(|(path, ..)| path.to_owned());
+    files
+        .into_iter()
+        .chain(CALLS.map(|name| format!("/dashboard/api/{name}")))
+}
+
 pub(crate) struct DashboardHttpHandler {
     pub(crate) site: Arc<DashboardRouter>,
     pub(crate) fallback: Arc<dyn HttpHandler>,
@@ -82,6 +107,9 @@ impl DashboardRouter {
         if let Err(refusal) = self.guard.check_host_and_source(request) {
             return refusal;
         }
+        if let Some(redirect) = http_responses::redirect_to_clean_path(request) {
+            return redirect;
+        }
         let mut response = match request.path.strip_prefix("/dashboard/api/") {
             None => serve_static_file(request),
             Some(_) if request.method != "POST" => http_responses::method_not_allowed("POST"),
@@ -90,6 +118,7 @@ impl DashboardRouter {
                 "cross-origin request rejected: only the dashboard's own pages may call this \
                      API",
             ),
+            Some(name) if !CALLS.contains(&name) => to_response(Err(unknown_call())),
             Some(name) => {
                 let result =
                     timeout(CALL_TIMEOUT, self.dispatch_api_call(name, request, body)).await;
@@ -175,7 +204,7 @@ impl DashboardRouter {
             "leases" => leases::list(&viewer, parse_json_body(body)?).await,
             "locks" => leases::list_locks(&viewer, scans, parse_json_body(body)?).await,
             "users" => users::list_users_and_roles(&viewer),
-            _ => Err(Status::new(Code::NotFound, "unknown dashboard API call")),
+            _ => Err(unknown_call()),
         }?;
         reply["revision"] = json!(viewer.view.keys.current_revision());
         reply["isCurrent"] = json!(is_current);
@@ -202,6 +231,10 @@ fn serve_static_file(request: &HttpRequest) -> HttpResponse {
 
 fn parse_json_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
     serde_json::from_slice(body).map_err(invalid_argument)
+}
+
+fn unknown_call() -> Status {
+    Status::new(Code::NotFound, "unknown dashboard API call")
 }
 
 fn invalid_argument(error: impl ToString) -> Status {

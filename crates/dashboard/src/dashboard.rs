@@ -5,16 +5,17 @@ use std::sync::Arc;
 
 use kvorum_config::Config;
 use kvorum_runtime::MemberHandle;
+use kvorum_runtime::peer_port::PeerPortGuard;
 use kvorum_transport::{
     HttpHandler, InProcessCaller, Listener, ReadinessGate, Service, SocketAddress,
 };
 use tracing::info;
 
-use crate::client_port::{DashboardHttpHandler, DashboardRouter};
+use crate::client_port::{self, DashboardHttpHandler, DashboardRouter};
 use crate::data::ReadWorkers;
 use crate::guard::HostAndSourceGuard;
 use crate::health::ClusterHealthMonitor;
-use crate::peer_port::PeerReportHandler;
+use crate::peer_port::{self, PeerReportHandler};
 
 /// The dashboard of one member.
 pub struct Dashboard {
@@ -37,12 +38,29 @@ impl Dashboard {
         })
     }
 
+    /// The dashboard's paths on a client port.
+    pub fn client_routes() -> impl Iterator<Item = String> {
+        client_port::routes()
+    }
+
+    /// The dashboard's paths on a peer port.
+    pub fn peer_routes() -> impl Iterator<Item = &'static str> {
+        peer_port::OPEN_ROUTES
+            .into_iter()
+            .chain(peer_port::GUARDED_ROUTES)
+    }
+
     /// Adds this member's dashboard reports to the handler of a peer port.
     #[must_use]
-    pub fn wrap_peer_handler(&self, fallback: Arc<dyn HttpHandler>) -> Arc<dyn HttpHandler> {
+    pub fn wrap_peer_handler(
+        &self,
+        guard: PeerPortGuard,
+        fallback: Arc<dyn HttpHandler>,
+    ) -> Arc<dyn HttpHandler> {
         Arc::new(PeerReportHandler {
             health: Arc::clone(&self.health),
-            cluster: self.member.identity().cluster,
+            member: self.member.clone(),
+            guard,
             fallback,
         })
     }

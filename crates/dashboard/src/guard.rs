@@ -37,13 +37,21 @@ impl HostAndSourceGuard {
             host_names: urls
                 .map(|url| url.host().to_owned())
                 .chain(listed.cloned())
+                .filter(|name| !name.is_empty())
                 .collect(),
         }
     }
 
     /// Checks where a request comes from and which host it names. The latter stops DNS rebinding.
     pub(crate) fn check_host_and_source(&self, request: &HttpRequest) -> Result<(), HttpResponse> {
-        let host = request.host_name();
+        // An absolute URL or HTTP/2 can name a second host. A proxy may have checked another one than we would.
+        let mut hosts = request.header_values("host");
+        let has_one_host = hosts.all(|it| Some(it) == request.header("host"));
+        let host = if has_one_host {
+            request.host_name()
+        } else {
+            ""
+        };
         let address = host.parse::<IpAddr>();
         let is_localhost = host.eq_ignore_ascii_case("localhost");
         if self.is_local {
@@ -93,42 +101,8 @@ pub(crate) fn is_same_origin(request: &HttpRequest) -> bool {
             .is_some_and(|host| request.header("host") == Some(host))
     };
     request.header("x-kvorum-dashboard") == Some("1")
-        && request.header("origin").is_none_or(is_ours)
+        && request.header_values("origin").all(is_ours)
 }
 
 #[cfg(test)]
-mod tests {
-    use kvorum_transport::RemoteClient;
-
-    use super::*;
-
-    #[test]
-    fn local_dashboard_accepts_only_loopback_clients() {
-        let guard = HostAndSourceGuard::new(&Config::defaults());
-        for (source, is_admitted) in [
-            ("127.0.0.1:1", true),
-            ("[::1]:1", true),
-            ("[::ffff:127.0.0.1]:1", true),
-            ("192.0.2.1:1", false),
-            ("@", false),
-        ] {
-            let request = HttpRequest {
-                method: "GET".to_owned(),
-                path: "/dashboard/".to_owned(),
-                query: String::new(),
-                headers: vec![("host".to_owned(), "localhost:2379".to_owned())],
-                is_secure: false,
-                peer: RemoteClient {
-                    address: source.to_owned(),
-                    ..RemoteClient::default()
-                }
-                .into(),
-            };
-            assert_eq!(
-                guard.check_host_and_source(&request).is_ok(),
-                is_admitted,
-                "{source}"
-            );
-        }
-    }
-}
+mod tests;

@@ -2,17 +2,25 @@
 
 use std::sync::Arc;
 
-use kvorum_proto::ids::ClusterId;
+use kvorum_runtime::MemberHandle;
+use kvorum_runtime::peer_port::PeerPortGuard;
 use kvorum_transport::{
     HttpBody, HttpHandler, HttpRequest, HttpResponseFuture, StreamingResponseFuture, http_responses,
 };
 
 use crate::health::ClusterHealthMonitor;
-use crate::health::report::LIVE_PATH;
+use crate::health::report::{FLAGS_PATH, HISTORY_PATH, LIVE_PATH, SLOW_PATH};
+
+/// The reports that the dashboard shows without a login.
+pub(crate) const OPEN_ROUTES: [&str; 2] = [LIVE_PATH, HISTORY_PATH];
+
+/// The reports that the dashboard shows only to root.
+pub(crate) const GUARDED_ROUTES: [&str; 2] = [SLOW_PATH, FLAGS_PATH];
 
 pub(crate) struct PeerReportHandler {
     pub(crate) health: Arc<ClusterHealthMonitor>,
-    pub(crate) cluster: ClusterId,
+    pub(crate) member: MemberHandle,
+    pub(crate) guard: PeerPortGuard,
     pub(crate) fallback: Arc<dyn HttpHandler>,
 }
 
@@ -22,13 +30,18 @@ impl HttpHandler for PeerReportHandler {
     }
 
     fn handle_with_body(&self, request: HttpRequest, body: HttpBody) -> StreamingResponseFuture {
-        if request.method != "GET" || !request.path.starts_with(LIVE_PATH) {
+        let is_open = request.matches_route(&OPEN_ROUTES);
+        if request.method != "GET" || !(is_open || request.matches_route(&GUARDED_ROUTES)) {
             return self.fallback.handle_with_body(request, body);
         }
-        let (health, cluster) = (Arc::clone(&self.health), self.cluster.to_string());
+        let (health, member, guard) = (Arc::clone(&self.health), self.member.clone(), self.guard);
         Box::pin(async move {
+            let cluster = member.identity().cluster.to_string();
             if request.header("x-etcd-cluster-id") != Some(cluster.as_str()) {
                 return http_responses::error(412, "cluster ID mismatch").into();
+            }
+            if !is_open && let Err(refusal) = guard.check_caller(&member, &request).await {
+                return refusal.into();
             }
             let report = health.local_report_json(&request.path).await;
             report

@@ -45,7 +45,11 @@ pub fn send_raw_http(port: u16, bytes: &[u8]) -> io::Result<Vec<u8>> {
     }
 }
 
-fn parse_response(response: &[u8]) -> io::Result<FetchedPage> {
+/// Parses a complete response.
+///
+/// # Errors
+/// The bytes are not HTTP, or a chunked body is unfinished.
+pub fn parse_response(response: &[u8]) -> io::Result<FetchedPage> {
     let bad = || {
         io::Error::new(
             io::ErrorKind::InvalidData,

@@ -34,6 +34,19 @@ impl JsonGateway {
         paths::is_gateway_path(path)
     }
 
+    /// Every path of the gateway, with the gRPC method that it calls; `None` for a file.
+    pub fn routes() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
+        let files = paths::OPENAPI_FILES.map(|(path, _)| (path, None));
+        let calls = Route::paths_and_methods().map(|(path, method)| (path, Some(method)));
+        calls.chain(files)
+    }
+
+    /// Whether the response to a call of this path may take forever.
+    #[must_use]
+    pub fn may_wait_forever(path: &str) -> bool {
+        paths::find_route(path).is_ok_and(|it| it.waits_for_other_clients() || it.is_watch())
+    }
+
     /// Answers a JSON gateway request. Dropping the future or the response body cancels the call.
     pub async fn handle_request(
         &self,
@@ -48,9 +61,16 @@ impl JsonGateway {
             headers::call_context(request, None),
         ) {
             (Ok(route), Ok(context)) => {
+                // A client that has left must not get a lock.
+                if route.waits_for_other_clients() {
+                    request.half_close.cancel_at_end_of_input();
+                }
                 let answer = self
                     .call_service(route, context, body, RequestProtocol::Http)
                     .await;
+                if route.is_watch() {
+                    request.half_close.cancel_at_end_of_input();
+                }
                 return answer.unwrap_or_else(|status| responses::error(&status).into());
             }
             (Err(response), _) => response,

@@ -63,7 +63,9 @@ pub(crate) fn subprotocol_token(request: &HttpRequest) -> Option<&str> {
 
 /// The auth token in the request's `token` cookie.
 pub(crate) fn cookie_token(request: &HttpRequest) -> Option<&str> {
-    let mut cookies = request.header("cookie")?.split(';');
+    let mut cookies = request
+        .header_values("cookie")
+        .flat_map(|line| line.split(';'));
     let token = cookies.find_map(|cookie| cookie.trim().strip_prefix("token="))?;
     Some(token.trim_matches('"'))
 }

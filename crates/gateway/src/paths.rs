@@ -5,7 +5,7 @@ use kvorum_transport::{Code, HttpRequest, HttpResponse, Status, http_responses};
 use crate::responses;
 use crate::schema::Route;
 
-const OPENAPI_FILES: [(&str, &str); 3] = [
+pub(crate) const OPENAPI_FILES: [(&str, &str); 3] = [
     (
         "/v3/openapi/rpc.swagger.json",
         include_str!("generated/rpc.swagger.json"),
@@ -43,7 +43,7 @@ pub(crate) fn route_or_direct_response(
             "Method Not Allowed",
         ))),
         Err(not_found) => Err(openapi_file(request)
-            .or_else(|| redirect_to_clean_path(request))
+            .or_else(|| redirect(request))
             .unwrap_or_else(|| responses::error(&not_found))),
     }
 }
@@ -69,31 +69,11 @@ fn openapi_file(request: &HttpRequest) -> Option<HttpResponse> {
     })
 }
 
-/// Redirects a path with doubled slashes or dot segments to its clean form, if that is in the gateway too.
-fn redirect_to_clean_path(request: &HttpRequest) -> Option<HttpResponse> {
-    let mut segments = Vec::new();
-    for segment in request.path.split('/') {
-        match segment {
-            "" | "." => {}
-            ".." => _ = segments.pop(),
-            _ => segments.push(segment),
-        }
+fn redirect(request: &HttpRequest) -> Option<HttpResponse> {
+    if request.path == "/v3" {
+        return Some(http_responses::temporary_redirect(request, "/v3/"));
     }
-    let mut location = format!("/{}", segments.join("/"));
-    if request.path.ends_with('/') || location == "/v3" {
-        location.push('/');
-    }
-    if location == request.path || !is_gateway_path(&location) {
-        return None;
-    }
-    if !request.query.is_empty() {
-        location = format!("{location}?{}", request.query);
-    }
-    Some(HttpResponse {
-        status: 307,
-        headers: vec![("Location", location)],
-        body: "".into(),
-    })
+    http_responses::redirect_to_clean_path(request)
 }
 
 /// Percent-decodes a path well enough to compare it with routes, which are ASCII.

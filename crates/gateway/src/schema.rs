@@ -20,6 +20,25 @@ impl Route {
     pub fn find(path: &str) -> Option<&'static Self> {
         ROUTES.iter().find(|route| route.path == path)
     }
+
+    /// The path and gRPC method of every route.
+    pub(crate) fn paths_and_methods() -> impl Iterator<Item = (&'static str, &'static str)> {
+        ROUTES.iter().map(|route| (route.path, route.method))
+    }
+
+    /// Whether the first reply may have to wait for another client.
+    pub(crate) fn waits_for_other_clients(&self) -> bool {
+        matches!(
+            self.method,
+            "/v3lockpb.Lock/Lock"
+                | "/v3electionpb.Election/Campaign"
+                | "/v3electionpb.Election/Observe"
+        )
+    }
+
+    pub(crate) fn is_watch(&self) -> bool {
+        self.method == "/etcdserverpb.Watch/Watch"
+    }
 }
 
 /// A protobuf message type, with at most 64 fields and one oneof.

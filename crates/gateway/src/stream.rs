@@ -17,8 +17,6 @@ use crate::requests::JsonRequestReader;
 use crate::responses;
 use crate::schema::Route;
 
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
-
 const EMPTY_WATCH: &str =
     r#"no watch request in the body; expected {"create_request":{"key":"BASE64"}}"#;
 
@@ -34,7 +32,7 @@ pub(crate) async fn streaming_response(
         call,
         requests,
         accepts_requests: true,
-        needs_request: route.method == WATCH,
+        needs_request: route.is_watch(),
     });
     match stream.next_line().await {
         Err(status) => responses::stream_error(&status).into(),

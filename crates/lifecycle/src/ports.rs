@@ -1,5 +1,8 @@
 //! Binds the listeners and attaches their services.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -18,6 +21,7 @@ use kvorum_pages::{
     GatewayHttpHandler, HttpOptions, HttpPortKind, MemberHealthSource, StatusPagesHandler,
     V2HttpHandler,
 };
+use kvorum_runtime::peer_port::PeerPortGuard;
 use kvorum_runtime::{MemberHandle, MemberIdentity, RunningMember};
 use kvorum_traces::Tracer;
 use kvorum_transport::{
@@ -147,10 +151,12 @@ pub(crate) fn start_peer_server(
         health,
         Arc::clone(metrics),
     );
-    let mut port: Arc<dyn HttpHandler> = Arc::new(running.peer_port_handler(Arc::new(common)));
+    let guard = PeerPortGuard::new(config);
+    let mut port: Arc<dyn HttpHandler> =
+        Arc::new(running.peer_port_handler(guard, Arc::new(common)));
     bound.dashboard = Dashboard::start(config, &running.member);
     if let Some(dashboard) = &bound.dashboard {
-        port = dashboard.wrap_peer_handler(port);
+        port = dashboard.wrap_peer_handler(guard, port);
     }
     let (peer_listeners, others): (Vec<_>, Vec<_>) = std::mem::take(&mut bound.listeners)
         .into_iter()

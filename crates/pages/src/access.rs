@@ -24,16 +24,16 @@ pub(crate) fn check_websocket_origin(
     origins: &[String],
     request: &HttpRequest,
 ) -> Result<(), HttpResponse> {
-    let Some(origin) = request.header("origin") else {
+    // Client libraries tend to send the server's own address as their WebSocket origin.
+    let is_own = |origin: &str| {
+        origin
+            .split_once("://")
+            .is_some_and(|(_, host)| request.header("host") == Some(host))
+    };
+    let mut named = request.header_values("origin");
+    let Some(origin) = named.find(|it| !is_own(it) && !allows_origin(origins, it)) else {
         return Ok(());
     };
-    // Client libraries tend to send the server's own address as their WebSocket origin.
-    let is_own = origin
-        .split_once("://")
-        .is_some_and(|(_, host)| request.header("host") == Some(host));
-    if is_own || allows_origin(origins, origin) {
-        return Ok(());
-    }
     Err(http_responses::error(
         403,
         &format!("request rejected: its origin {origin:?} is not listed in --cors"),

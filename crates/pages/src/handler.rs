@@ -23,6 +23,28 @@ pub enum HttpPortKind {
     Peers,
 }
 
+impl HttpPortKind {
+    /// The status pages of such a port. No other path is served.
+    #[must_use]
+    pub fn routes(self) -> &'static [&'static str] {
+        match self {
+            Self::Client => &[
+                "/health",
+                "/livez*",
+                "/readyz*",
+                "/metrics",
+                "/version",
+                "/debug/vars",
+                "/debug/pprof*",
+                "/debug/requests",
+                "/debug/events",
+            ],
+            Self::Metrics => &["/health", "/livez*", "/readyz*", "/metrics"],
+            Self::Peers => &["/version"],
+        }
+    }
+}
+
 /// HTTP settings derived from the flags.
 #[derive(Clone, Debug)]
 pub struct HttpOptions {
@@ -107,20 +129,20 @@ impl StatusPagesRouter {
 
     async fn route(&self, request: &HttpRequest) -> HttpResponse {
         let path = request.path.as_str();
-        if self.kind == HttpPortKind::Peers && path != "/version" {
+        if let Some(redirect) = http_responses::redirect_to_clean_path(request) {
+            return redirect;
+        }
+        if !request.matches_route(self.kind.routes()) {
             return http_responses::not_found();
         }
         let checks = HealthCheckGroup::from_path(path);
-        let client = self.kind == HttpPortKind::Client;
         let known = match path {
             "/metrics" => {
                 let page = http_responses::ok(metrics::CONTENT_TYPE, self.metrics.render());
                 return gzip::compress_if_accepted(request, page);
             }
-            "/health" => true,
-            "/version" => self.kind != HttpPortKind::Metrics,
-            "/debug/vars" => client,
-            _ if client && self.options.serves_profiles && path.starts_with("/debug/") => {
+            "/health" | "/version" | "/debug/vars" => true,
+            _ if self.options.serves_profiles && path.starts_with("/debug/") => {
                 return profiles::handle_pprof_request(request).await;
             }
             _ => checks.is_some(),

@@ -16,5 +16,6 @@ mod v2;
 pub use gateway::GatewayHttpHandler;
 pub use handler::{HttpOptions, HttpPortKind, StatusPagesHandler};
 pub use health_source::{ActiveAlarm, HealthSource, ProbeConsistency, ProbeResultSender};
+pub use kvorum_gateway::JsonGateway;
 pub use member_health::MemberHealthSource;
 pub use v2::V2HttpHandler;

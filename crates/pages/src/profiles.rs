@@ -34,7 +34,11 @@ const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool 
 pub(crate) async fn handle_pprof_request(request: &HttpRequest) -> HttpResponse {
     match request.path.trim_start_matches("/debug/") {
         "pprof" | "pprof/" => http_responses::ok_text(INDEX),
-        "pprof/profile" => record_cpu_profile_and_respond(&request.query).await,
+        "pprof/profile" => {
+            // A profile that nobody waits for would keep others from being recorded.
+            request.half_close.cancel_at_end_of_input();
+            record_cpu_profile_and_respond(&request.query).await
+        }
         "pprof/cmdline" => {
             let arguments: Vec<_> = std::env::args_os().map(OsStringExt::into_vec).collect();
             http_responses::ok_text(arguments.join(&0))

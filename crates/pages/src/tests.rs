@@ -111,7 +111,7 @@ fn send_request(member: FakeMember, setup: &RequestSetup, request: &str) -> Http
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect(),
         is_secure: setup.is_secure,
-        peer: Arc::default(),
+        ..HttpRequest::default()
     });
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()

@@ -20,3 +20,5 @@ mod tls;
 mod upstream;
 pub mod v2;
 mod watch;
+
+pub use pages::ROUTES as GRPC_PROXY_ROUTES;

@@ -17,6 +17,15 @@ use crate::watch::SharedWatches;
 
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The HTTP paths of the gRPC proxy. No other path is served.
+pub const ROUTES: &[&str] = &[
+    "/health",
+    "/metrics",
+    "/proxy/health",
+    "/proxy/metrics",
+    "/debug/pprof*",
+];
+
 pub(crate) struct ProxyHttpHandler {
     cluster: Arc<UpstreamCluster>,
     watches: Arc<SharedWatches>,
@@ -57,6 +66,10 @@ impl ProxyHttpHandler {
 
 impl HttpHandler for ProxyHttpHandler {
     fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
+        let redirect = http_responses::redirect_to_clean_path(&request);
+        if redirect.is_some() || !request.matches_route(ROUTES) {
+            return Box::pin(async { redirect.unwrap_or_else(http_responses::not_found) });
+        }
         if request.path.starts_with("/debug/pprof") {
             return self.process_pages.handle(request);
         }

@@ -19,7 +19,7 @@ pub mod data_directory;
 pub mod errors;
 pub mod huge_pages;
 pub mod peer;
-mod peer_port;
+pub mod peer_port;
 
 pub mod auto_compaction;
 mod checkpoint_threads;

@@ -4,15 +4,18 @@
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/etcdhttp/peer.go`.
 
+mod access;
 mod comparisons;
 mod leases;
 
+use std::convert::identity;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_auth::CallCredentials;
 use kvorum_member::apply::RequestError;
 use kvorum_proto::ids::{LogIndex, MemberId};
+use kvorum_proto::raftpb::Entry;
 use tokio::time::sleep;
 use tracing::warn;
 
@@ -25,6 +28,27 @@ use kvorum_transport::{
     HttpBody, HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, StreamingResponseFuture,
 };
 
+pub use access::PeerPortGuard;
+
+/// The paths of the peer port, apart from the dashboard's. No other path is served.
+pub const ROUTES: &[&str] = &[
+    "/version",
+    "/raft",
+    "/raft/probing",
+    "/raft/snapshot",
+    "/raft/stream/*",
+    "/members",
+    "/members/hashkv",
+    "/members/promote/*",
+    "/leases",
+    "/leases/internal",
+    "/downgrade/enabled",
+    "/kvorum/snapshot",
+    "/kvorum/digest",
+    "/kvorum/entry/*",
+    "/kvorum/entry-id/*",
+];
+
 /// How long a member list request waits for WAL replay to finish.
 const REPLAY_WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -34,6 +58,7 @@ const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct PeerPortHandler {
     member: MemberHandle,
     links: PeerLinks,
+    guard: PeerPortGuard,
     /// Handles the HTTP paths shared with the client port.
     common: Arc<dyn HttpHandler>,
 }
@@ -42,11 +67,13 @@ impl PeerPortHandler {
     pub(crate) fn new(
         member: MemberHandle,
         links: PeerLinks,
+        guard: PeerPortGuard,
         common: Arc<dyn HttpHandler>,
     ) -> Self {
         Self {
             member,
             links,
+            guard,
             common,
         }
     }
@@ -58,21 +85,29 @@ impl HttpHandler for PeerPortHandler {
     }
 
     fn handle_with_body(&self, request: HttpRequest, body: HttpBody) -> StreamingResponseFuture {
+        let redirect = http_responses::redirect_to_clean_path(&request);
+        if redirect.is_some() || !request.matches_route(ROUTES) {
+            let response = redirect.unwrap_or_else(http_responses::not_found);
+            return Box::pin(async { response.into() });
+        }
         match request.path.as_str() {
             "/version" => {
                 let reply = self.common.handle(request);
                 Box::pin(async move { reply.await.into() })
             }
             path if raft_requests::is_raft_path(path) => {
+                if path.starts_with("/raft/stream/") {
+                    request.half_close.cancel_at_end_of_input();
+                }
                 let links = self.links.clone();
                 Box::pin(
                     async move { raft_requests::handle_raft_request(&links, &request, body).await },
                 )
             }
             _ => {
-                let member = self.member.clone();
+                let (member, guard) = (self.member.clone(), self.guard);
                 Box::pin(async move {
-                    handle_non_raft_request(&member, &request, body)
+                    handle_non_raft_request(&member, guard, &request, body)
                         .await
                         .into()
                 })
@@ -83,6 +118,7 @@ impl HttpHandler for PeerPortHandler {
 
 async fn handle_non_raft_request(
     member: &MemberHandle,
+    guard: PeerPortGuard,
     request: &HttpRequest,
     body: HttpBody,
 ) -> HttpResponse {
@@ -101,7 +137,15 @@ async fn handle_non_raft_request(
             handle_downgrade_enabled_request(member).await
         }
         "/downgrade/enabled" => http_responses::method_not_allowed("GET"),
-        _ if path.starts_with(rpc::ENTRY_PATH) => handle_log_entry_request(member, request).await,
+        _ if path.starts_with(rpc::ENTRY_PATH) => {
+            let response = handle_log_entry_request(member, guard, request).await;
+            with_cluster_id_header(member.identity(), response.unwrap_or_else(identity))
+        }
+        _ if path.starts_with(rpc::ENTRY_ID_PATH) => {
+            let entry = find_requested_entry(member, request, LogIndex(u64::MAX)).await;
+            let response = entry.map(|entry| protobuf_response(&rpc::EntryId::of(&entry)));
+            with_cluster_id_header(member.identity(), response.unwrap_or_else(identity))
+        }
         _ if path.starts_with("/members/promote/") => handle_promote_request(member, request).await,
         _ => http_responses::not_found(),
     }
@@ -131,30 +175,38 @@ async fn handle_member_list_request(member: &MemberHandle) -> HttpResponse {
 }
 
 /// Returns a committed entry, which the peer uses to check that both logs share a history.
-async fn handle_log_entry_request(member: &MemberHandle, request: &HttpRequest) -> HttpResponse {
+///
+/// Other callers are refused rather than given an entry without its data: releases that compare the data would see
+/// another history and stop.
+async fn handle_log_entry_request(
+    member: &MemberHandle,
+    guard: PeerPortGuard,
+    request: &HttpRequest,
+) -> Result<HttpResponse, HttpResponse> {
+    let readable_up_to = guard.check_caller(member, request).await?;
+    let entry = find_requested_entry(member, request, readable_up_to).await?;
+    Ok(protobuf_response(&entry))
+}
+
+/// The last committed entry at or below both `limit` and the index at the end of the path.
+async fn find_requested_entry(
+    member: &MemberHandle,
+    request: &HttpRequest,
+    limit: LogIndex,
+) -> Result<Entry, HttpResponse> {
     if request.method != "GET" {
-        return http_responses::method_not_allowed("GET");
+        return Err(http_responses::method_not_allowed("GET"));
     }
-    let index = request.path.trim_start_matches(rpc::ENTRY_PATH).parse();
-    let Ok(up_to) = index.map(LogIndex) else {
-        return with_cluster_id_header(
-            member.identity(),
-            http_responses::error(400, "missing or invalid log index in the request path"),
-        );
+    let index = request.path.splitn(4, '/').nth(3);
+    let Some(Ok(up_to)) = index.map(|index| index.parse().map(LogIndex)) else {
+        let text = "missing or invalid log index in the request path";
+        return Err(http_responses::error(400, text));
     };
-    match member
-        .query_core(move |core| core.last_committed_entry_up_to(up_to))
-        .await
-    {
-        Some(Some(entry)) => with_cluster_id_header(member.identity(), protobuf_response(&entry)),
-        _ => with_cluster_id_header(
-            member.identity(),
-            http_responses::error(
-                404,
-                "no committed raft entry at or below the requested index is in memory",
-            ),
-        ),
-    }
+    let entry = member.query_core(move |core| core.last_committed_entry_up_to(up_to.min(limit)));
+    entry.await.flatten().ok_or_else(|| {
+        let text = "no committed raft entry at or below the requested index is in memory";
+        http_responses::error(404, text)
+    })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

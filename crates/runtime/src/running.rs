@@ -214,8 +214,12 @@ impl RunningMember {
     }
 
     /// Creates the peer port's handler. `common` handles the paths shared with the client port.
-    pub fn peer_port_handler(&self, common: Arc<dyn HttpHandler>) -> PeerPortHandler {
-        PeerPortHandler::new(self.member.clone(), self.links.clone(), common)
+    pub fn peer_port_handler(
+        &self,
+        guard: crate::peer_port::PeerPortGuard,
+        common: Arc<dyn HttpHandler>,
+    ) -> PeerPortHandler {
+        PeerPortHandler::new(self.member.clone(), self.links.clone(), guard, common)
     }
 
     /// Closes all connections to peers.

@@ -11,7 +11,10 @@ use std::time::{Duration, Instant};
 use super::hpack::HeaderList;
 use super::metadata::{self, MalformedBinaryHeader};
 use super::routes::GrpcRouteTable;
-use super::{Code, GrpcMethod, HttpRequest, HttpResponse, Metadata, Status, http_responses};
+use super::target::RequestTarget;
+use super::{
+    Code, GrpcMethod, HalfClosePolicy, HttpRequest, HttpResponse, Metadata, Status, http_responses,
+};
 
 /// Maximum number of digits in a `grpc-timeout` value.
 const TIMEOUT_DIGITS_MAX: usize = 8;
@@ -101,7 +104,8 @@ pub(super) fn parse_headers(
         return ParsedHeaders::Malformed;
     };
     if has_pages && !is_grpc(parts.content_type()) {
-        return ParsedHeaders::Page(parts.into_http_request());
+        let request = parts.into_http_request();
+        return request.map_or(ParsedHeaders::Malformed, ParsedHeaders::Page);
     }
     let call = validate_grpc_headers(&parts).and_then(|timeout| {
         let found = routes.find(&String::from_utf8_lossy(&parts.path));
@@ -215,21 +219,21 @@ impl RequestHeaders {
         self.metadata.get_bytes("content-type").unwrap_or_default()
     }
 
-    fn into_http_request(self) -> HttpRequest {
+    fn into_http_request(self) -> Option<HttpRequest> {
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        let target = text(self.path);
-        let (path, query) = target.split_once('?').unwrap_or((&target, ""));
+        let RequestTarget { path, query, .. } = RequestTarget::parse(&self.path)?;
         let host = self.authority.map(|host| ("host".to_owned(), text(host)));
-        HttpRequest {
+        Some(HttpRequest {
             method: text(self.method),
-            path: path.to_owned(),
-            query: query.to_owned(),
+            path,
+            query,
             headers: host.into_iter().chain(self.metadata.to_pairs()).collect(),
             // Non-gRPC requests are served over HTTP/2 only with TLS.
             is_secure: true,
             // The connection fills in the client's details later.
             peer: Arc::default(),
-        }
+            half_close: HalfClosePolicy::default(),
+        })
     }
 }
 

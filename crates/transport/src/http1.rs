@@ -1,13 +1,18 @@
-//! HTTP/1 connections.
+//! HTTP/1 connections, served like Go's `net/http` does.
+
+mod input;
+mod splitter;
 
 use std::convert::Infallible;
-use std::future::ready;
+use std::future::{poll_fn, ready};
 use std::sync::{Arc, mpsc};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::Version;
 use http::header::HOST;
+use hyper::body::Body as _;
 use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -17,14 +22,13 @@ use super::flusher::ConnectionFlusher;
 use super::http_body::HyperBodyAdapter;
 use super::socket::RewoundSocket;
 use super::stopping::wait_for_stop_signal;
+use super::target::RequestTarget;
+use super::{HalfClosePolicy, RemoteClient, websocket};
 use super::{
     HttpBody, HttpHandler, HttpRequest, HttpResponse, OutgoingHttpBody, StreamingHttpResponse,
 };
-use super::{RemoteClient, websocket};
-
-/// Largest head of a request, in bytes. Larger ones are answered with 431.
-/// Source: Go `net/http`, `DefaultMaxHeaderBytes` and what `initialReadLimitSize` adds.
-const HEAD_BYTES_MAX: usize = (1 << 20) + 4096;
+use input::SplittingSocket;
+use splitter::HEAD_BYTES_MAX;
 
 /// Requests with more header lines get status 431.
 const HEADER_LINES_MAX: usize = 1000;
@@ -40,14 +44,25 @@ pub(super) async fn serve_connection(
     flusher: ConnectionFlusher,
 ) {
     let (upgrades, upgraded) = mpsc::channel();
-    let answer = service_fn(move |request| {
+    let (socket, half_close) = (SplittingSocket::new(io), HalfClosePolicy::default());
+    let answer = service_fn(|request: http::Request<hyper::body::Incoming>| {
         let (mut head, body) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>();
-        let upgrade = upgrade.map(|io| (io, upgrades.clone()));
+        let upgrade = upgrade.map(|io| (io, upgrades.clone(), socket.clone()));
         let request = http::Request::from_parts(head, ());
-        let reply = match check_host(&request) {
-            Ok(()) => handler.handle_with_body(
-                into_request(&request, is_secure, &peer),
+        let target = socket.start_body(body.size_hint().exact());
+        half_close.reset();
+        let reply = match parse_target(&request, target) {
+            Ok(target) => handler.handle_with_body(
+                HttpRequest {
+                    method: request.method().as_str().to_owned(),
+                    headers: header_lines(&request, target.authority),
+                    path: target.path,
+                    query: target.query,
+                    is_secure,
+                    peer: Arc::clone(&peer),
+                    half_close: half_close.clone(),
+                },
                 HttpBody::new(body),
             ),
             Err(refusal) => Box::pin(ready(refusal.into())),
@@ -58,9 +73,10 @@ pub(super) async fn serve_connection(
             if let OutgoingHttpBody::Chunked(chunks) = &mut answer.body {
                 chunks.set_flusher(flusher);
             }
-            if let Some((io, upgrades)) = upgrade
+            if let Some((io, upgrades, socket)) = upgrade
                 && let OutgoingHttpBody::WebSocket(session) = answer.body
             {
+                socket.stop_splitting();
                 let _ = upgrades.send((io, session));
                 answer.body = OutgoingHttpBody::Whole(Bytes::new());
             }
@@ -72,18 +88,31 @@ pub(super) async fn serve_connection(
         .header_read_timeout(header_timeout)
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADER_LINES_MAX)
-        .serve_connection(TokioIo::new(io), answer)
+        .title_case_headers(true)
+        .half_close(true)
+        .serve_connection(TokioIo::new(socket.clone()), answer)
         .with_upgrades();
     tokio::pin!(connection);
+    // Handlers run while the connection is polled, so a change of the policy needs no wakeup.
+    let client_left = poll_fn(|cx| match half_close.is_canceling() {
+        true => socket.poll_end_of_input(cx),
+        false => Poll::Pending,
+    });
+    tokio::pin!(client_left);
     // Connection errors affect only this client and are ignored.
     tokio::select! {
         biased;
         ended = connection.as_mut() => if ended.is_err() {
             return;
         },
+        () = &mut client_left => return,
         () = wait_for_stop_signal(&mut shutdown) => {
             connection.as_mut().graceful_shutdown();
-            let _ = connection.await;
+            tokio::select! {
+                biased;
+                _ = connection => {}
+                () = client_left => {}
+            }
             return;
         }
     }
@@ -93,6 +122,20 @@ pub(super) async fn serve_connection(
     {
         Box::pin(websocket::run_session(io, session)).await;
     }
+}
+
+/// Validates the head of a request. `target` is `None` if the head is too large.
+///
+/// # Errors
+/// The response to send before closing the connection.
+fn parse_target<B>(
+    request: &http::Request<B>,
+    target: Option<Bytes>,
+) -> Result<RequestTarget, HttpResponse> {
+    let target = target.ok_or_else(|| refusal(431, "431 Request Header Fields Too Large"))?;
+    let target = RequestTarget::parse(&target).ok_or_else(|| refusal(400, "400 Bad Request"))?;
+    check_host(request)?;
+    Ok(target)
 }
 
 /// Requires exactly one valid `Host` header; otherwise the request may be meant for another server.
@@ -111,37 +154,32 @@ fn check_host<B>(request: &http::Request<B>) -> Result<(), HttpResponse> {
         (None, _) => "400 Bad Request: missing required Host header",
         (Some(_), Some(_)) => "400 Bad Request",
     };
-    Err(HttpResponse {
-        status: 400,
+    Err(refusal(400, text))
+}
+
+fn refusal(status: u16, text: &'static str) -> HttpResponse {
+    HttpResponse {
+        status,
         headers: vec![
             ("Content-Type", "text/plain; charset=utf-8".to_owned()),
             ("Connection", "close".to_owned()),
         ],
         body: text.into(),
-    })
+    }
 }
 
 fn is_valid_host_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!$%&'()*+,-.:;=[]_~".contains(&byte)
 }
 
-fn into_request<B>(
-    request: &http::Request<B>,
-    is_secure: bool,
-    peer: &Arc<RemoteClient>,
-) -> HttpRequest {
-    let headers = request.headers().iter().filter_map(|(name, value)| {
-        let value = value.to_str().ok()?;
-        Some((name.as_str().to_owned(), value.to_owned()))
+/// The host of an absolute URL comes first, because it takes precedence over the `Host` header.
+fn header_lines<B>(request: &http::Request<B>, authority: Option<String>) -> Vec<(String, String)> {
+    let lines = request.headers().iter().map(|(name, value)| {
+        let value = String::from_utf8_lossy(value.as_bytes());
+        (name.as_str().to_owned(), value.into_owned())
     });
-    HttpRequest {
-        method: request.method().as_str().to_owned(),
-        path: request.uri().path().to_owned(),
-        query: request.uri().query().unwrap_or("").to_owned(),
-        headers: headers.collect(),
-        is_secure,
-        peer: Arc::clone(peer),
-    }
+    let host = authority.map(|host| ("host".to_owned(), host));
+    host.into_iter().chain(lines).collect()
 }
 
 fn into_response(reply: StreamingHttpResponse) -> http::Response<HyperBodyAdapter> {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::HttpResponse;
+use crate::{HttpRequest, HttpResponse};
 
 const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
@@ -42,6 +42,44 @@ pub fn method_not_allowed(allowed: &str) -> HttpResponse {
     let mut reply = error(405, "Method Not Allowed");
     reply.headers.push(("Allow", allowed.to_owned()));
     reply
+}
+
+/// Redirects a path with doubled slashes or dot segments to its clean form, like Go's `ServeMux`. Returns `None` for
+/// a clean path.
+pub fn redirect_to_clean_path(request: &HttpRequest) -> Option<HttpResponse> {
+    let mut segments = Vec::new();
+    for segment in request.path.strip_prefix('/')?.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => _ = segments.pop(),
+            _ => segments.push(segment),
+        }
+    }
+    let mut path = format!("/{}", segments.join("/"));
+    if request.path.ends_with('/') && !segments.is_empty() {
+        path.push('/');
+    }
+    (path != request.path).then(|| temporary_redirect(request, &path))
+}
+
+/// A 307 response that sends the request, with its query, to `path`.
+pub fn temporary_redirect(request: &HttpRequest, path: &str) -> HttpResponse {
+    let separator = if request.query.is_empty() { "" } else { "?" };
+    let location = format!("{path}{separator}{}", request.query);
+    let mut response = HttpResponse {
+        status: 307,
+        headers: Vec::new(),
+        body: Bytes::new(),
+    };
+    if matches!(request.method.as_str(), "GET" | "HEAD") {
+        // Quotes and angle brackets in a request's target are already percent-encoded.
+        let link = location.replace('&', "&amp;").replace('\'', "&#39;");
+        response.body = format!("<a href=\"{link}\">Temporary Redirect</a>.\n\n").into();
+        let html = "text/html; charset=utf-8".to_owned();
+        response.headers.push(("Content-Type", html));
+    }
+    response.headers.push(("Location", location));
+    response
 }
 
 /// Quotes and escapes `text` as a JSON string.

@@ -66,6 +66,7 @@ mod status;
 mod stopping;
 mod stream;
 mod stream_call;
+mod target;
 mod tcp;
 #[cfg(test)]
 mod tests;
@@ -88,8 +89,8 @@ pub use flusher::ConnectionFlusher;
 pub use gate::ReadinessGate;
 pub use http_body::{BodyChunkSource, HttpBody, OutgoingHttpBody, ReadBodyError, WebSocketSession};
 pub use http_handler::{
-    HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, StreamingHttpResponse,
-    StreamingResponseFuture,
+    HalfClosePolicy, HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture,
+    StreamingHttpResponse, StreamingResponseFuture,
 };
 pub use listener::Listener;
 pub use metadata::Metadata;

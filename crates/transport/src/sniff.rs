@@ -45,7 +45,7 @@ pub(super) fn classify_first_bytes(bytes: &[u8]) -> Option<DetectedProtocol> {
     }
     let method = bytes
         .iter()
-        .take_while(|byte| byte.is_ascii_uppercase())
+        .take_while(|byte| byte.is_ascii_alphabetic())
         .count();
     match bytes.get(method) {
         Some(b' ') if method > 0 && !lacks_http_version(bytes) => Some(DetectedProtocol::Http1),
@@ -105,7 +105,7 @@ mod tests {
             (b"OPTIONS * HTTP/1.1\r\n", Some(Http1)),
             (b"NOT A REQUEST\r\n", Some(Unknown)),
             (b" GET /", Some(Unknown)),
-            (b"get /", Some(Unknown)),
+            (b"get /", Some(Http1)),
             (b"\x16\x03\x01", Some(Tls)),
             (b"\0\0\0\0", Some(Unknown)),
             (b"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA", Some(Unknown)),

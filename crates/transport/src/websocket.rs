@@ -41,7 +41,7 @@ type UpgradedWebSocket = WebSocketStream<TokioIo<Upgraded>>;
 #[must_use]
 pub fn is_upgrade_request(request: &HttpRequest) -> bool {
     let lists = |name, token| {
-        let mut items = request.header(name).unwrap_or("").split(',');
+        let mut items = request.header_values(name).flat_map(|line| line.split(','));
         items.any(|item| item.trim().eq_ignore_ascii_case(token))
     };
     request.method == "GET" && lists("upgrade", "websocket") && lists("connection", "upgrade")

@@ -1,12 +1,14 @@
 //! HTTP handlers that read, write and watch v2 keys (`/v2/keys`).
 
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use kvorum_member::apply::RequestError;
 use kvorum_mvcc::{Interval, View};
 use kvorum_runtime::MemberHandle;
-use kvorum_transport::{BodyChunkSource, HttpRequest, OutgoingHttpBody, StreamingHttpResponse};
+use kvorum_transport::{
+    BodyChunkSource, HalfClosePolicy, HttpRequest, OutgoingHttpBody, StreamingHttpResponse,
+};
 use kvorum_v2_store::{Error, V2ErrorCode, V2Tree as _, layout};
 use tokio::sync::Semaphore;
 
@@ -29,8 +31,14 @@ pub(crate) async fn handle_request(
     http: &HttpRequest,
     key: &[u8],
     body: &[u8],
+    request_bytes_max: usize,
 ) -> Result<StreamingHttpResponse, Error> {
     let request = KeyRequest::parse(http, key, body)?;
+    if request.write.value.len() > request_bytes_max {
+        return Err(V2ErrorCode::InvalidForm.with_cause(format!(
+            "the value is longer than {request_bytes_max} bytes (--max-request-bytes)"
+        )));
+    }
     state.wait_until_ready().await?;
     let is_read = matches!(http.method.as_str(), "GET" | "HEAD");
     if is_read && request.quorum {
@@ -44,7 +52,7 @@ pub(crate) async fn handle_request(
         KeyAccess::authenticate_and_authorize(&state.member, http, key, request.write.is_recursive)
             .await?;
     if request.wait {
-        handle_watch(state, request, access)
+        handle_watch(state, request, access, http.half_close.clone())
     } else if is_read {
         handle_read(state, request.write.path, request.write.is_recursive).await
     } else {
@@ -121,6 +129,7 @@ fn handle_watch(
     state: &V2State,
     request: KeyRequest,
     access: KeyAccess,
+    half_close: HalfClosePolicy,
 ) -> Result<StreamingHttpResponse, Error> {
     let interest = V2WatchFilter {
         path: request.write.path,
@@ -132,6 +141,7 @@ fn handle_watch(
         subscription: Some(subscription),
         is_stream: request.stream,
         access,
+        half_close,
         member: state.member.clone(),
     };
     Ok(success_response(
@@ -147,6 +157,7 @@ struct WatchBody {
     subscription: Option<Subscription>,
     is_stream: bool,
     access: KeyAccess,
+    half_close: HalfClosePolicy,
     member: MemberHandle,
 }
 
@@ -155,7 +166,11 @@ impl BodyChunkSource for WatchBody {
         let Some(subscription) = &mut self.subscription else {
             return Poll::Ready(None);
         };
-        let line = ready!(subscription.poll_line(cx));
+        // An event from the history is sent even to a client that has ended its input.
+        let Poll::Ready(line) = subscription.poll_line(cx) else {
+            self.half_close.cancel_at_end_of_input();
+            return Poll::Pending;
+        };
         if !self.is_stream {
             self.subscription = None;
         }

@@ -16,6 +16,12 @@ use crate::state::{ServicePhase, V2State};
 use crate::stats::V2StatsHandler;
 use crate::{auth, compaction, expiry, form, import, keys, members};
 
+/// Percent-encoding triples the size of a value, and a form may have two: the new one and the previous one.
+const FORM_SIZE_FACTOR: usize = 6;
+
+/// Forms up to this size are always read. Source: Go `net/http`, `parsePostForm`.
+const FORM_BYTES_MIN: usize = 10 << 20;
+
 /// The v2 API of one member.
 pub struct V2Service {
     state: V2State,
@@ -25,6 +31,17 @@ pub struct V2Service {
 }
 
 impl V2Service {
+    /// The paths of the v2 API. No other path is served.
+    pub const ROUTES: &[&str] = &[
+        "/v2/keys*",
+        "/v2/machines*",
+        "/v2/members*",
+        "/v2/stats/*",
+        "/v2/auth/enable*",
+        "/v2/auth/users*",
+        "/v2/auth/roles*",
+    ];
+
     /// Creates the service on the current tokio runtime. Requests wait until [`run_background_tasks`](Self::run_background_tasks) is called.
     #[must_use]
     pub fn new(member: MemberHandle, config: &Config) -> Self {
@@ -99,19 +116,30 @@ impl V2Service {
         body: HttpBody,
     ) -> Result<StreamingHttpResponse, HttpResponse> {
         let state = &self.state;
+        let bytes_max = self.request_bytes_max;
+        let body_bytes_max = match request.path.starts_with("/v2/keys") {
+            true => bytes_max
+                .saturating_mul(FORM_SIZE_FACTOR)
+                .max(FORM_BYTES_MIN),
+            false => bytes_max,
+        };
         let body = body
-            .read_to_end(self.request_bytes_max)
+            .read_to_end(body_bytes_max)
             .await
             .map_err(body_error_response)?;
         let path = form::unescape(request.path.as_bytes(), b'+').map_err(key_error_response)?;
         redirect_if_unclean(&path, &request.query)?;
+        let is_below = |route: &&str| path.starts_with(route.trim_end_matches('*').as_bytes());
+        if !Self::ROUTES.iter().any(is_below) {
+            return Err(http_responses::not_found());
+        }
         state
             .wait_for_phase(ServicePhase::Importing)
             .await
             .map_err(key_error_response)?;
         if let Some(key @ ([] | [b'/', ..])) = path.strip_prefix(b"/v2/keys") {
             require_method(request, "HEAD,GET,PUT,POST,DELETE")?;
-            return keys::handle_request(state, request, key, &body)
+            return keys::handle_request(state, request, key, &body, bytes_max)
                 .await
                 .map_err(key_error_response);
         }

@@ -9,9 +9,9 @@ use kvorum_proto::ids::MemberId;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const LIVE_PATH: &str = "/kvorum/live";
-pub(super) const HISTORY_PATH: &str = "/kvorum/live/history";
-pub(super) const SLOW_PATH: &str = "/kvorum/live/slow";
-pub(super) const FLAGS_PATH: &str = "/kvorum/live/flags";
+pub(crate) const HISTORY_PATH: &str = "/kvorum/live/history";
+pub(crate) const SLOW_PATH: &str = "/kvorum/live/slow";
+pub(crate) const FLAGS_PATH: &str = "/kvorum/live/flags";
 
 /// A member ID in hexadecimal; JavaScript would round the number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -39,8 +39,8 @@ pub(super) enum FetchFailureReason {
 
 #[derive(Clone, Default)]
 pub(super) struct MemberReportResult<T> {
-    /// The member's last dashboard report and when it arrived. Official members and those with the dashboard
-    /// off have none.
+    /// The member's last dashboard report and when it arrived. Official members, those with the dashboard off
+    /// and those that keep the report from this member have none.
     pub(super) report: Option<(Arc<T>, Instant)>,
     /// Why fetching the member's report fails, and since when.
     pub(super) failure: Option<(FetchFailureReason, Instant)>,
@@ -191,7 +191,7 @@ async fn fetch_report<T: DeserializeOwned>(
         .map_err(io::Error::other)?;
     let report = match response.status {
         200 => Some((Arc::new(serde_json::from_slice(&body)?), Instant::now())),
-        404 => None,
+        403 | 404 => None,
         _ => return Err(io::ErrorKind::InvalidData.into()),
     };
     Ok(FetchedReport { report, connection })

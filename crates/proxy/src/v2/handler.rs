@@ -1,5 +1,6 @@
 //! Answers the proxy's own pages and forwards all other requests to the first endpoint that responds.
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvorum_config::V2ProxyConfig;
 use kvorum_metrics::{CONTENT_TYPE, Metrics};
-use kvorum_pages::StatusPagesHandler;
+use kvorum_pages::{JsonGateway, StatusPagesHandler};
 use kvorum_runtime::peer::Dialer;
 use kvorum_transport::{
     HttpBody, HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, OutgoingHttpBody,
@@ -31,6 +32,13 @@ const REQUEST_HEADERS: [&str; 6] = [
     "user-agent",
 ];
 const ENDPOINTS_PAGE: &str = "/v2/config/local/proxy";
+
+/// The paths that the v2 proxy serves itself. It forwards all others.
+pub const ROUTES: &[&str] = &["/metrics", ENDPOINTS_PAGE];
+
+/// The longest path and query that the HTTP client can send.
+const TARGET_BYTES_MAX: usize = u16::MAX as usize - 2;
+const FORM: &str = "application/x-www-form-urlencoded";
 
 pub(super) struct V2Proxy {
     pub(super) endpoints: watch::Receiver<Vec<Arc<MemberEndpoint>>>,
@@ -91,6 +99,9 @@ impl V2Proxy {
     }
 
     fn serve_metrics_or_endpoints_page(&self, request: &HttpRequest) -> Option<HttpResponse> {
+        if !request.matches_route(ROUTES) {
+            return None;
+        }
         Some(match &*request.path {
             "/metrics" => http_responses::ok(
                 CONTENT_TYPE,
@@ -118,6 +129,13 @@ impl V2Proxy {
                 return error_response(400, &format!("failed to read request body: {error}"));
             }
         };
+        if may_wait_forever(request) {
+            request.half_close.cancel_at_end_of_input();
+        }
+        let Some((request, body)) = shorten_target(request, body) else {
+            let text = format!("the URL is longer than {TARGET_BYTES_MAX} bytes");
+            return error_response(414, &text);
+        };
         let mut attempts = 0;
         for endpoint in self.available_endpoints() {
             attempts += 1;
@@ -127,7 +145,7 @@ impl V2Proxy {
             // Retry on another endpoint only for reads and failed connects: a write that was sent may have
             // been executed.
             let may_retry = connected.is_err() || matches!(method, "GET" | "HEAD");
-            let outgoing = outgoing_request(method, request, body.clone());
+            let outgoing = outgoing_request(method, &request, body.clone());
             let exchange = async {
                 Arc::clone(&endpoint)
                     .forward_request_to_member(connected?, outgoing, &self.flags)
@@ -160,6 +178,43 @@ impl V2Proxy {
     }
 }
 
+/// Whether the request may be a watch, a lock or a profile. Erring towards yes only drops a half-closed request.
+fn may_wait_forever(request: &HttpRequest) -> bool {
+    let mut parameters = request.query.split('&');
+    parameters.any(|it| it.starts_with("wait=t") || it.starts_with("wait=T") || it == "wait=1")
+        || request.path == "/debug/pprof/profile"
+        || JsonGateway::may_wait_forever(&request.path)
+}
+
+/// Moves a query that is too long to forward into the form of a write. Returns `None` if that does not help.
+fn shorten_target(request: &HttpRequest, body: Bytes) -> Option<(Cow<'_, HttpRequest>, Bytes)> {
+    if request.path.len() + request.query.len() <= TARGET_BYTES_MAX {
+        return Some((Cow::Borrowed(request), body));
+    }
+    let is_form = request
+        .header("content-type")
+        .is_some_and(|it| it.starts_with(FORM));
+    if !matches!(request.method.as_str(), "PUT" | "POST")
+        || !request.path.starts_with("/v2/keys")
+        || request.path.len() > TARGET_BYTES_MAX
+        || !(is_form || body.is_empty())
+    {
+        return None;
+    }
+    let mut request = request.clone();
+    request
+        .headers
+        .insert(0, ("content-type".to_owned(), FORM.to_owned()));
+    // The query goes last, because parameters in the body take precedence.
+    let form = [
+        &body[..],
+        b"&",
+        std::mem::take(&mut request.query).as_bytes(),
+    ]
+    .concat();
+    Some((Cow::Owned(request), form.into()))
+}
+
 fn outgoing_request(method: &'static str, request: &HttpRequest, body: Bytes) -> OutgoingRequest {
     let mut headers: Vec<_> = REQUEST_HEADERS
         .iter()
@@ -173,8 +228,7 @@ fn outgoing_request(method: &'static str, request: &HttpRequest, body: Bytes) ->
             address.ip().to_string()
         });
     let hops: Vec<_> = request
-        .header("x-forwarded-for")
-        .into_iter()
+        .header_values("x-forwarded-for")
         .chain([&*client])
         .collect();
     headers.push(("x-forwarded-for", hops.join(", ")));

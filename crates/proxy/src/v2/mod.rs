@@ -22,6 +22,8 @@ use tracing::info;
 use crate::listeners;
 use crate::process_pages::new_metrics_and_pprof_handler;
 
+pub use handler::ROUTES;
+
 /// The v2 proxy's TLS settings for its listeners, the members' client URLs and their peer URLs.
 pub struct V2ProxySecurity {
     /// The TLS configuration for https URLs in `--listen-client-urls`.

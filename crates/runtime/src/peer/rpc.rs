@@ -8,6 +8,7 @@ use kvorum_member::apply::RequestError;
 use kvorum_member::cluster::{ClusterMember, Version};
 use kvorum_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    RequestHeader,
 };
 use kvorum_proto::ids::{ClusterId, LeaseId, LogIndex, MemberId};
 use kvorum_proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
@@ -134,8 +135,51 @@ pub(crate) async fn fetch_members(
 /// Path prefix for fetching a log entry by index. Only Kvorum members serve it.
 pub(crate) const ENTRY_PATH: &str = "/kvorum/entry/";
 
-/// Fetches the peer's cluster id and its latest in-memory committed entry at or below `up_to`. Returns `None`
-/// if it has no such entry or runs etcd.
+/// Like [`ENTRY_PATH`], for the entry's [`EntryId`]. Anyone may ask for that.
+pub(crate) const ENTRY_ID_PATH: &str = "/kvorum/entry-id/";
+
+/// The numbers that tell a log entry from that of another history, without revealing its request.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct EntryId {
+    #[prost(uint64, tag = "1")]
+    pub(crate) index: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) term: u64,
+    /// 0 if the entry has no request, or its request no ID.
+    #[prost(uint64, tag = "3")]
+    pub(crate) request: u64,
+}
+
+/// The places of the ID in any kind of entry: v2 requests and membership changes have only the first.
+#[derive(prost::Message)]
+struct RequestIdFields {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(message, optional, tag = "100")]
+    header: Option<RequestHeader>,
+}
+
+impl EntryId {
+    pub(crate) fn of(entry: &raftpb::Entry) -> Self {
+        let fields = RequestIdFields::decode(entry.data()).unwrap_or_default();
+        Self {
+            index: entry.index(),
+            term: entry.term(),
+            request: fields.header.map_or(fields.id, |header| header.id),
+        }
+    }
+}
+
+/// What a peer shows of a committed entry.
+pub(crate) struct PeerEntry {
+    pub(crate) cluster: ClusterId,
+    pub(crate) id: EntryId,
+    /// `None` if this member may not read it.
+    pub(crate) data: Option<Bytes>,
+}
+
+/// Fetches the peer's latest in-memory committed entry at or below `up_to`. Returns `None` if it has no such entry
+/// or runs etcd.
 ///
 /// # Errors
 /// The peer is unreachable or its response is invalid.
@@ -144,14 +188,28 @@ pub(crate) async fn fetch_committed_entry(
     url: &str,
     up_to: LogIndex,
     time_limit: Duration,
-) -> io::Result<Option<(ClusterId, raftpb::Entry)>> {
-    let path = format!("{ENTRY_PATH}{}", up_to.0);
-    let response = send_protobuf_request(dialer, url, "GET", path, Vec::new(), time_limit).await?;
-    match (response.status, response.cluster) {
-        (200, Some(cluster)) => Ok(Some((cluster, raftpb::Entry::decode(response.body)?))),
-        (404, _) => Ok(None),
-        _ => Err(unexpected_status_error(&response)),
+) -> io::Result<Option<PeerEntry>> {
+    let get = |prefix: &str| {
+        let path = format!("{prefix}{}", up_to.0);
+        send_protobuf_request(dialer, url, "GET", path, Vec::new(), time_limit)
+    };
+    let mut response = get(ENTRY_PATH).await?;
+    let is_refused = response.status == 403;
+    if is_refused {
+        response = get(ENTRY_ID_PATH).await?;
     }
+    let cluster = match (response.status, response.cluster) {
+        (200, Some(cluster)) => cluster,
+        (404, _) => return Ok(None),
+        _ => return Err(unexpected_status_error(&response)),
+    };
+    let (id, data) = if is_refused {
+        (EntryId::decode(response.body)?, None)
+    } else {
+        let entry = raftpb::Entry::decode(response.body)?;
+        (EntryId::of(&entry), Some(entry.data.unwrap_or_default()))
+    };
+    Ok(Some(PeerEntry { cluster, id, data }))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

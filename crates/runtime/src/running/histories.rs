@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use crate::MemberHandle;
-use crate::peer::rpc;
+use crate::peer::rpc::{self, EntryId, PeerEntry};
 
 /// If a peer does not respond within this time, the member continues without comparing logs.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,11 +52,11 @@ async fn compare_log_with_peer(member: MemberHandle, peer: ClusterMember) -> His
     for url in &peer.peer_urls {
         let theirs =
             match rpc::fetch_committed_entry(&member.dialer(), url, last, RESPONSE_TIMEOUT).await {
-                Ok(Some((cluster, entry))) if cluster == member.identity().cluster => entry,
+                Ok(Some(entry)) if entry.cluster == member.identity().cluster => entry,
                 Ok(_) => return consistent,
                 Err(_) => continue,
             };
-        let index = LogIndex(theirs.index());
+        let index = LogIndex(theirs.id.index);
         let ours = latest_committed_entry_up_to(&member, index).await;
         let Some(ours) = ours.filter(|ours| ours.index() == index.0) else {
             return consistent;
@@ -84,8 +84,12 @@ fn peer_formed_separate_cluster(peer_members: Option<Vec<MemberId>>, own: Member
 
 /// Compares two members' log entries. The data of founding entries is ignored, because etcd's tools encode it
 /// differently.
-fn entries_match(ours: &Entry, theirs: &Entry) -> bool {
-    ours.term() == theirs.term() && (ours.term() <= 1 || ours.data() == theirs.data())
+fn entries_match(ours: &Entry, theirs: &PeerEntry) -> bool {
+    let has_same_request = match &theirs.data {
+        Some(data) => ours.data() == data,
+        None => EntryId::of(ours).request == theirs.id.request,
+    };
+    ours.term() == theirs.id.term && (ours.term() <= 1 || has_same_request)
 }
 
 async fn latest_committed_entry_up_to(member: &MemberHandle, up_to: LogIndex) -> Option<Entry> {
@@ -95,9 +99,53 @@ async fn latest_committed_entry_up_to(member: &MemberHandle, up_to: LogIndex) ->
 
 #[cfg(test)]
 mod tests {
-    use kvorum_proto::ids::MemberId;
+    use kvorum_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+    use kvorum_proto::ids::{ClusterId, MemberId};
+    use kvorum_proto::raftpb::{ConfChange, Entry};
+    use prost::Message as _;
 
-    use super::peer_formed_separate_cluster;
+    use super::{EntryId, PeerEntry, entries_match, peer_formed_separate_cluster};
+
+    #[test]
+    fn entries_are_told_apart_with_and_without_their_data() {
+        let request = |id| InternalRaftRequest {
+            header: Some(RequestHeader {
+                id,
+                ..RequestHeader::default()
+            }),
+            ..InternalRaftRequest::default()
+        };
+        let change = |id| ConfChange {
+            id: Some(id),
+            ..ConfChange::default()
+        };
+        let entry = |term, data: Vec<u8>| Entry {
+            term: Some(term),
+            data: Some(data.into()),
+            ..Entry::default()
+        };
+        let entries = [
+            entry(2, Vec::new()),
+            entry(3, Vec::new()),
+            entry(2, request(7).encode_to_vec()),
+            entry(2, request(8).encode_to_vec()),
+            entry(2, change(9).encode_to_vec()),
+        ];
+        for (ours, theirs) in entries
+            .iter()
+            .flat_map(|a| entries.iter().map(move |b| (a, b)))
+        {
+            for data in [None, theirs.data.clone()] {
+                let (cluster, id) = (ClusterId(1), EntryId::of(theirs));
+                let shown = PeerEntry { cluster, id, data };
+                assert_eq!(
+                    entries_match(ours, &shown),
+                    ours == theirs,
+                    "{ours:?} {theirs:?}"
+                );
+            }
+        }
+    }
 
     #[test]
     fn peer_formed_separate_cluster_only_if_list_omits_us() {

@@ -1,0 +1,8 @@
+//! Tests who may call each route, and how the ports read HTTP/1 requests.
+
+mod access_table;
+mod headers;
+mod http1;
+mod nesting;
+mod peer_secrets;
+mod setup;
