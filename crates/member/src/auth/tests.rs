@@ -171,6 +171,29 @@ fn empty_and_inverted_ranges_need_permission_on_their_start() {
     }
 }
 
+/// The search for a key gives up at an ancestor to its left that does not start below the range's end.
+#[test]
+fn inverted_ranges_follow_the_shape_of_a_red_black_tree() {
+    // The keys in the order of their grants, and for each key from `1` up, its nearest ancestor to the left or `0`.
+    for (order, ancestors) in [
+        ("12345678", "00204467"),
+        ("87654321", "00030557"),
+        ("132", "002"),
+        ("312", "002"),
+    ] {
+        let grants: Vec<_> = (0..order.len())
+            .map(|at| (Read, &order[at..=at], ""))
+            .collect();
+        let store = store_with(&[&grants]);
+        for (start, ancestor) in (b'1'..).zip(ancestors.bytes()) {
+            for end in b'1'..start {
+                let found = checker(&store, "ann").check_read(&[start], &[end]);
+                assert_eq!(found, verdict(ancestor < end), "{order}: {start}..{end}");
+            }
+        }
+    }
+}
+
 fn delete(key: &str, end: &str, prev_kv: bool) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest {
         key: bytes(key),
