@@ -77,6 +77,8 @@ fn each_kind_of_caller_gets_its_own_verdict() {
     ];
     for enabled in [true, false] {
         store.status.enabled = enabled;
+        // Reads skip the checks if this says that authentication is off.
+        assert_eq!(store.status(), store.status);
         for (name, revision, expected) in cases {
             let access = store.permission_checker(Principal { name, revision });
             let found = [

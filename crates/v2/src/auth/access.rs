@@ -181,3 +181,37 @@ fn basic_credentials(request: &HttpRequest) -> Option<(String, Vec<u8>)> {
         parts.next()?.to_vec(),
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::KeyAccess;
+
+    #[test]
+    fn patterns_match_a_whole_key_or_everything_from_a_star() {
+        // The verdicts for the key alone, and for recursive access.
+        for (pattern, key, expected) in [
+            ("/a", "/a", [true, false]),
+            ("/a", "/ab", [false; 2]),
+            ("/a", "/b", [false; 2]),
+            ("/ab", "/a", [false; 2]),
+            ("/a*", "/a", [true; 2]),
+            ("/a*", "/a/b", [true; 2]),
+            ("/a/*", "/a", [false; 2]),
+            ("/b*", "/a", [false; 2]),
+            (r"/\*", "/*", [true, false]),
+            (r"/\*", "/a", [false; 2]),
+            (r"/a\", "/a", [false; 2]),
+        ] {
+            let found = [false, true].map(|is_recursive| {
+                let access = KeyAccess {
+                    user: None,
+                    key: key.into(),
+                    is_write: false,
+                    is_recursive,
+                };
+                access.key_matches_pattern(pattern)
+            });
+            assert_eq!(found, expected, "{pattern} {key}");
+        }
+    }
+}
