@@ -369,7 +369,7 @@ fn one_port_serves_grpc_and_http1() {
             response.starts_with("http/1.1 200 ok\r\n") && response.ends_with("\r\n\r\n/health"),
             "{response}"
         );
-        assert!(response.contains("X-Test: yes\r\n") && response.contains("Content-Length: 7\r\n"));
+        assert!(response.contains("x-test: yes\r\n") && response.contains("content-length: 7\r\n"));
         server.connect().await.assert_usable().await;
     });
 }

@@ -38,7 +38,7 @@ fn metrics_page_supports_gzip_and_reports_process_network_bytes(subject: ServerU
         let end = response.windows(4).position(|part| part == b"\r\n\r\n");
         let (head, body) = response.split_at(end.expect("a header") + 4);
         let head = String::from_utf8_lossy(head).to_lowercase();
-        assert!(head.contains("Content-Encoding: gzip\r\n"), "{head}");
+        assert!(head.contains("content-encoding: gzip\r\n"), "{head}");
         parse_metric_samples(&std::io::read_to_string(GzDecoder::new(body)).expect("valid gzip"))
     };
     let (before, after) = (scrape(), scrape());
