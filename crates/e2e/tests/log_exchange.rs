@@ -43,7 +43,7 @@ fn etcd_3_7_replays_our_wal_to_same_state() {
 }
 
 /// Part of the error that etcd 3.4 to 3.6 exit with.
-const REFUSAL: &str = "this is a Kvorum data directory";
+const REFUSAL: &str = "failed to recover from snapshot";
 
 #[test]
 fn etcd_3_5_rejects_our_wal_as_too_new() {

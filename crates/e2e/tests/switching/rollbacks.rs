@@ -195,7 +195,9 @@ fn check_every_kind_of_directory(release: ServerUnderTest) {
             } else {
                 assert_ne!(kind, Converted, "etcd must start");
                 let log = etcd.log_lines().join("\n");
-                assert!(release == Official371 || log.contains("etcdutl migrate --to-etcd"));
+                // 3.4 does not log the cause, and 3.7 does not read the guard.
+                let shows_remedy = !matches!(release, Official3423 | Official371);
+                assert!(!shows_remedy || log.contains("etcdutl migrate --to-etcd"));
             }
         }
         assert_kvorum_serves(etcd, &data);

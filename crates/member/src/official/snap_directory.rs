@@ -20,7 +20,7 @@ use super::{
     ConversionError, DATABASE, SNAP, exists, read_file, rename, snap, sync_directory, write_file,
 };
 
-/// etcd quotes an invalid time in its error message, so the operator gets to read this one.
+/// etcd 3.5 and 3.6 quote an invalid time in their error message, so the operator gets to read this one.
 const GUARD_STORE: &str = r#"{"Root":{"ExpireTime":"this is a Kvorum data directory; convert it with `etcdutl migrate --to-etcd VERSION` before you start etcd"}}"#;
 /// Name of a file while it is written. etcd removes files that start with `tmp`.
 const STAGED: &str = "tmp.kvorum";
