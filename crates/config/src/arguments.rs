@@ -1,89 +1,98 @@
 //! Parses the command line like Go's `flag` package.
 //!
 //! `-name`, `--name`, `-name=value` and `-name value` are equivalent, except that a boolean flag takes a
-//! value only after `=`. Parsing stops at `--`, at the first non-flag argument and at the first error. Values
-//! may be arbitrary bytes; [`Kind::set`](super::value::FlagValueType::parse_into) requires UTF-8 where needed.
+//! value only after `=`. Go stops at `--`, at the first non-flag argument and at the first error. We note these and
+//! go on, so that `--kvorum-check` can report them all. Values may be arbitrary bytes;
+//! [`FlagValueType::parse_into`](super::value::FlagValueType::parse_into) requires UTF-8 where needed.
 //!
 //! Source: go1.24 `flag/flag.go` (`FlagSet.parseOne`).
 
 use std::collections::BTreeSet;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
-use super::flags::{self, ServerFlag};
-use super::retired;
+use super::names::{self, SettingName};
+use super::problem::Problem;
 use super::settings::Config;
+use super::{flags, retired, spelling};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ParsedCommandLine {
     /// Names of the flags that were set.
     pub(super) set: BTreeSet<&'static str>,
-    /// The first argument after the flags.
-    pub(super) positional: Option<OsString>,
+    /// Names of the flags whose value is invalid.
+    pub(super) invalid: BTreeSet<&'static str>,
+    /// In the order of the arguments.
+    pub(super) errors: Vec<CommandLineError>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum CommandLineError {
     HelpRequested,
     /// The error to print before the usage text.
-    Usage(String),
+    Usage(Problem),
+    /// An argument that is neither a flag nor a flag's value.
+    Positional(Problem),
 }
 
 /// Parses the flags in `arguments`, which excludes the program name.
-pub(super) fn parse_command_line(
-    arguments: &[&OsStr],
-    config: &mut Config,
-) -> Result<ParsedCommandLine, CommandLineError> {
-    let mut set = BTreeSet::new();
-    let mut rest = arguments.iter().copied();
-    let mut positional = None;
+pub(super) fn parse_command_line(arguments: &[&OsStr], config: &mut Config) -> ParsedCommandLine {
+    let mut parsed = ParsedCommandLine::default();
+    let mut rest = arguments.iter().copied().peekable();
     while let Some(argument) = rest.next() {
         let Some(body) = strip_flag_dashes(argument) else {
-            positional = Some(argument.to_owned());
-            break;
+            parsed.errors.push(positional_error(argument));
+            continue;
         };
         if body.is_empty() {
             // A bare `--` ends the flags.
-            positional = rest.next().map(OsStr::to_owned);
+            parsed.errors.extend(rest.by_ref().map(positional_error));
             break;
         }
         if body.starts_with(b"-") || body.starts_with(b"=") {
-            let argument = argument.display();
-            return Err(CommandLineError::Usage(format!(
-                "bad flag syntax: {argument}"
-            )));
+            let text = format!("bad flag syntax: {}", argument.display());
+            parsed.add_usage_error(text, "write flags as --name=value");
+            continue;
         }
-        let (name, value) = match body.iter().position(|byte| *byte == b'=') {
-            Some(at) => (&body[..at], Some(OsStr::from_bytes(&body[at + 1..]))),
-            None => (body, None),
-        };
-        let name = String::from_utf8_lossy(name);
-        let flag = match (flags::find(&name), &*name) {
-            (Some(flag), _) => flag,
-            (None, "help" | "h") => return Err(CommandLineError::HelpRequested),
-            (None, _) => {
-                let hint = retired::replacement_hint(
-                    &name,
-                    value.and_then(OsStr::to_str).unwrap_or("true"),
-                );
-                let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
-                return Err(CommandLineError::Usage(format!(
-                    "flag provided but not defined: -{name}{hint}"
-                )));
+        let (name, value) = split_name_and_value(body);
+        let Some(flag) = names::find(&name) else {
+            parsed.errors.push(unknown_flag_error(&name, value));
+            if value.is_none() {
+                // The next word is probably this flag's value, and not a second mistake.
+                rest.next_if(|word| strip_flag_dashes(word).is_none());
             }
+            continue;
         };
-        let value = value.or_else(|| implicit_true_or_next_argument(flag, &mut rest));
-        let Some(value) = value else {
-            return Err(CommandLineError::Usage(format!(
-                "flag needs an argument: -{name}"
-            )));
-        };
-        flag.kind
-            .parse_into(config, value)
-            .map_err(|error| CommandLineError::Usage(invalid_value_message(flag, value, &error)))?;
-        set.insert(flag.name);
+        match value.or_else(|| implicit_true_or_next_argument(&flag, &mut rest)) {
+            Some(value) => parsed.set_flag(&flag, value, config),
+            None => {
+                let text = format!("flag needs an argument: -{name}");
+                parsed.add_usage_error(text, flag.kind.remedy());
+            }
+        }
     }
-    Ok(ParsedCommandLine { set, positional })
+    parsed
+}
+
+/// Returns the name and value of an argument such as `--name=value`, or `None` if it is not a flag.
+pub(super) fn split_flag(argument: &OsStr) -> Option<(String, Option<&OsStr>)> {
+    strip_flag_dashes(argument).map(split_name_and_value)
+}
+
+impl ParsedCommandLine {
+    fn add_usage_error(&mut self, text: String, remedy: impl Into<String>) {
+        let problem = Problem::new(text, remedy);
+        self.errors.push(CommandLineError::Usage(problem));
+    }
+
+    fn set_flag(&mut self, flag: &SettingName, value: &OsStr, config: &mut Config) {
+        let parse = |config: &mut Config| flag.kind.parse_into(config, value);
+        if let Err(error) = flag.store(config, &mut self.set, parse) {
+            self.invalid.insert(flag.name);
+            let text = invalid_value_message(flag, value, &error);
+            self.add_usage_error(text, flag.kind.remedy());
+        }
+    }
 }
 
 /// Returns `None` if `argument` is not a flag, and an empty slice for a bare `--`.
@@ -95,9 +104,17 @@ fn strip_flag_dashes(argument: &OsStr) -> Option<&[u8]> {
     Some(body.strip_prefix(b"-").unwrap_or(body))
 }
 
+fn split_name_and_value(body: &[u8]) -> (String, Option<&OsStr>) {
+    let (name, value) = match body.iter().position(|byte| *byte == b'=') {
+        Some(at) => (&body[..at], Some(OsStr::from_bytes(&body[at + 1..]))),
+        None => (body, None),
+    };
+    (String::from_utf8_lossy(name).into_owned(), value)
+}
+
 /// The value of a flag without `=`: `true` for a boolean flag, otherwise the next argument.
 fn implicit_true_or_next_argument<'a>(
-    flag: &ServerFlag,
+    flag: &SettingName,
     rest: &mut impl Iterator<Item = &'a OsStr>,
 ) -> Option<&'a OsStr> {
     if flag.kind.is_boolean() {
@@ -107,7 +124,34 @@ fn implicit_true_or_next_argument<'a>(
     }
 }
 
-fn invalid_value_message(flag: &ServerFlag, value: &OsStr, error: &str) -> String {
+fn positional_error(word: &OsStr) -> CommandLineError {
+    CommandLineError::Positional(Problem::new(
+        format!("{word:?} is not a valid flag"),
+        "remove it, or join it to its flag with '=', as in --pre-vote=false",
+    ))
+}
+
+fn unknown_flag_error(name: &str, value: Option<&OsStr>) -> CommandLineError {
+    if matches!(name, "help" | "h") {
+        return CommandLineError::HelpRequested;
+    }
+    let text = format!("flag provided but not defined: -{name}");
+    let value = value.and_then(OsStr::to_str).unwrap_or("true");
+    if let Some(hint) = retired::replacement_hint(name, value) {
+        return CommandLineError::Usage(Problem::new(format!("{text}; {hint}"), hint));
+    }
+    let current = flags::all().filter(|flag| !flag.help.is_empty());
+    let known = current
+        .map(|flag| flag.name)
+        .chain(names::old().map(|old| old.name));
+    let remedy = match spelling::closest_name(name, known) {
+        Some(near) => format!("remove it, or did you mean --{near}?"),
+        None => "remove it; etcd --help lists all flags".to_owned(),
+    };
+    CommandLineError::Usage(Problem::new(text, remedy))
+}
+
+fn invalid_value_message(flag: &SettingName, value: &OsStr, error: &str) -> String {
     let name = flag.name;
     if flag.kind.is_boolean() {
         format!("invalid boolean value {value:?} for -{name}: {error}")

@@ -51,7 +51,10 @@ fn format_flag_value(kind: &FlagValueType, config: &mut Config) -> String {
         }
         FlagValueType::List(field) => field(config).join(","),
         FlagValueType::Gates => config.feature_gates.to_string(),
-        FlagValueType::EnforcedChoice(_) | FlagValueType::Ignored => String::new(),
+        FlagValueType::EnforcedChoice(_)
+        | FlagValueType::Gate(_)
+        | FlagValueType::DebugLevel
+        | FlagValueType::Ignored => String::new(),
     }
 }
 

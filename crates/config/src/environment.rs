@@ -16,6 +16,8 @@ use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 
 use super::flags::{self, ServerFlag};
+use super::names::{self, SettingName};
+use super::problem::Problem;
 use super::settings::Config;
 use super::value::FlagValueType;
 use super::{retired, secrets, spelling};
@@ -30,15 +32,22 @@ const NON_FLAG_VARIABLES: [&str; 1] = ["ETCD_UNSUPPORTED_ARCH"];
 
 #[derive(Debug, Default)]
 pub(super) struct ParsedEnvironment {
-    /// Names of the flags that were set by their environment variable.
+    /// Names of the flags that were set, on the command line or by their environment variable.
     pub(super) set: BTreeSet<&'static str>,
+    /// Names of the flags whose variable has an invalid value.
+    pub(super) invalid: BTreeSet<&'static str>,
     /// Log lines about used and unrecognized environment variables.
     pub(super) lines: Vec<LogLine>,
-    /// The last error about a misspelled environment variable or an invalid value.
-    pub(super) error: Option<String>,
-    /// Both a flag and its environment variable are set.
-    pub(super) conflict: bool,
+    /// Misspelled environment variables and invalid values.
+    pub(super) problems: Vec<Problem>,
+    /// Environment variables whose flag is set too.
+    pub(super) conflicts: Vec<String>,
 }
+
+/// etcd's message for a variable whose flag is set too. The unbalanced parenthesis is etcd's, and tests match the
+/// whole message.
+pub(super) const CONFLICT: &str = "conflicting environment variable is shadowed by corresponding command-line flag \
+                                   (either unset environment variable or disable flag))";
 
 pub(super) fn non_empty_variable<'a>(
     variables: &'a [(OsString, OsString)],
@@ -56,7 +65,10 @@ pub(super) fn set_flags_from_environment(
     already_set: &BTreeSet<&'static str>,
     config: &mut Config,
 ) -> ParsedEnvironment {
-    let mut out = ParsedEnvironment::default();
+    let mut out = ParsedEnvironment {
+        set: already_set.clone(),
+        ..ParsedEnvironment::default()
+    };
     if let Some(value) = non_empty_variable(variables, VERSION) {
         let line = LogLine::warn("cannot set special environment variable");
         out.lines.push(
@@ -64,32 +76,11 @@ pub(super) fn set_flags_from_environment(
                 .display_field("value", value.display()),
         );
     }
-    let mut flags: Vec<_> = flags::all().filter(|flag| flag.name != "version").collect();
+    let mut flags: Vec<_> = names::all().filter(|flag| flag.name != "version").collect();
     flags.sort_by_key(|flag| flag.name);
     for flag in flags.iter().filter(|flag| !already_set.contains(flag.name)) {
-        let variable = flag.env_var_name();
-        let Some(value) = non_empty_variable(variables, &variable) else {
-            continue;
-        };
-        out.set.insert(flag.name);
-        match flag.kind.parse_into(config, value) {
-            Ok(()) => {
-                let line = LogLine::info("recognized and used environment variable");
-                let line = line
-                    .field("variable-name", variable)
-                    .display_field("variable-value", secrets::redact(flag.name, value));
-                out.lines.push(line);
-            }
-            Err(error) => {
-                let redacted = secrets::redact(flag.name, value);
-                let is_secret = redacted != value.to_string_lossy();
-                let value = if is_secret {
-                    OsStr::new(&redacted)
-                } else {
-                    value
-                };
-                out.error = Some(format!("invalid value {value:?} for {variable}: {error}"));
-            }
+        if let Some(value) = non_empty_variable(variables, &flags::variable_name(flag.name)) {
+            set_flag_from_variable(flag, value, config, &mut out);
         }
     }
     let flags_win = already_set.contains("initial-cluster")
@@ -99,6 +90,37 @@ pub(super) fn set_flags_from_environment(
     out
 }
 
+fn set_flag_from_variable(
+    flag: &SettingName,
+    value: &OsStr,
+    config: &mut Config,
+    out: &mut ParsedEnvironment,
+) {
+    let variable = flags::variable_name(flag.name);
+    let redacted = secrets::redact(flag.name, value);
+    let parse = |config: &mut Config| flag.kind.parse_into(config, value);
+    let Err(error) = flag.store(config, &mut out.set, parse) else {
+        let line = LogLine::info("recognized and used environment variable");
+        let line = line
+            .field("variable-name", variable)
+            .display_field("variable-value", redacted);
+        return out.lines.push(line);
+    };
+    out.invalid.insert(flag.name);
+    let is_secret = redacted != value.to_string_lossy();
+    let value = if is_secret {
+        OsStr::new(&redacted)
+    } else {
+        value
+    };
+    let text = format!("invalid value {value:?} for {variable}: {error}");
+    if flag.is_unknown_to_etcd_3_7() {
+        out.lines.push(names::invalid_old_value_warning(text));
+    } else {
+        out.problems.push(Problem::new(text, flag.kind.remedy()));
+    }
+}
+
 /// Reports environment variables that are shadowed by their flag, misspelled or unknown.
 fn report_shadowed_and_unknown_variables(
     variables: &[(OsString, OsString)],
@@ -106,14 +128,17 @@ fn report_shadowed_and_unknown_variables(
     flags_win: bool,
     out: &mut ParsedEnvironment,
 ) {
-    let names = |set: &BTreeSet<&'static str>| -> BTreeSet<String> {
-        set.iter()
-            .filter_map(|name| flags::find(name))
-            .map(ServerFlag::env_var_name)
-            .collect()
-    };
-    let (used, shadowed) = (names(&out.set), names(already_set));
-    let is_set = |flag: &ServerFlag| out.set.contains(flag.name) || already_set.contains(flag.name);
+    let used: BTreeSet<String> = out
+        .set
+        .difference(already_set)
+        .chain(&out.invalid)
+        .map(|name| flags::variable_name(name))
+        .collect();
+    let shadowed: BTreeSet<String> = already_set
+        .iter()
+        .map(|name| flags::variable_name(name))
+        .collect();
+    let is_set = |flag: &ServerFlag| out.set.contains(flag.name);
     for (variable, value) in variables {
         let variable = variable.to_string_lossy();
         if used.contains(&*variable) || variable == VERSION {
@@ -127,22 +152,18 @@ fn report_shadowed_and_unknown_variables(
                     .push(line.display_field("environment-variable", variable));
                 continue;
             }
-            // The unbalanced parenthesis is etcd's, and tests match the whole message.
-            let line = LogLine::fatal(
-                "conflicting environment variable is shadowed by corresponding command-line flag \
-                 (either unset environment variable or disable flag))",
-            );
-            out.lines
-                .push(line.display_field("environment-variable", variable));
-            out.conflict = true;
-            return;
+            out.conflicts.push(variable.into_owned());
+            continue;
         }
         let intended = flag_for_misspelled_variable(&variable)
             .filter(|flag| !value.is_empty() && !is_set(flag));
         if let Some(flag) = intended {
             let right = flag.env_var_name();
-            out.error = Some(format!(
-                "environment variable {variable:?} is not recognized; did you mean {right}?"
+            out.problems.push(Problem::new(
+                format!(
+                    "environment variable {variable:?} is not recognized; did you mean {right}?"
+                ),
+                format!("rename it to {right}, or unset it"),
             ));
         } else if variable.starts_with(PREFIX) && !NON_FLAG_VARIABLES.contains(&&*variable) {
             let line = LogLine::warn("unrecognized environment variable");

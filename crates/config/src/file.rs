@@ -2,7 +2,7 @@
 //!
 //! Keys are case-insensitive flag names, except that TLS, socket and discovery options are nested (see the
 //! flag table). URL lists are comma-separated strings, other lists are sequences, and durations are integer
-//! nanoseconds.
+//! nanoseconds. Old names of settings are keys too.
 //!
 //! etcd ignores unknown keys. We reject them, because a typo such as `data_dir` would start the member with
 //! an empty store. The exceptions are settings of older releases, keys that start with `x-`, and values
@@ -16,6 +16,8 @@ use std::rc::Rc;
 
 use super::duration::GoDuration;
 use super::flags::{self, ServerFlag};
+use super::names::{self, SettingName};
+use super::problem::Problem;
 use super::settings::Config;
 use super::url::Url;
 use super::value::FlagValueType;
@@ -56,14 +58,35 @@ pub(super) enum ConfigFileError {
     Url { key: String, error: String },
 }
 
+impl ConfigFileError {
+    pub(super) fn to_problem(&self) -> Problem {
+        let remedy = match self {
+            Self::Open { .. } => "correct --config-file, and let the member's user read the file".to_owned(),
+            Self::Syntax(_) | Self::Empty | Self::NotAMap { .. } => {
+                "make the file one YAML or JSON map of settings, such as \"data-dir: /var/lib/etcd\"".to_owned()
+            }
+            Self::UnknownKey { .. } => "correct the key, or remove it: etcd ignores it, so it has no effect there".to_owned(),
+            Self::WrongType { key, expected, .. } => format!("set {key} to {expected}"),
+            Self::InvalidValue { key, .. } | Self::Url { key, .. } => find_setting(key)
+                .map_or_else(|| format!("correct {key}"), |setting| setting.kind.remedy()),
+        };
+        Problem::new(self.to_string(), remedy)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct ParsedConfigFile {
     /// Names of the flags that were set in the configuration file.
     pub(super) set: BTreeSet<&'static str>,
     /// Log lines produced while reading the configuration file.
     pub(super) lines: Vec<LogLine>,
+    /// Names of the flags whose value is invalid.
+    pub(super) invalid: BTreeSet<&'static str>,
+    /// Unknown keys and invalid values.
+    pub(super) errors: Vec<ConfigFileError>,
 }
 
+/// Reads the file into `config`. Fails only if the file as a whole is unusable.
 pub(super) fn apply_config_file(
     path: &OsStr,
     config: &mut Config,
@@ -75,7 +98,7 @@ pub(super) fn apply_config_file(
     let root = yaml::parse_yaml(&bytes)?.ok_or(ConfigFileError::Empty)?;
     let mut settings = ParsedConfigFile::default();
     match &*root {
-        YamlNode::Map(entries) => settings.apply_section("", entries, config)?,
+        YamlNode::Map(entries) => settings.apply_section("", entries, config),
         node => {
             let is_environment = node
                 .scalar_text()
@@ -94,30 +117,45 @@ pub(super) fn apply_config_file(
 
 impl ParsedConfigFile {
     /// Reads the keys of one section, which is the configuration file itself or a map in it.
-    fn apply_section(
-        &mut self,
-        section: &str,
-        entries: &[YamlMapEntry],
-        config: &mut Config,
-    ) -> Result<(), ConfigFileError> {
+    fn apply_section(&mut self, section: &str, entries: &[YamlMapEntry], config: &mut Config) {
         // As in etcd, if keys differ only in case, the last in byte order wins.
         let mut entries: Vec<&YamlMapEntry> = entries.iter().collect();
         entries.sort_by_key(|entry| &entry.key);
         // A key with a null value counts as unset.
         for entry in entries.into_iter().filter(|entry| !entry.value.is_null()) {
             let key = format!("{section}{}", entry.key.to_lowercase());
+            let key = key_for_go_field_name(&key).unwrap_or(&key);
             let inner = format!("{key}.");
-            if let Some(flag) = flags::all().find(|flag| flag.file_key == key) {
-                set_flag_from_yaml(flag, &entry.value, config)?;
-                self.set.insert(flag.name);
+            let result = if let Some(flag) = find_setting(key) {
+                self.set_flag(&flag, &entry.value, config)
             } else if !flags::all().any(|flag| flag.file_key.starts_with(&inner)) {
-                self.ignore_or_reject_unknown_key(section, entry)?;
+                self.ignore_or_reject_unknown_key(section, entry)
             } else if let YamlNode::Map(entries) = &*entry.value {
-                self.apply_section(&inner, entries, config)?;
+                self.apply_section(&inner, entries, config);
+                Ok(())
             } else {
-                return Err(wrong_type_error(&key, "a map", &entry.value));
-            }
+                Err(wrong_type_error(key, "a map", &entry.value))
+            };
+            self.errors.extend(result.err());
         }
+    }
+
+    fn set_flag(
+        &mut self,
+        flag: &SettingName,
+        node: &Rc<YamlNode>,
+        config: &mut Config,
+    ) -> Result<(), ConfigFileError> {
+        let parse = |config: &mut Config| set_flag_from_yaml(flag, node, config);
+        let Err(error) = flag.store(config, &mut self.set, parse) else {
+            return Ok(());
+        };
+        self.invalid.insert(flag.name);
+        if !flag.is_unknown_to_etcd_3_7() {
+            return Err(error);
+        }
+        self.lines
+            .push(names::invalid_old_value_warning(error.to_string()));
         Ok(())
     }
 
@@ -153,6 +191,21 @@ impl ParsedConfigFile {
     }
 }
 
+fn find_setting(key: &str) -> Option<SettingName> {
+    names::all().find(|flag| !key.is_empty() && flag.file_key == key)
+}
+
+/// Early releases of etcd 3.4 and 3.5 have no key for these settings, and read the name of the Go field instead.
+fn key_for_go_field_name(key: &str) -> Option<&'static str> {
+    match key {
+        "snapshotcatchupentries" => Some("snapshot-catchup-entries"),
+        "socketopts" => Some("socket-options"),
+        "socket-options.reuseaddress" => Some("socket-options.reuse-address"),
+        "socket-options.reuseport" => Some("socket-options.reuse-port"),
+        _ => None,
+    }
+}
+
 fn suggest_key_for_misspelling(section: &str, name: &str) -> Option<&'static str> {
     let flags = || flags::all().filter(|flag| !flag.file_key.is_empty());
     let last = |key: &'static str| key.rsplit('.').next().unwrap_or(key);
@@ -182,7 +235,7 @@ fn suggest_key_for_misspelling(section: &str, name: &str) -> Option<&'static str
 }
 
 fn set_flag_from_yaml(
-    flag: &ServerFlag,
+    flag: &SettingName,
     node: &Rc<YamlNode>,
     config: &mut Config,
 ) -> Result<(), ConfigFileError> {
@@ -195,11 +248,16 @@ fn set_flag_from_yaml(
         key: key.to_owned(),
         error,
     };
-    match &flag.kind {
-        FlagValueType::Bool(field) => match node.typed_value_ignoring_quotes() {
-            Some(ScalarValue::Bool(switch)) => *field(config) = switch,
-            _ => return Err(wrong_type_error(key, "a boolean", node)),
-        },
+    let switch = || match node.typed_value_ignoring_quotes() {
+        Some(ScalarValue::Bool(switch)) => Ok(switch),
+        _ => Err(wrong_type_error(key, "a boolean", node)),
+    };
+    match flag.kind {
+        FlagValueType::Bool(field) => *field(config) = switch()?,
+        FlagValueType::Gate(_) | FlagValueType::DebugLevel => flag
+            .kind
+            .parse_into(config, switch()?.to_string().as_ref())
+            .map_err(invalid_value)?,
         FlagValueType::Uint(field) => {
             *field(config) = expect_integer(key, "a non-negative integer", node)?;
         }
@@ -239,7 +297,15 @@ fn set_flag_from_yaml(
             }
         }
         FlagValueType::Set(field) => *field(config) = expect_string_list(key, node)?,
-        FlagValueType::List(field) => *field(config) = expect_string_list(key, node)?,
+        FlagValueType::List(field) => {
+            *field(config) = match node.scalar_text() {
+                // etcd 3.5.14 takes one name here instead of a list.
+                Some(name) if key.contains(".allowed-") => {
+                    Vec::from_iter((!name.is_empty()).then(|| name.to_owned()))
+                }
+                _ => expect_string_list(key, node)?,
+            };
+        }
         FlagValueType::Paths(field) => *field(config) = expect_string_list(key, node)?,
         FlagValueType::Ignored => {}
     }

@@ -1,4 +1,5 @@
-//! The flag table, with one row for each flag of etcd 3.7.1.
+//! The flag table, with one row for each flag of etcd 3.7.1, and for the flags of 3.4 and 3.5 that have no successor.
+//! Old names of these flags are in `names`.
 //!
 //! The table drives the command line, environment variables, configuration file keys, help text, startup
 //! warnings and the rows of `COMPAT.md`.
@@ -47,7 +48,7 @@ impl ServerFlag {
     /// The name of the flag's environment variable.
     #[must_use]
     pub fn env_var_name(&self) -> String {
-        format!("ETCD_{}", self.name.to_uppercase().replace('-', "_"))
+        variable_name(self.name)
     }
 
     const fn with_config_file_key(self, key: &'static str) -> Self {
@@ -81,6 +82,11 @@ const fn flag(
 
 const fn ignored_legacy_flag(name: &'static str) -> ServerFlag {
     flag(name, Ignored, "", NoEffect(OLD), "").without_config_file_key()
+}
+
+/// The environment variable for the flag `name`.
+pub(super) fn variable_name(name: &str) -> String {
+    format!("ETCD_{}", name.to_uppercase().replace('-', "_"))
 }
 
 /// All flags, in the order of the help text.
@@ -280,7 +286,7 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
             "periodic", Works,
             "Interpret --auto-compaction-retention as a time ('periodic') or a revision count ('revision')."),
         flag("v2-deprecation",
-            EnforcedChoice(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]),
+            EnforcedChoice(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]),
             "write-only", NoEffect("the default is enforced"),
             "Stage of the v2 store's removal. Deprecated; the default is enforced."),
     ]),
@@ -422,7 +428,7 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
     ]),
     ("Logging", &[
         flag("logger", Text(|c| &mut c.log.logger), "zap", Works,
-            "Logger type; only 'zap' is supported."),
+            "Logger type: 'zap'. With 'capnslog', lines have zap's format too."),
         flag("log-outputs", Paths(|c| &mut c.log.outputs), "default", Works,
             "Log destinations: 'default', 'stderr', 'stdout', 'systemd/journal' or file paths."),
         flag("log-level", Text(|c| &mut c.log.level), "info", Works,
@@ -482,22 +488,39 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
         flag("unsafe-no-fsync", Bool(|c| &mut c.unsafe_no_fsync), "false", Works,
             "Disable fsync. Data is lost if the machine crashes."),
     ]),
+    ("Flags of etcd 3.4 and 3.5 without a successor", &[
+        flag("experimental-enable-v2v3",
+            Text(|c| &mut c.v2_emulation_prefix),
+            "", NoEffect("--enable-v2 serves its own keys, never those below this prefix"),
+            "Prefix of the v3 keys in which etcd emulated the v2 API."),
+        flag("log-package-levels",
+            Text(|c| &mut c.log_package_levels),
+            "", NoEffect("--log-level applies to all lines"),
+            "Log levels of single packages."),
+        flag("next-cluster-version-compatible",
+            Bool(|c| &mut c.next_cluster_version_compatible),
+            "false", NoEffect("this server always joins clusters of etcd 3.5"),
+            "Let etcd 3.4 join a cluster of etcd 3.5."),
+    ]),
     ("Kvorum extensions", &[
-        flag("experimental-kvorum-checkpoint-pause",
+        flag("kvorum-check", Bool(|c| &mut c.kvorum_check), "false", Works,
+            "Report all problems with the settings, certificates, data directory and disk space, and exit with 0 or 1. Changes nothing.")
+            .without_config_file_key(),
+        flag("kvorum-checkpoint-pause",
             Duration(|c| &mut c.kvorum_checkpoint_pause),
             "5s", Works,
             "Minimum interval between checkpoints, unless the WAL has grown by 32 MiB."),
-        flag("experimental-kvorum-digest", Bool(|c| &mut c.kvorum_digest), "true", Works,
+        flag("kvorum-digest", Bool(|c| &mut c.kvorum_digest), "true", Works,
             "Compare the result of each log entry with the peers, and raise the CORRUPT alarm if it differs."),
-        flag("experimental-kvorum-dashboard",
+        flag("kvorum-dashboard",
             Choice(&["local", "on", "off"], |c| &mut c.kvorum_dashboard),
             "local", Works,
             "Serve /dashboard/ on client ports: 'local' (to this machine only), 'on' or 'off'."),
-        flag("experimental-kvorum-promote-learners",
+        flag("kvorum-promote-learners",
             Bool(|c| &mut c.kvorum_promote_learners),
             "false", Works,
             "When this member is the leader, automatically promote learners that have caught up."),
-        flag("experimental-kvorum-scrub-pause",
+        flag("kvorum-scrub-pause",
             Duration(|c| &mut c.kvorum_scrub_pause),
             "1h0m0s", Works,
             "Pause between scrubs, which check all checkpoint files for corruption (0 to disable)."),

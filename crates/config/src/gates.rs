@@ -33,6 +33,13 @@ pub enum FeatureGate {
     TxnModeWriteWithSharedBuffer,
 }
 
+impl FeatureGate {
+    /// The gate's name in `--feature-gates`.
+    pub(super) fn name(self) -> &'static str {
+        gate_definition(self).1
+    }
+}
+
 /// The maturity of a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FeatureStage {
@@ -152,6 +159,8 @@ impl GateEffect {
 pub struct FeatureGates {
     /// Feature gates and gate groups that were set explicitly.
     explicit: BTreeMap<&'static str, bool>,
+    /// Feature gates that were set by the flag that they replace. `explicit` overrides them, except for its groups.
+    by_old_flag: BTreeMap<&'static str, bool>,
 }
 
 /// An invalid `--feature-gates` value. The messages are etcd's.
@@ -199,12 +208,17 @@ impl FeatureGates {
         Ok(())
     }
 
+    pub(super) fn set_by_old_flag(&mut self, gate: FeatureGate, enabled: bool) {
+        self.by_old_flag.insert(gate.name(), enabled);
+    }
+
     /// Whether a feature is on.
     #[must_use]
     pub fn enabled(&self, gate: FeatureGate) -> bool {
         let (_, name, stage, _) = gate_definition(gate);
         self.explicit
             .get(name)
+            .or_else(|| self.by_old_flag.get(name))
             .or_else(|| self.explicit.get(stage.group_gate_name()))
             .copied()
             .unwrap_or(*stage == FeatureStage::Beta)
@@ -263,7 +277,8 @@ impl FeatureGates {
 impl fmt::Display for FeatureGates {
     /// Formats the explicitly set gates for the startup log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, (name, switch)) in self.explicit.iter().enumerate() {
+        let set: BTreeMap<_, _> = self.by_old_flag.iter().chain(&self.explicit).collect();
+        for (at, (name, switch)) in set.into_iter().enumerate() {
             let comma = if at == 0 { "" } else { "," };
             write!(f, "{comma}{name}={switch}")?;
         }

@@ -1,8 +1,9 @@
 //! Usage and help text, generated from the flag table.
 
-use super::flags;
+use super::exit::EarlyExit;
 use super::gates::FeatureGates;
 use super::value::FlagValueType;
+use super::{flags, names};
 
 /// Printed after a command-line error and before the help.
 pub(super) const USAGE: &str = "Usage:
@@ -16,6 +17,9 @@ pub(super) const USAGE: &str = "Usage:
   etcd -h | --help
     Print all flags.
 
+  etcd --kvorum-check [flags]
+    Report what would keep a member with these flags from starting. Safe beside a running member.
+
   etcd --config-file FILE
     Start a member from a YAML or JSON file. All other flags and all variables are then ignored.
     Durations in the file are integer nanoseconds: 600000000000 is ten minutes.
@@ -28,6 +32,14 @@ Environment:
   A flag and its variable must not both be set, unless --initial-cluster repeats ETCD_INITIAL_CLUSTER,
   as in old systemd units. Empty variables count as not set.
 ";
+
+/// Like Go, prints the usage on standard error before the help on standard output.
+pub(super) fn help_exit() -> EarlyExit {
+    EarlyExit {
+        stderr: format!("{USAGE}\n"),
+        ..EarlyExit::success(format!("{}\n", help_text()))
+    }
+}
 
 /// The help: every flag with its default, by section.
 #[must_use]
@@ -55,6 +67,12 @@ pub fn help_text() -> String {
                 }
             }
         }
+    }
+    out.push_str("\nOld names that still work:\n");
+    for old in names::old() {
+        let current = old.replacement(|name| format!("--{name}"));
+        let current = current.unwrap_or_default();
+        out.push_str(&format!("  --{}\n    Same as {current}.\n", old.name));
     }
     out
 }

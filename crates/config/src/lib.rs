@@ -15,11 +15,14 @@
 //! - there are advertised client URLs if there are client listeners;
 //! - the heartbeat interval is positive, and the election timeout is at least five times as long.
 //!
+//! [`check_if_requested`] takes the same steps, but goes on after a problem and returns all of them.
+//!
 //! Source: v3.7.1 `server/etcdmain/config.go` (`config.parse`), `server/etcdmain/etcd.go`
 //! (`startEtcdOrProxyV2`).
 
 mod arguments;
 mod changed;
+mod check;
 mod cluster;
 mod duration;
 mod environment;
@@ -30,9 +33,12 @@ mod gates;
 mod go_runtime;
 mod help;
 mod literal;
+mod names;
+mod problem;
 mod retired;
 mod secrets;
 mod settings;
+mod sources;
 mod spelling;
 mod startup;
 mod suites;
@@ -45,16 +51,17 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::net::IpAddr;
 
+pub use check::{CheckedConfig, check_if_requested};
 pub use cluster::resolve_url_hosts;
 pub use cluster::{BootstrapError, InitialCluster, format_initial_cluster, parse_initial_cluster};
 pub use duration::GoDuration;
 pub use exit::{EarlyExit, STATUS_FAILED, STATUS_OK, STATUS_USAGE};
 pub use gates::{FeatureGate, FeatureGates, FeatureStage, GateError};
 pub use help::help_text;
+pub use problem::Problem;
 pub use settings::{
     Config, DiscoveryConfig, QUOTA_BYTES_DEFAULT, ServerTlsFlags, TracingConfig, V2ProxyConfig,
 };
@@ -62,6 +69,7 @@ pub use suites::{supported_cipher_suite_ids, weak_cipher_suites};
 pub use url::{Scheme, Url, UrlError};
 pub use validate::{InvalidConfig, auto_compaction_retention};
 
+use arguments::CommandLineError;
 use kvorum_logging::LogLine;
 
 /// A valid configuration and the lines to log about it.
@@ -84,177 +92,63 @@ pub fn parse(
     variables: &[(OsString, OsString)],
 ) -> Result<ParsedConfig, EarlyExit> {
     let arguments: Vec<&OsStr> = arguments.iter().map(AsRef::as_ref).collect();
-    parse_with_default_host(&arguments, variables, startup::local_ip_of_default_route())
+    parse_with_default_host(&arguments, variables, startup::local_ip_of_default_route)
 }
 
 /// Like [`parse`], on a machine with the given address.
 fn parse_with_default_host(
     arguments: &[&OsStr],
     variables: &[(OsString, OsString)],
-    host: Option<IpAddr>,
+    host: impl FnOnce() -> Option<IpAddr>,
 ) -> Result<ParsedConfig, EarlyExit> {
     check_architecture(variables)?;
     let mut config = Config::defaults();
-    let set = read_arguments(arguments, &mut config)?;
-    if config.config_file.is_empty()
-        && let Some(path) = environment::non_empty_variable(variables, "ETCD_CONFIG_FILE")
-    {
-        config.config_file = path.to_owned();
-    }
-    let mut sources = if config.config_file.is_empty() {
-        read_environment(variables, set, &mut config)
-    } else {
-        replace_config_from_file(&mut config)
-    }?;
-    config.worker_threads_max =
-        go_runtime::read_gomaxprocs_and_warn_about_gc_variables(variables, &mut sources.notices);
-    validate_and_derive(config, sources, arguments, host)
-}
-
-/// The outcome of reading the flags and environment, or the configuration file.
-#[derive(Default)]
-struct SettingsReadOutcome {
-    /// Names of the flags that were set.
-    set: BTreeSet<&'static str>,
-    early_lines: Vec<LogLine>,
-    notices: Vec<LogLine>,
-    /// An error from reading the settings. If set, validation is skipped.
-    error: Option<String>,
-}
-
-fn read_arguments(
-    arguments: &[&OsStr],
-    config: &mut Config,
-) -> Result<BTreeSet<&'static str>, EarlyExit> {
-    let read = arguments::parse_command_line(arguments, config).map_err(|error| match error {
-        // Go prints the usage on standard error before the help on standard output.
-        arguments::CommandLineError::HelpRequested => EarlyExit {
-            stderr: format!("{}\n", help::USAGE),
-            ..EarlyExit::success(format!("{}\n", help_text()))
-        },
-        arguments::CommandLineError::Usage(text) => EarlyExit::usage_error(&text, help::USAGE),
-    })?;
-    if let Some(word) = read.positional {
-        return Err(EarlyExit::fail_with_log(invalid_config_log_lines(
-            Vec::new(),
-            arguments,
-            &format!("{word:?} is not a valid flag"),
-        )));
+    let command_line = arguments::parse_command_line(arguments, &mut config);
+    if let Some(error) = command_line.errors.first() {
+        return Err(exit_for_command_line_error(error, arguments));
     }
     if config.version {
         return Err(EarlyExit::success(version::version_text()));
     }
-    Ok(read.set)
-}
-
-fn read_environment(
-    variables: &[(OsString, OsString)],
-    mut set: BTreeSet<&'static str>,
-    config: &mut Config,
-) -> Result<SettingsReadOutcome, EarlyExit> {
-    let mut read = environment::set_flags_from_environment(variables, &set, config);
-    if read.conflict {
-        return Err(EarlyExit::fail_with_log(read.lines));
+    let mut read = sources::read_variables_or_file(&command_line, variables, &mut config);
+    if let Some(variable) = read.conflicts.first() {
+        let line = LogLine::fatal(environment::CONFLICT);
+        let line = line.display_field("environment-variable", variable);
+        read.early_lines.push(line);
+        return Err(EarlyExit::fail_with_log(read.early_lines));
     }
-    set.append(&mut read.set);
-    let mut sources = SettingsReadOutcome {
-        set,
-        early_lines: read.lines,
-        notices: Vec::new(),
-        error: read.error,
-    };
-    if sources.error.is_none() {
-        startup::raise_raft_timeouts_to_minimum(config, &mut sources.early_lines);
-        let is_set = |name| sources.set.contains(name);
-        let may_be_proxy = config.v2_proxy.is_enabled() || config.falls_back_to_proxy();
-        if is_set("listen-client-urls") && !is_set("advertise-client-urls") && !may_be_proxy {
-            config.advertise_client_urls.clear();
-        }
-        let discovery = &config.discovery;
-        let discovers = !discovery.srv.is_empty()
-            || !discovery.srv_name.is_empty()
-            || !discovery.endpoints.is_empty()
-            || !discovery.url.is_empty();
-        if discovers && !is_set("initial-cluster") {
-            config.initial_cluster.clear();
-        }
+    if let Some(error @ file::ConfigFileError::Url { .. }) = read.file_errors.first() {
+        return Err(EarlyExit::fail_with_stderr(format!("{error}\n")));
     }
-    Ok(sources)
-}
-
-fn replace_config_from_file(config: &mut Config) -> Result<SettingsReadOutcome, EarlyExit> {
-    let path = std::mem::take(&mut config.config_file);
-    // A configuration file replaces all command-line flags, so start again from the defaults.
-    *config = Config::defaults();
-    config.config_file.clone_from(&path);
-    let mut sources = SettingsReadOutcome::default();
-    match file::apply_config_file(&path, config) {
-        Ok(read) => {
-            sources.set = read.set;
-            sources.notices = read.lines;
-        }
-        Err(error @ file::ConfigFileError::Url { .. }) => {
-            return Err(EarlyExit::fail_with_stderr(format!("{error}\n")));
-        }
-        Err(error) => {
-            sources.error = Some(error.to_string());
-            return Ok(sources);
-        }
+    let mut problems = read.problems();
+    if problems.is_empty() {
+        problems = validate::validate_config(&config, &mut read.notices);
     }
-    let line = LogLine::info(
-        "loaded server configuration, other configuration command line flags and environment \
-         variables will be ignored if provided",
-    );
-    sources
-        .notices
-        .insert(0, line.display_field("path", path.display()));
-    startup::raise_raft_timeouts_to_minimum(config, &mut sources.notices);
-    let defaults = Config::defaults();
-    let discovers = !config.discovery.srv.is_empty()
-        || !config.discovery.endpoints.is_empty()
-        || !config.discovery.url.is_empty();
-    if discovers && config.initial_cluster == defaults.initial_cluster {
-        config.initial_cluster.clear();
+    if let Some(problem) = problems.first() {
+        let lines = read.early_lines.into_iter().chain(read.notices).collect();
+        let lines = invalid_config_log_lines(lines, arguments, &problem.description);
+        return Err(EarlyExit::fail_with_log(lines));
     }
-    if config.initial_cluster_state.is_empty() {
-        config.initial_cluster_state = defaults.initial_cluster_state;
-    }
-    Ok(sources)
-}
-
-fn validate_and_derive(
-    mut config: Config,
-    sources: SettingsReadOutcome,
-    arguments: &[&OsStr],
-    host: Option<IpAddr>,
-) -> Result<ParsedConfig, EarlyExit> {
-    let SettingsReadOutcome {
-        set,
-        early_lines: early,
-        mut notices,
-        error,
-    } = sources;
-    let checked = match error {
-        Some(text) => Err(InvalidConfig(text)),
-        None => {
-            startup::replace_zeros_with_defaults(&mut config);
-            validate::validate_config(&config, &mut notices)
-        }
-    };
-    notices.extend(startup::deprecated_and_ignored_flag_warnings(&config, &set));
-    if let Err(InvalidConfig(text)) = checked {
-        let lines = early.into_iter().chain(notices).collect();
-        return Err(EarlyExit::fail_with_log(invalid_config_log_lines(
-            lines, arguments, &text,
-        )));
-    }
-    notices.push(arguments_log_line(arguments));
-    startup::derive_unset_values(&mut config, &mut notices, host);
+    read.notices.push(arguments_log_line(arguments));
+    startup::derive_unset_values(&mut config, &mut read.notices, host);
     Ok(ParsedConfig {
         config,
-        early_lines: early,
-        notices,
+        early_lines: read.early_lines,
+        notices: read.notices,
     })
+}
+
+fn exit_for_command_line_error(error: &CommandLineError, arguments: &[&OsStr]) -> EarlyExit {
+    match error {
+        CommandLineError::HelpRequested => help::help_exit(),
+        CommandLineError::Usage(problem) => {
+            EarlyExit::usage_error(&problem.description, help::USAGE)
+        }
+        CommandLineError::Positional(problem) => {
+            let lines = invalid_config_log_lines(Vec::new(), arguments, &problem.description);
+            EarlyExit::fail_with_log(lines)
+        }
+    }
 }
 
 fn arguments_log_line(arguments: &[&OsStr]) -> LogLine {

@@ -112,6 +112,10 @@ pub struct Config {
     pub v2_deprecation: String,
     /// Serve the v2 API.
     pub enable_v2: bool,
+    /// `--experimental-enable-v2v3`, which is accepted but ignored.
+    pub v2_emulation_prefix: String,
+    /// `--next-cluster-version-compatible`, which is accepted but ignored.
+    pub next_cluster_version_compatible: bool,
     /// `--proxy` and its related flags.
     pub v2_proxy: V2ProxyConfig,
 
@@ -148,11 +152,15 @@ pub struct Config {
 
     /// Logging settings.
     pub log: LogSettings,
+    /// `--log-package-levels`, which is accepted but ignored.
+    pub log_package_levels: String,
 
     /// Interval between hash comparisons with the peers; zero disables them.
     pub corrupt_check_time: GoDuration,
     /// Interval between compaction hash comparisons, never zero.
     pub compact_hash_check_time: GoDuration,
+    /// Check the setup instead of starting; see [`check_if_requested`](super::check_if_requested).
+    pub kvorum_check: bool,
     /// Minimum interval between checkpoints; may be zero.
     pub kvorum_checkpoint_pause: GoDuration,
     /// Compare the digests of applied entries with the peers.
@@ -270,6 +278,14 @@ pub struct DiscoveryConfig {
     pub password: String,
 }
 
+impl DiscoveryConfig {
+    /// Whether the founding members come from DNS or a discovery service.
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        !self.srv.is_empty() || !self.endpoints.is_empty() || !self.url.is_empty()
+    }
+}
+
 /// Distributed tracing settings.
 #[derive(Clone, Debug, Default)]
 pub struct TracingConfig {
@@ -321,6 +337,17 @@ impl Config {
     #[must_use]
     pub fn falls_back_to_proxy(&self) -> bool {
         self.discovery_fallback == "proxy" && !self.discovery.url.is_empty()
+    }
+
+    /// The URLs to listen on, with the name of the flag that sets them.
+    #[must_use]
+    pub fn listen_urls_by_flag(&self) -> [(&'static str, &[Url]); 4] {
+        [
+            ("listen-peer-urls", &self.listen_peer_urls),
+            ("listen-client-urls", &self.listen_client_urls),
+            ("listen-client-http-urls", &self.listen_client_http_urls),
+            ("listen-metrics-urls", &self.listen_metrics_urls),
+        ]
     }
 
     /// The database size quota in bytes, or `None` if it is unlimited.

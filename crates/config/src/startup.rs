@@ -13,6 +13,7 @@ use super::cluster::{format_initial_cluster, parse_initial_cluster};
 use super::duration::GoDuration;
 use super::flags::{self, FlagSupport};
 use super::gates::FeatureGate;
+use super::names;
 use super::settings::{Config, QUOTA_BYTES_DEFAULT};
 use super::url::Url;
 use crate::version;
@@ -79,6 +80,10 @@ pub(super) fn replace_zeros_with_defaults(config: &mut Config) {
     if config.auto_compaction_retention.is_empty() {
         config.auto_compaction_retention = defaults.auto_compaction_retention;
     }
+    // etcd 3.4 and 3.5 accept an empty mode.
+    if config.auto_compaction_mode.is_empty() {
+        config.auto_compaction_mode = defaults.auto_compaction_mode;
+    }
     if config.self_signed_cert_validity == 0 && !config.config_file.is_empty() {
         config.self_signed_cert_validity = defaults.self_signed_cert_validity;
     }
@@ -92,10 +97,21 @@ pub(super) fn replace_zeros_with_defaults(config: &mut Config) {
 pub(super) fn derive_unset_values(
     config: &mut Config,
     lines: &mut Vec<LogLine>,
-    default_host: Option<IpAddr>,
+    default_host: impl FnOnce() -> Option<IpAddr>,
 ) {
     let defaults = Config::defaults();
-    if let Some(host) = default_host {
+    // Looking up the address opens a socket, so it is done only if a default URL may have to be replaced.
+    let has_default_url = config.initial_advertise_peer_urls
+        == defaults.initial_advertise_peer_urls
+        || config.advertise_client_urls == defaults.advertise_client_urls;
+    let mut listeners = config
+        .listen_peer_urls
+        .iter()
+        .chain(&config.listen_client_urls);
+    if has_default_url
+        && listeners.any(|url| url.host() == "0.0.0.0")
+        && let Some(host) = default_host()
+    {
         let announced = [
             advertise_default_host(
                 &mut config.initial_advertise_peer_urls,
@@ -180,7 +196,10 @@ pub(super) fn deprecated_and_ignored_flag_warnings(
         .collect();
     let mut config = config.clone();
     let mut defaults = Config::defaults();
-    for flag in flags::all().filter(|flag| set.contains(flag.name)) {
+    let old = names::old().filter(|old| set.contains(old.name));
+    let by_old_name: Vec<_> = old.filter_map(|old| old.replaced_by).collect();
+    let is_set = |name| set.contains(name) || by_old_name.contains(&name);
+    for flag in flags::all().filter(|flag| is_set(flag.name)) {
         let FlagSupport::NoEffect(reason) = flag.support else {
             continue;
         };
@@ -188,6 +207,13 @@ pub(super) fn deprecated_and_ignored_flag_warnings(
             let line = LogLine::warn("flag is accepted but has no effect");
             lines.push(line.field("flag", flag.name).field("reason", reason));
         }
+    }
+    if config.log.logger == "capnslog" {
+        let line = LogLine::warn("flag is accepted but has no effect").field("flag", "logger");
+        lines.push(line.field(
+            "reason",
+            "lines always have zap's format; --log-format=console makes them plain text",
+        ));
     }
     for (gate, reason) in config.feature_gates.changed_gates_without_effect() {
         let line = LogLine::warn("feature gate is accepted but has no effect");

@@ -1,6 +1,8 @@
 //! Tests that parse complete configurations.
 
+mod check;
 mod files;
+mod old_names;
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -19,12 +21,13 @@ use tempfile::TempDir;
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 5] = [
-    "experimental-kvorum-checkpoint-pause",
-    "experimental-kvorum-digest",
-    "experimental-kvorum-dashboard",
-    "experimental-kvorum-promote-learners",
-    "experimental-kvorum-scrub-pause",
+const OWN_FLAGS: [&str; 6] = [
+    "kvorum-check",
+    "kvorum-checkpoint-pause",
+    "kvorum-digest",
+    "kvorum-dashboard",
+    "kvorum-promote-learners",
+    "kvorum-scrub-pause",
 ];
 
 /// Legacy flags that are accepted but ignored.
@@ -56,7 +59,7 @@ fn parse_with_host(
         .iter()
         .map(|(name, value)| (name.into(), value.into()))
         .collect();
-    parse_with_default_host(&arguments, &variables, host)
+    parse_with_default_host(&arguments, &variables, || host)
 }
 
 fn parse(arguments: &[&str], variables: &[(&str, &str)]) -> Result<ParsedConfig, EarlyExit> {
@@ -120,17 +123,25 @@ fn flag_table_matches_etcd_flags_and_defaults() {
         .collect();
     assert_eq!(rows.len(), 113);
     let (own, etcd_flags): (Vec<_>, Vec<_>) =
-        flags::all().partition(|flag| flag.name.starts_with("experimental-kvorum-"));
+        flags::all().partition(|flag| flag.name.starts_with("kvorum-"));
     assert_eq!(
         to_strings(own.iter().map(|flag| flag.name)),
         to_strings(OWN_FLAGS)
     );
-    let is_v2 = |name: &str| {
-        name.starts_with("proxy") || ["enable-v2", "discovery", "discovery-proxy"].contains(&name)
+    let is_from_older_release = |name: &str| {
+        let others = [
+            "enable-v2",
+            "discovery",
+            "discovery-proxy",
+            "experimental-enable-v2v3",
+            "log-package-levels",
+            "next-cluster-version-compatible",
+        ];
+        name.starts_with("proxy") || others.contains(&name)
     };
     let (old, current): (Vec<_>, Vec<_>) = etcd_flags
         .into_iter()
-        .filter(|flag| !is_v2(flag.name))
+        .filter(|flag| !is_from_older_release(flag.name))
         .partition(|flag| flag.help.is_empty());
     assert_eq!(
         to_strings(old.iter().map(|flag| flag.name)),
@@ -229,8 +240,8 @@ fn command_line_errors_match_go_messages() {
         "invalid value \"5\" for flag -grpc-keepalive-timeout: parse error",
     );
     assert_usage_error(
-        &["--v2-deprecation", "not-yet"],
-        "invalid value \"not-yet\" for flag -v2-deprecation: invalid value \"not-yet\"",
+        &["--v2-deprecation", "never"],
+        "invalid value \"never\" for flag -v2-deprecation: invalid value \"never\"",
     );
     assert_usage_error(
         &["--initial-cluster-state=old"],
@@ -416,10 +427,6 @@ fn invalid_configurations_get_etcd_errors() {
         "--election-timeout[50001ms] is too long, and should be set less than 50000ms",
     );
     assert_validation_error(
-        &["--auto-compaction-mode="],
-        "undefined auto-compaction-mode",
-    );
-    assert_validation_error(
         &["--auto-compaction-mode=x"],
         "unknown auto-compaction-mode \"x\"",
     );
@@ -431,10 +438,6 @@ fn invalid_configurations_get_etcd_errors() {
         &["--compact-hash-check-time=0s"],
         "--compact-hash-check-time must be >0 (set to 0s)",
     );
-    assert_validation_error(
-        &["--logger=capnslog"],
-        "--logger=capnslog is removed in v3.5",
-    );
     assert_validation_error(&["--logger=x"], "unknown logger option \"x\"");
     assert_validation_error(&["--log-level=loud"], "unrecognized level: \"loud\"");
     assert_validation_error(
@@ -444,10 +447,6 @@ fn invalid_configurations_get_etcd_errors() {
     assert_validation_error(
         &["--enable-log-rotation"],
         "--log-outputs requires a single file path when --log-rotate-config-json is defined",
-    );
-    assert_validation_error(
-        &["--discovery-fallback=proxy"],
-        "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
     );
     assert_validation_error(
         &["--feature-gates=LeaseCheckpointPersist=true"],
@@ -724,13 +723,13 @@ fn paths_need_not_be_utf8() {
         flag("--log-outputs=stderr,"),
     ];
     let arguments: Vec<&OsStr> = arguments.iter().map(OsString::as_os_str).collect();
-    let config = parse_with_default_host(&arguments, &[], None)
+    let config = parse_with_default_host(&arguments, &[], || None)
         .expect("valid configuration")
         .config;
     assert_eq!((&*config.data_dir, &*config.wal_dir), (path, path));
     assert_eq!(config.peer_tls.trusted_ca_file, path);
     let variables = [("ETCD_DATA_DIR".into(), path.to_owned())];
-    let config = parse_with_default_host(&[], &variables, None)
+    let config = parse_with_default_host(&[], &variables, || None)
         .expect("valid configuration")
         .config;
     assert_eq!(config.data_dir, path);
@@ -746,11 +745,12 @@ fn non_path_flags_reject_invalid_utf8() {
         "snapshot-count",
     ] {
         let name = format!("--{flag}");
-        let exit = parse_with_default_host(&[OsStr::new(&name), value], &[], None).expect_err(flag);
+        let exit =
+            parse_with_default_host(&[OsStr::new(&name), value], &[], || None).expect_err(flag);
         let error = format!("invalid value \"caf\\xE9\" for flag -{flag}: not valid UTF-8\n");
         assert!(exit.stderr.starts_with(&error), "{}", exit.stderr);
     }
-    let exit = parse_with_default_host(&[], &[("ETCD_NAME".into(), value.to_owned())], None)
+    let exit = parse_with_default_host(&[], &[("ETCD_NAME".into(), value.to_owned())], || None)
         .expect_err("the name is not UTF-8");
     assert_eq!(
         validation_error(&exit),
@@ -829,8 +829,7 @@ fn unrelated_etcd_variables_only_cause_warnings() {
         ("ETCD_BASE_DIR", "/opt"),
         ("ETCD_CONF_FILE", "/opt/etcd.yaml"),
         ("ETCD_ROOT_PASSWORD", "x"),
-        ("ETCD_EXPERIMENTAL_ENABLE_V2V3", "true"),
-        ("ETCD_LOG_OUTPUT", "stderr"),
+        ("ETCD_CA_FILE", "ca.pem"),
         ("ETCD_DATA-DIR", ""),
     ];
     let parsed = parse(&["--name=a"], &variables).expect("valid configuration");

@@ -1,4 +1,4 @@
-//! Validates a configuration in etcd's order and with etcd's messages, stopping at the first error.
+//! Validates a configuration in etcd's order and with etcd's messages, and pairs each problem with its remedy.
 //!
 //! Source: v3.7.1 `server/embed/config.go` (`Validate`, `checkBindURLs`, `checkHostURLs`),
 //! `server/embed/config_logging.go` (`setupLogging`), `server/embed/etcd.go`
@@ -12,6 +12,7 @@ use kvorum_member::auto_compaction::Retention;
 
 use super::duration::GoDuration;
 use super::gates::FeatureGate;
+use super::problem::Problem;
 use super::settings::{Config, ServerTlsFlags};
 use super::suites::supported_cipher_suite_ids;
 use super::url::{Scheme, Url};
@@ -42,50 +43,70 @@ fn invalid_config<T>(text: impl Into<String>) -> Result<T, InvalidConfig> {
     Err(InvalidConfig(text.into()))
 }
 
-/// Checks a configuration; warnings are added to `lines`.
-pub(super) fn validate_config(
-    config: &Config,
-    lines: &mut Vec<LogLine>,
-) -> Result<(), InvalidConfig> {
+/// Returns all problems of a configuration; warnings are added to `lines`.
+pub(super) fn validate_config(config: &Config, lines: &mut Vec<LogLine>) -> Vec<Problem> {
+    let mut found = Problems::default();
     let mode = &*config.v2_proxy.mode;
     if !config.v2_proxy.is_enabled() && !matches!(mode, "off" | "false" | "no" | "") {
-        return invalid_config(format!("--proxy must be off, readonly or on, not {mode:?}"));
-    }
-    // Configuration files may set `discovery-fallback: proxy` without a discovery URL, because etcd's sample
-    // file does.
-    if config.discovery_fallback == "proxy"
-        && config.discovery.url.is_empty()
-        && config.config_file.is_empty()
-    {
-        return invalid_config(
-            "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
+        found.add(
+            format!("--proxy must be off, readonly or on, not {mode:?}"),
+            "remove --proxy to run a member",
         );
     }
-    check_logging(config)?;
-    check_name_for_stray_characters(config)?;
-    check_urls(config)?;
-    check_bootstrap_and_discovery_flags(config)?;
-    check_raft_timing(config)?;
+    check_logging(config, &mut found);
+    check_name_for_stray_characters(config, &mut found);
+    check_urls(config, &mut found);
+    check_bootstrap_and_discovery_flags(config, &mut found);
+    check_raft_timing(config, &mut found);
     if !config.listen_client_urls.is_empty() && config.advertise_client_urls.is_empty() {
-        return invalid_config(InvalidConfig::ADVERTISE_MISSING);
+        found.add(
+            InvalidConfig::ADVERTISE_MISSING,
+            "set --advertise-client-urls to the URLs at which clients reach this member",
+        );
     }
-    check_compaction_tracing_and_feature_gates(config, lines)?;
-    check_tls_versions(config)?;
-    check_listener_tls_and_url_conflicts(config)?;
-    auto_compaction_retention(config)?;
+    check_compaction_tracing_and_feature_gates(config, lines, &mut found);
+    check_tls_versions(config, &mut found);
+    check_listener_tls_and_url_conflicts(config, &mut found);
+    check_auto_tls_conflicts(&config.client_tls, &mut found);
+    check_certificate_flags_are_consistent(&config.client_tls, "", &mut found);
+    check_certificate_flags_are_consistent(&config.peer_tls, "peer-", &mut found);
+    found.add_error(
+        auto_compaction_retention(config),
+        "set --auto-compaction-retention to a number, or to a duration such as 30m",
+    );
     warn_about_large_limits(config, lines);
-    Ok(())
+    found.0
 }
 
-fn check_logging(config: &Config) -> Result<(), InvalidConfig> {
+#[derive(Default)]
+struct Problems(Vec<Problem>);
+
+impl Problems {
+    fn add(&mut self, description: impl Into<String>, remedy: impl Into<String>) {
+        self.0.push(Problem::new(description, remedy));
+    }
+
+    fn add_error<T>(&mut self, result: Result<T, impl ToString>, remedy: &str) {
+        if let Err(error) = result {
+            self.add(error.to_string(), remedy);
+        }
+    }
+}
+
+fn check_logging(config: &Config, found: &mut Problems) {
     let settings = &config.log;
-    match settings.logger.as_str() {
-        "zap" => {}
-        "capnslog" => return invalid_config("--logger=capnslog is removed in v3.5"),
-        other => return invalid_config(format!("unknown logger option {other:?}")),
+    let logger = settings.logger.as_str();
+    if !matches!(logger, "zap" | "capnslog") {
+        found.add(
+            format!("unknown logger option {logger:?}"),
+            "remove --logger",
+        );
     }
     if settings.outputs.len() > 1 && settings.outputs.contains(OsStr::new("default")) {
-        return invalid_config("multi logoutput for \"default\" is not supported yet");
+        found.add(
+            "multi logoutput for \"default\" is not supported yet",
+            "write stderr instead of default in --log-outputs",
+        );
     }
     if settings.rotation {
         let files = settings.outputs.iter();
@@ -97,69 +118,82 @@ fn check_logging(config: &Config) -> Result<(), InvalidConfig> {
             })
             .count();
         if files > 1 || (files == 0 && settings.outputs.len() == 1) {
-            return invalid_config(
+            found.add(
                 "--log-outputs requires a single file path when --log-rotate-config-json is defined",
+                "list exactly one file in --log-outputs, or remove --enable-log-rotation",
             );
         }
-        log::check_rotation(&settings.rotation_json)
-            .map_err(|error| InvalidConfig(error.to_string()))?;
+        found.add_error(
+            log::check_rotation(&settings.rotation_json),
+            "write --log-rotation-config-json like its default in etcd --help",
+        );
     }
     if settings.outputs.len() > 1 && settings.outputs.contains(OsStr::new("systemd/journal")) {
         let names: Vec<_> = settings.outputs.iter().collect();
-        return invalid_config(format!(
-            "running with systemd/journal but other '--log-outputs' values ({names:?}) are \
-             configured with 'default'; override 'default' value with something else"
-        ));
+        found.add(
+            format!(
+                "running with systemd/journal but other '--log-outputs' values ({names:?}) are \
+                 configured with 'default'; override 'default' value with something else"
+            ),
+            "make systemd/journal the only value of --log-outputs",
+        );
     }
-    log::parse_level_flag(&settings.level).map_err(|error| InvalidConfig(error.to_string()))?;
-    log::check_format(&settings.format).map_err(|error| InvalidConfig(error.to_string()))
+    found.add_error(
+        log::parse_level_flag(&settings.level),
+        "set --log-level to debug, info, warn, error, panic or fatal",
+    );
+    found.add_error(
+        log::check_format(&settings.format),
+        "set --log-format to json or console",
+    );
 }
 
 /// Stray characters in a name do no harm unless the data directory is named after it.
-fn check_name_for_stray_characters(config: &Config) -> Result<(), InvalidConfig> {
+fn check_name_for_stray_characters(config: &Config, found: &mut Problems) {
     let name = &config.name;
-    match describe_stray_characters(name.as_ref()) {
-        Some(what) if config.data_dir.is_empty() && !config.default_data_directory().exists() => {
-            invalid_config(format!(
+    if let Some(what) = describe_stray_characters(name.as_ref())
+        && config.data_dir.is_empty()
+        && !config.default_data_directory().exists()
+    {
+        found.add(
+            format!(
                 "--name {name:?} has {what}, which would end up in the default data directory's \
                  name; fix the name or set --data-dir"
-            ))
-        }
-        _ => Ok(()),
+            ),
+            "write the name without quotes, blanks or a comment around it",
+        );
     }
 }
 
-fn check_urls(config: &Config) -> Result<(), InvalidConfig> {
-    check_listen_hosts_are_ips_or_localhost(&config.listen_peer_urls)?;
-    check_listen_hosts_are_ips_or_localhost(&config.listen_client_urls)?;
-    check_listen_hosts_are_ips_or_localhost(&config.listen_client_http_urls)?;
-    check_listen_hosts_are_ips_or_localhost(&config.listen_metrics_urls)?;
+fn check_urls(config: &Config, found: &mut Problems) {
+    for (flag, urls) in config.listen_urls_by_flag() {
+        for url in urls.iter().filter(|url| !url.is_unix()) {
+            if url.host() != "localhost" && url.host().parse::<IpAddr>().is_err() {
+                found.add(
+                    format!("expected IP in URL for binding ({url})"),
+                    format!("in --{flag}, use an IP address of this machine, 0.0.0.0 or localhost"),
+                );
+            }
+        }
+    }
+    let remedy = "add the address at which others reach this member";
     let urls = &config.initial_advertise_peer_urls;
     if let Err(error) = check_hosts_not_empty(urls) {
-        return invalid_config(format!(
+        let text = format!(
             "--initial-advertise-peer-urls {:?} must be \"host:port\" ({error})",
             join_urls(urls)
-        ));
+        );
+        found.add(text, remedy);
     }
     let urls = &config.advertise_client_urls;
     if let Err(error) = check_hosts_not_empty(urls) {
-        return invalid_config(format!(
+        let text = format!(
             "--advertise-client-urls {:?} must be in the format \"host:port\", \
              \"unix:/path/to/socket\" or \"unixs:/path/to/socket\" ({error})",
             join_urls(urls)
-        ));
+        );
+        found.add(text, remedy);
     }
-    Ok(())
-}
-
-/// Listeners need an IP address or `localhost`.
-fn check_listen_hosts_are_ips_or_localhost(urls: &[Url]) -> Result<(), InvalidConfig> {
-    for url in urls.iter().filter(|url| !url.is_unix()) {
-        if url.host() != "localhost" && url.host().parse::<IpAddr>().is_err() {
-            return invalid_config(format!("expected IP in URL for binding ({url})"));
-        }
-    }
-    Ok(())
 }
 
 fn check_hosts_not_empty(urls: &[Url]) -> Result<(), InvalidConfig> {
@@ -179,13 +213,13 @@ fn join_urls(urls: &[Url]) -> String {
         .join(",")
 }
 
-fn check_bootstrap_and_discovery_flags(config: &Config) -> Result<(), InvalidConfig> {
+fn check_bootstrap_and_discovery_flags(config: &Config, found: &mut Problems) {
     let discovery = &config.discovery;
     if !["new", "existing"].contains(&config.initial_cluster_state.as_str()) {
-        return invalid_config(format!(
-            "unexpected clusterState {:?}",
-            config.initial_cluster_state
-        ));
+        found.add(
+            format!("unexpected clusterState {:?}", config.initial_cluster_state),
+            "set initial-cluster-state to new or existing",
+        );
     }
     let ways = [
         !config.initial_cluster.is_empty(),
@@ -193,60 +227,74 @@ fn check_bootstrap_and_discovery_flags(config: &Config) -> Result<(), InvalidCon
         !discovery.endpoints.is_empty(),
     ];
     if !discovery.url.is_empty() && ways.contains(&true) {
-        return invalid_config(
+        found.add(
             "--discovery cannot be combined with --initial-cluster, --discovery-endpoints or --discovery-srv",
+            "keep only one of these flags",
         );
-    }
-    if ways.into_iter().filter(|set| *set).count() > 1 {
-        return invalid_config(
+    } else if ways.into_iter().filter(|set| *set).count() > 1 {
+        found.add(
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
              \"discovery-endpoints\" or \"discovery-srv\"",
+            "keep only one of these flags",
         );
     }
     if discovery.token.is_empty() != discovery.endpoints.is_empty() {
-        return invalid_config("both --discovery-token and --discovery-endpoints must be set");
+        found.add(
+            "both --discovery-token and --discovery-endpoints must be set",
+            "add the missing flag, or remove the other",
+        );
     }
     if discovery
         .endpoints
         .iter()
         .any(|endpoint| endpoint.trim().is_empty())
     {
-        return invalid_config("--discovery-endpoints must not contain empty endpoints");
+        found.add(
+            "--discovery-endpoints must not contain empty endpoints",
+            "remove the empty item from the list",
+        );
     }
-    Ok(())
 }
 
-fn check_raft_timing(config: &Config) -> Result<(), InvalidConfig> {
+fn check_raft_timing(config: &Config, found: &mut Problems) {
     let (heartbeat, election) = (config.heartbeat_interval_ms, config.election_timeout_ms);
     if heartbeat == 0 {
-        return invalid_config("--heartbeat-interval must be >0 (set to 0ms)");
+        found.add(
+            "--heartbeat-interval must be >0 (set to 0ms)",
+            "remove the flag to get the default of 100",
+        );
     }
+    let remedy =
+        "set --election-timeout to ten times --heartbeat-interval; the defaults are 1000 and 100";
     if election == 0 {
-        return invalid_config("--election-timeout must be >0 (set to 0ms)");
-    }
-    if heartbeat.saturating_mul(HEARTBEATS_PER_ELECTION_MIN) > election {
-        return invalid_config(format!(
+        found.add("--election-timeout must be >0 (set to 0ms)", remedy);
+    } else if heartbeat.saturating_mul(HEARTBEATS_PER_ELECTION_MIN) > election {
+        let text = format!(
             "--election-timeout[{election}ms] should be at least as 5 times as \
              --heartbeat-interval[{heartbeat}ms]"
-        ));
+        );
+        found.add(text, remedy);
     }
     if election > ELECTION_TIMEOUT_MS_MAX {
-        return invalid_config(format!(
+        let text = format!(
             "--election-timeout[{election}ms] is too long, and should be set less than \
              {ELECTION_TIMEOUT_MS_MAX}ms"
-        ));
+        );
+        found.add(text, "lower --election-timeout, which is in milliseconds");
     }
-    Ok(())
 }
 
 fn check_compaction_tracing_and_feature_gates(
     config: &Config,
     lines: &mut Vec<LogLine>,
-) -> Result<(), InvalidConfig> {
-    match config.auto_compaction_mode.as_str() {
-        "periodic" | "revision" => {}
-        "" => return invalid_config("undefined auto-compaction-mode"),
-        other => return invalid_config(format!("unknown auto-compaction-mode {other:?}")),
+    found: &mut Problems,
+) {
+    let mode = config.auto_compaction_mode.as_str();
+    if !matches!(mode, "periodic" | "revision") {
+        found.add(
+            format!("unknown auto-compaction-mode {mode:?}"),
+            "set --auto-compaction-mode to periodic or revision",
+        );
     }
     if config.tracing.enabled {
         let reason = match config.tracing.sampling_rate {
@@ -255,9 +303,10 @@ fn check_compaction_tracing_and_feature_gates(
             _ => format!("must be less than {SAMPLING_RATE_MAX}"),
         };
         if !reason.is_empty() {
-            return invalid_config(format!(
-                "distributed tracing configurition is not valid: (tracing sampling rate {reason})"
-            ));
+            found.add(
+                format!("distributed tracing configurition is not valid: (tracing sampling rate {reason})"),
+                format!("set --distributed-tracing-sampling-rate to a number from 0 to {SAMPLING_RATE_MAX}"),
+            );
         }
     }
     let gates = &config.feature_gates;
@@ -272,16 +321,18 @@ fn check_compaction_tracing_and_feature_gates(
         ));
     }
     if persist && !checkpoint {
-        return invalid_config(
+        found.add(
             "enabling feature gate LeaseCheckpointPersist requires enabling feature gate \
              LeaseCheckpoint",
+            "add --feature-gates=LeaseCheckpoint=true",
         );
     }
     if config.compact_hash_check_time <= GoDuration::from_nanos(0) {
         let time = config.compact_hash_check_time;
-        return invalid_config(format!(
-            "--compact-hash-check-time must be >0 (set to {time})"
-        ));
+        found.add(
+            format!("--compact-hash-check-time must be >0 (set to {time})"),
+            "remove the flag; the check runs only with the feature gate CompactHashCheck",
+        );
     }
     if config.name == "default" {
         lines.push(
@@ -292,64 +343,76 @@ fn check_compaction_tracing_and_feature_gates(
             .field("name", "default"),
         );
     }
-    Ok(())
 }
 
-fn check_tls_versions(config: &Config) -> Result<(), InvalidConfig> {
-    let rank = |version: &str| match version {
-        "" => Ok(0),
-        "TLS1.2" => Ok(2),
-        "TLS1.3" => Ok(3),
-        other => invalid_config(format!(
-            "unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3)"
-        )),
+fn check_tls_versions(config: &Config, found: &mut Problems) {
+    let mut rank = |flag: &str, version: &str| match version {
+        "" => 0,
+        "TLS1.2" => 2,
+        "TLS1.3" => 3,
+        other => {
+            found.add(
+                format!("unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3)"),
+                format!("correct --{flag}, or remove it"),
+            );
+            0
+        }
     };
     let (lowest, highest) = (
-        rank(&config.tls_min_version)?,
-        rank(&config.tls_max_version)?,
+        rank("tls-min-version", &config.tls_min_version),
+        rank("tls-max-version", &config.tls_max_version),
     );
     if highest != 0 && lowest > highest {
-        return invalid_config(format!(
+        let text = format!(
             "min version ({}) is greater than max version ({})",
             config.tls_min_version, config.tls_max_version
-        ));
+        );
+        found.add(text, "lower --tls-min-version, or remove --tls-max-version");
     }
     if lowest == 3 && !config.cipher_suites.is_empty() {
-        return invalid_config("cipher suites cannot be configured when only TLS1.3 is enabled");
+        found.add(
+            "cipher suites cannot be configured when only TLS1.3 is enabled",
+            "remove --cipher-suites",
+        );
     }
-    Ok(())
 }
 
 /// The checks that etcd makes when it sets up its listeners.
-fn check_listener_tls_and_url_conflicts(config: &Config) -> Result<(), InvalidConfig> {
+fn check_listener_tls_and_url_conflicts(config: &Config, found: &mut Problems) {
     let (client, peer) = (&config.client_tls, &config.peer_tls);
-    supported_cipher_suite_ids(&config.cipher_suites).map_err(InvalidConfig)?;
+    found.add_error(
+        supported_cipher_suite_ids(&config.cipher_suites),
+        "correct --cipher-suites, or remove it to allow all secure suites",
+    );
     if peer.auto && peer.is_empty() && config.self_signed_cert_validity == 0 {
-        return invalid_config("selfSignedCertValidity is invalid,it should be greater than 0");
+        found.add(
+            "selfSignedCertValidity is invalid,it should be greater than 0",
+            "set --self-signed-cert-validity to a number of years",
+        );
     }
     if let Some(url) = config.listen_peer_urls.iter().find(|url| url.is_tls())
         && peer.is_empty()
         && !peer.auto
     {
         let address = url.address();
-        return invalid_config(format!(
-            "cannot listen on TLS for {address}: KeyFile and CertFile are not presented"
-        ));
+        found.add(
+            format!("cannot listen on TLS for {address}: KeyFile and CertFile are not presented"),
+            "set --peer-cert-file and --peer-key-file",
+        );
     }
     let without_certificate = client.is_empty() && !client.auto;
-    let clients = || {
-        config
-            .listen_client_urls
-            .iter()
-            .chain(&config.listen_client_http_urls)
-    };
-    if let Some(url) = clients().find(|url| url.is_tls())
+    let mut clients = config
+        .listen_client_urls
+        .iter()
+        .chain(&config.listen_client_http_urls);
+    if let Some(url) = clients.find(|url| url.is_tls())
         && without_certificate
     {
-        return invalid_config(format!(
+        let text = format!(
             "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with \
              HTTPS scheme"
-        ));
+        );
+        found.add(text, "set --cert-file and --key-file");
     }
     for url in &config.listen_client_http_urls {
         if config
@@ -357,10 +420,14 @@ fn check_listener_tls_and_url_conflicts(config: &Config) -> Result<(), InvalidCo
             .iter()
             .any(|other| other.address() == url.address())
         {
-            return invalid_config(format!(
+            let text = format!(
                 "cannot bind both --listen-client-urls and --listen-client-http-urls on the same \
                  url {url}"
-            ));
+            );
+            found.add(
+                text,
+                "give HTTP another port, or remove --listen-client-http-urls",
+            );
         }
     }
     if config
@@ -369,17 +436,15 @@ fn check_listener_tls_and_url_conflicts(config: &Config) -> Result<(), InvalidCo
         .any(|url| url.scheme() == Scheme::Https)
         && without_certificate
     {
-        return invalid_config(
+        found.add(
             "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
+            "set --cert-file and --key-file, or use http in --listen-metrics-urls",
         );
     }
-    check_auto_tls_conflicts(client)?;
-    check_certificate_flags_are_consistent(client)?;
-    check_certificate_flags_are_consistent(peer)
 }
 
 /// Refuses `--auto-tls` with flags that restrict clients. etcd ignores those flags then and accepts every client.
-fn check_auto_tls_conflicts(client: &ServerTlsFlags) -> Result<(), InvalidConfig> {
+fn check_auto_tls_conflicts(client: &ServerTlsFlags, found: &mut Problems) {
     let ignored = [
         ("--client-cert-auth", client.client_cert_auth),
         ("--trusted-ca-file", !client.trusted_ca_file.is_empty()),
@@ -389,39 +454,58 @@ fn check_auto_tls_conflicts(client: &ServerTlsFlags) -> Result<(), InvalidConfig
             !client.allowed_hostnames.is_empty(),
         ),
     ];
-    match ignored.into_iter().find(|(_, is_set)| *is_set) {
-        Some((flag, _)) if client.auto && client.is_empty() => invalid_config(format!(
-            "{flag} cannot be used with --auto-tls, which does not verify clients; use --cert-file and --key-file"
-        )),
-        _ => Ok(()),
+    for (flag, is_set) in ignored {
+        if is_set && client.auto && client.is_empty() {
+            found.add(
+                format!("{flag} cannot be used with --auto-tls, which does not verify clients; use --cert-file and --key-file"),
+                format!("set --cert-file and --key-file to verify clients, or remove {flag} to accept all of them"),
+            );
+        }
     }
 }
 
+/// `prefix` is what the names of these flags start with.
+///
 /// Source: v3.7.1 `client/pkg/transport/listener.go` (`TLSInfo.baseConfig`).
-fn check_certificate_flags_are_consistent(tls: &ServerTlsFlags) -> Result<(), InvalidConfig> {
+fn check_certificate_flags_are_consistent(
+    tls: &ServerTlsFlags,
+    prefix: &str,
+    found: &mut Problems,
+) {
     if tls.cert_file.is_empty() != tls.key_file.is_empty() {
-        return invalid_config(format!(
+        let text = format!(
             "KeyFile and CertFile must both be present[key: {}, cert: {}]",
             tls.key_file.display(),
             tls.cert_file.display()
-        ));
+        );
+        found.add(
+            text,
+            format!("set both --{prefix}cert-file and --{prefix}key-file"),
+        );
     }
     if tls.client_cert_file.is_empty() != tls.client_key_file.is_empty() {
-        return invalid_config(format!(
+        let text = format!(
             "ClientKeyFile and ClientCertFile must both be present or both absent: key: {}, cert: \
              {}]",
             tls.client_key_file.display(),
             tls.client_cert_file.display()
-        ));
+        );
+        found.add(
+            text,
+            format!("set both --{prefix}client-cert-file and --{prefix}client-key-file"),
+        );
     }
     if !tls.allowed_cns.is_empty() && !tls.allowed_hostnames.is_empty() {
-        return invalid_config(format!(
+        let text = format!(
             "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[{}], hostnames=[{}])",
             tls.allowed_cns.join(" "),
             tls.allowed_hostnames.join(" ")
-        ));
+        );
+        found.add(
+            text,
+            "keep either --peer-cert-allowed-cn or --peer-cert-allowed-hostname",
+        );
     }
-    Ok(())
 }
 
 /// Parses `--auto-compaction-retention` according to `--auto-compaction-mode`. `None` disables automatic

@@ -10,6 +10,7 @@ use std::path::Path;
 use kvorum_proto::list;
 
 use super::duration::GoDuration;
+use super::gates::FeatureGate;
 use super::literal::{IntegerError, SYNTAX, parse_go_bool, parse_go_int, parse_go_uint};
 use super::settings::Config;
 use super::url::Url;
@@ -46,6 +47,10 @@ pub(super) enum FlagValueType {
     List(fn(&mut Config) -> &mut Vec<String>),
     /// Feature gates; repeated flags accumulate.
     Gates,
+    /// A boolean that sets one feature gate.
+    Gate(FeatureGate),
+    /// A boolean that, if true, sets the log level to `debug`.
+    DebugLevel,
     /// A legacy flag that is ignored, with or without a value.
     Ignored,
 }
@@ -53,7 +58,34 @@ pub(super) enum FlagValueType {
 impl FlagValueType {
     /// Whether the flag's name without a value is enough on the command line.
     pub(super) fn is_boolean(&self) -> bool {
-        matches!(self, Self::Bool(_) | Self::Ignored)
+        matches!(
+            self,
+            Self::Bool(_) | Self::Gate(_) | Self::DebugLevel | Self::Ignored
+        )
+    }
+
+    /// Tells the operator how to write a value of this type.
+    pub(super) fn remedy(&self) -> String {
+        let expected = match self {
+            Self::Bool(_) | Self::Gate(_) | Self::DebugLevel | Self::Ignored => "true or false",
+            Self::Uint(_) | Self::Uint32(_) => {
+                "a whole number that is not negative, without a unit"
+            }
+            Self::Int(_) => "a whole number, without a unit",
+            Self::Duration(_) => "a duration with a unit, such as 500ms or 10m",
+            Self::Text(_) => "text in UTF-8",
+            Self::Path(_) => "a path without quotes, blanks or a comment around it",
+            Self::Choice(valid, _) | Self::EnforcedChoice(valid) => {
+                return format!("set it to one of: {}", valid.join(", "));
+            }
+            Self::Urls(_) => "comma-separated URLs with a port, such as https://10.0.0.1:2379",
+            Self::Origins(_) => "* or comma-separated URLs with a port",
+            Self::Paths(_) | Self::Hosts(_) | Self::Set(_) | Self::List(_) => {
+                "a comma-separated list"
+            }
+            Self::Gates => "a list of Name=true or Name=false, with the names in etcd --help",
+        };
+        format!("set it to {expected}")
     }
 
     /// Reads `value` and stores it in `config`, which is unchanged on an error.
@@ -69,6 +101,7 @@ impl FlagValueType {
         };
         // Environment files may leave quotes and whitespace around numbers and keywords.
         let word = list::trim_quotes_and_whitespace(text);
+        let switch = || parse_go_bool(word).ok_or_else(|| SYNTAX.to_owned());
         match self {
             Self::Path(field) => {
                 reject_path_with_stray_characters(value)?;
@@ -81,8 +114,12 @@ impl FlagValueType {
                     .filter(|name| !name.is_empty());
                 *field(config) = names.map(|name| OsStr::from_bytes(name).into()).collect();
             }
-            Self::Bool(field) => {
-                *field(config) = parse_go_bool(word).ok_or_else(|| SYNTAX.to_owned())?;
+            Self::Bool(field) => *field(config) = switch()?,
+            Self::Gate(gate) => config.feature_gates.set_by_old_flag(*gate, switch()?),
+            Self::DebugLevel => {
+                if switch()? {
+                    "debug".clone_into(&mut config.log.level);
+                }
             }
             Self::Uint(field) => {
                 *field(config) = parse_go_uint(word).map_err(IntegerError::flag_error_text)?;
@@ -156,7 +193,11 @@ impl FlagValueType {
                 field(one) == field(other)
             }
             Self::List(field) => field(one) == field(other),
-            Self::EnforcedChoice(_) | Self::Gates | Self::Ignored => true,
+            Self::EnforcedChoice(_)
+            | Self::Gates
+            | Self::Gate(_)
+            | Self::DebugLevel
+            | Self::Ignored => true,
         }
     }
 

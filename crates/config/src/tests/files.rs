@@ -7,7 +7,7 @@ use crate::settings::Config;
 use crate::{EarlyExit, ParsedConfig, STATUS_FAILED};
 use tempfile::TempDir;
 
-fn parse_file(bytes: impl AsRef<[u8]>) -> Result<ParsedConfig, EarlyExit> {
+pub(super) fn parse_file(bytes: impl AsRef<[u8]>) -> Result<ParsedConfig, EarlyExit> {
     let scratch = TempDir::new().expect("create temporary directory");
     let path = scratch.path().join("etcd.yaml").display().to_string();
     std::fs::write(&path, bytes).expect("write configuration file");
@@ -144,7 +144,7 @@ fn null_extension_and_legacy_keys_are_ignored() {
          discovery: ''\n\
          discovery-config: {client: {max-request-bytes: 1, auth: {token: t}}}\n\
          discovery-fallback: proxy\n\
-         experimental-initial-corrupt-check: true\n\
+         peers-file: peers.txt\n\
          certificates: &certificates {cert-file: c, key-file: k}\n\
          peer-transport-security: *certificates\n",
     );
@@ -154,10 +154,7 @@ fn null_extension_and_legacy_keys_are_ignored() {
         .iter()
         .filter(|line| line.message() == "ignoring a setting that was removed from etcd");
     let keys = ignored.filter_map(|line| line.field_value("key")?.as_str());
-    assert_eq!(
-        keys.collect::<Vec<_>>(),
-        ["experimental-initial-corrupt-check"]
-    );
+    assert_eq!(keys.collect::<Vec<_>>(), ["peers-file"]);
     assert_eq!(parsed.config.peer_tls.key_file, "k");
 }
 

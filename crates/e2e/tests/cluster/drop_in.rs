@@ -86,27 +86,14 @@ fn removed_flag_error_names_the_replacement() {
         .etcd_binary()
         .expect("Kvorum is built");
     for (flag, hint) in [
-        (
-            "experimental-initial-corrupt-check",
-            "; use --feature-gates=InitialCorruptCheck=true",
-        ),
-        (
-            "experimental-enable-lease-checkpoint=false",
-            "; use --feature-gates=LeaseCheckpoint=false",
-        ),
-        (
-            "experimental-watch-progress-notify-interval=5s",
-            "; use --watch-progress-notify-interval",
-        ),
         ("experimental-max-learners=2", "; use --max-learners"),
-        ("log-output=stderr", "; use --log-outputs"),
         (
             "ca-file=ca.pem",
             "; use trusted-ca-file and client-cert-auth",
         ),
         (
-            "experimental-enable-v2v3=x",
-            "; etcd 3.7 no longer has this flag",
+            "peers-file=x",
+            "; remove it, since etcd 3.4 and later do not have it",
         ),
         ("experimental-nonsense", ""),
     ] {
