@@ -3,6 +3,7 @@
 mod downgrade;
 mod limits;
 mod ports;
+mod preflight;
 mod proxies;
 mod run;
 mod security;

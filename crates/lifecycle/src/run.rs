@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use crate::services::GrpcServices;
 use crate::start::{ExitReason, run_member_and_flush_logs};
-use crate::{downgrade, limits, proxies, signals};
+use crate::{downgrade, limits, preflight, proxies, signals};
 use kvorum_config::{self as config, STATUS_FAILED};
 use kvorum_logging::format_error_chain;
 use kvorum_logging::{self as log, LogLine};
@@ -29,6 +29,9 @@ pub fn run(
         return exit;
     }
     if let Some(code) = proxies::run_proxy_if_requested(arguments, services.methods) {
+        return code;
+    }
+    if let Some(code) = preflight::check_if_requested(arguments, variables) {
         return code;
     }
     let parsed = match config::parse(arguments, variables) {

@@ -17,7 +17,6 @@ use kvorum_transport::{
 };
 use tracing::{info, warn};
 
-#[allow(unused_imports)]
 pub(crate) use check::certificate_problems;
 pub(crate) use clients::ClientPortTlsConfigs;
 pub(crate) use peers::PeerTlsAndDialer;

@@ -38,7 +38,7 @@ pub struct MemberSettings {
     pub learners_max: usize,
     /// Whether the v2 API is served (`--enable-v2`).
     pub serves_v2: bool,
-    /// Whether peers get the digests of applied entries (`--experimental-kvorum-digest`).
+    /// Whether peers get the digests of applied entries (`--kvorum-digest`).
     pub compares_digests: bool,
     /// Whether gRPC health says `NOT_SERVING` during a defragmentation (`StopGRPCServiceOnDefrag`).
     pub unhealthy_during_defrag: bool,

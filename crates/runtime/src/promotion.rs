@@ -1,4 +1,4 @@
-//! Automatically promotes learners that have caught up (`--experimental-kvorum-promote-learners`).
+//! Automatically promotes learners that have caught up (`--kvorum-promote-learners`).
 //!
 //! The leader checks its learners periodically. One that is active and close to the end of the log on two
 //! consecutive checks is promoted, with the same validation as `member promote`. A rejected promotion is

@@ -14,7 +14,6 @@ use super::tls_options_from_flags;
 
 /// Returns each problem with its remedy: files that stop the start, and certificates that this member, its
 /// peers or its clients would reject. Binds and writes nothing.
-#[allow(dead_code)]
 pub(crate) fn certificate_problems(config: &Config) -> Vec<(String, String)> {
     let mut findings = Findings::default();
     findings.check_client_port(config);

@@ -1,0 +1,9 @@
+//! Tests of switching from etcd: `--kvorum-check`, and the flags and routines of older releases.
+
+mod certificates;
+mod check;
+mod directories;
+mod kubeadm;
+mod old_flags;
+mod report;
+mod routines;

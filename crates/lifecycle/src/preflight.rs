@@ -1,0 +1,223 @@
+//! `etcd --kvorum-check`: reports everything that would keep a member from starting, each with its remedy.
+//!
+//! It runs beside the member that Kvorum is about to replace, so it takes no lock, listens on no port, contacts no
+//! peer and writes no file. That rules out setting up the log.
+
+mod report;
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::io;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use kvorum_auth::Authenticator;
+use kvorum_config::{
+    self as config, CheckedConfig, Config, EarlyExit, Problem, STATUS_FAILED, STATUS_OK, Url,
+};
+use kvorum_logging::format_error_chain;
+use kvorum_metrics::Metrics;
+use kvorum_runtime::bootstrap;
+use kvorum_traces::Tracer;
+use rustix::fs::{Access, access};
+
+use crate::{limits, security};
+use report::Report;
+
+/// Where `--log-outputs=systemd/journal` sends its lines.
+const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
+
+/// Runs the check and returns the exit code, or returns `None` if no check was requested.
+pub(crate) fn check_if_requested(
+    arguments: &[OsString],
+    variables: &[(OsString, OsString)],
+) -> Option<ExitCode> {
+    let exit = match config::check_if_requested(arguments, variables)? {
+        Ok(checked) => {
+            let report = check_member(checked);
+            EarlyExit {
+                status: if report.has_problems() {
+                    STATUS_FAILED
+                } else {
+                    STATUS_OK
+                },
+                ..EarlyExit::success(report.to_string())
+            }
+        }
+        Err(help_or_version) => help_or_version,
+    };
+    Some(ExitCode::from(exit.write_output()))
+}
+
+fn check_member(checked: CheckedConfig) -> Report {
+    let mut report = Report::new(checked.warnings);
+    report.add("settings", Some(checked.problems));
+    let Some(config) = checked.config else {
+        report.add("certificates", None);
+        report.add("data", None);
+        return report;
+    };
+    let invalid = &checked.invalid_flags;
+    let is_member = !kvorum_proxy::v2::should_run_as_v2_proxy(&config);
+    let mut problems = shared_address_problems(&config, invalid);
+    problems.extend(log_output_problems(&config));
+    if is_member {
+        problems.extend(founding_members_problem(&config, invalid));
+        problems.extend(auth_token_problem(&config));
+        problems.extend(tracing_problem(&config));
+        problems.extend(v2_emulation_problem(&config));
+        problems.extend(open_file_limit_problem());
+    }
+    report.add("settings", Some(problems));
+    let certificates = security::certificate_problems(&config).into_iter();
+    let certificates = certificates.map(|(problem, remedy)| Problem::new(problem, remedy));
+    report.add("certificates", Some(certificates.collect()));
+    // After an invalid path, the configuration has the default directory, which is not the member's.
+    let has_member_directory =
+        is_member && !invalid.contains("data-dir") && !invalid.contains("wal-dir");
+    let directory = has_member_directory.then(|| {
+        let found = bootstrap::check_data_directory(&config).into_iter();
+        found
+            .map(|found| Problem::new(found.problem, found.remedy))
+            .collect()
+    });
+    report.add("data", directory);
+    report
+}
+
+/// Finds addresses that two flags would bind. Whether another process has one is unknown without binding it.
+fn shared_address_problems(config: &Config, invalid: &BTreeSet<&str>) -> Vec<Problem> {
+    let listeners: Vec<(&str, &Url)> = config
+        .listen_urls_by_flag()
+        .into_iter()
+        .filter(|(flag, _)| !invalid.contains(flag) && !config.socket_reuse_port)
+        .flat_map(|(flag, urls)| urls.iter().map(move |url| (flag, url)))
+        .filter(|(_, url)| !url.is_unix() && url.port() != "0")
+        .collect();
+    let mut problems = Vec::new();
+    for (at, &(flag, url)) in listeners.iter().enumerate() {
+        let clashes = |&&(other_flag, other): &&(&str, &Url)| {
+            // Validation reports this pair with etcd's text.
+            let is_reported =
+                (other_flag, flag) == ("listen-client-urls", "listen-client-http-urls");
+            other_flag != flag && other.address() == url.address() && !is_reported
+        };
+        if let Some((other_flag, _)) = listeners[..at].iter().find(clashes) {
+            problems.push(Problem::new(
+                format!(
+                    "--{other_flag} and --{flag} both listen on {}",
+                    url.address()
+                ),
+                "give one of them another port",
+            ));
+        }
+    }
+    problems
+}
+
+fn log_output_problems(config: &Config) -> Vec<Problem> {
+    let outputs = &config.log.outputs;
+    if outputs.iter().any(|name| name == "/dev/null") {
+        return Vec::new();
+    }
+    let problem = |name: &OsString| {
+        let error = match name.to_str() {
+            Some("default" | "stderr" | "stdout") => return None,
+            Some("systemd/journal") => check_writable(Path::new(JOURNAL_SOCKET)).err()?,
+            _ => check_log_file(Path::new(name), config.log.rotation).err()?,
+        };
+        Some(Problem::new(
+            format!("cannot write the log to {}: {error}", name.display()),
+            "create its directory and let the member's user write there, or set --log-outputs=stderr",
+        ))
+    };
+    outputs.iter().filter_map(problem).collect()
+}
+
+/// Checks that a log file could be opened or created. With rotation, its directories are created too.
+fn check_log_file(path: &Path, creates_directories: bool) -> io::Result<()> {
+    if path.is_dir() {
+        return Err(io::ErrorKind::IsADirectory.into());
+    }
+    let levels = if creates_directories { usize::MAX } else { 2 };
+    for candidate in path.ancestors().take(levels) {
+        // The last ancestor of a relative path is empty, and means the working directory.
+        match check_writable(&Path::new(".").join(candidate)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            result => return result,
+        }
+    }
+    Err(io::Error::new(
+        io::ErrorKind::NotFound,
+        "its directory does not exist",
+    ))
+}
+
+fn check_writable(path: &Path) -> io::Result<()> {
+    Ok(access(path, Access::WRITE_OK)?)
+}
+
+/// The founding members matter only at the first start, and discovery would have to contact a service.
+fn founding_members_problem(config: &Config, invalid: &BTreeSet<&str>) -> Option<Problem> {
+    let inputs = [
+        "name",
+        "initial-cluster",
+        "initial-advertise-peer-urls",
+        "data-dir",
+        "wal-dir",
+    ];
+    if inputs.iter().any(|flag| invalid.contains(flag))
+        || config.discovery.is_enabled()
+        || bootstrap::is_initialized(config).unwrap_or(true)
+    {
+        return None;
+    }
+    let error = config.validated_founding_members().err()?;
+    let remedy = format!(
+        "list each member in --initial-cluster as its --name, '=' and its --initial-advertise-peer-urls. If this \
+         member already has data, correct --data-dir: {} has none",
+        config.data_dir.display()
+    );
+    Some(Problem::new(error.to_string(), remedy))
+}
+
+fn auth_token_problem(config: &Config) -> Option<Problem> {
+    let error = Authenticator::open(config, Arc::new(Metrics::new(false))).err()?;
+    Some(Problem::new(
+        format!("--auth-token: {}", format_error_chain(&error)),
+        "set it to simple, or to jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE with keys that the member's user can read",
+    ))
+}
+
+fn tracing_problem(config: &Config) -> Option<Problem> {
+    // Nothing drives this runtime, so the exporter never connects.
+    let runtime = tokio::runtime::Builder::new_current_thread().build().ok()?;
+    let error = Tracer::start(&config.tracing, runtime.handle()).err()?;
+    Some(Problem::new(
+        format!(
+            "invalid --distributed-tracing-address: {}",
+            format_error_chain(&error)
+        ),
+        "set it to the collector's host and port, such as localhost:4317",
+    ))
+}
+
+/// The member would start, but its v2 clients would find none of their keys.
+fn v2_emulation_problem(config: &Config) -> Option<Problem> {
+    let prefix = &config.v2_emulation_prefix;
+    (config.enable_v2 && !prefix.is_empty()).then(|| {
+        Problem::new(
+            format!("the v2 keys that --experimental-enable-v2v3 keeps below {prefix:?} would not be served by the v2 API"),
+            "read them through the v2 API before the switch, remove the flag, and write them again afterwards",
+        )
+    })
+}
+
+fn open_file_limit_problem() -> Option<Problem> {
+    let error = limits::client_connections_max(limits::raise_open_file_limit()).err()?;
+    Some(Problem::new(
+        error.to_string(),
+        "raise it with LimitNOFILE= of systemd, or with ulimit -n",
+    ))
+}

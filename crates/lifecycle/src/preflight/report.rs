@@ -1,0 +1,105 @@
+//! The text that `--kvorum-check` prints.
+
+use std::fmt;
+
+use kvorum_config::Problem;
+use kvorum_logging::LogLine;
+
+/// The fields that say what a warning about the settings refers to.
+const WARNING_FIELDS: [&str; 9] = [
+    "settings",
+    "flag",
+    "gate",
+    "key",
+    "variable-name",
+    "environment-variable",
+    "data-dir",
+    "reason",
+    "error",
+];
+
+pub(super) struct Report {
+    warnings: Vec<LogLine>,
+    /// The problems of each area; `None` if it could not be checked.
+    areas: Vec<(&'static str, Option<Vec<Problem>>)>,
+}
+
+impl Report {
+    pub(super) fn new(warnings: Vec<LogLine>) -> Self {
+        Self {
+            warnings,
+            areas: Vec::new(),
+        }
+    }
+
+    /// Adds problems to an area. `None` marks it as not checked.
+    pub(super) fn add(&mut self, area: &'static str, problems: Option<Vec<Problem>>) {
+        match self.areas.iter_mut().find(|(name, _)| *name == area) {
+            Some((_, Some(known))) => known.extend(problems.into_iter().flatten()),
+            _ => self.areas.push((area, problems)),
+        }
+    }
+
+    pub(super) fn has_problems(&self) -> bool {
+        self.problem_count() > 0
+    }
+
+    fn problem_count(&self) -> usize {
+        let checked = self.areas.iter().filter_map(|(_, found)| found.as_ref());
+        checked.map(Vec::len).sum()
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for warning in &self.warnings {
+            writeln!(f, "warning: {}", on_one_line(&warning_text(warning)))?;
+        }
+        for (area, problems) in &self.areas {
+            match problems.as_deref() {
+                None => writeln!(f, "{area}: not checked")?,
+                Some([]) => writeln!(f, "{area}: ok")?,
+                Some(problems) => {
+                    writeln!(f, "{area}:")?;
+                    for problem in problems {
+                        writeln!(f, "  problem: {}", on_one_line(&problem.description))?;
+                        writeln!(f, "   remedy: {}", on_one_line(&problem.remedy))?;
+                    }
+                }
+            }
+        }
+        match self.problem_count() {
+            0 => writeln!(f, "no problems found"),
+            1 => writeln!(f, "1 problem found"),
+            count => writeln!(f, "{count} problems found"),
+        }
+    }
+}
+
+fn warning_text(line: &LogLine) -> String {
+    let mut parts = vec![line.message().to_owned()];
+    for value in WARNING_FIELDS
+        .iter()
+        .filter_map(|name| line.field_value(name))
+    {
+        let items = value
+            .as_array()
+            .map_or(std::slice::from_ref(value), Vec::as_slice);
+        let texts: Vec<_> = items.iter().filter_map(|item| item.as_str()).collect();
+        parts.push(texts.join(", "));
+    }
+    parts.join(": ")
+}
+
+/// Escapes control characters, so that a path or value cannot forge a line of the report.
+fn on_one_line(text: &str) -> String {
+    let mut line = String::new();
+    for character in text.chars() {
+        if character.is_control() {
+            line.extend(character.escape_default());
+        } else {
+            line.push(character);
+        }
+    }
+    line
+}
