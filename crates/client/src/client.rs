@@ -25,6 +25,9 @@ use crate::tls::Tls;
 /// Value of the `client-api-version` header.
 const API_VERSION: &str = "3.7";
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Timeout of a connection attempt if the configured one is zero.
+/// Source: grpc-go `clientconn.go`, `minConnectTimeout`.
+const DIAL_TIMEOUT_FALLBACK: Duration = Duration::from_secs(20);
 /// Maximum number of token refreshes per call.
 pub(crate) const TOKEN_REFRESHES_MAX: u32 = 10;
 
@@ -36,11 +39,11 @@ const AUTHENTICATE: RpcMethod<AuthenticateRequest, AuthenticateResponse> =
 pub struct Config {
     /// Member addresses. See [`Endpoint`] for the syntax.
     pub endpoints: Vec<String>,
-    /// Timeout of each connection attempt. Default 2 s.
+    /// Timeout of each connection attempt, up to the server's first response. Default 2 s; zero means 20 s.
     pub dial_timeout: Duration,
     /// Ping interval while calls are in flight, at least 10 s. Default 10 s.
     pub keep_alive_time: Duration,
-    /// The connection is closed if a ping is not acknowledged within this time. Default 6 s.
+    /// The connection is closed if the server stays silent for this long after a ping. Default 6 s.
     pub keep_alive_timeout: Duration,
     /// Maximum request size in bytes. Default 2 MiB.
     pub request_bytes_max: usize,
@@ -79,7 +82,7 @@ pub(crate) enum RetryPolicy {
 
 /// A gRPC method with request type `Q` and response type `A`.
 pub(crate) struct RpcMethod<Q, A> {
-    path: &'static str,
+    pub(crate) path: &'static str,
     retry: RetryPolicy,
     messages: PhantomData<fn(Q) -> A>,
 }
@@ -122,7 +125,10 @@ impl Client {
             return Err(Error::NoEndpoints);
         }
         let limits = ConnectionOptions {
-            dial_timeout: config.dial_timeout,
+            dial_timeout: match config.dial_timeout {
+                Duration::ZERO => DIAL_TIMEOUT_FALLBACK,
+                limit => limit,
+            },
             keep_alive_time: config.keep_alive_time,
             keep_alive_timeout: config.keep_alive_timeout,
             request_bytes_max: config.request_bytes_max,
@@ -167,19 +173,40 @@ impl Client {
         }
     }
 
+    /// Waits until a server responds on one of the endpoints. Calls do this themselves; use it to bound the
+    /// wait for a connection before a call that has no timeout, such as a watch.
+    ///
+    /// # Errors
+    /// [`Error::DeadlineExceeded`], with an empty method.
+    pub async fn connect(&self) -> Result<(), Error> {
+        let connect = async {
+            self.pool.get_connection().await;
+            Ok(())
+        };
+        self.within_timeout("", connect).await
+    }
+
+    /// Explains why no endpoint can be reached. Returns `None` if one is connected, or no call has tried since.
+    pub fn connection_error(&self) -> Option<String> {
+        self.pool.connection_error()
+    }
+
     /// Fetches an auth token now instead of on the first call.
     ///
     /// # Errors
     /// The server rejects the request, for example because the password is wrong.
     pub async fn authenticate(&self) -> Result<(), Error> {
         let fetch = async { Ok(self.auth_token().await.map(drop)?) };
-        self.within_timeout(&AUTHENTICATE, fetch).await
+        self.within_timeout(AUTHENTICATE.path, fetch).await
     }
 
-    /// Applies the client's timeout, if it has one, to `call`.
-    pub(crate) async fn within_timeout<Q, A, T>(
+    /// Applies the client's timeout, if it has one, to work that uses this client or a clone of it.
+    ///
+    /// # Errors
+    /// The error of `call`, or [`Error::DeadlineExceeded`] with `method` and the connection error.
+    pub async fn within_timeout<T>(
         &self,
-        method: &RpcMethod<Q, A>,
+        method: &'static str,
         call: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         let Some(limit) = self.timeout else {
@@ -187,7 +214,7 @@ impl Client {
         };
         timeout(limit, call)
             .await
-            .unwrap_or_else(|_| Err(self.deadline_error(method.path, None)))
+            .unwrap_or_else(|_| Err(self.deadline_error(method, None)))
     }
 
     /// Calls any unary method by its path, such as `/grpc.health.v1.Health/Check`. Like a write, the request is sent
@@ -230,11 +257,11 @@ impl Client {
         }
     }
 
-    fn deadline_error(&self, method: &'static str, reason: Option<String>) -> Error {
+    fn deadline_error(&self, method: &'static str, last_error: Option<String>) -> Error {
         Error::DeadlineExceeded {
             method,
             endpoints: self.pool.comma_separated_endpoints(),
-            reason,
+            reason: self.connection_error().or(last_error),
         }
     }
 
@@ -275,7 +302,8 @@ impl Client {
         last_error: &mut Option<String>,
     ) -> Result<A, Status> {
         loop {
-            let pooled = self.pool.get_connection(last_error).await;
+            let pooled = self.pool.get_connection().await;
+            *last_error = None;
             let failure = match pooled
                 .connection
                 .call_unary(method.path, headers, request)
@@ -292,7 +320,7 @@ impl Client {
             };
             if status.code == Code::UNAVAILABLE {
                 // Even if the connection still works, the server may be shutting down.
-                self.pool.discard_connection(&pooled).await;
+                self.pool.discard_connection(&pooled);
             }
             if !should_retry {
                 return Err(status);
@@ -365,13 +393,12 @@ impl Client {
             // The server would end a watch or keep-alive stream when the timeout expires.
             headers.remove("grpc-timeout");
         }
-        let mut reason = None;
         loop {
-            let pooled = self.pool.get_connection(&mut reason).await;
+            let pooled = self.pool.get_connection().await;
             let mut call = match pooled.connection.start_call(method.path, &headers).await {
                 Ok(call) => call,
                 Err(CallError::NotSent(_)) => {
-                    self.pool.discard_connection(&pooled).await;
+                    self.pool.discard_connection(&pooled);
                     sleep(RETRY_DELAY).await;
                     continue;
                 }

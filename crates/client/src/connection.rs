@@ -3,26 +3,28 @@
 //! A call is a POST whose body is a sequence of frames: a compression flag (1 byte), the length (4 bytes) and
 //! the message. The response has the same format and ends with a `grpc-status` trailer.
 //!
-//! A connection is dead when its socket fails or a ping times out. Pings are sent only while calls are in
-//! flight, because servers disconnect idle clients that ping.
+//! A connection is ready once the server has sent its HTTP/2 settings, and dead when its socket fails or a
+//! ping times out. Pings are sent only while calls are in flight, because servers disconnect idle clients
+//! that ping.
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use h2::client::{Connection as H2Connection, ResponseFuture, SendRequest};
-use h2::{Ping, RecvStream, SendStream};
+use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Request};
 use prost::Message;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::endpoint::{DialAddress, Endpoint};
 use crate::error::{Code, Error, Status};
+use crate::liveness::{Liveness, ObservedSocket, WaitStart, wait_for_server_settings};
 use crate::tls::{Tls, TlsOptions};
 
 /// Size of a gRPC frame header: compression flag and message length.
@@ -30,9 +32,6 @@ const FRAME_HEADER_BYTES: usize = 5;
 /// Flow control window of each stream and of the connection.
 const WINDOW_BYTES: u32 = 4 << 20;
 const HEADER_LIST_BYTES_MAX: u32 = 1 << 20;
-/// Minimum interval between HTTP/2 pings. Servers disconnect clients that ping more often than every five
-/// seconds.
-const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// TCP keepalive idle time and probe interval. Also keeps NAT entries of idle watch connections alive.
 /// Source: Go 1.26 `net/dial.go`, the defaults of official clients.
@@ -71,32 +70,40 @@ pub(crate) struct EndpointConnection {
     sender: SendRequest<Bytes>,
     endpoint: Arc<Endpoint>,
     limits: Arc<ConnectionOptions>,
-    open_calls: Arc<AtomicUsize>,
+    liveness: Arc<Liveness>,
 }
 
 impl EndpointConnection {
-    /// Connects within the dial timeout.
+    /// Connects and waits for the server to speak, within the dial timeout.
     pub(crate) async fn open(
         endpoint: &Arc<Endpoint>,
         limits: &Arc<ConnectionOptions>,
     ) -> Result<Self, String> {
+        let mut is_accepted = false;
         let opened = async {
             match endpoint.address() {
                 DialAddress::Tcp(host, port) => {
                     let socket = TcpStream::connect((host.as_str(), *port)).await?;
+                    is_accepted = true;
                     socket.set_nodelay(true)?;
                     enable_tcp_keepalive(&socket)?;
                     Self::handshake_with_optional_tls(socket, endpoint, limits).await
                 }
                 DialAddress::Unix(path) => {
                     let socket = UnixStream::connect(path).await?;
+                    is_accepted = true;
                     Self::handshake_with_optional_tls(socket, endpoint, limits).await
                 }
             }
         };
-        match timeout(limits.dial_timeout, opened).await {
+        let outcome = timeout(limits.dial_timeout, opened).await;
+        match outcome {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(error.to_string()),
+            Err(_) if is_accepted => Err(format!(
+                "the server accepted the connection but sent no response within {:?}",
+                limits.dial_timeout
+            )),
             Err(_) => Err(format!(
                 "connection timed out after {:?} while dialing",
                 limits.dial_timeout
@@ -134,7 +141,13 @@ impl EndpointConnection {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let (sender, connection) = h2::client::Builder::new()
+        let liveness = Arc::<Liveness>::default();
+        let socket = ObservedSocket {
+            socket,
+            liveness: Arc::clone(&liveness),
+        };
+        let (sender, mut connection) = h2::client::Builder::new()
+            .initial_max_send_streams(0)
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .max_header_list_size(HEADER_LIST_BYTES_MAX)
@@ -142,17 +155,17 @@ impl EndpointConnection {
             .handshake(socket)
             .await
             .map_err(io::Error::other)?;
-        let open_calls = Arc::new(AtomicUsize::new(0));
+        wait_for_server_settings(&mut connection).await?;
         tokio::spawn(drive_connection(
             connection,
             Arc::clone(limits),
-            Arc::clone(&open_calls),
+            Arc::clone(&liveness),
         ));
         Ok(Self {
             sender,
             endpoint: Arc::clone(endpoint),
             limits: Arc::clone(limits),
-            open_calls,
+            liveness,
         })
     }
 
@@ -179,12 +192,13 @@ impl EndpointConnection {
         let mut sender = ready.map_err(|error| not_sent(error.to_string()))?;
         let sent = sender.send_request(request, false);
         let (response, send) = sent.map_err(|error| not_sent(error.to_string()))?;
-        self.open_calls.fetch_add(1, Ordering::Relaxed);
+        self.liveness.open_calls.fetch_add(1, Ordering::Relaxed);
         Ok(GrpcCall {
             send,
             response_state: ResponseState::AwaitingHeaders(response),
             buffer: BytesMut::new(),
             connection: self.clone(),
+            wait: None,
             token: None,
         })
     }
@@ -219,7 +233,12 @@ impl EndpointConnection {
     }
 
     pub(crate) fn is_same_connection(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.open_calls, &other.open_calls)
+        Arc::ptr_eq(&self.liveness, &other.liveness)
+    }
+
+    /// Whether the connection has closed, or the server seems to have stopped responding on it.
+    pub(crate) fn is_retired(&self) -> bool {
+        self.liveness.is_retired()
     }
 
     fn unavailable_status(&self, text: &str) -> Status {
@@ -243,31 +262,18 @@ impl EndpointConnection {
 async fn drive_connection<S>(
     mut connection: H2Connection<S, Bytes>,
     limits: Arc<ConnectionOptions>,
-    open_calls: Arc<AtomicUsize>,
+    liveness: Arc<Liveness>,
 ) where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let Some(mut pings) = connection.ping_pong() else {
-        // Ignore the connection's error here: the calls that use the connection report it.
-        let _ = connection.await;
-        return;
-    };
-    let watchdog = async {
-        loop {
-            sleep(limits.keep_alive_time.max(PING_INTERVAL_MIN)).await;
-            if open_calls.load(Ordering::Relaxed) == 0 {
-                continue;
-            }
-            let pong = timeout(limits.keep_alive_timeout, pings.ping(Ping::opaque()));
-            if !matches!(pong.await, Ok(Ok(_))) {
-                return;
-            }
-        }
-    };
+    let pings = connection.ping_pong();
+    let pings = pings.expect("a new connection still has its ping handle");
+    // Ignore the connection's error here: the calls that use the connection report it.
     tokio::select! {
-        _ = connection => {}
-        () = watchdog => {}
+        _ = &mut connection => {}
+        () = liveness.ping_until_silent(pings, limits.keep_alive_time, limits.keep_alive_timeout) => {}
     }
+    liveness.retire();
 }
 
 enum ResponseState {
@@ -284,13 +290,19 @@ pub(crate) struct GrpcCall {
     /// Received bytes that do not form a complete message yet.
     buffer: BytesMut,
     connection: EndpointConnection,
+    /// Set from sending a request until a response message arrives.
+    wait: Option<WaitStart>,
     /// The auth token that the call was sent with, so that it can be invalidated if rejected.
     pub(crate) token: Option<HeaderValue>,
 }
 
 impl Drop for GrpcCall {
     fn drop(&mut self) {
-        self.connection.open_calls.fetch_sub(1, Ordering::Relaxed);
+        let liveness = &self.connection.liveness;
+        liveness.open_calls.fetch_sub(1, Ordering::Relaxed);
+        if let Some(wait) = &self.wait {
+            liveness.abandon_wait(wait);
+        }
         if !matches!(self.response_state, ResponseState::Finished(_)) {
             self.send.send_reset(h2::Reason::CANCEL);
         }
@@ -340,6 +352,8 @@ impl GrpcCall {
         frame.put_u8(0);
         frame.put_u32(length as u32);
         frame.extend_from_slice(message);
+        self.wait
+            .get_or_insert_with(|| self.connection.liveness.start_wait());
         let sent = self.send.send_data(frame.freeze(), last);
         sent.map_err(|error| self.connection.classify_h2_error(&error))
     }
@@ -355,6 +369,7 @@ impl GrpcCall {
     pub(crate) async fn receive_encoded(&mut self) -> Result<Option<Bytes>, CallError> {
         loop {
             if let Some(message) = self.take_buffered_message()? {
+                self.wait = None;
                 return Ok(Some(message));
             }
             match &mut self.response_state {

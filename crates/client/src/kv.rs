@@ -101,8 +101,13 @@ impl Client {
     /// Streams a range that is too large for one message and merges the chunks.
     ///
     /// # Errors
-    /// The server rejects the request. The call is not retried.
+    /// The server rejects the request, or [`Error::DeadlineExceeded`]. The call is not retried.
     pub async fn range_stream(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+        self.within_timeout(RANGE_STREAM.path, self.merge_streamed_range(request))
+            .await
+    }
+
+    async fn merge_streamed_range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let (mut stream, mut next) = self.open_server_stream(&RANGE_STREAM, request).await?;
         let mut merged = RangeResponse::default();
         while let Some(chunk) = next {

@@ -89,7 +89,7 @@ impl Client {
         &self,
         lease: LeaseId,
     ) -> Result<LeaseKeepAliveResponse, Error> {
-        self.within_timeout(&KEEP_ALIVE, self.renew_lease_with_retries(lease))
+        self.within_timeout(KEEP_ALIVE.path, self.renew_lease_with_retries(lease))
             .await
     }
 
@@ -132,14 +132,20 @@ impl Client {
 
     /// Keeps a lease alive as long as [`LeaseKeeper::next`] is called.
     pub fn lease_keep_alive(&self, lease: LeaseId) -> LeaseKeeper {
+        self.keep_alive_with_ttl(lease, TTL_ASSUMED)
+    }
+
+    /// Like [`Client::lease_keep_alive`], for a lease whose remaining TTL is known.
+    pub(crate) fn keep_alive_with_ttl(&self, lease: LeaseId, ttl: Duration) -> LeaseKeeper {
         let now = Instant::now();
         LeaseKeeper {
             client: self.clone(),
             lease,
             stream: None,
             next_renewal: now,
-            deadline: now + TTL_ASSUMED,
-            renewal_in_flight: false,
+            ttl,
+            deadline: now + ttl,
+            renewal_sent_at: None,
         }
     }
 }
@@ -156,9 +162,11 @@ pub struct LeaseKeeper {
     lease: LeaseId,
     stream: Option<GrpcCall>,
     next_renewal: Instant,
+    ttl: Duration,
     /// The lease is considered lost if no response arrives by this time.
     deadline: Instant,
-    renewal_in_flight: bool,
+    /// When the renewal in flight was sent, if there is one.
+    renewal_sent_at: Option<Instant>,
 }
 
 impl LeaseKeeper {
@@ -180,23 +188,29 @@ impl LeaseKeeper {
 
     async fn renew_when_due(&mut self) -> Result<LeaseKeepAliveResponse, Error> {
         loop {
-            if !self.renewal_in_flight {
+            let (Some(sent_at), Some(stream)) = (self.renewal_sent_at, &mut self.stream) else {
                 sleep_until(self.next_renewal).await;
                 self.send_keep_alive().await?;
                 continue;
-            }
-            let Some(stream) = &mut self.stream else {
-                self.renewal_in_flight = false;
+            };
+            let overdue = sent_at + self.ttl / RENEWALS_PER_TTL;
+            let received = tokio::select! {
+                biased;
+                received = stream.receive::<LeaseKeepAliveResponse>() => Some(received),
+                () = sleep_until(overdue), if self.client.pool.len() > 1 => None,
+            };
+            self.renewal_sent_at = None;
+            let Some(received) = received else {
+                // The member may be frozen, and the lease would expire before a ping finds that out.
+                self.stream = None;
                 continue;
             };
-            let received = stream.receive::<LeaseKeepAliveResponse>().await;
-            self.renewal_in_flight = false;
             match received {
                 Ok(Some(response)) => {
-                    let ttl = Duration::from_secs(response.ttl.max(0).unsigned_abs());
+                    self.ttl = ttl_duration(response.ttl);
                     let now = Instant::now();
-                    self.next_renewal = now + ttl / RENEWALS_PER_TTL;
-                    self.deadline = now + ttl;
+                    self.next_renewal = now + self.ttl / RENEWALS_PER_TTL;
+                    self.deadline = now + self.ttl;
                     return Ok(response);
                 }
                 Ok(None) => {}
@@ -229,10 +243,14 @@ impl LeaseKeeper {
             }
         };
         if sent {
-            self.renewal_in_flight = true;
+            self.renewal_sent_at = Some(Instant::now());
         } else {
             self.stream = None;
         }
         Ok(())
     }
+}
+
+pub(crate) fn ttl_duration(seconds: i64) -> Duration {
+    Duration::from_secs(seconds.max(0).unsigned_abs())
 }

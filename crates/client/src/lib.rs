@@ -6,8 +6,8 @@
 //!
 //! The examples are files in `docs`. Tests run them against both etcd and Kvorum.
 //!
-//! - Calls are distributed round-robin, with backoff for unreachable endpoints. Writes are retried only if
-//!   they cannot have been executed.
+//! - Calls are distributed round-robin over the endpoints that respond. Writes are retried only if they
+//!   cannot have been executed.
 //! - A [`Watcher`] survives broken connections without missing or repeating events.
 //! - [`Session`], [`Mutex`] and [`Election`] interoperate with the recipes of etcd's own client.
 //! - [`Mirror`] copies keys and follows updates, [`Namespace`] confines a client to a prefix, and
@@ -37,6 +37,7 @@ mod fluent;
 mod identity;
 mod kv;
 mod lease;
+mod liveness;
 mod maintenance;
 mod mirror;
 mod namespace;

@@ -1,42 +1,43 @@
 //! The connection pool: one connection per endpoint, picked round-robin.
 //!
-//! Unreachable endpoints back off exponentially. If all are backing off, a call waits for the earliest one,
-//! bounded only by the caller's timeout.
+//! Connections are opened in background tasks, so an endpoint that stays silent delays a call only by its
+//! head start. Unreachable endpoints back off exponentially. If none is connected, a call waits for the first
+//! that is, bounded only by the caller's timeout.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
 use crate::connection::{ConnectionOptions, EndpointConnection};
 use crate::endpoint::Endpoint;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// How long calls wait for a connection attempt before they also try the next endpoint.
+const DIAL_HEAD_START: Duration = Duration::from_millis(100);
 
 /// Connections to the client's endpoints, of which there is at least one.
 pub(crate) struct ConnectionPool {
-    slots: Vec<EndpointSlot>,
+    endpoints: Vec<Arc<Endpoint>>,
     limits: Arc<ConnectionOptions>,
+    /// The state of each endpoint.
+    slots: Mutex<Vec<EndpointState>>,
+    dial_ended: Notify,
     /// Round-robin counter that picks the next endpoint, taken modulo the number of slots.
     next_slot: AtomicUsize,
 }
 
-struct EndpointSlot {
-    endpoint: Arc<Endpoint>,
-    /// The endpoint's state, locked while connecting, so that concurrent calls share one connection.
-    state: Mutex<EndpointState>,
-}
-
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct EndpointState {
     connection: Option<EndpointConnection>,
+    dialing_since: Option<Instant>,
     consecutive_failures: u32,
     backoff_until: Option<Instant>,
     /// Why the last connection attempt failed.
-    reason: String,
+    failure: Option<String>,
 }
 
 /// A connection with its slot in the pool, so that it can be discarded if it fails.
@@ -45,103 +46,175 @@ pub(crate) struct PooledConnection {
     slot: usize,
 }
 
-/// The endpoint is unreachable and is not retried before `until`.
-struct Backoff {
-    until: Instant,
-    reason: String,
+enum Choice {
+    Use(PooledConnection),
+    /// Choose again at this time, or as soon as a connection attempt ends.
+    WaitUntil(Instant),
 }
 
 impl ConnectionPool {
     pub(crate) fn new(endpoints: Vec<Endpoint>, limits: ConnectionOptions) -> Self {
-        let slot = |endpoint| EndpointSlot {
-            endpoint: Arc::new(endpoint),
-            state: Mutex::default(),
-        };
         Self {
-            slots: endpoints.into_iter().map(slot).collect(),
+            slots: Mutex::new(vec![EndpointState::default(); endpoints.len()]),
+            endpoints: endpoints.into_iter().map(Arc::new).collect(),
             limits: Arc::new(limits),
+            dial_ended: Notify::new(),
             next_slot: AtomicUsize::new(0),
         }
     }
 
     pub(crate) fn comma_separated_endpoints(&self) -> String {
-        let names: Vec<String> = self
-            .slots
-            .iter()
-            .map(|slot| slot.endpoint.to_string())
-            .collect();
+        let names: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();
         names.join(",")
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.slots.len()
+        self.endpoints.len()
     }
 
-    /// Waits indefinitely for a connection. `last_error` is kept up to date, so that the caller can report it
-    /// after dropping this future.
-    pub(crate) async fn get_connection(&self, last_error: &mut Option<String>) -> PooledConnection {
+    /// Waits indefinitely for a connection. [`Self::connection_error`] tells why there is none.
+    pub(crate) async fn get_connection(self: &Arc<Self>) -> PooledConnection {
+        let first = self.next_slot.fetch_add(1, Ordering::Relaxed);
         loop {
-            let first = self.next_slot.fetch_add(1, Ordering::Relaxed);
-            let mut wake = None;
-            for step in 0..self.slots.len() {
-                let slot = first.wrapping_add(step) % self.slots.len();
-                match self.reuse_or_open_connection(slot).await {
-                    Ok(connection) => {
-                        *last_error = None;
-                        return PooledConnection { connection, slot };
-                    }
-                    Err(backoff) => {
-                        let earliest = wake.unwrap_or(backoff.until);
-                        wake = Some(backoff.until.min(earliest));
-                        *last_error = Some(backoff.reason);
-                    }
-                }
+            let dial_ended = self.dial_ended.notified();
+            let (choice, to_dial) = choose_slot(&mut self.lock(), first, Instant::now());
+            for slot in to_dial {
+                let pool = Arc::clone(self);
+                tokio::spawn(DialAttempt { pool, slot }.run());
             }
-            sleep_until(wake.unwrap_or_else(Instant::now)).await;
+            match choice {
+                Choice::Use(pooled) => return pooled,
+                Choice::WaitUntil(time) => drop(timeout_at(time, dial_ended).await),
+            }
         }
     }
 
-    async fn reuse_or_open_connection(&self, index: usize) -> Result<EndpointConnection, Backoff> {
-        let slot = &self.slots[index];
-        let mut state = slot.state.lock().await;
-        if let Some(connection) = &state.connection {
-            return Ok(connection.clone());
-        }
-        if let Some(until) = state.backoff_until.filter(|&until| until > Instant::now()) {
-            let reason = state.reason.clone();
-            return Err(Backoff { until, reason });
-        }
-        match EndpointConnection::open(&slot.endpoint, &self.limits).await {
-            Ok(connection) => {
-                *state = EndpointState {
-                    connection: Some(connection.clone()),
-                    ..EndpointState::default()
-                };
-                Ok(connection)
+    /// Explains why each endpoint is unreachable. Returns `None` if one is connected or none was tried.
+    pub(crate) fn connection_error(&self) -> Option<String> {
+        let mut reasons = Vec::new();
+        for (endpoint, state) in self.endpoints.iter().zip(self.lock().iter_mut()) {
+            if state.usable_connection().is_some() {
+                return None;
             }
-            Err(reason) => {
-                let backoff = BACKOFF_MIN
-                    .saturating_mul(1 << state.consecutive_failures.min(16))
-                    .min(BACKOFF_MAX);
-                let until = Instant::now() + backoff;
-                state.consecutive_failures = state.consecutive_failures.saturating_add(1);
-                state.backoff_until = Some(until);
-                state.reason = format!("connection error: {}: {reason}", slot.endpoint);
-                let reason = state.reason.clone();
-                Err(Backoff { until, reason })
+            let pending = "no response to the connection attempt";
+            let reason = state.failure.as_deref();
+            if let Some(reason) = reason.or(state.dialing_since.map(|_| pending)) {
+                reasons.push(format!("connection error: {endpoint}: {reason}"));
             }
         }
+        (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 
     /// Removes a failed connection, so that the next call reconnects. Calls in flight continue if they can.
-    pub(crate) async fn discard_connection(&self, pooled: &PooledConnection) {
-        let mut state = self.slots[pooled.slot].state.lock().await;
-        if state
+    pub(crate) fn discard_connection(&self, pooled: &PooledConnection) {
+        self.lock()[pooled.slot]
             .connection
-            .as_ref()
-            .is_some_and(|current| current.is_same_connection(&pooled.connection))
-        {
-            state.connection = None;
+            .take_if(|current| current.is_same_connection(&pooled.connection));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<EndpointState>> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl EndpointState {
+    fn usable_connection(&mut self) -> Option<&EndpointConnection> {
+        self.connection
+            .take_if(|connection| connection.is_retired());
+        self.connection.as_ref()
+    }
+
+    fn record_attempt(&mut self, outcome: Result<EndpointConnection, String>, now: Instant) {
+        // A success has the minimum backoff too, because the server may hang up right after it has spoken.
+        let mut backoff = BACKOFF_MIN;
+        match outcome {
+            Ok(connection) => {
+                self.connection = Some(connection);
+                self.consecutive_failures = 0;
+                self.failure = None;
+            }
+            Err(reason) => {
+                backoff *= 1 << self.consecutive_failures.min(16);
+                self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+                self.failure = Some(reason);
+            }
+        }
+        self.backoff_until = Some(now + backoff.min(BACKOFF_MAX));
+    }
+}
+
+/// Picks the first connected endpoint from slot `first` on. Also returns the slots before it that are due for
+/// a connection attempt, which the caller must start.
+fn choose_slot(slots: &mut [EndpointState], first: usize, now: Instant) -> (Choice, Vec<usize>) {
+    let mut to_dial = Vec::new();
+    let mut wake = now + BACKOFF_MAX;
+    for step in 0..slots.len() {
+        let slot = (first % slots.len() + step) % slots.len();
+        let state = &mut slots[slot];
+        if let Some(connection) = state.usable_connection().cloned() {
+            return (Choice::Use(PooledConnection { connection, slot }), to_dial);
+        }
+        if let Some(until) = state.backoff_until.filter(|&until| until > now) {
+            wake = wake.min(until);
+            continue;
+        }
+        let since = *state.dialing_since.get_or_insert_with(|| {
+            to_dial.push(slot);
+            now
+        });
+        // An endpoint that has failed before gets no head start.
+        if state.consecutive_failures == 0 && now < since + DIAL_HEAD_START {
+            wake = wake.min(since + DIAL_HEAD_START);
+            break;
+        }
+    }
+    (Choice::WaitUntil(wake), to_dial)
+}
+
+/// One connection attempt. It frees its slot on drop, because a client may outlive the runtime of the task.
+struct DialAttempt {
+    pool: Arc<ConnectionPool>,
+    slot: usize,
+}
+
+impl DialAttempt {
+    async fn run(self) {
+        let pool = &self.pool;
+        let outcome = EndpointConnection::open(&pool.endpoints[self.slot], &pool.limits).await;
+        pool.lock()[self.slot].record_attempt(outcome, Instant::now());
+    }
+}
+
+impl Drop for DialAttempt {
+    fn drop(&mut self) {
+        self.pool.lock()[self.slot].dialing_since = None;
+        self.pool.dial_ended.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn dialed_slots(slots: &mut [EndpointState], now: Instant) -> Vec<usize> {
+        choose_slot(slots, 0, now).1
+    }
+
+    #[test]
+    fn next_endpoint_is_dialed_after_the_head_start_of_a_silent_one() {
+        let (mut slots, start) = (vec![EndpointState::default(); 3], Instant::now());
+        assert_eq!(dialed_slots(&mut slots, start), [0]);
+        assert!(dialed_slots(&mut slots, start + DIAL_HEAD_START / 2).is_empty());
+        assert_eq!(dialed_slots(&mut slots, start + DIAL_HEAD_START), [1]);
+    }
+
+    #[test]
+    fn failed_endpoint_is_dialed_after_its_backoff_without_a_head_start() {
+        let start = Instant::now();
+        for (now, dialed) in [(start, &[1][..]), (start + BACKOFF_MIN, &[0, 1])] {
+            let mut slots = vec![EndpointState::default(); 3];
+            slots[0].record_attempt(Err("refused".to_owned()), start);
+            assert_eq!(dialed_slots(&mut slots, now), dialed);
         }
     }
 }

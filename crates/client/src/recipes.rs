@@ -2,7 +2,8 @@
 //!
 //! Each contender for the lock `n` writes the key `n/<lease in hex>`, attached to its lease. The key with the
 //! lowest create revision holds the lock; the others wait until all older keys are gone. If the holder dies,
-//! its lease expires and the key is deleted. The layout matches etcd's recipes, so the two interoperate.
+//! its lease expires and the key is deleted. So is the key of a waiter, which therefore has won only if its own
+//! key still exists after the wait. The layout matches etcd's recipes, so the two interoperate.
 //!
 //! Source: v3.7.1 `client/v3/concurrency`.
 
@@ -20,11 +21,13 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::mvccpb::event::EventType;
 use kvorum_proto::mvccpb::{Event, KeyValue};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::client::Client;
 use crate::error::Error;
 use crate::kv::KeyRange;
+use crate::lease::ttl_duration;
 use crate::txn::{Txn, compare_create_revision};
 
 /// A lease that a background task keeps alive until the session is dropped or closed.
@@ -32,6 +35,8 @@ pub struct Session {
     client: Client,
     lease: LeaseId,
     keep_alive_task: JoinHandle<()>,
+    /// Closed when the keep-alive task exits.
+    is_renewed: watch::Receiver<()>,
 }
 
 impl Session {
@@ -42,14 +47,19 @@ impl Session {
     pub async fn open(client: &Client, ttl_seconds: i64) -> Result<Self, Error> {
         // Locks and elections only write the session's own key, so retrying their writes is safe.
         let client = &client.with_write_retries();
-        let lease = LeaseId(client.lease_grant(ttl_seconds).await?.id);
-        let mut keeper = client.lease_keep_alive(lease);
-        // The keep-alive task exits when the lease is lost; `expired` waits for that exit.
-        let keeper = tokio::spawn(async move { while let Ok(Some(_)) = keeper.next().await {} });
+        let granted = client.lease_grant(ttl_seconds).await?;
+        let lease = LeaseId(granted.id);
+        let mut keeper = client.keep_alive_with_ttl(lease, ttl_duration(granted.ttl));
+        let (renewing, is_renewed) = watch::channel(());
+        let keeper = tokio::spawn(async move {
+            while let Ok(Some(_)) = keeper.next().await {}
+            drop(renewing);
+        });
         Ok(Self {
             client: client.clone(),
             lease,
             keep_alive_task: keeper,
+            is_renewed,
         })
     }
 
@@ -60,12 +70,8 @@ impl Session {
 
     /// Waits until the lease is lost, or returns at once if it already is. Cancel safe.
     pub async fn expired(&mut self) {
-        // A join handle panics if it is polled after it has returned.
-        if self.keep_alive_task.is_finished() {
-            return;
-        }
-        // Ignore the join error: an aborted keep-alive task no longer renews the lease either.
-        let _ = (&mut self.keep_alive_task).await;
+        // Nothing is ever sent, so this returns only when the channel closes.
+        let _ = self.is_renewed.changed().await;
     }
 
     /// Revokes the session's lease, which deletes its keys.
@@ -81,6 +87,39 @@ impl Session {
         [name, format!("/{:x}", self.lease.0).as_bytes()]
             .concat()
             .into()
+    }
+
+    /// Runs `work` until the lease is lost, which also ends it while no server can be reached.
+    async fn unless_expired<T>(
+        &self,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let mut is_renewed = self.is_renewed.clone();
+        tokio::select! {
+            biased;
+            _ = is_renewed.changed() => Err(Error::SessionExpired),
+            result = work => result,
+        }
+    }
+
+    /// Runs a contender's wait for its turn. If that fails, removes its key, which would block the queue.
+    async fn wait_or_leave_queue<T>(
+        &self,
+        key: &Bytes,
+        wait: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let result = self.unless_expired(wait).await;
+        // After `SessionExpired`, the key is about to expire or belongs to a later call of this session.
+        if !matches!(result, Ok(_) | Err(Error::SessionExpired)) {
+            self.leave_queue(key).await;
+        }
+        result
+    }
+
+    async fn leave_queue(&self, key: &Bytes) {
+        let delete = delete_request(key);
+        // If deleting the key fails, it expires with the lease.
+        let _ = self.unless_expired(self.client.delete(&delete)).await;
     }
 }
 
@@ -136,28 +175,21 @@ impl Mutex {
         name: &[u8],
         stop: impl Future<Output = S>,
     ) -> Result<Result<Self, S>, Error> {
-        let client = &session.client;
         let key = session.contender_key(name);
-        let queued = tokio::select! {
-            queued = Self::enqueue_and_wait_for_lock(session, name, &key) => queued,
+        let wait = Self::enqueue_and_wait_for_lock(session, name, &key);
+        let (header, create_revision) = tokio::select! {
+            queued = session.wait_or_leave_queue(&key, wait) => queued?,
             stopped = stop => {
-                // Our lock key may already exist. If deleting it fails, it expires with the lease.
-                let _ = client.delete(&delete_request(&key)).await;
+                session.leave_queue(&key).await;
                 return Ok(Err(stopped));
             }
         };
-        match queued {
-            Ok((header, create_revision)) => Ok(Ok(Self {
-                client: client.clone(),
-                key,
-                header,
-                create_revision,
-            })),
-            Err(error) => {
-                let _ = client.delete(&delete_request(&key)).await;
-                Err(error)
-            }
-        }
+        Ok(Ok(Self {
+            client: session.client.clone(),
+            key,
+            header,
+            create_revision,
+        }))
     }
 
     /// Queues for the lock and waits until it is acquired. Returns the confirming response's header and the
@@ -187,12 +219,8 @@ impl Mutex {
         if owner.is_none_or(|owner| owner.create_revision == own_revision) {
             return Ok((header, own_revision));
         }
-        wait_for_predecessors(client, &prefix, own_revision).await?;
-        let own = client.range(&get_request(key)).await?;
-        if own.kvs.is_empty() {
-            return Err(Error::SessionExpired);
-        }
-        Ok((own.header.unwrap_or_default(), own_revision))
+        let header = wait_for_turn(client, &prefix, key, own_revision).await?;
+        Ok((header, own_revision))
     }
 
     /// The key that exists while the lock is held. Empty if it is not UTF-8; see [`Mutex::key_bytes`].
@@ -214,6 +242,24 @@ impl Mutex {
     /// can reject a former holder that has not noticed the loss of its lease.
     pub fn fencing_token(&self) -> i64 {
         self.create_revision
+    }
+
+    /// Whether the lock is still held, according to a linearizable read.
+    ///
+    /// # Errors
+    /// The server rejects the request.
+    pub async fn is_held(&self) -> Result<bool, Error> {
+        let found = read_own_key(&self.client, &self.key, self.create_revision).await?;
+        Ok(found.is_some())
+    }
+
+    /// Waits until the lock's key is deleted. Without a connection that goes unnoticed, so also wait for
+    /// [`Session::expired`].
+    ///
+    /// # Errors
+    /// The server rejects the request.
+    pub async fn lost(&self) -> Result<(), Error> {
+        wait_until_own_key_is_gone(&self.client, &self.key, self.create_revision).await
     }
 
     /// Releases the lock.
@@ -245,11 +291,9 @@ impl Election {
     /// Waits until this session wins the election `name`, publishing `value`. If the future is dropped while
     /// waiting, the session remains a candidate until it ends.
     ///
-    /// As in etcd's client, this also returns if the session expired while it waited. [`Election::proclaim`]
-    /// confirms the leadership.
-    ///
     /// # Errors
-    /// [`Error::NotLeader`] if the session's key was deleted, or a server error.
+    /// [`Error::SessionExpired`] if the session ended or its key was deleted while it waited,
+    /// [`Error::NotLeader`] if that happened while it updated its value, or a server error.
     pub async fn campaign(
         session: &Session,
         name: &str,
@@ -267,21 +311,39 @@ impl Election {
         name: &[u8],
         value: impl Into<Bytes>,
     ) -> Result<Self, Error> {
-        let value = value.into();
         let key = session.contender_key(name);
+        let campaign = Self::enqueue_and_wait_for_leadership(session, name, &key, value.into());
+        session.wait_or_leave_queue(&key, campaign).await
+    }
+
+    async fn enqueue_and_wait_for_leadership(
+        session: &Session,
+        name: &[u8],
+        key: &Bytes,
+        value: Bytes,
+    ) -> Result<Self, Error> {
         let (response, revision) =
-            create_contender_key_if_absent(session, &key, value.clone(), None).await?;
+            create_contender_key_if_absent(session, key, value.clone(), None).await?;
         let election = Self {
             client: session.client.clone(),
             lease: session.lease,
-            key,
+            key: key.clone(),
             create_revision: revision,
         };
         if !response.succeeded && first_kv(&response).is_some_and(|own| own.value != value) {
             election.proclaim(value).await?;
         }
-        wait_for_predecessors(&session.client, &contender_key_prefix(name), revision).await?;
+        wait_for_turn(&session.client, &contender_key_prefix(name), key, revision).await?;
         Ok(election)
+    }
+
+    /// Waits until the leader's key is deleted. Without a connection that goes unnoticed, so also wait for
+    /// [`Session::expired`].
+    ///
+    /// # Errors
+    /// The server rejects the request.
+    pub async fn lost(&self) -> Result<(), Error> {
+        wait_until_own_key_is_gone(&self.client, &self.key, self.create_revision).await
     }
 
     /// Updates the leader's value without a new election.
@@ -479,6 +541,42 @@ fn first_kv(response: &TxnResponse) -> Option<&KeyValue> {
     }
 }
 
+/// Waits until `key`, created at `revision`, is the oldest under `prefix`. Returns the header of the read
+/// that confirms it.
+async fn wait_for_turn(
+    client: &Client,
+    prefix: &Bytes,
+    key: &Bytes,
+    revision: i64,
+) -> Result<ResponseHeader, Error> {
+    wait_for_predecessors(client, prefix, revision).await?;
+    let header = read_own_key(client, key, revision).await?;
+    header.ok_or(Error::SessionExpired)
+}
+
+/// Returns the read's header if `key` exists and was created at `revision`. A recreated key has lost its place
+/// in the queue.
+async fn read_own_key(
+    client: &Client,
+    key: &Bytes,
+    revision: i64,
+) -> Result<Option<ResponseHeader>, Error> {
+    let response = client.range(&get_request(key)).await?;
+    let exists = response.kvs.iter().any(|kv| kv.create_revision == revision);
+    Ok(exists.then(|| response.header.unwrap_or_default()))
+}
+
+async fn wait_until_own_key_is_gone(
+    client: &Client,
+    key: &Bytes,
+    revision: i64,
+) -> Result<(), Error> {
+    while let Some(header) = read_own_key(client, key, revision).await? {
+        wait_for_deletion(client, key.clone(), header.revision).await?;
+    }
+    Ok(())
+}
+
 /// Waits until all keys under `prefix` created before `revision` are deleted, always watching the newest of
 /// them.
 async fn wait_for_predecessors(
@@ -502,13 +600,21 @@ async fn wait_for_predecessors(
             return Ok(());
         };
         let seen_at = answer.header.unwrap_or_default().revision;
-        let mut watcher = client
-            .watch(watch_request(KeyRange::single(older.key), seen_at))
-            .await?;
-        while let Some(response) = watcher.next().await? {
-            if response.events.iter().any(is_delete) {
-                break;
-            }
+        wait_for_deletion(client, older.key, seen_at).await?;
+    }
+}
+
+/// Waits until `key`, which exists at `revision`, may have been deleted. The caller reads it again.
+async fn wait_for_deletion(client: &Client, key: Bytes, revision: i64) -> Result<(), Error> {
+    let request = watch_request(KeyRange::single(key), revision);
+    let mut watcher = client.watch(request).await?;
+    loop {
+        match watcher.next().await {
+            Ok(Some(response)) if !response.events.iter().any(is_delete) => {}
+            Ok(_) => return Ok(()),
+            // A watch that resumes after a long wait finds its revision compacted.
+            Err(Error::WatchCanceled(response)) if response.compact_revision > 0 => return Ok(()),
+            Err(error) => return Err(error),
         }
     }
 }

@@ -22,12 +22,12 @@ impl Client {
     ) -> Result<RelayedCall, Status> {
         let mut retries = self.pool.len();
         loop {
-            let pooled = self.pool.get_connection(&mut None).await;
+            let pooled = self.pool.get_connection().await;
             let failure = match pooled.connection.start_call(path, metadata).await {
                 Ok(call) => return Ok(RelayedCall(call)),
                 Err(failure) => failure,
             };
-            self.pool.discard_connection(&pooled).await;
+            self.pool.discard_connection(&pooled);
             retries = retries.checked_sub(1).ok_or(failure.into_status())?;
         }
     }

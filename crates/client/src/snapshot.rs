@@ -29,11 +29,11 @@ impl Client {
     /// Requests a snapshot and waits for the first chunk.
     ///
     /// # Errors
-    /// The server rejects the request. The call is retried while the server is unavailable.
+    /// The server rejects the request, or [`Error::DeadlineExceeded`]. The call is retried
+    /// while the server is unavailable.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
-        let (stream, first) = self
-            .open_server_stream(&SNAPSHOT, &SnapshotRequest {})
-            .await?;
+        let opening = self.open_server_stream(&SNAPSHOT, &SnapshotRequest {});
+        let (stream, first) = self.within_timeout(SNAPSHOT.path, opening).await?;
         let head = first.as_ref();
         Ok(Snapshot {
             version: head.map(|first| first.version.clone()).unwrap_or_default(),
