@@ -70,7 +70,9 @@ async fn campaign_until_elected(
     {
         write_value_if_leader(session, &key, request.value).await?;
     }
-    entry.wait_until_first_in_queue().await?;
+    if !entry.wait_for_turn().await? {
+        return Err(Status::new(Code::Unknown, "election: session is expired"));
+    }
     Ok((entry, key))
 }
 

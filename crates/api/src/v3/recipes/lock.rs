@@ -40,8 +40,7 @@ async fn acquire_lock(
         .use_or_grant_lease(request.lease, LEASE_TTL_SECONDS)
         .await?;
     let entry = LockQueueEntry::enqueue(session, &request.name, lease, Bytes::new()).await?;
-    entry.wait_until_first_in_queue().await?;
-    if !entry.key_still_exists().await? {
+    if !entry.wait_for_turn().await? {
         return Err(Status::new(Code::Unknown, "mutex: session is expired"));
     }
     Ok(entry)

@@ -33,6 +33,8 @@ pub(super) struct LockQueueEntry {
     pub(super) enqueued_at: i64,
     /// The stored key-value pair, if the caller's lock queue key already existed.
     pub(super) existing: Option<KeyValue>,
+    /// Whether the caller's key already owned the lock before this call.
+    was_owner: bool,
     delete_on_drop: bool,
 }
 
@@ -60,7 +62,8 @@ impl LockQueueEntry {
             .spawn(async move { drop(sender.send(creation.await)) });
         let stopped = || Err(session::recipe_error_status(RequestError::Stopped));
         let mut entry = receiver.await.unwrap_or_else(|_| stopped())?;
-        entry.delete_on_drop = true;
+        // A repeated call that fails must not take the lock from the earlier call that holds it.
+        entry.delete_on_drop = !entry.was_owner;
         Ok(entry)
     }
 
@@ -101,23 +104,30 @@ impl LockQueueEntry {
             revision: enqueued_at,
             enqueued_at,
             existing: None,
+            was_owner: false,
             delete_on_drop: response.succeeded,
         };
         if !response.succeeded {
-            let existing = response
-                .responses
-                .into_iter()
-                .find_map(|op| match op.response {
-                    Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
-                    _ => None,
-                });
+            let mut found = response.responses.into_iter().map(|op| match op.response {
+                Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
+                _ => None,
+            });
+            let (existing, owner) = (found.next().flatten(), found.next().flatten());
+            entry.was_owner = owner.is_some_and(|owner| owner.key == entry.key);
             entry.revision = existing.as_ref().map_or(0, |pair| pair.create_revision);
             entry.existing = existing;
         }
         Ok(entry)
     }
 
-    pub(super) async fn wait_until_first_in_queue(&self) -> Result<(), Status> {
+    /// Waits until all older keys are gone. Returns false if the caller's own key is gone too, for example
+    /// because its lease has expired: the next in the queue has its turn then.
+    pub(super) async fn wait_for_turn(&self) -> Result<bool, Status> {
+        self.wait_until_first_in_queue().await?;
+        self.key_still_exists().await
+    }
+
+    async fn wait_until_first_in_queue(&self) -> Result<(), Status> {
         loop {
             let earlier = session::oldest_or_newest_key_request(
                 &self.prefix,
@@ -150,7 +160,7 @@ impl LockQueueEntry {
     }
 
     /// False if the caller's lock queue key was deleted, even if it has since been recreated.
-    pub(super) async fn key_still_exists(&self) -> Result<bool, Status> {
+    async fn key_still_exists(&self) -> Result<bool, Status> {
         let request = RangeRequest {
             key: self.key.clone(),
             ..RangeRequest::default()
@@ -174,10 +184,16 @@ impl Drop for LockQueueEntry {
                 key: self.key.clone(),
                 ..DeleteRangeRequest::default()
             };
+            // A later call with the same lease may have recreated the key, and may hold the lock with it.
+            let txn = TxnRequest {
+                compare: vec![session::compare_create_revision(&self.key, self.revision)],
+                success: vec![to_request_op(Request::RequestDeleteRange(delete))],
+                failure: Vec::new(),
+            };
             // Delete the lock queue key with the server's permissions: the caller may have lost its
             // permission, and its key would block the queue.
             let member = &self.session.api.member;
-            drop(member.propose_as(Principal::SERVER, Payload::DeleteRange(delete)));
+            drop(member.propose_as(Principal::SERVER, Payload::Txn(txn)));
         }
     }
 }
