@@ -22,18 +22,27 @@ const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 const PEERS_WAIT_MAX: Duration = Duration::from_secs(5);
 const PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Transfers leadership to `to` and waits until another member leads. The caller must apply a timeout.
-pub async fn transfer_leadership(member: &MemberHandle, to: MemberId) {
+/// Starts a transfer of the leadership to `to` and waits until another member leads. Returns that member,
+/// which need not be `to`: an election or a later transfer can intervene. The caller must apply a timeout.
+pub async fn transfer_leadership(member: &MemberHandle, to: MemberId) -> MemberId {
     let started = Instant::now();
     let from = member.identity().member;
     info!("local-member-id" = %from, "current-leader-member-id" = %from, "transferee-member-id" = %to, "leadership transfer starting");
     member.transfer_leader(to);
     // There is no notification for leader changes, so poll.
-    while member.is_leader() || !member.has_leader() {
-        sleep(LEADER_POLL_INTERVAL).await;
+    let leader = loop {
+        match member.leader() {
+            leader if leader != from && leader != MemberId(0) => break leader,
+            _ => sleep(LEADER_POLL_INTERVAL).await,
+        }
+    };
+    if leader != to {
+        warn!("transferee-member-id" = %to, "new-leader-member-id" = %leader, "leadership transfer failed; another member became the leader");
+        return leader;
     }
     let took = started.elapsed();
-    info!("local-member-id" = %from, "old-leader-member-id" = %from, "new-leader-member-id" = %member.leader(), took = %format_args!("{took:?}"), "leadership transfer finished");
+    info!("local-member-id" = %from, "old-leader-member-id" = %from, "new-leader-member-id" = %leader, took = %format_args!("{took:?}"), "leadership transfer finished");
+    leader
 }
 
 /// Transfers leadership before shutdown, if this member is the leader.

@@ -149,12 +149,16 @@ pub(super) fn move_leader(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) 
             let member = member.clone();
             api.respond_from_task(reply, async move {
                 let limit = member.settings().request_timeout;
-                let moved =
-                    leader_transfer::transfer_leadership(&member, MemberId(request.target_id));
-                if tokio::time::timeout(limit, moved).await.is_err() {
-                    return Err(to_grpc_status(RequestError::TimeoutLeaderTransfer));
-                }
-                ok_response(&MoveLeaderResponse { header: None })
+                let target = MemberId(request.target_id);
+                let moved = leader_transfer::transfer_leadership(&member, target);
+                let error = match tokio::time::timeout(limit, moved).await {
+                    Ok(leader) if leader == target => {
+                        return ok_response(&MoveLeaderResponse { header: None });
+                    }
+                    Ok(_) => RequestError::LeaderChanged,
+                    Err(_) => RequestError::TimeoutLeaderTransfer,
+                };
+                Err(to_grpc_status(error))
             });
         }
         Err(error) => reply.send(Err(to_grpc_status(error))),
