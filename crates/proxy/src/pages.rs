@@ -10,12 +10,15 @@ use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_transport::{
     HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, Status, http_responses,
 };
+use tokio::task::JoinSet;
 
 use crate::process_pages::new_metrics_and_pprof_handler;
 use crate::upstream::{ForwardedHeaders, UpstreamCluster};
 use crate::watch::SharedWatches;
 
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long `/metrics` waits for an endpoint before it also asks the next one.
+const METRICS_HEAD_START: Duration = Duration::from_secs(1);
 
 /// The HTTP paths of the gRPC proxy. No other path is served.
 pub const ROUTES: &[&str] = &[
@@ -79,15 +82,33 @@ impl HttpHandler for ProxyHttpHandler {
             match request.path.as_str() {
                 "/health" | "/proxy/health" => check_cluster_health(&cluster).await,
                 "/proxy/metrics" => http_responses::ok(CONTENT_TYPE, cluster.metrics.render()),
-                "/metrics" => {
-                    match kvorum_client::fetch_page(&cluster.config(), "/metrics").await {
-                        Ok(page) => http_responses::ok(CONTENT_TYPE, page),
-                        Err(error) => http_responses::error(502, &error.to_string()),
-                    }
-                }
+                "/metrics" => fetch_member_metrics(&cluster.config()).await,
                 _ => http_responses::not_found(),
             }
         })
+    }
+}
+
+/// Returns the page of the first endpoint that responds. Endpoints are asked in order, so that consecutive
+/// scrapes see the counters of one member.
+async fn fetch_member_metrics(config: &kvorum_client::Config) -> HttpResponse {
+    let mut endpoints = config.endpoints.iter();
+    let mut fetches = JoinSet::new();
+    let mut errors = Vec::new();
+    loop {
+        if let Some(endpoint) = endpoints.next() {
+            let single = kvorum_client::Config {
+                endpoints: vec![endpoint.clone()],
+                ..config.clone()
+            };
+            fetches.spawn(async move { kvorum_client::fetch_page(&single, "/metrics").await });
+        }
+        match tokio::time::timeout(METRICS_HEAD_START, fetches.join_next()).await {
+            Ok(Some(Ok(Ok(page)))) => return http_responses::ok(CONTENT_TYPE, page),
+            Ok(Some(Ok(Err(error)))) => errors.push(error.to_string()),
+            Ok(None) => return http_responses::error(502, &errors.join("; ")),
+            Ok(Some(Err(_))) | Err(_) => {}
+        }
     }
 }
 

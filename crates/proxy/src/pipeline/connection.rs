@@ -25,6 +25,8 @@ use crate::forwarder::{Forwarder, UnaryCall};
 const QUEUED_BATCHES_MAX: usize = 1024;
 const READ_BYTES: usize = 64 << 10;
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+/// A member that has open calls and sends nothing for this long gets no new calls until it responds.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Minimum interval between the proxy's pings. Members close connections that ping more often than every 5 s.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// TCP keepalive idle time and probe interval for connections to members, as in official clients.
@@ -149,7 +151,8 @@ impl EndpointPipeline {
     }
 
     /// Sends calls and pings to the member and reads its responses until the connection ends. Publishes
-    /// `queue` once the member has sent its settings. Returns `Ok` only if no call is open.
+    /// `queue` once the member has sent its settings, and withdraws it while the member is silent.
+    /// Returns `Ok` only if no call is open.
     async fn exchange_frames(
         &self,
         socket: Box<dyn Socket>,
@@ -163,13 +166,15 @@ impl EndpointPipeline {
         let ping_interval = self.config.keep_alive_time.max(PING_INTERVAL_MIN);
         let mut timer = std::pin::pin!(sleep(self.config.dial_timeout));
         let (mut awaits_response, mut needs_flush) = (true, false);
+        let mut silence_check = std::pin::pin!(sleep(SILENCE_MAX));
+        let mut has_spoken = false;
         loop {
             if calls.session.is_draining() {
                 self.reroute_unsent_calls(calls).await;
                 if calls.session.is_idle() {
                     return Ok(());
                 }
-            } else if calls.session.has_settings() && queue.is_some() {
+            } else if calls.session.has_settings() && has_spoken && queue.is_some() {
                 published.send_replace(queue.take());
                 info!(endpoint = %self.endpoint, "the proxy connected to a member's endpoint");
             }
@@ -184,6 +189,7 @@ impl EndpointPipeline {
                 }
                 read = reader.read_buf(&mut input) => {
                     ensure!(read? > 0, "connection closed by the member");
+                    has_spoken = true;
                     if std::mem::take(&mut awaits_response) {
                         timer.set(sleep(ping_interval));
                     }
@@ -197,6 +203,13 @@ impl EndpointPipeline {
                     tokio::task::yield_now().await;
                 }
                 () = published.closed(), if accepts_calls => calls.session.start_draining(),
+                () = &mut silence_check, if queue.is_none() && !calls.session.is_idle() => {
+                    if !std::mem::take(&mut has_spoken) {
+                        queue = published.send_replace(None);
+                        warn!(endpoint = %self.endpoint, "a member does not respond; new calls go to other endpoints");
+                    }
+                    silence_check.set(sleep(SILENCE_MAX));
+                }
                 () = &mut timer => {
                     if awaits_response {
                         bail!("the member did not answer the proxy's HTTP/2 handshake or keepalive \
