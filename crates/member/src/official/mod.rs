@@ -65,7 +65,7 @@ pub use take_over::{
     TakeoverOutcome, TakeoverReport, claim_directory, clean_up_interrupted_conversion, take_over,
 };
 pub use to_etcd::{MigrationReport, migrate_to_etcd};
-pub use v2_data::{V2DataPolicy, load_v2_store_from_snapshot};
+pub use v2_data::{V2DataPolicy, load_v2_store_from_snapshot, read_v2_store};
 
 /// The directory below `member` in which etcd keeps its database and `.snap` files.
 const SNAP: &str = "snap";

@@ -104,3 +104,18 @@ pub fn load_v2_store_from_snapshot(
     }
     Ok(())
 }
+
+/// Returns the v2 store of a stopped official member whose `member/snap` is `directory`.
+///
+/// # Errors
+///
+/// [`ConversionError`] if the Raft snapshot is damaged, or a member of 3.6 or later has v2 data.
+pub fn read_v2_store<V: Vfs>(
+    vfs: &V,
+    directory: &Path,
+    recovered: &RecoveredRaftState,
+    database: &BackendMetadata,
+) -> Result<Arc<LegacyStore>, ConversionError> {
+    rebuild_v2_store_from_snap_and_wal(vfs, directory, recovered, database, V2DataPolicy::Keep)
+        .map(Option::unwrap_or_default)
+}
