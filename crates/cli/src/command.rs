@@ -38,6 +38,8 @@ pub struct CommandSpec<A: 'static> {
     pub persistent: &'static [FlagSpec],
     /// Subcommands.
     pub children: &'static [CommandSpec<A>],
+    /// Whether help and completion omit the command, which only older releases of etcd have.
+    pub is_hidden: bool,
     /// Whether to omit `[flags]` from the synopsis.
     pub hides_flags: bool,
     /// The action to run. Without one, the command prints its help.
@@ -57,9 +59,15 @@ impl<A> CommandSpec<A> {
         flags: &[],
         persistent: &[],
         children: &[],
+        is_hidden: false,
         hides_flags: false,
         action: None,
     };
+
+    /// The subcommands that help and completion list.
+    pub(crate) fn listed_children(&self) -> impl Iterator<Item = &'static Self> {
+        self.children.iter().filter(|child| !child.is_hidden)
+    }
 }
 
 /// The type of a flag's value.
@@ -103,6 +111,8 @@ pub struct FlagSpec {
     pub choices: &'static [&'static str],
     /// Whether the value may contain a password and must be kept out of messages.
     pub is_secret: bool,
+    /// Whether help and completion omit the flag, which only older releases of etcd have.
+    pub is_hidden: bool,
 }
 
 impl FlagSpec {
@@ -122,6 +132,7 @@ impl FlagSpec {
             placeholder: "",
             choices: &[],
             is_secret: false,
+            is_hidden: false,
         }
     }
 
@@ -167,6 +178,13 @@ impl FlagSpec {
     #[must_use]
     pub const fn secret(mut self) -> Self {
         self.is_secret = true;
+        self
+    }
+
+    /// Omits the flag from help and completion.
+    #[must_use]
+    pub const fn hidden(mut self) -> Self {
+        self.is_hidden = true;
         self
     }
 

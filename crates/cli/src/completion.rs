@@ -83,6 +83,7 @@ fn find_candidates<A>(
     if last.starts_with(b"-") && !before.iter().any(|word| word == b"--") {
         let names = flags
             .iter()
+            .filter(|flag| !flag.is_hidden)
             .map(|flag| (format!("--{}", flag.name), flag.usage));
         let mut matching: Candidates = names
             .filter(|(name, _)| name.as_bytes().starts_with(last))
@@ -92,8 +93,7 @@ fn find_candidates<A>(
     }
     let command: &CommandSpec<A> = path[path.len() - 1];
     let children = command
-        .children
-        .iter()
+        .listed_children()
         .map(|child| (child.name, child.short));
     let values = command.valid_args.iter().map(|value| (*value, ""));
     let matching = children
@@ -125,6 +125,11 @@ pub fn script_for_shell(shell: &str, tool: &str) -> Option<String> {
         _ => return None,
     };
     Some(script.replace("TOOL", tool))
+}
+
+/// Changes a completion script so that it offers candidates without their descriptions.
+pub fn without_descriptions(script: &str) -> String {
+    script.replace(" __complete ", " __completeNoDesc ")
 }
 
 const BASH: &str = r#"# bash completion for TOOL

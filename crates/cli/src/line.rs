@@ -131,16 +131,13 @@ fn find_subcommand<A>(
     if let Some(exact) = children.find(|child| child.name.as_bytes() == word) {
         return Some(exact);
     }
-    let mut matching = command
-        .children
-        .iter()
-        .filter(|child| child.name.as_bytes().starts_with(word));
-    let first = matching.next();
-    if matching.next().is_some() {
-        None
-    } else {
-        first
+    let has_prefix = |child: &&CommandSpec<A>| child.name.as_bytes().starts_with(word);
+    // A hidden command must not make the abbreviation of a listed one ambiguous.
+    let mut matching: Vec<_> = command.listed_children().filter(has_prefix).collect();
+    if matching.is_empty() {
+        matching.extend(command.children.iter().filter(has_prefix));
     }
+    matching.pop().filter(|_| matching.is_empty())
 }
 
 fn first_positional_index(words: &[Vec<u8>], flags: &[&FlagSpec]) -> Option<usize> {
@@ -188,8 +185,7 @@ fn unknown_command_error<A>(tool: &'static ToolSpec<A>, word: &[u8]) -> CommandE
         edit_distance(&lower, name) <= SUGGESTION_DISTANCE_MAX || name.starts_with(&lower)
     };
     let names: Vec<&str> = root
-        .children
-        .iter()
+        .listed_children()
         .map(|child| child.name)
         .filter(|name| near(name))
         .collect();
@@ -228,12 +224,6 @@ fn usage_error<A>(tool: &'static ToolSpec<A>, error: &str, after: &str) -> Comma
 }
 
 impl<A> ResolvedCommand<A> {
-    /// The first argument after the command that is neither a flag nor a flag's value.
-    pub fn first_positional(&self) -> Option<&[u8]> {
-        first_positional_index(&self.rest, &accepted_flags(&self.path))
-            .map(|at| self.rest[at].as_slice())
-    }
-
     /// The text that `--help` shows.
     pub fn help_text(&self) -> String {
         usage::render_help(self.tool, &self.path)

@@ -78,15 +78,24 @@ fn render_usage_with_subcommands<A>(
 ) -> String {
     let mut text = format!("Usage:\n  {path} [command]\n{}", render_examples(command));
     text.truncate(text.trim_end_matches('\n').len());
-    let longest = command.children.iter().map(|child| child.name.len()).max();
+    let longest = command
+        .listed_children()
+        .map(|child| child.name.len())
+        .max();
     let width = longest.unwrap_or_default().max(NAME_WIDTH_MIN);
     let mut list = |heading: &str, group: &str| {
         text += &format!("\n\n{heading}");
-        for child in command.children.iter().filter(|child| child.group == group) {
+        for child in command
+            .listed_children()
+            .filter(|child| child.group == group)
+        {
             text += &format!("\n  {:width$} {}", child.name, child.short);
         }
     };
-    if command.children.iter().all(|child| child.group.is_empty()) {
+    if command
+        .listed_children()
+        .all(|child| child.group.is_empty())
+    {
         list("Available Commands:", "");
         text += "\n\nFlags:\n";
         text += &render_flags(
@@ -151,6 +160,7 @@ fn render_flags<'a>(flags: impl Iterator<Item = &'a FlagSpec>, help_for: Option<
         )
     };
     let mut lines: Vec<_> = flags
+        .filter(|flag| !flag.is_hidden)
         .map(|flag| line(flag, flag.usage.to_owned() + &default_value_suffix(flag)))
         .collect();
     lines.extend(help_for.map(|name| line(&HELP, format!("help for {name}"))));

@@ -91,7 +91,6 @@ fn v2_connection_errors_match_official() {
         closed_endpoint(),
         format!("http://{}", listener.local_addr().unwrap()),
     );
-    let v3_only = SingleMemberServer::start(Kvorum, &[]).unwrap();
     let cases = [
         (format!("{closed},{closed}"), "ls"),
         (
@@ -102,7 +101,6 @@ fn v2_connection_errors_match_official() {
             silent,
             "--timeout=50ms ls; --total-timeout=500ms member list",
         ),
-        (v3_only.endpoint(), "ls; member list"),
     ];
     assert_same_transcript(|tool| {
         let commands = cases

@@ -198,7 +198,7 @@ fn snapshot_save_leaves_no_file_after_sigterm_or_timeout(subject: ServerUnderTes
     let Some(server) = SingleMemberServer::new_unstarted(subject, &[]) else {
         return;
     };
-    // The server is not started, so etcdctl waits indefinitely.
+    // The server is not started, so etcdctl waits for a connection.
     let folder = SnapshotDir::new();
     let file = folder.file_path("snapshot");
     let endpoint = format!("127.0.0.1:{}", server.port());
@@ -206,7 +206,7 @@ fn snapshot_save_leaves_no_file_after_sigterm_or_timeout(subject: ServerUnderTes
     let mut saving = BackgroundProcess::spawn(&mut etcdctl_command(
         &peers::kvorum_etcdctl_binary(),
         &endpoint,
-        &save,
+        &[&save[..], &["--dial-timeout=10m"]].concat(),
     ));
     assert!(
         saving

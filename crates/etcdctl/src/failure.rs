@@ -4,16 +4,15 @@
 
 use std::io::IsTerminal as _;
 
-use kvorum_cli::CommandError;
-use kvorum_cli::failure::{ERROR, log_json};
+use kvorum_cli::failure::{BAD_CONNECTION, ERROR, log_json};
+use kvorum_cli::{CommandError, print_stderr};
 use kvorum_client::{Code, Error};
 
 pub(crate) fn client_error_with_code(code: u8, error: &Error) -> CommandError {
-    log_timeout_details(error);
     let mut text = error.to_string();
-    if stderr_is_terminal()
-        && let Some(hint) = troubleshooting_hint(error)
-    {
+    if !stderr_is_terminal() {
+        log_timeout_details(error);
+    } else if let Some(hint) = troubleshooting_hint(error) {
         text += &format!("\n{hint}");
     }
     CommandError::new(code, text)
@@ -21,6 +20,10 @@ pub(crate) fn client_error_with_code(code: u8, error: &Error) -> CommandError {
 
 pub(crate) fn from_client_error(error: Error) -> CommandError {
     client_error_with_code(ERROR, &error)
+}
+
+pub(crate) fn connection_failure(error: Error) -> CommandError {
+    client_error_with_code(BAD_CONNECTION, &error)
 }
 
 /// Logs the endpoints tried and the last connection error, which a timeout's message omits.
@@ -34,14 +37,18 @@ pub(crate) fn log_timeout_details(error: &Error) {
         return;
     };
     if stderr_is_terminal() {
-        return;
+        return print_stderr(&troubleshooting_hint(error).unwrap_or_default());
     }
     let reason = reason
         .as_deref()
         .unwrap_or("the endpoint is not responding; is the cluster healthy?");
+    let message = match *method {
+        "" => "cannot connect to any endpoint",
+        _ => "retrying of unary invoker failed",
+    };
     log_json(
         "warn",
-        "retrying of unary invoker failed",
+        message,
         &[
             ("logger", "etcd-client"),
             ("target", endpoints),
@@ -56,7 +63,7 @@ fn stderr_is_terminal() -> bool {
 }
 
 /// Hints for the user, keyed by a substring of the connection error.
-const CONNECTION_ERROR_HINTS: [(&str, &str); 9] = [
+const CONNECTION_ERROR_HINTS: [(&str, &str); 11] = [
     (
         "refused",
         "Check that the server is running and that --endpoints is correct.",
@@ -89,6 +96,14 @@ const CONNECTION_ERROR_HINTS: [(&str, &str); 9] = [
     (
         "does not look like a TLS handshake",
         "The server does not use TLS on this port: use http:// in --endpoints.",
+    ),
+    (
+        "no response",
+        "The server may be frozen, overloaded or still starting; --dial-timeout sets how long to wait.",
+    ),
+    (
+        "server preface",
+        "Check that this is a client port, and whether it needs https:// and a client certificate.",
     ),
 ];
 

@@ -1,6 +1,7 @@
 //! `etcdctl`: Kvorum's command line client, compatible with etcd 3.7.1.
 //!
-//! Commands, flags, help, output, error messages and exit codes match etcd byte for byte.
+//! Commands, flags, help, output, error messages and exit codes match etcd byte for byte. The offline commands
+//! of etcdctl 3.4 and 3.5 work too, through `kvorum-etcdutl`; help omits them.
 //!
 //! - [`commands`]: definitions of all commands and flags.
 //! - [`settings`]: environment variables, global flags and client setup.
@@ -41,7 +42,6 @@ fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
         return v2::run_v2_command(arguments);
     }
     let resolved = line::resolve_command(&commands::TOOL, arguments)?;
-    reject_command_moved_to_etcdutl(resolved.command.name, resolved.first_positional())?;
     let line = resolved.parse_args()?;
     let Some(action) = resolved.command.action.filter(|_| !line.bool_flag("help")) else {
         print_text(&resolved.help_text());
@@ -56,20 +56,4 @@ fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
     // Don't wait for a thread that may be blocked reading stdin.
     runtime.shutdown_background();
     result
-}
-
-/// Rejects the `snapshot` subcommands that moved to etcdutl. For them, etcdctl 3.7 prints its help and exits
-/// with 0, which a script mistakes for success.
-fn reject_command_moved_to_etcdutl(
-    command: &str,
-    subcommand: Option<&[u8]>,
-) -> Result<(), CommandError> {
-    let moved = match (command, subcommand) {
-        ("snapshot", Some(b"restore")) => "snapshot restore",
-        ("snapshot", Some(b"status")) => "snapshot status",
-        _ => return Ok(()),
-    };
-    Err(CommandError::error(format!(
-        "`etcdctl {moved}` was removed in etcd 3.6; use `etcdutl {moved}`"
-    )))
 }

@@ -9,18 +9,23 @@ use std::time::Duration;
 
 use kvorum_client::{Client, Config, Credentials, Error, Tls, TlsOptions, discover};
 
-use crate::failure::{self, from_client_error};
+use crate::failure::{self, connection_failure, from_client_error};
 use crate::output::{OutputFormat, Printer};
 use crate::password::prompt_password;
 use kvorum_cli::CommandError;
 use kvorum_cli::failure::{BAD_ARGS, BAD_CONNECTION, BAD_FEATURE, ERROR, log_json};
 use kvorum_cli::line::{FlagValue, ParsedArgs};
 use kvorum_cli::{go, input};
+use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::list;
 
 const ENV_PREFIX: &str = "ETCDCTL_";
 /// Environment variables that `watch` reads, although they do not correspond to flags.
 const WATCH_ENV_VARS: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
+/// How long a command that has no timeout in etcd waits for one response, unless `--command-timeout` is set.
+/// It outlasts a request that was lost with a failed leader.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const OUTAGE_CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Flags that name TLS files. Passing an empty value to them is an error.
 const TLS_FILE_FLAGS: [&str; 3] = ["cert", "key", "cacert"];
 
@@ -29,6 +34,7 @@ const TLS_FILE_FLAGS: [&str; 3] = ["cert", "key", "cacert"];
 pub(crate) struct GlobalSettings {
     config: Config,
     command_timeout: Duration,
+    is_command_timeout_set: bool,
     pub(crate) printer: Printer,
 }
 
@@ -70,6 +76,7 @@ impl GlobalSettings {
         Ok(Self {
             config,
             command_timeout: line.duration_flag("command-timeout"),
+            is_command_timeout_set: line.is_flag_set("command-timeout"),
             printer: Printer {
                 format,
                 hex: line.bool_flag("hex"),
@@ -82,21 +89,56 @@ impl GlobalSettings {
         &self.config.endpoints
     }
 
-    /// Connects for calls that may wait indefinitely.
+    /// Creates a client that has neither connected nor logged in.
     ///
     /// # Errors
-    /// An endpoint is invalid or authentication fails.
+    /// An endpoint is invalid.
+    pub(crate) fn new_client(&self) -> Result<Client, CommandError> {
+        Client::new(&self.config).map_err(|error| match error {
+            Error::NoEndpoints => failure::client_error_with_code(BAD_CONNECTION, &error),
+            _ => failure::client_error_with_code(BAD_ARGS, &error),
+        })
+    }
+
+    /// Logs in, if there is a password, and returns a client for calls limited by `--command-timeout`.
+    pub(crate) async fn log_in(&self, client: &Client) -> Result<Client, Error> {
+        let limit = match self.config.dial_timeout {
+            Duration::ZERO => self.command_timeout,
+            limit => limit,
+        };
+        client.with_timeout(limit).authenticate().await?;
+        Ok(client.with_timeout(self.command_timeout))
+    }
+
+    /// Connects for calls that may wait indefinitely. The wait for this first connection is limited.
+    ///
+    /// # Errors
+    /// An endpoint is invalid, none responds, or authentication fails.
     pub(crate) async fn connect_without_timeout(&self) -> Result<Client, CommandError> {
-        connect_and_authenticate(&self.config).await
+        let client = self.new_client()?;
+        self.log_in(&client).await.map_err(connection_failure)?;
+        let connected = self.wait_for_connection(&client).await;
+        connected.map_err(connection_failure)?;
+        Ok(client)
+    }
+
+    /// Connects for calls that have no timeout in etcd, and may take longer than the default of
+    /// `--command-timeout`.
+    ///
+    /// # Errors
+    /// See [`GlobalSettings::connect_without_timeout`].
+    pub(crate) async fn connect_with_response_timeout(&self) -> Result<Client, CommandError> {
+        let client = self.connect_without_timeout().await?;
+        Ok(client.with_timeout(self.response_timeout()))
     }
 
     /// Connects for calls limited by `--command-timeout`.
     ///
     /// # Errors
-    /// See [`GlobalSettings::connect_without_timeout`].
+    /// An endpoint is invalid or authentication fails.
     pub(crate) async fn connect_with_timeout(&self) -> Result<Client, CommandError> {
-        let client = self.connect_without_timeout().await?;
-        Ok(client.with_timeout(self.command_timeout))
+        let client = self.new_client()?;
+        self.log_in(&client).await.map_err(connection_failure)
     }
 
     /// Connects with the same settings, except for endpoint, TLS and credentials.
@@ -115,15 +157,78 @@ impl GlobalSettings {
             credentials,
             ..self.config.clone()
         };
-        connect_and_authenticate(&config).await
+        let settings = Self {
+            config,
+            ..self.clone()
+        };
+        settings.connect_without_timeout().await
+    }
+
+    /// Runs one step of a long-running command, such as creating its session, within the limits of
+    /// [`GlobalSettings::connect_with_response_timeout`].
+    pub(crate) async fn limit_step<T>(
+        &self,
+        client: &Client,
+        method: &'static str,
+        step: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.wait_for_connection(client).await?;
+        let client = client.with_timeout(self.response_timeout());
+        client.within_timeout(method, step).await
+    }
+
+    /// Waits until the cluster answers a read, for commands whose own calls have no timeout.
+    pub(crate) async fn wait_for_service(&self, client: &Client) -> Result<(), CommandError> {
+        let request = RangeRequest {
+            key: "health".into(),
+            ..RangeRequest::default()
+        };
+        let read = async {
+            // A refusal, such as "permission denied", is an answer too.
+            let _ = client.range(&request).await;
+            Ok(())
+        };
+        let answered = self.limit_step(client, "/etcdserverpb.KV/Range", read);
+        answered.await.map_err(connection_failure)
+    }
+
+    async fn wait_for_connection(&self, client: &Client) -> Result<(), Error> {
+        client.with_timeout(self.connect_timeout()).connect().await
+    }
+
+    /// Logs one warning per outage, for commands that wait through an outage and would otherwise seem to hang.
+    pub(crate) fn warn_while_disconnected(&self, client: &Client) {
+        let (client, interval) = (client.clone(), self.connect_timeout());
+        tokio::spawn(async move {
+            let mut was_disconnected = false;
+            loop {
+                tokio::time::sleep(interval.max(OUTAGE_CHECK_INTERVAL_MIN)).await;
+                let error = client.connection_error();
+                if let (Some(error), false) = (&error, was_disconnected) {
+                    let message = "lost the connection to the cluster; still trying";
+                    log_json("warn", message, &[("error", error)]);
+                }
+                was_disconnected = error.is_some();
+            }
+        });
+    }
+
+    /// A short command keeps dialing until its timeout, so a long one does too.
+    fn connect_timeout(&self) -> Duration {
+        self.config.dial_timeout.max(self.command_timeout)
+    }
+
+    pub(crate) fn response_timeout(&self) -> Duration {
+        self.explicit_command_timeout().unwrap_or(RESPONSE_TIMEOUT)
+    }
+
+    /// The value of `--command-timeout`, if the flag or its variable is set.
+    pub(crate) fn explicit_command_timeout(&self) -> Option<Duration> {
+        self.is_command_timeout_set.then_some(self.command_timeout)
     }
 
     pub(crate) fn config(&self) -> &Config {
         &self.config
-    }
-
-    pub(crate) fn command_timeout(&self) -> Duration {
-        self.command_timeout
     }
 
     /// The same settings for one endpoint.
@@ -181,7 +286,9 @@ fn set_flags_from_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), 
             log_json("fatal", message, &[("environment-variable", &name)]);
             return Err(CommandError::silent(ERROR));
         }
-        if !(is_watch && WATCH_ENV_VARS.contains(&&*name)) {
+        // Scripts for etcdctl 3.3 to 3.5 select the API, and this is the one that they get.
+        let selects_v3 = name == "ETCDCTL_API" && matches!(&*value, "" | "3");
+        if !(selects_v3 || is_watch && WATCH_ENV_VARS.contains(&&*name)) {
             let variable = format_env_var_redacting_secrets(&name, &value);
             log_json(
                 "warn",
@@ -272,19 +379,6 @@ pub(crate) fn configured_endpoints(line: &ParsedArgs) -> Vec<String> {
 
 fn is_discovered_endpoint_allowed(endpoint: &str, insecure: bool) -> bool {
     insecure || !endpoint.starts_with("http://")
-}
-
-async fn connect_and_authenticate(config: &Config) -> Result<Client, CommandError> {
-    let client = Client::new(config).map_err(|error| match error {
-        Error::NoEndpoints => failure::client_error_with_code(BAD_CONNECTION, &error),
-        _ => failure::client_error_with_code(BAD_ARGS, &error),
-    })?;
-    let authenticated = client
-        .with_timeout(config.dial_timeout)
-        .authenticate()
-        .await;
-    authenticated.map_err(|error| failure::client_error_with_code(BAD_CONNECTION, &error))?;
-    Ok(client)
 }
 
 #[derive(Clone, Debug, Default)]

@@ -2,18 +2,21 @@
 //!
 //! Help and parsing are derived from this table.
 //!
-//! Source: v3.7.1 `etcdutl/ctl.go`, `etcdutl/etcdutl`.
+//! Source: v3.7.1 `etcdutl/ctl.go`, `etcdutl/etcdutl`. The hidden commands are those of v3.5.37.
 
-use kvorum_cli::{CommandSpec, FlagSpec, FlagType, ToolSpec};
+use kvorum_cli::{CommandSpec, FlagSpec, FlagType, ParsedArgs, ToolSpec};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EtcdutlAction {
+    Backup,
+    CheckV2store,
     Completion,
     Defrag,
     Hashkv,
     Help,
     Migrate,
     SnapshotRestore,
+    SnapshotSave,
     SnapshotStatus,
     Version,
 }
@@ -25,6 +28,30 @@ pub(crate) static TOOL: ToolSpec<EtcdutlAction> = ToolSpec {
         short: "An administrative command line tool for etcd3.",
         persistent: GLOBAL_FLAGS,
         children: &[
+            CommandSpec {
+                name: "backup",
+                usage: "backup",
+                short: "Backs up a data directory of etcd 3.4 or 3.5",
+                flags: BACKUP_FLAGS,
+                is_hidden: true,
+                action: Some(EtcdutlAction::Backup),
+                ..CommandSpec::NONE
+            },
+            CommandSpec {
+                name: "check",
+                usage: "check <subcommand>",
+                short: "Checks a data directory of etcd",
+                is_hidden: true,
+                children: &[CommandSpec {
+                    name: "v2store",
+                    usage: "v2store",
+                    short: "Fails if the data directory has v2 data",
+                    flags: &[SOURCE_DATA_DIR, SOURCE_WAL_DIR],
+                    action: Some(EtcdutlAction::CheckV2store),
+                    ..CommandSpec::NONE
+                }],
+                ..CommandSpec::NONE
+            },
             CommandSpec {
                 name: "completion",
                 usage: "completion [bash|zsh|fish|powershell]",
@@ -86,6 +113,14 @@ pub(crate) static TOOL: ToolSpec<EtcdutlAction> = ToolSpec {
                         ..CommandSpec::NONE
                     },
                     CommandSpec {
+                        name: "save",
+                        usage: "save <filename>",
+                        short: "Fails: use `etcdctl snapshot save`",
+                        is_hidden: true,
+                        action: Some(EtcdutlAction::SnapshotSave),
+                        ..CommandSpec::NONE
+                    },
+                    CommandSpec {
                         name: "status",
                         usage: "status <filename>",
                         short: "Gets backend snapshot status of a given file",
@@ -127,6 +162,32 @@ const GLOBAL_FLAGS: &[FlagSpec] = &[
     .short('w'),
 ];
 
+/// The global flags with their defaults, for commands that run in etcdctl.
+pub(crate) fn default_global_flags() -> ParsedArgs {
+    ParsedArgs::parse(GLOBAL_FLAGS.iter().collect(), &[]).expect("an empty command line is valid")
+}
+
+const SOURCE_DATA_DIR: FlagSpec = FlagSpec::bytes("data-dir", "", "Data directory to read");
+const SOURCE_WAL_DIR: FlagSpec =
+    FlagSpec::bytes("wal-dir", "", "WAL directory to read, if it is separate");
+
+const BACKUP_FLAGS: &[FlagSpec] = &[
+    FlagSpec::bytes("backup-dir", "", "Data directory to create"),
+    FlagSpec::bytes(
+        "backup-wal-dir",
+        "",
+        "WAL directory to create, if it is separate",
+    ),
+    SOURCE_DATA_DIR,
+    SOURCE_WAL_DIR,
+    FlagSpec::new(
+        "with-v3",
+        FlagType::Bool,
+        "true",
+        "Include v3 data; waits until the server has stopped",
+    ),
+];
+
 const MIGRATE_FLAGS: &[FlagSpec] = &[
     FlagSpec::bytes("data-dir", "", "Path to the etcd data dir"),
     FlagSpec::switch(
@@ -150,7 +211,8 @@ const MIGRATE_FLAGS: &[FlagSpec] = &[
     ),
 ];
 
-const RESTORE_FLAGS: &[FlagSpec] = &[
+/// The flags of `snapshot restore`.
+pub const RESTORE_FLAGS: &[FlagSpec] = &[
     FlagSpec::new(
         "bump-revision",
         FlagType::Uint,

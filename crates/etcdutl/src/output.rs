@@ -2,7 +2,7 @@
 //!
 //! Source: v3.7.1 `etcdutl/etcdutl/printer*.go`.
 
-use kvorum_cli::frame::render_table;
+use kvorum_cli::frame::{render_ascii_table, render_table};
 use kvorum_cli::json::ObjectBuilder;
 use kvorum_cli::{CommandError, ParsedArgs, failure, go, print_text};
 use kvorum_mvcc::HashKv;
@@ -32,7 +32,16 @@ impl WriteOutFormat {
     }
 }
 
+/// The tool whose output is reproduced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ToolStyle {
+    Etcdutl,
+    /// etcdctl 3.4 and 3.5: tables are ASCII, and a snapshot's status has no version and counts all records.
+    Etcdctl35,
+}
+
 pub(crate) struct OutputRow<'a> {
+    pub(crate) style: ToolStyle,
     /// Per column: table header, name and value for `fields`, and value for `simple` and `table`.
     pub(crate) columns: &'a [(&'a str, &'a str, String, String)],
     pub(crate) json: ObjectBuilder,
@@ -53,7 +62,10 @@ pub(crate) fn print_row(format: WriteOutFormat, output: OutputRow<'_>) -> Result
         WriteOutFormat::Simple => format!("{}\n", row().join(", ")),
         WriteOutFormat::Table => {
             let head: Vec<&str> = output.columns.iter().map(|(head, ..)| *head).collect();
-            render_table(&head, &[row()])
+            match output.style {
+                ToolStyle::Etcdutl => render_table(&head, &[row()]),
+                ToolStyle::Etcdctl35 => render_ascii_table(&head, &[row()]),
+            }
         }
         WriteOutFormat::Protobuf => {
             let text = "protobuf not supported as output format";
@@ -73,6 +85,8 @@ pub(crate) struct SnapshotFileStatus {
     pub(crate) revision: i64,
     /// Number of keys in the snapshot that are not deleted.
     pub(crate) total_keys: usize,
+    /// Number of records in all buckets, including old revisions and metadata.
+    pub(crate) total_pairs: usize,
     /// Total size of the snapshot's database pages, in bytes.
     pub(crate) total_size: u64,
     /// Storage version; empty in files from before etcd 3.6.
@@ -81,10 +95,15 @@ pub(crate) struct SnapshotFileStatus {
 
 pub(crate) fn print_status(
     format: WriteOutFormat,
+    style: ToolStyle,
     status: &SnapshotFileStatus,
 ) -> Result<(), CommandError> {
+    let total_keys = match style {
+        ToolStyle::Etcdutl => status.total_keys,
+        ToolStyle::Etcdctl35 => status.total_pairs,
+    };
     let column = |head, name, value: String| (head, name, value.clone(), value);
-    let columns = [
+    let mut columns = vec![
         (
             "HASH",
             "Hash",
@@ -92,23 +111,32 @@ pub(crate) fn print_status(
             format!("{:x}", status.hash),
         ),
         column("REVISION", "Revision", status.revision.to_string()),
-        column("TOTAL KEYS", "Keys", status.total_keys.to_string()),
+        column("TOTAL KEYS", "Keys", total_keys.to_string()),
         (
             "TOTAL SIZE",
             "Size",
             status.total_size.to_string(),
             go::humanize_bytes(status.total_size),
         ),
-        column("VERSION", "Version", status.version.clone()),
     ];
-    let json = ObjectBuilder::new()
+    let mut json = ObjectBuilder::new()
         .raw_field("hash", status.hash)
         .raw_field("revision", status.revision)
-        .raw_field("totalKey", status.total_keys)
-        .raw_field("totalSize", status.total_size)
-        .raw_field("version", go::json_string(&status.version));
+        .raw_field("totalKey", total_keys)
+        .raw_field("totalSize", status.total_size);
+    if style == ToolStyle::Etcdutl {
+        columns.push(column("VERSION", "Version", status.version.clone()));
+        json = json.raw_field("version", go::json_string(&status.version));
+    }
     let columns = &columns;
-    print_row(format, OutputRow { columns, json })
+    print_row(
+        format,
+        OutputRow {
+            style,
+            columns,
+            json,
+        },
+    )
 }
 
 pub(crate) fn print_hash(format: WriteOutFormat, hash: &HashKv) -> Result<(), CommandError> {
@@ -126,6 +154,13 @@ pub(crate) fn print_hash(format: WriteOutFormat, hash: &HashKv) -> Result<(), Co
         .raw_field("hash", hash.hash)
         .raw_field("hashRevision", hash.revision)
         .raw_field("compactRevision", hash.compact_revision);
-    let columns = &columns;
-    print_row(format, OutputRow { columns, json })
+    let (style, columns) = (ToolStyle::Etcdutl, &columns);
+    print_row(
+        format,
+        OutputRow {
+            style,
+            columns,
+            json,
+        },
+    )
 }

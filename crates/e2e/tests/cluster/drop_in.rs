@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{ServerUnderTest, kvorum_etcdctl_binary};
+use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::run_to_completion;
 
 use crate::peer_port::{cluster_and_member_id, send_http_request};
@@ -104,30 +104,6 @@ fn removed_flag_error_names_the_replacement() {
         let expected = format!("flag provided but not defined: -{name}{hint}");
         assert_eq!(output.stderr.lines().next(), Some(expected.as_str()));
         assert_eq!(output.code, Some(2));
-    }
-}
-
-#[test]
-fn moved_snapshot_commands_fail_and_name_etcdutl() {
-    for (line, remedy) in [
-        ("snapshot restore backup.db", "`etcdutl snapshot restore`"),
-        (
-            "snapshot restore backup.db --data-dir d",
-            "`etcdutl snapshot restore`",
-        ),
-        (
-            "--data-dir d snapshot restore backup.db",
-            "`etcdutl snapshot restore`",
-        ),
-        (
-            "snapshot -w table status backup.db",
-            "`etcdutl snapshot status`",
-        ),
-    ] {
-        let mut etcdctl = Command::new(kvorum_etcdctl_binary());
-        let output = run_to_completion(etcdctl.args(line.split(' ')), "", TIMEOUT);
-        assert_eq!(output.code, Some(1), "{line}: {output:?}");
-        assert!(output.stderr.contains(remedy), "{line}: {output:?}");
     }
 }
 

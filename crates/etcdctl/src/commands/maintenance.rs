@@ -38,6 +38,12 @@ pub(super) const DEFRAG: CommandSpec<EtcdctlAction> = CommandSpec {
         "cluster",
         "use all endpoints from the cluster member list",
     )],
+    flags: &[FlagSpec::bytes(
+        "data-dir",
+        "",
+        "Data directory of a stopped member to defragment",
+    )
+    .hidden()],
     action: Some(EtcdctlAction::Defrag),
     ..CommandSpec::NONE
 };
@@ -181,6 +187,30 @@ The items in the lists are ID, Status, Name, Peer Addrs, Client Addrs, Is Learne
     ..CommandSpec::NONE
 };
 
+pub(super) const MIGRATE: CommandSpec<EtcdctlAction> = CommandSpec {
+    is_hidden: true,
+    flags: &[
+        FlagSpec::bytes(
+            "data-dir",
+            "",
+            "Data directory of a stopped etcd 3.4 or 3.5",
+        ),
+        FlagSpec::switch("no-ttl", "Skip keys that have a TTL"),
+        FlagSpec::bytes(
+            "transformer",
+            "",
+            "Program that converts v2 nodes to v3 keys",
+        ),
+        FlagSpec::bytes("wal-dir", "", "WAL directory, if it is separate"),
+    ],
+    ..leaf_command(
+        "migrate",
+        "migrate",
+        "Copies the v2 keys of a data directory into its empty v3 store",
+        EtcdctlAction::Migrate,
+    )
+};
+
 pub(super) const MOVE_LEADER: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "move-leader",
     usage: "move-leader <transferee-member-id>",
@@ -215,14 +245,35 @@ pub(super) const SNAPSHOT: CommandSpec<EtcdctlAction> = CommandSpec {
     short: "Manages etcd node snapshots",
     example: SNAPSHOT_EXAMPLE,
     group: MAINTENANCE,
-    children: &[CommandSpec {
-        example: SNAPSHOT_EXAMPLE,
-        ..leaf_command(
-            "save",
-            "save <filename>",
-            "Stores an etcd node backend snapshot to a given file",
-            EtcdctlAction::SnapshotSave,
-        )
-    }],
+    children: &[
+        CommandSpec {
+            is_hidden: true,
+            flags: kvorum_etcdutl::RESTORE_FLAGS,
+            ..leaf_command(
+                "restore",
+                "restore <filename> [options]",
+                "Creates a data directory from a snapshot, like `etcdutl snapshot restore`",
+                EtcdctlAction::SnapshotRestore,
+            )
+        },
+        CommandSpec {
+            example: SNAPSHOT_EXAMPLE,
+            ..leaf_command(
+                "save",
+                "save <filename>",
+                "Stores an etcd node backend snapshot to a given file",
+                EtcdctlAction::SnapshotSave,
+            )
+        },
+        CommandSpec {
+            is_hidden: true,
+            ..leaf_command(
+                "status",
+                "status <filename>",
+                "Prints the hash, revision, record count and size of a snapshot",
+                EtcdctlAction::SnapshotStatus,
+            )
+        },
+    ],
     ..CommandSpec::NONE
 };

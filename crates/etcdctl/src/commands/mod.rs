@@ -3,7 +3,7 @@
 //! Help, parsing and environment variables are all derived from this table. Keep commands sorted by name:
 //! help prints them in order.
 //!
-//! Source: v3.7.1 `etcdctl/ctlv3`.
+//! Source: v3.7.1 `etcdctl/ctlv3`. The hidden commands and flags are those of v3.4.23 and v3.5.37.
 
 mod authentication;
 mod concurrency;
@@ -53,6 +53,7 @@ pub(crate) enum EtcdctlAction {
     MemberPromote,
     MemberRemove,
     MemberUpdate,
+    Migrate,
     MoveLeader,
     Options,
     Put,
@@ -62,7 +63,9 @@ pub(crate) enum EtcdctlAction {
     RoleGrantPermission,
     RoleList,
     RoleRevokePermission,
+    SnapshotRestore,
     SnapshotSave,
+    SnapshotStatus,
     Txn,
     UserAdd,
     UserDelete,
@@ -113,6 +116,7 @@ pub(crate) static TOOL: ToolSpec<EtcdctlAction> = ToolSpec {
             concurrency::LOCK,
             utility::MAKE_MIRROR,
             maintenance::MEMBER,
+            maintenance::MIGRATE,
             maintenance::MOVE_LEADER,
             utility::OPTIONS,
             keys::PUT,

@@ -108,6 +108,7 @@ PowerShell:
   # and source this file from your PowerShell profile.
 "#,
     group: UTILITY,
+    flags: &[FlagSpec::switch("no-descriptions", "Complete without descriptions").hidden()],
     hides_flags: true,
     valid_args: &["bash", "zsh", "fish", "powershell"],
     ..leaf_command(

@@ -41,12 +41,11 @@ fn password_from_utf8(bytes: &[u8]) -> Result<String, CommandError> {
     text.map_err(|_| CommandError::bad_arguments("the password is not valid UTF-8"))
 }
 
-/// Connects without the command timeout, which does not apply to user and role commands.
 async fn load_settings_and_connect(
     line: &mut ParsedArgs,
 ) -> Result<(GlobalSettings, Client), CommandError> {
     let settings = load_settings(line).await?;
-    let client = settings.connect_without_timeout().await?;
+    let client = settings.connect_with_response_timeout().await?;
     Ok((settings, client))
 }
 

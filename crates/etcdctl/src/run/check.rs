@@ -94,7 +94,7 @@ impl LoadTestContext {
         let settings = load_settings(line).await?;
         let mut clients = Vec::with_capacity(load.clients);
         for _ in 0..load.clients {
-            clients.push(settings.connect_without_timeout().await?);
+            clients.push(settings.connect_with_response_timeout().await?);
         }
         Ok(Self {
             load,

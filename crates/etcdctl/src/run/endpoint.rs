@@ -11,12 +11,14 @@ use kvorum_proto::ids::MemberId;
 use tokio::task::JoinSet;
 
 use super::load_settings;
-use crate::failure::{from_client_error, log_timeout_details};
+use crate::failure::{
+    client_error_with_code, connection_failure, from_client_error, log_timeout_details,
+};
 use crate::output::{EndpointHealth, PrintableReply};
 use crate::settings::{GlobalSettings, configured_endpoints};
 use kvorum_cli::CommandError;
 use kvorum_cli::ParsedArgs;
-use kvorum_cli::failure::{BAD_ARGS, BAD_CONNECTION, ERROR};
+use kvorum_cli::failure::{BAD_CONNECTION, ERROR};
 use kvorum_cli::{go, print_stderr, print_text};
 
 /// The configured endpoints or, with `--cluster`, all members' client URLs.
@@ -54,7 +56,7 @@ pub(super) async fn endpoint_health(mut line: ParsedArgs) -> Result<(), CommandE
     }
     let mut results = Vec::new();
     while let Some(health) = checks.join_next().await {
-        results.push(health.map_err(|error| CommandError::error(error.to_string()))??);
+        results.push(health.map_err(|error| CommandError::error(error.to_string()))?);
     }
     let unhealthy = results.iter().any(|health| !health.error.is_empty());
     settings.printer.print(&PrintableReply::Health(results))?;
@@ -67,19 +69,18 @@ pub(super) async fn endpoint_health(mut line: ParsedArgs) -> Result<(), CommandE
 async fn check_endpoint_read_and_alarms(
     settings: &GlobalSettings,
     endpoint: String,
-) -> Result<EndpointHealth, CommandError> {
-    let client = match settings.connect_with_timeout().await {
+) -> EndpointHealth {
+    let client = match log_in_to_endpoint(settings).await {
         Ok(client) => client,
         // A failed login or an invalid advertised URL only affects this endpoint.
-        Err(failure) if [BAD_CONNECTION, BAD_ARGS].contains(&failure.code) => {
-            return Ok(EndpointHealth {
+        Err(failure) => {
+            return EndpointHealth {
                 endpoint,
                 healthy: false,
                 took: String::new(),
-                error: failure.message().to_owned(),
-            });
+                error: failure.to_string(),
+            };
         }
-        Err(failure) => return Err(failure),
     };
     let started = Instant::now();
     let request = kvorum_proto::etcdserverpb::RangeRequest {
@@ -100,7 +101,10 @@ async fn check_endpoint_read_and_alarms(
     let error = match error {
         Some(error) => error,
         None => match client.alarm_list().await {
-            Err(_) => "Unable to fetch the alarm list".to_owned(),
+            Err(error) => {
+                log_timeout_details(&error);
+                "Unable to fetch the alarm list".to_owned()
+            }
             Ok(response) if response.alarms.is_empty() => String::new(),
             Ok(response) => {
                 let name = |alarm: &AlarmMember| match alarm.alarm() {
@@ -112,12 +116,12 @@ async fn check_endpoint_read_and_alarms(
             }
         },
     };
-    Ok(EndpointHealth {
+    EndpointHealth {
         endpoint,
         healthy: error.is_empty(),
         took,
         error,
-    })
+    }
 }
 
 fn alarm_name(alarm: AlarmType) -> &'static str {
@@ -134,7 +138,7 @@ pub(super) async fn endpoint_status(mut line: ParsedArgs) -> Result<(), CommandE
     let mut failed = false;
     for endpoint in configured_or_cluster_endpoints(&line, &settings).await? {
         let action = "get the status of endpoint";
-        let Some(client) = connect_or_report_invalid(&settings, &endpoint, action).await? else {
+        let Some(client) = connect_or_report(&settings, &endpoint, action).await? else {
             failed = true;
             continue;
         };
@@ -164,8 +168,8 @@ pub(super) async fn endpoint_hashkv(mut line: ParsedArgs) -> Result<(), CommandE
     let mut last_error = None;
     for endpoint in configured_or_cluster_endpoints(&line, &settings).await? {
         let action = "get the hash of endpoint";
-        let Some(client) = connect_or_report_invalid(&settings, &endpoint, action).await? else {
-            last_error = Some(format!("{endpoint} is not a valid address"));
+        let Some(client) = connect_or_report(&settings, &endpoint, action).await? else {
+            last_error = Some(format!("cannot connect to {endpoint}"));
             continue;
         };
         match client.hash_kv(revision).await {
@@ -186,21 +190,26 @@ pub(super) async fn endpoint_hashkv(mut line: ParsedArgs) -> Result<(), CommandE
     }
 }
 
-/// Connects to one endpoint. If its address is invalid, prints an error and returns `None`, so that the
-/// caller can continue with the others.
-async fn connect_or_report_invalid(
+async fn log_in_to_endpoint(settings: &GlobalSettings) -> Result<Client, Error> {
+    let client = Client::new(settings.config())?;
+    let logged_in = settings.log_in(&client).await;
+    logged_in.inspect_err(log_timeout_details)
+}
+
+/// Connects to one endpoint. If its address is invalid or the login times out, prints an error and returns
+/// `None`, so that the caller can continue with the others.
+async fn connect_or_report(
     settings: &GlobalSettings,
     endpoint: &str,
     action: &str,
 ) -> Result<Option<Client>, CommandError> {
-    match settings.for_endpoint(endpoint).connect_with_timeout().await {
+    match log_in_to_endpoint(&settings.for_endpoint(endpoint)).await {
         Ok(client) => Ok(Some(client)),
-        Err(failure) if failure.code == BAD_ARGS => {
-            let reason = failure.message();
-            print_stderr(&format!("Failed to {action} {endpoint} ({reason})"));
+        Err(error @ (Error::BadEndpoint { .. } | Error::DeadlineExceeded { .. })) => {
+            print_stderr(&format!("Failed to {action} {endpoint} ({error})"));
             Ok(None)
         }
-        Err(failure) => Err(failure),
+        Err(error) => Err(connection_failure(error)),
     }
 }
 
@@ -209,7 +218,7 @@ pub(super) async fn defragment(mut line: ParsedArgs) -> Result<(), CommandError>
     let mut failed = false;
     for endpoint in configured_or_cluster_endpoints(&line, &settings).await? {
         let Some(client) =
-            connect_or_report_invalid(&settings, &endpoint, "defragment etcd member").await?
+            connect_or_report(&settings, &endpoint, "defragment etcd member").await?
         else {
             failed = true;
             continue;
@@ -283,28 +292,46 @@ pub(super) async fn move_leader(mut line: ParsedArgs) -> Result<(), CommandError
     };
     let target = MemberId(go::parse_uint(target, 16).map_err(CommandError::bad_arguments)?);
     let settings = load_settings(&mut line).await?;
+    let (client, leader) = connect_to_leader(&settings).await?;
+    let response = client
+        .move_leader(target)
+        .await
+        .map_err(from_client_error)?;
+    settings
+        .printer
+        .print(&PrintableReply::LeaderMoved(leader, target, response))
+}
+
+/// Asks all endpoints at once whether they lead, so that a member that is down does not hide the leader.
+async fn connect_to_leader(settings: &GlobalSettings) -> Result<(Client, MemberId), CommandError> {
+    let mut statuses = JoinSet::new();
     for endpoint in settings.endpoints() {
-        let client = settings
-            .for_endpoint(endpoint)
-            .connect_with_timeout()
-            .await?;
-        let status = client.status().await.map_err(from_client_error)?;
-        if status
-            .header
-            .is_some_and(|header| header.member_id == status.leader)
-        {
-            let response = client
-                .move_leader(target)
-                .await
-                .map_err(from_client_error)?;
-            let leader = MemberId(status.leader);
-            return settings
-                .printer
-                .print(&PrintableReply::LeaderMoved(leader, target, response));
+        let settings = settings.for_endpoint(endpoint);
+        let client = settings.new_client()?;
+        statuses.spawn(async move {
+            let logged_in = settings.log_in(&client).await;
+            let client = logged_in.map_err(|error| (BAD_CONNECTION, error))?;
+            let status = client.status().await.map_err(|error| (ERROR, error))?;
+            Ok::<_, (u8, Error)>((client, status))
+        });
+    }
+    let mut failure = None;
+    while let Some(joined) = statuses.join_next().await {
+        match joined.map_err(|error| CommandError::error(error.to_string()))? {
+            Ok((client, status))
+                if status
+                    .header
+                    .is_some_and(|header| header.member_id == status.leader) =>
+            {
+                return Ok((client, MemberId(status.leader)));
+            }
+            Ok(_) => {}
+            Err(failed) => failure = Some(failed),
         }
     }
     let endpoints = settings.endpoints().join(" ");
-    Err(CommandError::bad_arguments(format!(
-        "no leader endpoint given at [{endpoints}]"
-    )))
+    Err(match failure {
+        Some((code, error)) => client_error_with_code(code, &error),
+        None => CommandError::bad_arguments(format!("no leader endpoint given at [{endpoints}]")),
+    })
 }

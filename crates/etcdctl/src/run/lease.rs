@@ -2,16 +2,16 @@
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/lease_command.go`.
 
-use kvorum_client::Error;
+use kvorum_client::{Client, Code, Error};
 use kvorum_proto::ids::LeaseId;
 
 use super::load_settings;
-use crate::failure;
-use crate::failure::log_timeout_details;
+use crate::failure::{connection_failure, log_timeout_details};
 use crate::output::{OutputFormat, PrintableReply};
+use crate::settings::GlobalSettings;
 use kvorum_cli::CommandError;
 use kvorum_cli::ParsedArgs;
-use kvorum_cli::failure::{BAD_CONNECTION, ERROR};
+use kvorum_cli::failure::ERROR;
 use kvorum_cli::{go, print_text};
 
 fn lease_id_argument(line: &ParsedArgs, usage: &str) -> Result<LeaseId, CommandError> {
@@ -70,12 +70,11 @@ pub(super) async fn time_to_live(mut line: ParsedArgs) -> Result<(), CommandErro
     let keys = line.bool_flag("keys");
     let settings = load_settings(&mut line).await?;
     let response = settings
-        .connect_without_timeout()
+        .connect_with_response_timeout()
         .await?
         .lease_time_to_live(lease, keys)
         .await;
-    let response =
-        response.map_err(|error| failure::client_error_with_code(BAD_CONNECTION, &error))?;
+    let response = response.map_err(connection_failure)?;
     settings
         .printer
         .print(&PrintableReply::LeaseTimeToLive(response, keys))
@@ -83,9 +82,12 @@ pub(super) async fn time_to_live(mut line: ParsedArgs) -> Result<(), CommandErro
 
 pub(super) async fn list(mut line: ParsedArgs) -> Result<(), CommandError> {
     let settings = load_settings(&mut line).await?;
-    let response = settings.connect_without_timeout().await?.leases().await;
-    let response =
-        response.map_err(|error| failure::client_error_with_code(BAD_CONNECTION, &error))?;
+    let response = settings
+        .connect_with_response_timeout()
+        .await?
+        .leases()
+        .await;
+    let response = response.map_err(connection_failure)?;
     settings.printer.print(&PrintableReply::Leases(response))
 }
 
@@ -94,24 +96,46 @@ pub(super) async fn keep_alive(mut line: ParsedArgs) -> Result<(), CommandError>
     let once = line.bool_flag("once");
     let settings = load_settings(&mut line).await?;
     let client = settings
-        .connect_without_timeout()
+        .connect_with_response_timeout()
         .await?
         .with_require_leader();
-    let failed = |error| failure::client_error_with_code(BAD_CONNECTION, &error);
     if once {
-        let response = client.lease_keep_alive_once(lease).await.map_err(failed)?;
+        let response = client
+            .lease_keep_alive_once(lease)
+            .await
+            .map_err(connection_failure)?;
         return settings
             .printer
             .print(&PrintableReply::LeaseKeepAlive(response));
     }
-    let mut keeper = client.lease_keep_alive(lease);
-    while let Some(response) = keeper.next().await.map_err(failed)? {
-        settings
-            .printer
-            .print(&PrintableReply::LeaseKeepAlive(response))?;
+    // The keeper also stops if it gets no response. The lease may be alive then, because a new leader extends
+    // all leases, so only the server can say that it has expired.
+    while is_lease_alive(&settings, &client, lease).await? {
+        let mut keeper = client.lease_keep_alive(lease);
+        while let Some(response) = keeper.next().await.map_err(connection_failure)? {
+            settings
+                .printer
+                .print(&PrintableReply::LeaseKeepAlive(response))?;
+        }
     }
     if settings.printer.format == OutputFormat::Simple {
         print_text(&format!("lease {:016x} expired or revoked.\n", lease.0));
     }
     Ok(())
+}
+
+async fn is_lease_alive(
+    settings: &GlobalSettings,
+    client: &Client,
+    lease: LeaseId,
+) -> Result<bool, CommandError> {
+    let renewal = client.lease_keep_alive_once(lease);
+    match settings
+        .limit_step(client, "/etcdserverpb.Lease/LeaseKeepAlive", renewal)
+        .await
+    {
+        Ok(_) => Ok(true),
+        Err(Error::Status(status)) if status.code == Code::NOT_FOUND => Ok(false),
+        Err(error) => Err(connection_failure(error)),
+    }
 }

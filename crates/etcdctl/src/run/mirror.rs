@@ -53,14 +53,18 @@ pub(super) async fn make_mirror(mut line: ParsedArgs) -> Result<(), CommandError
     tls_flags.options.key_file = optional_path_flag(&line, "dest-key");
     tls_flags.insecure = line.bool_flag("dest-insecure-transport");
     let settings = load_settings(&mut line).await?;
-    let dest_client = settings
-        .connect_to_other_cluster(&destination, &tls_flags, credentials)
-        .await?;
-    let source_client = settings.connect_without_timeout().await?;
     if no_dest_prefix && !dest_prefix.is_empty() {
         let text =
             "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
         return Err(CommandError::bad_arguments(text));
+    }
+    let dest_client = settings
+        .connect_to_other_cluster(&destination, &tls_flags, credentials)
+        .await?;
+    let source_client = settings.connect_without_timeout().await?;
+    for client in [&dest_client, &source_client] {
+        settings.wait_for_service(client).await?;
+        settings.warn_while_disconnected(client);
     }
     let prefix = line.bytes_flag("prefix");
     let dest_prefix = match no_dest_prefix || !dest_prefix.is_empty() {

@@ -49,6 +49,9 @@ pub(crate) async fn dispatch_command(
         EtcdctlAction::EndpointHealth => endpoint::endpoint_health(line).await,
         EtcdctlAction::EndpointStatus => endpoint::endpoint_status(line).await,
         EtcdctlAction::EndpointHashkv => endpoint::endpoint_hashkv(line).await,
+        EtcdctlAction::Defrag if !line.bytes_flag("data-dir").is_empty() => {
+            kvorum_etcdutl::defragment_directory(&line.path_flag("data-dir"))
+        }
         EtcdctlAction::Defrag => endpoint::defragment(line).await,
         EtcdctlAction::AlarmList => endpoint::alarm_list(line).await,
         EtcdctlAction::AlarmDisarm => endpoint::alarm_disarm(line).await,
@@ -84,6 +87,9 @@ pub(crate) async fn dispatch_command(
             downgrade::run_downgrade(line, DowngradeAction::Validate).await
         }
         EtcdctlAction::SnapshotSave => snapshot::save(line).await,
+        EtcdctlAction::SnapshotRestore => kvorum_etcdutl::run_snapshot_restore(&line),
+        EtcdctlAction::SnapshotStatus => kvorum_etcdutl::run_etcdctl_snapshot_status(&line),
+        EtcdctlAction::Migrate => kvorum_etcdutl::run_migrate_v2_keys(&line),
         EtcdctlAction::MakeMirror => mirror::make_mirror(line).await,
         EtcdctlAction::CheckPerf => check::check_perf(line).await,
         EtcdctlAction::CheckDatascale => check::check_datascale(line).await,
@@ -117,7 +123,10 @@ fn print_completion_script(line: &ParsedArgs) {
         .first()
         .map(|shell| input::display_bytes(shell));
     if let Some(script) = completion::script_for_shell(&shell.unwrap_or_default(), TOOL.root.name) {
-        print_text(&script);
+        match line.bool_flag("no-descriptions") {
+            true => print_text(&completion::without_descriptions(&script)),
+            false => print_text(&script),
+        }
     }
 }
 

@@ -2,11 +2,12 @@
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/lock_command.go`, `elect_command.go`.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
 use bytes::Bytes;
-use kvorum_client::{Client, Election, ElectionObserver, Mutex, Session};
+use kvorum_client::{Client, Election, ElectionObserver, Error, Mutex, Session};
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use rustix::process::{Pid, kill_process};
 use tokio::process::Child;
@@ -19,14 +20,16 @@ use crate::settings::GlobalSettings;
 use kvorum_cli::CommandError;
 use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::ERROR;
-use kvorum_cli::{go, print_stderr};
+use kvorum_cli::go;
 
 /// Session TTL in seconds for `elect`, and for `lock` if `--ttl` is not positive.
 const ELECT_TTL: i64 = 60;
 const LOCK_LOST: &str =
-    "Error: the lock is lost because its lease expired or was revoked; terminating the command";
+    "the lock is lost because its lease expired or was revoked, or its key was deleted";
+const ELECT_EXPIRED: &str = "elect: session expired";
 /// Exit code if the child was killed by a signal, as in Go.
 const KILLED: u8 = 255;
+const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
 
 /// Listens for SIGINT and SIGTERM.
 pub(super) struct ShutdownSignal {
@@ -51,6 +54,68 @@ impl ShutdownSignal {
     }
 }
 
+/// A client without a timeout, for the wait in the queue, and the settings that limit all other steps.
+struct Cluster {
+    settings: GlobalSettings,
+    client: Client,
+}
+
+impl Cluster {
+    async fn step<T>(
+        &self,
+        method: &'static str,
+        step: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, CommandError> {
+        let limited = self.settings.limit_step(&self.client, method, step);
+        limited.await.map_err(from_client_error)
+    }
+
+    async fn open_session(&self, ttl_seconds: i64) -> Result<Session, CommandError> {
+        let open = Session::open(&self.client, ttl_seconds);
+        self.step("/etcdserverpb.Lease/LeaseGrant", open).await
+    }
+
+    async fn get_key(&self, key: &Bytes) -> Result<RangeResponse, CommandError> {
+        let request = RangeRequest {
+            key: key.clone(),
+            ..RangeRequest::default()
+        };
+        self.step("/etcdserverpb.KV/Range", self.client.range(&request))
+            .await
+    }
+
+    /// Leaves the queue after a signal. Revoking the lease deletes the contender's key.
+    async fn cancel_wait(&self, session: Session) -> Result<(), CommandError> {
+        self.step("/etcdserverpb.Lease/LeaseRevoke", session.close())
+            .await?;
+        Err(CommandError::error("context canceled"))
+    }
+
+    /// Reports a lost session, and the broken connection if that is the cause.
+    fn loss_error(&self, text: &str) -> CommandError {
+        CommandError::error(match self.client.connection_error() {
+            Some(cause) => format!("{text} ({cause})"),
+            None => text.to_owned(),
+        })
+    }
+
+    /// Reports a failed wait in the queue. `expired` describes the end of the session.
+    fn wait_error(&self, error: Error, expired: &str) -> CommandError {
+        match error {
+            Error::SessionExpired => self.loss_error(expired),
+            error => from_client_error(error),
+        }
+    }
+}
+
+/// Waits until the session expires or its key is `deleted`. If the key cannot be watched, the session decides.
+async fn until_lost(session: &mut Session, deleted: impl Future<Output = Result<(), Error>>) {
+    tokio::select! {
+        () = session.expired() => {}
+        Ok(()) = deleted => {}
+    }
+}
+
 pub(super) async fn lock(mut line: ParsedArgs) -> Result<(), CommandError> {
     let Some((name, command)) = line.arguments.split_first() else {
         let text = "lock takes a lock name argument and an optional command to execute";
@@ -63,33 +128,41 @@ pub(super) async fn lock(mut line: ParsedArgs) -> Result<(), CommandError> {
         ttl if ttl > 0 => ttl,
         _ => ELECT_TTL,
     };
-    let mut session = Session::open(&client, ttl)
-        .await
-        .map_err(from_client_error)?;
+    let cluster = Cluster { settings, client };
+    let mut session = cluster.open_session(ttl).await?;
     let mut stop = ShutdownSignal::new()?;
-    let Ok(mutex) = Mutex::lock_bytes_or_cancel(&session, &name, stop.wait_for_signal())
-        .await
-        .map_err(from_client_error)?
-    else {
-        return Err(CommandError::error("context canceled"));
+    let never = std::future::pending::<Infallible>();
+    let queued = tokio::select! {
+        queued = Mutex::lock_bytes_or_cancel(&session, &name, never) => Some(queued),
+        () = stop.wait_for_signal() => None,
     };
+    let Some(queued) = queued else {
+        return cluster.cancel_wait(session).await;
+    };
+    let Ok(mutex) =
+        queued.map_err(|error| cluster.wait_error(error, "mutex: session is expired"))?;
     if !command.is_empty() {
-        return run_command_holding_lock(session, mutex, &command).await;
+        return run_command_holding_lock(&cluster, session, mutex, &command).await;
     }
-    let held = get_key(&client, mutex.key_bytes()).await?;
+    let held = cluster.get_key(mutex.key_bytes()).await?;
     if held.kvs.is_empty() {
         return Err(CommandError::error("lock lost on init"));
     }
-    settings.printer.print(&PrintableReply::Range(held))?;
+    cluster
+        .settings
+        .printer
+        .print(&PrintableReply::Range(held))?;
     tokio::select! {
-        () = stop.wait_for_signal() => mutex.unlock().await.map_err(from_client_error),
-        () = session.expired() => Err(CommandError::error("session expired")),
+        () = stop.wait_for_signal() => {}
+        () = until_lost(&mut session, mutex.lost()) => return Err(cluster.loss_error("session expired")),
     }
+    cluster.step(DELETE, mutex.unlock()).await
 }
 
 /// Runs the command and propagates its exit code. If the lock is lost, another process may already hold it,
 /// so the command gets SIGTERM.
 async fn run_command_holding_lock(
+    cluster: &Cluster,
     mut session: Session,
     mutex: Mutex,
     command: &[Vec<u8>],
@@ -104,8 +177,8 @@ async fn run_command_holding_lock(
         Ok(mut child) => tokio::select! {
             biased;
             exit = child.wait() => exit.map_err(|error| go::format_os_error(&error)),
-            () = session.expired() => {
-                print_stderr(LOCK_LOST);
+            () = until_lost(&mut session, mutex.lost()) => {
+                cluster.loss_error(&format!("{LOCK_LOST}; terminating the command")).print_to_stderr();
                 send_sigterm(&child);
                 // The lock was lost, so fail regardless of the command's exit status.
                 let _ = child.wait().await;
@@ -113,9 +186,17 @@ async fn run_command_holding_lock(
             }
         },
     };
-    let unlocked = mutex.unlock().await;
+    let release = async {
+        // The command may have ended before the news of a loss arrived.
+        let was_held = mutex.is_held().await?;
+        mutex.unlock().await.map(|()| was_held)
+    };
+    let was_held = cluster.step(DELETE, release).await;
     match exit {
-        Ok(status) if status.success() => unlocked.map_err(from_client_error),
+        Ok(status) if status.success() => match was_held? {
+            true => Ok(()),
+            false => Err(CommandError::error(LOCK_LOST)),
+        },
         Ok(status) => {
             let code = status
                 .code()
@@ -155,17 +236,17 @@ pub(super) async fn elect(mut line: ParsedArgs) -> Result<(), CommandError> {
     };
     let settings = load_settings(&mut line).await?;
     let client = settings.connect_without_timeout().await?;
+    let cluster = Cluster { settings, client };
     match proposal {
-        None => print_leader_changes(&settings, &client, &name).await,
-        Some(proposal) => campaign_and_hold_leadership(&settings, &client, &name, proposal).await,
+        None => print_leader_changes(&cluster, &name).await,
+        Some(proposal) => campaign_and_hold_leadership(&cluster, &name, proposal).await,
     }
 }
 
-async fn print_leader_changes(
-    settings: &GlobalSettings,
-    client: &Client,
-    name: &[u8],
-) -> Result<(), CommandError> {
+async fn print_leader_changes(cluster: &Cluster, name: &[u8]) -> Result<(), CommandError> {
+    let Cluster { settings, client } = cluster;
+    settings.wait_for_service(client).await?;
+    settings.warn_while_disconnected(client);
     let mut observer = ElectionObserver::of_bytes(client, name);
     let mut stop = ShutdownSignal::new()?;
     loop {
@@ -179,37 +260,33 @@ async fn print_leader_changes(
 }
 
 async fn campaign_and_hold_leadership(
-    settings: &GlobalSettings,
-    client: &Client,
+    cluster: &Cluster,
     name: &[u8],
     proposal: Vec<u8>,
 ) -> Result<(), CommandError> {
-    let mut session = Session::open(client, ELECT_TTL)
-        .await
-        .map_err(from_client_error)?;
+    let mut session = cluster.open_session(ELECT_TTL).await?;
     let mut stop = ShutdownSignal::new()?;
     let election = tokio::select! {
-        election = Election::campaign_bytes(&session, name, proposal) => Some(election.map_err(from_client_error)?),
+        election = Election::campaign_bytes(&session, name, proposal) => Some(election),
         () = stop.wait_for_signal() => None,
     };
     let Some(election) = election else {
-        // Revoking the lease deletes the candidate's key.
-        session.close().await.map_err(from_client_error)?;
-        return Err(CommandError::error("context canceled"));
+        return cluster.cancel_wait(session).await;
     };
-    settings.printer.print(&PrintableReply::Range(
-        get_key(client, election.key_bytes()).await?,
-    ))?;
-    tokio::select! {
-        () = stop.wait_for_signal() => election.resign().await.map_err(from_client_error),
-        () = session.expired() => Err(CommandError::error("elect: session expired")),
+    let election = election.map_err(|error| cluster.wait_error(error, ELECT_EXPIRED))?;
+    let leader = cluster.get_key(election.key_bytes()).await?;
+    if leader.kvs.is_empty() {
+        return Err(CommandError::error(ELECT_EXPIRED));
     }
-}
-
-async fn get_key(client: &Client, key: &Bytes) -> Result<RangeResponse, CommandError> {
-    let request = RangeRequest {
-        key: key.clone(),
-        ..RangeRequest::default()
-    };
-    client.range(&request).await.map_err(from_client_error)
+    cluster
+        .settings
+        .printer
+        .print(&PrintableReply::Range(leader))?;
+    tokio::select! {
+        () = stop.wait_for_signal() => {}
+        () = until_lost(&mut session, election.lost()) => return Err(cluster.loss_error(ELECT_EXPIRED)),
+    }
+    cluster
+        .step("/etcdserverpb.KV/Txn", election.resign())
+        .await
 }

@@ -28,7 +28,7 @@ pub(super) async fn run_txn(mut line: ParsedArgs) -> Result<(), CommandError> {
     }
     let interactive = line.bool_flag("interactive");
     let settings = load_settings(&mut line).await?;
-    let client = settings.connect_without_timeout().await?;
+    let client = settings.connect_with_response_timeout().await?;
     let prompt = |text: &str| {
         if interactive {
             print_text(text);

@@ -13,6 +13,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use super::txn::split_quoted_words;
 use super::{format_exit_status, spawn_user_command};
 use crate::commands::TOOL;
+use crate::failure::connection_failure;
 use crate::output::{PrintableReply, Printer};
 use crate::settings::GlobalSettings;
 use kvorum_cli::CommandError;
@@ -59,17 +60,31 @@ pub(super) async fn run_watch(mut line: ParsedArgs) -> Result<(), CommandError> 
     )
     .map_err(CommandError::bad_arguments)?;
     let settings = GlobalSettings::from_flags_and_env(&mut line, true).await?;
-    let client = settings
-        .connect_without_timeout()
-        .await?
-        .with_require_leader();
     let request = build_watch_request(&line, &keys).map_err(CommandError::bad_arguments)?;
-    let watcher = client.watch(request).await;
+    let client = connect_for_watches(&settings).await?;
+    let watcher = create_watcher(&settings, &client, request).await?;
     print_events_until_canceled(watcher, &settings.printer, &command, None).await?;
     Err(CommandError::new(
         INTERRUPTED,
         "watch is canceled by the server",
     ))
+}
+
+async fn connect_for_watches(settings: &GlobalSettings) -> Result<Client, CommandError> {
+    let client = settings.connect_without_timeout().await?;
+    settings.warn_while_disconnected(&client);
+    Ok(client.with_require_leader())
+}
+
+/// Fails if the server does not answer. The inner error is its refusal, which ends only this watch.
+async fn create_watcher(
+    settings: &GlobalSettings,
+    client: &Client,
+    request: WatchCreateRequest,
+) -> Result<Result<Watcher, Error>, CommandError> {
+    let create = async { Ok(client.watch(request).await) };
+    let created = settings.limit_step(client, "/etcdserverpb.Watch/Watch", create);
+    created.await.map_err(connection_failure)
 }
 
 /// The command to run for each watch event: the words after `--`.
@@ -224,10 +239,7 @@ async fn run_interactive_watch(
     environment: &WatchKeysFromEnv,
 ) -> Result<(), CommandError> {
     let settings = GlobalSettings::from_flags_and_env(&mut line, true).await?;
-    let client = settings
-        .connect_without_timeout()
-        .await?
-        .with_require_leader();
+    let client = connect_for_watches(&settings).await?;
     let printer = Arc::new(settings.printer);
     let mut watches: Vec<UnboundedSender<()>> = Vec::new();
     let (failed, mut failures) = unbounded_channel();
@@ -262,30 +274,28 @@ async fn run_interactive_watch(
                 let (progress_sender, progress_receiver) = unbounded_channel();
                 watches.push(progress_sender);
                 spawn_watch_task(
-                    &client,
-                    wanted,
+                    create_watcher(&settings, &client, wanted.request).await?,
+                    wanted.command,
                     Arc::clone(&printer),
                     progress_receiver,
                     failed.clone(),
-                )
-                .await;
+                );
             }
             Some(_) => print_stderr(&format!("Invalid command {shown} (only support watch)")),
         }
     }
 }
 
-async fn spawn_watch_task(
-    client: &Client,
-    spec: WatchSpec,
+fn spawn_watch_task(
+    watcher: Result<Watcher, Error>,
+    command: Vec<Vec<u8>>,
     printer: Arc<Printer>,
     progress: UnboundedReceiver<()>,
     failures: UnboundedSender<CommandError>,
 ) {
-    let watcher = client.watch(spec.request).await;
     tokio::spawn(async move {
         if let Err(failure) =
-            print_events_until_canceled(watcher, &printer, &spec.command, Some(progress)).await
+            print_events_until_canceled(watcher, &printer, &command, Some(progress)).await
         {
             // If the receiver is gone, the interactive watch session has already ended.
             let _ = failures.send(failure);

@@ -1,5 +1,6 @@
 //! HTTP requests to the v2 API, with failover.
 
+use std::task::Poll;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -11,13 +12,17 @@ use kvorum_transport::{
     TransportTlsOptions,
 };
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::settings;
 use super::text::{json_array_items, json_str, json_strings, plain_error, prefixed_error};
 
 pub(super) const SERVER_ERROR: u8 = 4;
 pub(super) const MEMBERS: &str = "/v2/members";
+pub(super) const V2_OFF_HINT: &str = "The server does not serve the v2 API: start it with --enable-v2, or use the v3 \
+                                      commands, such as `put` and `get`.";
+/// How long to wait for an endpoint's first response before also trying the next one.
+const PROBE_HEAD_START: Duration = Duration::from_millis(100);
 
 pub(super) struct V2HttpClient {
     pub(super) endpoints: Vec<String>,
@@ -96,7 +101,7 @@ impl V2HttpClient {
         ));
     }
 
-    /// Tries the endpoints in order. A write that may have arrived is not repeated.
+    /// Tries the endpoints in order, from the first that responds. A write that may have arrived is not repeated.
     pub(super) async fn send_with_failover(
         &self,
         method: &'static str,
@@ -104,8 +109,16 @@ impl V2HttpClient {
         body: &str,
     ) -> Result<V2JsonResponse, SendError> {
         let attempts = async {
+            // A frozen member accepts connections. A write sent to it could not be repeated elsewhere, and a
+            // watch would wait forever.
+            let first = if self.endpoints.len() > 1 || is_watch(path) {
+                self.find_responding_endpoint().await?
+            } else {
+                0
+            };
+            let (before, after) = self.endpoints.split_at(first);
             let mut errors = Vec::new();
-            for endpoint in &self.endpoints {
+            for endpoint in after.iter().chain(before) {
                 self.print_if_debug(format_args!(
                     "cURL Command: curl -X {method} {}{path}{}",
                     endpoint.trim_end_matches('/'),
@@ -127,6 +140,38 @@ impl V2HttpClient {
         timeout(self.timeout_unless_watch("total-timeout", path), attempts)
             .await
             .map_err(|_| SendError::DeadlineExceeded)?
+    }
+
+    /// Asks the endpoints for their version, each with a head start over the next, and returns the index of the
+    /// first that responds.
+    async fn find_responding_endpoint(&self) -> Result<usize, SendError> {
+        let probe = |(position, endpoint): (u32, _)| {
+            Box::pin(async move {
+                sleep(PROBE_HEAD_START * position).await;
+                self.send_to_endpoint(endpoint, "GET", "/version", "").await
+            })
+        };
+        let endpoints = self.endpoints.iter().map(String::as_str);
+        let mut probes: Vec<_> = (0..).zip(endpoints).map(probe).collect();
+        let mut errors: Vec<_> = probes.iter().map(|_| None).collect();
+        std::future::poll_fn(|context| {
+            for (index, (probe, error)) in probes.iter_mut().zip(&mut errors).enumerate() {
+                if error.is_none()
+                    && let Poll::Ready(result) = probe.as_mut().poll(context)
+                {
+                    match result {
+                        Ok(_) => return Poll::Ready(Ok(index)),
+                        Err(failed) => *error = Some(failed),
+                    }
+                }
+            }
+            if errors.iter().any(Option::is_none) {
+                return Poll::Pending;
+            }
+            let errors = errors.drain(..).flatten().collect();
+            Poll::Ready(Err(SendError::Unavailable(errors)))
+        })
+        .await
     }
 
     /// Sends a v2 request about members, users or roles and returns the JSON body. Fails on an HTTP error
@@ -222,7 +267,7 @@ impl V2HttpClient {
 
     /// Returns the timeout that `flag` sets, except for watch requests, which have none.
     fn timeout_unless_watch(&self, flag: &str, path: &str) -> Duration {
-        if path.contains("&wait=true") {
+        if is_watch(path) {
             Duration::MAX
         } else {
             self.timeout_from_flag(flag)
@@ -297,6 +342,11 @@ impl V2HttpClient {
 }
 
 impl V2JsonResponse {
+    /// The v2 API describes its own errors in JSON, so a plain 404 means that it is not there.
+    pub(super) fn is_v2_disabled(&self) -> bool {
+        self.status == 404 && self.body.is_null()
+    }
+
     pub(super) fn error_message(&self) -> String {
         let message = json_str(&self.body["message"]);
         match self.body["errorCode"].as_u64() {
@@ -305,6 +355,7 @@ impl V2JsonResponse {
                 json_str(&self.body["cause"]),
                 self.body["index"]
             ),
+            None if self.is_v2_disabled() => format!("unexpected status code 404\n{V2_OFF_HINT}"),
             None if message.is_empty() => format!("unexpected status code {}", self.status),
             None => message.to_owned(),
         }
@@ -356,6 +407,10 @@ impl RequestStage {
             stage: self,
         }
     }
+}
+
+fn is_watch(path: &str) -> bool {
+    path.contains("&wait=true")
 }
 
 fn numbered_error_lines(errors: &[EndpointError]) -> Vec<String> {

@@ -1,7 +1,7 @@
 //! The v2 commands that read, write, delete and watch keys and directories.
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal as _, Read as _};
+use std::io::Read as _;
 
 use kvorum_cli::failure::ERROR;
 use kvorum_cli::json::{self, ObjectBuilder};
@@ -9,7 +9,7 @@ use kvorum_cli::line::FlagValue;
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr};
 use serde_json::Value;
 
-use super::api::{SERVER_ERROR, SendError, V2HttpClient, V2JsonResponse};
+use super::api::{SERVER_ERROR, SendError, V2_OFF_HINT, V2HttpClient, V2JsonResponse};
 use super::text::{
     canonical_path, encode_form_value, json_array_items, json_str, percent_encode_url_path,
     plain_error, prefixed_error, print_line,
@@ -121,9 +121,7 @@ async fn send_key_request(
         return Ok(response);
     }
     let message = match response.body {
-        Value::Null if std::io::stderr().is_terminal() => {
-            format!("{NOT_A_V2_SERVER}\nCheck that the server runs with --enable-v2.")
-        }
+        _ if response.is_v2_disabled() => format!("{NOT_A_V2_SERVER}\n{V2_OFF_HINT}"),
         Value::Null => NOT_A_V2_SERVER.to_owned(),
         _ => response.error_message(),
     };

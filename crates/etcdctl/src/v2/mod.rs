@@ -2,7 +2,6 @@
 
 mod api;
 mod arguments;
-mod backup;
 mod commands;
 mod help;
 mod keys;
@@ -116,7 +115,7 @@ async fn dispatch_command(
         });
     }
     match command {
-        "backup" => backup::run_backup(line).map_err(plain_error),
+        "backup" => kvorum_etcdutl::run_backup(line).map_err(plain_error),
         "cluster-health" => members::run_cluster_health(line).await,
         "member" => members::run_member_command(verb, line).await,
         "auth" => users::set_auth_enabled(verb == "enable", line).await,

@@ -8,6 +8,7 @@ use std::time::Instant;
 use kvorum_cli::{CommandError, ParsedArgs, go, input};
 use kvorum_storage::bolt::Patch;
 
+use crate::commands::default_global_flags;
 use crate::files::{self, etcd_database_path};
 use crate::log::{self, LogFieldValue};
 
@@ -15,10 +16,17 @@ const LOG_CALLER: &str = "defrag.rs";
 /// The final log message of `defrag`. Scripts wait for it.
 const FINISHED: &str = "finished defragmenting directory";
 
-pub(super) fn run_defrag(line: &ParsedArgs) -> Result<(), CommandError> {
-    let directory = line.path_flag("data-dir");
-    defragment(&directory, line).map_err(|failure| {
-        let (cause, directory) = (failure.message(), input::display_path(&directory));
+/// Defragments the data directory of a stopped member.
+///
+/// # Errors
+/// The database is missing, damaged or in use, or its copy cannot be written.
+pub fn defragment_directory(directory: &Path) -> Result<(), CommandError> {
+    run_defrag(directory, &default_global_flags())
+}
+
+pub(super) fn run_defrag(directory: &Path, line: &ParsedArgs) -> Result<(), CommandError> {
+    defragment(directory, line).map_err(|failure| {
+        let (cause, directory) = (failure.message(), input::display_path(directory));
         CommandError::error(format!(
             "Failed to defragment etcd data[{directory}] ({cause})"
         ))

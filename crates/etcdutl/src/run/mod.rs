@@ -1,5 +1,6 @@
 //! Command implementations, one per file.
 
+mod backup;
 mod completion;
 mod defrag;
 mod hash;
@@ -7,6 +8,7 @@ mod migrate;
 mod restore;
 mod status;
 mod to_etcd;
+mod v2_store;
 
 use kvorum_cli::line::{self, ResolvedCommand};
 use kvorum_cli::{CommandError, ParsedArgs, failure, go, input, print_stderr, print_text, usage};
@@ -14,18 +16,39 @@ use kvorum_member::cluster::SERVER_VERSION;
 
 use crate::commands::{EtcdutlAction, TOOL};
 
+pub use backup::run_backup;
+pub use defrag::defragment_directory;
+pub use status::run_etcdctl_snapshot_status;
+pub use v2_store::run_migrate_v2_keys;
+
+/// Runs `snapshot restore` with the flags in [`RESTORE_FLAGS`](crate::RESTORE_FLAGS).
+///
+/// # Errors
+/// A flag or the snapshot is invalid, or the data directory cannot be created.
+pub fn run_snapshot_restore(line: &ParsedArgs) -> Result<(), CommandError> {
+    restore::run_restore(line)
+}
+
 pub(crate) fn dispatch_command(
     action: EtcdutlAction,
     line: &ParsedArgs,
     resolved: &ResolvedCommand<EtcdutlAction>,
 ) -> Result<(), CommandError> {
     match action {
+        EtcdutlAction::Backup => {
+            require_flags(line, resolved, &["backup-dir", "data-dir"])?;
+            run_backup(line).map_err(|error| CommandError::error(error.to_string()))
+        }
+        EtcdutlAction::CheckV2store => {
+            require_flags(line, resolved, &["data-dir"])?;
+            v2_store::run_check_v2store(line)
+        }
         EtcdutlAction::Completion => {
             completion::print_completion_script(single_argument(line, resolved)?, resolved)
         }
         EtcdutlAction::Defrag => {
             require_flags(line, resolved, &["data-dir"])?;
-            defrag::run_defrag(line)
+            defrag::run_defrag(&line.path_flag("data-dir"), line)
         }
         EtcdutlAction::Hashkv => {
             hash::run_hashkv(input::bytes_to_path(single_argument(line, resolved)?), line)
@@ -40,6 +63,9 @@ pub(crate) fn dispatch_command(
             migrate::run_migrate(line)
         }
         EtcdutlAction::SnapshotRestore => restore::run_restore(line),
+        EtcdutlAction::SnapshotSave => Err(CommandError::bad_arguments(
+            "In order to download snapshot use: `etcdctl snapshot save ...`",
+        )),
         EtcdutlAction::SnapshotStatus => status::run_snapshot_status(line),
         EtcdutlAction::Version => {
             let short = SERVER_VERSION.major_minor_string();

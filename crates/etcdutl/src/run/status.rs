@@ -8,9 +8,21 @@ use kvorum_storage::bolt::{BoltReadError, BoltReader, ReadAt};
 use std::collections::BTreeSet;
 
 use crate::files;
-use crate::output::{self, SnapshotFileStatus, WriteOutFormat};
+use crate::output::{self, SnapshotFileStatus, ToolStyle, WriteOutFormat};
 
 pub(super) fn run_snapshot_status(line: &ParsedArgs) -> Result<(), CommandError> {
+    read_and_print_status(line, ToolStyle::Etcdutl)
+}
+
+/// Runs `snapshot status` with the output of etcdctl 3.4 and 3.5, in the format that `--write-out` names.
+///
+/// # Errors
+/// The arguments are invalid, or the file is unreadable or damaged.
+pub fn run_etcdctl_snapshot_status(line: &ParsedArgs) -> Result<(), CommandError> {
+    read_and_print_status(line, ToolStyle::Etcdctl35)
+}
+
+fn read_and_print_status(line: &ParsedArgs, style: ToolStyle) -> Result<(), CommandError> {
     let [path] = line.arguments.as_slice() else {
         let text = "snapshot status requires exactly one argument";
         return Err(CommandError::bad_arguments(text));
@@ -20,7 +32,7 @@ pub(super) fn run_snapshot_status(line: &ParsedArgs) -> Result<(), CommandError>
     let format = WriteOutFormat::from_flag(line)?;
     let status = read_snapshot_status(&files::open_database(path)?)
         .map_err(|error| files::file_error(path, &error))?;
-    output::print_status(format, &status)
+    output::print_status(format, style, &status)
 }
 
 fn read_snapshot_status<S: ReadAt>(
@@ -38,8 +50,10 @@ fn read_snapshot_status<S: ReadAt>(
             keys.insert(change.pair.key);
         }
     }
+    let (hash, total_pairs) = hash_and_count_all_buckets(file)?;
     Ok(SnapshotFileStatus {
-        hash: hash_all_buckets(file)?,
+        hash,
+        total_pairs,
         revision,
         total_keys: keys.len(),
         total_size: file.database_bytes(),
@@ -47,8 +61,10 @@ fn read_snapshot_status<S: ReadAt>(
     })
 }
 
-fn hash_all_buckets<S: ReadAt>(file: &BoltReader<S>) -> Result<u32, BoltReadError> {
-    let mut hash = 0;
+fn hash_and_count_all_buckets<S: ReadAt>(
+    file: &BoltReader<S>,
+) -> Result<(u32, usize), BoltReadError> {
+    let (mut hash, mut count) = (0, 0);
     let mut buckets = file.buckets()?;
     while let Some(bucket) = buckets.next()? {
         hash = crc32c::crc32c_append(hash, bucket.name());
@@ -56,7 +72,8 @@ fn hash_all_buckets<S: ReadAt>(file: &BoltReader<S>) -> Result<u32, BoltReadErro
         while let Some((key, value)) = pairs.next()? {
             hash = crc32c::crc32c_append(hash, key);
             hash = crc32c::crc32c_append(hash, value);
+            count += 1;
         }
     }
-    Ok(hash)
+    Ok((hash, count))
 }

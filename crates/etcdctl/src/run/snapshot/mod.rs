@@ -10,14 +10,16 @@ use std::time::Instant;
 use kvorum_cli::failure::{INTERRUPTED, log_json};
 use kvorum_cli::progress::{ProgressBar, ProgressUnit};
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_bytes, print_stderr};
-use kvorum_client::{Client, Snapshot};
+use kvorum_client::{Client, Error, Snapshot};
 use sha2::{Digest as _, Sha256};
 
 use self::target::{SnapshotDestination, SnapshotFileWriter};
 use super::load_settings;
 use super::session::ShutdownSignal;
 use crate::failure;
+use crate::settings::GlobalSettings;
 
+const SNAPSHOT_METHOD: &str = "/etcdserverpb.Maintenance/Snapshot";
 /// Size of a snapshot's trailing checksum.
 const CHECKSUM_BYTES: usize = 32;
 /// Database sizes are multiples of this, so the length shows whether a checksum is appended.
@@ -29,7 +31,6 @@ pub(super) async fn save(mut line: ParsedArgs) -> Result<(), CommandError> {
         return Err(CommandError::bad_arguments(text));
     };
     let name = name.clone();
-    let has_timeout = line.is_flag_set("command-timeout");
     let settings = load_settings(&mut line).await?;
     let [endpoint] = settings.endpoints() else {
         let endpoints = settings.endpoints().join(" ");
@@ -37,14 +38,25 @@ pub(super) async fn save(mut line: ParsedArgs) -> Result<(), CommandError> {
             "snapshot must be requested to one selected node, not multiple [{endpoints}]"
         )));
     };
-    let client = settings.connect_without_timeout().await?;
+    let client = settings.new_client()?;
+    settings
+        .log_in(&client)
+        .await
+        .map_err(failure::connection_failure)?;
     let mut stop = ShutdownSignal::new()?;
     let target = SnapshotDestination::resolve_path(input::bytes_to_path(&name))?;
-    let saving = save_to_target(&client, endpoint, &target);
-    let limit = settings.command_timeout();
+    let saving = save_to_target(&settings, &client, endpoint, &target);
+    // A download may take hours, so only a timeout that the user chose limits the whole of it.
+    let limit = settings.explicit_command_timeout();
     let saved = tokio::select! {
+        biased;
         saved = saving => saved,
-        () = tokio::time::sleep(limit), if has_timeout => {
+        () = tokio::time::sleep(limit.unwrap_or_default()), if limit.is_some() => {
+            failure::log_timeout_details(&Error::DeadlineExceeded {
+                method: SNAPSHOT_METHOD,
+                endpoints: endpoint.clone(),
+                reason: client.connection_error(),
+            });
             Err(snapshot_save_error("could not write snapshot: context deadline exceeded"))
         }
         () = stop.wait_for_signal() => Err(snapshot_save_error("interrupted; no snapshot was saved")),
@@ -76,6 +88,7 @@ fn log_progress(target: &SnapshotDestination, message: &str, fields: &[(&str, &s
 
 /// Downloads a snapshot to `target` and returns its storage version.
 async fn save_to_target(
+    settings: &GlobalSettings,
     client: &Client,
     endpoint: &str,
     target: &SnapshotDestination,
@@ -94,7 +107,9 @@ async fn save_to_target(
         log_progress(target, "created temporary db file", &[("path", &path)]);
     }
     let started = Instant::now();
-    let snapshot = client.snapshot().await;
+    let snapshot = settings
+        .limit_step(client, SNAPSHOT_METHOD, client.snapshot())
+        .await;
     let mut snapshot =
         snapshot.map_err(|error| failure::client_error_with_code(INTERRUPTED, &error))?;
     let client_logger = [("logger", "client")];
@@ -106,7 +121,8 @@ async fn save_to_target(
     log_progress(target, "fetching snapshot", &[("endpoint", endpoint)]);
     let version = snapshot.version().to_owned();
     let has_bar = !target.is_same_file_as(io::stderr());
-    let bytes = download_and_verify(&mut snapshot, &mut output, has_bar).await?;
+    let per_chunk = client.with_timeout(settings.response_timeout());
+    let bytes = download_and_verify(&per_chunk, &mut snapshot, &mut output, has_bar).await?;
     log_progress(target, "completed snapshot read; closing", &client_logger);
     output.sync_and_rename().await?;
     let took = go::format_duration(started.elapsed());
@@ -122,8 +138,10 @@ async fn save_to_target(
     Ok(version)
 }
 
-/// Downloads the snapshot, verifies its checksum and returns its size in bytes.
+/// Downloads the snapshot, verifies its checksum and returns its size in bytes. The timeout of `client` applies to
+/// each chunk.
 async fn download_and_verify(
+    client: &Client,
     snapshot: &mut Snapshot,
     output: &mut SnapshotFileWriter,
     has_bar: bool,
@@ -132,11 +150,14 @@ async fn download_and_verify(
         has_bar.then(|| ProgressBar::new(ProgressUnit::Bytes, snapshot.remaining_bytes()));
     let mut verifier = ChecksumVerifier::default();
     loop {
-        let next = snapshot.next().await;
+        let next = client
+            .within_timeout(SNAPSHOT_METHOD, snapshot.next())
+            .await;
         let bytes = match next {
             Ok(Some(bytes)) => bytes,
             Ok(None) => break,
             Err(error) => {
+                failure::log_timeout_details(&error);
                 return Err(snapshot_save_error(format!(
                     "could not write snapshot: {error}"
                 )));

@@ -26,7 +26,11 @@ use prost::Message as _;
 
 type BackupResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-pub(super) fn run_backup(line: &ParsedArgs) -> BackupResult {
+/// Runs `backup` with the flags `--data-dir`, `--wal-dir`, `--backup-dir`, `--backup-wal-dir` and `--with-v3`.
+///
+/// # Errors
+/// The source is unreadable or not a directory of etcd, or the target is not empty or cannot be written.
+pub fn run_backup(line: &ParsedArgs) -> Result<(), Box<dyn std::error::Error>> {
     let [source, target] =
         ["data-dir", "backup-dir"].map(|flag| line.path_flag(flag).join("member"));
     let [source_wal, target_wal] =
