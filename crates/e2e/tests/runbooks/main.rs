@@ -1,0 +1,9 @@
+//! Routines that operators run with our tools: those written for etcd 3.4 to 3.6, and those that meet a failure.
+
+mod dead_endpoints;
+mod failover;
+mod help_texts;
+mod offline;
+mod outcomes;
+mod timeouts;
+mod tools;
