@@ -25,7 +25,7 @@ pub(crate) fn find_row_and_test_mismatches(sources: &[Source]) -> Result<Vec<Str
 }
 
 /// Reports listed tests that are not in `ran`, which holds full test paths.
-pub(crate) fn find_listed_tests_not_run(ran: &BTreeSet<String>) -> Result<Vec<String>> {
+pub(crate) fn find_listed_tests_not_run(ran: &[String]) -> Result<Vec<String>> {
     let functions = ran.iter().map(|path| test_function_name(path)).collect();
     let list = read_file(TESTS_FILE)?;
     Ok(absent_tests(&list, &functions, "did not run"))

@@ -1,4 +1,4 @@
-//! Installs third-party tools with apt and pip.
+//! Installs third-party tools with apt, pip, cargo and micromamba.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::process::{is_on_path, output, run};
+use crate::process::{is_on_path, output, run, run_verbose};
 
 /// File that records the inputs a directory was built from.
 const STAMP: &str = ".stamp";
@@ -107,4 +107,22 @@ pub(crate) fn pip_command(environment: &Path, verb: &str) -> Command {
     let mut command = Command::new(environment.join("bin/python"));
     command.args(["-m", "pip", "--quiet", "--disable-pip-version-check", verb]);
     command
+}
+
+/// Builds crates without optimization and installs their programs into `prefix/bin`.
+pub(crate) fn cargo_install(prefix: &Path, crates: &[&str]) -> Result<()> {
+    run_verbose(
+        Command::new(env!("CARGO"))
+            .args(["install", "--locked", "--debug", "--root"])
+            .arg(prefix)
+            .args(crates),
+    )
+}
+
+/// Installs packages of conda-forge into `prefix`, which must not exist.
+pub(crate) fn conda_install(prefix: &Path, packages: &[&str]) -> Result<()> {
+    run(Command::new("micromamba")
+        .args(["create", "--yes", "--channel=conda-forge", "--prefix"])
+        .arg(prefix)
+        .args(packages))
 }

@@ -1,14 +1,20 @@
-//! `cargo xtask lint`: checks the Python and Go code. The settings are in `ruff.toml` and `mypy.ini`.
+//! `cargo xtask lint`: checks the Python and Go code and the hosted workflow. The settings are in `ruff.toml` and `mypy.ini`.
 
 use std::process::Command;
 
 use anyhow::{Result, ensure};
 
 use crate::process::{output, run_verbose};
-use crate::{peers, root, source};
+use crate::{developer_tools, peers, root, source};
 
-/// Runs ruff, mypy, gofmt and go vet. Installs them if they are missing.
+/// Runs ruff, mypy, gofmt, go vet and actionlint. Installs them if they are missing.
 pub(crate) fn run() -> Result<()> {
+    run_verbose(
+        developer_tools::ACTIONLINT
+            .command()?
+            .arg(".github/workflows/ci.yml"),
+    )?;
+
     let tools = root().join("target/linters");
     peers::create_venv_with_requirements(&tools, "linters.txt")?;
     let tool = |name: &str| {

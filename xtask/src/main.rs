@@ -8,13 +8,13 @@ mod codegen;
 mod compat;
 mod cycles;
 mod dashboard;
+mod developer_tools;
 mod dist;
 mod installer;
 mod lint;
 mod peers;
 mod planted;
 mod process;
-mod programs;
 mod sim;
 mod source;
 mod test;
@@ -22,6 +22,8 @@ mod tidy;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+
+use crate::test::Tier;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
@@ -39,7 +41,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   release-check reproducible [DIST OPTIONS]
                       run dist in a fresh clone and compare its checksums with target/dist
   tidy                check crate dependencies, file sizes, leftover markers and COMPAT.md rows
-  lint                run ruff and mypy on the Python code, gofmt and go vet on the Go code
+  lint                run ruff and mypy on the Python code, gofmt and go vet on the Go code, actionlint on the workflow
   peers               fetch and build the third-party programs for the end-to-end tests into target/peers
   sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N] [--find N] [--pairs] [--verbose]
                       simulate one cluster per seed; --verbose shows the event log of each run
@@ -51,7 +53,9 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                       reproduce a failure with a shorter run, fewer clients and fewer faults
   sim --planted [WORDS]
                       check that the simulator detects bugs planted in a copy of the pure crates
-  test [STAGE ...]    run all CI stages, or only the given ones";
+  check [STAGE ...]   run the quick checks and tests, or only the given stages
+  test [--full] [STAGE ...]
+                      run what CI runs, or only the given stages; --full adds the slow tests for a release";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -71,7 +75,9 @@ fn main() -> ExitCode {
         ["lint"] => lint::run(),
         ["peers"] => peers::install_third_party_programs(),
         ["sim", arguments @ ..] => sim::run(arguments),
-        ["test", stages @ ..] => test::run(stages),
+        ["check", stages @ ..] => test::run(Tier::Check, stages),
+        ["test", "--full", stages @ ..] => test::run(Tier::Full, stages),
+        ["test", stages @ ..] => test::run(Tier::Test, stages),
         _ => {
             eprintln!("{USAGE}");
             return ExitCode::from(2);

@@ -6,9 +6,10 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::installer::{
-    apt_install, build_cached, create_venv, pip_command, unpack_debian_packages,
+    apt_install, build_cached, cargo_install, conda_install, create_venv, pip_command,
+    unpack_debian_packages,
 };
-use crate::process::{is_on_path, run, run_verbose};
+use crate::process::{is_on_path, run};
 use crate::{peers, root};
 
 /// Commands that the package tests run, with their Debian packages.
@@ -29,18 +30,7 @@ pub(super) fn ensure_nfpm() -> Result<PathBuf> {
 }
 
 pub(super) fn ensure_cargo_auditable() -> Result<PathBuf> {
-    let directory = install_cached(
-        "auditable",
-        &["cargo-auditable@0.7.7"],
-        |directory, packages| {
-            run_verbose(
-                Command::new(env!("CARGO"))
-                    .args(["install", "--locked", "--debug", "--root"])
-                    .arg(directory)
-                    .args(packages),
-            )
-        },
-    )?;
+    let directory = install_cached("auditable", &["cargo-auditable@0.7.7"], cargo_install)?;
     Ok(directory.join("bin/cargo-auditable"))
 }
 
@@ -87,10 +77,7 @@ pub(crate) fn install_for_tests() -> Result<()> {
 fn install_helm() -> Result<PathBuf> {
     if is_on_path("micromamba") {
         return install_cached("helm", &["kubernetes-helm=4.2.0"], |directory, packages| {
-            run(Command::new("micromamba")
-                .args(["create", "--yes", "--channel=conda-forge", "--prefix"])
-                .arg(directory.join("prefix"))
-                .args(packages))
+            conda_install(&directory.join("prefix"), packages)
         });
     }
     install_cached(

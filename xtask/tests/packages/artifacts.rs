@@ -1,6 +1,6 @@
 //! Installs the tools and builds the artifacts, once for all tests.
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,7 +13,7 @@ pub(crate) const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Returns a directory with `bin` (xtask and its inputs), `dist` (the artifacts) and `upgrade` (their next revision), or `None` if
 /// this machine cannot run the tests.
 pub(crate) fn build_or_skip() -> Result<Option<&'static Path>> {
-    static BUILT: LazyLock<Result<PathBuf>> = LazyLock::new(build_artifacts);
+    static BUILT: LazyLock<Result<PathBuf>> = LazyLock::new(build_once_per_run);
     let probe = "--mount --net --pid --fork --mount-proc apt-get --version";
     if run(Command::new("unshare").args(probe.split(' '))).is_err() {
         let log = Path::new(REPOSITORY).join("target/skips.log");
@@ -27,10 +27,23 @@ pub(crate) fn build_or_skip() -> Result<Option<&'static Path>> {
         .map_err(|error| anyhow!("{error:#}"))
 }
 
-fn build_artifacts() -> Result<PathBuf> {
+/// nextest runs each test in a process of its own. The first one builds, and the others wait for it.
+fn build_once_per_run() -> Result<PathBuf> {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("packages");
+    let lock = File::create(directory.with_extension("lock"))?;
+    lock.lock()?;
+    let stamp = directory.join("run-id");
+    let run_id = std::env::var("NEXTEST_RUN_ID").ok();
+    if run_id.is_none() || fs::read_to_string(&stamp).ok() != run_id {
+        build_artifacts(&directory)?;
+        fs::write(stamp, run_id.unwrap_or_default())?;
+    }
+    Ok(directory)
+}
+
+fn build_artifacts(directory: &Path) -> Result<()> {
     if directory.exists() {
-        fs::remove_dir_all(&directory)?;
+        fs::remove_dir_all(directory)?;
     }
     // The links keep the binaries stable if cargo rebuilds them during the test.
     let bin = directory.join("bin");
@@ -49,11 +62,11 @@ fn build_artifacts() -> Result<PathBuf> {
         "dist --fast --binaries bin --output upgrade --revision 2",
     ] {
         run(Command::new(bin.join("xtask"))
-            .current_dir(&directory)
+            .current_dir(directory)
             .envs(DIST_ENVIRONMENT)
             .args(arguments.split(' ')))?;
     }
-    Ok(directory)
+    Ok(())
 }
 
 /// Makes the artifacts independent of the last commit.

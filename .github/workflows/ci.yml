@@ -1,0 +1,40 @@
+# Every step is a command that a developer can run: `./run` installs what it needs.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - run: ./run check
+
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    container:
+      # The tests take etcd 3.4 from Debian 12, and create namespaces and loop devices.
+      image: rust:1.95-bookworm
+      options: --privileged
+    env:
+      # The checkout belongs to the runner's user, and the container runs as root.
+      GIT_CONFIG_COUNT: 1
+      GIT_CONFIG_KEY_0: safe.directory
+      GIT_CONFIG_VALUE_0: "*"
+    steps:
+      - uses: actions/checkout@v4
+      - run: ./run test ${{ github.event_name == 'schedule' && '--full' || '' }}

@@ -1,0 +1,134 @@
+//! The stages of the test tiers, in the order in which they run.
+
+use std::process::Command;
+
+use anyhow::Result;
+
+use super::Tier;
+use super::nextest::{self, TestResults};
+use crate::process::run_verbose;
+use crate::{dashboard, developer_tools, lint, peers, root, sim, tidy};
+
+pub(super) struct Stage {
+    pub(super) name: &'static str,
+    pub(super) tiers: &'static [Tier],
+    action: Action,
+}
+
+enum Action {
+    /// Passes or fails as a whole.
+    Check(fn() -> Result<()>),
+    /// Runs the tier's test functions.
+    Tests,
+    /// Runs the test functions that match this nextest filter, whatever their tier.
+    FilteredTests(&'static str),
+}
+
+const ALL_TIERS: &[Tier] = &[Tier::Check, Tier::Test, Tier::Full];
+const TEST_AND_FULL: &[Tier] = &[Tier::Test, Tier::Full];
+
+pub(super) const STAGES: &[Stage] = &[
+    check("format", ALL_TIERS, || run_cargo("fmt --all --check")),
+    check("tidy", ALL_TIERS, tidy::run),
+    check("clippy", ALL_TIERS, || {
+        run_cargo("clippy --workspace --all-targets --quiet -- -Dwarnings")
+    }),
+    check("docs", TEST_AND_FULL, build_docs),
+    check("licences", TEST_AND_FULL, check_licences_and_bans),
+    check("dashboard", TEST_AND_FULL, dashboard::run_npm_checks),
+    check("build", ALL_TIERS, build_everything),
+    check("doctests", TEST_AND_FULL, || {
+        run_cargo("test --workspace --doc --no-fail-fast --quiet")
+    }),
+    check("peers", TEST_AND_FULL, peers::install_third_party_programs),
+    check("lint", TEST_AND_FULL, lint::run),
+    Stage {
+        name: "tests",
+        tiers: ALL_TIERS,
+        action: Action::Tests,
+    },
+    // Runs only by name. The tiers have these among their tests.
+    Stage {
+        name: "packages",
+        tiers: &[],
+        action: Action::FilteredTests("binary_id(xtask::packages)"),
+    },
+    // The other tiers have 1,000 seeds among their tests.
+    check("seeds", &[Tier::Check], || {
+        run_verbose(Command::new(nextest::built_binary("sim")?).args(["--seeds", "0..100"]))
+    }),
+    check("planted-bugs", &[Tier::Full], || sim::run(&["--planted"])),
+    check("new-seeds", &[Tier::Full], || {
+        sim::run(&["--minutes", "30"])
+    }),
+    check("fuzzing", &[Tier::Full], || {
+        run_cargo("run --quiet --release --package kvorum-fuzz -- all")
+    }),
+];
+
+const fn check(name: &'static str, tiers: &'static [Tier], run: fn() -> Result<()>) -> Stage {
+    let action = Action::Check(run);
+    Stage {
+        name,
+        tiers,
+        action,
+    }
+}
+
+impl Stage {
+    /// An error counts as one failure, so that the later stages still run.
+    pub(super) fn run(&self, tier: Tier) -> TestResults {
+        let outcome = match self.action {
+            Action::Check(run) => run().map(|()| TestResults {
+                passed: vec![self.name.to_owned()],
+                failed: Vec::new(),
+            }),
+            Action::Tests => build_everything().and_then(|()| nextest::run(tier, "all()")),
+            Action::FilteredTests(filter) => {
+                build_everything().and_then(|()| nextest::run(Tier::Full, filter))
+            }
+        };
+        outcome.unwrap_or_else(|error| TestResults {
+            passed: Vec::new(),
+            failed: vec![format!("{}: {error:#}", self.name)],
+        })
+    }
+}
+
+fn cargo(arguments: &str) -> Command {
+    let mut command = Command::new(env!("CARGO"));
+    command.args(arguments.split(' ')).current_dir(root());
+    command
+}
+
+fn run_cargo(arguments: &str) -> Result<()> {
+    run_verbose(&mut cargo(arguments))
+}
+
+/// Features are resolved per selection of packages, so selecting fewer would rebuild most of the workspace.
+fn build_everything() -> Result<()> {
+    run_cargo("build --workspace --all-targets --quiet")
+}
+
+fn build_docs() -> Result<()> {
+    let mut command = cargo("doc --workspace --no-deps --document-private-items --quiet");
+    run_verbose(command.env("RUSTDOCFLAGS", "-Dwarnings"))
+}
+
+/// Leaves out advisories, because a new one would fail a commit that passed yesterday.
+fn check_licences_and_bans() -> Result<()> {
+    let mut command = developer_tools::CARGO_DENY.command()?;
+    run_verbose(command.args("--log-level error check licenses bans sources".split(' ')))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Tier, check, run_cargo};
+
+    #[test]
+    fn failing_command_counts_as_one_failure_of_its_stage() {
+        let results = check("broken", &[], || run_cargo("--no-such-flag")).run(Tier::Check);
+        assert_eq!((results.passed.len(), results.failed.len()), (0, 1));
+        assert!(results.failed[0].starts_with("broken: "), "{results:?}");
+    }
+}
