@@ -1,4 +1,4 @@
-// Runs the steps that crates/e2e/tests/dashboard sends, one `[name, argument]` per line.
+// Runs the steps that crates/e2e/tests/process/dashboard sends, one `[name, argument]` per line.
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
 import { chromium } from "playwright-core";

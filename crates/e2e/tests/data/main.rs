@@ -1,0 +1,14 @@
+//! Data directories and snapshots: crashes, damage, full disks, and exchange with official etcd.
+
+mod bolt_files;
+mod damage;
+mod disks;
+mod kill;
+mod log_exchange;
+mod official_data;
+mod official_members;
+mod released_data;
+mod snapshot;
+mod space;
+mod state_files;
+mod switching;

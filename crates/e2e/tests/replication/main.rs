@@ -1,0 +1,7 @@
+//! Clusters: membership, faults, upgrades and mixed releases.
+
+mod cluster;
+mod faults;
+mod lag;
+mod lost_disks;
+mod versions;

@@ -1,0 +1,126 @@
+//! Comparing digests of applied entries finds the entry at which a member diverges, without any flag.
+
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
+use kvorum_e2e::http;
+use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371};
+use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
+use kvorum_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+
+use crate::versions::{
+    GENUINE, TIMEOUT, assert_etcdctl_fails_with, get_page, members_with_alarms, read_metric,
+    retry_etcdctl, stop_and_corrupt_value, wait_for_alarms,
+};
+
+const DIVERGED_INDEX: &str = "kvorum_digest_diverged_index";
+
+/// Starts a cluster whose member 0 leads and has a wrong value that no entry has touched yet.
+fn start_with_latent_corruption(third: ServerUnderTest) -> Option<TestCluster> {
+    let mut cluster = TestCluster::start(&[Kvorum, Kvorum, third], &[])?;
+    cluster.put("k", GENUINE);
+    stop_and_corrupt_value(&mut cluster, 0);
+    cluster.restart(0);
+    cluster.move_leader_to(0);
+    let applied = applied_index(&cluster);
+    cluster.poll_until("verified digest", || {
+        (read_metric(&cluster, 0, "kvorum_digest_verified_index") >= applied).then_some(())
+    });
+    assert!(members_with_alarms(&cluster).is_empty());
+    Some(cluster)
+}
+
+/// Reads the applied index from member 1, after a linearizable read has made that member catch up.
+fn applied_index(cluster: &TestCluster) -> u64 {
+    cluster.etcdctl_ok_on(1, &["get", "k"]);
+    cluster
+        .poll_until("status", || cluster.endpoint_status(1))
+        .applied
+}
+
+/// Commits an entry whose result depends on the wrong value, and checks that member 0 is blamed for it.
+fn trigger_and_verify_divergence(cluster: &TestCluster) {
+    let before = applied_index(cluster);
+    cluster.poll_until("put", || {
+        let put = cluster.etcdctl_on(1, &["put", "k", "--ignore-value"]);
+        (put.code == Some(0) || put.stderr.contains("corrupt cluster")).then_some(())
+    });
+    let after = applied_index(cluster);
+    assert_eq!(wait_for_alarms(cluster), [cluster.member_id_hex(0)]);
+    let index = read_metric(cluster, 0, DIVERGED_INDEX);
+    assert!(
+        (before + 1..=after).contains(&index),
+        "{before} {index} {after}"
+    );
+    assert!(cluster.wait_for_log_line(0, &format!(r#""index":{index},"digests":"#), TIMEOUT));
+    assert_eq!(read_metric(cluster, 1, DIVERGED_INDEX), 0);
+}
+
+#[test]
+fn diverged_member_reports_first_differing_entry_and_stops_serving() {
+    let Some(cluster) = start_with_latent_corruption(Kvorum) else {
+        return;
+    };
+    let watched = block_on(async {
+        let create = WatchCreateRequest {
+            key: "other".into(),
+            ..WatchCreateRequest::default()
+        };
+        let request = WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        };
+        let connection = RawGrpcConnection::open(cluster.client_port(0)).await?;
+        let mut watch = connection
+            .open_stream("etcdserverpb.Watch/Watch", &request)
+            .await?;
+        watch.next::<WatchResponse>().await?;
+        trigger_and_verify_divergence(&cluster);
+        watch.next::<WatchResponse>().await
+    });
+    assert!(
+        matches!(watched, Err(RawGrpcError::Status { code: 14, .. })),
+        "{watched:?}"
+    );
+    cluster.wait_for_leader_among(&[1, 2]);
+
+    retry_etcdctl(&cluster, 1, &["alarm", "disarm"]);
+    cluster.etcdctl_ok_on(1, &["put", "after", "disarm"]);
+    assert_etcdctl_fails_with(&cluster, 0, &["put", "k", "v"], "this member has diverged");
+    assert_eq!(get_page(&cluster, 0, "/readyz/data_corruption").status, 503);
+    assert_eq!(get_page(&cluster, 1, "/readyz/data_corruption").status, 200);
+    let request = b"POST /dashboard/api/keys HTTP/1.0\r\nHost: localhost\r\nX-Kvorum-Dashboard: 1\r\nContent-Length: 2\r\n\r\n{}";
+    let page = http::send_raw_http(cluster.client_port(0), request).unwrap();
+    let page = String::from_utf8_lossy(&page);
+    assert!(page.contains("this member's data has diverged"), "{page}");
+    // A client with all endpoints fails over from the diverged member.
+    for _ in 0..6 {
+        assert!(cluster.etcdctl_ok(&["get", "k"]).contains(GENUINE));
+    }
+}
+
+#[test]
+fn etcd_member_hashkv_decides_which_kvorum_member_diverged() {
+    if let Some(cluster) = start_with_latent_corruption(Official371) {
+        trigger_and_verify_divergence(&cluster);
+    }
+}
+
+#[test]
+fn digest_endpoint_validates_queries_and_can_be_disabled() {
+    let Some(mut cluster) = TestCluster::start(&[Kvorum], &[]) else {
+        return;
+    };
+    let port = cluster.peer_port(0);
+    let status = |query: &str| {
+        http::get(port, &format!("/kvorum/digest?{query}"))
+            .expect("an HTTP response")
+            .status
+    };
+    let everything = format!("scheme=1&from=0&to={}", u64::MAX);
+    assert_eq!(status(&everything), 200);
+    assert_eq!(status("scheme=0&from=1&to=2"), 404);
+    assert_eq!(status("scheme=1&from=2&to=1"), 404);
+    assert_eq!(status("scheme=1&from=-1&to=x"), 400);
+    cluster.add_flags(0, &["--experimental-kvorum-digest=false"]);
+    cluster.restart(0);
+    assert_eq!(status(&everything), 404);
+}
