@@ -98,7 +98,7 @@ impl Dashboard {
             info!(
                 address = host,
                 "the dashboard is not served on this non-loopback address; use a loopback client \
-                 URL or --experimental-kvorum-dashboard=on"
+                 URL or --kvorum-dashboard=on"
             );
             return;
         }
@@ -108,7 +108,7 @@ impl Dashboard {
             info!(
                 url,
                 "serving the dashboard to local clients only; for remote access use ssh -L or \
-                 --experimental-kvorum-dashboard=on"
+                 --kvorum-dashboard=on"
             );
         } else {
             info!(url, "serving the dashboard");

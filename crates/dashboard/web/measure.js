@@ -29,7 +29,7 @@ async function start(mode) {
     `--listen-peer-urls=${await freeUrl()}`,
     `--max-txn-ops=${BATCH}`,
     "--quota-backend-bytes=8000000000",
-    `--experimental-kvorum-dashboard=${mode}`,
+    `--kvorum-dashboard=${mode}`,
   ];
   const child = spawn(`${binaries}/etcd`, flags, { stdio: "ignore" });
   process.on("exit", () => {

@@ -116,6 +116,8 @@ pub fn read_v2_store<V: Vfs>(
     recovered: &RecoveredRaftState,
     database: &BackendMetadata,
 ) -> Result<Arc<LegacyStore>, ConversionError> {
-    rebuild_v2_store_from_snap_and_wal(vfs, directory, recovered, database, V2DataPolicy::Keep)
+    let (store, members) = read_snap_file(vfs, directory, recovered)?;
+    let start = (store, members.unwrap_or_default());
+    rebuild_v2_store(start, directory, recovered, database, V2DataPolicy::Keep)
         .map(Option::unwrap_or_default)
 }

@@ -56,7 +56,7 @@ fn check_histories(release: ServerUnderTest) {
             return;
         };
         let label = format!("{release:?} seed {seed}");
-        println!("{label}: a snapshot every {snapshot_count} entries");
+        eprintln!("{label}: a snapshot every {snapshot_count} entries");
         let mut history = History {
             scenario,
             release,
@@ -64,7 +64,7 @@ fn check_histories(release: ServerUnderTest) {
             label,
         };
         history.run();
-        println!("{}: passed", history.label);
+        eprintln!("{}: passed", history.label);
     }
 }
 
@@ -123,7 +123,7 @@ impl History {
     fn switch(&mut self, members: &[usize], server: ServerUnderTest) {
         // A takeover also has to cope with a member that was killed.
         let kill = server == Kvorum && self.random.once_in(3);
-        println!(
+        eprintln!(
             "{}: switch {members:?} to {server:?}, kill: {kill}",
             self.label
         );
@@ -172,7 +172,7 @@ impl History {
                 "restored the cluster"
             }
         };
-        println!("{label}: {event} (picked {member})");
+        eprintln!("{label}: {event} (picked {member})");
     }
 
     /// Some requests are rejected, for a missing lease or an alarm, and that is part of the past as well.

@@ -177,7 +177,7 @@ fn check_every_kind_of_directory(release: ServerUnderTest) {
         TakenOver,
         Converted,
     ] {
-        println!("{release:?} on {kind:?}");
+        eprintln!("{release:?} on {kind:?}");
         let (prepared, mut data) = origin.prepare(kind);
         let mut killed = unstarted(release, &[]);
         folder::copy_recursively(&prepared.data_directory(), &killed.data_directory());

@@ -48,11 +48,7 @@ fn dashboard_rejects_unlisted_hosts_and_cross_origin_requests() {
     for (index, mode) in ["local", "on", "off"].into_iter().enumerate() {
         let server = SingleMemberServer::start(
             ServerUnderTest::Kvorum,
-            &[
-                "--experimental-kvorum-dashboard",
-                mode,
-                "--host-whitelist=*,listed.test",
-            ],
+            &["--kvorum-dashboard", mode, "--host-whitelist=*,listed.test"],
         )
         .unwrap();
         for (target, headers, statuses) in cases {
