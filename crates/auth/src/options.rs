@@ -22,6 +22,9 @@ pub enum AuthConfigError {
     /// The JWT signing method has no key configured.
     #[error("auth: missing key data")]
     MissingKey,
+    /// This JWT key file is empty.
+    #[error("auth: missing key data: JWT key file {} is empty; write the key to it", .0.display())]
+    EmptyKeyFile(PathBuf),
     /// The public and private JWT keys are not a pair.
     #[error("auth: public and private keys don't match")]
     KeyMismatch,

@@ -190,7 +190,10 @@ mod tests {
         });
         let forged = new_ca_certificate("forged", Some(&for_servers), |_| {});
         let chain = [&forged, &for_servers];
-        assert_eq!(verify_ca_leaf_chain(&ca, &chain, Purpose::Client), unknown);
+        assert_eq!(
+            verify_ca_leaf_chain(&ca, &chain, Purpose::Client),
+            refused(CertificateError::InvalidPurpose)
+        );
         assert_eq!(verify_ca_leaf_chain(&ca, &chain, Purpose::Server), Ok(()));
         let no_signer = new_ca_certificate("ca", None, |params| {
             params.key_usages = vec![KeyUsagePurpose::CrlSign];
@@ -212,9 +215,10 @@ mod tests {
         });
         let intermediate = new_ca_certificate("between", Some(&last), |_| {});
         let leaf = new_ca_certificate("leaf", Some(&intermediate), |_| {});
-        assert_eq!(
-            verify_ca_leaf_chain(&last, &[&leaf, &intermediate], Purpose::Client),
-            unknown
+        let refusal = verify_ca_leaf_chain(&last, &[&leaf, &intermediate], Purpose::Client);
+        assert!(
+            format!("{refusal:?}").contains("too many intermediates"),
+            "{refusal:?}"
         );
         assert_eq!(
             verify_leaf(&last, &new_ca_certificate("leaf", Some(&last), |_| {})),

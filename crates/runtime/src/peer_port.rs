@@ -1,6 +1,6 @@
 //! Handles requests on the peer port.
 //!
-//! Raft traffic goes to [`raft_requests`]. The other requests concern membership, leases and data hashes.
+//! Raft traffic goes to `peer::raft_requests`. The other requests concern membership, leases and data hashes.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/etcdhttp/peer.go`.
 

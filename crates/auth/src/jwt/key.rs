@@ -31,7 +31,9 @@ impl JwtKeyFileContents {
         let read = |path: Option<&Path>| match path.map(|path| (path, std::fs::read(path))) {
             None => Ok(Vec::new()),
             // A key file that is being rewritten is empty for a moment.
-            Some((_, Ok(content))) if content.is_empty() => Err(AuthConfigError::MissingKey),
+            Some((path, Ok(content))) if content.is_empty() => {
+                Err(AuthConfigError::EmptyKeyFile(path.to_owned()))
+            }
             Some((path, content)) => content.map_err(|error| {
                 AuthConfigError::Invalid(format!(
                     "cannot read JWT key file {}: {error}",

@@ -137,7 +137,7 @@ pub fn describe_directory_failure(
         let data = config.data_dir.as_ref();
         let problems = data_directory::find_access_problems(data, &config.wal_directory());
         if let Some(DirectoryProblem { problem, remedy }) = problems.first() {
-            return Some(format!("{text}; {problem}; {remedy}"));
+            return Some(format!("{problem}; {remedy}"));
         }
     }
     let is_about_files = |cause: &(dyn Error + 'static)| match cause.downcast_ref() {

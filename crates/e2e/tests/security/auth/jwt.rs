@@ -190,6 +190,16 @@ fn invalid_token_options_fail_startup(subject: ServerUnderTest) {
 }
 
 #[test]
+fn empty_jwt_key_file_is_named_in_the_error() {
+    let flag = "--auth-token=jwt,sign-method=RS256,pub-key=/dev/null";
+    let mut server = SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[flag])
+        .expect("Kvorum is built");
+    server.launch();
+    assert!(server.wait_for_log_line("JWT key file /dev/null is empty", LIMIT));
+    assert_eq!(server.wait_exit().0.code(), Some(1));
+}
+
+#[test]
 fn health_and_lease_expiry_work_without_jwt_signing_key() {
     let keys = JwtKeyFiles::new("ES256");
     let (_issuer, issued) = keys
