@@ -9,6 +9,7 @@
 //! `ValidateConfigurationChange`), `store.go` (`unsafeSaveMemberToBackend`).
 
 use kvorum_mvcc::Store;
+use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb::{ConfChange, Entry, EntryType, Snapshot};
 use prost::Message as _;
 
@@ -84,6 +85,25 @@ pub(super) fn replay_membership(
     Ok(apply.cluster().membership.clone())
 }
 
+/// Returns the members in the v2 store of a Raft snapshot.
+///
+/// When a learner's peer URLs are updated, etcd 3.4 and early 3.5 list it as a voter from then on, but their Raft still
+/// gives it no vote. Our voters follow from the list, so it has to agree with Raft, or our quorum would not be theirs.
+pub(super) fn members_of_snapshot(snapshot: &Snapshot) -> Result<Membership, V2StoreError> {
+    let mut store = v2_store::decode_membership(snapshot.data())?;
+    let voting = snapshot
+        .metadata
+        .as_ref()
+        .and_then(|it| it.conf_state.as_ref());
+    for id in voting.iter().flat_map(|it| &it.learners) {
+        if let Some(mut member) = store.member(MemberId(*id)).cloned() {
+            member.is_learner = true;
+            store.apply(MembershipChange::Add(member));
+        }
+    }
+    Ok(store)
+}
+
 /// Corrects the membership of a snapshot from an etcd leader. Returns `None` if it is already right. Later releases
 /// derive the v2 store that they send from their database, so it is right for all of them.
 ///
@@ -97,7 +117,7 @@ pub fn correct_membership_from_snapshot(
     if snapshot.data().is_empty() {
         return Ok(None);
     }
-    let mut store = v2_store::decode_membership(snapshot.data())?;
+    let mut store = members_of_snapshot(snapshot)?;
     for id in database.removed_ids() {
         if store.member(id).is_none() {
             store.apply(MembershipChange::Remove(id));
@@ -110,7 +130,7 @@ pub fn correct_membership_from_snapshot(
 #[cfg(test)]
 mod tests {
     use kvorum_proto::etcdserverpb::Request;
-    use kvorum_proto::ids::MemberId;
+    use kvorum_proto::raftpb::{ConfState, SnapshotMetadata};
 
     use super::*;
     use crate::cluster::ClusterMember;
@@ -167,6 +187,22 @@ mod tests {
             correct_membership_from_snapshot(&store, &snapshot).unwrap(),
             None
         );
+    }
+
+    #[test]
+    fn learner_that_etcd_lists_as_a_voter_gets_no_vote() {
+        let listed = membership_with(&[(1, false), (2, false)]);
+        let mut snapshot = snapshot_with_members(&listed);
+        snapshot.metadata = Some(SnapshotMetadata {
+            conf_state: Some(ConfState {
+                voters: vec![1],
+                learners: vec![2],
+                ..ConfState::default()
+            }),
+            ..SnapshotMetadata::default()
+        });
+        let corrected = correct_membership_from_snapshot(&listed, &snapshot).unwrap();
+        assert_eq!(corrected, Some(membership_with(&[(1, false), (2, true)])));
     }
 
     #[test]

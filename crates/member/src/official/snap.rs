@@ -53,20 +53,20 @@ pub(super) fn received_database_name(index: LogIndex) -> String {
     format!("{:016x}.snap.db", index.0)
 }
 
-/// Returns the v2 store JSON in a `.snap` file. Empty for snapshots sent by Kvorum 0.1 and older, which
-/// omitted it.
+/// Returns the snapshot in a `.snap` file. Its data is the v2 store as JSON; empty for snapshots sent by
+/// Kvorum 0.1 and older, which omitted it.
 ///
 /// # Errors
 ///
 /// [`SnapFileError`].
-pub(super) fn extract_v2_store_json(file: Bytes) -> Result<Bytes, SnapFileError> {
+pub(super) fn decode_snapshot(file: Bytes) -> Result<raftpb::Snapshot, SnapFileError> {
     let envelope = SnapFileEnvelope::decode(file)?;
     let data = envelope.data.unwrap_or_default();
     let (found, expected) = (crc32c(&data), envelope.crc.unwrap_or_default());
     if found != expected {
         return Err(SnapFileError::Checksum { found, expected });
     }
-    Ok(raftpb::Snapshot::decode(data)?.data.unwrap_or_default())
+    Ok(raftpb::Snapshot::decode(data)?)
 }
 
 pub(super) fn encode_snap_file(snapshot: &raftpb::Snapshot) -> Vec<u8> {
@@ -93,11 +93,14 @@ mod tests {
             metadata: None,
         };
         let file = encode_snap_file(&snapshot);
-        assert_eq!(extract_v2_store_json(file.clone().into()).unwrap(), "state");
+        assert_eq!(
+            decode_snapshot(file.clone().into()).unwrap().data(),
+            b"state"
+        );
         let mut flipped = file;
         let last = flipped.len() - 1;
         flipped[last] ^= 1;
-        let damage = extract_v2_store_json(flipped.into()).unwrap_err();
+        let damage = decode_snapshot(flipped.into()).unwrap_err();
         assert!(damage.to_string().contains("checksum"), "{damage}");
     }
 

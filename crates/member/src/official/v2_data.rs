@@ -12,8 +12,8 @@ use kvorum_v2_store::{LegacyStore, snapshot};
 
 use super::{ConversionError, SnapFileError, exists, membership, read_file, snap};
 use crate::apply::Apply;
+use crate::backend::V2StoreError;
 use crate::backend::import::BackendMetadata;
-use crate::backend::{V2StoreError, v2_store};
 use crate::cluster::Membership;
 use crate::legacy_v2::{V2Effect, has_v2_store};
 
@@ -79,12 +79,12 @@ pub(super) fn rebuild_v2_store(
 }
 
 fn decode_snap_file(file: Bytes) -> Result<(Arc<LegacyStore>, Membership), SnapFileError> {
-    let json = snap::extract_v2_store_json(file)?;
-    if json.is_empty() {
+    let snapshot = snap::decode_snapshot(file)?;
+    if snapshot.data().is_empty() {
         return Ok(Default::default());
     }
-    let store = snapshot::decode(&json).map_err(V2StoreError::from)?;
-    Ok((Arc::new(store), v2_store::decode_membership(&json)?))
+    let store = snapshot::decode(snapshot.data()).map_err(V2StoreError::from)?;
+    Ok((Arc::new(store), membership::members_of_snapshot(&snapshot)?))
 }
 
 /// Adds the v2 store of a snapshot from an old leader to the received state. Without data in it, only a member that

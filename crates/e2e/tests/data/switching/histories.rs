@@ -141,6 +141,9 @@ impl History {
         let (scenario, label) = (&mut self.scenario, &self.label);
         let can_grow = !scenario.has_learner && scenario.cluster.size() < MEMBERS_MAX;
         let can_leave = scenario.voter_count() > 2 || member == scenario.voter_count();
+        // These releases would list the learner as a voter afterwards, although it has no vote.
+        let can_move =
+            member < scenario.voter_count() || !matches!(server, Official3423 | Official351);
         let event = match self.random.random_below(10) {
             0..3 if can_grow => {
                 scenario.add_member(server, !self.random.once_in(3));
@@ -158,7 +161,7 @@ impl History {
                 scenario.remove_member(member);
                 "removed a member"
             }
-            0..7 => {
+            0..7 if can_move => {
                 scenario.change_peer_url(member);
                 "changed a peer URL"
             }
