@@ -137,14 +137,14 @@ fn startup_errors_mention_their_cause_once() {
     let folder = server.data_directory();
     let folder = folder.parent().expect("a directory");
     fs::write(folder.join("file"), "").expect("a file");
-    for flags in [
-        ["--data-dir", "file"],
-        ["--wal-dir", "file"],
-        ["--peer-trusted-ca-file", "missing"],
+    for (flags, cause) in [
+        (["--data-dir", "file"], "(os error "),
+        (["--wal-dir", "file"], "(os error "),
+        (["--peer-trusted-ca-file", "missing"], "no such file"),
     ] {
         let line =
             run_until_exit_and_return_fatal_line(server.launch_command(server.port()).args(flags));
-        assert_eq!(line.matches("(os error ").count(), 1, "{line}");
+        assert_eq!(line.matches(cause).count(), 1, "{line}");
     }
 }
 
