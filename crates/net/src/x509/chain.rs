@@ -254,3 +254,20 @@ fn relevance(refusal: &Refusal) -> u8 {
         _ => 1,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::Chain;
+
+    /// Revocation lists are checked against these certificates.
+    #[test]
+    fn chain_lists_the_leaf_and_every_other_presented_certificate() {
+        let [leaf, other] = ["leaf", "other"].map(|name| {
+            let issued = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+            issued.cert.der().to_vec()
+        });
+        let chain = Chain::parse(&leaf, &[&other]).unwrap();
+        let listed: Vec<_> = chain.certificates().map(|it| it.der().to_vec()).collect();
+        assert_eq!(listed, [leaf, other]);
+    }
+}

@@ -242,3 +242,15 @@ fn left_aligned_bits(address: IpAddr) -> u128 {
         IpAddr::V6(address) => address.to_bits(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::uri_domain;
+
+    #[test]
+    fn uri_with_a_stray_bracket_before_its_port_has_no_domain() {
+        assert_eq!(uri_domain("A.b:80").as_deref(), Some("a.b"));
+        assert_eq!(uri_domain("a]b").as_deref(), Some("a]b"));
+        assert_eq!(uri_domain("a]b:80"), None);
+    }
+}

@@ -218,3 +218,100 @@ fn is_uncompressed_point(curve: KeyKind, point: &[u8]) -> bool {
             _ => true,
         }
 }
+
+#[cfg(test)]
+mod tests {
+    use x509_parser::asn1_rs::FromDer as _;
+
+    use super::{
+        AlgorithmIdentifier, KeyKind, PublicKey, SignatureAlgorithm, is_uncompressed_point,
+        rsa_kind,
+    };
+
+    const NULL: &[u8] = b"\x05\0";
+    const SHA256: &[u8] = b"\x06\x09\x60\x86\x48\x01\x65\x03\x04\x02\x01";
+    const SHA384: &[u8] = b"\x06\x09\x60\x86\x48\x01\x65\x03\x04\x02\x02";
+    const MGF1: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x08";
+    const PSS: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x0a";
+    const ED25519: &[u8] = b"\x06\x03\x2b\x65\x70";
+
+    fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+        let content = parts.concat();
+        [&[tag, content.len() as u8], &content[..]].concat()
+    }
+
+    fn decode(algorithm: &[u8], parameters: &[u8]) -> SignatureAlgorithm {
+        let der = element(0x30, &[algorithm, parameters]);
+        SignatureAlgorithm::decode(&AlgorithmIdentifier::from_der(&der).unwrap().1)
+    }
+
+    #[test]
+    fn signature_algorithm_with_unusual_parameters_is_unknown() {
+        let pss = |hash_parameters, mask, mask_hash, salt: u8, trailer: u8| {
+            let fields = [
+                element(0xa0, &[&element(0x30, &[SHA256, hash_parameters])]),
+                element(
+                    0xa1,
+                    &[&element(0x30, &[mask, &element(0x30, &[mask_hash, NULL])])],
+                ),
+                element(0xa2, &[&[2, 1, salt]]),
+                element(0xa3, &[&[2, 1, trailer]]),
+            ];
+            decode(PSS, &element(0x30, &[&fields.concat()]))
+        };
+        assert_eq!(
+            pss(NULL, MGF1, SHA256, 32, 1),
+            SignatureAlgorithm::RsaPss(256)
+        );
+        assert_eq!(decode(ED25519, b""), SignatureAlgorithm::Ed25519);
+        let unusual = [
+            pss(SHA256, MGF1, SHA256, 32, 1),
+            pss(NULL, PSS, SHA256, 32, 1),
+            pss(NULL, MGF1, SHA384, 32, 1),
+            pss(NULL, MGF1, SHA256, 20, 1),
+            pss(NULL, MGF1, SHA256, 32, 2),
+            decode(ED25519, NULL),
+        ];
+        assert_eq!(unusual, [SignatureAlgorithm::Unknown; 6]);
+    }
+
+    #[test]
+    fn rsa_modulus_and_exponent_must_be_positive() {
+        let kind =
+            |modulus, exponent| rsa_kind(&element(0x30, &[&[2, 1, modulus, 2, 1, exponent]]));
+        assert_eq!(
+            kind(0x7f, 3),
+            Some(KeyKind::Rsa {
+                bits: 7,
+                exponent: 3
+            })
+        );
+        assert_eq!([kind(0x80, 3), kind(0x7f, 0)], [None; 2]);
+    }
+
+    #[test]
+    fn point_must_be_on_its_curve() {
+        for (curve, bytes) in [
+            (KeyKind::P256, 65),
+            (KeyKind::P384, 97),
+            (KeyKind::P521, 133),
+        ] {
+            assert!(!is_uncompressed_point(curve, &vec![4; bytes]), "{curve:?}");
+        }
+    }
+
+    #[test]
+    fn rsa_exponent_must_fit_31_bits() {
+        for (exponent, is_usable) in [((1 << 31) - 1, true), (1 << 31, false), (1 << 32, false)] {
+            let key = PublicKey {
+                kind: KeyKind::Rsa {
+                    bits: 2048,
+                    exponent,
+                },
+                der: Vec::new(),
+                bytes: Vec::new(),
+            };
+            assert_eq!(key.check_usable("a").is_ok(), is_usable, "{exponent}");
+        }
+    }
+}

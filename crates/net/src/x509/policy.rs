@@ -81,3 +81,48 @@ fn apply_mappings<'a>(level: &mut Level<'a>, policies: &'a Policies) -> bool {
     level.append(&mut mapped);
     true
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{ANY_POLICY, Policies, are_satisfied};
+
+    fn asserting(policies: &[&[u8]]) -> Policies {
+        Policies {
+            asserted: policies.iter().map(|it| it.to_vec()).collect(),
+            ..Policies::default()
+        }
+    }
+
+    #[test]
+    fn inhibited_mapping_ends_only_the_mapped_policy() {
+        let upper = Policies {
+            require_explicit: Some(0),
+            inhibit_mapping: Some(0),
+            ..asserting(&[b"a", b"b"])
+        };
+        let lower = Policies {
+            mappings: vec![(b"a".to_vec(), b"c".to_vec())],
+            ..asserting(&[b"a", b"b"])
+        };
+        for (policy, is_valid) in [(b"a", false), (b"b", true), (b"c", false)] {
+            let (chain, leaf) = ([(&upper, false), (&lower, false)], asserting(&[policy]));
+            assert_eq!(
+                are_satisfied(chain.into_iter(), &leaf),
+                is_valid,
+                "{policy:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn invalid_mapping_counts_only_while_every_issuer_has_policies() {
+        let lower = Policies {
+            mappings: vec![(ANY_POLICY.to_vec(), b"a".to_vec())],
+            ..asserting(&[b"a"])
+        };
+        for (upper, is_valid) in [(asserting(&[b"a"]), false), (asserting(&[]), true)] {
+            let (chain, leaf) = ([(&upper, false), (&lower, false)], asserting(&[]));
+            assert_eq!(are_satisfied(chain.into_iter(), &leaf), is_valid);
+        }
+    }
+}
