@@ -25,13 +25,14 @@ use super::checkpoint_threads::CheckpointThreads;
 use super::command::{CoreCommand, INLINE_COMMANDS_MAX};
 use super::command_queue::CommandQueue;
 use super::compaction_pacer::CompactionPacer;
-use super::heartbeats::LateHeartbeatDetector;
 use super::peer::{PeerLinks, PendingFlush};
 use super::waiters::{
     ExpiringWaiters, LeaseWaiter, PendingProposal, ReadIndexCallback, SequentialIdMap,
 };
 use super::wal_threads::{PreparedWalJob, WalThreads};
-use super::{MonotonicClock, PublishedState, measure, timeouts};
+use crate::telemetry::heartbeats::LateHeartbeatDetector;
+use crate::telemetry::measure;
+use crate::{MonotonicClock, PublishedState, timeouts};
 
 /// How long a removed member keeps talking to its peers.
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `applyEntryNormal` and `stopWithDelay`.

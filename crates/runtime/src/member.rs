@@ -18,11 +18,11 @@ use kvorum_proto::ids::MemberId;
 
 use super::command::CoreCommand;
 use super::command_queue::CommandQueue;
-use super::measure;
 use super::peer::PeerLinks;
 use super::published_state::PublishedState;
 use super::request_ids::RequestIdGenerator;
 use super::turn::take_commands;
+use crate::telemetry::measure;
 use kvorum_transport::Turn;
 
 /// Settings for requests and membership changes.

@@ -15,9 +15,9 @@ use kvorum_proto::etcdserverpb::ResponseHeader;
 use kvorum_proto::ids::MemberId;
 
 use super::MemberIdentity;
-use super::elections::ElectionHistory;
-use super::latency::LeaderLatency;
 use super::watch_thread::WatchHandle;
+use crate::telemetry::elections::ElectionHistory;
+use crate::telemetry::latency::LeaderLatency;
 use kvorum_metrics::Metrics;
 use kvorum_transport::ReplyBody;
 

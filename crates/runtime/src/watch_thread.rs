@@ -30,8 +30,9 @@ use kvorum_proto::ids::Moment;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::waiters::SequentialIdMap;
-use super::{MonotonicClock, measure};
+use crate::MonotonicClock;
 use crate::errors::to_grpc_status;
+use crate::telemetry::measure;
 use kvorum_metrics::Metrics;
 use kvorum_transport::{
     ReplyBody, RequestPermit, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, StreamSink,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use kvorum_metrics::Histogram;
 use kvorum_proto::ids::MemberId;
 use kvorum_runtime::MemberHandle;
-use kvorum_runtime::latency::{LatencySummary, LatencyWindow};
+use kvorum_runtime::telemetry::latency::{LatencySummary, LatencyWindow};
 
 use super::report::{
     FollowerLatencyReport, HexMemberId, LatencyHistory, LatencyReport, LeaderChangeReport,

@@ -17,8 +17,8 @@ use tracing::{info, warn};
 use super::{CoreThread, StopReason, cluster_log};
 use crate::command::INLINE_COMMANDS_MAX;
 use crate::errors::to_grpc_status;
+use crate::telemetry::{elections, measure};
 use crate::waiters::{PendingProposal, ProposalWaiter};
-use crate::{elections, measure};
 
 impl CoreThread {
     /// Dispatches the outputs of one step and records its latency.

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use super::MemberHandle;
 use crate::command::CoreCommand;
 use crate::entry::RequestToPropose;
-use crate::measure;
+use crate::telemetry::measure;
 use crate::turn::pending_commands_mut;
 use crate::waiters::{PendingProposal, ProposalWaiter};
 

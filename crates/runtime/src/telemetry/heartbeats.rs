@@ -12,16 +12,16 @@ const INTERVALS_MAX: u32 = 2;
 
 /// When the last heartbeat was sent to each peer.
 #[derive(Debug, Default)]
-pub(super) struct LateHeartbeatDetector(BTreeMap<MemberId, Moment>);
+pub(crate) struct LateHeartbeatDetector(BTreeMap<MemberId, Moment>);
 
 impl LateHeartbeatDetector {
     /// Forgets all heartbeat send times after a leader change.
-    pub(super) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.0.clear();
     }
 
     /// Records a heartbeat and returns how late it is, if at all.
-    pub(super) fn record_heartbeat_and_return_lateness(
+    pub(crate) fn record_heartbeat_and_return_lateness(
         &mut self,
         to: MemberId,
         now: Moment,

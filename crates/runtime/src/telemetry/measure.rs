@@ -18,14 +18,14 @@ use kvorum_metrics::{Histogram, Metrics};
 
 /// Counter values at the end of WAL replay. Exported counters are relative to these.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CounterBaseline {
+pub(crate) struct CounterBaseline {
     store: mvcc::StoreCounters,
     leases: lease::LeaseCounters,
 }
 
 impl CounterBaseline {
     /// Records the counters' values after WAL replay. Returns `None` during replay.
-    pub(super) fn capture_after_replay(core: &Core) -> Option<Self> {
+    pub(crate) fn capture_after_replay(core: &Core) -> Option<Self> {
         let is_replayed = core.replay_progress().is_none();
         is_replayed.then(|| Self {
             store: core.applied_state().store_counters(),
@@ -34,14 +34,14 @@ impl CounterBaseline {
     }
 }
 
-pub(super) fn update_raft_gauges(metrics: &Metrics, core: &Core, pending_proposals: usize) {
+pub(crate) fn update_raft_gauges(metrics: &Metrics, core: &Core, pending_proposals: usize) {
     let status = core.status();
     metrics.proposals_committed.set(status.committed.0 as f64);
     metrics.proposals_applied.set(status.applied.0 as f64);
     metrics.proposals_pending.set(pending_proposals as f64);
 }
 
-pub(super) fn update_store_gauges(metrics: &Metrics, core: &Core) {
+pub(crate) fn update_store_gauges(metrics: &Metrics, core: &Core) {
     let apply = core.applied_state();
     let view = apply.read_view().keys;
     let sizes = apply.store_sizes();
@@ -54,7 +54,7 @@ pub(super) fn update_store_gauges(metrics: &Metrics, core: &Core) {
         .set(view.count(&Interval::all(), 0).unwrap_or_default() as f64);
 }
 
-pub(super) fn update_segment_and_checkpoint_gauges(
+pub(crate) fn update_segment_and_checkpoint_gauges(
     metrics: &Metrics,
     core: &Core,
     checkpoint_age: Duration,
@@ -75,7 +75,7 @@ pub(super) fn update_segment_and_checkpoint_gauges(
         .set(core.last_checkpoint().0 as f64);
 }
 
-pub(super) fn update_write_and_lease_counters(
+pub(crate) fn update_write_and_lease_counters(
     metrics: &Metrics,
     core: &Core,
     baseline: &CounterBaseline,
@@ -112,7 +112,7 @@ pub(super) fn update_write_and_lease_counters(
 
 /// Caches the duration histograms of requests completed by the core thread.
 #[derive(Default)]
-pub(super) struct RequestHistograms {
+pub(crate) struct RequestHistograms {
     /// Apply duration histograms, keyed by operation and success.
     apply_durations: Vec<(&'static str, bool, Arc<Histogram>)>,
     /// Request duration histograms, keyed by request type and success.
@@ -121,7 +121,7 @@ pub(super) struct RequestHistograms {
 
 impl RequestHistograms {
     /// `elapsed` is the time taken to apply the request's whole batch.
-    pub(super) fn record_apply_duration(
+    pub(crate) fn record_apply_duration(
         &mut self,
         metrics: &Metrics,
         kind: &'static str,
@@ -162,14 +162,14 @@ impl RequestHistograms {
 /// Caches the duration histograms of successful range requests. Every read on every thread updates them, and
 /// a label lookup takes a lock.
 #[derive(Default)]
-pub(super) struct RangeHistograms {
+pub(crate) struct RangeHistograms {
     execution_duration: OnceLock<Arc<Histogram>>,
     request_duration: OnceLock<Arc<Histogram>>,
 }
 
 impl RangeHistograms {
     /// Records `count` ranges or read-only transactions that each took `elapsed` to execute.
-    pub(super) fn record_execution_duration(
+    pub(crate) fn record_execution_duration(
         &self,
         metrics: &Metrics,
         succeeded: bool,
@@ -234,7 +234,7 @@ pub fn record_request_duration(metrics: &Metrics, kind: &str, succeeded: bool, e
 }
 
 /// Source: etcd v3.7.1 `server/etcdserver/v3_server.go`, `getRequestType`.
-pub(super) fn request_type_label(payload: &Payload) -> &'static str {
+pub(crate) fn request_type_label(payload: &Payload) -> &'static str {
     match payload {
         Payload::Put(_) => "Put",
         Payload::DeleteRange(_) => "DeleteRange",
@@ -287,14 +287,14 @@ fn apply_operation_label(response: &ApplyResponse, kind: &'static str) -> &'stat
     }
 }
 
-pub(super) fn update_leader_gauges(metrics: &Metrics, is_leader: bool, leader: MemberId) {
+pub(crate) fn update_leader_gauges(metrics: &Metrics, is_leader: bool, leader: MemberId) {
     metrics.is_leader.set(f64::from(u8::from(is_leader)));
     metrics
         .has_leader
         .set(f64::from(u8::from(leader != MemberId(0))));
 }
 
-pub(super) fn record_time_if_compaction_finished(metrics: &Metrics, effect: &ApplyEffect) {
+pub(crate) fn record_time_if_compaction_finished(metrics: &Metrics, effect: &ApplyEffect) {
     if let ApplyEffect::CompactionFinished { .. } = effect {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         metrics
@@ -304,12 +304,12 @@ pub(super) fn record_time_if_compaction_finished(metrics: &Metrics, effect: &App
 }
 
 /// Records how long a compaction step blocked other work.
-pub(super) fn record_compaction_step(metrics: &Metrics, elapsed: Duration) {
+pub(crate) fn record_compaction_step(metrics: &Metrics, elapsed: Duration) {
     metrics.compaction_pause.observe(milliseconds(elapsed));
 }
 
 /// Records the time from a compaction's first step to its last.
-pub(super) fn record_compaction_duration(metrics: &Metrics, elapsed: Duration) {
+pub(crate) fn record_compaction_duration(metrics: &Metrics, elapsed: Duration) {
     metrics.compaction_duration.observe(milliseconds(elapsed));
 }
 
@@ -317,7 +317,7 @@ fn milliseconds(elapsed: Duration) -> f64 {
     elapsed.as_secs_f64() * 1000.0
 }
 
-pub(super) fn update_version_auth_alarm_and_peer_gauges(
+pub(crate) fn update_version_auth_alarm_and_peer_gauges(
     metrics: &Metrics,
     local: MemberId,
     cluster: &ClusterState,
@@ -358,7 +358,7 @@ fn update_alarm_gauges(metrics: &Metrics, alarms: &Alarms) {
     }
 }
 
-pub(super) fn record_watch_send_duration(
+pub(crate) fn record_watch_send_duration(
     metrics: &Metrics,
     kind: WatchResponseKind,
     events: usize,
@@ -377,7 +377,7 @@ pub(super) fn record_watch_send_duration(
     }
 }
 
-pub(super) fn update_watch_gauges(metrics: &Metrics, counts: &WatchHubStats) {
+pub(crate) fn update_watch_gauges(metrics: &Metrics, counts: &WatchHubStats) {
     metrics.watch_streams.set(counts.streams as f64);
     metrics.watchers.set(counts.watchers as f64);
     metrics.slow_watchers.set(counts.slow_watchers as f64);

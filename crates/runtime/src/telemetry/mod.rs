@@ -1,0 +1,6 @@
+//! Measurements of the running member, for metrics, logs and the dashboard.
+
+pub mod elections;
+pub(crate) mod heartbeats;
+pub mod latency;
+pub(crate) mod measure;
