@@ -21,9 +21,9 @@ use tracing::{info, warn};
 
 use super::command::CoreCommand;
 use super::command_queue::CommandQueue;
-use super::io_throttle::{IoThrottle, WalLatency, transfer_time};
-use super::priority::lower_priority;
 use super::wal_threads::WalLoad;
+use crate::pacing::io_throttle::{IoThrottle, WalLatency, transfer_time};
+use crate::pacing::priority::lower_priority;
 use kvorum_logging::format_error_chain;
 use kvorum_metrics::Metrics;
 

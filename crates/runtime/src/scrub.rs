@@ -14,8 +14,8 @@ use kvorum_storage::vfs::OsVfs;
 use tracing::{debug, error};
 
 use super::MemberHandle;
-use super::io_throttle::{IoThrottle, WalLatency};
-use super::priority::lower_priority;
+use crate::pacing::io_throttle::{IoThrottle, WalLatency};
+use crate::pacing::priority::lower_priority;
 use kvorum_logging::format_error_chain;
 
 const STEP_BYTES: usize = 256 << 10;

@@ -20,7 +20,7 @@ use kvorum_storage::wal::{
 
 use super::command::CoreCommand;
 use super::command_queue::CommandQueue;
-use super::io_throttle::WalLatency;
+use crate::pacing::io_throttle::WalLatency;
 use kvorum_logging::format_error_chain;
 use kvorum_metrics::Metrics;
 

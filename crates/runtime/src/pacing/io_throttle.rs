@@ -62,7 +62,7 @@ impl WalLatency {
     }
 
     /// Returns the recent average WAL write latency, or zero before the first write.
-    pub(super) fn recent_average(&self) -> Duration {
+    pub(crate) fn recent_average(&self) -> Duration {
         self.with_stats(|stats| stats.recent)
     }
 
@@ -99,7 +99,7 @@ const RATE_STEPS: u64 = 16;
 
 impl IoThrottle {
     /// Creates a throttle that starts at half the maximum rate and never drops below a sixteenth of it.
-    pub(super) fn new(latency: WalLatency, bytes_per_second_max: u64) -> Self {
+    pub(crate) fn new(latency: WalLatency, bytes_per_second_max: u64) -> Self {
         Self::with_rate_bounds(
             latency,
             bytes_per_second_max / RATE_STEPS,
@@ -123,7 +123,7 @@ impl IoThrottle {
     }
 
     /// Adjusts the I/O rate limit and returns how long to wait after transferring `bytes`.
-    pub(super) fn adjust_rate_and_compute_delay(&mut self, bytes: u64) -> Duration {
+    pub(crate) fn adjust_rate_and_compute_delay(&mut self, bytes: u64) -> Duration {
         self.adjust_rate();
         self.transfer_time(bytes)
     }
@@ -147,13 +147,13 @@ impl IoThrottle {
         transfer_time(bytes, self.bytes_per_second)
     }
 
-    pub(super) fn bytes_per_second(&self) -> u64 {
+    pub(crate) fn bytes_per_second(&self) -> u64 {
         self.bytes_per_second
     }
 }
 
 /// Time to transfer `bytes` at `per_second` bytes per second, which must not be 0.
-pub(super) fn transfer_time(bytes: u64, per_second: u64) -> Duration {
+pub(crate) fn transfer_time(bytes: u64, per_second: u64) -> Duration {
     Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / per_second)
 }
 
