@@ -19,9 +19,9 @@ use kvorum_storage::checkpoint::CheckpointFileError;
 use kvorum_storage::vfs::Vfs;
 use tracing::{info, warn};
 
-use super::command::CoreCommand;
-use super::command_queue::CommandQueue;
 use super::wal_threads::WalLoad;
+use crate::commands::command::CoreCommand;
+use crate::commands::command_queue::CommandQueue;
 use crate::pacing::io_throttle::{IoThrottle, WalLatency, transfer_time};
 use crate::pacing::priority::lower_priority;
 use kvorum_logging::format_error_chain;

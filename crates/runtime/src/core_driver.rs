@@ -22,9 +22,9 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::command::CoreCommand;
-use super::command_queue::{CommandQueue, InlineExecutor};
 use super::core_thread::{CoreThread, StopReason};
+use crate::commands::command::CoreCommand;
+use crate::commands::command_queue::{CommandQueue, InlineExecutor};
 
 /// The state machines and the queue of the core thread.
 pub(super) struct SharedCoreDriver {

@@ -16,12 +16,12 @@ use kvorum_member::core::{self, Core};
 use kvorum_member::quota::Quota;
 use kvorum_proto::ids::MemberId;
 
-use super::command::CoreCommand;
-use super::command_queue::CommandQueue;
 use super::peer::PeerLinks;
 use super::published_state::PublishedState;
 use super::request_ids::RequestIdGenerator;
-use super::turn::take_commands;
+use crate::commands::command::CoreCommand;
+use crate::commands::command_queue::CommandQueue;
+use crate::commands::turn::take_commands;
 use crate::telemetry::measure;
 use kvorum_transport::Turn;
 

@@ -17,7 +17,6 @@ use kvorum_proto::ids::MemberId;
 use tokio::sync::oneshot;
 
 use super::checkpoint_threads::CheckpointThreads;
-use super::command_queue::CommandQueue;
 use super::core_driver::SharedCoreDriver;
 use super::core_thread::{CoreSettings, CoreThread, StopReason};
 use super::peer_port::PeerPortHandler;
@@ -27,6 +26,7 @@ use super::scrub::Scrubber;
 use super::wal_threads::WalThreads;
 use super::{MemberHandle, MemberSettings, MonotonicClock, PublishedState, watch_thread};
 use crate::bootstrap::BootstrappedMember;
+use crate::commands::command_queue::CommandQueue;
 use crate::peer::{Dialer, LocalMemberContext, PeerLinks};
 use kvorum_metrics::Metrics;
 use kvorum_transport::HttpHandler;

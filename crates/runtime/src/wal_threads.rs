@@ -18,8 +18,8 @@ use kvorum_storage::wal::{
     BackgroundExecutor, WalDiskOp, WalError, WalExecutor, WalJob, WalJobLane,
 };
 
-use super::command::CoreCommand;
-use super::command_queue::CommandQueue;
+use crate::commands::command::CoreCommand;
+use crate::commands::command_queue::CommandQueue;
 use crate::pacing::io_throttle::WalLatency;
 use kvorum_logging::format_error_chain;
 use kvorum_metrics::Metrics;

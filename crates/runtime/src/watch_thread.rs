@@ -29,8 +29,8 @@ use kvorum_proto::etcdserverpb::WatchCreateRequest;
 use kvorum_proto::ids::Moment;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::waiters::SequentialIdMap;
 use crate::MonotonicClock;
+use crate::commands::waiters::SequentialIdMap;
 use crate::errors::to_grpc_status;
 use crate::telemetry::measure;
 use kvorum_metrics::Metrics;

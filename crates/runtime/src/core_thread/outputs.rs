@@ -15,10 +15,10 @@ use kvorum_transport::completion;
 use tracing::{info, warn};
 
 use super::{CoreThread, StopReason, cluster_log};
-use crate::command::INLINE_COMMANDS_MAX;
+use crate::commands::command::INLINE_COMMANDS_MAX;
+use crate::commands::waiters::{PendingProposal, ProposalWaiter};
 use crate::errors::to_grpc_status;
 use crate::telemetry::{elections, measure};
-use crate::waiters::{PendingProposal, ProposalWaiter};
 
 impl CoreThread {
     /// Dispatches the outputs of one step and records its latency.

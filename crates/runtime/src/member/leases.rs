@@ -8,9 +8,9 @@ use kvorum_transport::Turn;
 use tokio::sync::oneshot;
 
 use super::MemberHandle;
-use crate::command::{CoreCommand, LeaseInputFn};
-use crate::turn::pending_commands_mut;
-use crate::waiters::{LeaseResult, LeaseWaiter};
+use crate::commands::command::{CoreCommand, LeaseInputFn};
+use crate::commands::turn::pending_commands_mut;
+use crate::commands::waiters::{LeaseResult, LeaseWaiter};
 
 impl MemberHandle {
     /// Generates a lease id for a client that did not supply one.

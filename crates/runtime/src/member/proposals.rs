@@ -16,11 +16,11 @@ use kvorum_transport::{ReplySink, Turn};
 use tokio::sync::oneshot;
 
 use super::MemberHandle;
-use crate::command::CoreCommand;
+use crate::commands::command::CoreCommand;
+use crate::commands::turn::pending_commands_mut;
+use crate::commands::waiters::{PendingProposal, ProposalWaiter};
 use crate::entry::RequestToPropose;
 use crate::telemetry::measure;
-use crate::turn::pending_commands_mut;
-use crate::waiters::{PendingProposal, ProposalWaiter};
 
 impl MemberHandle {
     /// Proposes a client's request at the end of `turn`; the response is encoded into `reply`. `message` has the

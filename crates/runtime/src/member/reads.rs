@@ -5,8 +5,8 @@ use kvorum_transport::Turn;
 use tokio::sync::oneshot;
 
 use super::MemberHandle;
-use crate::command::CoreCommand;
-use crate::turn::pending_commands_mut;
+use crate::commands::command::CoreCommand;
+use crate::commands::turn::pending_commands_mut;
 
 impl MemberHandle {
     /// Requests a read index at the end of `turn`, and calls `callback` once the latest view is safe to read.

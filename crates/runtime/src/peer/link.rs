@@ -21,7 +21,7 @@ use super::outbox::{OutboundStreamBody, OutboxPushError, PeerOutbox, PendingFlus
 use super::status::PeerReachabilityTracker;
 use super::wire::StreamKind;
 use super::{LocalMemberContext, pipeline, probe, reader};
-use crate::command::CoreCommand;
+use crate::commands::command::CoreCommand;
 use kvorum_metrics::{Counter, Histogram};
 use kvorum_transport::HttpConnection;
 

@@ -54,8 +54,8 @@ use kvorum_member::core;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb;
 
-use crate::command::CoreCommand;
-use crate::command_queue::CommandQueue;
+use crate::commands::command::CoreCommand;
+use crate::commands::command_queue::CommandQueue;
 use crate::{MemberIdentity, PublishedState, WalLatency};
 use link::PeerLink;
 use snapshot_slot::IncomingSnapshotSlot;

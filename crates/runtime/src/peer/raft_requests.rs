@@ -13,7 +13,7 @@ use super::snapshot::{self, SnapshotFormat};
 use super::wire::{self, StreamKind};
 use super::{PeerLinks, dialing, probe};
 use crate::MemberIdentity;
-use crate::command::CoreCommand;
+use crate::commands::command::CoreCommand;
 use kvorum_transport::http_responses;
 use kvorum_transport::{
     HttpBody, HttpRequest, HttpResponse, OutgoingHttpBody, StreamingHttpResponse,

@@ -13,7 +13,7 @@ use kvorum_proto::ids::Moment;
 use kvorum_transport::{ReplySink, RequestPermit};
 
 /// Receives the result of a proposal.
-pub(super) enum ProposalWaiter {
+pub(crate) enum ProposalWaiter {
     /// A gRPC client, which receives the proposal's encoded response.
     Client(ReplySink),
     /// A callback within the server that receives the proposal's result.
@@ -21,7 +21,7 @@ pub(super) enum ProposalWaiter {
 }
 
 impl ProposalWaiter {
-    pub(super) fn send_error(self, error: RequestError) {
+    pub(crate) fn send_error(self, error: RequestError) {
         match self {
             Self::Client(reply) => reply.send(Err(to_grpc_status(error))),
             Self::Internal(callback) => callback(Err(error)),
@@ -29,15 +29,15 @@ impl ProposalWaiter {
     }
 }
 
-pub(super) struct PendingProposal {
-    pub(super) waiter: ProposalWaiter,
+pub(crate) struct PendingProposal {
+    pub(crate) waiter: ProposalWaiter,
     /// The request type label for the metrics.
-    pub(super) kind: &'static str,
-    pub(super) received_at: Instant,
+    pub(crate) kind: &'static str,
+    pub(crate) received_at: Instant,
 }
 
 /// Receives the result of a read index request.
-pub(super) type ReadIndexCallback = Box<dyn FnOnce(Result<(), RequestError>) + Send>;
+pub(crate) type ReadIndexCallback = Box<dyn FnOnce(Result<(), RequestError>) + Send>;
 
 /// The result of a keep-alive or time-to-live request.
 pub type LeaseResult = Result<lease::LeaseOutput, RequestError>;
@@ -81,7 +81,7 @@ impl LeaseWaiter {
 
 /// A fast hasher for sequential, server-generated ids. Clients cannot choose them to force collisions.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct SequentialIdHasher(u64);
+pub(crate) struct SequentialIdHasher(u64);
 
 impl Hasher for SequentialIdHasher {
     fn finish(&self) -> u64 {
@@ -103,13 +103,13 @@ impl Hasher for SequentialIdHasher {
     }
 }
 
-pub(super) type SequentialIdMap<K, W> = HashMap<K, W, BuildHasherDefault<SequentialIdHasher>>;
+pub(crate) type SequentialIdMap<K, W> = HashMap<K, W, BuildHasherDefault<SequentialIdHasher>>;
 
 /// Pending requests by key. All have the same timeout, so they expire in arrival order unless their deadline
 /// is canceled.
 ///
 /// Most requests also finish in arrival order, so only those that were overtaken go into a hash table.
-pub(super) struct ExpiringWaiters<K, W> {
+pub(crate) struct ExpiringWaiters<K, W> {
     /// The newest requests, in arrival order, with their deadlines.
     in_order: VecDeque<(Moment, K, W)>,
     overtaken: SequentialIdMap<K, W>,
@@ -130,11 +130,11 @@ impl<K: Copy + Eq + Hash, W> Default for ExpiringWaiters<K, W> {
 }
 
 impl<K: Copy + Eq + Hash, W> ExpiringWaiters<K, W> {
-    pub(super) fn add(&mut self, key: K, waiter: W, deadline: Moment) {
+    pub(crate) fn add(&mut self, key: K, waiter: W, deadline: Moment) {
         self.in_order.push_back((deadline, key, waiter));
     }
 
-    pub(super) fn take(&mut self, key: K) -> Option<W> {
+    pub(crate) fn take(&mut self, key: K) -> Option<W> {
         if let Some((_, _, waiter)) = self.in_order.pop_front_if(|(_, next, _)| *next == key) {
             return Some(waiter);
         }
@@ -156,22 +156,22 @@ impl<K: Copy + Eq + Hash, W> ExpiringWaiters<K, W> {
     }
 
     /// Exempts a waiter from timing out, because its response is certain to come.
-    pub(super) fn cancel_deadline(&mut self, key: K) {
+    pub(crate) fn cancel_deadline(&mut self, key: K) {
         if let Some(waiter) = self.take(key) {
             self.without_deadline.insert(key, waiter);
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.in_order.len() + self.overtaken.len() + self.without_deadline.len()
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Moment> {
+    pub(crate) fn next_deadline(&self) -> Option<Moment> {
         let overtaken = self.deadlines.front().map(|(deadline, _)| *deadline);
         overtaken.or_else(|| self.in_order.front().map(|(deadline, ..)| *deadline))
     }
 
-    pub(super) fn take_expired(&mut self, now: Moment) -> Vec<W> {
+    pub(crate) fn take_expired(&mut self, now: Moment) -> Vec<W> {
         let mut expired = Vec::new();
         while let Some((deadline, key)) = self.deadlines.front().copied()
             && (deadline <= now || !self.overtaken.contains_key(&key))
@@ -185,7 +185,7 @@ impl<K: Copy + Eq + Hash, W> ExpiringWaiters<K, W> {
         expired
     }
 
-    pub(super) fn drain(&mut self) -> Vec<W> {
+    pub(crate) fn drain(&mut self) -> Vec<W> {
         self.deadlines.clear();
         let older = self.overtaken.drain().chain(self.without_deadline.drain());
         let newer = self.in_order.drain(..).map(|(.., waiter)| waiter);

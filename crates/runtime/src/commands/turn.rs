@@ -9,16 +9,16 @@ use std::sync::{Mutex, TryLockError};
 
 use kvorum_transport::Turn;
 
-use super::command::CoreCommand;
+use crate::commands::command::CoreCommand;
 
 /// The commands of a turn so far. [`submit_turn_commands`](crate::MemberHandle::submit_turn_commands) sends
 /// them.
-pub(super) fn pending_commands_mut(turn: &mut Turn) -> &mut Vec<CoreCommand> {
+pub(crate) fn pending_commands_mut(turn: &mut Turn) -> &mut Vec<CoreCommand> {
     turn.data_or_default()
 }
 
 /// Takes the turn's commands as one batch. `pool` provides the list for the next turn.
-pub(super) fn take_commands(turn: &mut Turn, pool: &CommandListPool) -> Option<CoreCommand> {
+pub(crate) fn take_commands(turn: &mut Turn, pool: &CommandListPool) -> Option<CoreCommand> {
     let commands: &mut Vec<CoreCommand> = turn.existing_data()?;
     match commands.len() {
         0 | 1 => commands.pop(),
@@ -31,7 +31,7 @@ const POOL_CAPACITY_MAX: usize = 4096;
 
 /// Reusable command lists. Never blocks: under contention, the caller allocates or frees a list instead.
 #[derive(Default)]
-pub(super) struct CommandListPool(Mutex<PooledLists>);
+pub(crate) struct CommandListPool(Mutex<PooledLists>);
 
 /// Invariant: all lists are empty, and `total_capacity` is the sum of their capacities.
 #[derive(Default)]
@@ -50,7 +50,7 @@ impl CommandListPool {
         list.flatten().unwrap_or_default()
     }
 
-    pub(super) fn put_back(&self, mut list: Vec<CoreCommand>) {
+    pub(crate) fn put_back(&self, mut list: Vec<CoreCommand>) {
         list.clear();
         self.try_with_lock(|pool| {
             let capacity = pool.total_capacity + list.capacity();

@@ -4,18 +4,18 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{OnceLock, Weak};
 
-use super::command::CoreCommand;
-use super::turn::CommandListPool;
+use crate::commands::command::CoreCommand;
+use crate::commands::turn::CommandListPool;
 
 /// Runs commands on the calling thread.
-pub(super) trait InlineExecutor: Send + Sync {
+pub(crate) trait InlineExecutor: Send + Sync {
     /// Executes a command on this thread, or returns it if it must go to the core thread.
     fn try_execute_inline(&self, command: CoreCommand) -> Option<CoreCommand>;
 }
 
 /// Accepts commands from any thread while the core thread is running.
 #[derive(Default)]
-pub(super) struct CommandQueue {
+pub(crate) struct CommandQueue {
     /// Set once, when the core thread starts.
     sender: OnceLock<Sender<CoreCommand>>,
     inline: OnceLock<Weak<dyn InlineExecutor>>,
@@ -27,24 +27,24 @@ pub(super) struct CommandQueue {
 
 impl CommandQueue {
     /// Starts accepting commands.
-    pub(super) fn open(&self, sender: Sender<CoreCommand>, inline: Weak<dyn InlineExecutor>) {
+    pub(crate) fn open(&self, sender: Sender<CoreCommand>, inline: Weak<dyn InlineExecutor>) {
         // Cannot fail: the command queue is opened only once.
         let _ = self.sender.set(sender);
         let _ = self.inline.set(inline);
     }
 
     /// Rejects all further commands because the core thread is stopping.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
     }
 
     /// Whether the core thread is stopping or has stopped.
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Relaxed)
     }
 
     /// Queues a command, or rejects it if the core thread is not running.
-    pub(super) fn send(&self, command: CoreCommand) {
+    pub(crate) fn send(&self, command: CoreCommand) {
         let Some(sender) = self.sender.get().filter(|_| !self.is_closed()) else {
             return command.reject_as_stopped();
         };
@@ -55,7 +55,7 @@ impl CommandQueue {
     }
 
     /// Executes a small command on this thread if the core thread is idle, and otherwise queues it.
-    pub(super) fn execute_or_send(&self, command: CoreCommand) {
+    pub(crate) fn execute_or_send(&self, command: CoreCommand) {
         let is_eligible = self.is_idle() && !self.is_closed() && command.can_run_inline();
         let inline = self.inline.get().filter(|_| is_eligible);
         let unexecuted = match inline.and_then(Weak::upgrade) {
@@ -68,17 +68,17 @@ impl CommandQueue {
     }
 
     /// Whether the core thread has executed every queued command.
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.unfinished.load(Ordering::Acquire) == 0
     }
 
     /// Records that the core thread has executed `count` commands.
-    pub(super) fn mark_finished(&self, count: usize) {
+    pub(crate) fn mark_finished(&self, count: usize) {
         self.unfinished.fetch_sub(count, Ordering::AcqRel);
     }
 
     /// Reusable lists for the commands of a connection's turn.
-    pub(super) fn list_pool(&self) -> &CommandListPool {
+    pub(crate) fn list_pool(&self) -> &CommandListPool {
         &self.list_pool
     }
 }

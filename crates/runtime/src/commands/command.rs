@@ -11,18 +11,18 @@ use kvorum_proto::raftpb;
 use kvorum_storage::wal::WalJob;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::waiters::{LeaseWaiter, PendingProposal, ReadIndexCallback};
+use crate::commands::waiters::{LeaseWaiter, PendingProposal, ReadIndexCallback};
 
 /// Largest batch of commands handled inline. Above it, the core thread hands the write to the WAL thread, and
 /// workers do not drive the state machines themselves.
-pub(super) const INLINE_COMMANDS_MAX: usize = 8;
+pub(crate) const INLINE_COMMANDS_MAX: usize = 8;
 
 /// Largest payload that a worker handles inline. A disk write of this size takes barely longer than a small
 /// one.
 const INLINE_BYTES_MAX: usize = 96 << 10;
 
 /// A command for the core thread.
-pub(super) enum CoreCommand {
+pub(crate) enum CoreCommand {
     /// The commands from one turn of a connection, in order.
     Batch(Vec<CoreCommand>),
     /// Propose a request to the Raft log.
@@ -80,14 +80,14 @@ pub(super) enum CoreCommand {
 const _: () = assert!(size_of::<CoreCommand>() <= 128);
 
 /// A callback that reads the state machines between two steps.
-pub(super) type InspectFn = Box<dyn FnOnce(&Core, RaftStatus) + Send>;
+pub(crate) type InspectFn = Box<dyn FnOnce(&Core, RaftStatus) + Send>;
 
 /// Builds the state machine input for a lease request.
 pub(crate) type LeaseInputFn = fn(lease::LeaseRequestToken, LeaseId) -> core::CoreInput;
 
 impl CoreCommand {
     /// Fails the command's waiters because the member is stopping.
-    pub(super) fn reject_as_stopped(self) {
+    pub(crate) fn reject_as_stopped(self) {
         match self {
             Self::Batch(commands) => commands.into_iter().for_each(Self::reject_as_stopped),
             Self::Propose { pending, .. } | Self::ProposeChange { pending, .. } => {
@@ -110,7 +110,7 @@ impl CoreCommand {
 
     /// Whether the sender may execute this command without the core thread. True for small batches of common
     /// client requests, and for the Raft messages and WAL writes that they cause.
-    pub(super) fn can_run_inline(&self) -> bool {
+    pub(crate) fn can_run_inline(&self) -> bool {
         match self {
             Self::Batch(commands) => {
                 commands.len() <= INLINE_COMMANDS_MAX

@@ -1,0 +1,6 @@
+//! Commands for the core thread: their types, their queue, and the requests that wait for a result.
+
+pub(crate) mod command;
+pub(crate) mod command_queue;
+pub(crate) mod turn;
+pub(crate) mod waiters;
