@@ -12,7 +12,7 @@ use std::process::{Command, ExitCode};
 use kvorum_config::{Config, STATUS_FAILED};
 use kvorum_logging::{LogLine, format_error_chain};
 use kvorum_member::cluster::Version;
-use kvorum_runtime::data_directory::DataDirectory;
+use kvorum_runtime::disk::data_directory::DataDirectory;
 
 /// The first argument of the process that converts the data directory for a downgrade. Version, data
 /// directory and log directory follow, because the configuration file may already have been edited for the

@@ -21,15 +21,15 @@ use kvorum_member::lease;
 use kvorum_proto::ids::{MemberId, Moment, RequestId};
 use tracing::{error, warn};
 
-use super::checkpoint_threads::CheckpointThreads;
 use super::compaction_pacer::CompactionPacer;
 use super::peer::{PeerLinks, PendingFlush};
-use super::wal_threads::{PreparedWalJob, WalThreads};
 use crate::commands::command::{CoreCommand, INLINE_COMMANDS_MAX};
 use crate::commands::command_queue::CommandQueue;
 use crate::commands::waiters::{
     ExpiringWaiters, LeaseWaiter, PendingProposal, ReadIndexCallback, SequentialIdMap,
 };
+use crate::disk::checkpoint_threads::CheckpointThreads;
+use crate::disk::wal_threads::{PreparedWalJob, WalThreads};
 use crate::telemetry::heartbeats::LateHeartbeatDetector;
 use crate::telemetry::measure;
 use crate::{MonotonicClock, PublishedState, timeouts};

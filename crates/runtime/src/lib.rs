@@ -15,7 +15,7 @@
 //! thread, so a burst of events does not delay a put.
 
 pub mod bootstrap;
-pub mod data_directory;
+pub mod disk;
 pub mod errors;
 pub mod huge_pages;
 pub mod peer;
@@ -23,14 +23,12 @@ pub mod peer_port;
 pub mod telemetry;
 
 pub mod auto_compaction;
-mod checkpoint_threads;
 mod clock;
 mod commands;
 mod compaction_pacer;
 mod core_driver;
 mod core_thread;
 pub mod corruption;
-pub mod disk_space;
 mod entry;
 mod identity;
 pub mod leader_transfer;
@@ -43,11 +41,9 @@ mod receive;
 pub mod reconfigure;
 mod request_ids;
 mod running;
-mod scrub;
 mod task_spawner;
 mod timeouts;
 pub mod versions;
-mod wal_threads;
 mod watch_thread;
 
 pub use clock::MonotonicClock;

@@ -9,7 +9,7 @@ use kvorum_member::official::{self, ConversionError};
 
 use super::settings::{configured_vfs, v2_data_policy};
 use super::{MemberStartError, check_no_data_without_wal, is_initialized};
-use crate::data_directory::{self, DirectoryError, DirectoryProblem};
+use crate::disk::data_directory::{self, DirectoryError, DirectoryProblem};
 
 /// Damage is reported only if this many readings find the same. A running server changes its files during a reading,
 /// which looks like damage in a different place each time.

@@ -27,7 +27,7 @@ use kvorum_storage::wal::{self, BackgroundExecutor, WalError, WalExecutor, WalMe
 use tokio::runtime::Handle;
 use tracing::{info, warn};
 
-pub use crate::data_directory::DirectoryProblem;
+pub use crate::disk::data_directory::DirectoryProblem;
 pub use directory_check::{check_data_directory, describe_directory_failure};
 pub use discovery::{DiscoveryError, DiscoveryServiceError};
 pub(crate) use member_lists::{find_by_id_or_url, has_started_before};
@@ -37,7 +37,7 @@ pub use settings::{checkpoint_policy, election_timeout, request_timeout};
 use settings::{configured_vfs, consensus_config, new_lease_deadlines, wal_options};
 
 use crate::MemberIdentity;
-use crate::data_directory::{DataDirectory, has_official_backend};
+use crate::disk::data_directory::{DataDirectory, has_official_backend};
 use crate::peer::Dialer;
 use kvorum_config::{BootstrapError, Config};
 

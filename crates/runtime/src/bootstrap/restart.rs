@@ -24,7 +24,7 @@ use super::{
     require_peer_confirmation_on_first_start, tolerate_full_disk,
 };
 use crate::MemberIdentity;
-use crate::data_directory::{DataDirectory, has_official_backend};
+use crate::disk::data_directory::{DataDirectory, has_official_backend};
 use crate::peer::Dialer;
 
 /// Retry interval while another process holds the WAL lock.

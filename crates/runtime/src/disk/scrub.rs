@@ -13,7 +13,7 @@ use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::OsVfs;
 use tracing::{debug, error};
 
-use super::MemberHandle;
+use crate::MemberHandle;
 use crate::pacing::io_throttle::{IoThrottle, WalLatency};
 use crate::pacing::priority::lower_priority;
 use kvorum_logging::format_error_chain;
@@ -25,12 +25,12 @@ const BYTES_PER_SECOND_MAX: u64 = 8 << 20;
 /// Bounds how long the scrub thread takes to notice a shutdown.
 const SLEEP_MAX: Duration = Duration::from_millis(500);
 
-pub(super) struct Scrubber {
-    pub(super) member: MemberHandle,
-    pub(super) directory: PathBuf,
-    pub(super) latency: WalLatency,
+pub(crate) struct Scrubber {
+    pub(crate) member: MemberHandle,
+    pub(crate) directory: PathBuf,
+    pub(crate) latency: WalLatency,
     /// Time between scrubs of the checkpoint files.
-    pub(super) interval: Duration,
+    pub(crate) interval: Duration,
 }
 
 impl Scrubber {
@@ -39,7 +39,7 @@ impl Scrubber {
     /// # Errors
     ///
     /// If the thread cannot be spawned.
-    pub(super) fn start(self) -> std::io::Result<()> {
+    pub(crate) fn start(self) -> std::io::Result<()> {
         std::thread::Builder::new()
             .name("scrub".to_owned())
             .spawn(move || self.scrub_until_stopped())

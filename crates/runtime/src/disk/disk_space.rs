@@ -18,7 +18,7 @@ use kvorum_storage::vfs::{OsVfs, Vfs as _};
 use tokio::runtime::Handle;
 use tracing::{info, warn};
 
-use super::MemberHandle;
+use crate::MemberHandle;
 use recovery::NoSpaceRecoveryDriver;
 use segment_cleanup::RetiredSegmentCleaner;
 

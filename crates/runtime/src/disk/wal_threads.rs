@@ -28,7 +28,7 @@ type ForegroundJobRunner = Arc<Mutex<dyn FnMut(&WalJob) -> Result<(), WalError> 
 
 /// Activity and latency of foreground WAL jobs. Clones share their counters.
 #[derive(Clone, Debug, Default)]
-pub(super) struct WalLoad {
+pub(crate) struct WalLoad {
     pending_jobs: Arc<AtomicUsize>,
     completed_jobs: Arc<AtomicUsize>,
     latency: WalLatency,
@@ -36,29 +36,29 @@ pub(super) struct WalLoad {
 
 impl WalLoad {
     /// Whether a WAL job is pending, or has completed since the previous call with the same `last_completed`.
-    pub(super) fn is_busy(&self, last_completed: &mut usize) -> bool {
+    pub(crate) fn is_busy(&self, last_completed: &mut usize) -> bool {
         let done = self.completed_jobs.load(Ordering::Relaxed);
         self.pending_jobs.load(Ordering::Relaxed) > 0
             || done != std::mem::replace(last_completed, done)
     }
 
-    pub(super) fn latency(&self) -> &WalLatency {
+    pub(crate) fn latency(&self) -> &WalLatency {
         &self.latency
     }
 }
 
 /// A WAL job together with the queue of its thread.
 #[must_use = "the WAL waits for this job"]
-pub(super) struct PreparedWalJob(Sender<WalJob>, WalJob);
+pub(crate) struct PreparedWalJob(Sender<WalJob>, WalJob);
 
 impl PreparedWalJob {
-    pub(super) fn submit(self) {
+    pub(crate) fn submit(self) {
         let _ = self.0.send(self.1);
     }
 }
 
 /// Routes WAL jobs to the foreground or background thread.
-pub(super) struct WalThreads {
+pub(crate) struct WalThreads {
     load: WalLoad,
     executor: ForegroundJobRunner,
     foreground: Sender<WalJob>,
@@ -69,7 +69,7 @@ pub(super) struct WalThreads {
 impl WalThreads {
     /// Starts the foreground and background WAL threads. They report completions as
     /// [`CoreCommand::WalJobDone`] and errors as [`CoreCommand::DiskFailed`].
-    pub(super) fn start<V: Vfs>(
+    pub(crate) fn start<V: Vfs>(
         executor: WalExecutor<V>,
         background: BackgroundExecutor<V>,
         done: &Arc<CommandQueue>,
@@ -114,13 +114,13 @@ impl WalThreads {
     }
 
     /// Queues a WAL job. Send errors are ignored: a thread that has exited has already reported its failure.
-    pub(super) fn submit_job(&self, job: WalJob) {
+    pub(crate) fn submit_job(&self, job: WalJob) {
         let _ = self.count_and_select_lane(&job).send(job);
     }
 
     /// Like [`Self::submit_job`], but the caller queues the job later. Its lane gets no other job until this one
     /// is done, so it cannot be overtaken.
-    pub(super) fn prepare_job(&self, job: WalJob) -> PreparedWalJob {
+    pub(crate) fn prepare_job(&self, job: WalJob) -> PreparedWalJob {
         PreparedWalJob(self.count_and_select_lane(&job).clone(), job)
     }
 
@@ -134,7 +134,7 @@ impl WalThreads {
         }
     }
 
-    pub(super) fn wal_load(&self) -> &WalLoad {
+    pub(crate) fn wal_load(&self) -> &WalLoad {
         &self.load
     }
 
@@ -142,12 +142,12 @@ impl WalThreads {
     ///
     /// # Errors
     /// On an I/O error, after which the process must stop.
-    pub(super) fn run_job_inline(&self, job: &WalJob) -> Result<(), WalError> {
+    pub(crate) fn run_job_inline(&self, job: &WalJob) -> Result<(), WalError> {
         run_foreground_job(&self.executor, job)
     }
 
     /// Waits for the WAL threads to finish their queued jobs and exit.
-    pub(super) fn join(self) {
+    pub(crate) fn join(self) {
         drop((self.foreground, self.background));
         for thread in self.threads {
             let _ = thread.join();

@@ -19,9 +19,9 @@ use kvorum_storage::checkpoint::CheckpointFileError;
 use kvorum_storage::vfs::Vfs;
 use tracing::{info, warn};
 
-use super::wal_threads::WalLoad;
 use crate::commands::command::CoreCommand;
 use crate::commands::command_queue::CommandQueue;
+use crate::disk::wal_threads::WalLoad;
 use crate::pacing::io_throttle::{IoThrottle, WalLatency, transfer_time};
 use crate::pacing::priority::lower_priority;
 use kvorum_logging::format_error_chain;
@@ -35,7 +35,7 @@ const MERGE_STEP_BYTES_MIN: usize = 16 << 10;
 const CREATE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Routes checkpoint and segment merge jobs to their threads.
-pub(super) struct CheckpointThreads {
+pub(crate) struct CheckpointThreads {
     checkpoint_jobs: Sender<StateJob>,
     /// Number of checkpoint jobs queued or running.
     unfinished: Arc<AtomicUsize>,
@@ -46,7 +46,7 @@ pub(super) struct CheckpointThreads {
 impl CheckpointThreads {
     /// Starts the checkpoint and segment merge threads. They report completions as
     /// [`CoreCommand::CheckpointJobDone`] and errors as [`CoreCommand::DiskFailed`].
-    pub(super) fn start<V: Vfs>(
+    pub(crate) fn start<V: Vfs>(
         executor: StateJobExecutor<V>,
         load: &WalLoad,
         completions: &Arc<CommandQueue>,
@@ -102,13 +102,13 @@ impl CheckpointThreads {
         })
     }
 
-    pub(super) fn free_in_background(&self, freed: ReplacedRuns) {
+    pub(crate) fn free_in_background(&self, freed: ReplacedRuns) {
         let _ = self.free.send(freed);
     }
 
     /// Queues a checkpoint or merge job. Send errors are ignored: a thread that has exited has already
     /// reported its failure.
-    pub(super) fn submit_job(&self, job: StateJob) {
+    pub(crate) fn submit_job(&self, job: StateJob) {
         let lane = match job.lane() {
             StateLane::State => {
                 self.unfinished.fetch_add(1, Ordering::Relaxed);

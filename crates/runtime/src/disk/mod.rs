@@ -1,0 +1,7 @@
+//! The data directory, and the threads that write, check and monitor it.
+
+pub(crate) mod checkpoint_threads;
+pub mod data_directory;
+pub mod disk_space;
+pub(crate) mod scrub;
+pub(crate) mod wal_threads;
