@@ -16,8 +16,6 @@ use kvorum_mvcc::watch;
 use kvorum_proto::ids::MemberId;
 use tokio::sync::oneshot;
 
-use super::core_driver::SharedCoreDriver;
-use super::core_thread::{CoreSettings, CoreThread, StopReason};
 use super::peer_port::PeerPortHandler;
 use super::receive::SnapshotInstaller;
 use super::request_ids::RequestIdGenerator;
@@ -27,6 +25,8 @@ use crate::commands::command_queue::CommandQueue;
 use crate::disk::checkpoint_threads::CheckpointThreads;
 use crate::disk::scrub::Scrubber;
 use crate::disk::wal_threads::WalThreads;
+use crate::driver::core_driver::SharedCoreDriver;
+use crate::driver::core_thread::{CoreSettings, CoreThread, StopReason};
 use crate::peer::{Dialer, LocalMemberContext, PeerLinks};
 use kvorum_metrics::Metrics;
 use kvorum_transport::HttpHandler;

@@ -8,11 +8,11 @@ use kvorum_member::apply::RequestError;
 use kvorum_member::cluster::ClusterMember;
 use kvorum_proto::ids::MemberId;
 
-use super::PublishedState;
-use super::peer::PeerLinks;
+use crate::PublishedState;
+use crate::peer::PeerLinks;
 
 /// `elected_at` is when the latest leader was elected, if any.
-pub(super) fn classify_proposal_timeout(
+pub(crate) fn classify_proposal_timeout(
     (published, links): (&PublishedState, &PeerLinks),
     received_at: Instant,
     elected_at: Option<Instant>,

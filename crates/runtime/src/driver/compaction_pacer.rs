@@ -17,7 +17,7 @@ const SLICE_RECORDS: usize = 100;
 const SCAN_PAUSE_DIVISOR: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CompactionPacer {
+pub(crate) struct CompactionPacer {
     records: usize,
     /// The pause after a compaction step that removed records.
     pause: Duration,
@@ -25,7 +25,7 @@ pub(super) struct CompactionPacer {
 }
 
 impl CompactionPacer {
-    pub(super) fn new(step_records: usize, pause: Duration) -> Self {
+    pub(crate) fn new(step_records: usize, pause: Duration) -> Self {
         let slices = step_records.div_ceil(SLICE_RECORDS).max(1);
         let slices = u32::try_from(slices).unwrap_or(u32::MAX);
         Self {
@@ -35,15 +35,15 @@ impl CompactionPacer {
         }
     }
 
-    pub(super) fn records_per_slice(&self) -> usize {
+    pub(crate) fn records_per_slice(&self) -> usize {
         self.records
     }
 
-    pub(super) fn next_slice_at(&self) -> Moment {
+    pub(crate) fn next_slice_at(&self) -> Moment {
         self.next
     }
 
-    pub(super) fn schedule_next_slice(&mut self, now: Moment, removed_records: u64) {
+    pub(crate) fn schedule_next_slice(&mut self, now: Moment, removed_records: u64) {
         let divisor = if removed_records == 0 {
             SCAN_PAUSE_DIVISOR
         } else {

@@ -11,7 +11,7 @@
 //!
 //! Only the core thread waits for the lock on the state machines. It alone runs slow work: membership
 //! changes, defragmentation, compaction, inspection. It also runs everything while WAL writes are slow
-//! ([`WRITE_MAX`](super::core_thread::INLINE_WRITE_LATENCY_MAX)) or the process has a single worker, because
+//! ([`WRITE_MAX`](crate::driver::core_thread::INLINE_WRITE_LATENCY_MAX)) or the process has a single worker, because
 //! a worker's other connections must not wait for its disk write.
 //!
 //! # Invariants
@@ -22,12 +22,12 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::core_thread::{CoreThread, StopReason};
 use crate::commands::command::CoreCommand;
 use crate::commands::command_queue::{CommandQueue, InlineExecutor};
+use crate::driver::core_thread::{CoreThread, StopReason};
 
 /// The state machines and the queue of the core thread.
-pub(super) struct SharedCoreDriver {
+pub(crate) struct SharedCoreDriver {
     queue: Arc<CommandQueue>,
     /// `None` before the core thread starts and after it stops.
     core: Mutex<Option<CoreThread>>,
@@ -37,7 +37,7 @@ pub(super) struct SharedCoreDriver {
 
 impl SharedCoreDriver {
     /// `workers` is the number of runtime worker threads.
-    pub(super) fn new(queue: Arc<CommandQueue>, workers: usize) -> Self {
+    pub(crate) fn new(queue: Arc<CommandQueue>, workers: usize) -> Self {
         Self {
             queue,
             core: Mutex::new(None),
@@ -50,7 +50,7 @@ impl SharedCoreDriver {
     }
 
     /// Drives the state machines until the member stops.
-    pub(super) fn run_core_thread_loop(
+    pub(crate) fn run_core_thread_loop(
         &self,
         core: CoreThread,
         commands: &Receiver<CoreCommand>,

@@ -21,8 +21,6 @@ use kvorum_member::lease;
 use kvorum_proto::ids::{MemberId, Moment, RequestId};
 use tracing::{error, warn};
 
-use super::compaction_pacer::CompactionPacer;
-use super::peer::{PeerLinks, PendingFlush};
 use crate::commands::command::{CoreCommand, INLINE_COMMANDS_MAX};
 use crate::commands::command_queue::CommandQueue;
 use crate::commands::waiters::{
@@ -30,16 +28,19 @@ use crate::commands::waiters::{
 };
 use crate::disk::checkpoint_threads::CheckpointThreads;
 use crate::disk::wal_threads::{PreparedWalJob, WalThreads};
+use crate::driver::compaction_pacer::CompactionPacer;
+use crate::driver::timeouts;
+use crate::peer::{PeerLinks, PendingFlush};
 use crate::telemetry::heartbeats::LateHeartbeatDetector;
 use crate::telemetry::measure;
-use crate::{MonotonicClock, PublishedState, timeouts};
+use crate::{MonotonicClock, PublishedState};
 
 /// How long a removed member keeps talking to its peers.
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `applyEntryNormal` and `stopWithDelay`.
 const REMOVED_STOP_DELAY: Duration = Duration::from_secs(1);
 
 /// While the average WAL write takes longer than this, only the core thread drives the state machines.
-pub(super) const INLINE_WRITE_LATENCY_MAX: Duration = Duration::from_millis(4);
+pub(crate) const INLINE_WRITE_LATENCY_MAX: Duration = Duration::from_millis(4);
 
 /// Maximum number of commands per iteration of the core thread.
 const BATCH_COMMANDS_MAX: usize = 4096;
@@ -78,7 +79,7 @@ pub enum StopReason {
 }
 
 /// The state machines and the requests waiting on them.
-pub(super) struct CoreThread {
+pub(crate) struct CoreThread {
     core: Core,
     published: Arc<PublishedState>,
     queue: Arc<CommandQueue>,
@@ -130,14 +131,14 @@ pub(super) struct CoreThread {
 /// What a thread that drove the state machines does once it has unlocked them.
 #[derive(Default)]
 #[must_use = "call `dispatch`"]
-pub(super) struct InlineOutputs {
+pub(crate) struct InlineOutputs {
     messages: Vec<PendingFlush>,
     /// The leader's own write. It comes after the appends, because followers take longer.
     wal_write: Option<PreparedWalJob>,
 }
 
 impl InlineOutputs {
-    pub(super) fn dispatch(self) {
+    pub(crate) fn dispatch(self) {
         self.messages.into_iter().for_each(PendingFlush::flush);
         self.wal_write.into_iter().for_each(PreparedWalJob::submit);
     }
@@ -145,7 +146,7 @@ impl InlineOutputs {
 
 impl CoreThread {
     /// Wraps restored or freshly bootstrapped state machines.
-    pub(super) fn new(
+    pub(crate) fn new(
         mut core: Core,
         (published, queue): (Arc<PublishedState>, Arc<CommandQueue>),
         links: PeerLinks,
@@ -197,14 +198,14 @@ impl CoreThread {
     }
 
     /// Runs the core thread's first iteration and returns how long to sleep, or `None` to stop.
-    pub(super) fn run_first_iteration(&mut self) -> Option<Duration> {
+    pub(crate) fn run_first_iteration(&mut self) -> Option<Duration> {
         self.drive_state_machines();
         self.schedule_next_wakeup()
     }
 
     /// Runs one iteration on `first` and the commands queued after it. Returns the number of commands
     /// dequeued.
-    pub(super) fn process_queued_commands(
+    pub(crate) fn process_queued_commands(
         &mut self,
         first: Option<CoreCommand>,
         commands: &Receiver<CoreCommand>,
@@ -227,7 +228,7 @@ impl CoreThread {
 
     /// Whether the sender of `command` may drive the state machines. Under load it may not, because the core
     /// thread forms larger batches.
-    pub(super) fn allows_inline_execution(&self, command: &CoreCommand) -> bool {
+    pub(crate) fn allows_inline_execution(&self, command: &CoreCommand) -> bool {
         let is_light_work = if self.has_no_peers {
             !matches!(
                 command,
@@ -247,7 +248,7 @@ impl CoreThread {
 
     /// Runs one iteration of the state machines on the sender's thread. Returns whether the core thread must be
     /// woken, and the outputs to dispatch once the state machines are unlocked.
-    pub(super) fn process_command_inline(&mut self, command: CoreCommand) -> (bool, InlineOutputs) {
+    pub(crate) fn process_command_inline(&mut self, command: CoreCommand) -> (bool, InlineOutputs) {
         self.inline_outputs = Some(InlineOutputs::default());
         self.commands_in_iteration = 0;
         let now = self.clock.now();
@@ -588,7 +589,7 @@ impl CoreThread {
     }
 
     /// Fails all pending requests and waits for outstanding WAL writes.
-    pub(super) fn shut_down(mut self, commands: &Receiver<CoreCommand>) -> StopReason {
+    pub(crate) fn shut_down(mut self, commands: &Receiver<CoreCommand>) -> StopReason {
         self.queue.close();
         for pending in self.waiters.drain() {
             pending.waiter.send_error(RequestError::Stopped);
