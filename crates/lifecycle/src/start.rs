@@ -24,6 +24,7 @@ use kvorum_config::{self as config, Config, FeatureGate};
 use kvorum_logging as log;
 use kvorum_metrics::Metrics;
 use kvorum_runtime::bootstrap;
+use kvorum_runtime::cluster::{auto_compaction, leader_transfer, promotion, versions};
 use kvorum_runtime::disk::data_directory::{self, DataDirectory};
 use kvorum_runtime::disk::disk_space;
 use kvorum_runtime::disk::disk_space::DiskSpaceMonitor;
@@ -31,7 +32,7 @@ use kvorum_runtime::huge_pages::DeferredHugePages;
 use kvorum_runtime::peer::Dialer;
 use kvorum_runtime::{
     CoreSettings, MemberHandle, MemberSettings, MemberStartOptions, PeerSettings, RequestIdSource,
-    RunningMember, StopReason, TaskSpawner, auto_compaction, leader_transfer, promotion, versions,
+    RunningMember, StopReason, TaskSpawner,
 };
 use kvorum_traces::Tracer;
 use kvorum_transport::TransportServer;

@@ -1,8 +1,9 @@
 //! Optional checks and maintenance, at startup and in the background.
 
 use kvorum_config::{Config, FeatureGate};
-use kvorum_runtime::corruption::{self, DataInconsistencyError};
-use kvorum_runtime::{MemberHandle, TaskSpawner, versions};
+use kvorum_runtime::cluster::corruption::{self, DataInconsistencyError};
+use kvorum_runtime::cluster::versions;
+use kvorum_runtime::{MemberHandle, TaskSpawner};
 use tokio::sync::oneshot;
 use tracing::info;
 

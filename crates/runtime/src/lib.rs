@@ -15,6 +15,7 @@
 //! thread, so a burst of events does not delay a put.
 
 pub mod bootstrap;
+pub mod cluster;
 pub mod disk;
 pub mod errors;
 pub mod huge_pages;
@@ -22,25 +23,18 @@ pub mod peer;
 pub mod peer_port;
 pub mod telemetry;
 
-pub mod auto_compaction;
 mod clock;
 mod commands;
-pub mod corruption;
 mod driver;
 mod entry;
 mod identity;
-pub mod leader_transfer;
-pub mod lease_forwarding;
 mod member;
 mod pacing;
-pub mod promotion;
 mod published_state;
 mod receive;
-pub mod reconfigure;
 mod request_ids;
 mod running;
 mod task_spawner;
-pub mod versions;
 mod watch_thread;
 
 pub use clock::MonotonicClock;

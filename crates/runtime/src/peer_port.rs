@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::member::MemberHandle;
-use super::reconfigure;
+use crate::cluster::reconfigure;
 use crate::peer::raft_requests::{self, with_cluster_id_header};
 use crate::peer::{PeerLinks, digests, hashes, rpc};
 use kvorum_transport::http_responses;

@@ -3,7 +3,8 @@
 use kvorum_member::apply::RequestError;
 use kvorum_proto::etcdserverpb;
 use kvorum_proto::ids::MemberId;
-use kvorum_runtime::{MemberHandle, errors, reconfigure};
+use kvorum_runtime::cluster::reconfigure;
+use kvorum_runtime::{MemberHandle, errors};
 use kvorum_transport::{HttpRequest, HttpResponse, http_responses};
 use serde::{Deserialize, Serialize};
 

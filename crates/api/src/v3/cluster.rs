@@ -11,7 +11,7 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::ids::MemberId;
 
 use super::{GrpcApi, access, decode_or_reject, ok_response, to_grpc_status};
-use kvorum_runtime::reconfigure;
+use kvorum_runtime::cluster::reconfigure;
 use kvorum_transport::{Call, ReplySink, Turn};
 
 pub(super) fn member_list(api: &Arc<GrpcApi>, turn: &mut Turn, message: Bytes, reply: ReplySink) {

@@ -17,7 +17,8 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::ids::LeaseId;
 
 use super::{GrpcApi, access, decode, decode_or_reject, ok_response, to_grpc_status};
-use kvorum_runtime::{LeaseResult, LeaseResultSink, LeaseWaiter, lease_forwarding};
+use kvorum_runtime::cluster::lease_forwarding;
+use kvorum_runtime::{LeaseResult, LeaseResultSink, LeaseWaiter};
 use kvorum_transport::{
     Call, ReplyBody, ReplySink, RequestPermit, RequestStream, Status, StreamSink, Turn,
 };

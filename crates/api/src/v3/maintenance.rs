@@ -21,7 +21,7 @@ use kvorum_proto::membershippb::DowngradeInfoSetRequest;
 
 use super::{GrpcApi, access, decode_or_reject, ok_response, to_grpc_status};
 use kvorum_config::version;
-use kvorum_runtime::leader_transfer;
+use kvorum_runtime::cluster::leader_transfer;
 use kvorum_transport::{Call, ReplySink, Turn};
 
 pub(super) fn alarm(

@@ -13,7 +13,8 @@ use kvorum_proto::ids::{LogIndex, MemberId};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::{MemberHandle, reconfigure};
+use crate::MemberHandle;
+use crate::cluster::reconfigure;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -9,7 +9,8 @@ use kvorum_proto::ids::MemberId;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::{MemberHandle, reconfigure};
+use crate::MemberHandle;
+use crate::cluster::reconfigure;
 
 /// How often to check whether a leadership transfer has finished. etcd polls once per heartbeat, but a
 /// transfer takes only a round trip and a sync.

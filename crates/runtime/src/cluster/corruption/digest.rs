@@ -15,8 +15,9 @@ use tracing::{error, warn};
 
 use super::alarm::{self, WHOLE_CLUSTER};
 use super::hash_comparison::{HashComparison, HashTarget};
+use crate::cluster::leader_transfer;
 use crate::peer::digests::DigestClient;
-use crate::{MemberHandle, MonotonicClock, leader_transfer};
+use crate::{MemberHandle, MonotonicClock};
 
 const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -11,7 +11,8 @@ use kvorum_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse
 use kvorum_proto::ids::LeaseId;
 use tokio::time::{sleep, timeout};
 
-use super::{MemberHandle, reconfigure};
+use crate::MemberHandle;
+use crate::cluster::reconfigure;
 use crate::peer::rpc::{self, LeaseForwardError};
 
 /// Delay before retrying a forwarded lease request. Source: as above, `LeaseRenew`.

@@ -14,7 +14,7 @@ use kvorum_proto::membershippb::ClusterVersionSetRequest;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
-use super::MemberHandle;
+use crate::MemberHandle;
 use crate::peer::{MIN_CLUSTER_VERSION, rpc};
 
 /// Interval between version checks while the cluster has no version yet.

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::MemberHandle;
+use crate::MemberHandle;
 use crate::peer::rpc;
 use kvorum_config::Url;
 

@@ -12,7 +12,7 @@ use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::{MemberHandle, MonotonicClock};
+use crate::{MemberHandle, MonotonicClock};
 use kvorum_config::GoDuration;
 
 /// Compacts according to `retention` until the member stops.

@@ -1,0 +1,9 @@
+//! Work on the cluster as a whole: membership, leadership, versions, compaction and corruption checks.
+
+pub mod auto_compaction;
+pub mod corruption;
+pub mod leader_transfer;
+pub mod lease_forwarding;
+pub mod promotion;
+pub mod reconfigure;
+pub mod versions;
