@@ -1,10 +1,12 @@
 //! The handle through which services access the running member.
 
 mod background;
+mod entry;
 mod leases;
 mod peers;
 mod proposals;
 mod reads;
+pub(crate) mod request_ids;
 
 use std::ops::Deref;
 use std::sync::atomic::AtomicBool;
@@ -18,10 +20,10 @@ use kvorum_proto::ids::MemberId;
 
 use super::peer::PeerLinks;
 use super::published_state::PublishedState;
-use super::request_ids::RequestIdGenerator;
 use crate::commands::command::CoreCommand;
 use crate::commands::command_queue::CommandQueue;
 use crate::commands::turn::take_commands;
+use crate::member::request_ids::RequestIdGenerator;
 use crate::telemetry::measure;
 use kvorum_transport::Turn;
 

@@ -18,7 +18,6 @@ use tokio::sync::oneshot;
 
 use super::peer_port::PeerPortHandler;
 use super::receive::SnapshotInstaller;
-use super::request_ids::RequestIdGenerator;
 use super::{MemberHandle, MemberSettings, MonotonicClock, PublishedState, watch_thread};
 use crate::bootstrap::BootstrappedMember;
 use crate::commands::command_queue::CommandQueue;
@@ -27,6 +26,7 @@ use crate::disk::scrub::Scrubber;
 use crate::disk::wal_threads::WalThreads;
 use crate::driver::core_driver::SharedCoreDriver;
 use crate::driver::core_thread::{CoreSettings, CoreThread, StopReason};
+use crate::member::request_ids::RequestIdGenerator;
 use crate::peer::{Dialer, LocalMemberContext, PeerLinks};
 use kvorum_metrics::Metrics;
 use kvorum_transport::HttpHandler;

@@ -19,7 +19,7 @@ use super::MemberHandle;
 use crate::commands::command::CoreCommand;
 use crate::commands::turn::pending_commands_mut;
 use crate::commands::waiters::{PendingProposal, ProposalWaiter};
-use crate::entry::RequestToPropose;
+use crate::member::entry::RequestToPropose;
 use crate::telemetry::measure;
 
 impl MemberHandle {

@@ -13,20 +13,20 @@ use kvorum_transport::arena;
 
 /// Field numbers of `InternalRaftRequest`.
 mod field {
-    pub(super) const PUT: u32 = 4;
-    pub(super) const DELETE_RANGE: u32 = 5;
-    pub(super) const TXN: u32 = 6;
-    pub(super) const HEADER: u32 = 100;
+    pub(crate) const PUT: u32 = 4;
+    pub(crate) const DELETE_RANGE: u32 = 5;
+    pub(crate) const TXN: u32 = 6;
+    pub(crate) const HEADER: u32 = 100;
 }
 
 /// Field numbers of `RequestHeader`.
 mod header_field {
-    pub(super) const ID: u32 = 1;
-    pub(super) const USERNAME: u32 = 2;
-    pub(super) const AUTH_REVISION: u32 = 3;
+    pub(crate) const ID: u32 = 1;
+    pub(crate) const USERNAME: u32 = 2;
+    pub(crate) const AUTH_REVISION: u32 = 3;
 }
 
-pub(super) enum RequestToPropose<'a> {
+pub(crate) enum RequestToPropose<'a> {
     /// A request built by the server, which still has to be encoded.
     Unencoded(Payload),
     /// A client's request together with its original bytes.
@@ -34,14 +34,14 @@ pub(super) enum RequestToPropose<'a> {
 }
 
 impl RequestToPropose<'_> {
-    pub(super) fn payload(&self) -> &Payload {
+    pub(crate) fn payload(&self) -> &Payload {
         match self {
             Self::Unencoded(payload) => payload,
             Self::Encoded(payload, _) => payload,
         }
     }
 
-    pub(super) fn encode_log_entry(self, header: RequestHeader) -> Bytes {
+    pub(crate) fn encode_log_entry(self, header: RequestHeader) -> Bytes {
         let payload = match self {
             Self::Unencoded(payload) => payload,
             Self::Encoded(payload, message) => match verbatim_field_number(payload) {

@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use kvorum_proto::ids::{LeaseId, MemberId, RequestId};
 
 #[derive(Debug)]
-pub(super) struct RequestIdGenerator {
+pub(crate) struct RequestIdGenerator {
     member_part: u64,
     count: AtomicU64,
 }
@@ -19,7 +19,7 @@ const MEMBER_SHIFT: u32 = 48;
 const TIME_SHIFT: u32 = 8;
 
 impl RequestIdGenerator {
-    pub(super) fn new(member: MemberId) -> Self {
+    pub(crate) fn new(member: MemberId) -> Self {
         let started = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
@@ -31,19 +31,19 @@ impl RequestIdGenerator {
     }
 
     /// Returns the next request id without consuming it. All later ids are greater.
-    pub(super) fn peek_next_id(&self) -> RequestId {
+    pub(crate) fn peek_next_id(&self) -> RequestId {
         let count = self.count.load(Ordering::Relaxed) + 1;
         RequestId(self.member_part | (count & ((1 << MEMBER_SHIFT) - 1)))
     }
 
     /// The next request id; never 0.
-    pub(super) fn next(&self) -> RequestId {
+    pub(crate) fn next(&self) -> RequestId {
         let count = self.count.fetch_add(1, Ordering::Relaxed) + 1;
         RequestId(self.member_part | (count & ((1 << MEMBER_SHIFT) - 1)))
     }
 
     /// Generates a strictly positive lease id.
-    pub(super) fn next_lease_id(&self) -> LeaseId {
+    pub(crate) fn next_lease_id(&self) -> LeaseId {
         LeaseId((self.next().0 & (u64::MAX >> 1)) as i64)
     }
 }
