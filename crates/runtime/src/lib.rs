@@ -30,7 +30,6 @@ mod identity;
 mod member;
 mod pacing;
 mod published_state;
-mod receive;
 mod running;
 mod task_spawner;
 mod watch_thread;

@@ -2,6 +2,7 @@
 
 mod first_start;
 mod histories;
+mod receive;
 
 use std::io;
 use std::path::PathBuf;
@@ -17,7 +18,6 @@ use kvorum_proto::ids::MemberId;
 use tokio::sync::oneshot;
 
 use super::peer_port::PeerPortHandler;
-use super::receive::SnapshotInstaller;
 use super::{MemberHandle, MemberSettings, MonotonicClock, PublishedState, watch_thread};
 use crate::bootstrap::BootstrappedMember;
 use crate::commands::command_queue::CommandQueue;
@@ -28,6 +28,7 @@ use crate::driver::core_driver::SharedCoreDriver;
 use crate::driver::core_thread::{CoreSettings, CoreThread, StopReason};
 use crate::member::request_ids::RequestIdGenerator;
 use crate::peer::{Dialer, LocalMemberContext, PeerLinks};
+use crate::running::receive::SnapshotInstaller;
 use kvorum_metrics::Metrics;
 use kvorum_transport::HttpHandler;
 

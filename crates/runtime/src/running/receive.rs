@@ -20,15 +20,15 @@ use kvorum_storage::vfs::OsVfs;
 use tokio::sync::mpsc;
 use tracing::{error, info, warn};
 
-use super::MemberHandle;
+use crate::MemberHandle;
 use crate::peer::{InstallSnapshot, SnapshotChunk, SnapshotRejection};
 use kvorum_logging::format_error_chain;
 
-pub(super) struct SnapshotInstaller {
-    pub(super) member: MemberHandle,
-    pub(super) local: LocalIdentity,
-    pub(super) executor: StateJobExecutor<OsVfs>,
-    pub(super) directory: PathBuf,
+pub(crate) struct SnapshotInstaller {
+    pub(crate) member: MemberHandle,
+    pub(crate) local: LocalIdentity,
+    pub(crate) executor: StateJobExecutor<OsVfs>,
+    pub(crate) directory: PathBuf,
 }
 
 struct ReceivedDatabaseFile(File);
