@@ -166,6 +166,9 @@ metrics! {
     commit: Histogram in BUCKETS_FROM_100_US => "kvorum_commit_seconds", "Time from appending an entry until it is committed; sampled on the leader.";
     copied_bytes: Counter => "kvorum_copier_bytes_total", "Bytes written by segment merges.";
     copier_speed: Gauge => "kvorum_copier_speed_bytes_per_second", "Current rate limit of segment merges.";
+    inline_iterations: Counter => "kvorum_core_inline_iterations_total", "Runs of the state machines on the thread that had work for them.";
+    inline_wal_writes: Counter => "kvorum_core_inline_wal_writes_total", "WAL writes that bypassed the WAL thread.";
+    core_thread_iterations: Counter => "kvorum_core_thread_iterations_total", "Runs of the state machines on the core thread.";
     corruption_checks: Counter["check", "result"] => "kvorum_corruption_checks_total", "Comparisons of hashes with the peers, by check and result.";
     diverged_index: Gauge => "kvorum_digest_diverged_index", "Log index at which this member diverged from the majority; 0 if it has not.";
     digest_verified: Gauge => "kvorum_digest_verified_index", "Newest log index for which a peer had the same digest.";

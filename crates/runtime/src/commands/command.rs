@@ -13,14 +13,6 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::commands::waiters::{LeaseWaiter, PendingProposal, ReadIndexCallback};
 
-/// Largest batch of commands handled inline. Above it, the core thread hands the write to the WAL thread, and
-/// workers do not drive the state machines themselves.
-pub(crate) const INLINE_COMMANDS_MAX: usize = 8;
-
-/// Largest payload that a worker handles inline. A disk write of this size takes barely longer than a small
-/// one.
-const INLINE_BYTES_MAX: usize = 96 << 10;
-
 /// A command for the core thread.
 pub(crate) enum CoreCommand {
     /// The commands from one turn of a connection, in order.
@@ -85,6 +77,27 @@ pub(crate) type InspectFn = Box<dyn FnOnce(&Core, RaftStatus) + Send>;
 /// Builds the state machine input for a lease request.
 pub(crate) type LeaseInputFn = fn(lease::LeaseRequestToken, LeaseId) -> core::CoreInput;
 
+/// The kind and size of a command, which decide the thread that runs it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Work {
+    pub(crate) kind: WorkKind,
+    /// Requests or log entries.
+    pub(crate) items: usize,
+    /// Approximate growth of the Raft log.
+    pub(crate) bytes: usize,
+}
+
+/// A batch has the greatest kind among its commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum WorkKind {
+    /// A proposal, read or lease call of a client.
+    Request,
+    /// A Raft message or a finished small WAL write.
+    Replication,
+    /// Anything that may take long.
+    Slow,
+}
+
 impl CoreCommand {
     /// Fails the command's waiters because the member is stopping.
     pub(crate) fn reject_as_stopped(self) {
@@ -108,33 +121,23 @@ impl CoreCommand {
         }
     }
 
-    /// Whether the sender may execute this command without the core thread. True for small batches of common
-    /// client requests, and for the Raft messages and WAL writes that they cause.
-    pub(crate) fn can_run_inline(&self) -> bool {
-        match self {
-            Self::Batch(commands) => {
-                commands.len() <= INLINE_COMMANDS_MAX
-                    && commands.iter().all(Self::can_run_inline)
-                    && commands.iter().map(Self::proposal_bytes).sum::<usize>() <= INLINE_BYTES_MAX
-            }
-            Self::Propose { data, .. } => data.len() <= INLINE_BYTES_MAX,
+    pub(crate) fn work(&self) -> Work {
+        let (kind, items, bytes) = match self {
+            Self::Batch(commands) => commands
+                .iter()
+                .map(Self::work)
+                .fold((WorkKind::Request, 0, 0), |(kind, items, bytes), it| {
+                    (kind.max(it.kind), items + it.items, bytes + it.bytes)
+                }),
+            Self::Propose { data, .. } => (WorkKind::Request, 1, data.len()),
+            Self::Read(_) | Self::Lease { .. } => (WorkKind::Request, 1, 0),
             Self::Message { message, .. } => {
                 let bytes = message.entries.iter().map(|entry| entry.data().len());
-                message.entries.len() <= INLINE_COMMANDS_MAX
-                    && bytes.sum::<usize>() <= INLINE_BYTES_MAX
+                (WorkKind::Replication, message.entries.len(), bytes.sum())
             }
-            Self::WalJobDone(job) => job.is_small_write(),
-            Self::Read(_) | Self::Lease { .. } => true,
-            _ => false,
-        }
-    }
-
-    /// Approximate number of bytes that this command appends to the Raft log.
-    fn proposal_bytes(&self) -> usize {
-        match self {
-            Self::Batch(commands) => commands.iter().map(Self::proposal_bytes).sum(),
-            Self::Propose { data, .. } => data.len(),
-            _ => 0,
-        }
+            Self::WalJobDone(job) if job.is_small_write() => (WorkKind::Replication, 1, 0),
+            _ => (WorkKind::Slow, 1, 0),
+        };
+        Work { kind, items, bytes }
     }
 }

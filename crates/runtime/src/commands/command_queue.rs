@@ -56,7 +56,8 @@ impl CommandQueue {
 
     /// Executes a small command on this thread if the core thread is idle, and otherwise queues it.
     pub(crate) fn execute_or_send(&self, command: CoreCommand) {
-        let is_eligible = self.is_idle() && !self.is_closed() && command.can_run_inline();
+        // A busy queue may hold an earlier command of this sender, which must not be overtaken.
+        let is_eligible = self.is_idle() && !self.is_closed();
         let inline = self.inline.get().filter(|_| is_eligible);
         let unexecuted = match inline.and_then(Weak::upgrade) {
             Some(inline) => inline.try_execute_inline(command),

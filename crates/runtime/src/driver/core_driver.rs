@@ -1,18 +1,9 @@
 //! Access to the state machines: through the queue of the core thread, or directly for short work.
 //!
-//! With only the queue, a single put would switch threads twice, and each switch costs about a quarter of a
-//! durable write. So a connection that finds the queue idle and the lock free drives the state machines
-//! itself: it proposes, writes the WAL, applies, and finds the response in its own queue. Commands that
-//! arrive meanwhile are queued, and the core thread takes them as one batch.
-//!
-//! In a cluster, the readers of peer streams and the WAL thread do the same with their messages and finished
-//! writes. There the caller never writes the WAL, and leaves any step that may take long to the core thread.
-//! It also writes the resulting messages to the peers' sockets.
-//!
-//! Only the core thread waits for the lock on the state machines. It alone runs slow work: membership
-//! changes, defragmentation, compaction, inspection. It also runs everything while WAL writes are slow
-//! ([`WRITE_MAX`](crate::driver::core_thread::INLINE_WRITE_LATENCY_MAX)) or the process has a single worker, because
-//! a worker's other connections must not wait for its disk write.
+//! A connection, peer reader or WAL thread that finds the queue idle and the lock free may drive the state
+//! machines itself; [`choose_driver`] decides. It then also writes the resulting messages to the peers' sockets.
+//! Commands that arrive meanwhile are queued, and the core thread takes them as one batch. Only the core thread
+//! waits for the lock.
 //!
 //! # Invariants
 //!
@@ -22,6 +13,7 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::choice::{Driver, choose_driver};
 use crate::commands::command::CoreCommand;
 use crate::commands::command_queue::{CommandQueue, InlineExecutor};
 use crate::driver::core_thread::{CoreThread, StopReason};
@@ -31,8 +23,7 @@ pub(crate) struct SharedCoreDriver {
     queue: Arc<CommandQueue>,
     /// `None` before the core thread starts and after it stops.
     core: Mutex<Option<CoreThread>>,
-    /// Whether connections may drive the state machines.
-    allows_inline: bool,
+    workers: usize,
 }
 
 impl SharedCoreDriver {
@@ -41,7 +32,7 @@ impl SharedCoreDriver {
         Self {
             queue,
             core: Mutex::new(None),
-            allows_inline: workers > 1,
+            workers,
         }
     }
 
@@ -75,16 +66,14 @@ impl SharedCoreDriver {
 
 impl InlineExecutor for SharedCoreDriver {
     fn try_execute_inline(&self, command: CoreCommand) -> Option<CoreCommand> {
-        if !self.allows_inline {
-            return Some(command);
-        }
+        let work = command.work();
         // A poisoned lock means a panic, which ends the process.
         let Ok(mut guard) = self.core.try_lock() else {
             return Some(command);
         };
         let core = guard
             .as_mut()
-            .filter(|core| core.allows_inline_execution(&command));
+            .filter(|core| choose_driver(work, core.load(self.workers)) == Driver::Sender);
         let Some(core) = core.filter(|_| self.queue.is_idle()) else {
             return Some(command);
         };

@@ -7,6 +7,7 @@
 
 mod cluster_log;
 mod outputs;
+mod wal_jobs;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use kvorum_member::lease;
 use kvorum_proto::ids::{MemberId, Moment, RequestId};
 use tracing::{error, warn};
 
-use crate::commands::command::{CoreCommand, INLINE_COMMANDS_MAX};
+use super::choice::MemberLoad;
+use crate::commands::command::CoreCommand;
 use crate::commands::command_queue::CommandQueue;
 use crate::commands::waiters::{
     ExpiringWaiters, LeaseWaiter, PendingProposal, ReadIndexCallback, SequentialIdMap,
@@ -38,9 +40,6 @@ use crate::{MonotonicClock, PublishedState};
 /// How long a removed member keeps talking to its peers.
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `applyEntryNormal` and `stopWithDelay`.
 const REMOVED_STOP_DELAY: Duration = Duration::from_secs(1);
-
-/// While the average WAL write takes longer than this, only the core thread drives the state machines.
-pub(crate) const INLINE_WRITE_LATENCY_MAX: Duration = Duration::from_millis(4);
 
 /// Maximum number of commands per iteration of the core thread.
 const BATCH_COMMANDS_MAX: usize = 4096;
@@ -106,8 +105,8 @@ pub(crate) struct CoreThread {
     /// peer awaits its messages.
     has_no_peers: bool,
     commands_in_iteration: usize,
-    /// Whether this iteration has already written a WAL group on this thread.
-    wrote_inline: bool,
+    /// Whether this iteration has already written or held back a WAL group.
+    took_wal_shortcut: bool,
     /// The core thread's next scheduled wakeup.
     sleeps_until: Moment,
     request_histograms: measure::RequestHistograms,
@@ -181,7 +180,7 @@ impl CoreThread {
             last_reported_cluster: None,
             has_no_peers: false,
             commands_in_iteration: 0,
-            wrote_inline: false,
+            took_wal_shortcut: false,
             sleeps_until: Moment::default(),
             request_histograms: measure::RequestHistograms::default(),
             baseline: None,
@@ -210,6 +209,7 @@ impl CoreThread {
         first: Option<CoreCommand>,
         commands: &Receiver<CoreCommand>,
     ) -> usize {
+        self.published.metrics().core_thread_iterations.increment();
         self.commands_in_iteration = 0;
         let now = self.clock.now();
         let (mut next, mut received) = (first, 0);
@@ -226,29 +226,23 @@ impl CoreThread {
         received
     }
 
-    /// Whether the sender of `command` may drive the state machines. Under load it may not, because the core
-    /// thread forms larger batches.
-    pub(crate) fn allows_inline_execution(&self, command: &CoreCommand) -> bool {
-        let is_light_work = if self.has_no_peers {
-            !matches!(
-                command,
-                CoreCommand::Message { .. } | CoreCommand::WalJobDone(_)
-            )
-        } else {
-            let log = self.core.status();
-            let unapplied = log.last.0.saturating_sub(log.applied.0) as usize;
-            unapplied.max(self.waiters.len() + self.reads.len() + self.leases.len())
-                <= INLINE_COMMANDS_MAX
-        };
-        is_light_work
-            && self.stop.is_none()
-            && !self.core.applied_state().compaction_pending()
-            && self.wal_threads.wal_load().latency().recent_average() <= INLINE_WRITE_LATENCY_MAX
+    pub(super) fn load(&self, workers: usize) -> MemberLoad {
+        let log = self.core.status();
+        let unapplied = log.last.0.saturating_sub(log.applied.0) as usize;
+        MemberLoad {
+            workers,
+            has_peers: !self.has_no_peers,
+            backlog: unapplied.max(self.waiters.len() + self.reads.len() + self.leases.len()),
+            is_stopping: self.stop.is_some(),
+            is_compacting: self.core.applied_state().compaction_pending(),
+            average_wal_write: self.wal_threads.wal_load().latency().recent_average(),
+        }
     }
 
     /// Runs one iteration of the state machines on the sender's thread. Returns whether the core thread must be
     /// woken, and the outputs to dispatch once the state machines are unlocked.
     pub(crate) fn process_command_inline(&mut self, command: CoreCommand) -> (bool, InlineOutputs) {
+        self.published.metrics().inline_iterations.increment();
         self.inline_outputs = Some(InlineOutputs::default());
         self.commands_in_iteration = 0;
         let now = self.clock.now();
@@ -374,7 +368,7 @@ impl CoreThread {
 
     /// Steps the state machines until they are idle. Returns false if it stopped early, before a slow step.
     fn step_state_machines(&mut self, only_quick_steps: bool) -> bool {
-        self.wrote_inline = false;
+        self.took_wal_shortcut = false;
         let now = self.clock.now();
         if !self.proposals.is_empty() {
             self.core.propose(&mut self.proposals);

@@ -3,19 +3,16 @@
 use std::time::{Duration, Instant};
 
 use kvorum_config::GoDuration;
-use kvorum_logging::format_error_chain;
 use kvorum_member::apply::{ApplyEffect, ApplyResponse, RequestError};
 use kvorum_member::consensus::{Leadership, RaftRole};
 use kvorum_member::core::{self, MemberComponent};
 use kvorum_member::lease;
 use kvorum_proto::ids::{MemberId, RequestId};
 use kvorum_proto::raftpb;
-use kvorum_storage::wal::WalJob;
 use kvorum_transport::completion;
 use tracing::{info, warn};
 
 use super::{CoreThread, StopReason, cluster_log};
-use crate::commands::command::INLINE_COMMANDS_MAX;
 use crate::commands::waiters::{PendingProposal, ProposalWaiter};
 use crate::errors::to_grpc_status;
 use crate::telemetry::{elections, measure};
@@ -99,37 +96,6 @@ impl CoreThread {
                 core::CoreOutput::Stop { reason } => self.stop_with_fatal_error(reason),
             }
         }
-    }
-
-    /// Submits a WAL job. Under light load a small group is written on this thread, which saves two thread
-    /// switches. A member with peers never does this, because it must stay responsive to them. Only the first
-    /// group of an iteration is written inline: a chain of groups, as when many leases expire at once, would
-    /// otherwise starve other commands.
-    fn start_wal_job(&mut self, job: WalJob) {
-        if let Some(inline) = &mut self.inline_outputs
-            && !inline.messages.is_empty()
-            && inline.wal_write.is_none()
-            && self.published.is_leader()
-            && job.is_small_write()
-        {
-            inline.wal_write = Some(self.wal_threads.prepare_job(job));
-            return;
-        }
-        let is_quiet = self.commands_in_iteration <= INLINE_COMMANDS_MAX && !self.wrote_inline;
-        if !self.has_no_peers || !is_quiet || !job.is_small_write() {
-            return self.wal_threads.submit_job(job);
-        }
-        self.wrote_inline = true;
-        completion::flush_wakeups();
-        match self.wal_threads.run_job_inline(&job) {
-            Ok(()) => self.on_wal_job_done(job),
-            Err(error) => self.stop_with_fatal_error(format_error_chain(&error)),
-        }
-    }
-
-    pub(super) fn on_wal_job_done(&mut self, job: WalJob) {
-        self.core.input(core::CoreInput::JobDone(job.id));
-        self.core.recycle_wal_job(job);
     }
 
     fn complete_proposal(

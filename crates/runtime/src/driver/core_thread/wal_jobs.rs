@@ -1,0 +1,46 @@
+//! Starts and completes WAL jobs.
+
+use kvorum_logging::format_error_chain;
+use kvorum_member::core::CoreInput;
+use kvorum_storage::wal::WalJob;
+use kvorum_transport::completion;
+
+use super::CoreThread;
+use crate::driver::choice::{WalWrite, WalWriter, choose_wal_writer};
+
+impl CoreThread {
+    pub(super) fn start_wal_job(&mut self, job: WalJob) {
+        let inline = self.inline_outputs.as_mut();
+        let unsent = inline.filter(|it| !it.messages.is_empty() && self.published.is_leader());
+        let writer = choose_wal_writer(WalWrite {
+            is_small: job.is_small_write(),
+            has_peers: !self.has_no_peers,
+            has_unsent_appends: unsent.is_some(),
+            commands_in_iteration: self.commands_in_iteration,
+            follows_shortcut: self.took_wal_shortcut,
+        });
+        self.took_wal_shortcut |= writer != WalWriter::WalThread;
+        match writer {
+            WalWriter::WalThread => self.wal_threads.submit_job(job),
+            WalWriter::WalThreadAfterAppends => {
+                let unsent = unsent.expect("chosen only with unsent appends");
+                assert!(unsent.wal_write.is_none(), "one write waits for appends");
+                unsent.wal_write = Some(self.wal_threads.prepare_job(job));
+            }
+            WalWriter::Driver => {
+                self.published.metrics().inline_wal_writes.increment();
+                // Replies that are ready must not wait for the disk.
+                completion::flush_wakeups();
+                match self.wal_threads.run_job_inline(&job) {
+                    Ok(()) => self.on_wal_job_done(job),
+                    Err(error) => self.stop_with_fatal_error(format_error_chain(&error)),
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_wal_job_done(&mut self, job: WalJob) {
+        self.core.input(CoreInput::JobDone(job.id));
+        self.core.recycle_wal_job(job);
+    }
+}
