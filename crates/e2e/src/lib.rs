@@ -22,6 +22,7 @@ pub mod grpc;
 pub mod history;
 pub mod hosts;
 pub mod http;
+pub mod hung_disk;
 pub mod machine_time;
 pub mod name_server;
 pub mod network;

@@ -1,0 +1,36 @@
+//! Hangs the disk of a running server: strace holds every thread that enters a sync or a positioned write.
+//!
+//! Sockets and log output keep working, though each system call is slower while strace is attached.
+
+use std::process::Command;
+
+use crate::peers::record_skip;
+use crate::process::BackgroundProcess;
+use crate::server::START_LIMIT;
+
+const DISK_CALLS: &str = "fsync,fdatasync,pwrite64,pwritev,pwritev2";
+
+/// A hung disk. When this is dropped, the waiting calls continue and succeed.
+pub struct HungDisk {
+    _strace: BackgroundProcess,
+}
+
+impl HungDisk {
+    /// Hangs all later disk writes of process `pid`. Records a skip and returns `None` if it cannot be traced.
+    ///
+    /// # Panics
+    /// If strace is not installed.
+    pub fn of_process(pid: u32) -> Option<Self> {
+        let strace = BackgroundProcess::spawn(
+            Command::new("strace")
+                .args(["-f", "-o/dev/null", &format!("-p{pid}")])
+                .arg(format!("-etrace={DISK_CALLS}"))
+                .arg(format!("-einject={DISK_CALLS}:delay_enter=3600s")),
+        );
+        let attached = strace.wait_for_output_line(" attached", 0, START_LIMIT);
+        if attached.is_none() {
+            record_skip("ptrace", &strace.output_lines().join(" "));
+        }
+        attached.map(|_| Self { _strace: strace })
+    }
+}
