@@ -38,6 +38,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-member",
             "kvorum-config",
             "kvorum-metrics",
+            "kvorum-threads",
         ],
     ),
     (
@@ -50,6 +51,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-metrics",
         ],
     ),
+    ("kvorum-threads", &[]),
     ("kvorum-gateway", &["kvorum-transport"]),
     (
         "kvorum-traces",
@@ -74,6 +76,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-metrics",
             "kvorum-config",
             "kvorum-transport",
+            "kvorum-threads",
         ],
     ),
     (
@@ -103,6 +106,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-storage",
             "kvorum-transport",
             "kvorum-v2-store",
+            "kvorum-threads",
         ],
     ),
     (
@@ -133,11 +137,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "kvorum-lifecycle",
+        "kvorum-embed",
         &[
             "kvorum-net",
             "kvorum-auth",
-            "kvorum-cli",
+            "kvorum-api",
             "kvorum-config",
             "kvorum-dashboard",
             "kvorum-gateway",
@@ -147,14 +151,30 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-mvcc",
             "kvorum-pages",
             "kvorum-proto",
-            "kvorum-proxy",
+            "kvorum-threads",
             "kvorum-runtime",
             "kvorum-traces",
             "kvorum-transport",
             "kvorum-v2",
         ],
     ),
-    ("kvorum-server", &["kvorum-api", "kvorum-lifecycle"]),
+    (
+        "kvorum-server",
+        &[
+            "kvorum-api",
+            "kvorum-auth",
+            "kvorum-cli",
+            "kvorum-config",
+            "kvorum-embed",
+            "kvorum-logging",
+            "kvorum-member",
+            "kvorum-metrics",
+            "kvorum-proxy",
+            "kvorum-runtime",
+            "kvorum-traces",
+            "kvorum-transport",
+        ],
+    ),
     (
         "kvorum-sim",
         &[

@@ -156,8 +156,7 @@ impl PasswordHasher {
         let permit = Arc::clone(&self.threads).acquire_owned().await;
         self.metrics.password_hashes.increment();
         let (sender, result) = oneshot::channel();
-        let thread = std::thread::Builder::new().name("bcrypt".to_owned());
-        let started = thread.spawn(move || {
+        let started = kvorum_threads::spawn("bcrypt", move || {
             let _permit = permit;
             // On Linux `nice` affects only the calling thread. If it is not allowed, the priority stays.
             let _ = rustix::process::nice(NICENESS);

@@ -1,4 +1,4 @@
-//! Converts `tracing` events into log lines.
+//! Converts `tracing` events into log lines, and back.
 //!
 //! Field names get etcd's hyphens: `local_member_id` becomes `local-member-id`. Third-party crates are logged
 //! only at `warn` and above, to keep `debug` output readable.
@@ -60,6 +60,20 @@ impl<S: Subscriber> Layer<S> for LogLayer {
         };
         event.record(&mut fields);
         fields.line.write();
+    }
+}
+
+/// The field names of an event are fixed at compile time, so the line's fields become one JSON object.
+pub(super) fn emit_as_event(line: &LogLine) {
+    let fields = Value::from_iter(line.fields.iter().cloned());
+    let message = line.message();
+    match line.level {
+        LogLevel::Debug => tracing::debug!(%fields, "{message}"),
+        LogLevel::Info => tracing::info!(%fields, "{message}"),
+        LogLevel::Warn => tracing::warn!(%fields, "{message}"),
+        LogLevel::Error | LogLevel::Panic | LogLevel::Fatal => {
+            tracing::error!(%fields, "{message}");
+        }
     }
 }
 

@@ -53,6 +53,8 @@ static EARLY: LazyLock<Logger> = LazyLock::new(|| Logger {
     outputs: vec![BackgroundLogWriter::stderr()],
 });
 
+static IS_EMBEDDED: AtomicBool = AtomicBool::new(false);
+
 /// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
@@ -132,11 +134,17 @@ pub fn install_panic_hook() {
     std::panic::set_hook(Box::new(log_panic_and_exit));
 }
 
+/// Turns each [`LogLine`] into a `tracing` event, for a program that has its own subscriber and never calls [`init`].
+pub fn send_lines_to_tracing() {
+    IS_EMBEDDED.store(true, Ordering::Relaxed);
+}
+
 impl LogLine {
     /// Writes the line to the log of the process, or to standard error before [`init`].
     pub fn write(&self) {
         match LOGGER.get() {
             Some(logger) => logger.write(self),
+            None if IS_EMBEDDED.load(Ordering::Relaxed) => events::emit_as_event(self),
             None => {
                 EARLY.write(self);
                 // Flush, because the process may exit right after a line logged before `init`.

@@ -11,9 +11,10 @@ use crate::health_source::{ActiveAlarm, HealthSource, ProbeConsistency, ProbeRes
 use kvorum_member::backend::storage_version;
 use kvorum_runtime::MemberHandle;
 use kvorum_runtime::errors::error_message;
+use kvorum_transport::ReadinessGate;
 
-/// Exposes a running member to the health endpoints.
-pub struct MemberHealthSource(pub MemberHandle);
+/// Exposes a running member, and the gate before its gRPC services, to the health endpoints.
+pub struct MemberHealthSource(pub MemberHandle, pub ReadinessGate);
 
 impl HealthSource for MemberHealthSource {
     fn alarms(&self) -> Vec<ActiveAlarm> {
@@ -45,7 +46,12 @@ impl HealthSource for MemberHealthSource {
 
     fn start_probe_read(&self, read: ProbeConsistency, done: ProbeResultSender) {
         let member = self.0.clone();
+        let gate = self.1.clone();
         let read_key = move || {
+            // A member that passes this check gets clients.
+            if matches!(read, ProbeConsistency::Linearizable) && !gate.is_open() {
+                return Err("the member is starting and serves no clients yet".to_owned());
+            }
             // The health probe only checks that the read completes, so its result is ignored.
             let _ = member
                 .keys_view()

@@ -37,11 +37,11 @@ pub fn txn_nesting_status(error: &prost::DecodeError) -> Option<Status> {
         .then(|| to_grpc_status(RequestError::TooManyOps))
 }
 
-/// Stops the process, because a member with a corrupt file must not respond.
+/// Stops the member, because one with a corrupt file must not respond.
 ///
 /// # Panics
 ///
-/// Always. The panic hook logs the message and exits.
+/// Always. A panic on any of its threads stops a member.
 pub fn exit_on_damage(damage: SegmentDamage) -> ! {
     panic!("the key-value store cannot be read: {damage}")
 }

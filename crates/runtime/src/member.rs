@@ -17,6 +17,7 @@ use kvorum_member::consensus::RaftStatus;
 use kvorum_member::core::{self, Core};
 use kvorum_member::quota::Quota;
 use kvorum_proto::ids::MemberId;
+use tokio::sync::Semaphore;
 
 use super::peer::PeerLinks;
 use super::published_state::PublishedState;
@@ -62,6 +63,7 @@ struct MemberHandleInner {
     /// Whether the disk has no space for more data.
     is_disk_low: AtomicBool,
     diverged: AtomicBool,
+    hash_threads: Arc<Semaphore>,
     range_histograms: measure::RangeHistograms,
 }
 
@@ -89,6 +91,7 @@ impl MemberHandle {
             request_ids,
             is_disk_low: AtomicBool::new(false),
             diverged: AtomicBool::new(false),
+            hash_threads: Arc::new(Semaphore::new(background::CONCURRENT_HASHES_MAX)),
             range_histograms: measure::RangeHistograms::default(),
         }))
     }

@@ -80,7 +80,7 @@ impl PublishedState {
     }
 
     /// The metrics as an `Arc`, for callers that need ownership.
-    pub(crate) fn shared_metrics(&self) -> &Arc<Metrics> {
+    pub fn shared_metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
 

@@ -8,13 +8,13 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use kvorum_auth::Authenticator;
 use kvorum_member::apply;
 use kvorum_mvcc::watch;
 use kvorum_proto::ids::MemberId;
+use kvorum_threads::JoinHandle;
 use tokio::sync::oneshot;
 
 use super::peer_port::PeerPortHandler;
@@ -63,7 +63,9 @@ pub struct MemberStartOptions {
     pub peers: PeerSettings,
     /// Interval between scrubs of the checkpoint files. Zero disables scrubbing.
     pub scrub_pause: Duration,
-    /// The process's metrics.
+    /// The number of threads that serve clients.
+    pub workers: usize,
+    /// The member's metrics.
     pub metrics: Arc<Metrics>,
 }
 
@@ -81,13 +83,14 @@ pub struct PeerSettings {
     pub runtime: tokio::runtime::Handle,
 }
 
-/// A started member and its threads.
+/// A started member and its threads. Dropping it stops the core thread.
 pub struct RunningMember {
     /// The handle through which services access the member.
     pub member: MemberHandle,
     links: PeerLinks,
-    stop_reason: oneshot::Receiver<StopReason>,
-    threads: Vec<JoinHandle<()>>,
+    /// Closed when the core thread ends.
+    core_ended: oneshot::Sender<()>,
+    core_thread: Option<JoinHandle<StopReason>>,
 }
 
 impl RunningMember {
@@ -116,8 +119,7 @@ impl RunningMember {
         let (watch, watchers) = watch_thread::create_watch_channel();
         let view = core.applied_state().read_view();
         let revision = view.keys.current_revision();
-        let watch_thread =
-            watchers.start(options.watch, &view, clock, Arc::clone(&options.metrics))?;
+        watchers.start(options.watch, &view, clock, Arc::clone(&options.metrics))?;
         let wal_threads = WalThreads::start(executor, background, &queue, &options.metrics)?;
         let receiving = state.clone();
         let latency = wal_threads.wal_load().latency().clone();
@@ -136,8 +138,7 @@ impl RunningMember {
         );
         let published = Arc::new(published);
         let runtime = options.peers.runtime;
-        let workers = runtime.metrics().num_workers();
-        let driver = Arc::new(SharedCoreDriver::new(Arc::clone(&queue), workers));
+        let driver = Arc::new(SharedCoreDriver::new(Arc::clone(&queue), options.workers));
         let member = MemberHandle::new(
             Arc::clone(&published),
             Arc::clone(&queue),
@@ -154,7 +155,9 @@ impl RunningMember {
             scrubber.start()?;
         }
         let installer = SnapshotInstaller {
-            member: member.clone(),
+            published: Arc::clone(&published),
+            queue: Arc::clone(&queue),
+            serves_v2: member.settings().serves_v2,
             local,
             executor: receiving,
             directory: options.peers.state_directory,
@@ -174,7 +177,7 @@ impl RunningMember {
         member.set_peer_links(links.clone());
         let (sender, commands) = channel();
         queue.open(sender, Arc::<SharedCoreDriver>::downgrade(&driver));
-        let (stop_sender, stop_reason) = oneshot::channel();
+        let (core_ended, is_running) = oneshot::channel();
         let thread = CoreThread::new(
             core,
             (published, queue),
@@ -183,12 +186,10 @@ impl RunningMember {
             options.settings,
             (wal_threads, state),
         );
-        let core_thread = std::thread::Builder::new()
-            .name("core".to_owned())
-            .spawn(move || {
-                let reason = driver.run_core_thread_loop(thread, &commands);
-                let _ = stop_sender.send(reason);
-            })?;
+        let core_thread = kvorum_threads::spawn("core", move || {
+            let _is_running = is_running;
+            driver.run_core_thread_loop(thread, &commands)
+        })?;
         if let Some(own) = first_start {
             runtime.spawn(first_start::verify_first_start_with_peers(
                 member.clone(),
@@ -202,16 +203,14 @@ impl RunningMember {
         Ok(Self {
             member,
             links,
-            stop_reason,
-            threads: vec![core_thread, watch_thread],
+            core_ended,
+            core_thread: Some(core_thread),
         })
     }
 
     /// Waits until the core thread stops.
-    pub async fn wait_until_stopped(&mut self) -> StopReason {
-        let lost =
-            || StopReason::Fatal("the core thread (raft and apply) exited unexpectedly".to_owned());
-        (&mut self.stop_reason).await.unwrap_or_else(|_| lost())
+    pub async fn wait_until_stopped(&mut self) {
+        self.core_ended.closed().await;
     }
 
     /// Creates the peer port's handler. `common` handles the paths shared with the client port.
@@ -228,13 +227,27 @@ impl RunningMember {
         self.links.stop();
     }
 
-    /// Stops the member and waits for its threads.
-    pub fn stop(self) {
+    /// Stops the core thread and waits for it. Returns why it stopped, which may be an earlier failure. The other
+    /// threads then end, and their `ThreadGroup` joins them.
+    pub fn stop(mut self) -> StopReason {
+        let lost = || StopReason::Fatal("the core thread (raft and apply) panicked".to_owned());
+        self.stop_core_thread().unwrap_or_else(lost)
+    }
+
+    fn stop_core_thread(&mut self) -> Option<StopReason> {
+        let thread = self.core_thread.take()?;
         self.member.stop();
         self.close_links();
-        for thread in self.threads {
-            // The panic hook has already logged any panic.
-            let _ = thread.join();
-        }
+        let reason = thread.join().ok();
+        // After a panic, the core thread has not done this.
+        self.links.local_context().queue.close();
+        self.member.watch_handle().stop();
+        reason
+    }
+}
+
+impl Drop for RunningMember {
+    fn drop(&mut self) {
+        self.stop_core_thread();
     }
 }

@@ -13,7 +13,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
@@ -27,6 +26,7 @@ use kvorum_mvcc::watch::{
 };
 use kvorum_proto::etcdserverpb::WatchCreateRequest;
 use kvorum_proto::ids::Moment;
+use kvorum_threads::JoinHandle;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::MonotonicClock;
@@ -222,9 +222,7 @@ impl UnstartedWatchThread {
             streams_to_check: Vec::new(),
         };
         let body = move || watchers.run_command_loop(&self.commands);
-        std::thread::Builder::new()
-            .name("watch".to_owned())
-            .spawn(body)
+        kvorum_threads::spawn("watch", body)
     }
 }
 

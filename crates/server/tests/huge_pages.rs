@@ -2,7 +2,10 @@
 
 #![allow(clippy::unwrap_used)] // Test code.
 
-use kvorum_runtime::huge_pages::DeferredHugePages;
+#[path = "../src/huge_pages.rs"]
+mod huge_pages;
+
+use huge_pages::DeferredHugePages;
 use rustix::thread::transparent_huge_pages_are_disabled;
 
 const GROWTH_BYTES: usize = 64 << 20;
@@ -20,7 +23,7 @@ fn huge_pages_are_enabled_after_process_grows() {
     assert!(transparent_huge_pages_are_disabled().unwrap());
 
     let grown = vec![1_u8; GROWTH_BYTES];
-    assert!(deferred.enable_if_process_grew().is_none());
+    deferred.enable_once_process_grows();
     assert!(!transparent_huge_pages_are_disabled().unwrap());
     drop(std::hint::black_box(grown));
 }

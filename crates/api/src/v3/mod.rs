@@ -23,13 +23,14 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use prost::Message;
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use deferred_stream::DeferredStream;
 use kvorum_config::Config;
 use kvorum_metrics::{Counter, Metrics};
 use kvorum_runtime::errors::{error_message, to_grpc_status, txn_nesting_status};
-use kvorum_runtime::{MemberHandle, TaskSpawner, bootstrap};
+use kvorum_runtime::{MemberHandle, bootstrap};
 use kvorum_transport::{
     Call, Code, GrpcMethod, Metadata, ReplyBody, ReplySink, RequestPermit, RequestStream, Service,
     Status, StreamSink, Turn,
@@ -54,7 +55,7 @@ pub(crate) struct GrpcApi {
     limits: RequestLimits,
     health: health::GrpcHealthService,
     metrics: Arc<Metrics>,
-    tasks: TaskSpawner,
+    tasks: Handle,
     /// Limits the number of concurrent snapshot streams.
     snapshots: Arc<Semaphore>,
     /// Caches the unary call counter for the first client API version seen, which covers nearly all calls. A
@@ -81,7 +82,7 @@ pub fn create_services(
         },
         health: health::GrpcHealthService::default(),
         metrics,
-        tasks: TaskSpawner::current(),
+        tasks: Handle::current(),
         snapshots: Arc::new(Semaphore::new(snapshot::CONCURRENT_SNAPSHOTS_MAX)),
         cached_call_counter: OnceLock::new(),
     })))

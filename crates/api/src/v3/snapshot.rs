@@ -11,7 +11,6 @@
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -19,6 +18,7 @@ use kvorum_member::apply::RequestError;
 use kvorum_member::backend::{BackendEncoder, BackendError, BackendExport, BackendSizer};
 use kvorum_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use kvorum_storage::bolt::{BoltWriteError, FileLayout};
+use kvorum_threads::JoinHandle;
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use sha2::{Digest as _, Sha256};
@@ -117,12 +117,10 @@ impl RequestStream for SnapshotStream {
             throttle: YieldToWrites::new(&self.api.metrics),
         };
         let api = Arc::clone(&self.api);
-        let started = std::thread::Builder::new()
-            .name("snapshot".to_owned())
-            .spawn(move || {
-                lower_priority();
-                capture_and_send_snapshot(&api, reader, permit);
-            });
+        let started = kvorum_threads::spawn("snapshot", move || {
+            lower_priority();
+            capture_and_send_snapshot(&api, reader, permit);
+        });
         if let Err(error) = started {
             self.replies.finish(Err(thread_spawn_error(&error)));
         }
@@ -312,8 +310,7 @@ type Sha256Digest = [u8; 32];
 impl BackgroundHasher {
     fn start() -> Result<Self, SnapshotSendError> {
         let (sender, batches) = sync_channel::<Vec<Bytes>>(1);
-        let thread = std::thread::Builder::new().name("snapshot-hash".to_owned());
-        let thread = thread.spawn(move || {
+        let thread = kvorum_threads::spawn("snapshot-hash", move || {
             lower_priority();
             let mut hash = Sha256::new();
             for chunks in batches {
@@ -338,7 +335,7 @@ impl BackgroundHasher {
     }
 
     fn flush_batch(&mut self) {
-        // Fails only if the thread panicked, which ends the process.
+        // Fails only if the thread panicked, which stops the member.
         let _ = self.sender.send(std::mem::take(&mut self.chunks));
     }
 

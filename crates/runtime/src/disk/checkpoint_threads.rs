@@ -4,8 +4,9 @@
 //! are throttled by WAL latency ([`IoThrottle`]). If checkpoint jobs pile up they run unthrottled, because apply
 //! stalls when too much data is unwritten.
 //!
-//! A failed job stops the process. A job that finds no free inode waits instead, since its data is safe in
-//! the WAL. Neither thread is joined at exit: a file that no manifest lists is not part of the checkpoint.
+//! A failed job stops the member. A job that finds no free inode waits instead, since its data is safe in
+//! the WAL. When the member stops, the running job finishes unthrottled and queued ones are dropped: a file that no
+//! manifest lists is not part of the checkpoint.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -58,7 +59,7 @@ impl CheckpointThreads {
         let mut last_completed = 0;
         let pace = move |bytes| {
             if busy.is_busy(&mut last_completed) && waiting.load(Ordering::Relaxed) <= 1 {
-                std::thread::sleep(transfer_time(bytes as u64, CHECKPOINT_BYTES_PER_SECOND));
+                kvorum_threads::sleep(transfer_time(bytes as u64, CHECKPOINT_BYTES_PER_SECOND));
             }
         };
         let latency = load.latency();
@@ -85,7 +86,7 @@ impl CheckpointThreads {
                 throttle.adjust_rate_and_compute_delay(bytes.max(MERGE_STEP_BYTES_MIN) as u64);
             metrics.copied_bytes.add(bytes as u64);
             metrics.copier_speed.set(throttle.bytes_per_second() as f64);
-            std::thread::sleep(pause);
+            kvorum_threads::sleep(pause);
         };
         spawn_job_thread(
             "copier",
@@ -127,12 +128,10 @@ fn commits_checkpoint(job: &StateJob) -> bool {
 
 fn spawn_deallocation_thread() -> std::io::Result<Sender<ReplacedRuns>> {
     let (free, freed) = channel::<ReplacedRuns>();
-    std::thread::Builder::new()
-        .name("free".to_owned())
-        .spawn(move || {
-            lower_priority();
-            freed.into_iter().for_each(drop);
-        })?;
+    kvorum_threads::spawn("free", move || {
+        lower_priority();
+        freed.into_iter().for_each(drop);
+    })?;
     Ok(free)
 }
 
@@ -180,6 +179,9 @@ impl<V: Vfs, P: FnMut(usize)> JobObserver for JobThrottleAndRetry<'_, V, P> {
     }
 
     fn should_retry_create(&mut self, error: &CheckpointFileError) -> bool {
+        if kvorum_threads::is_stopping() {
+            return false;
+        }
         if !std::mem::replace(&mut self.is_waiting, true) {
             let error = format_error_chain(error);
             warn!(
@@ -189,7 +191,7 @@ impl<V: Vfs, P: FnMut(usize)> JobObserver for JobThrottleAndRetry<'_, V, P> {
         }
         let removals = self.queue.take_file_removal_jobs();
         if removals.is_empty() {
-            std::thread::sleep(CREATE_RETRY_DELAY);
+            kvorum_threads::sleep(CREATE_RETRY_DELAY);
         }
         self.queue.removals_done += removals.len();
         // Stop retrying the file creation if even deleting files fails.
@@ -235,7 +237,7 @@ fn spawn_job_thread(
             waiting: VecDeque::new(),
             removals_done: 0,
         };
-        while let Some(job) = queue.next() {
+        while let Some(job) = queue.next().filter(|_| !done.is_closed()) {
             let result = run(job, &mut queue);
             let failed = result.is_err();
             let command = match result {
@@ -248,8 +250,5 @@ fn spawn_job_thread(
             }
         }
     };
-    std::thread::Builder::new()
-        .name(name.to_owned())
-        .spawn(run)
-        .map(drop)
+    kvorum_threads::spawn(name, run).map(drop)
 }

@@ -192,10 +192,28 @@ impl DataDirectory {
     /// # Errors
     /// The directory cannot be created, written or locked, or has an unknown format.
     pub fn open(directory: &Path) -> Result<Self, DirectoryError> {
+        Self::open_with(directory, lock_directory_blocking)
+    }
+
+    /// Like [`Self::open`], but does not wait.
+    ///
+    /// # Errors
+    /// Also if another member holds the lock.
+    pub fn open_unless_locked(directory: &Path) -> Result<Self, DirectoryError> {
+        Self::open_with(directory, |member| {
+            let in_use = io::Error::new(io::ErrorKind::WouldBlock, "another member is using it");
+            try_lock(member)?.ok_or_else(|| io_error("lock", member, in_use))
+        })
+    }
+
+    fn open_with(
+        directory: &Path,
+        lock: fn(&Path) -> Result<File, DirectoryError>,
+    ) -> Result<Self, DirectoryError> {
         ensure_writable_directory(directory)?;
         let member = directory.join("member");
         ensure_writable_directory(&member)?;
-        let lock = lock_directory_blocking(&member)?;
+        let lock = lock(&member)?;
         let format = read_format_version(&member.join("state").join(FORMAT_NAME))?;
         Ok(Self {
             member,

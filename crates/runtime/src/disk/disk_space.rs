@@ -6,7 +6,6 @@ mod segment_cleanup;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_member::core;
@@ -141,14 +140,13 @@ impl DiskSpaceMonitor {
 
 /// Polls free space until the member stops. Uses a dedicated thread, because connections can saturate the
 /// runtime's workers and a disk can fill up within a second.
-pub async fn spawn_monitor_thread(member: MemberHandle, monitor: DiskSpaceMonitor) {
+pub fn spawn_monitor_thread(member: MemberHandle, monitor: DiskSpaceMonitor) {
     let runtime = Handle::current();
     let poll = move || {
         let _runtime = runtime.enter();
         poll_free_space_until_stopped(&member, monitor);
     };
-    let thread = thread::Builder::new().name("disk-space".to_owned());
-    if let Err(error) = thread.spawn(poll) {
+    if let Err(error) = kvorum_threads::spawn("disk-space", poll) {
         warn!(%error, "cannot start the thread that monitors free disk space");
     }
 }
@@ -180,7 +178,7 @@ fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMo
             cleaner.start_cleanup_if_due(member);
         }
         recovery.check_usage_and_recover(member, monitor.space.is_low());
-        thread::sleep(pause);
+        kvorum_threads::sleep(pause);
     }
 }
 

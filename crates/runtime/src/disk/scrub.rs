@@ -1,6 +1,6 @@
 //! Slowly re-reads the checkpoint files to detect damage before a client or a restart hits it.
 //!
-//! A damaged segment stops the process with its file and offset: its data cannot be served, and the peers
+//! A damaged segment stops the member with its file and offset: its data cannot be served, and the peers
 //! have a copy. A damaged manifest is rewritten from memory.
 
 use std::path::PathBuf;
@@ -22,8 +22,6 @@ const STEP_BYTES: usize = 256 << 10;
 /// Maximum read rate of a scrub. At this rate, 1 TB takes a day and a half. The throttle lowers it if WAL
 /// writes slow down.
 const BYTES_PER_SECOND_MAX: u64 = 8 << 20;
-/// Bounds how long the scrub thread takes to notice a shutdown.
-const SLEEP_MAX: Duration = Duration::from_millis(500);
 
 pub(crate) struct Scrubber {
     pub(crate) member: MemberHandle,
@@ -34,16 +32,13 @@ pub(crate) struct Scrubber {
 }
 
 impl Scrubber {
-    /// Starts the scrub thread, which is not joined at exit.
+    /// Starts the scrub thread.
     ///
     /// # Errors
     ///
     /// If the thread cannot be spawned.
     pub(crate) fn start(self) -> std::io::Result<()> {
-        std::thread::Builder::new()
-            .name("scrub".to_owned())
-            .spawn(move || self.scrub_until_stopped())
-            .map(drop)
+        kvorum_threads::spawn("scrub", move || self.scrub_until_stopped()).map(drop)
     }
 
     fn scrub_until_stopped(self) {
@@ -52,8 +47,8 @@ impl Scrubber {
         let mut scrub = StoreScrubber::default();
         let mut pace = IoThrottle::new(self.latency.clone(), BYTES_PER_SECOND_MAX);
         let metrics = Arc::clone(self.member.shared_metrics());
-        self.sleep_unless_stopping(self.interval);
-        while !self.member.is_stopping() {
+        kvorum_threads::sleep(self.interval);
+        while !kvorum_threads::is_stopping() {
             let io_guard = self.latency.begin_background_io();
             let step = scrub.step(&self.member.keys_view(), STEP_BYTES);
             drop(io_guard);
@@ -66,13 +61,11 @@ impl Scrubber {
                         .scrub_last
                         .set(now.unwrap_or_default().as_secs() as f64);
                     debug!("finished scanning the checkpoint files for corruption");
-                    self.sleep_unless_stopping(self.interval);
+                    kvorum_threads::sleep(self.interval);
                 }
                 Ok(step) => {
                     metrics.scrub_bytes.add(step.bytes as u64);
-                    self.sleep_unless_stopping(
-                        pace.adjust_rate_and_compute_delay(step.bytes as u64),
-                    );
+                    kvorum_threads::sleep(pace.adjust_rate_and_compute_delay(step.bytes as u64));
                 }
                 Err(damage) => {
                     metrics.scrub_damages.increment();
@@ -96,15 +89,6 @@ impl Scrubber {
                 "the checkpoint manifest on disk is damaged; rewriting it"
             );
             self.member.send_core_input(core::CoreInput::Checkpoint);
-        }
-    }
-
-    fn sleep_unless_stopping(&self, time: Duration) {
-        let mut remaining = time;
-        while remaining > Duration::ZERO && !self.member.is_stopping() {
-            let step = remaining.min(SLEEP_MAX);
-            std::thread::sleep(step);
-            remaining -= step;
         }
     }
 }

@@ -9,14 +9,14 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{
     BackgroundExecutor, WalDiskOp, WalError, WalExecutor, WalJob, WalJobLane,
 };
+use kvorum_threads::JoinHandle;
 
 use crate::commands::command::CoreCommand;
 use crate::commands::command_queue::CommandQueue;
@@ -161,26 +161,24 @@ fn spawn_job_thread(
     completions: Arc<CommandQueue>,
     mut run: impl FnMut(&WalJob) -> Result<(), WalError> + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
-    std::thread::Builder::new()
-        .name(name.to_owned())
-        .spawn(move || {
-            for job in jobs {
-                let command = match run(&job) {
-                    Ok(()) => CoreCommand::WalJobDone(job),
-                    Err(error) => CoreCommand::DiskFailed(format_error_chain(&error)),
-                };
-                let failed = matches!(command, CoreCommand::DiskFailed(_));
-                completions.execute_or_send(command);
-                if failed {
-                    return;
-                }
+    kvorum_threads::spawn(name, move || {
+        for job in jobs {
+            let command = match run(&job) {
+                Ok(()) => CoreCommand::WalJobDone(job),
+                Err(error) => CoreCommand::DiskFailed(format_error_chain(&error)),
+            };
+            let failed = matches!(command, CoreCommand::DiskFailed(_));
+            completions.execute_or_send(command);
+            if failed {
+                return;
             }
-        })
+        }
+    })
 }
 
 fn run_foreground_job(executor: &ForegroundJobRunner, job: &WalJob) -> Result<(), WalError> {
-    // Ignore lock poisoning: a panic in a WAL job ends the process.
-    let mut run = executor.lock().unwrap_or_else(PoisonError::into_inner);
+    // No write may follow one that was left half done.
+    let mut run = executor.lock().expect("no WAL job has panicked");
     run(job)
 }
 

@@ -11,7 +11,7 @@
 //! - A connection that stops the state machines or gives them an earlier deadline wakes the core thread.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::choice::{Driver, choose_driver};
 use crate::commands::command::CoreCommand;
@@ -36,8 +36,12 @@ impl SharedCoreDriver {
         }
     }
 
-    fn lock_core(&self) -> MutexGuard<'_, Option<CoreThread>> {
-        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns `None` after a panic, which may have left the state machines or their surroundings half updated.
+    fn lock_core(&self) -> Option<MutexGuard<'_, Option<CoreThread>>> {
+        self.core
+            .lock()
+            .ok()
+            .filter(|_| !kvorum_threads::has_failed())
     }
 
     /// Drives the state machines until the member stops.
@@ -46,29 +50,35 @@ impl SharedCoreDriver {
         core: CoreThread,
         commands: &Receiver<CoreCommand>,
     ) -> StopReason {
-        let mut sleep = self.lock_core().insert(core).run_first_iteration();
+        let mut sleep = self
+            .lock_core()
+            .and_then(|mut guard| guard.insert(core).run_first_iteration());
         while let Some(timeout) = sleep {
             let first = match commands.recv_timeout(timeout) {
                 Ok(command) => Some(command),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => break,
             };
-            let mut guard = self.lock_core();
+            let Some(mut guard) = self.lock_core() else {
+                break;
+            };
             let Some(core) = guard.as_mut() else { break };
             let taken = core.process_queued_commands(first, commands);
             self.queue.mark_finished(taken);
             sleep = core.schedule_next_wakeup();
         }
-        let core = self.lock_core().take();
-        core.map_or(StopReason::Requested, |core| core.shut_down(commands))
+        let Some(core) = self.lock_core().and_then(|mut guard| guard.take()) else {
+            return StopReason::Fatal("a thread of the member panicked".to_owned());
+        };
+        core.shut_down(commands)
     }
 }
 
 impl InlineExecutor for SharedCoreDriver {
     fn try_execute_inline(&self, command: CoreCommand) -> Option<CoreCommand> {
         let work = command.work();
-        // A poisoned lock means a panic, which ends the process.
-        let Ok(mut guard) = self.core.try_lock() else {
+        let guard = self.core.try_lock().ok();
+        let Some(mut guard) = guard.filter(|_| !kvorum_threads::has_failed()) else {
             return Some(command);
         };
         let core = guard

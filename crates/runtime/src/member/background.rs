@@ -1,5 +1,6 @@
 //! Member operations used by background tasks.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -8,13 +9,13 @@ use kvorum_member::auth::Principal;
 use kvorum_member::core::Core;
 use kvorum_mvcc::{HashKv, View};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::MemberHandle;
 
 /// Maximum number of concurrent store hashes for corruption checks. Further ones wait.
-const CONCURRENT_HASHES_MAX: usize = 2;
+pub(super) const CONCURRENT_HASHES_MAX: usize = 2;
 
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -62,12 +63,10 @@ impl MemberHandle {
     /// Computes [`View::hash_kv`], which reads the whole store, on a thread that delays neither connections nor the exit
     /// of the process. A damaged file stops the member.
     pub(crate) async fn hash_kv(&self, keys: View, revision: i64) -> Result<HashKv, RequestError> {
-        static THREADS: Semaphore = Semaphore::const_new(CONCURRENT_HASHES_MAX);
-        let permit = THREADS.acquire().await;
+        let permit = Arc::clone(&self.0.hash_threads).acquire_owned().await;
         let started = Instant::now();
         let (sender, receiver) = oneshot::channel();
-        let thread = std::thread::Builder::new().name("hash".to_owned());
-        let spawned = thread.spawn(move || {
+        let spawned = kvorum_threads::spawn("hash", move || {
             let _ = sender.send(keys.hash_kv(revision).map_err(RequestError::from));
             drop(permit);
         });

@@ -127,8 +127,6 @@ fn run_on_new_thread<T: Send + 'static>(
     let work = move || {
         let _ = sender.send(work());
     };
-    std::thread::Builder::new()
-        .name(name.to_owned())
-        .spawn(work)?;
+    kvorum_threads::spawn(name, work)?;
     Ok(receiver)
 }

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Instant;
 
 use kvorum_member::apply::{Apply, LocalIdentity};
@@ -20,12 +21,17 @@ use kvorum_storage::vfs::OsVfs;
 use tokio::sync::mpsc;
 use tracing::{error, info, warn};
 
-use crate::MemberHandle;
+use crate::PublishedState;
+use crate::commands::command::CoreCommand;
+use crate::commands::command_queue::CommandQueue;
 use crate::peer::{InstallSnapshot, SnapshotChunk, SnapshotRejection};
 use kvorum_logging::format_error_chain;
 
+/// The `MemberHandle` owns this through the peer links, so a handle here would never be freed.
 pub(crate) struct SnapshotInstaller {
-    pub(crate) member: MemberHandle,
+    pub(crate) published: Arc<PublishedState>,
+    pub(crate) queue: Arc<CommandQueue>,
+    pub(crate) serves_v2: bool,
     pub(crate) local: LocalIdentity,
     pub(crate) executor: StateJobExecutor<OsVfs>,
     pub(crate) directory: PathBuf,
@@ -69,12 +75,8 @@ impl InstallSnapshot for SnapshotInstaller {
         };
         fix_stale_membership(&mut state, &message);
         if let Some(snapshot) = &message.snapshot {
-            official::load_v2_store_from_snapshot(
-                &mut state,
-                snapshot,
-                self.member.settings().serves_v2,
-            )
-            .map_err(|error| SnapshotRejection::Other(error.to_string()))?;
+            official::load_v2_store_from_snapshot(&mut state, snapshot, self.serves_v2)
+                .map_err(|error| SnapshotRejection::Other(error.to_string()))?;
         }
         self.persist_and_send_to_core(state, message)
     }
@@ -127,14 +129,15 @@ impl SnapshotInstaller {
         if !received.map_err(|error| self.reject_snapshot_and_stop_if_disk_failed(&error))? {
             return Ok(false);
         }
-        let metrics = self.member.metrics();
+        let metrics = self.published.metrics();
         metrics.snap_db_fsync.observe_duration(started.elapsed());
         info!(index = state.applied_index().0, "saved snapshot");
         metrics.snapshot_applying.set(1.0);
-        self.member.send_core_input(core::CoreInput::Snapshot {
-            message,
-            state: Box::new(state),
-        });
+        self.queue
+            .send(CoreCommand::Input(core::CoreInput::Snapshot {
+                message,
+                state: Box::new(state),
+            }));
         Ok(true)
     }
 
@@ -150,7 +153,7 @@ impl SnapshotInstaller {
         if error.is_fatal_disk_error() {
             // Stop the member, because the disk's contents are unknown after such an error.
             error!(error = text, "cannot write the received snapshot to disk");
-            self.member.stop_on_disk_failure(text.clone());
+            self.queue.send(CoreCommand::DiskFailed(text.clone()));
         }
         SnapshotRejection::Other(text)
     }

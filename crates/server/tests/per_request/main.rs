@@ -1,7 +1,7 @@
 //! Counts the server's allocations and wakeups per request. Nothing is timed, so machine load does not
 //! matter.
 //!
-//! A full server runs in this process on Unix sockets. The client sends pre-encoded batches on one connection
+//! A full server runs in this process on a Unix socket. The client sends pre-encoded batches on one connection
 //! and reads into a preallocated buffer, so every counted allocation is the server's. The budgets leave a
 //! little headroom, but not enough for an extra task, channel or copy per request. Fsync is disabled, because
 //! disk latency would affect which thread writes and which is woken.
@@ -12,9 +12,8 @@ mod client;
 mod load;
 
 use std::alloc::System;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use kvorum_embed::Server;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
 use client::NonAllocatingGrpcClient;
@@ -45,8 +44,14 @@ impl PerRequestBudget {
 
 #[test]
 fn requests_take_few_allocations_and_wakeups() {
-    let server = InProcessServer::start();
-    let mut client = server.connect();
+    let folder = tempfile::tempdir().unwrap();
+    let socket = folder.path().join("client");
+    let builder = Server::builder().temporary_data_dir().free_ports();
+    let builder = builder.client_url(&format!("unix://{}", socket.display()));
+    let server = builder.flag("unsafe-no-fsync", "true").start().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime.unwrap().block_on(server.ready()).unwrap();
+    let mut client = NonAllocatingGrpcClient::connect(&socket).unwrap();
     client.create_leases_and_keys();
     let mut report = Vec::new();
     for (load, budget) in [
@@ -148,57 +153,4 @@ fn count_thread_wakeups(is_counted: impl Fn(&str) -> bool) -> usize {
         sum += line.map_or(0, |count| count.trim().parse::<usize>().unwrap());
     }
     sum
-}
-
-/// A test server that runs until the process exits.
-struct InProcessServer {
-    /// Holds the server's sockets, whose paths must be short.
-    folder: PathBuf,
-}
-
-impl InProcessServer {
-    fn start() -> Self {
-        let folder =
-            std::env::temp_dir().join(format!("kvorum-per-request-{}", std::process::id()));
-        std::fs::create_dir(&folder).unwrap();
-        let url = |name: &str| format!("unix://{}", folder.join(name).display());
-        let peer = url("peer");
-        // Removing the data under the running server would stop it, so the next run does that.
-        let data = Path::new(env!("CARGO_TARGET_TMPDIR")).join("per-request");
-        let _ = std::fs::remove_dir_all(&data);
-        let arguments = [
-            format!("--data-dir={}", data.display()),
-            format!("--listen-client-urls={}", url("client")),
-            format!("--advertise-client-urls={}", url("client")),
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
-            format!("--initial-cluster=default={peer}"),
-            "--log-level=error".to_owned(),
-            "--unsafe-no-fsync".to_owned(),
-        ];
-        std::thread::spawn(move || {
-            let services = kvorum_lifecycle::GrpcServices {
-                methods: kvorum_api::v3::METHODS,
-                create: kvorum_api::v3::create_services,
-            };
-            kvorum_lifecycle::run(services, &arguments.map(Into::into), &[])
-        });
-        Self { folder }
-    }
-
-    fn connect(&self) -> NonAllocatingGrpcClient {
-        // The test runner's timeout bounds this loop. Startup errors go to stderr.
-        loop {
-            if let Ok(client) = NonAllocatingGrpcClient::connect(&self.folder.join("client")) {
-                return client;
-            }
-            std::thread::park_timeout(Duration::from_millis(10));
-        }
-    }
-}
-
-impl Drop for InProcessServer {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all::<&Path>(&self.folder);
-    }
 }

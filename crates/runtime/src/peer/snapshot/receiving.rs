@@ -14,6 +14,7 @@ use kvorum_storage::checkpoint::RECEIVING_NAME;
 use kvorum_storage::vfs::{OsVfs, Vfs as _};
 use prost::Message as _;
 use tokio::sync::mpsc;
+use tokio::task::block_in_place;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -296,14 +297,14 @@ async fn write_body_to_file(
 ) -> Result<(), SnapshotRejection> {
     let text = |error: io::Error| error.to_string();
     let directory = path.parent().unwrap_or(path);
-    let mut file = File::create(path).map_err(text)?;
-    file.write_all(&first).map_err(text)?;
+    // The peer links share this thread, and must not wait for the disk.
+    let mut file = block_in_place(|| File::create(path)).map_err(text)?;
+    block_in_place(|| file.write_all(&first)).map_err(text)?;
     while let Some(chunk) = read_chunk_with_timeout(&mut body).await? {
         let disk = OsVfs::default().disk_space(directory).map_err(text)?;
         disk_space::check_space_for_snapshot(disk, chunk.len() as u64)
             .map_err(|error| SnapshotRejection::NoSpace(error.to_string()))?;
-        // Blocking is acceptable: these are small page-cache writes, and the sender is throttled.
-        file.write_all(&chunk).map_err(text)?;
+        block_in_place(|| file.write_all(&chunk)).map_err(text)?;
     }
     Ok(())
 }

@@ -99,8 +99,13 @@ pub(in crate::peer) fn spawn_snapshot_sender(
     let send = move || {
         lower_priority();
         let runtime = Builder::new_current_thread().enable_all().build();
-        let sent = runtime
-            .and_then(|runtime| runtime.block_on(post_snapshot(&thread_link, *message, snapshot)));
+        let posting = async {
+            tokio::select! {
+                sent = post_snapshot(&thread_link, *message, snapshot) => sent,
+                () = kvorum_threads::stopping() => Err(io::Error::other("the member has stopped")),
+            }
+        };
+        let sent = runtime.and_then(|runtime| runtime.block_on(posting));
         report_send_result(&thread_link, number, sent, started);
     };
     if let Err(error) = run_on_new_thread("snapshot-send", send) {
@@ -145,7 +150,7 @@ fn report_send_result(
                 .increment();
             link.status.mark_inactive("send snapshot", error);
             if error.kind() == io::ErrorKind::StorageFull {
-                std::thread::sleep(NO_SPACE_RETRY_DELAY);
+                kvorum_threads::sleep(NO_SPACE_RETRY_DELAY);
             }
         }
     }
@@ -270,7 +275,7 @@ impl ThrottledChunkSender {
         self.bytes_sent += bytes.len() as u64;
         let pause = self.throttle.delay_before_sending(bytes.len() as u64);
         if !pause.is_zero() {
-            std::thread::sleep(pause);
+            kvorum_threads::sleep(pause);
         }
         self.chunks.blocking_send(bytes).is_ok()
     }

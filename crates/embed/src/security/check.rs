@@ -14,7 +14,7 @@ use super::tls_options_from_flags;
 
 /// Returns each problem with its remedy: files that stop the start, and certificates that this member, its
 /// peers or its clients would reject. Binds and writes nothing.
-pub(crate) fn certificate_problems(config: &Config) -> Vec<(String, String)> {
+pub fn certificate_problems(config: &Config) -> Vec<(String, String)> {
     let mut findings = Findings::default();
     findings.check_client_port(config);
     findings.check_peers(config);

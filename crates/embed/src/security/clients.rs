@@ -15,9 +15,9 @@ use kvorum_config::{Config, Url};
 use kvorum_transport::{CertificateExpiryTracker, PortRole, TlsServer, TransportTlsOptions};
 
 /// The TLS configurations of the client-facing ports.
-pub(crate) struct ClientPortTlsConfigs {
+pub struct ClientPortTlsConfigs {
     /// TLS for client and HTTP URLs; `None` without an https URL among them.
-    pub(crate) clients: Option<Arc<TlsServer>>,
+    pub clients: Option<Arc<TlsServer>>,
     /// TLS for metrics URLs; `None` without an https URL among them.
     pub(crate) metrics: Option<Arc<TlsServer>>,
     /// The certificate files whose expiry is monitored.
@@ -29,7 +29,7 @@ impl ClientPortTlsConfigs {
     ///
     /// # Errors
     /// A file cannot be used.
-    pub(crate) fn from_config(config: &Config) -> anyhow::Result<Self> {
+    pub fn from_config(config: &Config) -> anyhow::Result<Self> {
         let tls = &config.client_tls;
         let clients = || {
             let pages = &config.listen_client_http_urls;

@@ -17,9 +17,9 @@ use kvorum_transport::{
 };
 use tracing::{info, warn};
 
-pub(crate) use check::certificate_problems;
-pub(crate) use clients::ClientPortTlsConfigs;
-pub(crate) use peers::PeerTlsAndDialer;
+pub use check::certificate_problems;
+pub use clients::ClientPortTlsConfigs;
+pub use peers::PeerTlsAndDialer;
 
 fn tls_options_from_flags(tls: &ServerTlsFlags) -> TransportTlsOptions {
     let path = |path: &OsString| (!path.is_empty()).then(|| PathBuf::from(path));

@@ -16,13 +16,13 @@ use kvorum_auth::Authenticator;
 use kvorum_config::{
     self as config, CheckedConfig, Config, EarlyExit, Problem, STATUS_FAILED, STATUS_OK, Url,
 };
+use kvorum_embed::binary::{certificate_problems, client_connections_max};
 use kvorum_logging::format_error_chain;
 use kvorum_metrics::Metrics;
 use kvorum_runtime::bootstrap;
 use kvorum_traces::Tracer;
 use rustix::fs::{Access, access};
 
-use crate::{limits, security};
 use report::Report;
 
 /// Where `--log-outputs=systemd/journal` sends its lines.
@@ -70,7 +70,7 @@ fn check_member(checked: CheckedConfig) -> Report {
         problems.extend(open_file_limit_problem());
     }
     report.add("settings", Some(problems));
-    let certificates = security::certificate_problems(&config).into_iter();
+    let certificates = certificate_problems(&config).into_iter();
     let certificates = certificates.map(|(problem, remedy)| Problem::new(problem, remedy));
     report.add("certificates", Some(certificates.collect()));
     // After an invalid path, the configuration has the default directory, which is not the member's.
@@ -215,7 +215,7 @@ fn v2_emulation_problem(config: &Config) -> Option<Problem> {
 }
 
 fn open_file_limit_problem() -> Option<Problem> {
-    let error = limits::client_connections_max(limits::raise_open_file_limit()).err()?;
+    let error = client_connections_max().err()?;
     Some(Problem::new(
         error.to_string(),
         "raise it with LimitNOFILE= of systemd, or with ulimit -n",

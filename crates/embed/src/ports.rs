@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use anyhow::anyhow;
+use tokio::runtime::Handle;
 use tracing::info;
 
 use crate::security::ClientPortTlsConfigs;
@@ -63,6 +64,12 @@ pub(crate) struct BoundListeners {
     listeners: Vec<(ListenerPurpose, Listener)>,
     /// The dashboard, which starts with the peer ports, and is shared with the client ports.
     dashboard: Option<Dashboard>,
+    gate: ReadinessGate,
+    /// The runtime of the peer and metrics ports.
+    peer_runtime: Handle,
+    /// The host and the chosen port of each client URL with port 0.
+    pub(crate) free_client_ports: Vec<(String, String)>,
+    pub(crate) free_peer_ports: Vec<(String, String)>,
 }
 
 /// `peer_tls` applies to https peer URLs, and `security` to all others.
@@ -71,6 +78,7 @@ pub(crate) fn bind_all_listeners(
     peer_tls: Option<&Arc<TlsServer>>,
     security: &ClientPortTlsConfigs,
     connections_max: Option<u64>,
+    peer_runtime: &Handle,
 ) -> anyhow::Result<BoundListeners> {
     let clients = if config.listen_client_http_urls.is_empty() {
         ListenerPurpose::Clients
@@ -84,7 +92,11 @@ pub(crate) fn bind_all_listeners(
         (ListenerPurpose::Peers, &config.listen_peer_urls),
     ];
     let mut listeners = Vec::new();
+    let (mut free_client_ports, mut free_peer_ports) = (Vec::new(), Vec::new());
     for (purpose, urls) in purposes {
+        // The runtime that binds a socket also polls it.
+        let is_for_clients = purpose.client_protocol_label().is_some();
+        let _context = (!is_for_clients).then(|| peer_runtime.enter());
         // An address may be listed twice, for example as http and https.
         let mut seen = BTreeSet::new();
         for url in urls.iter().filter(|url| seen.insert(url.address())) {
@@ -107,6 +119,11 @@ pub(crate) fn bind_all_listeners(
             };
             let listener = Listener::bind(listener)
                 .map_err(|error| anyhow!(go_style_listen_error(url, &error)))?;
+            if purpose == clients {
+                free_client_ports.extend(chosen_port(url, &listener));
+            } else if purpose == ListenerPurpose::Peers {
+                free_peer_ports.extend(chosen_port(url, &listener));
+            }
             listeners.push((purpose, listener));
         }
     }
@@ -114,7 +131,19 @@ pub(crate) fn bind_all_listeners(
         connections_max,
         listeners,
         dashboard: None,
+        gate: ReadinessGate::default(),
+        peer_runtime: peer_runtime.clone(),
+        free_client_ports,
+        free_peer_ports,
     })
+}
+
+fn chosen_port(url: &Url, listener: &Listener) -> Option<(String, String)> {
+    let SocketAddress::Tcp(address) = listener.local_address() else {
+        return None;
+    };
+    let (_, port) = address.rsplit_once(':')?;
+    (url.port() == "0").then(|| (url.host().to_owned(), port.to_owned()))
 }
 
 fn listen_address(url: &Url) -> SocketAddress {
@@ -144,7 +173,10 @@ pub(crate) fn start_peer_server(
     running: &RunningMember,
     metrics: &Arc<Metrics>,
 ) -> TransportServer {
-    let health = Arc::new(MemberHealthSource(running.member.clone()));
+    let health = Arc::new(MemberHealthSource(
+        running.member.clone(),
+        bound.gate.clone(),
+    ));
     let common = StatusPagesHandler::new(
         HttpPortKind::Peers,
         http_options(config),
@@ -170,23 +202,25 @@ pub(crate) fn start_peer_server(
         port_role: PortRole::Peer,
         ..transport_settings(config, Arc::clone(metrics), None)
     };
+    let _context = bound.peer_runtime.enter();
     TransportServer::start(listeners.collect(), settings)
 }
 
 /// The client and metrics ports, once they accept connections.
 pub(crate) struct ClientFacingServer {
     server: TransportServer,
+    metrics_server: TransportServer,
     gate: ReadinessGate,
     v2: Option<Arc<V2Service>>,
     client_ports: Vec<ClientPortInfo>,
 }
 
-pub(crate) struct ClientPortInfo {
-    pub(crate) address: String,
+struct ClientPortInfo {
+    address: String,
     /// The port's protocols, as named in etcd's log.
-    pub(crate) traffic: &'static str,
-    pub(crate) is_secure: bool,
-    pub(crate) is_plain: bool,
+    traffic: &'static str,
+    is_secure: bool,
+    is_plain: bool,
 }
 
 impl ClientFacingServer {
@@ -196,14 +230,23 @@ impl ClientFacingServer {
         if let Some(v2) = &self.v2 {
             tokio::spawn(Arc::clone(v2).run_background_tasks());
         }
+        info!("ready to serve client requests");
+        for port in &self.client_ports {
+            let (traffic, address) = (port.traffic, &*port.address);
+            if port.is_plain {
+                info!(
+                    traffic,
+                    address, "serving client traffic insecurely; this is strongly discouraged!"
+                );
+            }
+            if port.is_secure {
+                info!(traffic, address, "serving client traffic securely");
+            }
+        }
     }
 
-    pub(crate) fn client_ports(&self) -> &[ClientPortInfo] {
-        &self.client_ports
-    }
-
-    pub(crate) fn into_server(self) -> TransportServer {
-        self.server
+    pub(crate) async fn shutdown(self) {
+        tokio::join!(self.server.shutdown(), self.metrics_server.shutdown());
     }
 }
 
@@ -217,9 +260,9 @@ pub(crate) fn start_client_server(
     metrics: Arc<Metrics>,
     tracer: Option<&Tracer>,
 ) -> ClientFacingServer {
-    let gate = ReadinessGate::default();
+    let gate = bound.gate;
     let pages = |kind| {
-        let health = Arc::new(MemberHealthSource(member.clone()));
+        let health = Arc::new(MemberHealthSource(member.clone(), gate.clone()));
         StatusPagesHandler::new(kind, http_options(config), health, Arc::clone(&metrics))
     };
     let http = |services| -> Arc<dyn HttpHandler> {
@@ -249,7 +292,7 @@ pub(crate) fn start_client_server(
         }
     };
     let mut client_ports = Vec::new();
-    let mut listeners = Vec::new();
+    let (mut listeners, mut metrics_listeners) = (Vec::new(), Vec::new());
     for (purpose, mut listener) in bound.listeners {
         if let Some(traffic) = purpose.client_protocol_label() {
             client_ports.push(ClientPortInfo {
@@ -280,14 +323,20 @@ pub(crate) fn start_client_server(
             handler = handler.map(|others| dashboard.wrap_client_handler(others, grpc(), &gate));
         }
         listener.set_handlers(service, handler);
-        listeners.push(listener);
+        match purpose {
+            ListenerPurpose::Metrics => metrics_listeners.push(listener),
+            _ => listeners.push(listener),
+        }
     }
     let settings = TransportSettings {
         gate: Some(gate.clone()),
         ..transport_settings(config, metrics, bound.connections_max)
     };
+    let server = TransportServer::start(listeners, settings.clone());
+    let _context = bound.peer_runtime.enter();
     ClientFacingServer {
-        server: TransportServer::start(listeners, settings),
+        server,
+        metrics_server: TransportServer::start(metrics_listeners, settings),
         gate,
         v2,
         client_ports,

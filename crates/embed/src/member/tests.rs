@@ -15,6 +15,9 @@ use kvorum_transport::{CallContext, InProcessCaller, Metadata, RemoteClient, Str
 use prost::Message as _;
 
 use super::*;
+use crate::security::PeerTlsAndDialer;
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use kvorum_runtime::MemberHandle;
 use tempfile::TempDir;
 
 struct SingleMemberFixture {
@@ -32,7 +35,7 @@ impl SingleMemberFixture {
             folder.path().join("data").display()
         )];
         arguments.extend(flags.iter().map(|&flag| flag.to_owned()));
-        let config = match config::parse(&arguments, &[]) {
+        let config = match kvorum_config::parse(&arguments, &[]) {
             Ok(parsed) => parsed.config,
             Err(exit) => panic!("status {}", exit.write_output()),
         };
@@ -41,7 +44,11 @@ impl SingleMemberFixture {
             DataDirectory::open(config.data_dir.as_ref()).expect("open data directory");
         let security =
             PeerTlsAndDialer::from_config(&config, false).expect("load peer TLS settings");
-        let networking = (runtime.handle(), security.dialer);
+        let networking = Networking {
+            clients: runtime.handle().clone(),
+            peers: runtime.handle().clone(),
+            dialer: security.dialer,
+        };
         let metrics = Arc::new(Metrics::new(false));
         let running = bootstrap_and_start_member(&config, &mut directory, &metrics, networking);
         Self {

@@ -1,39 +1,58 @@
 //! Optional checks and maintenance, at startup and in the background.
 
 use kvorum_config::{Config, FeatureGate};
+use kvorum_runtime::MemberHandle;
 use kvorum_runtime::cluster::corruption::{self, DataInconsistencyError};
-use kvorum_runtime::cluster::versions;
-use kvorum_runtime::{MemberHandle, TaskSpawner};
+use kvorum_runtime::cluster::{auto_compaction, leader_transfer, promotion, versions};
 use tokio::sync::oneshot;
 use tracing::info;
 
+/// Starts the tasks that run for as long as the member does.
+pub(crate) fn spawn_background_tasks(config: &Config, member: &MemberHandle) -> anyhow::Result<()> {
+    spawn_version_and_corruption_monitors(config, member);
+    if let Some(retention) = kvorum_config::auto_compaction_retention(config)? {
+        tokio::spawn(auto_compaction::run_auto_compaction(
+            member.clone(),
+            retention,
+        ));
+    }
+    if config.kvorum_promote_learners {
+        tokio::spawn(promotion::promote_caught_up_learners_periodically(
+            member.clone(),
+        ));
+    }
+    if config.initial_election_tick_advance {
+        tokio::spawn(leader_transfer::fast_forward_first_election(member.clone()));
+    }
+    Ok(())
+}
+
 /// Starts the tasks that compare versions and data with the peers.
-pub(crate) fn spawn_version_and_corruption_monitors(config: &Config, member: &MemberHandle) {
-    let tasks = TaskSpawner::current();
-    tasks.spawn(versions::keep_cluster_version_updated(member.clone()));
+fn spawn_version_and_corruption_monitors(config: &Config, member: &MemberHandle) {
+    tokio::spawn(versions::keep_cluster_version_updated(member.clone()));
     let interval = config.downgrade_check_time.to_duration();
     if !interval.is_zero() {
-        tasks.spawn(versions::log_members_awaiting_downgrade_periodically(
+        tokio::spawn(versions::log_members_awaiting_downgrade_periodically(
             member.clone(),
             interval,
         ));
     }
     let interval = config.corrupt_check_time.to_duration();
     if !interval.is_zero() {
-        tasks.spawn(corruption::run_periodic_corruption_checks(
+        tokio::spawn(corruption::run_periodic_corruption_checks(
             member.clone(),
             interval,
         ));
     }
     if config.feature_gates.enabled(FeatureGate::CompactHashCheck) {
         let interval = config.compact_hash_check_time.to_duration();
-        tasks.spawn(corruption::check_compaction_hashes_periodically(
+        tokio::spawn(corruption::check_compaction_hashes_periodically(
             member.clone(),
             interval,
         ));
     }
     if config.kvorum_digest {
-        tasks.spawn(corruption::compare_digests_until_stopped(member.clone()));
+        tokio::spawn(corruption::compare_digests_until_stopped(member.clone()));
     }
 }
 

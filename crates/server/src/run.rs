@@ -4,31 +4,27 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use crate::services::GrpcServices;
-use crate::start::{ExitReason, run_member_and_flush_logs};
+use crate::huge_pages::DeferredHugePages;
+use crate::member::{ExitReason, run_member_and_flush_logs};
 use crate::{downgrade, limits, preflight, proxies, signals};
 use kvorum_config::{self as config, STATUS_FAILED};
 use kvorum_logging::format_error_chain;
 use kvorum_logging::{self as log, LogLine};
 use kvorum_runtime::StopReason;
 use kvorum_runtime::bootstrap::describe_directory_failure;
-use kvorum_runtime::huge_pages::DeferredHugePages;
 
 /// Runs the server until it stops.
 #[must_use]
-pub fn run(
-    services: GrpcServices,
-    arguments: &[OsString],
-    variables: &[(OsString, OsString)],
-) -> ExitCode {
+pub(crate) fn run(arguments: &[OsString], variables: &[(OsString, OsString)]) -> ExitCode {
     // Disable huge pages first, because memory already backed by huge pages keeps them.
     let deferred_huge_pages = DeferredHugePages::disable_for_now();
     log::install_panic_hook();
     signals::ignore_sigxfsz();
+    limits::raise_open_file_limit();
     if let Some(exit) = downgrade::convert_if_requested(arguments) {
         return exit;
     }
-    if let Some(code) = proxies::run_proxy_if_requested(arguments, services.methods) {
+    if let Some(code) = proxies::run_proxy_if_requested(arguments) {
         return code;
     }
     if let Some(code) = preflight::check_if_requested(arguments, variables) {
@@ -50,25 +46,24 @@ pub fn run(
     for line in &parsed.notices {
         line.write();
     }
-    let (message, error) =
-        match run_member_or_v2_proxy(&parsed.config, services, deferred_huge_pages) {
-            // Re-raise the signal, as the parent process expects.
-            Ok(ExitReason::Signal(signal)) => signal.reraise_and_exit(),
-            Ok(ExitReason::Downgrade(target)) => {
-                return downgrade::exec_data_directory_conversion(&parsed.config, target);
-            }
-            Ok(ExitReason::Stopped(StopReason::Requested | StopReason::Removed)) => {
-                return ExitCode::SUCCESS;
-            }
-            Ok(ExitReason::Stopped(StopReason::Fatal(reason))) => {
-                ("the member stopped after a fatal error", reason)
-            }
-            Err(error) => match describe_directory_failure(&parsed.config, &*error) {
-                Some(text) => ("cannot use the data directory", text),
-                // etcd logs this message for every failed start.
-                None => ("discovery failed", format_error_chain(&*error)),
-            },
-        };
+    let (message, error) = match run_member_or_v2_proxy(&parsed.config, deferred_huge_pages) {
+        // Re-raise the signal, as the parent process expects.
+        Ok(ExitReason::Signal(signal)) => signal.reraise_and_exit(),
+        Ok(ExitReason::Downgrade(target)) => {
+            return downgrade::exec_data_directory_conversion(&parsed.config, target);
+        }
+        Ok(ExitReason::Stopped(StopReason::Requested | StopReason::Removed)) => {
+            return ExitCode::SUCCESS;
+        }
+        Ok(ExitReason::Stopped(StopReason::Fatal(reason))) => {
+            ("the member stopped after a fatal error", reason)
+        }
+        Err(error) => match describe_directory_failure(&parsed.config, &*error) {
+            Some(text) => ("cannot use the data directory", text),
+            // etcd logs this message for every failed start.
+            None => ("discovery failed", format_error_chain(&*error)),
+        },
+    };
     let error = limits::add_file_size_limit_hint(error);
     LogLine::fatal(message).field("error", error).write();
     ExitCode::from(STATUS_FAILED)
@@ -76,7 +71,6 @@ pub fn run(
 
 fn run_member_or_v2_proxy(
     config: &config::Config,
-    services: GrpcServices,
     deferred_huge_pages: Option<DeferredHugePages>,
 ) -> anyhow::Result<ExitReason> {
     if kvorum_proxy::v2::should_run_as_v2_proxy(config) {
@@ -88,6 +82,6 @@ fn run_member_or_v2_proxy(
              member's data"
         );
     }
-    run_member_and_flush_logs(config, services, deferred_huge_pages)
+    run_member_and_flush_logs(config, deferred_huge_pages)
         .or_else(|error| proxies::fall_back_to_v2_proxy(config, error).map(ExitReason::Signal))
 }

@@ -22,28 +22,28 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// Exists while huge pages are disabled because the process is still small.
 #[derive(Debug)]
 #[must_use = "huge pages stay disabled unless `enable_if_process_grew` is called"]
-pub struct DeferredHugePages(());
+pub(crate) struct DeferredHugePages(());
 
 impl DeferredHugePages {
     /// Disables huge pages. Returns `None` if that is unsupported, or if they were already disabled and must
     /// stay so.
-    pub fn disable_for_now() -> Option<Self> {
+    pub(crate) fn disable_for_now() -> Option<Self> {
         let was_enabled = !transparent_huge_pages_are_disabled().ok()?;
         (was_enabled && disable_transparent_huge_pages(true).is_ok()).then_some(Self(()))
     }
 
     /// Waits until the process has outgrown the threshold, and then re-enables huge pages.
-    pub async fn enable_once_process_grows(mut self) {
+    pub(crate) fn enable_once_process_grows(mut self) {
         let mut interval = CHECK_INTERVAL_INITIAL;
         while let Some(still_deferred) = self.enable_if_process_grew() {
             self = still_deferred;
-            tokio::time::sleep(interval).await;
+            std::thread::sleep(interval);
             interval = (interval * 2).min(CHECK_INTERVAL_MAX);
         }
     }
 
     /// Re-enables huge pages and returns `None` if the process has outgrown the threshold.
-    pub fn enable_if_process_grew(self) -> Option<Self> {
+    pub(crate) fn enable_if_process_grew(self) -> Option<Self> {
         if anonymous_resident_bytes() <= HUGE_PAGE_THRESHOLD_BYTES {
             return Some(self);
         }

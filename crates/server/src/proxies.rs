@@ -5,38 +5,33 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use kvorum_api::v3::METHODS;
 use kvorum_cli::{CommandError, ParsedArgs, line, print_text};
 use kvorum_config::Config;
+use kvorum_embed::binary::{ClientPortTlsConfigs, PeerTlsAndDialer};
 use kvorum_proxy::commands::{ProxyMode, TOOL};
 use kvorum_proxy::v2::{self, V2ProxySecurity};
 use kvorum_runtime::bootstrap::{DiscoveryError, DiscoveryServiceError, MemberStartError};
-use kvorum_transport::{GrpcMethod, TransportServer};
+use kvorum_transport::TransportServer;
 
-use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer};
 use crate::signals::{StopSignal, StopSignalListener};
-use crate::{limits, systemd};
+use crate::systemd;
 
 /// Runs the `gateway` or `grpc-proxy` subcommand. Returns `None` if the arguments name no proxy.
-pub(crate) fn run_proxy_if_requested(
-    arguments: &[OsString],
-    methods: &'static [GrpcMethod],
-) -> Option<ExitCode> {
+pub(crate) fn run_proxy_if_requested(arguments: &[OsString]) -> Option<ExitCode> {
     let first = arguments.first()?;
     TOOL.root
         .children
         .iter()
         .find(|command| first == command.name)?;
-    let Err(failure) = parse_and_run_proxy_command(arguments, methods) else {
+    let Err(failure) = parse_and_run_proxy_command(arguments) else {
         return Some(ExitCode::SUCCESS);
     };
     failure.print_to_stderr();
     Some(failure.code.into())
 }
 
-fn parse_and_run_proxy_command(
-    arguments: &[OsString],
-    methods: &'static [GrpcMethod],
-) -> Result<(), CommandError> {
+fn parse_and_run_proxy_command(arguments: &[OsString]) -> Result<(), CommandError> {
     let words: Vec<_> = arguments
         .iter()
         .map(|word| word.as_encoded_bytes().to_vec())
@@ -47,15 +42,10 @@ fn parse_and_run_proxy_command(
         print_text(&found.help_text());
         return Ok(());
     };
-    run_proxy_command(mode, &line, methods)
-        .map_err(|error| CommandError::error(format!("{error:#}")))
+    run_proxy_command(mode, &line).map_err(|error| CommandError::error(format!("{error:#}")))
 }
 
-fn run_proxy_command(
-    mode: ProxyMode,
-    args: &ParsedArgs,
-    methods: &'static [GrpcMethod],
-) -> anyhow::Result<()> {
+fn run_proxy_command(mode: ProxyMode, args: &ParsedArgs) -> anyhow::Result<()> {
     let mut log = Config::defaults().log;
     if matches!(mode, ProxyMode::Grpc) && args.bool_flag("debug") {
         log.level = "debug".to_owned();
@@ -64,7 +54,7 @@ fn run_proxy_command(
     let signal = serve_until_signal(async {
         match mode {
             ProxyMode::Gateway => kvorum_proxy::gateway::start(args).await.map(|()| None),
-            ProxyMode::Grpc => kvorum_proxy::grpc::start(args, methods).await.map(Some),
+            ProxyMode::Grpc => kvorum_proxy::grpc::start(args, METHODS).await.map(Some),
         }
     })?;
     signal.reraise_and_exit()
@@ -131,7 +121,6 @@ fn remove_empty_directories(directory: &Path) -> std::io::Result<()> {
 fn serve_until_signal(
     start: impl Future<Output = anyhow::Result<Option<TransportServer>>>,
 ) -> anyhow::Result<StopSignal> {
-    let _ = limits::raise_open_file_limit();
     let runtime = tokio::runtime::Runtime::new()?;
     let stopped = runtime.block_on(async {
         let mut signals = StopSignalListener::install_handlers()?;

@@ -17,11 +17,12 @@ use kvorum_transport::{
     CertificateExpiryTracker, PortRole, TlsClient, TlsError, TlsServer, TransportTlsOptions,
 };
 
-pub(crate) struct PeerTlsAndDialer {
+/// TLS for the peer port and for connections to peers.
+pub struct PeerTlsAndDialer {
     /// TLS for the peer listeners, or `None` without an https peer URL.
     pub(crate) server: Option<Arc<TlsServer>>,
     /// Uses TLS for peers with https URLs.
-    pub(crate) dialer: Dialer,
+    pub dialer: Dialer,
     /// The certificate files whose expiry is monitored.
     pub(crate) certificates: Vec<CertificateExpiryTracker>,
 }
@@ -32,7 +33,7 @@ impl PeerTlsAndDialer {
     ///
     /// # Errors
     /// A file cannot be used.
-    pub(crate) fn from_config(config: &Config, initialized: bool) -> anyhow::Result<Self> {
+    pub fn from_config(config: &Config, initialized: bool) -> anyhow::Result<Self> {
         let tls = &config.peer_tls;
         let options = if tls.auto && tls.is_empty() {
             auto_tls_options(config)?

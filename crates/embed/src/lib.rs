@@ -1,0 +1,37 @@
+//! Runs members inside a Rust program. The `etcd` binary starts its member this way too.
+//!
+//! ```no_run
+#![doc = include_str!("../examples/embedded.rs")]
+//! ```
+//!
+//! Each [`Server`] has its own threads and tokio runtimes, so its futures work with any executor. It logs through
+//! `tracing`, inside a span `member` that has its name. It leaves signals, resource limits and the allocator alone.
+//!
+//! A member that fails or panics stops, and [`Server::stopped`] says why. To notice panics, the first server adds
+//! a panic hook that also calls the previous one. A hook that you set later must do the same.
+
+mod builder;
+mod error;
+mod free_ports;
+mod limits;
+mod member;
+mod ports;
+mod publish;
+mod security;
+mod server;
+mod serving;
+mod upkeep;
+
+pub use builder::Builder;
+pub use error::Error;
+pub use kvorum_runtime::StopReason;
+pub use server::Server;
+
+/// What only the `etcd` binary needs. It may change in any release.
+#[doc(hidden)]
+pub mod binary {
+    pub use crate::limits::{OpenFileLimitTooLow, client_connections_max};
+    pub use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, certificate_problems};
+    pub use crate::server::{Opened, downgrade_target};
+    pub use crate::serving::Host;
+}

@@ -1,0 +1,100 @@
+//! Passes the flags on to the runtime, and starts the member's threads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvorum_auth::Authenticator;
+use kvorum_config::{Config, FeatureGate};
+use kvorum_member::quota::Quota;
+use kvorum_metrics::Metrics;
+use kvorum_mvcc::watch;
+use kvorum_runtime::disk::data_directory::DataDirectory;
+use kvorum_runtime::peer::Dialer;
+use kvorum_runtime::{
+    CoreSettings, MemberSettings, MemberStartOptions, PeerSettings, RequestIdSource, RunningMember,
+    bootstrap,
+};
+use tokio::runtime::Handle;
+
+use crate::ports;
+
+/// The two runtimes, and the way to the peers.
+pub(crate) struct Networking {
+    pub(crate) clients: Handle,
+    pub(crate) peers: Handle,
+    pub(crate) dialer: Dialer,
+}
+
+pub(crate) fn bootstrap_and_start_member(
+    config: &Config,
+    directory: &mut DataDirectory,
+    metrics: &Arc<Metrics>,
+    Networking {
+        clients,
+        peers,
+        dialer,
+    }: Networking,
+) -> anyhow::Result<RunningMember> {
+    let authenticator = Arc::new(Authenticator::open(config, Arc::clone(metrics))?);
+    clients.spawn(Arc::clone(&authenticator).reload_jwt_keys_periodically());
+    let mut request_ids = None;
+    let bootstrapped = bootstrap::bootstrap_member(config, directory, &peers, &dialer, |member| {
+        request_ids
+            .insert(RequestIdSource::new(member))
+            .first_request_id()
+    })?;
+    directory.write_format_version()?;
+    let election_timeout = bootstrap::election_timeout(config);
+    let identity = bootstrapped.identity;
+    let request_ids = request_ids.unwrap_or_else(|| RequestIdSource::new(identity.member));
+    let options = MemberStartOptions {
+        settings: CoreSettings {
+            tick: Duration::from_millis(config.heartbeat_interval_ms),
+            request_timeout: bootstrap::request_timeout(config),
+            election_timeout,
+            compaction_pause: config.compaction_sleep_interval.to_duration(),
+            compaction_step_records: config.compaction_step_records(),
+            checkpoint: bootstrap::checkpoint_policy(config),
+            warning_apply_duration: config.warning_apply_duration.to_duration(),
+        },
+        watch: watch::WatchHubConfig {
+            cluster: identity.cluster,
+            member: identity.member,
+            message_bytes_max: config.max_request_bytes as usize + watch::FRAGMENT_OVERHEAD_BYTES,
+            progress_interval: config.watch_progress_notify_interval.to_duration(),
+            leaderless_max: 3 * election_timeout,
+            seed: identity.member.0,
+        },
+        member: MemberSettings {
+            quota: Quota::from_flag(config.quota_backend_bytes),
+            request_timeout: bootstrap::request_timeout(config),
+            serves_v2: config.enable_v2,
+            strict_reconfig_check: config.strict_reconfig_check,
+            learners_max: usize::try_from(config.max_learners).unwrap_or(usize::MAX),
+            compares_digests: config.kvorum_digest,
+            unhealthy_during_defrag: config
+                .feature_gates
+                .enabled(FeatureGate::StopGRPCServiceOnDefrag),
+        },
+        authenticator,
+        peers: PeerSettings {
+            urls: config
+                .initial_advertise_peer_urls
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            state_directory: config.member_directory().join("state"),
+            dialer,
+            read_timeout: config.raft_read_timeout.to_duration(),
+            runtime: peers,
+        },
+        workers: clients.metrics().num_workers(),
+        scrub_pause: config.kvorum_scrub_pause.to_duration(),
+        metrics: Arc::clone(metrics),
+    };
+    ports::set_static_info_metrics(config, identity, metrics);
+    Ok(RunningMember::start(bootstrapped, request_ids, options)?)
+}
+
+#[cfg(test)]
+mod tests;

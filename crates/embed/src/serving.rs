@@ -1,0 +1,227 @@
+//! The `member` thread: opens a member, serves until it is told to stop or fails, and releases everything.
+//!
+//! A member has two tokio runtimes. One serves clients. The other has a single thread for the peer links, the peer
+//! port and the metrics port, so that heartbeats and health checks never wait behind clients' work.
+
+use std::sync::{Arc, mpsc};
+
+use anyhow::{Context as _, anyhow};
+use kvorum_config::{Config, Url};
+use kvorum_logging::format_error_chain;
+use kvorum_member::cluster::Version;
+use kvorum_metrics::Metrics;
+use kvorum_runtime::cluster::{leader_transfer, versions};
+use kvorum_runtime::disk::data_directory::{self, DataDirectory};
+use kvorum_runtime::disk::disk_space::{self, DiskSpaceMonitor};
+use kvorum_runtime::{RunningMember, StopReason, bootstrap};
+use kvorum_threads::ThreadGroup;
+use kvorum_traces::Tracer;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tracing::info;
+
+use crate::member::{Networking, bootstrap_and_start_member};
+use crate::ports::{self, BoundListeners};
+use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, expiry};
+use crate::{free_ports, limits, publish, upkeep};
+
+/// What a member runs in.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Host {
+    /// The `etcd` binary. Like etcd, it waits for a locked data directory and advertises its URLs as given.
+    Binary,
+    /// Another program, which may hold that lock itself and needs to know the ports.
+    Program,
+}
+
+/// What the handle wants the member to do.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Order {
+    Wait,
+    Serve,
+    Stop,
+}
+
+pub(crate) enum Stage {
+    Joining,
+    Ready,
+    /// The ports are closed and the core thread has ended. Other threads may still be finishing a job.
+    Stopped {
+        reason: StopReason,
+        downgrade: Option<Version>,
+    },
+}
+
+pub(crate) struct OpenedMember {
+    pub(crate) client_urls: Vec<String>,
+    pub(crate) peer_urls: Vec<String>,
+    #[cfg(test)]
+    pub(crate) member: kvorum_runtime::MemberHandle,
+    #[cfg(test)]
+    pub(crate) clients: Handle,
+}
+
+/// The member's side of the channels to its handle.
+pub(crate) struct Owner {
+    pub(crate) host: Host,
+    pub(crate) opened: mpsc::Sender<anyhow::Result<OpenedMember>>,
+    pub(crate) orders: watch::Receiver<Order>,
+    pub(crate) stages: watch::Sender<Stage>,
+}
+
+impl Owner {
+    async fn wait_for(&self, order: Order) {
+        let _ = self.orders.clone().wait_for(|given| *given >= order).await;
+    }
+}
+
+pub(crate) fn run_member(config: Config, owner: &Owner) {
+    // At this level, no filter that lets an event through hides the name.
+    let threads = ThreadGroup::new(tracing::error_span!("member", name = config.name));
+    let (mut directory, mut downgrade) = (None, None);
+    let outcome = threads.run(|| {
+        let data = config.data_dir.as_ref();
+        data_directory::detect_and_log_kind(data)?;
+        let directory = directory.insert(match owner.host {
+            Host::Binary => DataDirectory::open(data)?,
+            Host::Program => DataDirectory::open_unless_locked(data)?,
+        });
+        let reason;
+        (reason, downgrade) = open_and_serve(config, directory, &threads, owner)?;
+        anyhow::Ok(reason)
+    });
+    // A panic is the cause of whatever else went wrong.
+    let outcome = match threads.failure() {
+        Some(panic) => Err(anyhow!(panic)),
+        None => outcome.expect("only a panic leaves no outcome"),
+    };
+    let reason = outcome.unwrap_or_else(|error| {
+        let reason = StopReason::Fatal(format_error_chain(&*error));
+        // Nobody listens if the member was opened before it failed.
+        let _ = owner.opened.send(Err(error));
+        reason
+    });
+    owner
+        .stages
+        .send_replace(Stage::Stopped { reason, downgrade });
+    threads.stop_and_join();
+    // Unlock last, so that no thread writes into the directory of the next member.
+    drop(directory);
+}
+
+/// Returns why the member stopped, and the target of a downgrade. On every path, the variables are dropped in the
+/// right order: first the member, which stops its core thread, and then the runtimes.
+fn open_and_serve(
+    mut config: Config,
+    directory: &mut DataDirectory,
+    threads: &ThreadGroup,
+    owner: &Owner,
+) -> anyhow::Result<(StopReason, Option<Version>)> {
+    let has_restarted = bootstrap::is_initialized(&config)?;
+    config.startup_log_line(has_restarted).write();
+    let security = PeerTlsAndDialer::from_config(&config, has_restarted)?;
+    let client_security = ClientPortTlsConfigs::from_config(&config)?;
+    let connections_max = limits::client_connections_max()?;
+    let clients = threads
+        .runtime_builder(config.worker_threads())
+        .on_thread_unpark(kvorum_transport::on_worker_unpark)
+        .build()?;
+    let peers = threads.runtime_builder(1).thread_name("peer").build()?;
+    let _context = clients.enter();
+    let metrics = Arc::new(Metrics::new(config.metrics == "extensive"));
+    let tracer = Tracer::start(&config.tracing, clients.handle())
+        .context("invalid --distributed-tracing-address")?;
+    // Bind first, so that an address conflict is reported before anything is written.
+    let bound = ports::bind_all_listeners(
+        &config,
+        security.server.as_ref(),
+        &client_security,
+        connections_max,
+        peers.handle(),
+    )?;
+    if owner.host == Host::Program {
+        free_ports::advertise_bound_ports(&mut config, &bound)?;
+    }
+    let mut certificates = security.certificates;
+    certificates.extend(client_security.certificates);
+    tokio::spawn(expiry::monitor_certificate_expiry(
+        certificates,
+        Arc::clone(&metrics),
+    ));
+    let disk = DiskSpaceMonitor::open(&directory.state_path(), &config.wal_directory())?;
+    let networking = Networking {
+        clients: Handle::current(),
+        peers: peers.handle().clone(),
+        dialer: security.dialer,
+    };
+    let mut running = bootstrap_and_start_member(&config, directory, &metrics, networking)?;
+    disk_space::spawn_monitor_thread(running.member.clone(), disk);
+    let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect();
+    let _ = owner.opened.send(Ok(OpenedMember {
+        client_urls: texts(&config.advertise_client_urls),
+        peer_urls: texts(&config.initial_advertise_peer_urls),
+        #[cfg(test)]
+        member: running.member.clone(),
+        #[cfg(test)]
+        clients: Handle::current(),
+    }));
+    let served = clients.block_on(async {
+        let serving = serve(
+            &config,
+            &mut running,
+            bound,
+            tracer.as_ref(),
+            has_restarted,
+            owner,
+        );
+        tokio::select! {
+            biased;
+            () = threads.failed() => Ok(None),
+            served = serving => served,
+        }
+    });
+    let reason = running.stop();
+    info!("closed etcd server");
+    if let Some(tracer) = tracer {
+        clients.block_on(tracer.finish());
+    }
+    Ok((reason, served?))
+}
+
+/// Serves until the core thread ends or a shutdown has closed the ports. Returns the target of a downgrade. Dropping
+/// the future closes the ports and all their connections.
+async fn serve(
+    config: &Config,
+    running: &mut RunningMember,
+    mut bound: BoundListeners,
+    tracer: Option<&Tracer>,
+    has_restarted: bool,
+    owner: &Owner,
+) -> anyhow::Result<Option<Version>> {
+    owner.wait_for(Order::Serve).await;
+    let member = running.member.clone();
+    let metrics = Arc::clone(member.shared_metrics());
+    let peer_server = ports::start_peer_server(config, &mut bound, running, &metrics);
+    upkeep::spawn_background_tasks(config, &member)?;
+    let services = kvorum_api::v3::create_services(config, member.clone(), Arc::clone(&metrics));
+    let server = ports::start_client_server(config, bound, services, &member, metrics, tracer);
+    ports::log_listening_ports(config, member.identity());
+    let joining = async {
+        upkeep::run_startup_defrag_and_corruption_check(config, &member, has_restarted).await?;
+        publish::publish_member_attributes_and_initial_version(config, &member).await;
+        server.start_serving_grpc_and_v2();
+        owner.stages.send_replace(Stage::Ready);
+        anyhow::Ok(())
+    };
+    tokio::select! {
+        Err(error) = joining => return Err(error),
+        () = running.wait_until_stopped() => return Ok(None),
+        () = owner.wait_for(Order::Stop) => {}
+    }
+    leader_transfer::transfer_leadership_on_shutdown(&member).await;
+    server.shutdown().await;
+    // This ends the streams that peers read, so their port has nothing left to wait for.
+    running.close_links();
+    peer_server.shutdown().await;
+    Ok(versions::downgrade_target_if_reached(&member).await)
+}

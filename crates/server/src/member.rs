@@ -1,0 +1,67 @@
+//! Connects a member to the process: stop signals, systemd and huge pages.
+
+use std::mem::ManuallyDrop;
+
+use kvorum_config::Config;
+use kvorum_embed::binary::{Host, Opened, downgrade_target};
+use kvorum_embed::{Server, StopReason};
+use kvorum_member::cluster::Version;
+
+use crate::huge_pages::DeferredHugePages;
+use crate::signals::{StopSignal, StopSignalListener};
+use crate::systemd;
+
+pub(crate) enum ExitReason {
+    /// A stop signal was received.
+    Signal(StopSignal),
+    /// A stop signal was received during a downgrade to this version.
+    Downgrade(Version),
+    /// The member stopped by itself.
+    Stopped(StopReason),
+}
+
+/// Runs the member until it stops.
+///
+/// # Errors
+/// Startup failed.
+pub(crate) fn run_member_and_flush_logs(
+    config: &Config,
+    deferred_huge_pages: Option<DeferredHugePages>,
+) -> anyhow::Result<ExitReason> {
+    if let Some(deferred) = deferred_huge_pages {
+        let thread = std::thread::Builder::new().name("huge-pages".to_owned());
+        thread.spawn(|| deferred.enable_once_process_grows())?;
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()?;
+    let opened = Opened::new(config.clone(), Host::Binary)?;
+    let exit = runtime.block_on(async {
+        // Until here a signal kills the process, which may be waiting for a lock or for discovery.
+        let signals = StopSignalListener::install_handlers()?;
+        // The exit of the process must not wait for a merge or a hash.
+        let server = ManuallyDrop::new(opened.serve());
+        Ok(serve_until_signal(&server, signals).await)
+    });
+    kvorum_logging::flush();
+    exit
+}
+
+async fn serve_until_signal(server: &Server, mut signals: StopSignalListener) -> ExitReason {
+    let running = async {
+        if server.ready().await.is_ok() {
+            systemd::notify_ready();
+        }
+        server.stopped().await
+    };
+    let signal = tokio::select! {
+        biased;
+        reason = running => return ExitReason::Stopped(reason),
+        signal = signals.wait_for_signal() => signal,
+    };
+    server.stop();
+    match server.stopped().await {
+        failure @ StopReason::Fatal(_) => ExitReason::Stopped(failure),
+        _ => downgrade_target(server).map_or(ExitReason::Signal(signal), ExitReason::Downgrade),
+    }
+}
