@@ -1,7 +1,11 @@
 //! Runs members inside a Rust program. The `etcd` binary starts its member this way too.
 //!
 //! ```no_run
-#![doc = include_str!("../examples/embedded.rs")]
+//! # async fn run() -> Result<(), kvorum_embed::Error> {
+//! let server = kvorum_embed::Server::builder().data_dir("data").start()?;
+//! server.ready().await?;
+//! println!("serving {:?}", server.client_urls());
+//! # Ok(()) }
 //! ```
 //!
 //! Each [`Server`] has its own threads and tokio runtimes, so its futures work with any executor. It logs through

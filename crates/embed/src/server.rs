@@ -157,3 +157,6 @@ pub fn downgrade_target(server: &Server) -> Option<Version> {
         Stage::Joining | Stage::Ready => None,
     }
 }
+
+#[cfg(test)]
+mod tests;
