@@ -48,6 +48,7 @@ pub(super) fn build(target: &str, binaries: &[&str], rust_flags: &[String]) -> R
                     .concat()
                     .join("\x1f"),
             )
+            .env("CARGO_PROFILE_RELEASE_DEBUG", "line-tables-only")
             .env("CFLAGS", c_flags.join(" "))
             .env("CC_SHELL_ESCAPED_FLAGS", "1")
             .env("KVORUM_GIT_SHA", &last_commit("%H")?[..12])
