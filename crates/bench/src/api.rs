@@ -25,6 +25,12 @@ pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub(crate) const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
+pub(crate) const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+
+/// The unprivileged user of a throwaway server, and its role.
+pub(crate) const USER: &str = "bench";
+/// The password of that user and of root.
+pub(crate) const PASSWORD: &str = "bench";
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for calls that process the whole store.
@@ -87,8 +93,6 @@ pub(crate) fn log_in(endpoint: &ServerEndpoint, name: &str, password: &str) -> R
 
 /// Enables authentication on a throwaway server. Returns the token of a user who may use only the keys of the loads.
 pub(crate) fn enable_auth_with_bench_user(endpoint: &ServerEndpoint) -> Result<String> {
-    const USER: &str = "bench";
-    const PASSWORD: &str = "bench";
     let auth = |method: &str, request: Vec<u8>| {
         let path = format!("/etcdserverpb.Auth/{method}");
         GrpcConnection::call_unary(endpoint, &path, &request, CALL_TIMEOUT)

@@ -17,7 +17,7 @@ use crate::keys::{KEY_BYTES_MIN, KeySpace};
 use crate::load::{LoadConfig, LoadKind};
 use crate::measure::RunDurations;
 use crate::servers;
-use crate::suite::{Suite, SuiteSize};
+use crate::suite::{OverloadSettings, Suite, SuiteSize};
 use crate::target::TargetServers;
 use crate::value_name::value_name;
 
@@ -422,9 +422,18 @@ pub(crate) struct ComparisonOptions {
     /// Warm-up time in seconds [default: 2; quick: 0.5]
     #[arg(long)]
     warm_up: Option<f64>,
-    /// Measurement time in seconds [default: 10; quick: 2]
+    /// Measurement time in seconds [default: 10; quick: 2; overload: 30, or 6 if quick]
     #[arg(long)]
     seconds: Option<f64>,
+    /// Overload suite: factor for the number of keys or, in loads without keys, of clients [default: 1]
+    #[arg(long)]
+    scale: Option<f64>,
+    /// Overload suite: anonymous memory above which a member is killed
+    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..))]
+    memory_limit_mib: u32,
+    /// Overload suite: the release that stands in for official etcd in the v2 loads
+    #[arg(long, default_value = "target/peers/etcd-3.4.23/etcd")]
+    v2_etcd: PathBuf,
     /// Extra flag for all servers; can be repeated
     #[arg(long = "server-flag", allow_hyphen_values = true)]
     flags: Vec<String>,
@@ -449,6 +458,22 @@ impl ComparisonOptions {
             (_, true) => SuiteSize::Quick,
             _ => SuiteSize::Full,
         }
+    }
+
+    fn overload_settings(&self) -> Result<OverloadSettings> {
+        let size = self.suite_size();
+        let scale = self.scale.unwrap_or(size.pick(0.005, 1.0, 1.0));
+        ensure!(
+            scale > 0.0 && scale <= 100.0,
+            "--scale must be above 0 and at most 100, got {scale}"
+        );
+        let seconds = self.seconds.unwrap_or(size.pick(1.0, 6.0, 30.0));
+        Ok(OverloadSettings {
+            duration: parse_seconds("--seconds", seconds)?,
+            scale,
+            memory_bytes: u64::from(self.memory_limit_mib) << 20,
+            v2_etcd: self.v2_etcd.clone(),
+        })
     }
 
     pub(crate) fn to_plan(&self, name: &str) -> Result<ComparisonPlan> {
@@ -477,6 +502,7 @@ impl ComparisonOptions {
             size,
             rounds: self.rounds.unwrap_or(size.default_rounds()),
             times,
+            overload: self.overload_settings()?,
             flags: self.flags.clone(),
             directory: self.directory.clone().unwrap_or_else(std::env::temp_dir),
             name: name.to_owned(),

@@ -13,7 +13,9 @@ use crate::results::{
     self, BenchmarkResults, ComparedServer, RoundOutcome, RoundRecord, ScenarioInfo,
 };
 use crate::servers::{self, LocalCluster, LocalClusterConfig};
-use crate::suite::{ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize};
+use crate::suite::{
+    OverloadSettings, ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize,
+};
 use crate::usage::{self, MachineInfo};
 
 /// Servers count as finished with a preload once they have written nothing for this long.
@@ -27,6 +29,7 @@ pub(crate) struct ComparisonPlan {
     pub(crate) size: SuiteSize,
     pub(crate) rounds: usize,
     pub(crate) times: RunDurations,
+    pub(crate) overload: OverloadSettings,
     /// Parent of the data directories.
     pub(crate) directory: PathBuf,
     /// Base name of the output files.
@@ -160,6 +163,7 @@ impl<'a> GroupRunner<'a> {
             servers,
             times: self.plan.times,
             size: self.plan.size,
+            overload: &self.plan.overload,
         };
         (spec.run_round)(&mut context)
     }
@@ -167,8 +171,20 @@ impl<'a> GroupRunner<'a> {
     fn start_and_preload(&self, index: usize) -> Result<LocalCluster> {
         let mut flags = self.fixture.flags.clone();
         flags.extend(self.plan.flags.iter().cloned());
+        let mut binary = &self.plan.sides[index].0;
+        if self.fixture.needs_v2 {
+            flags.push("--enable-v2".to_owned());
+            if !servers::version_output(binary)?.concat().contains("Kvorum") {
+                binary = &self.plan.overload.v2_etcd;
+            }
+        }
+        let environment = match self.fixture.has_memory_watchdog {
+            true => self.plan.overload.server_environment(),
+            false => Vec::new(),
+        };
         let servers = LocalCluster::start(LocalClusterConfig {
-            binary: self.plan.sides[index].0.clone(),
+            binary: binary.clone(),
+            environment,
             parent: self.plan.directory.clone(),
             members: self.fixture.members,
             flags,

@@ -146,6 +146,10 @@ impl JsonWorkload {
         }
     }
 
+    pub(crate) fn first_request(&self) -> &str {
+        &self.requests[0]
+    }
+
     fn random_request(&self, rng: &mut XorshiftRng) -> &str {
         &self.requests[rng.next_below(self.requests.len() as u64) as usize]
     }

@@ -26,8 +26,9 @@ pub(crate) use reader::{CallStatus, ConnectionEvent};
 use socket::MaybeTlsSocket;
 pub(crate) use writer::FrameWriter;
 
-/// How long a server may take to accept a connection and to send its settings.
+/// How long a server may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A gRPC connection that calls a fixed set of methods.
 pub(crate) struct GrpcConnection {
@@ -52,7 +53,12 @@ impl GrpcConnection {
             outbox: FrameWriter::new(paths, endpoint),
         };
         connection.flush()?;
+        let started = Instant::now();
         while !connection.inbox.has_settings() {
+            ensure!(
+                started.elapsed() < SETTINGS_TIMEOUT,
+                "{address} sent no HTTP/2 settings within {SETTINGS_TIMEOUT:?}"
+            );
             connection
                 .receive_events(|event, _| {
                     anyhow::bail!("the server sent {event:?} before any gRPC call was made")
@@ -99,13 +105,18 @@ impl GrpcConnection {
         mut on_chunk: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<()> {
         let mut connection = Self::open(endpoint, &[path])?;
-        connection.inbox.emits_chunks = true;
+        connection.receive_in_chunks();
         let mut prefix_bytes = reader::PREFIX_BYTES;
         connection.call_blocking(path, message, timeout, |chunk| {
             let skipped = prefix_bytes.min(chunk.len());
             prefix_bytes -= skipped;
             on_chunk(&chunk[skipped..])
         })
+    }
+
+    /// Reports each DATA frame as a message, so that large responses need no memory.
+    pub(crate) fn receive_in_chunks(&mut self) {
+        self.inbox.emits_chunks = true;
     }
 
     fn call_blocking(

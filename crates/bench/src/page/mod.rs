@@ -2,6 +2,7 @@
 
 mod chart;
 mod charts;
+mod overload;
 mod table;
 
 pub(crate) use charts::all_charts as charts;

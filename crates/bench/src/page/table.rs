@@ -18,6 +18,7 @@ pub(crate) fn render_report(results: &BenchmarkResults) -> String {
     write_throughput_section(results, &mut page);
     write_latency_section(results, &mut page);
     write_figures_section(results, &mut page);
+    page.0 += &super::overload::render_sections(results);
     write_memory_section(results, &mut page);
     write_cpu_steal_section(results, &mut page);
     write_failures_section(results, &mut page);

@@ -80,10 +80,6 @@ impl ServerProcess {
         state: &str,
         group: Option<&MemoryCgroup>,
     ) -> Result<()> {
-        let log = fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.log_path())?;
         let client_url = self.url(self.client.address);
         let mut command = match group {
             Some(group) => group.command_in_cgroup(&setup.binary),
@@ -99,7 +95,32 @@ impl ServerProcess {
             .arg(format!("--initial-cluster={cluster}"))
             .arg(format!("--initial-cluster-state={state}"))
             .arg("--log-level=error")
-            .args(&setup.flags)
+            .args(&setup.flags);
+        self.spawn_with_log(command, setup)
+    }
+
+    pub(super) fn spawn_grpc_proxy(
+        &mut self,
+        setup: &LocalClusterConfig,
+        member: SocketAddr,
+    ) -> Result<()> {
+        let mut command = Command::new(&setup.binary);
+        command
+            .args(["grpc-proxy", "start"])
+            .arg(format!("--endpoints={member}"))
+            .arg(format!("--listen-addr={}", self.client.address))
+            .arg(format!("--advertise-client-url={}", self.client.address))
+            .arg(format!("--data-dir={}", self.data_directory().display()));
+        self.spawn_with_log(command, setup)
+    }
+
+    fn spawn_with_log(&mut self, mut command: Command, setup: &LocalClusterConfig) -> Result<()> {
+        let log = fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.log_path())?;
+        command
+            .envs(setup.environment.iter().cloned())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);

@@ -38,6 +38,8 @@ pub(crate) struct LocalClusterConfig {
     pub(crate) members: usize,
     /// Extra flags for each member.
     pub(crate) flags: Vec<String>,
+    /// Extra environment variables for each process.
+    pub(crate) environment: Vec<(&'static str, String)>,
     /// Memory limit for all members together, including page cache.
     pub(crate) memory_bytes: Option<u64>,
     /// Whether clients and peers need TLS and a certificate.
@@ -49,6 +51,7 @@ pub(crate) struct LocalCluster {
     setup: LocalClusterConfig,
     folder: PathBuf,
     members: Vec<ServerProcess>,
+    proxy: Option<ServerProcess>,
     group: Option<MemoryCgroup>,
     tls: Option<Tls>,
     /// Counter for generating unique member names.
@@ -72,6 +75,7 @@ impl LocalCluster {
         let group = group.map(|bytes| MemoryCgroup::new(&name, bytes));
         let mut servers = Self {
             members: Vec::new(),
+            proxy: None,
             group: group.transpose()?,
             tls: None,
             members_created: 0,
@@ -132,6 +136,19 @@ impl LocalCluster {
             endpoints: vec![self.members[index].client.clone()],
             ..self.target_all_members()
         }
+    }
+
+    /// Starts a gRPC proxy in front of one member. The result connects to the proxy, and measures it with the members.
+    pub(crate) fn start_grpc_proxy(&mut self, index: usize) -> Result<TargetServers> {
+        let mut target = self.target_all_members();
+        let proxy = self
+            .proxy
+            .insert(ServerProcess::new(&self.folder, "proxy", None)?);
+        proxy.spawn_grpc_proxy(&self.setup, self.members[index].client.address)?;
+        proxy.wait_until_serving(false, START_TIMEOUT)?;
+        target.endpoints = vec![proxy.client.clone()];
+        target.pids.extend(proxy.pid());
+        Ok(target)
     }
 
     /// Returns the index of the member that reports itself as leader.
@@ -247,6 +264,7 @@ impl Drop for LocalCluster {
     fn drop(&mut self) {
         // Kill the members: a graceful shutdown takes seconds, and the data is discarded anyway.
         self.members.clear();
+        self.proxy = None;
         self.group = None;
         let _ = fs::remove_dir_all(&self.folder);
     }

@@ -10,6 +10,7 @@ mod failover;
 mod gateway;
 pub(crate) mod lease;
 mod matrix;
+mod overload;
 mod single_member;
 mod store;
 mod v2;
@@ -27,6 +28,7 @@ use crate::measure::{self, RunDurations, RunResult};
 use crate::results::{RoundOutcome, ScenarioMetricInfo};
 use crate::servers::LocalCluster;
 use crate::target::TargetServers;
+pub(crate) use overload::OverloadSettings;
 
 /// A named set of scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -43,6 +45,8 @@ pub(crate) enum Suite {
     Gateway,
     /// One member: writes and listings of the v2 API; compare with etcd 3.4
     V2,
+    /// Three members with limited memory: heavy clients and a hung disk; CPU for many users and lock waiters
+    Overload,
 }
 
 /// Scales the duration and data volume of scenarios.
@@ -99,6 +103,10 @@ pub(crate) struct ScenarioClusterSpec {
     pub(crate) memory_bytes: Option<u64>,
     /// Whether clients and peers need TLS and a certificate.
     pub(crate) has_tls: bool,
+    /// Whether the scenario enforces the memory limit of [`OverloadSettings`], which the servers are then told.
+    pub(crate) has_memory_watchdog: bool,
+    /// Whether to enable the v2 API, and to replace official etcd with a release that has it.
+    pub(crate) needs_v2: bool,
 }
 
 pub(crate) struct ScenarioSpec {
@@ -119,6 +127,7 @@ pub(crate) struct ScenarioContext<'a> {
     pub(crate) servers: &'a mut LocalCluster,
     pub(crate) times: RunDurations,
     pub(crate) size: SuiteSize,
+    pub(crate) overload: &'a OverloadSettings,
 }
 
 impl ScenarioClusterSpec {
@@ -286,6 +295,7 @@ pub(crate) fn scenario_groups(suite: Suite, size: SuiteSize) -> Vec<ScenarioGrou
         Suite::Store => store::scenario_groups(size),
         Suite::Cluster => cluster::scenario_groups(size),
         Suite::Matrix => matrix::scenario_groups(size),
+        Suite::Overload => overload::scenario_groups(),
         Suite::V2 => v2::scenario_groups(size),
         Suite::Gateway => gateway::scenario_groups(size),
     }

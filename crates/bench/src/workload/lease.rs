@@ -32,7 +32,7 @@ impl KeepAliveWorkload {
 
 impl BenchWorkload for KeepAliveWorkload {
     fn method_paths(&self) -> &'static [&'static str] {
-        &["/etcdserverpb.Lease/LeaseKeepAlive"]
+        &[api::LEASE_KEEP_ALIVE]
     }
 
     fn is_stream(&self) -> bool {

@@ -358,6 +358,67 @@ fn bench_compare_command_runs_tls_cluster_lease_and_watch_cache_scenarios() {
     );
 }
 
+/// Runs overload scenarios at a small scale, and returns each round's scenario and figures.
+fn run_overload_scenarios(subject: ServerUnderTest, arguments: &[&str]) -> Vec<(String, Value)> {
+    let Some(binary) = subject.etcd_binary() else {
+        return Vec::new();
+    };
+    let folder = create_temp_dir();
+    let mut command = Command::new(peers::kvorum_bench_binary());
+    command
+        .args(["compare", "--smoke", "--name=smoke", "--b=none"])
+        .args(arguments)
+        .arg("--a")
+        .arg(binary)
+        .arg("--out")
+        .arg(&folder);
+    let outcome = run_to_completion(&mut command, "", TIMEOUT);
+    assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
+    assert!(outcome.stdout.contains("## Overload"), "{}", outcome.stdout);
+    let raw = fs::read(folder.join("smoke.json")).expect("raw results");
+    let raw: Value = serde_json::from_slice(&raw).expect("raw results are JSON");
+    fs::remove_dir_all(&folder).expect("the directory exists");
+    let rounds = raw["turns"].as_array().expect("turns").iter();
+    rounds
+        .map(|round| {
+            (
+                round["scenario"].to_string(),
+                round["outcome"]["figures"].clone(),
+            )
+        })
+        .collect()
+}
+
+#[test]
+fn bench_compare_command_runs_overload_scenarios() {
+    let rounds = run_overload_scenarios(
+        ServerUnderTest::Kvorum,
+        &["--scenarios=overload-*,growth-*"],
+    );
+    assert_eq!(rounds.len(), 24);
+    for (name, figures) in rounds {
+        let (zero, positive) = match name.contains("growth") {
+            true => ("stopped", "many_cpu_ms"),
+            false => ("kills", "put_gap_s"),
+        };
+        assert_eq!(figures[zero], 0.0, "{name}: {figures}");
+        assert!(figures[positive].as_f64() > Some(0.0), "{name}: {figures}");
+    }
+}
+
+#[test]
+fn bench_compare_kills_members_over_the_memory_limit() {
+    // Kvorum would refuse to work with so little memory, but etcd tries.
+    let rounds = run_overload_scenarios(
+        ServerUnderTest::Official371,
+        &["--scenarios=overload-idle-tls", "--memory-limit-mib=1"],
+    );
+    for (_, figures) in rounds {
+        assert_eq!(figures["kills"], 3.0, "{figures}");
+        assert_eq!(figures["lost_leases"], 1.0, "{figures}");
+    }
+}
+
 #[test]
 fn bench_floor_command_reports_every_floor_and_removes_its_files() {
     let folder = create_temp_dir();
