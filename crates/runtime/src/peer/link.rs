@@ -16,11 +16,11 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
+use super::LocalMemberContext;
 use super::dialing::PeerUrlPicker;
 use super::outbox::{OutboundStreamBody, OutboxPushError, PeerOutbox, PendingFlush};
 use super::status::PeerReachabilityTracker;
 use super::wire::StreamKind;
-use super::{LocalMemberContext, pipeline, probe, reader};
 use crate::commands::command::CoreCommand;
 use kvorum_metrics::{Counter, Histogram};
 use kvorum_transport::HttpConnection;
@@ -62,18 +62,17 @@ pub(super) struct PeerLink {
 }
 
 impl PeerLink {
-    /// Creates the link to a peer and spawns its tasks, which run until [`stop`](Self::stop).
-    pub(super) fn start(
+    pub(super) fn new(
         local: &Arc<LocalMemberContext>,
         id: MemberId,
         urls: Vec<String>,
-    ) -> Arc<Self> {
+        pipeline: mpsc::Sender<Box<raftpb::Message>>,
+    ) -> Self {
         let metrics = local.published.metrics();
         let label = id.to_string();
-        let (pipeline, queue) = mpsc::channel(pipeline::QUEUED_MESSAGES_MAX);
-        let link = Arc::new(Self {
+        Self {
             id,
-            urls: PeerUrlPicker::new(urls.clone()),
+            urls: PeerUrlPicker::new(urls),
             status: PeerReachabilityTracker::new(local.identity.member, id, metrics),
             peer_alive: Notify::new(),
             stream_opened: Notify::new(),
@@ -88,24 +87,12 @@ impl PeerLink {
             inbound_stream_count: AtomicUsize::new(0),
             inbound_capacity: Arc::new(Semaphore::new(INBOUND_BYTES_MAX)),
             tasks: OnceLock::new(),
-        });
-        let queue: pipeline::PipelineQueue = Arc::new(tokio::sync::Mutex::new(queue));
-        let runtime = &local.runtime;
-        let mut tasks = Vec::new();
-        for kind in StreamKind::ALL {
-            let task = reader::read_stream_with_reconnect(Arc::clone(&link), kind);
-            tasks.push(runtime.spawn(task).abort_handle());
         }
-        for _ in 0..pipeline::CONNECTIONS {
-            let task = pipeline::send_queued_messages(Arc::clone(&link), Arc::clone(&queue));
-            tasks.push(runtime.spawn(task).abort_handle());
-        }
-        let task = probe::probe_peer_periodically(Arc::clone(&link));
-        tasks.push(runtime.spawn(task).abort_handle());
-        // Setting the task handles cannot fail: the peer link was just created.
-        let _ = link.tasks.set(tasks);
-        info!("remote-peer-id" = %id, "remote-peer-urls" = ?urls, "started remote peer");
-        link
+    }
+
+    /// Registers the tasks that [`stop`](Self::stop) aborts.
+    pub(super) fn adopt_tasks(&self, tasks: Vec<AbortHandle>) {
+        assert!(self.tasks.set(tasks).is_ok(), "a link is started only once");
     }
 
     /// Stops the peer link's tasks and closes its Raft streams.
@@ -236,7 +223,7 @@ impl PeerLink {
         let mut unsent = self.lock_unsent_proposals();
         unsent.retain(|(since, _)| since.elapsed() < UNSENT_AGE_MAX);
         let kept = message.r#type() == raftpb::MessageType::MsgProp
-            && unsent.len() < pipeline::QUEUED_MESSAGES_MAX;
+            && unsent.len() < self.pipeline.max_capacity();
         if kept {
             unsent.push_back((Instant::now(), message));
         }

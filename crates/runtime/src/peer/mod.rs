@@ -31,6 +31,7 @@ pub(crate) mod digests;
 pub mod fuzzing;
 pub(crate) mod hashes;
 mod link;
+mod link_tasks;
 mod outbox;
 mod pipeline;
 mod probe;
@@ -156,7 +157,7 @@ impl PeerLinks {
         for (id, urls) in wanted {
             match links.get(&id) {
                 Some(link) => link.urls.set_urls(urls),
-                None => drop(links.insert(id, PeerLink::start(local, id, urls))),
+                None => drop(links.insert(id, link_tasks::start_link(local, id, urls))),
             }
         }
     }
