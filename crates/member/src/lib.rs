@@ -21,4 +21,5 @@ pub mod quota;
 mod read_view;
 mod request_error;
 pub mod rescue;
+pub mod snapshot_slot;
 pub mod spare;

@@ -1,117 +1,86 @@
-//! Admits one incoming snapshot at a time, preferring the newest sender.
-//!
-//! A leader sends a member only one snapshot at a time. A second one therefore means that the first was
-//! abandoned: its sender gave up, or was partitioned mid-transfer and has been deposed. Waiting for it would
-//! keep the member behind for as long as the dead connection looks alive. So a transfer is preempted by one
-//! from the same or a later term. A fully received snapshot is never preempted, because it is being made
-//! durable.
+//! Lets the tasks that receive snapshots share a [`SnapshotSlot`] and wait for it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use kvorum_member::snapshot_slot::{SlotAdmission, SnapshotSlot};
+use kvorum_proto::ids::Term;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long to wait for a preempted snapshot transfer. It stops at its next chunk, so this expires only if
 /// the disk hangs.
 const PREEMPTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct IncomingSnapshotSlot(Arc<SnapshotSlotState>);
-
-struct SnapshotSlotState {
-    /// One permit, returned when the state machines have finished with the snapshot.
-    semaphore: Arc<Semaphore>,
-    transfer: Mutex<Option<PreemptibleTransfer>>,
-}
-
-struct PreemptibleTransfer {
-    term: u64,
-    preempted: Arc<Notify>,
-}
+pub(super) struct IncomingSnapshotSlot(watch::Sender<SnapshotSlot>);
 
 /// Exclusive permission to receive a snapshot.
 pub(super) struct SnapshotReceivePermit {
-    shared: Arc<SnapshotSlotState>,
-    preempted: Arc<Notify>,
-    permit: OwnedSemaphorePermit,
-}
-
-impl SnapshotSlotState {
-    fn lock_transfer(&self) -> MutexGuard<'_, Option<PreemptibleTransfer>> {
-        // Nothing that can panic runs under this lock.
-        self.transfer.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+    slot: watch::Sender<SnapshotSlot>,
+    was_passed_to_core: bool,
 }
 
 impl IncomingSnapshotSlot {
     pub(super) fn new() -> Self {
-        Self(Arc::new(SnapshotSlotState {
-            semaphore: Arc::new(Semaphore::new(1)),
-            transfer: Mutex::new(None),
-        }))
+        Self(watch::Sender::default())
     }
 
     /// Acquires the incoming snapshot slot for a sender in `term`. Returns `None` if a sender from a later
     /// term holds it, or a received snapshot is still being installed.
     pub(super) async fn acquire_for_term(&self, term: u64) -> Option<SnapshotReceivePermit> {
-        let preempting = self.0.lock_transfer().as_ref().map(|transfer| {
-            let can_preempt = transfer.term <= term;
-            if can_preempt {
-                transfer.preempted.notify_one();
+        let mut changes = self.0.subscribe();
+        loop {
+            let mut admission = SlotAdmission::Refused;
+            self.0.send_if_modified(|slot| {
+                let before = *slot;
+                admission = slot.request(Term(term));
+                *slot != before
+            });
+            match admission {
+                SlotAdmission::Granted => break,
+                SlotAdmission::Refused => return None,
+                SlotAdmission::Preempting => timeout(PREEMPTION_TIMEOUT, changes.changed())
+                    .await
+                    .ok()?
+                    .ok()?,
             }
-            can_preempt
-        });
-        let permit = Arc::clone(&self.0.semaphore);
-        let permit = match preempting {
-            None => permit.try_acquire_owned().ok()?,
-            Some(false) => return None,
-            Some(true) => timeout(PREEMPTION_TIMEOUT, permit.acquire_owned())
-                .await
-                .ok()?
-                .ok()?,
-        };
-        let preempted = Arc::new(Notify::new());
-        *self.0.lock_transfer() = Some(PreemptibleTransfer {
-            term,
-            preempted: Arc::clone(&preempted),
-        });
+        }
         Some(SnapshotReceivePermit {
-            shared: Arc::clone(&self.0),
-            preempted,
-            permit,
+            slot: self.0.clone(),
+            was_passed_to_core: false,
         })
     }
 
     /// Frees the slot once the state machines have finished with the last snapshot.
     pub(super) fn release_after_install(&self) {
-        self.0.semaphore.add_permits(1);
+        self.0.send_modify(SnapshotSlot::on_core_finished);
     }
 }
 
 impl SnapshotReceivePermit {
     pub(super) async fn wait_until_preempted(&self) {
-        self.preempted.notified().await;
+        // The channel cannot close, because this permit is a sender.
+        let _ = self
+            .slot
+            .subscribe()
+            .wait_for(SnapshotSlot::is_preempted)
+            .await;
     }
 
     /// After this call the snapshot transfer can no longer be preempted.
     pub(super) fn mark_fully_received(&self) {
-        *self.shared.lock_transfer() = None;
+        self.slot.send_modify(SnapshotSlot::on_fully_received);
     }
 
     /// Keeps the incoming snapshot slot occupied until [`IncomingSnapshotSlot::release_after_install`].
     pub(super) fn hold_slot_until_installed(mut self) {
-        self.mark_fully_received();
-        // Detach the permit so that dropping `self` does not release it.
-        if let Some(permit) = self.permit.split(1) {
-            permit.forget();
-        }
+        self.was_passed_to_core = true;
     }
 }
 
 impl Drop for SnapshotReceivePermit {
     fn drop(&mut self) {
-        // Runs before the permit is released, so `transfer` always belongs to the permit's holder.
-        self.mark_fully_received();
+        self.slot
+            .send_modify(|slot| slot.on_transfer_ended(self.was_passed_to_core));
     }
 }
 

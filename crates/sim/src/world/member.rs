@@ -156,6 +156,7 @@ impl Simulation {
                         process
                             .incoming
                             .take_if(|it| matches!(it, IncomingSnapshot::Installing));
+                        process.snapshot_slot.on_core_finished();
                     }
                     self.log.write_line(self.now, || {
                         format!(

@@ -12,6 +12,7 @@ use kvorum_member::cluster;
 use kvorum_member::consensus::{self, InitialMember};
 use kvorum_member::core::{Core, CoreInput};
 use kvorum_member::lease::LeaseDeadlines;
+use kvorum_member::snapshot_slot::SnapshotSlot;
 use kvorum_mvcc::watch::{self, WatchHub};
 use kvorum_proto::ids::{ClusterId, LogIndex, MemberId, Moment, RequestId};
 use kvorum_proto::raftpb;
@@ -62,6 +63,7 @@ pub(super) struct MemberProcess {
     state: checkpoint::StateJobExecutor<Disk>,
     /// The snapshot being received.
     pub(super) incoming: Option<IncomingSnapshot>,
+    pub(super) snapshot_slot: SnapshotSlot,
     local: LocalIdentity,
     segment_bytes: u64,
     message_bytes_max: usize,
@@ -228,6 +230,7 @@ impl MemberProcess {
             background,
             state: checkpoint::StateJobExecutor::new(state),
             incoming: None,
+            snapshot_slot: SnapshotSlot::default(),
             local,
             segment_bytes: start.mix.state.segment_bytes,
             message_bytes_max: start.mix.message_bytes_max,

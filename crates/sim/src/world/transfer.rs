@@ -7,8 +7,7 @@
 //! transit.
 //!
 //! Connections behave like TCP: a partition stalls them, a reset or process exit breaks them, and after a
-//! power loss they time out. A member receives one snapshot at a time. An incomplete transfer is preempted by
-//! one from the same or a later term.
+//! power loss they time out. The server's `SnapshotSlot` decides which transfer a member receives.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,6 +20,7 @@ use kvorum_member::checkpoint::stream::{
     SendStep, SnapshotStreamDecoder, SnapshotStreamEncoder, SnapshotStreamError,
 };
 use kvorum_member::consensus::SnapshotNumber;
+use kvorum_member::snapshot_slot::SlotAdmission;
 use kvorum_proto::ids::{LogIndex, MemberId, Moment, Term};
 use kvorum_proto::raftpb::Message;
 use kvorum_storage::bolt::FileLayout;
@@ -95,7 +95,6 @@ enum SnapshotPayload {
 pub(super) enum IncomingSnapshot {
     Streaming {
         transfer: TransferId,
-        term: Term,
         last_chunk_at: Moment,
         /// The stream decoder, if the snapshot is sent as segment files.
         files: Option<Box<SnapshotStreamDecoder<Disk>>>,
@@ -253,32 +252,43 @@ impl Simulation {
         let (from, to) = (transfer.from, transfer.to);
         let term = Term(transfer.message.term());
         let sender = self.nodes[from].id;
-        let Some(process) = &self.nodes[to].process else {
+        let Some(process) = &mut self.nodes[to].process else {
             return false;
         };
         if process.view.cluster.membership.is_removed(sender) {
             return false;
         }
-        let before = match &process.incoming {
-            None => None,
-            Some(IncomingSnapshot::Streaming {
-                transfer,
-                term: current_term,
-                ..
-            }) if *current_term <= term => Some(*transfer),
-            Some(_) => {
+        match (process.snapshot_slot.request(term), &process.incoming) {
+            (SlotAdmission::Granted, None) => self.remove_received_database(to),
+            (SlotAdmission::Preempting, Some(IncomingSnapshot::Streaming { transfer, .. })) => {
+                let before = *transfer;
+                self.log.write_line(self.now, || {
+                    format!(
+                        "member {to}: incoming snapshot {before} is superseded by snapshot {id}"
+                    )
+                });
+                self.count_fault("snapshots preempted");
+                self.end_transfer(before, false);
+                self.abort_incoming_snapshot(to);
+                // A disk fault during the cleanup ends the receiver's transfers.
+                return self.transfers.contains_key(&id) && self.try_accept_transfer(id, boot);
+            }
+            (SlotAdmission::Refused, _) => {
                 self.count_event("snapshots rejected by a busy receiver");
                 return false;
             }
-        };
-        self.abort_incoming_snapshot(to);
+            (admission, _) => {
+                let details = format!("member {to} answered snapshot {id} with {admission:?}");
+                self.report_violation("a member must receive one snapshot at a time", details);
+                return false;
+            }
+        }
         let heard = self.now;
         let Some(process) = &mut self.nodes[to].process else {
             return false;
         };
         process.incoming = Some(IncomingSnapshot::Streaming {
             transfer: id,
-            term,
             last_chunk_at: heard,
             files: None,
         });
@@ -287,13 +297,6 @@ impl Simulation {
             IDLE_TIMEOUT,
             SimEvent::TransferTimeout { boot, transfer: id },
         );
-        if let Some(before) = before {
-            self.log.write_line(self.now, || {
-                format!("member {to}: incoming snapshot {before} is superseded by snapshot {id}")
-            });
-            self.count_fault("snapshots preempted");
-            self.end_transfer(before, false);
-        }
         self.maybe_inject_transfer_fault(from, to);
         true
     }
@@ -473,6 +476,7 @@ impl Simulation {
         match process.persist_snapshot(&mut state) {
             Ok(is_new) => {
                 process.incoming = is_new.then_some(IncomingSnapshot::Installing);
+                process.snapshot_slot.on_transfer_ended(is_new);
                 if is_new {
                     process.install_snapshot(message, state);
                     self.maybe_arm_install_crash(to);
@@ -528,7 +532,7 @@ impl Simulation {
         let process = self.nodes[node_index].process.as_mut();
         if let Some(IncomingSnapshot::Streaming {
             files: Some(files), ..
-        }) = process.and_then(|process| process.incoming.take())
+        }) = process.and_then(MemberProcess::give_up_incoming_snapshot)
             && files.abort().is_err()
         {
             if self.nodes[node_index].disk.is_crashed() {
@@ -718,7 +722,13 @@ impl MemberProcess {
         })
     }
 
+    fn give_up_incoming_snapshot(&mut self) -> Option<IncomingSnapshot> {
+        self.snapshot_slot.on_transfer_ended(false);
+        self.incoming.take()
+    }
+
     fn mark_snapshot_complete(&mut self) {
+        self.snapshot_slot.on_fully_received();
         let files = match self.incoming.take() {
             Some(IncomingSnapshot::Streaming { files, .. }) => files,
             _ => None,
