@@ -11,6 +11,7 @@ use crate::root;
 
 /// The workspace crates that each crate may depend on.
 const ALLOWED: &[(&str, &[&str])] = &[
+    ("kvorum-go", &[]),
     ("kvorum-proto", &[]),
     ("kvorum-storage", &["kvorum-proto"]),
     ("kvorum-mvcc", &["kvorum-proto", "kvorum-storage"]),
@@ -28,7 +29,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("kvorum-metrics", &["kvorum-logging"]),
     (
         "kvorum-config",
-        &["kvorum-proto", "kvorum-member", "kvorum-logging"],
+        &[
+            "kvorum-go",
+            "kvorum-proto",
+            "kvorum-member",
+            "kvorum-logging",
+        ],
     ),
     (
         "kvorum-auth",
@@ -44,10 +50,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-transport",
         &[
+            "kvorum-go",
             "kvorum-net",
             "kvorum-proto",
             "kvorum-client",
-            "kvorum-config",
             "kvorum-metrics",
         ],
     ),
@@ -82,6 +88,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-v2",
         &[
+            "kvorum-go",
             "kvorum-auth",
             "kvorum-config",
             "kvorum-member",
@@ -187,7 +194,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("kvorum-net", &[]),
     ("kvorum-client", &["kvorum-net", "kvorum-proto"]),
     ("kvorum-examples", &["kvorum-client"]),
-    ("kvorum-cli", &[]),
+    ("kvorum-cli", &["kvorum-go"]),
     (
         "kvorum-proxy",
         &[
@@ -240,6 +247,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
 
 /// The external crates that each pure crate may depend on.
 const ALLOWED_EXTERNAL: &[(&str, &[&str])] = &[
+    ("kvorum-go", &[]),
     ("kvorum-proto", &["bytes", "prost"]),
     (
         "kvorum-v2-store",

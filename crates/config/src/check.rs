@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 
+use kvorum_go::to_bool;
 use kvorum_logging::{LogLevel, LogLine};
 use kvorum_proto::list;
 
 use super::arguments::{self, CommandLineError};
 use super::exit::EarlyExit;
-use super::literal::parse_go_bool;
 use super::problem::Problem;
 use super::settings::Config;
 use super::{environment, flags, help, sources, startup, validate, version};
@@ -49,7 +49,7 @@ pub fn check_if_requested(
 }
 
 fn is_not_false(value: &OsStr) -> bool {
-    parse_go_bool(list::trim_quotes_and_whitespace(&value.to_string_lossy())) != Some(false)
+    to_bool(list::trim_quotes_and_whitespace(&value.to_string_lossy())) != Some(false)
 }
 
 fn check_settings(

@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::rc::Rc;
 
-use super::duration::GoDuration;
 use super::flags::{self, ServerFlag};
 use super::names::{self, SettingName};
 use super::problem::Problem;
@@ -23,6 +22,7 @@ use super::url::Url;
 use super::value::FlagValueType;
 use super::yaml::{self, ScalarValue, YamlError, YamlMapEntry, YamlNode};
 use super::{retired, spelling};
+use kvorum_go::GoDuration;
 use kvorum_logging::LogLine;
 
 #[derive(Debug, thiserror::Error)]

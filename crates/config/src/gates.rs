@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::literal::parse_go_bool;
+use kvorum_go::to_bool;
 
 /// A feature that has a gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -196,7 +196,7 @@ impl FeatureGates {
                 return Err(GateError::NoValue(part.trim().to_owned()));
             };
             let (name, value) = (name.trim(), value.trim());
-            let enabled = parse_go_bool(value).ok_or_else(|| GateError::NotBool {
+            let enabled = to_bool(value).ok_or_else(|| GateError::NotBool {
                 name: name.to_owned(),
                 value: value.to_owned(),
             })?;

@@ -24,7 +24,6 @@ mod arguments;
 mod changed;
 mod check;
 mod cluster;
-mod duration;
 mod environment;
 mod exit;
 mod file;
@@ -32,7 +31,6 @@ pub mod flags;
 mod gates;
 mod go_runtime;
 mod help;
-mod literal;
 mod names;
 mod problem;
 mod retired;
@@ -57,10 +55,10 @@ use std::net::IpAddr;
 pub use check::{CheckedConfig, check_if_requested};
 pub use cluster::resolve_url_hosts;
 pub use cluster::{BootstrapError, InitialCluster, format_initial_cluster, parse_initial_cluster};
-pub use duration::GoDuration;
 pub use exit::{EarlyExit, STATUS_FAILED, STATUS_OK, STATUS_USAGE};
 pub use gates::{FeatureGate, FeatureGates, FeatureStage, GateError};
 pub use help::help_text;
+pub use kvorum_go::GoDuration;
 pub use problem::Problem;
 pub use settings::{
     Config, DiscoveryConfig, QUOTA_BYTES_DEFAULT, ServerTlsFlags, TracingConfig, V2ProxyConfig,

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use kvorum_go::GoDuration;
 use kvorum_logging::LogSettings;
 
-use super::duration::GoDuration;
 use super::gates::FeatureGates;
 use super::url::Url;
 

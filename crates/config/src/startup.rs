@@ -7,10 +7,10 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, UdpSocket};
 
+use kvorum_go::GoDuration;
 use kvorum_proto::list;
 
 use super::cluster::{format_initial_cluster, parse_initial_cluster};
-use super::duration::GoDuration;
 use super::flags::{self, FlagSupport};
 use super::gates::FeatureGate;
 use super::names;

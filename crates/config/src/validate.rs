@@ -8,9 +8,9 @@ use std::ffi::OsStr;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use kvorum_go::GoDuration;
 use kvorum_member::auto_compaction::Retention;
 
-use super::duration::GoDuration;
 use super::gates::FeatureGate;
 use super::problem::Problem;
 use super::settings::{Config, ServerTlsFlags};

@@ -7,11 +7,10 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
+use kvorum_go::{GoDuration, NumberError, to_bool, to_i64, to_u64};
 use kvorum_proto::list;
 
-use super::duration::GoDuration;
 use super::gates::FeatureGate;
-use super::literal::{IntegerError, SYNTAX, parse_go_bool, parse_go_int, parse_go_uint};
 use super::settings::Config;
 use super::url::Url;
 
@@ -101,7 +100,7 @@ impl FlagValueType {
         };
         // Environment files may leave quotes and whitespace around numbers and keywords.
         let word = list::trim_quotes_and_whitespace(text);
-        let switch = || parse_go_bool(word).ok_or_else(|| SYNTAX.to_owned());
+        let switch = || to_bool(word).ok_or_else(|| NumberError::Syntax.flag_error_text());
         match self {
             Self::Path(field) => {
                 reject_path_with_stray_characters(value)?;
@@ -122,19 +121,20 @@ impl FlagValueType {
                 }
             }
             Self::Uint(field) => {
-                *field(config) = parse_go_uint(word).map_err(IntegerError::flag_error_text)?;
+                *field(config) = to_u64(word, 0).map_err(NumberError::flag_error_text)?;
             }
             Self::Uint32(field) => {
-                let number = parse_go_uint(word)
-                    .and_then(|number| u32::try_from(number).map_err(|_| IntegerError::Range));
+                let number = to_u64(word, 0)
+                    .and_then(|number| u32::try_from(number).map_err(|_| NumberError::Range));
                 *field(config) =
                     number.map_err(|error| error.strconv_error_text("ParseUint", text))?;
             }
             Self::Int(field) => {
-                *field(config) = parse_go_int(word).map_err(IntegerError::flag_error_text)?;
+                *field(config) = to_i64(word, 0).map_err(NumberError::flag_error_text)?;
             }
             Self::Duration(field) => {
-                *field(config) = GoDuration::parse(word).ok_or_else(|| SYNTAX.to_owned())?;
+                *field(config) =
+                    GoDuration::parse(word).ok_or_else(|| NumberError::Syntax.flag_error_text())?;
             }
             Self::Text(field) => *field(config) = text.to_owned(),
             Self::Choice(valid, field) => {

@@ -10,9 +10,8 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
+use kvorum_go::{to_i64, to_u64};
 use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
-
-use super::literal::{parse_go_int, parse_go_uint};
 
 /// Maximum YAML nesting depth; etcd's settings need three levels.
 const DEPTH_MAX: usize = 64;
@@ -146,10 +145,10 @@ fn parse_yaml_integer(text: &str) -> Option<i128> {
         return None;
     }
     let plain = text.replace('_', "");
-    if let Ok(number) = parse_go_int(&plain) {
+    if let Ok(number) = to_i64(&plain, 0) {
         return Some(number.into());
     }
-    if let Ok(number) = parse_go_uint(&plain) {
+    if let Ok(number) = to_u64(&plain, 0) {
         return Some(number.into());
     }
     if plain

@@ -39,7 +39,7 @@ use super::unary::{UnaryAwaitingReply, UnaryReceivingRequest};
 use super::{Call, Code, GRPC_OVERHEAD_BYTES, MethodKind, RemoteClient, ReplyBody};
 use super::{HttpHandler, HttpResponse};
 use super::{ReplySink, Service, Status, StreamSink, TransportSettings, Turn};
-use kvorum_config::GoDuration;
+use kvorum_go::GoDuration;
 use kvorum_metrics::GrpcMetrics;
 
 /// Read requests are deferred while more reply bytes than this wait for the client.

@@ -124,14 +124,9 @@ impl<'a> FormParams<'a> {
     }
 
     fn parse_optional_flag(&self, name: &str) -> Result<Option<bool>, Error> {
-        match self.get(name) {
-            None => Ok(None),
-            Some(b"1" | b"t" | b"T" | b"true" | b"True" | b"TRUE") => Ok(Some(true)),
-            Some(b"0" | b"f" | b"F" | b"false" | b"False" | b"FALSE") => Ok(Some(false)),
-            Some(_) => {
-                Err(V2ErrorCode::InvalidField.with_cause(format!("invalid value for {name}")))
-            }
-        }
+        let invalid = || V2ErrorCode::InvalidField.with_cause(format!("invalid value for {name}"));
+        let parse = |text| kvorum_go::to_bool(text).ok_or_else(invalid);
+        self.get(name).map(parse).transpose()
     }
 
     /// etcd quotes the names of these flags in errors, but not those of the optional ones.

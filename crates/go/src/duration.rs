@@ -8,6 +8,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::quote::quote;
+
 /// Duration units and their length in nanoseconds.
 const UNITS: [(&str, u64); 8] = [
     ("ns", 1),
@@ -23,9 +25,6 @@ const UNITS: [(&str, u64); 8] = [
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// A signed duration in nanoseconds, like Go's `time.Duration`.
-///
-/// Most flags accept zero and negative values; the fields of [`Config`](super::Config) document their
-/// meaning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GoDuration(i64);
 
@@ -59,70 +58,75 @@ impl GoDuration {
     /// Returns `None` when the text is not a duration or does not fit 63 bits of nanoseconds.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let (negative, rest) = match text.strip_prefix('-') {
-            Some(rest) => (true, rest),
-            None => (false, text.strip_prefix('+').unwrap_or(text)),
-        };
-        if rest == "0" {
-            return Some(Self(0));
-        }
-        if rest.is_empty() {
-            return None;
-        }
-        let mut remaining = rest;
-        let mut total: u64 = 0;
-        while !remaining.is_empty() {
-            let (nanos, tail) = parse_number_and_unit(remaining)?;
-            total = total.checked_add(nanos)?;
-            remaining = tail;
-        }
-        // The magnitude of `i64::MIN` does not fit in an `i64`.
-        if negative && total == i64::MIN.unsigned_abs() {
-            return Some(Self(i64::MIN));
-        }
-        let magnitude = i64::try_from(total).ok()?;
-        Some(Self(if negative { -magnitude } else { magnitude }))
+        parse_nanos(text).ok().map(Self)
     }
 }
 
-/// Returns a duration's leading term, such as `1h`, in nanoseconds, and the remaining input.
-fn parse_number_and_unit(text: &str) -> Option<(u64, &str)> {
-    let number_end = text
-        .find(|c: char| !c.is_ascii_digit() && c != '.')
-        .unwrap_or(text.len());
-    let (number, rest) = text.split_at(number_end);
+/// Formats a duration like Go's `time.Duration.String`.
+pub fn format_duration(duration: Duration) -> String {
+    GoDuration::from(duration).to_string()
+}
+
+/// Parses a duration like Go's `time.ParseDuration`, except that negative durations become zero.
+///
+/// # Errors
+/// Invalid input. The message matches Go's.
+pub fn parse_duration(text: impl AsRef<[u8]>) -> Result<Duration, String> {
+    let bytes = text.as_ref();
+    let text = str::from_utf8(bytes).map_err(|_| DurationError::Invalid);
+    let problem = match text.and_then(parse_nanos) {
+        Ok(nanos) => return Ok(GoDuration(nanos).to_duration()),
+        Err(DurationError::Invalid) => "invalid".to_owned(),
+        Err(DurationError::Unit("")) => "missing unit in".to_owned(),
+        Err(DurationError::Unit(unit)) => format!("unknown unit {} in", quote(unit.as_bytes())),
+    };
+    Err(format!("time: {problem} duration {}", quote(bytes)))
+}
+
+enum DurationError<'a> {
+    Invalid,
+    Unit(&'a str),
+}
+
+fn parse_nanos(text: &str) -> Result<i64, DurationError<'_>> {
+    let (sign, mut rest) = match text.strip_prefix('-') {
+        Some(rest) => (-1, rest),
+        None => (1, text.strip_prefix('+').unwrap_or(text)),
+    };
+    if rest == "0" {
+        return Ok(0);
+    }
+    let mut total = 0_i64;
+    loop {
+        let sum = i128::from(total) + sign * take_term(&mut rest)?;
+        total = sum.try_into().map_err(|_| DurationError::Invalid)?;
+        if rest.is_empty() {
+            return Ok(total);
+        }
+    }
+}
+
+/// Removes a duration's leading term, such as `1.5h`, and returns it in nanoseconds.
+fn take_term<'a>(text: &mut &'a str) -> Result<i128, DurationError<'a>> {
+    /// Later digits are far below a nanosecond.
+    const FRACTION_DIGITS_MAX: usize = 18;
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let (number, rest) = text.split_at(text.find(|c| !is_numeric(c)).unwrap_or(text.len()));
+    let (unit, rest) = rest.split_at(rest.find(is_numeric).unwrap_or(rest.len()));
+    *text = rest;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if fraction.contains('.') || (whole.is_empty() && fraction.is_empty()) {
-        return None;
+        return Err(DurationError::Invalid);
     }
-    let unit_end = rest
-        .find(|c: char| c.is_ascii_digit() || c == '.')
-        .unwrap_or(rest.len());
-    let (unit, tail) = rest.split_at(unit_end);
-    let scale = UNITS.iter().find(|(name, _)| *name == unit)?.1;
-    let whole: u64 = if whole.is_empty() {
-        0
-    } else {
-        whole.parse().ok()?
+    let known = UNITS.iter().find(|(name, _)| *name == unit);
+    let scale = i128::from(known.ok_or(DurationError::Unit(unit))?.1);
+    let scaled = |digits: &str| match digits.parse::<u64>() {
+        Ok(value) => Ok(i128::from(value) * scale),
+        Err(_) if digits.is_empty() => Ok(0),
+        Err(_) => Err(DurationError::Invalid),
     };
-    Some((
-        whole
-            .checked_mul(scale)?
-            .checked_add(fraction_nanos(fraction, scale))?,
-        tail,
-    ))
-}
-
-/// The nanoseconds of a decimal fraction of a unit; digits below a nanosecond are dropped.
-fn fraction_nanos(digits: &str, scale: u64) -> u64 {
-    let mut nanos = 0;
-    let mut place = scale;
-    for digit in digits.bytes() {
-        let weight = u64::from(digit - b'0');
-        nanos += weight * place / 10;
-        place /= 10;
-    }
-    nanos
+    let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];
+    Ok(scaled(whole)? + scaled(fraction)? / 10_i128.pow(fraction.len() as u32))
 }
 
 impl From<Duration> for GoDuration {
@@ -179,7 +183,33 @@ fn format_decimal(value: u64, scale: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::GoDuration;
+    use super::*;
+
+    #[test]
+    fn duration_formatting_and_parsing_match_go() {
+        for (nanoseconds, text) in [
+            (0, "0s"),
+            (7, "7ns"),
+            (1_500, "1.5µs"),
+            (2_005_032, "2.005032ms"),
+            (1_002_129_576, "1.002129576s"),
+            (5_000_000_000, "5s"),
+            (65_000_000_000, "1m5s"),
+            (3_600_000_000_000, "1h0m0s"),
+        ] {
+            assert_eq!(format_duration(Duration::from_nanos(nanoseconds)), text);
+            assert_eq!(parse_duration(text), Ok(Duration::from_nanos(nanoseconds)));
+        }
+        assert_eq!(parse_duration("1.5h"), Ok(Duration::from_secs(5400)));
+        for (text, error) in [
+            ("", "time: invalid duration \"\""),
+            ("x", "time: invalid duration \"x\""),
+            ("5", "time: missing unit in duration \"5\""),
+            ("5y", "time: unknown unit \"y\" in duration \"5y\""),
+        ] {
+            assert_eq!(parse_duration(text), Err(error.to_owned()));
+        }
+    }
 
     fn assert_parses_and_formats(text: &str, nanos: i64, printed: &str) {
         let span = GoDuration::parse(text).unwrap_or_else(|| panic!("invalid duration {text:?}"));

@@ -1,12 +1,16 @@
 //! Parsing and formatting compatible with Go's standard library.
+//!
+//! etcd's users write values in Go's syntax, and their scripts look for Go's error texts.
 
+mod duration;
 mod number;
 mod quote;
-mod time;
 
-pub use number::{humanize_bytes, parse_bool, parse_int, parse_uint};
+pub use duration::{GoDuration, format_duration, parse_duration};
+pub use number::{
+    NumberError, humanize_bytes, parse_bool, parse_int, parse_uint, to_bool, to_i64, to_u64,
+};
 pub use quote::{backquote, json_string, quote, scan_quoted};
-pub use time::{format_duration, format_timestamp, parse_duration};
 
 /// Formats an I/O error like Go: lowercase and without the errno.
 pub fn format_os_error(error: &std::io::Error) -> String {
