@@ -26,7 +26,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("kvorum-logging", &[]),
-    ("kvorum-metrics", &["kvorum-logging"]),
+    ("kvorum-metrics", &["kvorum-proto", "kvorum-logging"]),
     (
         "kvorum-config",
         &[

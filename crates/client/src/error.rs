@@ -123,27 +123,6 @@ impl std::error::Error for Status {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Code(pub u32);
 
-/// Names of the gRPC status codes, indexed by code.
-const CODE_NAMES: [&str; 17] = [
-    "OK",
-    "Canceled",
-    "Unknown",
-    "InvalidArgument",
-    "DeadlineExceeded",
-    "NotFound",
-    "AlreadyExists",
-    "PermissionDenied",
-    "ResourceExhausted",
-    "FailedPrecondition",
-    "Aborted",
-    "OutOfRange",
-    "Unimplemented",
-    "Internal",
-    "Unavailable",
-    "DataLoss",
-    "Unauthenticated",
-];
-
 impl Code {
     /// The call succeeded.
     pub const OK: Code = Code(0);
@@ -171,8 +150,8 @@ impl Code {
 
 impl fmt::Display for Code {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match CODE_NAMES.get(self.0 as usize) {
-            Some(name) => f.write_str(name),
+        match kvorum_proto::grpc::Code::ALL.get(self.0 as usize) {
+            Some(known) => f.write_str(known.name()),
             None => write!(f, "Code({})", self.0),
         }
     }

@@ -3,7 +3,6 @@
 //! Hot-path metrics are relaxed atomics in the flat [`Table`], to which [`Metrics`] dereferences. Metrics
 //! with labels form a [`MetricFamily`]; frequent callers should look up their series once and keep it.
 
-mod code;
 mod family;
 mod grpc;
 mod method;
@@ -18,9 +17,9 @@ mod value;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-pub use code::Code;
 pub use family::{FamilyValue, MetricFamily};
 pub use grpc::{CallStartTime, GrpcMetrics};
+pub use kvorum_proto::grpc::Code;
 pub use method::{GrpcMethod, MethodKind};
 pub use process::descriptor_limit;
 pub use slow_calls::{SlowCall, SlowCalls};

@@ -6,6 +6,7 @@
 
 pub mod address;
 mod field_buffer;
+pub mod grpc;
 pub mod ids;
 pub mod list;
 

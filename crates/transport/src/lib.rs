@@ -75,7 +75,8 @@ mod turn;
 mod unary;
 pub mod websocket;
 
-pub use kvorum_metrics::{Code, GrpcMethod, MethodKind};
+pub use kvorum_metrics::{GrpcMethod, MethodKind};
+pub use kvorum_proto::grpc::Code;
 
 pub use batched_tcp::on_worker_unpark;
 pub use body::{REPLY_BYTES_MAX, ReplyBody};

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use kvorum_metrics::Code;
+use kvorum_proto::grpc::Code;
 
 /// A gRPC error. Clients recognize errors by both code and message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
