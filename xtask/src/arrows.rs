@@ -15,7 +15,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("kvorum-proto", &[]),
     ("kvorum-storage", &["kvorum-proto"]),
     ("kvorum-mvcc", &["kvorum-proto", "kvorum-storage"]),
-    ("kvorum-v2-store", &["kvorum-mvcc"]),
+    ("kvorum-v2-store", &["kvorum-proto", "kvorum-mvcc"]),
     (
         "kvorum-member",
         &[

@@ -8,6 +8,7 @@ use kvorum_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
+pub use kvorum_proto::prefix_end;
 
 use crate::client::{Client, RetryPolicy, RpcMethod};
 use crate::error::Error;
@@ -77,16 +78,6 @@ impl KeyRange {
             range_end: Bytes::from_static(UNBOUNDED),
         }
     }
-}
-
-/// Returns the smallest key greater than all keys with this prefix, or `\0` (unbounded) if there is none.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let Some(last) = prefix.iter().rposition(|&byte| byte < u8::MAX) else {
-        return Bytes::from_static(UNBOUNDED);
-    };
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    end.into()
 }
 
 impl Client {
@@ -166,16 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefix_end_is_first_key_after_the_prefix() {
-        for (prefix, end) in [
-            (&b"a"[..], &b"b"[..]),
-            (b"a\xff", b"b"),
-            (b"a\xff\xff", b"b"),
-            (b"\xff", b"\0"),
-            (b"\xff\xff", b"\0"),
-        ] {
-            assert_eq!(prefix_end(prefix), end);
-        }
+    fn empty_prefix_selects_all_keys() {
         assert_eq!(KeyRange::prefix(""), KeyRange::between("\0", "\0"));
     }
 }

@@ -9,8 +9,10 @@ mod field_buffer;
 pub mod grpc;
 pub mod ids;
 pub mod list;
+mod prefix;
 
 pub use field_buffer::FieldBuffer;
+pub use prefix::prefix_end;
 
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident, $file:literal) => {

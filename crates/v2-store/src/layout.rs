@@ -1,6 +1,7 @@
 //! The reserved v3 keys that hold v2 data. `docs/formats/v2.md` describes them.
 
 use bytes::Bytes;
+pub use kvorum_proto::prefix_end;
 
 use crate::path;
 
@@ -53,16 +54,6 @@ pub fn descendants_prefix(directory: &[u8]) -> Bytes {
 pub(crate) fn event_key(index: u64) -> Bytes {
     let slot = (index % HISTORY_EVENTS) as u16;
     [EVENTS, &slot.to_be_bytes()].concat().into()
-}
-
-/// The exclusive range end for a prefix from this module. These all end in ASCII, so the increment cannot
-/// overflow.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    end.into()
 }
 
 pub(crate) fn encode_u64(number: u64) -> Bytes {

@@ -15,6 +15,7 @@ use kvorum_proto::etcdserverpb::{
     WatchCreateRequest, WatchResponse,
 };
 use kvorum_proto::ids::LeaseId;
+pub(super) use kvorum_proto::prefix_end;
 use tokio::sync::mpsc;
 
 use crate::v3::{GrpcApi, access, reserved, to_grpc_status};
@@ -144,18 +145,6 @@ pub(super) fn oldest_or_newest_key_request(
     }
 }
 
-/// The end of the interval of all keys with a prefix.
-pub(super) fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < u8::MAX {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    Bytes::from_static(&[0])
-}
-
 /// A server-side watch that is closed on drop.
 pub(super) struct InternalWatch {
     api: Arc<GrpcApi>,
@@ -226,23 +215,5 @@ impl InternalWatch {
 impl Drop for InternalWatch {
     fn drop(&mut self) {
         self.api.member.watch_handle().close_stream(self.stream);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::prefix_end;
-
-    #[test]
-    fn prefix_end_is_first_key_after_the_prefix() {
-        let cases: [(&[u8], &[u8]); 4] = [
-            (b"a/", b"a0"),
-            (b"a\xff", b"b"),
-            (b"\xff\xff", b"\0"),
-            (b"", b"\0"),
-        ];
-        for (prefix, end) in cases {
-            assert_eq!(prefix_end(prefix), end, "{prefix:?}");
-        }
     }
 }
