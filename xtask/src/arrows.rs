@@ -29,12 +29,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("kvorum-metrics", &["kvorum-proto", "kvorum-logging"]),
     (
         "kvorum-config",
-        &[
-            "kvorum-go",
-            "kvorum-proto",
-            "kvorum-member",
-            "kvorum-logging",
-        ],
+        &["kvorum-go", "kvorum-proto", "kvorum-logging"],
     ),
     (
         "kvorum-auth",

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use kvorum_go::GoDuration;
-use kvorum_member::auto_compaction::Retention;
+use kvorum_proto::Retention;
 
 use super::gates::FeatureGate;
 use super::problem::Problem;

@@ -22,6 +22,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+pub use kvorum_proto::Retention;
 use kvorum_proto::ids::Moment;
 
 /// Maximum interval between periodic compactions.
@@ -32,35 +33,24 @@ const INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// Interval between compactions in `revision` mode.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// How much key history automatic compaction keeps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retention {
-    /// Keeps the history of this nonzero period.
-    Time(Duration),
-    /// Keeps this nonzero number of revisions.
-    Revisions(u64),
+/// How often the current revision is sampled. Also the retry delay after a failed compaction.
+#[must_use]
+pub fn sample_interval(retention: Retention) -> Duration {
+    match retention {
+        Retention::Time(period) => {
+            (period.min(COMPACT_INTERVAL_MAX) / SAMPLES_PER_COMPACTION).max(INTERVAL_MIN)
+        }
+        Retention::Revisions(_) => REVISION_INTERVAL,
+    }
 }
 
-impl Retention {
-    /// How often the current revision is sampled. Also the retry delay after a failed compaction.
-    #[must_use]
-    pub fn sample_interval(self) -> Duration {
-        match self {
-            Self::Time(period) => {
-                (period.min(COMPACT_INTERVAL_MAX) / SAMPLES_PER_COMPACTION).max(INTERVAL_MIN)
-            }
-            Self::Revisions(_) => REVISION_INTERVAL,
+fn samples_per_period(retention: Retention) -> usize {
+    match retention {
+        Retention::Time(period) => {
+            let intervals = period.as_nanos() / sample_interval(retention).as_nanos().max(1);
+            usize::try_from(intervals).map_or(usize::MAX, |count| count.saturating_add(1))
         }
-    }
-
-    fn samples_per_period(self) -> usize {
-        match self {
-            Self::Time(period) => {
-                let intervals = period.as_nanos() / self.sample_interval().as_nanos().max(1);
-                usize::try_from(intervals).map_or(usize::MAX, |count| count.saturating_add(1))
-            }
-            Self::Revisions(_) => 1,
-        }
+        Retention::Revisions(_) => 1,
     }
 }
 
@@ -162,10 +152,10 @@ impl AutoCompaction {
 
     fn sample_revision_and_schedule_check(&mut self, now: Moment, revision: i64) {
         self.sampled_revisions.push_back(revision);
-        if self.sampled_revisions.len() > self.retention.samples_per_period() {
+        if self.sampled_revisions.len() > samples_per_period(self.retention) {
             self.sampled_revisions.pop_front();
         }
-        self.next_check = Some(now + self.retention.sample_interval());
+        self.next_check = Some(now + sample_interval(self.retention));
     }
 }
 
@@ -234,7 +224,7 @@ mod tests {
             (26 * HOUR, 1 + 114 * MINUTE as i64),
         ];
         assert_compactions(day, 26 * HOUR, &expected);
-        assert_eq!(day.sample_interval(), Duration::from_secs(6 * MINUTE));
+        assert_eq!(sample_interval(day), Duration::from_secs(6 * MINUTE));
     }
 
     #[test]
@@ -315,7 +305,7 @@ mod tests {
     #[test]
     fn tiny_compaction_retention_does_not_cause_busy_loop() {
         assert_eq!(
-            Retention::Time(Duration::from_nanos(1)).sample_interval(),
+            sample_interval(Retention::Time(Duration::from_nanos(1))),
             INTERVAL_MIN
         );
         let mut machine =

@@ -10,9 +10,11 @@ pub mod grpc;
 pub mod ids;
 pub mod list;
 mod prefix;
+mod retention;
 
 pub use field_buffer::FieldBuffer;
 pub use prefix::prefix_end;
+pub use retention::Retention;
 
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident, $file:literal) => {

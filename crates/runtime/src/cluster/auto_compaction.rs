@@ -6,7 +6,7 @@
 use std::time::Instant;
 
 use kvorum_member::apply::RequestError;
-use kvorum_member::auto_compaction::{AutoCompaction, Retention};
+use kvorum_member::auto_compaction::{AutoCompaction, Retention, sample_interval};
 use kvorum_proto::etcdserverpb::CompactionRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use tokio::time::sleep;
@@ -51,7 +51,7 @@ async fn compact_and_log(member: &MemberHandle, retention: Retention, revision: 
     }
     let outcome = propose_compaction(member, revision).await;
     let took = GoDuration::from(started.elapsed());
-    let retry = GoDuration::from(retention.sample_interval());
+    let retry = GoDuration::from(sample_interval(retention));
     match (retention, outcome) {
         // `Compacted` means that a client has already compacted to this revision.
         (Retention::Time(period), Ok(()) | Err(RequestError::Compacted { .. })) => info!(
