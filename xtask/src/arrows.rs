@@ -44,13 +44,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     (
         "kvorum-transport",
-        &[
-            "kvorum-go",
-            "kvorum-net",
-            "kvorum-proto",
-            "kvorum-client",
-            "kvorum-metrics",
-        ],
+        &["kvorum-go", "kvorum-net", "kvorum-proto", "kvorum-metrics"],
     ),
     ("kvorum-threads", &[]),
     ("kvorum-gateway", &["kvorum-transport"]),

@@ -1,14 +1,16 @@
-//! TLS as etcd's users know it: the same files work, and the same certificates are trusted.
+//! Network code that servers and clients share. The same TLS files work as with etcd, and the same certificates are trusted.
 //!
 //! | module | job |
 //! |---|---|
 //! | [`x509`] | decides whether a certificate chain is valid, by the rules of Go's `crypto/x509` |
 //! | [`files`] | reads certificates, keys, CAs and revocation lists, and reloads them |
 //! | [`handshake`] | connects both to `rustls` |
+//! | [`dns`] | looks up SRV and PTR records, by the rules of Go's resolver |
 //!
 //! Clients, members, proxies and tools all verify through this crate. `docs/design/certificates.md` says why
 //! no existing verifier is used.
 
+pub mod dns;
 pub mod files;
 pub mod handshake;
 mod problem;

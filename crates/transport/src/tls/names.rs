@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use kvorum_client::reverse_lookup;
+use kvorum_net::dns::reverse_lookup;
 use tokio::net::lookup_host;
 
 /// Checks that a subject alternative name matches `address`, directly or through DNS. A certificate without
