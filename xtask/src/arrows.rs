@@ -187,6 +187,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-proxy",
         &[
+            "kvorum-net",
             "kvorum-pages",
             "kvorum-config",
             "kvorum-runtime",

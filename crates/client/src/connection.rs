@@ -16,8 +16,8 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use h2::client::{Connection as H2Connection, ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Request};
+use kvorum_net::TcpKeepalive;
 use prost::Message;
-use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
@@ -33,12 +33,6 @@ const FRAME_HEADER_BYTES: usize = 5;
 const WINDOW_BYTES: u32 = 4 << 20;
 const HEADER_LIST_BYTES_MAX: u32 = 1 << 20;
 
-/// TCP keepalive idle time and probe interval. Also keeps NAT entries of idle watch connections alive.
-/// Source: Go 1.26 `net/dial.go`, the defaults of official clients.
-const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
-/// Number of unanswered TCP keepalive probes before the connection is closed.
-const TCP_KEEPALIVE_PROBES: u32 = 9;
-
 /// The per-connection part of the client configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionOptions {
@@ -48,14 +42,6 @@ pub(crate) struct ConnectionOptions {
     pub(crate) request_bytes_max: usize,
     pub(crate) response_bytes_max: usize,
     pub(crate) tls: Option<Tls>,
-}
-
-fn enable_tcp_keepalive(socket: &TcpStream) -> io::Result<()> {
-    sockopt::set_tcp_keepidle(socket, TCP_KEEPALIVE)?;
-    sockopt::set_tcp_keepintvl(socket, TCP_KEEPALIVE)?;
-    sockopt::set_tcp_keepcnt(socket, TCP_KEEPALIVE_PROBES)?;
-    sockopt::set_socket_keepalive(socket, true)?;
-    Ok(())
 }
 
 pub(crate) enum CallError {
@@ -86,7 +72,7 @@ impl EndpointConnection {
                     let socket = TcpStream::connect((host.as_str(), *port)).await?;
                     is_accepted = true;
                     socket.set_nodelay(true)?;
-                    enable_tcp_keepalive(&socket)?;
+                    TcpKeepalive::TO_SERVER.enable(&socket)?;
                     Self::handshake_with_optional_tls(socket, endpoint, limits).await
                 }
                 DialAddress::Unix(path) => {

@@ -13,7 +13,9 @@
 pub mod dns;
 pub mod files;
 pub mod handshake;
+mod keepalive;
 mod problem;
 pub mod x509;
 
+pub use keepalive::TcpKeepalive;
 pub use problem::Problem;

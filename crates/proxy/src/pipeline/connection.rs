@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use bytes::BytesMut;
 use kvorum_client::{Config, Endpoint, Tls, TlsOptions};
+use kvorum_net::TcpKeepalive;
 use kvorum_transport::completion::with_deferred_wakeups;
 use kvorum_transport::{Code, Status};
-use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
@@ -29,8 +29,6 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Minimum interval between the proxy's pings. Members close connections that ping more often than every 5 s.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// TCP keepalive idle time and probe interval for connections to members, as in official clients.
-const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
@@ -90,9 +88,7 @@ impl EndpointPipeline {
             if let Some((host, port)) = self.endpoint.host_and_port() {
                 let socket = TcpStream::connect((host, port)).await?;
                 socket.set_nodelay(true)?;
-                sockopt::set_tcp_keepidle(&socket, TCP_KEEPALIVE)?;
-                sockopt::set_tcp_keepintvl(&socket, TCP_KEEPALIVE)?;
-                sockopt::set_socket_keepalive(&socket, true)?;
+                TcpKeepalive::TO_SERVER.enable(&socket)?;
                 (Box::new(socket), host.split('%').next())
             } else {
                 let (_, path) = text
