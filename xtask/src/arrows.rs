@@ -12,7 +12,7 @@ use crate::root;
 /// The workspace crates that each crate may depend on.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("kvorum-go", &[]),
-    ("kvorum-proto", &[]),
+    ("kvorum-proto", &["kvorum-go"]),
     ("kvorum-storage", &["kvorum-proto"]),
     ("kvorum-mvcc", &["kvorum-proto", "kvorum-storage"]),
     ("kvorum-v2-store", &["kvorum-proto", "kvorum-mvcc"]),
@@ -60,6 +60,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-runtime",
         &[
+            "kvorum-go",
             "kvorum-auth",
             "kvorum-client",
             "kvorum-proto",
@@ -237,8 +238,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
 
 /// The external crates that each pure crate may depend on.
 const ALLOWED_EXTERNAL: &[(&str, &[&str])] = &[
-    ("kvorum-go", &[]),
-    ("kvorum-proto", &["bytes", "prost"]),
+    ("kvorum-go", &["percent-encoding"]),
+    ("kvorum-proto", &["percent-encoding", "bytes", "prost"]),
     (
         "kvorum-v2-store",
         &["bytes", "chrono", "prost", "serde", "serde_json"],

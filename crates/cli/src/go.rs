@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use kvorum_go::{
     backquote, format_duration, format_os_error, humanize_bytes, json_string, parse_bool,
-    parse_duration, parse_int, parse_uint, quote, scan_quoted,
+    parse_duration, parse_int, parse_uint, quote, scan_quoted, url,
 };
 
 /// The time in UTC with microseconds, as in etcd's logs.

@@ -17,6 +17,7 @@ use h2::client::{Connection as H2Connection, ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Request};
 use kvorum_net::TcpKeepalive;
+use kvorum_proto::grpc::decode_status_message;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -455,41 +456,8 @@ fn parse_grpc_status(headers: &HeaderMap) -> Option<Option<Status>> {
     let message = headers
         .get("grpc-message")
         .map_or(&[][..], HeaderValue::as_bytes);
-    Some(Some(Status::new(Code(code), decode_percent(message))))
-}
-
-fn decode_percent(text: &[u8]) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((&first, tail)) = rest.split_first() {
-        let hex = tail.get(..2).and_then(|two| std::str::from_utf8(two).ok());
-        match hex.and_then(|two| u8::from_str_radix(two, 16).ok()) {
-            Some(byte) if first == b'%' => {
-                bytes.push(byte);
-                rest = &tail[2..];
-            }
-            _ => {
-                bytes.push(first);
-                rest = tail;
-            }
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn percent_decoding_keeps_invalid_escapes() {
-        for (text, decoded) in [
-            ("a%20b", "a b"),
-            ("%E2%82%AC", "€"),
-            ("50%", "50%"),
-            ("%zz", "%zz"),
-        ] {
-            assert_eq!(decode_percent(text.as_bytes()), decoded);
-        }
-    }
+    Some(Some(Status::new(
+        Code(code),
+        decode_status_message(message),
+    )))
 }

@@ -1,6 +1,7 @@
 //! Finds the route or file that a request asks for.
 
 use kvorum_transport::{Code, HttpRequest, HttpResponse, Status, http_responses};
+use percent_encoding::percent_decode_str;
 
 use crate::responses;
 use crate::schema::Route;
@@ -28,7 +29,10 @@ pub(crate) fn is_gateway_path(path: &str) -> bool {
 /// Finds the gateway route for a path. Also accepts percent-encoded paths and the `/v3beta/` prefix.
 pub(crate) fn find_route(path: &str) -> Result<&'static Route, Status> {
     Route::find(path)
-        .or_else(|| Route::find(&percent_decode(path)?.replacen("/v3beta/", "/v3/", 1)))
+        .or_else(|| {
+            let path = percent_decode_str(path).decode_utf8_lossy();
+            Route::find(&path.replacen("/v3beta/", "/v3/", 1))
+        })
         .ok_or_else(|| Status::new(Code::NotFound, "Not Found"))
 }
 
@@ -74,16 +78,4 @@ fn redirect(request: &HttpRequest) -> Option<HttpResponse> {
         return Some(http_responses::temporary_redirect(request, "/v3/"));
     }
     http_responses::redirect_to_clean_path(request)
-}
-
-/// Percent-decodes a path well enough to compare it with routes, which are ASCII.
-fn percent_decode(path: &str) -> Option<String> {
-    let mut parts = path.split('%');
-    let mut decoded = parts.next()?.to_owned();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        decoded.push(u8::from_str_radix(digits, 16).ok()?.into());
-        decoded.push_str(rest);
-    }
-    Some(decoded)
 }

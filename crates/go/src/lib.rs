@@ -5,6 +5,7 @@
 mod duration;
 mod number;
 mod quote;
+pub mod url;
 
 pub use duration::{GoDuration, format_duration, parse_duration};
 pub use number::{

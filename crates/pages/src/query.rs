@@ -16,21 +16,10 @@ pub(crate) fn non_empty_values(query: &str, name: &str) -> Vec<String> {
 
 /// Decodes `+` and `%XX`. Invalid escapes are left unchanged.
 fn percent_decode(text: &str) -> String {
-    let bytes = text.as_bytes();
-    let mut decoded = Vec::with_capacity(bytes.len());
-    let mut index = 0;
-    while let Some(byte) = bytes.get(index) {
-        let escape = bytes.get(index + 1..index + 3).filter(|_| *byte == b'%');
-        let escape = escape.and_then(|digits| std::str::from_utf8(digits).ok());
-        if let Some(value) = escape.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            decoded.push(value);
-            index += 3;
-        } else {
-            decoded.push(if *byte == b'+' { b' ' } else { *byte });
-            index += 1;
-        }
-    }
-    String::from_utf8_lossy(&decoded).into_owned()
+    let text = text.replace('+', " ");
+    percent_encoding::percent_decode_str(&text)
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
 #[cfg(test)]

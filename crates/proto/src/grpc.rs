@@ -1,4 +1,8 @@
-//! The status codes of gRPC.
+//! The status codes and status messages of gRPC.
+
+use std::borrow::Cow;
+
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 
 /// A gRPC status code. The discriminant is its number on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -89,6 +93,36 @@ impl Code {
             Self::Unavailable => "Unavailable",
             Self::DataLoss => "DataLoss",
             Self::Unauthenticated => "Unauthenticated",
+        }
+    }
+}
+
+/// Encodes a `grpc-message` header: escapes `%` and everything except printable ASCII.
+#[must_use]
+pub fn encode_status_message(text: &str) -> Cow<'_, str> {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    utf8_percent_encode(text, ESCAPED).into()
+}
+
+/// Decodes a `grpc-message` header. Malformed escapes stay as they are.
+#[must_use]
+pub fn decode_status_message(header: &[u8]) -> String {
+    percent_decode(header).decode_utf8_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn percent_decoding_keeps_invalid_escapes() {
+        for (text, decoded) in [
+            ("a%20b", "a b"),
+            ("%E2%82%AC", "€"),
+            ("50%", "50%"),
+            ("%zz", "%zz"),
+        ] {
+            assert_eq!(decode_status_message(text.as_bytes()), decoded);
         }
     }
 }

@@ -8,6 +8,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub(super) use kvorum_proto::grpc::encode_status_message as percent_encode;
+
 use super::hpack::HeaderList;
 use super::metadata::{self, MalformedBinaryHeader};
 use super::routes::GrpcRouteTable;
@@ -363,23 +365,6 @@ fn parse_timeout(value: &[u8]) -> Result<Duration, String> {
         b'u' => Duration::from_micros(number),
         _ => Duration::from_nanos(number),
     })
-}
-
-/// Percent-encodes a gRPC status message: escapes `%` and everything except printable ASCII.
-pub(super) fn percent_encode(text: &str) -> std::borrow::Cow<'_, str> {
-    let plain = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'%';
-    if text.bytes().all(plain) {
-        return text.into();
-    }
-    let mut encoded = String::with_capacity(text.len() + 16);
-    for byte in text.bytes() {
-        if plain(byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded.into()
 }
 
 /// Like [`percent_encode`], truncated to `bytes_max`.

@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use kvorum_go::url;
 use kvorum_transport::HttpRequest;
 use kvorum_v2_store::{Error, NANOS_PER_SECOND, V2ErrorCode, V2Write, path};
 
@@ -100,7 +101,8 @@ impl<'a> FormParams<'a> {
                     .with_cause("too many parameters in the query string or form"));
             }
             let mut parts = pair.splitn(2, |byte| *byte == b'=');
-            let mut next = || unescape(parts.next().unwrap_or_default(), b' ');
+            let mut next =
+                || url::unescape_query(parts.next().unwrap_or_default()).map_err(invalid_form);
             pairs.push((next()?, next()?));
         }
         Ok(Self(pairs))
@@ -143,36 +145,11 @@ pub(crate) fn media_type(request: &HttpRequest) -> &str {
     content_type.split(';').next().unwrap_or("").trim()
 }
 
-/// Decodes `%XX`, and replaces `+` with `plus`.
-pub(crate) fn unescape(mut text: &[u8], plus: u8) -> Result<UnescapedBytes<'_>, Error> {
-    if !text.contains(&b'%') && !text.contains(&b'+') {
-        return Ok(text.into());
-    }
-    let mut decoded = Vec::with_capacity(text.len());
-    while let Some((&byte, rest)) = text.split_first() {
-        if byte != b'%' {
-            decoded.push(if byte == b'+' { plus } else { byte });
-            text = rest;
-            continue;
-        }
-        let digit = |at: usize| char::from(*rest.get(at)?).to_digit(16);
-        let Some((high, low)) = digit(0).zip(digit(1)) else {
-            let escape = String::from_utf8_lossy(&text[..text.len().min(3)]);
-            return Err(
-                V2ErrorCode::InvalidForm.with_cause(format!("invalid URL escape {escape:?}"))
-            );
-        };
-        decoded.push((high * 16 + low) as u8);
-        text = &rest[2..];
-    }
-    Ok(decoded.into())
+/// Decodes the path of a request.
+pub(crate) fn unescape_path(path: &str) -> Result<UnescapedBytes<'_>, Error> {
+    url::unescape_path(path.as_bytes()).map_err(invalid_form)
 }
 
-/// Encodes a path for a URL.
-pub(crate) fn escape_path(path: &[u8]) -> String {
-    let escape = |byte: &u8| match byte.is_ascii_alphanumeric() || b"/-_.~$&+,:;=@".contains(byte) {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    path.iter().map(escape).collect()
+fn invalid_form(cause: String) -> Error {
+    V2ErrorCode::InvalidForm.with_cause(cause)
 }

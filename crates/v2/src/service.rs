@@ -127,7 +127,7 @@ impl V2Service {
             .read_to_end(body_bytes_max)
             .await
             .map_err(body_error_response)?;
-        let path = form::unescape(request.path.as_bytes(), b'+').map_err(key_error_response)?;
+        let path = form::unescape_path(&request.path).map_err(key_error_response)?;
         redirect_if_unclean(&path, &request.query)?;
         let is_below = |route: &&str| path.starts_with(route.trim_end_matches('*').as_bytes());
         if !Self::ROUTES.iter().any(is_below) {
@@ -187,7 +187,10 @@ fn redirect_if_unclean(path: &[u8], query: &str) -> Result<(), HttpResponse> {
     let mut response = http_responses::error(301, "Moved Permanently");
     response.headers.push((
         "Location",
-        format!("{}{separator}{query}", form::escape_path(&cleaned)),
+        format!(
+            "{}{separator}{query}",
+            kvorum_go::url::escape_path(&cleaned)
+        ),
     ));
     Err(response)
 }

@@ -3,6 +3,9 @@
 use std::fmt::Display;
 
 use kvorum_cli::failure::ERROR;
+pub(super) use kvorum_cli::go::url::{
+    escape_path as percent_encode_url_path, escape_query as encode_form_value,
+};
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 use serde_json::Value;
 
@@ -49,27 +52,6 @@ pub(super) fn canonical_path(path: &[u8]) -> Vec<u8> {
         names.push(b"");
     }
     [b"/", &names.join(&b'/')[..]].concat()
-}
-
-pub(super) fn percent_encode_url_path(path: &[u8]) -> String {
-    percent_encode(path, b"-_.~$&+,/:;=@")
-}
-
-pub(super) fn encode_form_value(value: &[u8]) -> String {
-    percent_encode(value, b"-_.~ ").replace(' ', "+")
-}
-
-fn percent_encode(bytes: &[u8], unescaped: &[u8]) -> String {
-    bytes
-        .iter()
-        .map(|&byte| {
-            if byte.is_ascii_alphanumeric() || unescaped.contains(&byte) {
-                char::from(byte).to_string()
-            } else {
-                format!("%{byte:02X}")
-            }
-        })
-        .collect()
 }
 
 pub(super) fn prefixed_error(code: u8, message: impl Display) -> CommandError {

@@ -8,8 +8,9 @@
 //!
 //! Source: go1.26 `net/url/url.go` (`parseHost`), `net/dnsclient.go` (`isDomainName`); RFC 3986, RFC 6874, RFC 3492.
 
-use std::fmt::Write as _;
 use std::net::{Ipv4Addr, Ipv6Addr};
+
+use percent_encoding::{AsciiSet, utf8_percent_encode};
 
 use super::punycode;
 
@@ -142,34 +143,12 @@ fn percent_decode_host(text: &str) -> Result<String, String> {
 
 /// Percent-decodes `text`. Fails on an escaped byte for which `is_allowed` is false.
 pub(super) fn percent_decode(text: &str, is_allowed: fn(u8) -> bool) -> Result<String, String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((before, after)) = rest.split_once('%') {
-        bytes.extend(before.as_bytes());
-        let digits = after.get(..2).filter(|digits| !digits.starts_with('+'));
-        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        let Some(byte) = byte.filter(|byte| is_allowed(*byte)) else {
-            let shown: String = after.chars().take(2).collect();
-            return Err(format!("invalid URL escape \"%{shown}\""));
-        };
-        bytes.push(byte);
-        rest = &after[2..];
-    }
-    bytes.extend(rest.as_bytes());
+    let bytes = kvorum_go::url::unescape_only(text.as_bytes(), is_allowed)?.into_owned();
     String::from_utf8(bytes).map_err(|_| format!("percent-decoded host {text:?} is not UTF-8"))
 }
 
 fn percent_encode_non_ascii(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii() {
-            escaped.push(char::from(byte));
-        } else {
-            // Writing to a string does not fail.
-            let _ = write!(escaped, "%{byte:02X}");
-        }
-    }
-    escaped
+    utf8_percent_encode(text, &AsciiSet::EMPTY).to_string()
 }
 
 /// A host with an optional port.

@@ -4,6 +4,7 @@
 
 use bytes::Buf as _;
 use httlib_huffman::DecoderSpeed;
+use kvorum_proto::grpc::decode_status_message;
 use kvorum_transport::{Code, Metadata, Status};
 
 use crate::upstream::FORWARDED_HEADERS;
@@ -61,7 +62,7 @@ pub(super) fn parse_trailers(mut block: &[u8]) -> Option<Result<(), Status>> {
         0 => Ok(()),
         code => Err(Status::new(
             *Code::ALL.get(code).unwrap_or(&Code::Unknown),
-            decode_percent(&message),
+            decode_status_message(&message),
         )),
     })
 }
@@ -94,15 +95,4 @@ fn read_string(block: &mut &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     httlib_huffman::decode(bytes, &mut text, DecoderSpeed::OneBit).ok()?;
     Some(text)
-}
-
-fn decode_percent(mut text: &[u8]) -> String {
-    let mut bytes = Vec::new();
-    while let Ok(byte) = text.try_get_u8() {
-        let digits = text.get(..2).filter(|_| byte == b'%');
-        let escaped =
-            digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
-        bytes.push(escaped.inspect(|_| text.advance(2)).unwrap_or(byte));
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }

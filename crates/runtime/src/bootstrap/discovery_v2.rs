@@ -140,11 +140,11 @@ impl V2DiscoveryClient {
         own: MemberId,
         entry: &str,
     ) -> Result<(), DiscoveryServiceError> {
-        let escaped: Vec<String> = entry.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        let escaped = kvorum_go::url::escape_query(entry.as_bytes());
         self.request_with_retry(
             "PUT",
             &format!("/{own}?prevExist=false"),
-            &format!("value={}", escaped.concat()),
+            &format!("value={escaped}"),
         )
         .await?;
         // A retried discovery registration finds its own key, so only a different value means that another
