@@ -1,7 +1,8 @@
 //! Go-compatible parsing and formatting for the tools.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
+use chrono::{DateTime, SecondsFormat, Utc};
 pub use kvorum_go::{
     backquote, format_duration, format_os_error, humanize_bytes, json_string, parse_bool,
     parse_duration, parse_int, parse_uint, quote, scan_quoted, url,
@@ -9,34 +10,12 @@ pub use kvorum_go::{
 
 /// The time in UTC with microseconds, as in etcd's logs.
 pub fn format_timestamp(now: SystemTime) -> String {
-    let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (days, second) = (since.as_secs() / 86_400, since.as_secs() % 86_400);
-    // Convert days to a date using 400-year eras and years that start in March, so that the leap day comes
-    // last.
-    let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day_of_month = day - (153 * month + 2) / 5 + 1;
-    let (month, next_year) = if month < 10 {
-        (month + 3, 0)
-    } else {
-        (month - 9, 1)
-    };
-    format!(
-        "{:04}-{month:02}-{day_of_month:02}T{:02}:{:02}:{:02}.{:06}Z",
-        era * 400 + year + next_year,
-        second / 3600,
-        second / 60 % 60,
-        second % 60,
-        since.subsec_micros()
-    )
+    DateTime::<Utc>::from(now).to_rfc3339_opts(SecondsFormat::Micros, true)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::time::{Duration, UNIX_EPOCH};
 
     use super::*;
 

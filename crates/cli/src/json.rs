@@ -1,5 +1,7 @@
 //! JSON output like Go's `encoding/json`: a single line, with zero values omitted.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+
 use crate::go::json_string;
 
 /// Formats an array, or `null` if it is empty, like a nil slice in Go.
@@ -104,22 +106,7 @@ impl ObjectBuilder {
 
 /// A JSON string of bytes in base64 with padding.
 pub fn base64(bytes: &[u8]) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::from('"');
-    for chunk in bytes.chunks(3) {
-        let byte = |at: usize| u32::from(chunk.get(at).copied().unwrap_or_default());
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for letter in 0..4 {
-            // In base64, a group of n bytes produces n + 1 characters.
-            let sextet = bits >> (18 - 6 * letter) & 63;
-            text.push(if letter <= chunk.len() {
-                char::from(LETTERS[sextet as usize])
-            } else {
-                '='
-            });
-        }
-    }
-    text + "\""
+    format!("\"{}\"", BASE64_STANDARD.encode(bytes))
 }
 
 #[cfg(test)]

@@ -11,8 +11,9 @@
 //! Source: v3.7.1 `client/pkg/logutil/zap.go` (`DefaultZapLoggerConfig`).
 
 use std::fmt::Write as _;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
+use chrono::{DateTime, SecondsFormat, Utc};
 use serde_json::Value;
 
 use super::line::{LogLevel, LogLine};
@@ -110,44 +111,9 @@ fn push_json_string(out: &mut String, text: &str) {
     let _ = write!(out, "{}", Value::from(text));
 }
 
-const DAY_SECONDS: u64 = 24 * 60 * 60;
-
 /// Formats a log timestamp in UTC, such as `2006-01-02T15:04:05.000000Z`.
 pub(super) fn format_timestamp(time: SystemTime) -> String {
-    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    let seconds = since_epoch.as_secs();
-    let (year, month, day) = civil_date(seconds / DAY_SECONDS);
-    let second_of_day = seconds % DAY_SECONDS;
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:06}Z",
-        second_of_day / 3600,
-        second_of_day / 60 % 60,
-        second_of_day % 60,
-        since_epoch.subsec_micros()
-    )
-}
-
-/// Year, month and day of a number of days since 1970-01-01.
-///
-/// The calendar repeats every 400 years. Counting years from March puts the leap day last, so one formula
-/// gives all month lengths.
-fn civil_date(days: u64) -> (u64, u64, u64) {
-    const DAYS_PER_ERA: u64 = 146_097;
-    const DAYS_FROM_YEAR_ZERO: u64 = 719_468;
-    let days = days + DAYS_FROM_YEAR_ZERO;
-    let (era, day_of_era) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 {
-        month_from_march + 3
-    } else {
-        month_from_march - 9
-    };
-    let year = 400 * era + year_of_era + u64::from(month <= 2);
-    (year, month, day)
+    DateTime::<Utc>::from(time).to_rfc3339_opts(SecondsFormat::Micros, true)
 }
 
 #[cfg(test)]

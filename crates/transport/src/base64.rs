@@ -1,6 +1,17 @@
 //! Base64 of `-bin` metadata: the standard alphabet, with or without padding.
 
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD, PAD};
+use base64::{Engine as _, alphabet};
+
+// Go ignores the unused bits of the last digit.
+static PADDED: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    PAD.with_decode_allow_trailing_bits(true),
+);
+static UNPADDED: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    NO_PAD.with_decode_allow_trailing_bits(true),
+);
 
 /// Decodes base64. Text whose length is a multiple of four may be padded.
 ///
@@ -9,38 +20,24 @@ const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwx
 /// Source: grpc-go v1.82.1 `internal/transport/http_util.go`, `decodeBinHeader`.
 pub(super) fn decode(text: &[u8]) -> Result<Vec<u8>, usize> {
     let padded = text.len().is_multiple_of(4);
-    let mut decoded = Vec::with_capacity(text.len() * 3 / 4);
-    for (number, group) in text.chunks(4).enumerate() {
-        let start = number * 4;
-        let digits = match group {
-            [digits @ .., b'=', b'='] if padded && digits.len() == 2 => digits,
-            [digits @ .., b'='] if padded && digits.len() == 3 && !digits.ends_with(b"=") => digits,
-            _ => group,
-        };
-        let mut bits = 0_u32;
-        for (offset, digit) in digits.iter().enumerate() {
-            bits = (bits << 6) | digit_value(*digit).ok_or(start + offset)?;
-        }
-        if digits.len() == 1 {
-            return Err(start);
-        }
-        let end = start + group.len();
-        if digits.len() < group.len() && end < text.len() {
-            // Base64 padding is valid only at the end of the text.
-            return Err(end);
-        }
-        bits <<= 6 * (4 - digits.len());
-        let bytes = bits.to_be_bytes();
-        decoded.extend_from_slice(&bytes[1..digits.len()]);
-    }
-    Ok(decoded)
+    let engine = if padded { &PADDED } else { &UNPADDED };
+    engine
+        .decode(text)
+        .map_err(|_| error_position(text, padded))
 }
 
-fn digit_value(digit: u8) -> Option<u32> {
-    ALPHABET
-        .iter()
-        .position(|candidate| *candidate == digit)
-        .map(|position| position as u32)
+/// The library blames other bytes than Go does.
+fn error_position(text: &[u8], padded: bool) -> usize {
+    let is_digit = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
+    let Some(at) = text.iter().position(|byte| !is_digit(byte)) else {
+        // The last group has only one digit.
+        return text.len() - 1;
+    };
+    let group_end = at.next_multiple_of(4);
+    match text.get(at..group_end) {
+        Some(b"=" | b"==") if padded => group_end,
+        _ => at,
+    }
 }
 
 #[cfg(test)]
