@@ -5,6 +5,7 @@
 //! | [`x509`] | decides whether a certificate chain is valid, by the rules of Go's `crypto/x509` |
 //! | [`files`] | reads certificates, keys, CAs and revocation lists, and reloads them |
 //! | [`handshake`] | connects both to `rustls` |
+//! | [`hpack`] | decodes HTTP/2 header blocks |
 //! | [`dns`] | looks up SRV and PTR records, by the rules of Go's resolver |
 //!
 //! Clients, members, proxies and tools all verify through this crate. `docs/design/certificates.md` says why
@@ -13,6 +14,7 @@
 pub mod dns;
 pub mod files;
 pub mod handshake;
+pub mod hpack;
 mod keepalive;
 mod problem;
 pub mod x509;

@@ -2,8 +2,8 @@
 //!
 //! Source: RFC 7541.
 
-use bytes::Buf as _;
-use httlib_huffman::DecoderSpeed;
+use bytes::Bytes;
+use kvorum_net::hpack::{HpackDecoder, write_string};
 use kvorum_proto::grpc::decode_status_message;
 use kvorum_transport::{Code, Metadata, Status};
 
@@ -32,32 +32,17 @@ pub(super) fn write_request_headers(
 }
 
 /// Parses the gRPC status in a call's trailers. Returns `None` if they are malformed or have no status.
-pub(super) fn parse_trailers(mut block: &[u8]) -> Option<Result<(), Status>> {
-    let (mut code, mut message) = (None, Vec::new());
-    while let Some(first) = block.first() {
-        let (prefix_bits, is_literal) = match first.leading_zeros() {
-            0 => (7, false),
-            1 => (6, true),
-            2 => (5, false),
-            _ => (4, true),
-        };
-        let index = read_integer(&mut block, prefix_bits)?;
-        if !is_literal {
-            continue;
-        }
-        // Headers with an indexed name can be ignored: the HPACK static table has no gRPC headers.
-        let name = if index == 0 {
-            read_string(&mut block)?
-        } else {
-            Vec::new()
-        };
-        let value = read_string(&mut block)?;
+pub(super) fn parse_trailers(block: &[u8]) -> Option<Result<(), Status>> {
+    let (mut code, mut message) = (None, Bytes::new());
+    let decoded = HpackDecoder::new(usize::MAX).for_each_field(block, |field| {
+        let (name, value) = field.into_owned();
         match &name[..] {
-            b"grpc-status" => code = str::from_utf8(&value).ok()?.parse::<usize>().ok(),
+            b"grpc-status" => code = String::from_utf8_lossy(&value).parse::<usize>().ok(),
             b"grpc-message" => message = value,
             _ => {}
         }
-    }
+    });
+    decoded.ok()?;
     Some(match code? {
         0 => Ok(()),
         code => Err(Status::new(
@@ -65,34 +50,4 @@ pub(super) fn parse_trailers(mut block: &[u8]) -> Option<Result<(), Status>> {
             decode_status_message(&message),
         )),
     })
-}
-
-/// Writes an HPACK string literal. After its prefix, the length continues like a protobuf varint.
-fn write_string(text: &[u8], block: &mut Vec<u8>) {
-    block.push(text.len().min(0x7f) as u8);
-    if let Some(excess) = text.len().checked_sub(0x7f) {
-        prost::encoding::encode_varint(excess as u64, block);
-    }
-    block.extend_from_slice(text);
-}
-
-fn read_integer(block: &mut &[u8], prefix_bits: u32) -> Option<usize> {
-    let prefix_max = (1 << prefix_bits) - 1;
-    let prefix = usize::from(block.try_get_u8().ok()?) & prefix_max;
-    if prefix < prefix_max {
-        return Some(prefix);
-    }
-    prefix.checked_add(prost::decode_length_delimiter(block).ok()?)
-}
-
-fn read_string(block: &mut &[u8]) -> Option<Vec<u8>> {
-    let is_huffman = block.first()? & 0x80 != 0;
-    let length = read_integer(block, 7)?;
-    let bytes = block.split_off(..length)?;
-    if !is_huffman {
-        return Some(bytes.to_vec());
-    }
-    let mut text = Vec::new();
-    httlib_huffman::decode(bytes, &mut text, DecoderSpeed::OneBit).ok()?;
-    Some(text)
 }

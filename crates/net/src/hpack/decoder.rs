@@ -1,5 +1,6 @@
 //! Decodes HPACK header blocks.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -11,21 +12,22 @@ use super::{ENTRY_OVERHEAD_BYTES, STRING_PREFIX_BITS, TABLE_BYTES_MAX, huffman};
 const INTEGER_BYTES_MAX: u32 = 4;
 
 /// A header's name and value.
-pub(crate) type HeaderField = (Bytes, Bytes);
+pub type HeaderField = (Bytes, Bytes);
 
 /// An invalid HPACK block. Fatal for the connection, because the two dynamic tables are now out of sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MalformedBlock;
+pub struct MalformedBlock;
 
 /// The decoded fields of a header block, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HeaderList {
-    pub(crate) list: Vec<HeaderField>,
+pub struct HeaderList {
+    /// The fields within the size limit.
+    pub list: Vec<HeaderField>,
     /// The size of the decoded HTTP/2 header list: all names and values, plus [`ENTRY_OVERHEAD_BYTES`] per
     /// header.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
     /// The header list size limit was exceeded and `list` is truncated.
-    pub(crate) too_large: bool,
+    pub too_large: bool,
 }
 
 /// The HPACK decoder of one connection.
@@ -33,7 +35,7 @@ pub(crate) struct HeaderList {
 /// Invariants: `table_bytes` is the size of `table` and at most `table_bytes_max`, which is at most
 /// [`TABLE_BYTES_MAX`].
 #[derive(Debug)]
-pub(crate) struct HpackDecoder {
+pub struct HpackDecoder {
     /// The HPACK dynamic table, newest entry first.
     table: VecDeque<HeaderField>,
     table_bytes: usize,
@@ -45,7 +47,8 @@ pub(crate) struct HpackDecoder {
 }
 
 impl HpackDecoder {
-    pub(crate) fn new(fields_bytes_max: usize) -> Self {
+    /// Creates a decoder whose header lists are truncated at `fields_bytes_max`.
+    pub fn new(fields_bytes_max: usize) -> Self {
         Self {
             table: VecDeque::new(),
             table_bytes: 0,
@@ -56,7 +59,7 @@ impl HpackDecoder {
     }
 
     /// Equal header blocks decode to equal fields as long as this value is unchanged.
-    pub(crate) fn table_version(&self) -> u64 {
+    pub fn table_version(&self) -> u64 {
         self.table_version
     }
 
@@ -64,54 +67,76 @@ impl HpackDecoder {
     ///
     /// # Errors
     /// The block is malformed.
-    pub(crate) fn decode(&mut self, block: &[u8]) -> Result<HeaderList, MalformedBlock> {
+    pub fn decode(&mut self, block: &[u8]) -> Result<HeaderList, MalformedBlock> {
         let mut fields = HeaderList::default();
+        let bytes_max = self.fields_bytes_max;
+        self.for_each_field(block, |field| {
+            fields.bytes += entry_size(&field);
+            fields.too_large |= fields.bytes > bytes_max;
+            if !fields.too_large {
+                fields.list.push(field.into_owned());
+            }
+        })?;
+        Ok(fields)
+    }
+
+    /// Like [`decode`](Self::decode), but builds no list, so a fully indexed block allocates nothing.
+    ///
+    /// # Errors
+    /// The block is malformed.
+    pub fn for_each_field(
+        &mut self,
+        block: &[u8],
+        mut visit: impl FnMut(Cow<'_, HeaderField>),
+    ) -> Result<(), MalformedBlock> {
+        let mut has_fields = false;
         let mut reader = HeaderBlockReader { block, position: 0 };
         while let Some(first) = block.get(reader.position) {
             match first.leading_zeros() {
                 // An HPACK indexed field: name and value both come from a table.
                 0 => {
                     let index = reader.read_integer(7)?;
-                    let field = self.table_entry(index)?;
-                    self.append_field_within_size_limit(&mut fields, field);
+                    visit(self.table_entry(index)?);
                 }
                 // An HPACK literal field that is also added to the dynamic table.
                 1 => {
                     let field = self.read_literal(&mut reader, 6)?;
-                    self.append_field_within_size_limit(&mut fields, field.clone());
+                    visit(Cow::Borrowed(&field));
                     self.insert_into_table(field);
                 }
                 // An HPACK dynamic table size update, allowed only at the start of a header block.
                 2 => {
                     let size = reader.read_integer(5)?;
-                    if size > TABLE_BYTES_MAX || fields.bytes > 0 {
+                    if size > TABLE_BYTES_MAX || has_fields {
                         return Err(MalformedBlock);
                     }
                     self.table_bytes_max = size;
                     self.table_version += 1;
                     self.evict(0);
+                    continue;
                 }
                 // An HPACK literal field that is not added to the dynamic table.
                 _ => {
                     let field = self.read_literal(&mut reader, 4)?;
-                    self.append_field_within_size_limit(&mut fields, field);
+                    visit(Cow::Owned(field));
                 }
             }
+            has_fields = true;
         }
-        Ok(fields)
+        Ok(())
     }
 
     /// Looks up a header field by its HPACK index, which starts at 1.
-    fn table_entry(&self, index: usize) -> Result<HeaderField, MalformedBlock> {
+    fn table_entry(&self, index: usize) -> Result<Cow<'_, HeaderField>, MalformedBlock> {
         let offset = index.checked_sub(1).ok_or(MalformedBlock)?;
         if let Some((name, value)) = STATIC.get(offset) {
-            return Ok((
+            return Ok(Cow::Owned((
                 Bytes::from_static(name.as_bytes()),
                 Bytes::from_static(value.as_bytes()),
-            ));
+            )));
         }
         let entry = self.table.get(offset - STATIC.len());
-        entry.cloned().ok_or(MalformedBlock)
+        entry.map(Cow::Borrowed).ok_or(MalformedBlock)
     }
 
     fn read_literal(
@@ -121,17 +146,9 @@ impl HpackDecoder {
     ) -> Result<HeaderField, MalformedBlock> {
         let name = match reader.read_integer(name_bits)? {
             0 => reader.read_string()?,
-            index => self.table_entry(index)?.0,
+            index => self.table_entry(index)?.0.clone(),
         };
         Ok((name, reader.read_string()?))
-    }
-
-    fn append_field_within_size_limit(&self, fields: &mut HeaderList, field: HeaderField) {
-        fields.bytes += entry_size(&field);
-        fields.too_large |= fields.bytes > self.fields_bytes_max;
-        if !fields.too_large {
-            fields.list.push(field);
-        }
     }
 
     fn insert_into_table(&mut self, field: HeaderField) {

@@ -101,7 +101,6 @@ pub(super) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-#[cfg(test)]
 pub(super) fn encode(text: &[u8]) -> Vec<u8> {
     let mut coded = Vec::new();
     let (mut pending, mut bits) = (0_u64, 0);
