@@ -95,7 +95,14 @@ pub(super) fn apply_config_file(
         path: path.to_owned(),
         source,
     })?;
-    let root = yaml::parse_yaml(&bytes)?.ok_or(ConfigFileError::Empty)?;
+    apply_config_text(&bytes, config)
+}
+
+pub(super) fn apply_config_text(
+    bytes: &[u8],
+    config: &mut Config,
+) -> Result<ParsedConfigFile, ConfigFileError> {
+    let root = yaml::parse_yaml(bytes)?.ok_or(ConfigFileError::Empty)?;
     let mut settings = ParsedConfigFile::default();
     match &*root {
         YamlNode::Map(entries) => settings.apply_section("", entries, config),

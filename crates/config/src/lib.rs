@@ -28,6 +28,7 @@ mod environment;
 mod exit;
 mod file;
 pub mod flags;
+pub mod fuzzing;
 mod gates;
 mod go_runtime;
 mod help;

@@ -11,6 +11,7 @@
 //! Source: v3.7.1 `client/pkg/srv/srv.go`, `GetClient`.
 
 mod configuration;
+pub mod fuzzing;
 mod lookup;
 mod message;
 

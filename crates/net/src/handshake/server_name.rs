@@ -101,6 +101,26 @@ impl ReadFilter for ServerNameFilter {
     }
 }
 
+/// The fuzzer's entry point: filters the first bytes of a connection, and returns whether a name was masked.
+///
+/// # Panics
+/// If the filter changes more than the type of one extension.
+pub fn fuzz_client_hello(bytes: &[u8]) -> bool {
+    let mut filter = ServerNameFilter {
+        buffered: bytes.to_vec(),
+        ..ServerNameFilter::default()
+    };
+    filter.release_complete_hello();
+    let is_masked = filter.masked_name.get().is_some();
+    let changes = filter
+        .buffered
+        .iter()
+        .zip(bytes)
+        .filter(|(new, old)| new != old);
+    assert!(changes.count() <= usize::from(is_masked) * MASKED_TYPE.len());
+    is_masked
+}
+
 /// Returns where the records in `bytes` hold the parts of a client hello, or `None` if more bytes are needed.
 /// The list is empty for all other input.
 fn hello_fragments(bytes: &[u8]) -> Option<Vec<Range<usize>>> {
