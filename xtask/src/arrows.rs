@@ -221,7 +221,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("kvorum-e2e", &["kvorum-proto"]),
-    ("kvorum-bench", &["kvorum-client", "kvorum-proto"]),
+    (
+        "kvorum-bench",
+        &["kvorum-net", "kvorum-client", "kvorum-proto"],
+    ),
     (
         "kvorum-fuzz",
         &[

@@ -3,91 +3,14 @@
 //! Uses both dynamic tables like an ordinary client. Otherwise the server would have to send every trailer as
 //! a literal.
 
-use std::collections::VecDeque;
-
 use anyhow::{Context, Result, ensure};
+pub(super) use kvorum_net::hpack::TABLE_BYTES_MAX as TABLE_BYTES;
+use kvorum_net::hpack::{HpackDecoder, write_string};
 
-use super::huffman;
 use crate::endpoint::ServerEndpoint;
-
-/// Default size of an HPACK dynamic table.
-pub(super) const TABLE_BYTES: usize = 4096;
-
-/// Added to the name and value lengths to get an HPACK table entry's size.
-const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 /// Identifies this tool in the server's metrics.
 const USER_AGENT: &str = concat!("kvorum-bench/", env!("CARGO_PKG_VERSION"));
-
-/// The header names in HPACK's static table, from index 1.
-const STATIC_NAMES: &[&str] = &[
-    ":authority",
-    ":method",
-    ":method",
-    ":path",
-    ":path",
-    ":scheme",
-    ":scheme",
-    ":status",
-    ":status",
-    ":status",
-    ":status",
-    ":status",
-    ":status",
-    ":status",
-    "accept-charset",
-    "accept-encoding",
-    "accept-language",
-    "accept-ranges",
-    "accept",
-    "access-control-allow-origin",
-    "age",
-    "allow",
-    "authorization",
-    "cache-control",
-    "content-disposition",
-    "content-encoding",
-    "content-language",
-    "content-length",
-    "content-location",
-    "content-range",
-    "content-type",
-    "cookie",
-    "date",
-    "etag",
-    "expect",
-    "expires",
-    "from",
-    "host",
-    "if-match",
-    "if-modified-since",
-    "if-none-match",
-    "if-range",
-    "if-unmodified-since",
-    "last-modified",
-    "link",
-    "location",
-    "max-forwards",
-    "proxy-authenticate",
-    "proxy-authorization",
-    "range",
-    "referer",
-    "refresh",
-    "retry-after",
-    "server",
-    "set-cookie",
-    "strict-transport-security",
-    "transfer-encoding",
-    "user-agent",
-    "vary",
-    "via",
-    "www-authenticate",
-];
-
-/// The static table index of `:status: 200`.
-const STATIC_STATUS_OK: usize = 8;
-/// The indexes of all `:status` entries.
-const STATIC_STATUS: std::ops::RangeInclusive<usize> = 8..=14;
 
 /// Encodes the request headers of one connection.
 ///
@@ -106,7 +29,7 @@ pub(super) struct RequestHeaderEncoder {
 }
 
 /// The HPACK index of the newest dynamic table entry.
-const NEWEST: usize = STATIC_NAMES.len() + 1;
+const NEWEST: usize = 62;
 const METHOD_POST: u8 = 0x83;
 const SCHEME_HTTP: u8 = 0x86;
 const SCHEME_HTTPS: u8 = 0x87;
@@ -167,7 +90,7 @@ impl RequestHeaderEncoder {
             return;
         }
         out.extend_from_slice(&[METHOD_POST, self.scheme, ADD_WITH_NAME | NAME_PATH]);
-        write_string_literal(&self.paths[path], out);
+        write_string(self.paths[path].as_bytes(), out);
         let is_first = self.added.is_empty();
         self.added.push(path);
         if is_first {
@@ -186,10 +109,10 @@ impl RequestHeaderEncoder {
                 HeaderName::Static(index) => out.push(ADD_WITH_NAME | index),
                 HeaderName::Literal(name) => {
                     out.push(ADD_WITH_NAME);
-                    write_string_literal(name, out);
+                    write_string(name.as_bytes(), out);
                 }
             }
-            write_string_literal(&header.value, out);
+            write_string(header.value.as_bytes(), out);
         }
     }
 
@@ -220,23 +143,6 @@ fn encode_indexed_field(index: usize) -> u8 {
     INDEXED | index as u8
 }
 
-/// Writes a length-prefixed string without Huffman coding.
-fn write_string_literal(text: &str, out: &mut Vec<u8>) {
-    const PREFIX_MAX: usize = 127;
-    if text.len() < PREFIX_MAX {
-        out.push(text.len() as u8);
-    } else {
-        out.push(PREFIX_MAX as u8);
-        let mut rest = text.len() - PREFIX_MAX;
-        while rest >= 128 {
-            out.push(rest as u8 | 128);
-            rest /= 128;
-        }
-        out.push(rest as u8);
-    }
-    out.extend_from_slice(text.as_bytes());
-}
-
 /// The status fields of a header block.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ResponseStatus {
@@ -248,189 +154,35 @@ pub(super) struct ResponseStatus {
     pub(super) grpc_message: String,
 }
 
-impl ResponseStatus {
-    fn apply_header(&mut self, name: HeaderKind, value: &str) -> Result<()> {
-        match name {
-            HeaderKind::HttpStatus => self.http_error = value != "200",
-            HeaderKind::GrpcStatus => {
-                self.grpc_status = Some(
-                    value
-                        .parse()
-                        .context("the server's grpc-status header is not a number")?,
-                );
-            }
-            HeaderKind::GrpcMessage => value.clone_into(&mut self.grpc_message),
-            HeaderKind::Other => {}
-        }
-        Ok(())
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-enum HeaderKind {
-    HttpStatus,
-    GrpcStatus,
-    GrpcMessage,
-    Other,
-}
-
-impl HeaderKind {
-    fn from_name(text: &str) -> Self {
-        match text {
-            ":status" => Self::HttpStatus,
-            "grpc-status" => Self::GrpcStatus,
-            "grpc-message" => Self::GrpcMessage,
-            _ => Self::Other,
-        }
-    }
-}
-
-struct DynamicTableEntry {
-    name: HeaderKind,
-    name_bytes: usize,
-    value: String,
-}
-
-impl DynamicTableEntry {
-    fn size_bytes(&self) -> usize {
-        self.name_bytes + self.value.len() + ENTRY_OVERHEAD_BYTES
-    }
-}
-
 /// Decodes HPACK header blocks. They must be decoded in order, because each may change the dynamic table.
-pub(super) struct ResponseHeaderDecoder {
-    /// The HPACK dynamic table, newest entry first.
-    table: VecDeque<DynamicTableEntry>,
-    table_bytes: usize,
-    table_bytes_max: usize,
-}
+pub(super) struct ResponseHeaderDecoder(HpackDecoder);
 
 impl Default for ResponseHeaderDecoder {
     fn default() -> Self {
-        Self {
-            table: VecDeque::new(),
-            table_bytes: 0,
-            table_bytes_max: TABLE_BYTES,
-        }
+        Self(HpackDecoder::new(usize::MAX))
     }
 }
 
 impl ResponseHeaderDecoder {
     pub(super) fn decode(&mut self, block: &[u8]) -> Result<ResponseStatus> {
-        let mut head = ResponseStatus::default();
-        let mut rest = block;
-        while let Some(first) = rest.first().copied() {
-            if first & 0x80 != 0 {
-                let index = read_integer(&mut rest, 7)?;
-                self.decode_indexed(index, &mut head)?;
-            } else if first & 0x40 != 0 {
-                let entry = self.decode_literal(&mut rest, 6)?;
-                head.apply_header(entry.name, &entry.value)?;
-                self.insert_entry(entry);
-            } else if first & 0x20 != 0 {
-                let size = read_integer(&mut rest, 5)?;
-                ensure!(
-                    size <= TABLE_BYTES,
-                    "the server's HPACK header table size {size} exceeds {TABLE_BYTES} bytes"
-                );
-                self.table_bytes_max = size;
-                self.evict_excess_entries();
-            } else {
-                let entry = self.decode_literal(&mut rest, 4)?;
-                head.apply_header(entry.name, &entry.value)?;
+        let (mut head, mut code) = (ResponseStatus::default(), None);
+        let decoded = self.0.for_each_field(block, |field| {
+            let (name, value) = &*field;
+            match &name[..] {
+                b":status" => head.http_error = value != "200",
+                b"grpc-status" => code = Some(String::from_utf8_lossy(value).parse::<u32>()),
+                b"grpc-message" => head.grpc_message = String::from_utf8_lossy(value).into_owned(),
+                _ => {}
             }
-        }
+        });
+        ensure!(
+            decoded.is_ok(),
+            "the server's HPACK header block is malformed"
+        );
+        head.grpc_status = code
+            .transpose()
+            .context("the server's grpc-status header is not a number")?;
         Ok(head)
-    }
-
-    fn decode_indexed(&self, index: usize, head: &mut ResponseStatus) -> Result<()> {
-        if let Some(place) = index.checked_sub(STATIC_NAMES.len() + 1) {
-            let entry = self
-                .table
-                .get(place)
-                .context("the server's HPACK header index is past the end of the dynamic table")?;
-            return head.apply_header(entry.name, &entry.value);
-        }
-        ensure!(index > 0, "the server's HPACK header index 0 is invalid");
-        if STATIC_STATUS.contains(&index) {
-            head.http_error = index != STATIC_STATUS_OK;
-        }
-        Ok(())
-    }
-
-    fn decode_literal(&self, rest: &mut &[u8], prefix_bits: u32) -> Result<DynamicTableEntry> {
-        let index = read_integer(rest, prefix_bits)?;
-        let (name, name_bytes) = if index == 0 {
-            let name = read_string(rest)?;
-            (HeaderKind::from_name(&name), name.len())
-        } else if let Some(place) = index.checked_sub(STATIC_NAMES.len() + 1) {
-            let entry = self
-                .table
-                .get(place)
-                .context("the server's HPACK header index is past the end of the dynamic table")?;
-            (entry.name, entry.name_bytes)
-        } else {
-            let name = STATIC_NAMES[index - 1];
-            (HeaderKind::from_name(name), name.len())
-        };
-        let value = read_string(rest)?;
-        Ok(DynamicTableEntry {
-            name,
-            name_bytes,
-            value,
-        })
-    }
-
-    fn insert_entry(&mut self, entry: DynamicTableEntry) {
-        self.table_bytes += entry.size_bytes();
-        self.table.push_front(entry);
-        self.evict_excess_entries();
-    }
-
-    fn evict_excess_entries(&mut self) {
-        while self.table_bytes > self.table_bytes_max
-            && let Some(oldest) = self.table.pop_back()
-        {
-            self.table_bytes -= oldest.size_bytes();
-        }
-    }
-}
-
-/// Reads an HPACK integer with a prefix of `prefix_bits` bits.
-fn read_integer(rest: &mut &[u8], prefix_bits: u32) -> Result<usize> {
-    /// No integer in a valid response has more continuation bytes.
-    const CONTINUATION_BYTES_MAX: u32 = 4;
-    let cut = "the server's HPACK header block has a truncated integer";
-    let (first, after) = rest.split_first().context(cut)?;
-    *rest = after;
-    let prefix_max = (1_usize << prefix_bits) - 1;
-    let mut value = usize::from(*first) & prefix_max;
-    if value < prefix_max {
-        return Ok(value);
-    }
-    for index in 0..CONTINUATION_BYTES_MAX {
-        let (byte, after) = rest.split_first().context(cut)?;
-        *rest = after;
-        value += usize::from(byte & 0x7f) << (7 * index);
-        if byte & 0x80 == 0 {
-            return Ok(value);
-        }
-    }
-    anyhow::bail!("the server's HPACK header block has an oversized integer")
-}
-
-fn read_string(rest: &mut &[u8]) -> Result<String> {
-    let is_huffman = rest.first().is_some_and(|byte| byte & 0x80 != 0);
-    let bytes = read_integer(rest, 7)?;
-    let (text, after) = rest
-        .split_at_checked(bytes)
-        .context("the server's HPACK header block has a truncated string")?;
-    *rest = after;
-    if is_huffman {
-        huffman::decode(text)
-            .context("invalid or unsupported Huffman code in an HTTP/2 response header")
-    } else {
-        Ok(String::from_utf8_lossy(text).into_owned())
     }
 }
 
@@ -439,8 +191,7 @@ mod tests {
     use std::net::SocketAddr;
 
     use super::{
-        NEWEST, RequestHeaderEncoder, ResponseHeaderDecoder, ResponseStatus, ServerEndpoint,
-        USER_AGENT,
+        RequestHeaderEncoder, ResponseHeaderDecoder, ResponseStatus, ServerEndpoint, USER_AGENT,
     };
 
     #[test]
@@ -535,27 +286,15 @@ mod tests {
         ] {
             let mut block = Vec::new();
             blocks.write_block(path, &mut block);
-            decoder.decode(&block).unwrap();
+            let fields = decoder.0.decode(&block).unwrap().list;
             lengths.push(block.len());
-            // The HPACK indexes must resolve to the path and the shared headers.
-            let values = block.iter().filter(|byte| **byte >= 0xbe);
-            let values: Vec<_> = values
-                .map(|byte| {
-                    decoder.table[usize::from(*byte & 0x7f) - NEWEST]
-                        .value
-                        .as_str()
-                })
-                .collect();
-            match values.as_slice() {
-                [] => {}
-                rest if rest.len() == shared.len() => assert_eq!(rest, shared),
-                [path, rest @ ..] => assert_eq!((*path, rest), (name, shared)),
-            }
+            let values: Vec<_> = fields.into_iter().map(|(_, value)| value).collect();
+            assert_eq!(values, [&["POST", "http", name], shared].concat());
         }
         let pointers = 3 + shared.len();
         assert_eq!(lengths[1], pointers);
         assert_eq!(lengths[2], pointers + 3);
         assert_eq!((lengths[3], lengths[5]), (pointers, pointers));
-        assert_eq!(decoder.table.len(), 3 + shared.len());
+        assert_eq!(decoder.0.table_version() as usize, 3 + shared.len());
     }
 }

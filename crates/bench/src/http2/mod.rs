@@ -10,7 +10,6 @@
 
 mod frame;
 mod hpack;
-mod huffman;
 mod reader;
 mod socket;
 mod writer;
