@@ -1,6 +1,7 @@
 //! A list that stores a single item inline.
 //!
-//! Most requests produce exactly one event, pair or response, so this saves an allocation each.
+//! Most requests produce exactly one event, pair or response, so this saves an allocation each. `smallvec` is larger,
+//! and would take the core's outputs over their 128 bytes.
 
 use std::fmt;
 use std::ops::Deref;
