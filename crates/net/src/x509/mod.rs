@@ -24,3 +24,6 @@ pub use chain::Chain;
 pub use refusal::{Refusal, RefusalKind};
 
 pub(crate) use certificate::serial_from_der;
+
+#[cfg(test)]
+mod tests;
