@@ -1,6 +1,7 @@
 //! Reading certificates, keys, CA files and revocation lists.
 
 use std::fs;
+use std::net::IpAddr;
 use std::sync::LazyLock;
 
 use base64::Engine as _;
@@ -212,4 +213,14 @@ proptest! {
             drop(PemFile::parse(&input).private_key());
         }
     }
+}
+
+/// A peer whose certificate lists neither may connect from any address.
+#[test]
+fn certificate_lists_its_hosts_and_addresses() {
+    let params = rcgen::CertificateParams::new(["m1", "192.0.2.1"].map(String::from)).unwrap();
+    let issued = params.self_signed(&rcgen::KeyPair::generate().unwrap());
+    let certificate = Certificate::parse(issued.unwrap().der()).unwrap();
+    assert_eq!(certificate.hosts(), ["m1"]);
+    assert_eq!(certificate.addresses(), [IpAddr::from([192, 0, 2, 1])]);
 }

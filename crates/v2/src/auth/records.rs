@@ -1,7 +1,7 @@
 //! Users and roles as they are stored.
 
 use kvorum_mvcc::View;
-use kvorum_v2_store::{V2Tree as _, V2Write, path};
+use kvorum_v2_store::{V2Tree, V2Write, path};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +54,7 @@ pub(super) trait AuthRecord: Serialize + DeserializeOwned {
     }
 
     /// Returns a write that fails if the record has changed since `view`.
-    fn to_conditional_write(&self, name: &str, view: &View) -> V2Write {
+    fn to_conditional_write(&self, name: &str, view: &impl V2Tree) -> V2Write {
         let path = Self::path(name);
         let previous = view.node(&path);
         V2Write {
@@ -147,5 +147,27 @@ pub(super) struct KeyPatterns {
 impl KeyPatterns {
     pub(super) fn is_empty(&self) -> bool {
         strings_or_empty(&self.read).is_empty() && strings_or_empty(&self.write).is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_v2_store::LegacyStore;
+
+    use super::{AuthRecord as _, V2User};
+
+    /// Otherwise a slow change of the password could bring back a role that was revoked meanwhile.
+    #[test]
+    fn write_from_an_outdated_record_changes_nothing() {
+        let mut store = LegacyStore::default();
+        for change in ["create", "update"] {
+            let before = store.pairs().clone();
+            let write = || V2User::default().to_conditional_write("ann", &before);
+            store.apply(write());
+            let after = store.pairs().clone();
+            assert_ne!(after, before, "{change}");
+            store.apply(write());
+            assert_eq!(*store.pairs(), after, "{change}");
+        }
     }
 }

@@ -163,3 +163,38 @@ fn v2_users_stay_in_force_if_an_official_member_disables_v3_authentication() {
     guest.expect_status(401, "PUT /v2/keys/a");
     root.expect_status(200, "GET /v2/keys");
 }
+
+#[test]
+fn revoked_v2_rights_stay_revoked_when_authentication_returns() {
+    let (server, guest) = start_kvorum_v2();
+    for line in ["user add root:p", "auth enable"] {
+        run_v3_etcdctl(&server, line);
+    }
+    let (root, ann) = (
+        guest.with_credentials("root:p"),
+        guest.with_credentials("ann:p"),
+    );
+    root.expect_status(
+        201,
+        r#"PUT /v2/auth/users/root {"user":"root","password":"p"}"#,
+    );
+    root.expect_status(
+        200,
+        r#"PUT /v2/auth/users/ann {"user":"ann","password":"p","roles":["root"]}"#,
+    );
+    root.expect_status(200, "PUT /v2/auth/enable");
+    guest.expect_status(201, "PUT /v2/keys/a");
+    ann.expect_status(200, "GET /v2/auth/users");
+    for request in [
+        r#"PUT /v2/auth/roles/guest {"role":"guest","revoke":{"kv":{"write":["/*"]}}}"#,
+        r#"PUT /v2/auth/users/ann {"user":"ann","revoke":["root"]}"#,
+        "DELETE /v2/auth/enable",
+        "PUT /v2/auth/enable",
+    ] {
+        root.expect_status(200, request);
+    }
+    guest.expect_status(200, "GET /v2/keys/a");
+    guest.expect_status(401, "PUT /v2/keys/a");
+    ann.expect_status(401, "GET /v2/auth/users");
+    root.expect_status(200, "DELETE /v2/auth/users/ann");
+}

@@ -210,3 +210,23 @@ fn every_http_route_admits_the_callers_that_the_access_table_names() {
 
 /// Has the fields of every call of the dashboard.
 const DASHBOARD_QUERY: &str = r#"{"key":"YQ==","prefix":"","separator":"","text":"","seconds":1}"#;
+
+#[test]
+fn dashboard_overview_shows_member_urls_only_to_users() {
+    let Some(cluster) = setup::start_member(ServerUnderTest::Kvorum, &[]) else {
+        return;
+    };
+    let port = cluster.client_port(0);
+    setup::enable_users(port);
+    let ann = format!("Authorization: {}\r\n", setup::log_in(port, "ann"));
+    for (login, user) in [("", ""), (&ann, "ann")] {
+        let headers = format!("X-Kvorum-Dashboard: 1\r\n{login}");
+        let page = send(port, "POST /dashboard/api/overview", headers, "{}");
+        let overview = setup::parse_json(&page);
+        assert_eq!(overview["user"], user);
+        assert_eq!(
+            overview["members"][0]["peerUrls"].is_null(),
+            user.is_empty()
+        );
+    }
+}
