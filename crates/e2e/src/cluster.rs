@@ -41,6 +41,7 @@ struct TestClusterMember {
     flags: Vec<String>,
     /// Command prefix used to launch the binary, if any.
     wrapper: Vec<String>,
+    environment: Vec<(String, OsString)>,
     process: Option<BackgroundProcess>,
     previous_log: Vec<String>,
 }
@@ -124,6 +125,7 @@ impl TestCluster {
             peer_scheme: self.nodes.first().map_or("http", |node| node.peer_scheme),
             flags: Vec::new(),
             wrapper: Vec::new(),
+            environment: Vec::new(),
             process: None,
             previous_log: Vec::new(),
         });
@@ -281,6 +283,13 @@ impl TestCluster {
         self.nodes[index].wrapper = wrapper.iter().map(|&word| word.to_owned()).collect();
     }
 
+    /// Sets an environment variable for the member's next start.
+    pub fn set_variable(&mut self, index: usize, name: &str, value: impl Into<OsString>) {
+        self.nodes[index]
+            .environment
+            .push((name.to_owned(), value.into()));
+    }
+
     /// URL of a member's client port.
     pub fn endpoint(&self, index: usize) -> String {
         let scheme = if self.client_tls.is_empty() {
@@ -340,6 +349,7 @@ impl TestCluster {
         command
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+            .envs(node.environment.iter().cloned())
             .current_dir(&self.folder)
             .arg("--data-dir")
             .arg(self.data_directory(index))

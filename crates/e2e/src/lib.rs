@@ -12,8 +12,9 @@
 //! | `KVORUM_BENCH` | path of our load generator; built if unset |
 //! | `KVORUM_E2E_KILLS` | kills per crash scenario; default [`recorder::KILLS`] |
 //! | `KVORUM_E2E_FAULTS` | repetitions of each cluster fault; default 1. With 2 or more, official members are tested too |
+//! | `KVORUM_E2E_SOAK_MINUTES` | length of the soak, with one fault per minute; by default each fault occurs once, briefly |
 //! | `KVORUM_E2E_SEEDS` | number of random histories to compare with etcd |
-//! | `KVORUM_E2E_SEED` | seed of a single history to rerun |
+//! | `KVORUM_E2E_SEED` | seed of a single history to rerun, or of the soak |
 
 pub mod certificates;
 pub mod cluster;

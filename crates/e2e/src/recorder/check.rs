@@ -18,7 +18,7 @@ pub fn find_violations(evidence: &RecordedHistory) -> Vec<String> {
         .map(|text| format!("workload error: {text}"))
         .collect();
     let history = group_by_revision(&evidence.events);
-    found.extend(find_event_gaps_and_duplicates(&evidence.events));
+    found.extend(find_event_gaps_and_duplicates(evidence));
     found.extend(find_watcher_disagreements(evidence));
     found.extend(find_lost_writes(evidence, &history));
     let unsent = find_unexplained_revisions(evidence, &history);
@@ -47,13 +47,13 @@ fn group_by_revision(events: &[RecordedEvent]) -> ChangesByRevision<'_> {
     revisions
 }
 
-fn find_event_gaps_and_duplicates(events: &[RecordedEvent]) -> Vec<String> {
+fn find_event_gaps_and_duplicates(evidence: &RecordedHistory) -> Vec<String> {
     let mut found = Vec::new();
-    let mut last = FIRST_REVISION;
+    let mut last = evidence.first_revision();
     let mut keys = BTreeSet::new();
     for RecordedEvent {
         revision, change, ..
-    } in events
+    } in &evidence.events
     {
         if *revision != last {
             keys.clear();
@@ -244,7 +244,7 @@ fn find_reads_contradicting_history(evidence: &RecordedHistory) -> Vec<String> {
     let mut state = BTreeMap::new();
     let mut events = evidence.events.iter().peekable();
     let last = evidence.events.last();
-    let last = last.map_or(FIRST_REVISION, |event| event.revision);
+    let last = last.map_or(evidence.first_revision(), |event| event.revision);
     for (revision, seen) in reads {
         if revision > last {
             found.push(format!(

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -51,11 +52,19 @@ pub enum WorkloadValueSize {
     Large,
 }
 
+/// Opens a connection to a member.
+pub type Connector = Arc<dyn Fn(SocketAddr) -> PendingConnection + Send + Sync>;
+type PendingConnection =
+    Pin<Box<dyn Future<Output = Result<RawGrpcConnection, RawGrpcError>> + Send>>;
+
 /// State shared by workers, watchers and the test.
 pub(super) struct SharedWorkloadState {
     started: Instant,
     /// Client addresses of the members to use.
     members: Mutex<Vec<SocketAddr>>,
+    connect: Connector,
+    /// The store's revision when the workload starts.
+    first_revision: i64,
     /// How many workers write small values.
     pub(super) workers: u64,
     pub(super) request_timeout: Duration,
@@ -88,6 +97,9 @@ impl SharedWorkloadState {
         Self {
             started: Instant::now(),
             members: Mutex::new(members.to_vec()),
+            connect: Arc::new(|member| Box::pin(RawGrpcConnection::open_at(member))),
+            // An empty store is at revision 1.
+            first_revision: 1,
             workers: CLUSTER_WORKERS,
             request_timeout: CLUSTER_REQUEST_TIMEOUT,
             request_interval: CLUSTER_REQUEST_INTERVAL,
@@ -177,6 +189,22 @@ impl RecordingWorkload {
             seed,
             WorkloadValueSize::Small,
         )
+    }
+
+    /// Starts the workload against a cluster that has been used before. All members must be at `first_revision`, without
+    /// leases or recorded keys.
+    pub fn start_at_revision(
+        members: &[SocketAddr],
+        seed: u64,
+        first_revision: i64,
+        connect: Connector,
+    ) -> Self {
+        let shared = SharedWorkloadState {
+            connect,
+            first_revision,
+            ..SharedWorkloadState::new(members)
+        };
+        Self::spawn_workload_thread(shared, seed, WorkloadValueSize::Small)
     }
 
     /// Starts the workload against a cluster. Workers skip their pauses while the average is below
@@ -270,7 +298,10 @@ async fn run_workload(
             )
         })
         .collect();
-    let mut evidence = RecordedHistory::default();
+    let mut evidence = RecordedHistory {
+        earlier_writes: shared.first_revision - 1,
+        ..RecordedHistory::default()
+    };
     for worker in workers {
         evidence
             .workers
@@ -335,7 +366,7 @@ async fn await_expiry_and_read_final_state(
     member: SocketAddr,
     shared: &SharedWorkloadState,
 ) -> Result<(RecordedOperation, KeysByLease), RawGrpcError> {
-    let connection = RawGrpcConnection::open_at(member).await?;
+    let connection = (shared.connect)(member).await?;
     let limit = shared.elapsed() + SHORT_TTL + LEASE_EXPIRY_GRACE + LEASE_EXPIRY_GRACE;
     loop {
         let (leases, short_left) = list_leases_with_keys(&connection).await?;
@@ -387,7 +418,7 @@ pub(super) async fn connect_to_any_member(
     while !shared.stop.load(Ordering::Relaxed) {
         let opened = timeout(
             shared.request_timeout,
-            RawGrpcConnection::open_at(shared.member_address(*index)),
+            (shared.connect)(shared.member_address(*index)),
         )
         .await;
         if let Ok(Ok(connection)) = opened {
@@ -407,8 +438,7 @@ async fn record_all_events(
     let mut events = Vec::new();
     let mut errors = Vec::new();
     let mut index = number;
-    // An empty store is at revision 1.
-    let mut seen = 1;
+    let mut seen = shared.first_revision;
     while shared.final_revision.load(Ordering::Relaxed) == 0
         || seen < shared.final_revision.load(Ordering::Relaxed)
     {
@@ -440,15 +470,15 @@ async fn record_events_from_member(
     events: &mut Vec<RecordedEvent>,
 ) -> Result<(), RawGrpcError> {
     let create = WatchCreateRequest {
-        key: worker::EVERYTHING,
-        range_end: worker::EVERYTHING,
+        key: worker::FIRST_KEY,
+        range_end: worker::RANGE_END,
         start_revision: *seen + 1,
         ..WatchCreateRequest::default()
     };
     let request = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
-    let connection = RawGrpcConnection::open_at(shared.member_address(index)).await?;
+    let connection = (shared.connect)(shared.member_address(index)).await?;
     let mut stream = connection
         .open_stream("etcdserverpb.Watch/Watch", &request)
         .await?;

@@ -40,8 +40,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub use check::find_violations;
-pub use load::{RecordingWorkload, WorkloadValueSize};
+pub use load::{Connector, RecordingWorkload, WorkloadValueSize};
 
+/// Keys from this one on are neither read nor watched. They must not change during a recording.
+pub const UNRECORDED_PREFIX: &str = "~";
 /// Default number of kills per crash scenario.
 pub const KILLS: u32 = 8;
 /// How long a lease may outlive its TTL. Covers the election timeout that a new leader adds, the 500 ms
@@ -169,6 +171,8 @@ pub struct FinalLeaseState {
 /// Everything recorded during a workload.
 #[derive(Clone, Debug, Default)]
 pub struct RecordedHistory {
+    /// The number of writes to the store before the recording began.
+    pub earlier_writes: i64,
     /// Each worker's operations, in request order.
     pub workers: Vec<Vec<RecordedOperation>>,
     /// The first watcher's events, in arrival order.
@@ -182,6 +186,11 @@ pub struct RecordedHistory {
 }
 
 impl RecordedHistory {
+    /// The store's revision when the recording began. An empty store is at revision 1.
+    fn first_revision(&self) -> i64 {
+        1 + self.earlier_writes
+    }
+
     fn all_operations(&self) -> impl Iterator<Item = &RecordedOperation> {
         self.workers.iter().flatten()
     }

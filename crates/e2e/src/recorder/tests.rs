@@ -151,6 +151,7 @@ fn valid_history() -> RecordedHistory {
         other_watchers: Vec::new(),
         final_state: final_leases(5, &[(7, &[])]),
         errors: Vec::new(),
+        earlier_writes: 0,
     }
 }
 
@@ -190,6 +191,7 @@ fn valid_lease_history() -> RecordedHistory {
         other_watchers: Vec::new(),
         final_state: final_leases(16, &[(40, &["k"])]),
         errors: Vec::new(),
+        earlier_writes: 0,
     }
 }
 
@@ -228,6 +230,7 @@ fn valid_cluster_history() -> RecordedHistory {
         events,
         final_state: final_leases(7, &[]),
         errors: Vec::new(),
+        earlier_writes: 0,
     }
 }
 

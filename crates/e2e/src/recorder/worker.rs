@@ -44,8 +44,9 @@ const PADDED_SIZES: [(&str, usize); 2] = [("/medium", 32 << 10), ("/large", 1 <<
 const FILL_MARK: char = '|';
 const FILL: u8 = b'.';
 const LEASE_NOT_FOUND: &str = "requested lease not found";
-/// Used as both key and range end, this selects all keys.
-pub(super) const EVERYTHING: Bytes = Bytes::from_static(b"\0");
+/// The range of the recorded keys.
+pub(super) const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
+pub(super) const RANGE_END: Bytes = Bytes::from_static(super::UNRECORDED_PREFIX.as_bytes());
 
 #[derive(Clone, Copy, PartialEq)]
 struct GrantedLease {
@@ -560,8 +561,8 @@ pub(super) async fn read_all_keys(
     floor: Option<i64>,
 ) -> Result<RecordedOperation, RawGrpcError> {
     let all = RangeRequest {
-        key: EVERYTHING,
-        range_end: EVERYTHING,
+        key: FIRST_KEY,
+        range_end: RANGE_END,
         serializable: floor.is_none(),
         ..RangeRequest::default()
     };

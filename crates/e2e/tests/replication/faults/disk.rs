@@ -6,6 +6,7 @@ use kvorum_e2e::http;
 use kvorum_e2e::small_disk::SmallDisk;
 
 use crate::faults::trial::{ClusterUnderLoad, FaultyMember};
+use crate::faults::worker_threads::launch_with_varied_worker_threads;
 use crate::faults::{fault_repetitions, servers_under_test};
 
 /// Frequent checkpoints make the member need more disk space soon.
@@ -24,7 +25,7 @@ fn full_disk_stops_only_the_affected_member() {
         let Some(disk) = SmallDisk::mount_for_member(&mut cluster, 2, DISK_BYTES, test) else {
             return;
         };
-        cluster.launch_all();
+        launch_with_varied_worker_threads(&mut cluster);
         let mut trial = ClusterUnderLoad::from_running_cluster("full disk", subject, cluster);
         for next in (0..fault_repetitions()).flat_map(|_| [2, 1]) {
             // Fill member 2's disk once while it leads and once while it follows.

@@ -12,7 +12,9 @@ mod disk;
 mod kills;
 mod members;
 mod network;
+mod soak;
 mod trial;
+mod worker_threads;
 
 use kvorum_e2e::peers::ServerUnderTest;
 

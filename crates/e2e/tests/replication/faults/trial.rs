@@ -12,6 +12,8 @@ use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
 use kvorum_e2e::process::{BackgroundProcess, ProcessOutput};
 use kvorum_e2e::recorder::{PutOrDelete, RecordedOperation, RecordingWorkload, find_violations};
 
+use crate::faults::worker_threads::launch_with_varied_worker_threads;
+
 /// Requests per throughput measurement.
 const REQUESTS_PER_FAULT: u64 = 300;
 /// Minimum throughput during a fault on a fast machine.
@@ -67,7 +69,8 @@ impl ClusterUnderLoad {
         members: usize,
         flags: &[&str],
     ) -> Option<Self> {
-        let cluster = TestCluster::start(&vec![subject; members], flags)?;
+        let mut cluster = TestCluster::new_unstarted(&vec![subject; members], flags)?;
+        launch_with_varied_worker_threads(&mut cluster);
         Some(Self::from_running_cluster(name, subject, cluster))
     }
 
@@ -80,7 +83,7 @@ impl ClusterUnderLoad {
     ) -> Option<Self> {
         let mut cluster = TestCluster::new_unstarted(&vec![subject; members], flags)?;
         let network = FaultInjectingProxy::between_members(&mut cluster, 1);
-        cluster.launch_all();
+        launch_with_varied_worker_threads(&mut cluster);
         let mut trial = Self::from_running_cluster(name, subject, cluster);
         trial.network = Some(network);
         Some(trial)
@@ -96,7 +99,7 @@ impl ClusterUnderLoad {
         let hosts = NamespaceHosts::new(members)?;
         let mut cluster = TestCluster::new_unstarted(&vec![subject; members], flags)?;
         cluster.assign_network_namespaces(&hosts);
-        cluster.launch_all();
+        launch_with_varied_worker_threads(&mut cluster);
         let mut trial = Self::from_running_cluster(name, subject, cluster);
         trial.hosts = Some(hosts);
         Some(trial)

@@ -1,0 +1,199 @@
+//! The soak's certificates and users, and the clients that are not recorded.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvorum_client::{Tls, TlsOptions};
+use kvorum_e2e::certificates::TestCa;
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, frame};
+use kvorum_e2e::recorder::{Connector, UNRECORDED_PREFIX};
+use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use kvorum_proto::etcdserverpb::request_op::Request;
+use kvorum_proto::etcdserverpb::{
+    AuthenticateRequest, AuthenticateResponse, CompactionRequest, DeleteRangeRequest,
+    LeaseLeasesResponse, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
+    TxnRequest, TxnResponse,
+};
+use prost::Message;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+/// The heavy reads list this many keys, which are written in batches.
+const BULK_KEYS: usize = 4000;
+const BATCH_KEYS: usize = 100;
+const LIST_PAUSE: Duration = Duration::from_millis(200);
+
+/// Requires certificates of clients and peers. etcdctl gets that of root.
+pub(super) fn enable_tls(cluster: &mut TestCluster) {
+    let ca = TestCa::new(cluster.folder(), "ca");
+    for name in ["member", "root", "worker"] {
+        ca.issue_certificate(name, name, &["127.0.0.1"]);
+    }
+    let files = [
+        ("cacert", "ca.pem"),
+        ("cert", "root.pem"),
+        ("key", "root.key"),
+    ];
+    let flags =
+        files.map(|(flag, file)| format!("--{flag}={}", cluster.folder().join(file).display()));
+    cluster.enable_client_tls(flags.into());
+    cluster.enable_peer_tls();
+    for member in 0..cluster.size() {
+        for flag in [
+            "trusted-ca-file=ca.pem",
+            "cert-file=member.pem",
+            "key-file=member.key",
+            "client-cert-auth",
+        ] {
+            cluster.add_flags(member, &[&format!("--{flag}"), &format!("--peer-{flag}")]);
+        }
+    }
+}
+
+/// Lets `worker` use all keys, and `reader` list the bulk keys.
+pub(super) fn enable_users(cluster: &TestCluster) {
+    let run = |arguments: &[&str]| {
+        // An election on a busy machine can swallow the response.
+        cluster.poll_until(&arguments.join(" "), || {
+            let outcome = cluster.etcdctl(arguments);
+            (outcome.code == Some(0) || outcome.stderr.contains("already exists")).then_some(())
+        });
+    };
+    for name in ["root", "worker", "reader"] {
+        run(&["user", "add", &format!("{name}:secret")]);
+        run(&["role", "add", name]);
+        run(&["user", "grant-role", name, name]);
+    }
+    for (role, access, key) in [
+        ("worker", "readwrite", ""),
+        ("reader", "read", UNRECORDED_PREFIX),
+    ] {
+        run(&["role", "grant-permission", "--from-key", role, access, key]);
+    }
+    run(&["auth", "enable"]);
+}
+
+/// Connects with the certificate of `user`.
+pub(super) fn connector(folder: &Path, user: &str) -> Connector {
+    let options = TlsOptions {
+        ca_file: Some(folder.join("ca.pem")),
+        cert_file: Some(folder.join(format!("{user}.pem"))),
+        key_file: Some(folder.join(format!("{user}.key"))),
+        ..TlsOptions::default()
+    };
+    let tls = Tls::new(&options).expect("valid TLS files");
+    Arc::new(move |member: SocketAddr| {
+        let tls = TlsConnector::from(tls.config());
+        Box::pin(async move {
+            let secured = async {
+                let socket = TcpStream::connect(member).await?;
+                socket.set_nodelay(true)?;
+                tls.connect(member.ip().into(), socket).await
+            };
+            let secured = secured
+                .await
+                .map_err(|error| RawGrpcError::Transport(error.to_string()))?;
+            RawGrpcConnection::over_tls(secured).await
+        })
+    })
+}
+
+fn bulk_value(key: &[u8]) -> Vec<u8> {
+    key.repeat(100)
+}
+
+/// Removes the last round's leases, keys and history. Rewrites the bulk keys, so that members have disk space to reclaim.
+pub(super) async fn reset_store(root: &Connector, member: SocketAddr) -> Result<(), RawGrpcError> {
+    let root = root(member).await?;
+    let list: LeaseLeasesResponse = root.call("etcdserverpb.Lease/LeaseLeases", &()).await?;
+    for lease in list.leases {
+        root.call::<()>(
+            "etcdserverpb.Lease/LeaseRevoke",
+            &LeaseRevokeRequest { id: lease.id },
+        )
+        .await?;
+    }
+    let all = DeleteRangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        prev_kv: false,
+    };
+    root.call::<()>("etcdserverpb.KV/DeleteRange", &all).await?;
+    let mut revision = 0;
+    for first in (0..BULK_KEYS).step_by(BATCH_KEYS) {
+        let puts = (first..first + BATCH_KEYS).map(|number| {
+            let key = format!("{UNRECORDED_PREFIX}{number:04}");
+            let value = bulk_value(key.as_bytes()).into();
+            let put = PutRequest {
+                key: key.into(),
+                value,
+                ..PutRequest::default()
+            };
+            RequestOp {
+                request: Some(Request::RequestPut(put)),
+            }
+        });
+        let txn = TxnRequest {
+            success: puts.collect(),
+            ..TxnRequest::default()
+        };
+        let response: TxnResponse = root.call("etcdserverpb.KV/Txn", &txn).await?;
+        revision = response.header.unwrap_or_default().revision;
+    }
+    root.call(
+        "etcdserverpb.KV/Compact",
+        &CompactionRequest {
+            revision,
+            physical: true,
+        },
+    )
+    .await
+}
+
+/// Logs in with a password, verifies lists in key and value order, and leaves a third list unread.
+pub(super) async fn list_bulk_keys(
+    connect: &Connector,
+    member: SocketAddr,
+) -> Result<(), RawGrpcError> {
+    tokio::time::sleep(LIST_PAUSE).await;
+    let connection = connect(member).await?;
+    let login = AuthenticateRequest {
+        name: "reader".into(),
+        password: "secret".into(),
+    };
+    let login: AuthenticateResponse = connection
+        .call("etcdserverpb.Auth/Authenticate", &login)
+        .await?;
+    let mut calls = Vec::new();
+    for target in [SortTarget::Mod, SortTarget::Key, SortTarget::Value] {
+        let list = RangeRequest {
+            key: UNRECORDED_PREFIX.into(),
+            range_end: "\0".into(),
+            sort_target: target.into(),
+            sort_order: SortOrder::Ascend.into(),
+            ..RangeRequest::default()
+        };
+        let mut call = connection
+            .start_call("etcdserverpb.KV/Range", &[("token", &login.token)])
+            .await?;
+        call.send_raw(frame(&list.encode_to_vec()), true)?;
+        calls.push(call);
+    }
+    for call in &mut calls[1..] {
+        let list: RangeResponse = call
+            .next()
+            .await?
+            .expect("a successful list has a response");
+        assert_eq!(list.kvs.len(), BULK_KEYS);
+        assert!(list.kvs.is_sorted_by(|one, next| one.key < next.key));
+        assert!(
+            list.kvs
+                .iter()
+                .all(|pair| pair.value == bulk_value(&pair.key))
+        );
+    }
+    Ok(())
+}
