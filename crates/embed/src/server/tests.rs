@@ -1,17 +1,20 @@
 //! Members that share a process, and faults planted in their threads.
 
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_client::FluentClient;
+use kvorum_config::Url;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::*;
-use crate::Builder;
+use crate::security::ClientPortTlsConfigs;
+use crate::{Builder, ports};
 
 /// Only stops a hung test.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,6 +43,14 @@ async fn start_cluster(folder: &TempDir) -> [Server; 3] {
 fn client(server: &Server) -> FluentClient {
     let client = FluentClient::new(server.client_urls()).unwrap();
     client.with_timeout(TIMEOUT).with_write_retries()
+}
+
+fn http_status(socket: &Path, path: &str) -> String {
+    let mut stream = UnixStream::connect(socket).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    let line = BufReader::new(stream).lines().next().unwrap().unwrap();
+    line.split(' ').nth(1).unwrap().to_owned()
 }
 
 async fn assert_stops_with_planted_panic(server: Server) {
@@ -127,13 +138,36 @@ async fn peers_and_health_checks_pass_blocked_client_workers() {
     }
     client(&b).put("key", "value").await.unwrap();
     for (socket, path) in [("a-metrics.sock", "/readyz"), ("a.sock", "/members")] {
-        let mut stream = UnixStream::connect(folder.path().join(socket)).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
-        let mut status = [0; 12];
-        stream.read_exact(&mut status).unwrap();
-        assert_eq!(&status, b"HTTP/1.1 200", "{path}");
+        assert_eq!(
+            http_status(&folder.path().join(socket), path),
+            "200",
+            "{path}"
+        );
     }
+}
+
+#[tokio::test]
+async fn member_is_not_ready_before_it_serves_grpc() {
+    let server = Server::temporary().await.unwrap();
+    let folder = TempDir::new().unwrap();
+    let socket = folder.path().join("client.sock");
+    let mut config = Config::defaults();
+    config.listen_client_urls = Url::parse_list(&format!("unix://{}", socket.display())).unwrap();
+    config.listen_peer_urls.clear();
+    // A second port has its own gate, so it shows a member that has a quorum and still holds back gRPC.
+    let OpenedMember {
+        member, clients, ..
+    } = &server.opened;
+    let _context = clients.enter();
+    let tls = ClientPortTlsConfigs::from_config(&config).unwrap();
+    let bound = ports::bind_all_listeners(&config, None, &tls, None, clients).unwrap();
+    let metrics = || Arc::clone(member.shared_metrics());
+    let services = kvorum_api::v3::create_services(&config, member.clone(), metrics());
+    let port = ports::start_client_server(&config, bound, services, member, metrics(), None);
+    let statuses = || ["/livez", "/readyz", "/health"].map(|path| http_status(&socket, path));
+    assert_eq!(statuses(), ["200", "503", "503"]);
+    port.start_serving_grpc_and_v2();
+    assert_eq!(statuses(), ["200"; 3]);
 }
 
 #[test]
