@@ -72,7 +72,7 @@ fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {
             OutOfRange,
             "etcdserver: mvcc: required revision is a future revision",
         ),
-        // Stored data is corrupt, which is fatal. The panic hook ends the process.
+        // Stored data is corrupt, which is fatal.
         E::Damaged(damage) => exit_on_damage(damage),
         E::NoSpace => (
             ResourceExhausted,

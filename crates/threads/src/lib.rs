@@ -203,10 +203,11 @@ pub fn sleep(time: Duration) {
 fn chain_panic_hook() {
     let previous = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
+        // First, or the member could stop and the program exit before the panic is logged.
+        previous(info);
         if let Some(group) = ThreadGroup::current() {
             group.record_panic(info.payload(), info.location());
         }
-        previous(info);
     }));
 }
 

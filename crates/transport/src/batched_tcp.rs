@@ -217,7 +217,7 @@ fn send_batch(batch: &Mutex<SendBatch>) {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A poisoned lock means a panic, which ends the process.
+    // A poisoned lock means a panic, which stops the member.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

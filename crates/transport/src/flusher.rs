@@ -49,7 +49,7 @@ where
         }))))
     });
     poll_fn(|cx| {
-        // Ignore lock poisoning: a panic ends the process.
+        // Ignore lock poisoning: a panic stops the member.
         let mut future = connection.lock().unwrap_or_else(PoisonError::into_inner);
         poll_unless_finished(&mut future, cx)
     })

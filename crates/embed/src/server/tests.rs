@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use kvorum_client::FluentClient;
 use kvorum_config::Url;
+use kvorum_proto::etcdserverpb::LeaseGrantRequest;
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -115,8 +117,12 @@ async fn core_takes_no_command_after_a_panic() {
     let member = server.opened.member.clone();
     let (sender, inspected) = oneshot::channel();
     server.opened.clients.spawn(async move {
-        let _ = std::panic::catch_unwind(|| panic!("planted"));
-        member.inspect_core(|_, _| _ = sender.send(()));
+        let grant = Payload::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 });
+        // A command that is sent from a reply cannot join the core's current iteration.
+        member.clone().propose_internal(grant, move |_| {
+            let _ = std::panic::catch_unwind(|| panic!("planted"));
+            member.inspect_core(|_, _| _ = sender.send(()));
+        });
     });
     assert!(inspected.await.is_err());
 }

@@ -64,7 +64,7 @@ impl CommandListPool {
     fn try_with_lock<R>(&self, access: impl FnOnce(&mut PooledLists) -> R) -> Option<R> {
         match self.0.try_lock() {
             Ok(mut pool) => Some(access(&mut pool)),
-            // A poisoned lock means a panic, which ends the process.
+            // A poisoned lock means a panic, which stops the member.
             Err(TryLockError::WouldBlock | TryLockError::Poisoned(_)) => None,
         }
     }
