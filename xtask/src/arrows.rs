@@ -213,6 +213,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "kvorum-etcdutl",
         &[
             "kvorum-cli",
+            "kvorum-net",
             "kvorum-proto",
             "kvorum-storage",
             "kvorum-mvcc",
