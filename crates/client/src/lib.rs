@@ -9,7 +9,9 @@
 //! - Calls are distributed round-robin over the endpoints that respond. Writes are retried only if they
 //!   cannot have been executed.
 //! - A [`Watcher`] survives broken connections without missing or repeating events.
-//! - [`Session`], [`Mutex`] and [`Election`] interoperate with the recipes of etcd's own client.
+//! - [`Session`], [`Mutex`] and [`Election`] interoperate with the recipes of etcd's own client. A [`Fence`] keeps
+//!   a former holder from writing.
+//! - [`Diff`] compares two revisions, and [`UndoPlan`] reverts the difference.
 //! - [`Mirror`] copies keys and follows updates, [`Namespace`] confines a client to a prefix, and
 //!   [`discover`] finds endpoints in DNS.
 //! - [`FluentClient`] builds requests from plain arguments; [`Client`] takes [`kvorum_proto`] messages. Both
@@ -30,9 +32,11 @@ pub mod chain;
 mod client;
 mod connection;
 mod deprecated;
+mod diff;
 mod discovery;
 mod endpoint;
 mod error;
+mod fence;
 mod fluent;
 mod identity;
 mod kv;
@@ -49,17 +53,20 @@ mod snapshot;
 mod tls;
 pub mod trust;
 mod txn;
+mod undo;
 pub mod verifier_override;
 mod watch;
 
 pub use client::{Client, Config};
 #[expect(deprecated, reason = "released programs use these names")]
 pub use deprecated::{Observer, judged, look_up_address, look_up_service};
+pub use diff::{Diff, KeyChange, RangeAt};
 pub use discovery::{
     SrvPreference, discover, discover_with_preferences, look_up_srv, reverse_lookup,
 };
 pub use endpoint::Endpoint;
 pub use error::{Code, Error, Status};
+pub use fence::{Fence, FenceError};
 pub use fluent::{DeleteBuilder, FluentClient, GetBuilder, PutBuilder, TxnBuilder, WatchBuilder};
 pub use identity::Credentials;
 pub use kv::{KeyRange, prefix_end};
@@ -81,4 +88,5 @@ pub use txn::{
     Operation, Txn, compare_create_revision, compare_lease, compare_mod_revision, compare_value,
     compare_version,
 };
+pub use undo::{UndoAction, UndoError, UndoOptions, UndoPlan};
 pub use watch::Watcher;

@@ -26,6 +26,7 @@ use tokio::task::JoinHandle;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::fence::Fence;
 use crate::kv::KeyRange;
 use crate::lease::ttl_duration;
 use crate::txn::{Txn, compare_create_revision};
@@ -244,6 +245,28 @@ impl Mutex {
         self.create_revision
     }
 
+    /// Guards writes, so that they fail once the lock is lost.
+    pub fn fence(&self) -> Fence {
+        Fence {
+            key: self.key.clone(),
+            create_revision: self.create_revision,
+        }
+    }
+
+    /// Returns the fence of the current holder of the lock `name`, for a process that works on its behalf. Check
+    /// that [`Fence::key`] is the expected one.
+    ///
+    /// # Errors
+    /// The server rejects the request.
+    pub async fn holder(client: &Client, name: &[u8]) -> Result<Option<Fence>, Error> {
+        let request = oldest_key_request(&contender_key_prefix(name));
+        let oldest = client.range(&request).await?.kvs.pop();
+        Ok(oldest.map(|pair| Fence {
+            key: pair.key,
+            create_revision: pair.create_revision,
+        }))
+    }
+
     /// Whether the lock is still held, according to a linearizable read.
     ///
     /// # Errors
@@ -378,6 +401,14 @@ impl Election {
         &self.key
     }
 
+    /// Guards writes, so that they fail once the leadership ends.
+    pub fn fence(&self) -> Fence {
+        Fence {
+            key: self.key.clone(),
+            create_revision: self.create_revision,
+        }
+    }
+
     /// Gives up leadership.
     ///
     /// # Errors
@@ -391,12 +422,7 @@ impl Election {
     }
 
     fn txn_if_still_leader(&self) -> Txn {
-        let key = self.key.clone();
-        Txn::new().when(compare_create_revision(
-            key,
-            CompareResult::Equal,
-            self.create_revision,
-        ))
+        Txn::new().when(self.fence().condition())
     }
 }
 

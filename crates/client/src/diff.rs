@@ -1,0 +1,220 @@
+//! Compares a key range at two revisions, with etcd's API alone.
+//!
+//! Both sides are listed in pages without values, and merged. Values are fetched only for keys whose mod
+//! revisions differ. Every read names its revision, so concurrent writes do not affect the result.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::{try_join, try_join_all};
+use kvorum_proto::etcdserverpb::RangeRequest;
+use kvorum_proto::mvccpb::KeyValue;
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::kv::KeyRange;
+
+/// etcd counts all remaining keys for each page, so small pages make a large range slow.
+const LISTED_KEYS_PER_PAGE: i64 = 5000;
+/// The number of keys whose values are fetched at once.
+const FETCHED_KEYS_MAX: usize = 64;
+/// Kvorum keeps v2 data under this prefix and hides it, but official members of a mixed cluster list it.
+const RESERVED_PREFIX: &[u8] = &[0xff; 16];
+
+/// A key range of a cluster at a fixed revision.
+#[derive(Clone)]
+pub struct RangeAt {
+    pub(crate) client: Client,
+    range: KeyRange,
+    revision: i64,
+}
+
+impl RangeAt {
+    /// Checks that `revision` can be read. Zero selects the revision that is current now.
+    ///
+    /// # Errors
+    /// The revision is compacted or in the future, or the call fails.
+    pub async fn open(client: &Client, range: KeyRange, revision: i64) -> Result<Self, Error> {
+        let probe = RangeRequest {
+            key: range.key.clone(),
+            revision,
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        let header = client.range(&probe).await?.header;
+        let header = header.ok_or(Error::Protocol("the range response has no header"))?;
+        Ok(Self {
+            client: client.clone(),
+            range,
+            revision: if revision > 0 {
+                revision
+            } else {
+                header.revision
+            },
+        })
+    }
+
+    /// The revision, which is never zero.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    pub(crate) async fn get(&self, key: &Bytes) -> Result<Option<KeyValue>, Error> {
+        let request = RangeRequest {
+            key: key.clone(),
+            revision: self.revision,
+            ..RangeRequest::default()
+        };
+        Ok(self.client.range(&request).await?.kvs.pop())
+    }
+}
+
+/// A key that exists on one side only, or whose value or lease differs.
+#[derive(Clone, Debug, PartialEq)]
+pub struct KeyChange {
+    /// The key.
+    pub key: Bytes,
+    /// The old side, or `None` if the key was added.
+    pub old: Option<KeyValue>,
+    /// The new side, or `None` if the key was deleted.
+    pub new: Option<KeyValue>,
+}
+
+/// The differences between two states of a key range, in key order.
+pub struct Diff {
+    old: Listing,
+    new: Listing,
+    is_keys_only: bool,
+    /// Keys that may differ. They stay here during the fetch, so that a dropped future loses none.
+    candidates: Vec<KeyChange>,
+}
+
+impl Diff {
+    /// Compares `old` with `new`. Unless they use clones of one client, they count as different clusters, and all
+    /// values are fetched.
+    pub fn new(old: RangeAt, new: RangeAt) -> Self {
+        Self {
+            old: Listing::new(old),
+            new: Listing::new(new),
+            is_keys_only: false,
+            candidates: Vec::new(),
+        }
+    }
+
+    /// Does not fetch the values and leases of added and deleted keys.
+    #[must_use]
+    pub fn keys_only(mut self) -> Self {
+        self.is_keys_only = true;
+        self
+    }
+
+    /// Returns the next changes, at least one, or `None` at the end. Cancel safe.
+    ///
+    /// # Errors
+    /// A revision was compacted meanwhile, or a call fails.
+    pub async fn next(&mut self) -> Result<Option<Vec<KeyChange>>, Error> {
+        loop {
+            self.find_candidates().await?;
+            if self.candidates.is_empty() {
+                return Ok(None);
+            }
+            let fetches = self.candidates.iter().map(|listed| self.fetch(listed));
+            let mut changes = try_join_all(fetches).await?;
+            self.candidates.clear();
+            changes.retain(|change| !has_same_content(&change.old, &change.new));
+            if !changes.is_empty() {
+                return Ok(Some(changes));
+            }
+        }
+    }
+
+    async fn find_candidates(&mut self) -> Result<(), Error> {
+        // Two clusters can have different values at the same revision.
+        let is_one_cluster =
+            Arc::ptr_eq(&self.old.source.client.pool, &self.new.source.client.pool);
+        while self.candidates.len() < FETCHED_KEYS_MAX {
+            let (key, order) = match try_join(self.old.peek(), self.new.peek()).await? {
+                (None, None) => break,
+                (Some(old), None) => (old.clone(), Ordering::Less),
+                (None, Some(new)) => (new.clone(), Ordering::Greater),
+                (Some(old), Some(new)) => (old.min(new).clone(), old.cmp(new)),
+            };
+            let old = self.old.page.pop_front_if(|_| order.is_le());
+            let new = self.new.page.pop_front_if(|_| order.is_ge());
+            let is_untouched = is_one_cluster && mod_revision(&old) == mod_revision(&new);
+            if !is_untouched && !key.starts_with(RESERVED_PREFIX) {
+                self.candidates.push(KeyChange { key, old, new });
+            }
+        }
+        Ok(())
+    }
+
+    async fn fetch(&self, listed: &KeyChange) -> Result<KeyChange, Error> {
+        let key = listed.key.clone();
+        let (old, new) = (
+            self.old.source.get(&listed.key),
+            self.new.source.get(&listed.key),
+        );
+        let (old, new) = match (&listed.old, &listed.new) {
+            (Some(_), Some(_)) => try_join(old, new).await?,
+            _ if self.is_keys_only => return Ok(listed.clone()),
+            (Some(_), None) => (old.await?, None),
+            // Even an undo, which only deletes this key, needs the fetch: etcd 3.7 lists keys without their leases.
+            (None, _) => (None, new.await?),
+        };
+        Ok(KeyChange { key, old, new })
+    }
+}
+
+/// Returns zero for a missing key, as the comparisons of a transaction do.
+pub(crate) fn mod_revision(pair: &Option<KeyValue>) -> i64 {
+    pair.as_ref().map_or(0, |pair| pair.mod_revision)
+}
+
+pub(crate) fn has_same_content(one: &Option<KeyValue>, other: &Option<KeyValue>) -> bool {
+    let [one, other] = [one, other].map(|pair| pair.as_ref().map(|pair| (&pair.value, pair.lease)));
+    one == other
+}
+
+/// The keys of one side that have yet to be merged.
+struct Listing {
+    source: RangeAt,
+    page: VecDeque<KeyValue>,
+    next_page_start: Option<Bytes>,
+}
+
+impl Listing {
+    fn new(source: RangeAt) -> Self {
+        Self {
+            next_page_start: Some(source.range.key.clone()),
+            page: VecDeque::new(),
+            source,
+        }
+    }
+
+    async fn peek(&mut self) -> Result<Option<&Bytes>, Error> {
+        if self.page.is_empty()
+            && let Some(start) = &self.next_page_start
+        {
+            let request = RangeRequest {
+                key: start.clone(),
+                range_end: self.source.range.range_end.clone(),
+                revision: self.source.revision,
+                limit: LISTED_KEYS_PER_PAGE,
+                keys_only: true,
+                ..RangeRequest::default()
+            };
+            let page = self.source.client.range(&request).await?;
+            // The next page may go to a Kvorum member, which denies a range that begins in the reserved keys.
+            let last = page
+                .kvs
+                .last()
+                .filter(|last| page.more && !last.key.starts_with(RESERVED_PREFIX));
+            self.next_page_start = last.map(|last| [&last.key[..], b"\0"].concat().into());
+            self.page = page.kvs.into();
+        }
+        Ok(self.page.front().map(|pair| &pair.key))
+    }
+}
