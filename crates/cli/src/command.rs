@@ -40,6 +40,9 @@ pub struct CommandSpec<A: 'static> {
     pub children: &'static [CommandSpec<A>],
     /// Whether help and completion omit the command, which only older releases of etcd have.
     pub is_hidden: bool,
+    /// Whether only Kvorum has the command. It yields abbreviations to etcd's commands, and its help always
+    /// has the description.
+    pub is_extension: bool,
     /// Whether to omit `[flags]` from the synopsis.
     pub hides_flags: bool,
     /// The action to run. Without one, the command prints its help.
@@ -60,6 +63,7 @@ impl<A> CommandSpec<A> {
         persistent: &[],
         children: &[],
         is_hidden: false,
+        is_extension: false,
         hides_flags: false,
         action: None,
     };

@@ -132,11 +132,11 @@ fn find_subcommand<A>(
         return Some(exact);
     }
     let has_prefix = |child: &&CommandSpec<A>| child.name.as_bytes().starts_with(word);
-    // A hidden command must not make the abbreviation of a listed one ambiguous.
-    let mut matching: Vec<_> = command.listed_children().filter(has_prefix).collect();
-    if matching.is_empty() {
-        matching.extend(command.children.iter().filter(has_prefix));
-    }
+    // An abbreviation means what it does in etcd 3.7, or else in older releases. Our own commands come last.
+    let rank = |child: &&CommandSpec<A>| (child.is_extension, child.is_hidden);
+    let mut matching: Vec<_> = command.children.iter().filter(has_prefix).collect();
+    let best = matching.iter().map(rank).min()?;
+    matching.retain(|child| rank(child) == best);
     matching.pop().filter(|_| matching.is_empty())
 }
 

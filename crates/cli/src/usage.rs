@@ -11,10 +11,10 @@ const NAME_WIDTH_MIN: usize = 11;
 /// The text that `--help` shows for the last command of the path.
 pub fn render_help<A>(tool: &ToolSpec<A>, path: &[&'static CommandSpec<A>]) -> String {
     let usage = render_usage(tool, path);
-    if !tool.shows_description {
+    let command = path[path.len() - 1];
+    if !tool.shows_description && !command.is_extension {
         return usage + tool.help_footer;
     }
-    let command = path[path.len() - 1];
     let long = if command.long.is_empty() {
         command.short
     } else {
