@@ -1,7 +1,8 @@
 //! `etcdctl`: Kvorum's command line client, compatible with etcd 3.7.1.
 //!
 //! Commands, flags, help, output, error messages and exit codes match etcd byte for byte. The offline commands
-//! of etcdctl 3.4 and 3.5 work too, through `kvorum-etcdutl`; help omits them.
+//! of etcdctl 3.4 and 3.5 work too, through `kvorum-etcdutl`; help omits them. `diff`, `undo` and `--if-lock` are
+//! our own.
 //!
 //! - [`commands`]: definitions of all commands and flags.
 //! - [`settings`]: environment variables, global flags and client setup.
@@ -42,7 +43,12 @@ fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
         return v2::run_v2_command(arguments);
     }
     let resolved = line::resolve_command(&commands::TOOL, arguments)?;
-    let line = resolved.parse_args()?;
+    let line = resolved
+        .parse_args()
+        .map_err(|error| match resolved.command.action {
+            Some(commands::EtcdctlAction::Diff) => run::as_diff_error(error),
+            _ => error,
+        })?;
     let Some(action) = resolved.command.action.filter(|_| !line.bool_flag("help")) else {
         print_text(&resolved.help_text());
         return Ok(());

@@ -233,8 +233,12 @@ impl GlobalSettings {
 
     /// The same settings for one endpoint.
     pub(crate) fn for_endpoint(&self, endpoint: &str) -> Self {
+        self.for_endpoints(vec![endpoint.to_owned()])
+    }
+
+    pub(crate) fn for_endpoints(&self, endpoints: Vec<String>) -> Self {
         let mut settings = self.clone();
-        settings.config.endpoints = vec![endpoint.to_owned()];
+        settings.config.endpoints = endpoints;
         settings
     }
 }
@@ -372,7 +376,11 @@ pub(crate) async fn discover_allowed_endpoints(
 
 /// Returns `--endpoints` without stray quotes and whitespace.
 pub(crate) fn configured_endpoints(line: &ParsedArgs) -> Vec<String> {
-    let given = line.list_flag("endpoints").join(",");
+    endpoints_in_flag(line, "endpoints")
+}
+
+pub(crate) fn endpoints_in_flag(line: &ParsedArgs, flag: &str) -> Vec<String> {
+    let given = line.list_flag(flag).join(",");
     let items = list::items(&given).into_iter();
     items.map(str::to_owned).collect()
 }

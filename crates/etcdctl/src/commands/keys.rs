@@ -4,6 +4,13 @@ use kvorum_cli::{CommandSpec, FlagSpec};
 
 use super::{EtcdctlAction, KEYS};
 
+const IF_LOCK: FlagSpec = FlagSpec::bytes(
+    "if-lock",
+    "",
+    "fail unless this key ($ETCD_LOCK_KEY) holds its lock",
+)
+.placeholder(" key");
+
 pub(super) const COMPACTION: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "compaction",
     usage: "compaction [options] <revision>",
@@ -27,6 +34,7 @@ pub(super) const DEL: CommandSpec<EtcdctlAction> = CommandSpec {
             "from-key",
             "delete keys that are greater than or equal to the given key using byte compare",
         ),
+        IF_LOCK,
         FlagSpec::switch("prefix", "delete keys with matching prefix"),
         FlagSpec::switch("prev-kv", "return deleted key-value pairs"),
         FlagSpec::switch("range", "delete range of keys"),
@@ -150,6 +158,7 @@ $ cat file | put <key>
 will store the content of the file to <key>."#,
     group: KEYS,
     flags: &[
+        IF_LOCK,
         FlagSpec::switch("ignore-lease", "updates the key using its current lease"),
         FlagSpec::switch("ignore-value", "updates the key using its current value"),
         FlagSpec::text(

@@ -9,6 +9,7 @@ mod authentication;
 mod concurrency;
 mod keys;
 mod maintenance;
+mod revisions;
 mod utility;
 
 use kvorum_cli::{CommandSpec, FlagSpec, FlagType, ToolSpec};
@@ -32,6 +33,7 @@ pub(crate) enum EtcdctlAction {
     Completion,
     Defrag,
     Del,
+    Diff,
     DowngradeCancel,
     DowngradeEnable,
     DowngradeValidate,
@@ -67,6 +69,7 @@ pub(crate) enum EtcdctlAction {
     SnapshotSave,
     SnapshotStatus,
     Txn,
+    Undo,
     UserAdd,
     UserDelete,
     UserGet,
@@ -107,6 +110,7 @@ pub(crate) static TOOL: ToolSpec<EtcdctlAction> = ToolSpec {
             utility::COMPLETION,
             maintenance::DEFRAG,
             keys::DEL,
+            revisions::DIFF,
             maintenance::DOWNGRADE,
             concurrency::ELECT,
             maintenance::ENDPOINT,
@@ -123,6 +127,7 @@ pub(crate) static TOOL: ToolSpec<EtcdctlAction> = ToolSpec {
             authentication::ROLE,
             maintenance::SNAPSHOT,
             keys::TXN,
+            revisions::UNDO,
             authentication::USER,
             utility::VERSION,
             keys::WATCH,

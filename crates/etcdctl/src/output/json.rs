@@ -158,7 +158,7 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> String 
 }
 
 /// Adds protobuf messages as JSON fields, omitting `None`.
-trait ObjectBuilderExt {
+pub(super) trait ObjectBuilderExt {
     fn header_field(self, header: Option<&ResponseHeader>) -> Self;
     fn key_value_field(self, name: &str, kv: Option<&KeyValue>) -> Self;
 }

@@ -4,6 +4,7 @@
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/printer.go` and the files beside it.
 
+pub(crate) mod changes;
 mod fields;
 mod json;
 mod protobuf;

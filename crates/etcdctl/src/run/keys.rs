@@ -11,6 +11,7 @@ use kvorum_client::KeyRange;
 use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
+use super::if_lock::{fence_from_flag, from_fence_error};
 use super::{is_serializable, load_settings};
 use crate::failure::from_client_error;
 use crate::output::{OutputFormat, PrintableReply};
@@ -26,12 +27,11 @@ const DELETE_PAUSE: Duration = Duration::from_secs(2);
 pub(super) async fn put(mut line: ParsedArgs) -> Result<(), CommandError> {
     let request = put_request(&line, read_stdin)?;
     let settings = load_settings(&mut line).await?;
-    let response = settings
-        .connect_with_timeout()
-        .await?
-        .put(&request)
-        .await
-        .map_err(from_client_error)?;
+    let client = settings.connect_with_timeout().await?;
+    let response = match fence_from_flag(&line, &client).await? {
+        Some(fence) => fence.put(&client, request).await.map_err(from_fence_error),
+        None => client.put(&request).await.map_err(from_client_error),
+    }?;
     settings.printer.print(&PrintableReply::Put(response))
 }
 
@@ -213,12 +213,14 @@ fn revision_bounds_from_flags(
 pub(super) async fn delete(mut line: ParsedArgs) -> Result<(), CommandError> {
     let request = delete_request_with_range_warning(&line).await?;
     let settings = load_settings(&mut line).await?;
-    let response = settings
-        .connect_with_timeout()
-        .await?
-        .delete(&request)
-        .await
-        .map_err(from_client_error)?;
+    let client = settings.connect_with_timeout().await?;
+    let response = match fence_from_flag(&line, &client).await? {
+        Some(fence) => fence
+            .delete(&client, request)
+            .await
+            .map_err(from_fence_error),
+        None => client.delete(&request).await.map_err(from_client_error),
+    }?;
     settings.printer.print(&PrintableReply::Delete(response))
 }
 

@@ -5,10 +5,12 @@ mod authentication;
 mod check;
 mod downgrade;
 mod endpoint;
+mod if_lock;
 mod keys;
 mod lease;
 mod member;
 mod mirror;
+mod revisions;
 mod session;
 mod snapshot;
 mod txn;
@@ -26,6 +28,8 @@ use kvorum_cli::line::{self, ParsedArgs};
 use kvorum_cli::{CommandError, completion, go, input, print_stderr, print_text, usage};
 use kvorum_client::DowngradeAction;
 
+pub(crate) use revisions::as_diff_error;
+
 /// The etcd version that this tool is compatible with.
 pub(crate) const VERSION: &str = "3.7.1";
 const API_VERSION: &str = "3.7";
@@ -39,6 +43,8 @@ pub(crate) async fn dispatch_command(
         EtcdctlAction::Get => keys::get(line).await,
         EtcdctlAction::Del => keys::delete(line).await,
         EtcdctlAction::Compaction => keys::compact(line).await,
+        EtcdctlAction::Diff => revisions::diff(line).await,
+        EtcdctlAction::Undo => revisions::undo(line).await,
         EtcdctlAction::Txn => txn::run_txn(line).await,
         EtcdctlAction::Watch => watch::run_watch(line).await,
         EtcdctlAction::LeaseGrant => lease::grant(line).await,

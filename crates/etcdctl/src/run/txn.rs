@@ -168,6 +168,10 @@ async fn parse_operation(text: &[u8]) -> Result<Operation, CommandError> {
         print_stderr(&usage::render_stdin_command_usage(command));
         refused()
     })?;
+    if line.is_flag_set("if-lock") {
+        let text = "--if-lock does not work in txn; compare the lock key's create revision instead";
+        return Err(invalid_input_error(text.to_owned()));
+    }
     match command.name {
         // Stdin holds the transaction, so it cannot supply the put's value.
         "put" => Ok(keys::put_request(&line, || None)?.into()),

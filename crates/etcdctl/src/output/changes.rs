@@ -1,0 +1,235 @@
+//! Output of `diff` and `undo`. Keys are printed as they arrive, also in JSON, so their number is not limited.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use kvorum_cli::failure::BAD_FEATURE;
+use kvorum_cli::json::ObjectBuilder;
+use kvorum_cli::{CommandError, go, print_text};
+use kvorum_client::{KeyChange, UndoAction, UndoPlan};
+use similar::{Algorithm, capture_diff_slices_deadline, group_diff_ops};
+
+use super::json::ObjectBuilderExt as _;
+use super::{OutputFormat, Printer};
+
+const CONTEXT_LINES: usize = 3;
+/// After this time, the comparison of two values settles for a longer diff.
+const LINE_DIFF_TIME_MAX: Duration = Duration::from_secs(1);
+const JSON_START: &str = r#"{"changes":["#;
+
+/// Prints a list of changed keys.
+pub(crate) struct ChangePrinter {
+    is_json: bool,
+    hex: bool,
+    has_json_started: bool,
+}
+
+impl ChangePrinter {
+    pub(crate) fn new(printer: Printer) -> Result<Self, CommandError> {
+        let is_json = match printer.format {
+            OutputFormat::Simple => false,
+            OutputFormat::Json => true,
+            _ => {
+                return Err(CommandError::new(
+                    BAD_FEATURE,
+                    "the output format must be simple or json",
+                ));
+            }
+        };
+        Ok(Self {
+            is_json,
+            hex: printer.hex,
+            has_json_started: false,
+        })
+    }
+
+    pub(crate) fn print_change(&mut self, change: &KeyChange, with_values: bool) {
+        let (sign, name) = match (&change.old, &change.new) {
+            (None, _) => ('+', "added"),
+            (_, None) => ('-', "deleted"),
+            _ => ('~', "changed"),
+        };
+        if self.is_json {
+            let item = ObjectBuilder::new()
+                .bytes_field("key", &change.key)
+                .string_field("change", name)
+                .key_value_field("old", change.old.as_ref().filter(|_| with_values))
+                .key_value_field("new", change.new.as_ref().filter(|_| with_values));
+            return self.print_json_item(item);
+        }
+        print_text(&format!("{sign} {}\n", self.format_key(&change.key)));
+        if with_values {
+            print_text(&self.format_values(change));
+        }
+    }
+
+    pub(crate) fn finish_diff(&self, old_revision: i64, new_revision: i64) {
+        if self.is_json {
+            self.finish_json(
+                ObjectBuilder::new()
+                    .raw_field("old_revision", old_revision)
+                    .raw_field("new_revision", new_revision),
+            );
+        }
+    }
+
+    fn print_json_item(&mut self, item: ObjectBuilder) {
+        let before = if self.has_json_started {
+            ","
+        } else {
+            JSON_START
+        };
+        self.has_json_started = true;
+        print_text(&format!("{before}{}", item.finish()));
+    }
+
+    /// Closes the list, and ends the document with the fields of `summary`.
+    fn finish_json(&self, summary: ObjectBuilder) {
+        let before = if self.has_json_started {
+            ""
+        } else {
+            JSON_START
+        };
+        print_text(&format!(
+            "{before}],{}\n",
+            summary.finish().trim_start_matches('{')
+        ));
+    }
+
+    /// Quotes all but plain words, so that no key can look like another.
+    fn format_key(&self, key: &[u8]) -> String {
+        if !self.hex && key.iter().any(|byte| b" \t\"".contains(byte)) {
+            return go::quote(key);
+        }
+        self.format_line(key)
+    }
+
+    /// Quotes a line if it has bytes that a terminal would interpret or hide.
+    fn format_line(&self, line: &[u8]) -> String {
+        if self.hex {
+            return line.iter().map(|byte| format!("\\x{byte:02x}")).collect();
+        }
+        let mut unusual = line.split(|byte| matches!(byte, b'\t' | b' '..=b'~'));
+        match unusual.all(|part| part.is_empty() || !go::quote(part).contains('\\')) {
+            true => String::from_utf8_lossy(line).into_owned(),
+            false => go::quote(line),
+        }
+    }
+
+    fn format_values(&self, change: &KeyChange) -> String {
+        let sides = [&change.old, &change.new];
+        let mut text = String::new();
+        let [old_lease, new_lease] = sides.map(|pair| match pair {
+            Some(pair) if pair.lease != 0 => format!("{:016x}", pair.lease),
+            _ => "none".to_owned(),
+        });
+        if old_lease != new_lease {
+            text += &format!("    lease: {old_lease} -> {new_lease}\n");
+        }
+        let [old, new]: [Vec<&[u8]>; 2] = sides.map(|pair| {
+            let is_line_break = |byte: &u8| *byte == b'\n' && !self.hex;
+            pair.iter()
+                .flat_map(|pair| pair.value.split(is_line_break))
+                .collect()
+        });
+        let deadline = Instant::now() + LINE_DIFF_TIME_MAX;
+        let edits = capture_diff_slices_deadline(Algorithm::Myers, &old, &new, Some(deadline));
+        for hunk in group_diff_ops(edits, CONTEXT_LINES) {
+            if let Some(start @ 1..) = hunk.first().map(|edit| edit.old_range().start) {
+                text += &format!("    @@ line {}\n", start + 1);
+            }
+            for line in hunk.iter().flat_map(|edit| edit.iter_changes(&old, &new)) {
+                text += &format!("    {}{}\n", line.tag(), self.format_line(line.value()));
+            }
+        }
+        text
+    }
+}
+
+/// Prints the keys of an undo, and then a summary.
+pub(crate) struct UndoPrinter {
+    list: ChangePrinter,
+    counts: BTreeMap<UndoAction, usize>,
+}
+
+impl UndoPrinter {
+    pub(crate) fn new(printer: Printer) -> Result<Self, CommandError> {
+        Ok(Self {
+            list: ChangePrinter::new(printer)?,
+            counts: BTreeMap::new(),
+        })
+    }
+
+    pub(crate) fn print_key(&mut self, key: &[u8], action: UndoAction) {
+        *self.counts.entry(action).or_default() += 1;
+        let (sign, name, note) = match action {
+            UndoAction::Restore => ('+', "restore", ""),
+            UndoAction::Change => ('~', "change", ""),
+            UndoAction::Delete => ('-', "delete", ""),
+            UndoAction::SkipLeased => ('!', "skip_leased", " (leased)"),
+            UndoAction::SkipChanged => ('!', "skip_changed", " (changed since)"),
+        };
+        if self.list.is_json {
+            self.list.print_json_item(
+                ObjectBuilder::new()
+                    .bytes_field("key", key)
+                    .string_field("action", name),
+            );
+        } else {
+            print_text(&format!("{sign} {}{note}\n", self.list.format_key(key)));
+        }
+    }
+
+    pub(crate) fn finish_preview(&self, plan: &UndoPlan, base_revision: i64) {
+        if self.list.is_json {
+            return self.finish_undo(plan, base_revision, None);
+        }
+        self.print_summary(plan, ["Would restore", "change", "delete", "Skips"]);
+        match plan.transactions() {
+            0 => {}
+            1 => print_text(&format!("To apply, add --confirm {base_revision}\n")),
+            count => print_text(&format!(
+                "This takes {count} transactions, so it is not atomic.\n\
+                 To apply, add --batches --confirm {base_revision}\n"
+            )),
+        }
+    }
+
+    /// `revision` is that of the last write, or `None` unless the whole plan was applied.
+    pub(crate) fn finish_undo(&self, plan: &UndoPlan, base_revision: i64, revision: Option<i64>) {
+        if self.list.is_json {
+            let summary = ObjectBuilder::new()
+                .raw_field("confirm", base_revision)
+                .raw_field("transactions", plan.transactions())
+                .raw_field("written", plan.keys_written())
+                .number_field("revision", revision.unwrap_or_default());
+            self.list.finish_json(summary);
+        } else if let Some(revision) = revision {
+            self.print_summary(plan, ["Restored", "changed", "deleted", "Skipped"]);
+            if plan.transactions() > 0 {
+                print_text(&format!("The new revision is {revision}.\n"));
+            }
+        }
+    }
+
+    fn print_summary(&self, plan: &UndoPlan, [restore, change, delete, skip]: [&str; 4]) {
+        let count = |action| self.counts.get(&action).copied().unwrap_or_default();
+        let mut text = match plan.transactions() {
+            0 => "Nothing to undo.".to_owned(),
+            _ => format!(
+                "{restore} {}, {change} {} and {delete} {}.",
+                count_keys(count(UndoAction::Restore)),
+                count(UndoAction::Change),
+                count(UndoAction::Delete)
+            ),
+        };
+        if let skipped @ 1.. = count(UndoAction::SkipLeased) + count(UndoAction::SkipChanged) {
+            text += &format!(" {skip} {}.", count_keys(skipped));
+        }
+        print_text(&(text + "\n"));
+    }
+}
+
+pub(crate) fn count_keys(count: usize) -> String {
+    format!("{count} {}", if count == 1 { "key" } else { "keys" })
+}
