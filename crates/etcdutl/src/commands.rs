@@ -14,6 +14,7 @@ pub(crate) enum EtcdutlAction {
     Defrag,
     Hashkv,
     Help,
+    Init,
     Migrate,
     SnapshotRestore,
     SnapshotSave,
@@ -91,6 +92,7 @@ pub(crate) static TOOL: ToolSpec<EtcdutlAction> = ToolSpec {
                 action: Some(EtcdutlAction::Help),
                 ..CommandSpec::NONE
             },
+            INIT,
             CommandSpec {
                 name: "migrate",
                 usage: "migrate",
@@ -145,6 +147,37 @@ pub(crate) static TOOL: ToolSpec<EtcdutlAction> = ToolSpec {
     shows_description: false,
     lists_global_flags: true,
     repeats_errors: true,
+};
+
+const INIT: CommandSpec<EtcdutlAction> = CommandSpec {
+    name: "init",
+    usage: "init NAME=HOST...",
+    short: "Writes certificates and settings for a cluster with TLS",
+    long: "\
+Writes CAs, certificates, each member's settings and a client's environment
+file for a cluster with TLS, and prints what to copy where. It contacts no
+server and never overwrites a key.
+
+A member is NAME=HOST[:CLIENT_PORT[:PEER_PORT]][,OTHER_HOST...]. The ports
+default to 2379 and the next one. Other hosts go into its certificates, such
+as a load balancer or the address that the member connects from.",
+    example: "  etcdutl init m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3
+  etcdutl init m1=127.0.0.1 m2=127.0.0.2 m3=127.0.0.3   # on this machine
+  etcdutl init --add m4=db4.example.com,10.0.0.4
+  etcdutl init --client alice
+  etcdutl init --renew",
+    flags: &[
+        FlagSpec::switch("add", "add a member to an existing cluster"),
+        FlagSpec::switch("client", "issue a client certificate for the named user"),
+        FlagSpec::int("days", "365", "lifetime of the certificates"),
+        FlagSpec::bytes("dir", "kvorum-tls", "directory to write").placeholder(" path"),
+        FlagSpec::bytes("install-dir", "/etc/kvorum", "directory on each host")
+            .placeholder(" path"),
+        FlagSpec::switch("renew", "renew the named members and clients, or all"),
+    ],
+    is_extension: true,
+    action: Some(EtcdutlAction::Init),
+    ..CommandSpec::NONE
 };
 
 const GLOBAL_FLAGS: &[FlagSpec] = &[

@@ -1,5 +1,5 @@
 //! `etcdutl`: offline administration, compatible with etcd 3.7.1. Also converts Kvorum data directories to
-//! etcd's format.
+//! etcd's format, and writes the certificates and settings of a new cluster.
 //!
 //! It operates on a database file (from `snapshot save`, or `member/snap/db`) or on a stopped member's data
 //! directory. Commands, flags, help, output and exit codes match etcd. This is a library because `etcdctl` has

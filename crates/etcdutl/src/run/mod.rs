@@ -4,6 +4,7 @@ mod backup;
 mod completion;
 mod defrag;
 mod hash;
+mod init;
 mod migrate;
 mod restore;
 mod status;
@@ -54,6 +55,7 @@ pub(crate) fn dispatch_command(
             hash::run_hashkv(input::bytes_to_path(single_argument(line, resolved)?), line)
         }
         EtcdutlAction::Help => print_help(line),
+        EtcdutlAction::Init => init::run_init(line),
         EtcdutlAction::Migrate if line.is_flag_set("to-etcd") => {
             require_flags(line, resolved, &["data-dir"])?;
             to_etcd::run_migrate_to_etcd(line)
