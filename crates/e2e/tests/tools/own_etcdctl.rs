@@ -26,6 +26,9 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The etcdctl release that ours implements.
 const RELEASE: (u32, u32) = (3, 7);
 
+/// The commands and flags that only our etcdctl has.
+const EXTENSIONS: [&str; 3] = ["diff", "undo", "--if-lock"];
+
 const CLI_SCRIPT: &str = include_str!("../testdata/own_etcdctl.txt");
 const API_SCRIPT: &str = include_str!("../testdata/etcdctl.txt");
 const FORMATS_SCRIPT: &str = include_str!("../testdata/formats.txt");
@@ -67,7 +70,33 @@ fn record_transcript(tool: PathBuf, subject: ServerUnderTest, script: &str) -> O
     // A login has to fit into the tools' dial timeout, also on a busy machine.
     let server = SingleMemberServer::start(subject, &["--bcrypt-cost=4"])?;
     server.wait_storage_version();
-    Some(EtcdctlScriptRunner::new(tool, RELEASE, server).run_script(script))
+    let transcript = EtcdctlScriptRunner::new(tool, RELEASE, server).run_script(script);
+    Some(
+        transcript
+            .iter()
+            .map(|output| without_extensions(output))
+            .collect(),
+    )
+}
+
+/// Removes our own commands and flags from help texts.
+fn without_extensions(output: &str) -> String {
+    let is_extension = |line: &str| {
+        EXTENSIONS
+            .iter()
+            .any(|name| line.contains(&format!("  {name} ")))
+    };
+    let kept: String = output
+        .split_inclusive('\n')
+        .filter(|line| !is_extension(line))
+        .collect();
+    if !kept.contains("help for del\n") {
+        return kept;
+    }
+    // `--if-lock` is the longest flag of `del`, so it moves the descriptions.
+    kept.split_inclusive(' ')
+        .filter(|word| *word != " ")
+        .collect()
 }
 
 /// Compares both tools on `subject`, then `subject` with the official server using the official tool.
@@ -171,7 +200,8 @@ fn test_scripts_cover_every_etcdctl_command_and_output_format() {
         .filter(|line| !line.starts_with('#') && !line.contains("--help"))
         .map(|line| format!(" {line} "))
         .collect();
-    let commands = all_leaf_commands();
+    let mut commands = all_leaf_commands();
+    commands.retain(|name| !EXTENSIONS.contains(&name.as_str()));
     assert!(commands.len() > 40, "{commands:?}");
     let mut missing = Vec::new();
     for command in commands {

@@ -106,8 +106,8 @@ fn normalize_line(line: &str) -> Option<String> {
         {
             None
         }
-        // Our extra flags in the help for `migrate`.
-        _ if line.contains("Kvorum only") => None,
+        // Our extra flags in the help for `migrate`, and our extra command.
+        _ if line.contains("Kvorum only") || line.starts_with("  init ") => None,
         _ => Some(format!("{line}\n")),
     }
 }

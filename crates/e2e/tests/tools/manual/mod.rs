@@ -37,6 +37,7 @@ pages! {
     tls_page_works: "tls.md", Shell::new;
     troubleshoot_page_works: "troubleshoot.md", shell_with_lab;
     tune_page_works: "tune.md", shell_with_lab;
+    undo_page_works: "undo.md", shell_with_lab;
     users_page_works: "users.md", shell_with_lab;
 }
 

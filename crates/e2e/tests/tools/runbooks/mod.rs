@@ -2,8 +2,12 @@
 
 mod dead_endpoints;
 mod failover;
+mod guarded_writes;
 mod help_texts;
+mod init;
 mod offline;
 mod outcomes;
 mod timeouts;
 mod tools;
+mod undo;
+mod undo_model;
