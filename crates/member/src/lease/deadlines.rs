@@ -13,6 +13,10 @@
 //! leadership with a quorum, then renews the lease as of its arrival time: any newer leader was elected later
 //! and grants a full TTL from then. Likewise, revokes are appended in the leader's own term or dropped.
 //!
+//! A leader that cannot renew leases expires none. All times here are those of a `LeaseClock`, which stops
+//! once a keep-alive has waited a quarter of an election timeout for its confirmation. It stops for all leases,
+//! because their keep-alives may be queued behind that one.
+//!
 //! A lease with a checkpointed remaining TTL is renewed only after the checkpoint is cleared through the log.
 //! Otherwise the next leader would start from the old value and expire the lease early.
 //!
@@ -33,6 +37,7 @@ use std::time::Duration;
 
 use kvorum_proto::ids::{LeaseId, Moment};
 
+use super::clock::LeaseClock;
 use super::messages::{
     LeadershipCheckId, LeaseInput, LeaseOutput, LeaseRequestToken, RestoredLease,
 };
@@ -89,6 +94,7 @@ pub struct LeaseCounters {
 #[derive(Debug)]
 pub struct LeaseDeadlines {
     election_timeout: Duration,
+    clock: LeaseClock,
     is_primary: bool,
     leases: BTreeMap<LeaseId, LeaseTimer>,
     expiries: BTreeSet<(Moment, LeaseId)>,
@@ -117,6 +123,7 @@ impl LeaseDeadlines {
     pub fn new(election_timeout: Duration) -> Self {
         Self {
             election_timeout,
+            clock: LeaseClock::default(),
             is_primary: false,
             leases: BTreeMap::new(),
             expiries: BTreeSet::new(),
@@ -142,7 +149,12 @@ impl LeaseDeadlines {
 
     /// Feeds one input to the lease expiry state machine.
     pub fn input(&mut self, now: Moment, input: LeaseInput) {
+        if let LeaseInput::Blocked(period) = input {
+            self.clock.exclude(period);
+        }
+        let now = self.clock.advance(now, self.clock_limit());
         match input {
+            LeaseInput::Blocked(_) => {}
             LeaseInput::Granted { id, ttl_seconds } => self.on_granted(now, id, ttl_seconds),
             LeaseInput::Revoked(id) => self.on_revoked(now, id),
             LeaseInput::Checkpointed {
@@ -200,6 +212,14 @@ impl LeaseDeadlines {
             .into_iter()
             .flatten()
             .min()
+            .filter(|deadline| *deadline <= self.clock_limit())
+            .map(|deadline| self.clock.to_real_time(deadline))
+    }
+
+    /// The time at which the lease clock stops unless the oldest waiting keep-alive is answered.
+    fn clock_limit(&self) -> Moment {
+        let oldest = self.unconfirmed.front();
+        oldest.map_or(NEVER, |it| it.arrived + self.election_timeout / 4)
     }
 
     /// All leases in expiry order; by ID on a non-leader.

@@ -1,5 +1,7 @@
 //! Inputs and outputs of the lease expiry state machine.
 
+use std::time::Duration;
+
 use kvorum_proto::ids::LeaseId;
 
 /// Matches a keep-alive or TTL response to its request.
@@ -67,6 +69,8 @@ pub enum LeaseInput {
     Unconfirmed(LeadershipCheckId),
     /// The client has canceled its lease request.
     Cancel(LeaseRequestToken),
+    /// The member could not take keep-alives for this long.
+    Blocked(Duration),
     /// Prompts a check for expired leases, overdue retries and due TTL checkpoints.
     Tick,
 }

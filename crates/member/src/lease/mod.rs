@@ -9,6 +9,7 @@
 //! leader resets TTLs, but never early.
 
 mod attached_keys;
+mod clock;
 mod deadlines;
 mod grants;
 mod messages;

@@ -102,6 +102,33 @@ fn confirmed_keep_alive_counts_ttl_from_request_arrival() {
     );
 }
 
+/// A leader whose disk hung used up the TTLs of clients that were waiting for it.
+#[test]
+fn no_lease_expires_while_a_keep_alive_waits() {
+    let mut leases = leader_deadlines();
+    assert_outputs(&mut leases, 0, granted_input(7, 10), &[]);
+    assert_outputs(&mut leases, 0, granted_input(8, 10), &[]);
+    leases.input(at_ms(3_750), keep_alive(1, 7));
+    let round = LeadershipCheckId(1);
+    assert_eq!(leases.take_output(), Some(LeaseOutput::Confirm(round)));
+    assert_eq!(leases.next_deadline(), None);
+    assert_outputs(&mut leases, 20_000, LeaseInput::Tick, &[]);
+    let renewed = [keep_alive_response(1, 7, 10)];
+    assert_outputs(&mut leases, 30_000, LeaseInput::Confirmed(round), &renewed);
+    assert_eq!(leases.next_deadline(), Some(at_ms(36_000)));
+    assert_outputs(&mut leases, 36_000, LeaseInput::Tick, &[revoke_output(8)]);
+}
+
+#[test]
+fn blocked_time_does_not_count_against_leases() {
+    let mut leases = leader_deadlines();
+    assert_outputs(&mut leases, 0, granted_input(7, 10), &[]);
+    let blocked = LeaseInput::Blocked(Duration::from_secs(20));
+    assert_outputs(&mut leases, 21_000, blocked, &[]);
+    assert_outputs(&mut leases, 29_999, LeaseInput::Tick, &[]);
+    assert_outputs(&mut leases, 30_000, LeaseInput::Tick, &[revoke_output(7)]);
+}
+
 #[test]
 fn keep_alive_fails_when_leadership_is_unconfirmed() {
     let mut leases = leader_deadlines();
