@@ -73,7 +73,7 @@ pub(super) fn time_to_live(
                 granted_seconds,
                 ..
             }) => (ttl_seconds, granted_seconds),
-            Ok(_) => return Err(to_grpc_status(RequestError::NotPrimary)),
+            Ok(_) => return Err(to_grpc_status(RequestError::LeaderChanged)),
             Err(error) => return Err(to_grpc_status(error)),
         };
         access::authorize(&member, &call, |it| it.check_read_each(&keys))
@@ -337,7 +337,7 @@ impl KeepAliveProcessor {
                     .send(ReplyBody::from_message_in_arena(&response));
                 return true;
             }
-            Ok(_) => RequestError::NotPrimary,
+            Ok(_) => RequestError::LeaderChanged,
             Err(error) => error,
         };
         self.replies.finish(Err(to_grpc_status(failure)));

@@ -12,7 +12,7 @@ use kvorum_proto::ids::LeaseId;
 use tokio::time::{sleep, timeout};
 
 use crate::MemberHandle;
-use crate::cluster::reconfigure;
+use crate::cluster::leader_calls::call_leader;
 use crate::peer::rpc::{self, LeaseForwardError};
 
 /// Delay before retrying a forwarded lease request. Source: as above, `LeaseRenew`.
@@ -25,7 +25,14 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// No leader responded in time.
 pub async fn keep_alive(member: &MemberHandle, id: LeaseId) -> Result<i64, RequestError> {
-    let dialer = member.dialer();
+    let dialer = &member.dialer();
+    let forward = |url: String| async move {
+        match rpc::forward_keep_alive(dialer, &url, id, FORWARD_TIMEOUT).await {
+            Ok(ttl) => Some(ttl),
+            Err(LeaseForwardError::NotFound) => Some(0),
+            Err(LeaseForwardError::Retryable) => None,
+        }
+    };
     let attempts = async {
         loop {
             if member.is_leader() {
@@ -35,13 +42,8 @@ pub async fn keep_alive(member: &MemberHandle, id: LeaseId) -> Result<i64, Reque
                 {
                     return Ok(ttl_seconds);
                 }
-            }
-            for url in remote_leader_urls(member) {
-                match rpc::forward_keep_alive(&dialer, &url, id, FORWARD_TIMEOUT).await {
-                    Ok(ttl) => return Ok(ttl),
-                    Err(LeaseForwardError::NotFound) => return Ok(0),
-                    Err(LeaseForwardError::Retryable) => {}
-                }
+            } else if let Some(ttl) = call_leader(member, forward).await {
+                return Ok(ttl);
             }
             sleep(RETRY_DELAY).await;
         }
@@ -57,24 +59,28 @@ pub async fn time_to_live(
     member: &MemberHandle,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, RequestError> {
-    let id = LeaseId(request.id);
-    let unknown = LeaseTimeToLiveResponse {
-        id: id.0,
-        ttl: -1,
-        ..LeaseTimeToLiveResponse::default()
+    let dialer = &member.dialer();
+    let forward = |url: String| async move {
+        match rpc::forward_time_to_live(dialer, &url, request, FORWARD_TIMEOUT).await {
+            Ok(response) => Some(response),
+            Err(LeaseForwardError::NotFound) => Some(LeaseTimeToLiveResponse {
+                id: request.id,
+                ttl: -1,
+                ..LeaseTimeToLiveResponse::default()
+            }),
+            Err(LeaseForwardError::Retryable) => None,
+        }
     };
-    let dialer = member.dialer();
     let attempts = async {
         loop {
             if member.is_leader() {
-                return local_time_to_live(member, &request).await;
-            }
-            for url in remote_leader_urls(member) {
-                match rpc::forward_time_to_live(&dialer, &url, request, FORWARD_TIMEOUT).await {
-                    Ok(response) => return Ok(response),
-                    Err(LeaseForwardError::NotFound) => return Ok(unknown),
-                    Err(LeaseForwardError::Retryable) => {}
+                match local_time_to_live(member, &request).await {
+                    // A new leader knows the deadlines only after its first commit.
+                    Err(RequestError::LeaderChanged) => {}
+                    result => return result,
                 }
+            } else if let Some(response) = call_leader(member, forward).await {
+                return Ok(response);
             }
             sleep(RETRY_DELAY).await;
         }
@@ -110,13 +116,6 @@ async fn local_time_to_live(
         granted_ttl: granted_seconds,
         keys,
     })
-}
-
-fn remote_leader_urls(member: &MemberHandle) -> Vec<String> {
-    if member.is_leader() {
-        return Vec::new();
-    }
-    reconfigure::leader_peer_urls(member)
 }
 
 async fn with_request_timeout<T>(

@@ -2,6 +2,7 @@
 
 pub mod auto_compaction;
 pub mod corruption;
+mod leader_calls;
 pub mod leader_transfer;
 pub mod lease_forwarding;
 pub mod promotion;

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::MemberHandle;
+use crate::cluster::leader_calls::call_leader;
 use crate::peer::rpc;
 use kvorum_config::Url;
 
@@ -274,33 +275,22 @@ async fn forward_promotion_to_leader(
     id: MemberId,
     token: Option<&[u8]>,
 ) -> Result<UpdatedMemberList, RequestError> {
-    let dialer = member.dialer();
+    let dialer = &member.dialer();
+    let forward = |url: String| async move {
+        rpc::forward_promotion(dialer, &url, id, token, FORWARD_TIMEOUT).await
+    };
     let attempts = async {
         loop {
-            for url in leader_peer_urls(member) {
-                if let Some(outcome) =
-                    rpc::forward_promotion(&dialer, &url, id, token, FORWARD_TIMEOUT).await
-                {
-                    let members = outcome?;
-                    return Ok(members.iter().map(ClusterMember::to_wire).collect());
-                }
+            if let Some(outcome) = call_leader(member, forward).await {
+                return Ok(outcome?.iter().map(ClusterMember::to_wire).collect());
             }
-            // Wait and forward the promotion again, since the leader may have changed.
+            // Wait and forward the promotion again, since the leader may have changed. Apply refuses a second one.
             sleep(FORWARD_RETRY_DELAY).await;
         }
     };
     timeout(member.settings().request_timeout, attempts)
         .await
         .unwrap_or(Err(RequestError::Timeout))
-}
-
-/// Returns the leader's peer URLs, or an empty list if there is no leader.
-pub(crate) fn leader_peer_urls(member: &MemberHandle) -> Vec<String> {
-    let view = member.read_view();
-    let leader = view.cluster.membership.member(member.leader());
-    leader
-        .map(|leader| leader.peer_urls.clone())
-        .unwrap_or_default()
 }
 
 /// Returns each member's replication progress.
