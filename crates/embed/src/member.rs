@@ -86,6 +86,7 @@ pub(crate) fn bootstrap_and_start_member(
             state_directory: config.member_directory().join("state"),
             dialer,
             read_timeout: config.raft_read_timeout.to_duration(),
+            outbox_bytes_max: kvorum_runtime::peer::OUTBOX_BYTES_MAX,
             runtime: peers,
         },
         workers: clients.metrics().num_workers(),

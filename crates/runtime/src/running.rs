@@ -79,6 +79,8 @@ pub struct PeerSettings {
     pub dialer: Dialer,
     /// Read timeout of peer connections (`--raft-read-timeout`).
     pub read_timeout: Duration,
+    /// Maximum bytes of appends queued per peer.
+    pub outbox_bytes_max: usize,
     /// The runtime for the tasks of the peer links.
     pub runtime: tokio::runtime::Handle,
 }
@@ -169,6 +171,7 @@ impl RunningMember {
             peer_urls: options.peers.urls,
             dialer: options.peers.dialer,
             read_timeout: options.peers.read_timeout,
+            outbox_bytes_max: options.peers.outbox_bytes_max,
             snapshot_installer: Some(Arc::new(installer)),
             latency,
             runtime: runtime.clone(),

@@ -18,7 +18,9 @@ use tracing::{info, warn};
 
 use super::LocalMemberContext;
 use super::dialing::PeerUrlPicker;
-use super::outbox::{OutboundStreamBody, OutboxPushError, PeerOutbox, PendingFlush};
+use super::outbox::{
+    OUTBOX_BYTES_MAX, OutboundStreamBody, OutboxPushError, PeerOutbox, PendingFlush,
+};
 use super::status::PeerReachabilityTracker;
 use super::wire::StreamKind;
 use crate::commands::command::CoreCommand;
@@ -131,7 +133,13 @@ impl PeerLink {
     /// that kind.
     pub(super) fn open_outbound_stream(&self, kind: StreamKind) -> OutboundStreamBody {
         let heartbeat = self.local.read_timeout / 3;
-        let (outbox, body) = PeerOutbox::new(kind, heartbeat, Arc::clone(&self.sent_bytes));
+        let bytes_max = match kind {
+            StreamKind::Appends => self.local.outbox_bytes_max,
+            // Raft repeats a dropped append, but a dropped proposal fails its request.
+            StreamKind::Messages => OUTBOX_BYTES_MAX,
+        };
+        let (outbox, body) =
+            PeerOutbox::new(kind, heartbeat, bytes_max, Arc::clone(&self.sent_bytes));
         let mut slot = self.lock_outbox(kind);
         if kind == StreamKind::Messages {
             for (since, message) in std::mem::take(&mut *self.lock_unsent_proposals()) {

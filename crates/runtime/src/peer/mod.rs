@@ -62,6 +62,7 @@ use link::PeerLink;
 use snapshot_slot::IncomingSnapshotSlot;
 
 pub use dialing::{Dialer, MIN_CLUSTER_VERSION};
+pub use outbox::OUTBOX_BYTES_MAX;
 pub(crate) use outbox::PendingFlush;
 pub(crate) use snapshot::{InstallSnapshot, SnapshotChunk, SnapshotRejection};
 
@@ -77,6 +78,8 @@ pub(crate) struct LocalMemberContext {
     pub(crate) dialer: Dialer,
     /// A Raft stream is closed after being idle this long (`--raft-read-timeout`).
     pub(crate) read_timeout: Duration,
+    /// Maximum bytes of appends queued per peer.
+    pub(crate) outbox_bytes_max: usize,
     pub(crate) snapshot_installer: Option<Arc<dyn InstallSnapshot>>,
     /// The WAL write latency, used to throttle outgoing snapshots.
     pub(crate) latency: WalLatency,

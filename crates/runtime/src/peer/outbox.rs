@@ -21,8 +21,8 @@ use kvorum_transport::{BodyChunkSource, ConnectionFlusher};
 /// Maximum number of queued messages per stream. Source: etcd v3.7.1 `rafthttp/peer.go`, `streamBufSize`.
 const QUEUED_MESSAGES_MAX: usize = 4096;
 
-/// Maximum bytes of log entries queued per stream.
-const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The default limit on the bytes of log entries queued per stream.
+pub const OUTBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// A chunk of the Raft stream's HTTP body is sent once it reaches this size.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -35,6 +35,7 @@ pub(super) struct PeerOutbox(Arc<Mutex<OutboxQueue>>);
 struct OutboxQueue {
     messages: VecDeque<Box<raftpb::Message>>,
     bytes: usize,
+    bytes_max: usize,
     notices: CommitNoticeHolder,
     reader: Option<Waker>,
     flusher: Option<ConnectionFlusher>,
@@ -92,9 +93,11 @@ impl PeerOutbox {
     pub(super) fn new(
         kind: StreamKind,
         heartbeat: Duration,
+        bytes_max: usize,
         sent_bytes: Arc<Counter>,
     ) -> (Self, OutboundStreamBody) {
         let outbox = Self(Arc::default());
+        outbox.lock().bytes_max = bytes_max;
         let mut ticks = interval(heartbeat);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks.reset();
@@ -128,7 +131,9 @@ impl PeerOutbox {
         if queue.closed {
             return Err((message, OutboxPushError::Closed));
         }
-        let full = queue.messages.len() >= QUEUED_MESSAGES_MAX || queue.bytes >= QUEUED_BYTES_MAX;
+        // Heartbeat responses must get through a flood of proposals, or the leader would step down.
+        let exceeds_bytes = queue.bytes > queue.bytes_max && !message.entries.is_empty();
+        let full = queue.messages.len() >= QUEUED_MESSAGES_MAX || exceeds_bytes;
         if full {
             return Err((message, OutboxPushError::Full));
         }
@@ -245,7 +250,7 @@ mod tests {
     use kvorum_proto::raftpb;
     use tokio::time::{Instant, timeout};
 
-    use super::{OutboxPushError, PeerOutbox, QUEUED_MESSAGES_MAX};
+    use super::{OUTBOX_BYTES_MAX, OutboxPushError, PeerOutbox, QUEUED_MESSAGES_MAX};
     use crate::peer::wire::{Frame, RaftStreamDecoder, StreamKind};
     use kvorum_transport::BodyChunkSource as _;
 
@@ -263,6 +268,7 @@ mod tests {
         let (outbox, mut body) = PeerOutbox::new(
             StreamKind::Messages,
             Duration::from_secs(3600),
+            OUTBOX_BYTES_MAX,
             Default::default(),
         );
         for index in 0..10 {
@@ -287,6 +293,7 @@ mod tests {
         let (outbox, body) = PeerOutbox::new(
             StreamKind::Messages,
             Duration::from_secs(3600),
+            OUTBOX_BYTES_MAX,
             Default::default(),
         );
         for index in 0..QUEUED_MESSAGES_MAX as u64 {
@@ -306,11 +313,29 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn byte_limit_spares_messages_without_entries() {
+        let (outbox, _body) = PeerOutbox::new(
+            StreamKind::Messages,
+            Duration::from_secs(1),
+            3,
+            Default::default(),
+        );
+        let mut large = vote_message(0);
+        large.entries.push(raftpb::Entry {
+            data: Some("four".into()),
+            ..raftpb::Entry::default()
+        });
+        let queued = [large.clone(), large, vote_message(0)].map(|it| outbox.push(it).is_ok());
+        assert_eq!(queued, [true, false, true]);
+    }
+
+    #[tokio::test]
     async fn held_commit_notice_is_sent_when_no_append_follows() {
         for is_released in [false, true] {
             let (outbox, mut body) = PeerOutbox::new(
                 StreamKind::Appends,
                 Duration::from_secs(3600),
+                OUTBOX_BYTES_MAX,
                 Default::default(),
             );
             // A released notice must not wait for the timer.
