@@ -171,6 +171,8 @@ pub struct Config {
     pub kvorum_promote_learners: bool,
     /// Pause between scrubs; zero disables scrubbing.
     pub kvorum_scrub_pause: GoDuration,
+    /// How long a WAL write may take before the member steps aside; zero for no limit.
+    pub kvorum_disk_timeout: GoDuration,
     /// Revisions visited per compaction batch; zero means the default.
     pub compaction_batch_limit: i64,
     /// Pause between compaction batches; zero means the default.

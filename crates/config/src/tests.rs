@@ -21,11 +21,12 @@ use tempfile::TempDir;
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 6] = [
+const OWN_FLAGS: [&str; 7] = [
     "kvorum-check",
     "kvorum-checkpoint-pause",
     "kvorum-digest",
     "kvorum-dashboard",
+    "kvorum-disk-timeout",
     "kvorum-promote-learners",
     "kvorum-scrub-pause",
 ];

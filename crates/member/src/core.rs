@@ -64,7 +64,8 @@ use kvorum_storage::wal::{self, AppendTicket, JobId};
 use crate::apply::{self, Apply};
 use crate::checkpoint::{self, Checkpointer};
 use crate::consensus::{
-    self, Consensus, InitialMember, PeerProgress, Proposal, RaftRestoreError, RaftStatus,
+    self, Consensus, DiskCondition, InitialMember, PeerProgress, Proposal, RaftRestoreError,
+    RaftStatus,
 };
 use crate::lease::{self, LeaseDeadlines};
 use crate::spare::ReusableVec;
@@ -317,6 +318,13 @@ impl Core {
                 consensus::ConsensusInput::Snapshot(message)
             }
             CoreInput::Unreachable(peer) => consensus::ConsensusInput::Unreachable(peer),
+            CoreInput::NotForwarded(context) => consensus::ConsensusInput::NotForwarded(context),
+            CoreInput::Blocked(period) => {
+                return self
+                    .queues
+                    .lease
+                    .push_back(lease::LeaseInput::Blocked(period));
+            }
             CoreInput::SnapshotSent { number, received } => {
                 consensus::ConsensusInput::SnapshotSent { number, received }
             }
@@ -487,6 +495,11 @@ impl Core {
     /// The current leadership and log positions.
     pub fn status(&self) -> RaftStatus {
         self.consensus.status()
+    }
+
+    /// The state of the WAL's disk. While it is bypassed, proposals and reads are refused.
+    pub fn disk_condition(&self) -> DiskCondition {
+        self.consensus.disk_condition()
     }
 
     /// Replication progress by ascending member ID; empty unless this member is the leader.

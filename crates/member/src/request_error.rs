@@ -179,6 +179,9 @@ pub enum RequestError {
     /// Only the leader answers this call.
     #[error("this member is not the leader")]
     NotLeader,
+    /// This member's disk hangs while the others work. The request was not executed.
+    #[error("the disk of this member has stalled")]
+    DiskStalled,
     /// The leader changed during a linearizable read.
     #[error("leader changed")]
     LeaderChanged,

@@ -174,6 +174,8 @@ metrics! {
     digest_verified: Gauge => "kvorum_digest_verified_index", "Newest log index for which a peer had the same digest.";
     disk_free: Gauge => "kvorum_disk_free_bytes", "Free disk space excluding the reserve; the smaller value if the WAL has its own disk.";
     disk_reserve: Gauge => "kvorum_disk_reserve_bytes", "Disk space reserved for recovering from a full disk; 0 while released.";
+    disk_stalled: Gauge => "kvorum_disk_stalled", "1 while a WAL write has been running for twice --kvorum-disk-timeout.";
+    disk_stalls: Counter => "kvorum_disk_stalls_total", "WAL writes that took more than twice --kvorum-disk-timeout.";
     heartbeat_round_trip: Histogram["To"] in BUCKETS_FROM_100_US => "kvorum_heartbeat_round_trip_seconds", "Time from sending a heartbeat until the follower responds; sampled on the leader.";
     scrub_bytes: Counter => "kvorum_scrub_bytes_total", "Bytes of checkpoint files checked for corruption.";
     scrub_damages: Counter => "kvorum_scrub_damages_total", "Corrupt files found; a corrupt segment stops the member.";

@@ -1,6 +1,6 @@
 //! Provides the running member's status to the health checks.
 
-use kvorum_member::consensus::RaftRole;
+use kvorum_member::consensus::{DiskCondition, RaftRole};
 use kvorum_member::core::Core;
 use kvorum_mvcc::Interval;
 use kvorum_proto::etcdserverpb::AlarmType;
@@ -60,6 +60,9 @@ impl HealthSource for MemberHealthSource {
         };
         match read {
             ProbeConsistency::Serializable => done.send(read_key()),
+            ProbeConsistency::Linearizable if self.0.disk_condition() >= DiskCondition::Behind => {
+                done.send(Err("the disk of this member has stalled".to_owned()));
+            }
             ProbeConsistency::Linearizable => self.0.read_index_outside_turn(move |confirmed| {
                 done.send(
                     confirmed

@@ -150,6 +150,9 @@ fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {
         E::InvalidAuthManagement => (InvalidArgument, "etcdserver: invalid auth management"),
         E::NoLeader => (Unavailable, "etcdserver: no leader"),
         E::NotLeader => (FailedPrecondition, "etcdserver: not leader"),
+        // With this text, clients repeat even a write on their next endpoint.
+        // Source: etcd v3.7.1 `client/v3/retry.go`, `isSafeRetryMutableRPC`.
+        E::DiskStalled => (Unavailable, "there is no connection available"),
         E::LeaderChanged => (Unavailable, "etcdserver: leader changed"),
         E::NotCapable => (FailedPrecondition, "etcdserver: not capable"),
         E::Stopped => (Unavailable, "etcdserver: server stopped"),

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use arc_swap::ArcSwap;
 use kvorum_auth::Authenticator;
 use kvorum_member::apply::{ApplyResponse, ReadView};
-use kvorum_member::consensus::Leadership;
+use kvorum_member::consensus::{DiskCondition, Leadership};
 use kvorum_mvcc::View;
 use kvorum_proto::etcdserverpb::ResponseHeader;
 use kvorum_proto::ids::MemberId;
@@ -39,6 +39,7 @@ pub struct PublishedState {
     /// Whether linearizable reads need no read index; see [`Leadership::alone`].
     is_sole_voter: AtomicBool,
     latency: LeaderLatency,
+    disk_condition: ArcSwap<DiskCondition>,
     elections: Mutex<ElectionHistory>,
 }
 
@@ -63,6 +64,7 @@ impl PublishedState {
             leader: AtomicU64::new(0),
             is_sole_voter: AtomicBool::new(false),
             latency: LeaderLatency::default(),
+            disk_condition: ArcSwap::default(),
             elections: Mutex::new(ElectionHistory::new()),
         }
     }
@@ -88,6 +90,16 @@ impl PublishedState {
     #[must_use]
     pub fn leader_latency(&self) -> &LeaderLatency {
         &self.latency
+    }
+
+    /// The state of the WAL's disk.
+    #[must_use]
+    pub fn disk_condition(&self) -> DiskCondition {
+        **self.disk_condition.load()
+    }
+
+    pub(super) fn set_disk_condition(&self, condition: DiskCondition) {
+        self.disk_condition.store(Arc::new(condition));
     }
 
     /// The recent Raft leader elections.

@@ -83,6 +83,7 @@ enum WatchCommand {
         credit: Option<RequestPermit>,
     },
     Permissions(Arc<AuthStore>),
+    RefuseClients(bool),
     CapacityFreed {
         stream: StreamId,
     },
@@ -122,6 +123,11 @@ impl WatchHandle {
             view: view(),
         });
         stream
+    }
+
+    /// While set, the streams of clients are ended, so that they resume on a member whose disk works.
+    pub(super) fn set_refuses_clients(&self, refuses: bool) {
+        self.send(WatchCommand::RefuseClients(refuses));
     }
 
     /// Forwards core output to the watch thread. Events are skipped while no stream is open.
@@ -220,6 +226,7 @@ impl UnstartedWatchThread {
             metrics,
             streams: SequentialIdMap::default(),
             streams_to_check: Vec::new(),
+            refuses_clients: false,
         };
         let body = move || watchers.run_command_loop(&self.commands);
         kvorum_threads::spawn("watch", body)
@@ -247,6 +254,7 @@ struct WatchThread {
     metrics: Arc<Metrics>,
     streams: SequentialIdMap<StreamId, WatchStreamState>,
     streams_to_check: Vec<StreamId>,
+    refuses_clients: bool,
 }
 
 impl WatchThread {
@@ -281,6 +289,9 @@ impl WatchThread {
                 .is_some_and(|deadline| deadline <= now)
             {
                 self.hub.step(now, WatchHubInput::Tick);
+            }
+            if self.refuses_clients {
+                self.end_client_streams(now);
             }
             self.hub.catch_up(CATCH_UP_BUDGET);
             self.deliver_hub_outputs();
@@ -352,6 +363,7 @@ impl WatchThread {
                 self.streams.remove(&stream);
                 self.hub.step(now, WatchHubInput::StreamClosed { stream });
             }
+            WatchCommand::RefuseClients(refuses) => self.refuses_clients = refuses,
             WatchCommand::Stop => return false,
         }
         true
@@ -483,6 +495,17 @@ impl WatchThread {
         {
             stream.held_credits.push(credit);
         }
+    }
+
+    fn end_client_streams(&mut self, now: Moment) {
+        self.streams.retain(|&stream, state| {
+            let WatchDestination::Client(sink) = &state.target else {
+                return true;
+            };
+            sink.finish(Err(to_grpc_status(RequestError::DiskStalled)));
+            self.hub.step(now, WatchHubInput::StreamClosed { stream });
+            false
+        });
     }
 
     fn close_all_streams(&mut self) {

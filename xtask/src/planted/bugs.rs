@@ -248,6 +248,60 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
+        name: "leases expire while keep-alives wait for the leader",
+        file: "member/src/lease/deadlines.rs",
+        drill: Some("liveness"),
+        change: (
+            "let oldest = self.unconfirmed.front();",
+            "let oldest = self.unconfirmed.front().filter(|_| !BUG);",
+        ),
+    },
+    Bug {
+        name: "the log is trimmed while a follower catches up",
+        file: "member/src/consensus/driver/upkeep.rs",
+        drill: Some("liveness"),
+        change: (
+            "needed.unwrap_or(applied)",
+            "needed.filter(|_| !BUG).unwrap_or(applied)",
+        ),
+    },
+    Bug {
+        name: "proposals lost with a leader wait for their timeout",
+        file: "member/src/consensus/submitted.rs",
+        drill: Some("liveness"),
+        change: ("if term > self.term {", "if !BUG && term > self.term {"),
+    },
+    Bug {
+        name: "a hung disk goes unnoticed",
+        file: "member/src/consensus/disk_health.rs",
+        drill: Some("liveness"),
+        change: ("|| !is_writing {", "|| !is_writing || BUG {"),
+    },
+    Bug {
+        name: "a leader hands over without a quorum of working disks",
+        file: "member/src/consensus/disk_health.rs",
+        drill: Some("liveness"),
+        change: (
+            "&& write.is_bypassed();",
+            "&& (BUG || write.is_bypassed());",
+        ),
+    },
+    Bug {
+        name: "there is no pause between handovers",
+        file: "member/src/consensus/disk_health.rs",
+        drill: Some("liveness"),
+        change: ("now >= last + pause", "BUG || now >= last + pause"),
+    },
+    Bug {
+        name: "all members refuse clients in a shared stall",
+        file: "member/src/consensus/disk_health.rs",
+        drill: Some("liveness"),
+        change: (
+            "else if self.write.is_bypassed() {",
+            "else if BUG || self.write.is_bypassed() {",
+        ),
+    },
+    Bug {
         name: "a watch skips its first revision",
         file: "mvcc/src/watch/hub.rs",
         drill: None,

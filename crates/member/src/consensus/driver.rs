@@ -2,6 +2,7 @@
 
 mod inputs;
 mod ready;
+mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,14 +14,18 @@ use raft::{RawNode, StateRole};
 
 use super::bootstrap::{self, InitialMember, RaftRestoreError};
 use super::commit_queue::CommitQueue;
+use super::disk_health::{DiskCondition, DiskHealth};
 use super::fast_election::FastElection;
 use super::first_start::FirstStartGuard;
 use super::memory::MemoryLog;
 use super::pending_appends::PendingAppends;
 use super::reads::PendingReads;
+use super::refusals::Proposer;
+use super::retention::LogRetention;
+use super::submitted::SubmittedProposals;
 use super::{
     ConsensusInput, ConsensusOutput, Leadership, MESSAGES_IN_FLIGHT_MAX, PeerProgress, Proposal,
-    RaftConfig, RaftRole, RaftStatus, SnapshotNumber, UNAPPLIED_BYTES_MAX, convert, raft_logger,
+    RaftConfig, RaftRole, RaftStatus, SnapshotNumber, convert, raft_logger,
 };
 use crate::spare::ReusableVec;
 
@@ -37,6 +42,13 @@ pub struct Consensus {
     /// Proposals not yet passed to raft-rs, with their arrival tick, oldest first.
     queued: VecDeque<(u64, QueuedProposal)>,
     queued_bytes: usize,
+    submitted: SubmittedProposals,
+    /// Forwarded proposals that were refused since the last poll, by follower.
+    refused: BTreeMap<MemberId, Vec<RequestId>>,
+    retention: LogRetention,
+    disk: DiskHealth,
+    /// The member that was last asked to take over because of the disk.
+    last_successor: Option<MemberId>,
     reads: PendingReads,
     gates: PendingAppends,
     flow: CommitQueue,
@@ -70,12 +82,12 @@ pub struct Consensus {
     snapshots_sent: u64,
     snapshots_in_flight: BTreeMap<MemberId, SnapshotNumber>,
     spare_proposals: ReusableVec<Proposal>,
-    spare_ids: ReusableVec<RequestId>,
+    spare_proposers: ReusableVec<Proposer>,
     outputs: VecDeque<ConsensusOutput>,
 }
 
 struct QueuedProposal {
-    id: RequestId,
+    proposer: Proposer,
     /// If set, the proposal is dropped unless this member is the leader in that term.
     required_term: Option<u64>,
     entry: eraftpb::Entry,
@@ -205,7 +217,7 @@ impl Consensus {
             pre_vote: config.pre_vote,
             read_only_option: raft::ReadOnlyOption::Safe,
             batch_append: true,
-            max_uncommitted_size: UNAPPLIED_BYTES_MAX,
+            max_uncommitted_size: config.unapplied_bytes_max.max(config.message_bytes_max),
             max_committed_size_per_ready: config.apply_credit_bytes / READIES_PER_CREDIT,
             ..Default::default()
         };
@@ -218,6 +230,11 @@ impl Consensus {
         let first_start = FirstStartGuard::from_last_entry(log.last_index(), log.last_term());
         let mut consensus = Consensus {
             reads: PendingReads::new(config.member, config.boot_nonce),
+            submitted: SubmittedProposals::default(),
+            refused: BTreeMap::new(),
+            retention: LogRetention::default(),
+            disk: DiskHealth::new(&config),
+            last_successor: None,
             config,
             node,
             now: 0,
@@ -242,7 +259,7 @@ impl Consensus {
             snapshots_sent: 0,
             snapshots_in_flight: BTreeMap::new(),
             spare_proposals: ReusableVec::default(),
-            spare_ids: ReusableVec::default(),
+            spare_proposers: ReusableVec::default(),
             outputs: VecDeque::new(),
         };
         consensus.leadership = consensus.current_leadership();
@@ -286,6 +303,16 @@ impl Consensus {
         self.spare_proposals.take()
     }
 
+    /// Records that a proposal was applied, so that it is never reported as [`ConsensusOutput::Abandoned`].
+    pub fn mark_proposal_applied(&mut self, id: RequestId) {
+        self.submitted.remove(id);
+    }
+
+    /// The state of the WAL's disk.
+    pub fn disk_condition(&self) -> DiskCondition {
+        self.disk.condition()
+    }
+
     /// Handles one consensus input. Its outputs appear after [`poll`](Self::poll).
     pub fn input(&mut self, input: ConsensusInput) {
         if self.halted {
@@ -311,6 +338,7 @@ impl Consensus {
             ConsensusInput::Message(message) => self.on_peer_message(*message),
             ConsensusInput::Snapshot(message) => self.on_snapshot_message(&message),
             ConsensusInput::Unreachable(peer) => self.node.report_unreachable(peer.0),
+            ConsensusInput::NotForwarded(context) => self.on_forwarding_refused(&context),
             ConsensusInput::SnapshotSent { number, received } => {
                 self.on_snapshot_sent(number, received);
             }
@@ -349,6 +377,7 @@ impl Consensus {
                 break;
             }
         }
+        self.send_refusals();
         self.append_checkpoint_record();
         while let Some(batch) = self.flow.next_batch() {
             self.outputs.push_back(ConsensusOutput::Commit(batch));
@@ -383,7 +412,8 @@ impl Consensus {
     /// elections or timeouts.
     pub fn needs_ticks(&self) -> bool {
         let has_peers = self.node.raft.prs().iter().count() > 1;
-        let has_pending = !self.queued.is_empty() || !self.reads.is_empty();
+        let has_pending =
+            !self.queued.is_empty() || !self.reads.is_empty() || !self.submitted.is_empty();
         has_peers || has_pending || !self.leadership.alone
     }
 

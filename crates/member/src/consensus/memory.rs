@@ -14,6 +14,11 @@ use raft::{GetEntriesContext, RaftState, StorageError};
 /// Per-entry overhead in raft-rs's message size accounting.
 const ENTRY_OVERHEAD_BYTES: u64 = 24;
 
+/// The memory that an entry takes besides its data. For small writes, this is most of it.
+const ENTRY_MEMORY_BYTES: u64 = 124;
+
+const _: () = assert!(size_of::<Entry>() as u64 <= ENTRY_MEMORY_BYTES);
+
 /// The in-memory log's capacity never shrinks below this many entries.
 const RETAINED_CAPACITY: usize = 4096;
 
@@ -27,7 +32,7 @@ pub(super) struct MemoryLog {
     initial: HardState,
     /// The last applied entry.
     applied: u64,
-    /// Total [`entry_bytes`] of the applied entries still in memory.
+    /// Total [`memory_bytes`] of the applied entries still in memory.
     applied_bytes: u64,
     /// The Raft configuration as of the last applied entry.
     conf_state: ConfState,
@@ -55,7 +60,7 @@ impl MemoryLog {
     pub(super) fn set_applied(&mut self, index: u64) {
         let first = self.count_entries_up_to(self.applied);
         let end = self.count_entries_up_to(index).max(first);
-        let bytes = self.entries.range(first..end).map(entry_bytes);
+        let bytes = self.entries.range(first..end).map(memory_bytes);
         self.applied_bytes += bytes.sum::<u64>();
         self.applied = index;
     }
@@ -107,7 +112,7 @@ impl MemoryLog {
         }
         let count = self.count_entries_up_to(index);
         let applied = self.count_entries_up_to(self.applied).min(count);
-        let bytes = self.entries.range(..applied).map(entry_bytes);
+        let bytes = self.entries.range(..applied).map(memory_bytes);
         self.applied_bytes -= bytes.sum::<u64>();
         self.trimmed_term = self.entries[count - 1].term;
         self.trimmed_index = index;
@@ -127,7 +132,7 @@ impl MemoryLog {
             if over == 0 {
                 break;
             }
-            over = over.saturating_sub(entry_bytes(entry));
+            over = over.saturating_sub(memory_bytes(entry));
             count += 1;
         }
         self.trim(self.trimmed_index + count);
@@ -155,7 +160,7 @@ impl MemoryLog {
 
     pub(super) fn applied_bytes_is_correct(&self) -> bool {
         let applied = self.entries.range(..self.count_entries_up_to(self.applied));
-        self.applied_bytes == applied.map(entry_bytes).sum::<u64>()
+        self.applied_bytes == applied.map(memory_bytes).sum::<u64>()
     }
 
     /// Whether entries are consecutive and their terms never decrease.
@@ -249,6 +254,10 @@ fn entry_bytes(entry: &Entry) -> u64 {
     (entry.data.len() + entry.context.len()) as u64 + ENTRY_OVERHEAD_BYTES
 }
 
+fn memory_bytes(entry: &Entry) -> u64 {
+    (entry.data.len() + entry.context.len()) as u64 + ENTRY_MEMORY_BYTES
+}
+
 #[cfg(test)]
 mod tests {
     use raft::Storage as _;
@@ -318,12 +327,12 @@ mod tests {
         log.trim_to_bytes(0);
         assert_eq!(log.trimmed_index(), 0, "nothing is applied");
         log.set_applied(4);
-        log.trim_to_bytes(399);
-        assert_eq!(log.trimmed_index(), 1, "an entry counts 100 bytes");
-        log.trim_to_bytes(300);
+        log.trim_to_bytes(799);
+        assert_eq!(log.trimmed_index(), 1, "an entry counts 200 bytes");
+        log.trim_to_bytes(600);
         assert_eq!(log.trimmed_index(), 1);
         log.trim(2);
-        log.trim_to_bytes(200);
+        log.trim_to_bytes(400);
         assert_eq!(log.trimmed_index(), 2);
         log.append(&[entry(5, 3), entry(6, 3)]);
         log.trim_to_bytes(0);
@@ -339,7 +348,7 @@ mod tests {
         log.append(&[entry(10, 3)]);
         log.set_applied(10);
         assert!(log.applied_bytes_is_correct());
-        log.trim_to_bytes(99);
+        log.trim_to_bytes(199);
         assert_eq!(
             (log.trimmed_index(), log.applied_bytes_is_correct()),
             (10, true)

@@ -30,7 +30,8 @@
 //! # Leader failure
 //!
 //! When the leader's connections close ([`ConsensusInput::PeerDisconnected`]), the others start pre-votes one at a time without
-//! waiting for the election timeout; see `fast_election`. A leader that loses its quorum steps down.
+//! waiting for the election timeout; see `fast_election`. A leader that loses its quorum steps down, and one
+//! whose disk hangs hands over (`disk_health`). `submitted` reports the proposals that were lost with a leader.
 //!
 //! # Invariants
 //!
@@ -42,6 +43,7 @@
 mod bootstrap;
 mod commit_queue;
 mod convert;
+mod disk_health;
 mod driver;
 mod fast_election;
 mod first_start;
@@ -49,6 +51,9 @@ mod memory;
 mod pending_appends;
 mod raft_logger;
 mod reads;
+mod refusals;
+mod retention;
+mod submitted;
 #[cfg(test)]
 mod tests;
 
@@ -59,6 +64,7 @@ use kvorum_storage::wal::{AppendTicket, WalAppend};
 
 pub use bootstrap::{InitialMember, RaftRestoreError, initial_entries};
 pub use convert::ConvertError;
+pub use disk_health::DiskCondition;
 pub use driver::Consensus;
 pub(crate) use first_start::FOUNDING_TERM;
 
@@ -67,7 +73,7 @@ pub(crate) use first_start::FOUNDING_TERM;
 /// only entries passed to apply (`server.go`, `updateCommittedIndex`).
 pub const PENDING_APPLY_ENTRIES_MAX: u64 = 5_000;
 
-/// The apply backlog, in entries, above which proposals forwarded by a follower are dropped silently. The
+/// The apply backlog, in entries, above which proposals forwarded by a follower are refused. The
 /// follower has already enforced its own limit; etcd has none here.
 pub const FORWARDED_PENDING_APPLY_ENTRIES_MAX: u64 = 50_000;
 
@@ -79,7 +85,7 @@ pub const MESSAGE_BYTES_MAX: u64 = 1024 * 1024;
 /// Source: etcd 3.7.1 `server/etcdserver/raft.go`, `maxInflightMsgs`.
 pub const MESSAGES_IN_FLIGHT_MAX: usize = 512;
 
-/// Proposals are rejected beyond this many bytes between proposal and apply. Committed entries count too, or
+/// The default limit on the bytes between proposal and apply. Committed entries count too, or
 /// overload would build a backlog in which every request times out.
 pub const UNAPPLIED_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
@@ -91,6 +97,10 @@ pub const HELD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Maximum bytes of entries delivered to apply but not yet applied.
 pub const APPLY_CREDIT_BYTES: u64 = 32 * 1024 * 1024;
+
+/// The default number of applied entries that stay in memory even if no follower lacks them.
+/// Source: etcd 3.7.1 `server/etcdserver/server.go`, `DefaultSnapshotCatchUpEntries`.
+pub const CATCH_UP_ENTRIES: u64 = 5_000;
 
 /// The default limit on applied entries kept in memory for slow followers; a follower further behind gets a
 /// snapshot. etcd limits only their number, which can mean gigabytes with large values.
@@ -126,6 +136,12 @@ pub struct RaftConfig {
     /// The size limit for applied entries kept for slow followers; see [`CATCH_UP_BYTES_MAX`] and
     /// [`CATCH_UP_BYTES_ALONE`].
     pub catch_up_bytes_max: u64,
+    /// Whether a leader keeps more than `catch_up_entries` for a follower that does not respond.
+    pub keeps_log_for_absent: bool,
+    /// Proposals are rejected beyond this many bytes between proposal and apply.
+    pub unapplied_bytes_max: u64,
+    /// How long a WAL write may take before a leader hands over (`--kvorum-disk-timeout`); 0 for no limit.
+    pub disk_timeout_ticks: u64,
     /// Maximum bytes of entries delivered to apply but not yet applied.
     pub apply_credit_bytes: u64,
     /// Maximum entry bytes per Raft message. A single entry may exceed it.
@@ -147,8 +163,11 @@ impl RaftConfig {
             election_ticks: 10,
             pre_vote: true,
             snapshot_count: 10_000,
-            catch_up_entries: 5_000,
+            catch_up_entries: CATCH_UP_ENTRIES,
             catch_up_bytes_max: CATCH_UP_BYTES_MAX,
+            keeps_log_for_absent: true,
+            unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
+            disk_timeout_ticks: 5,
             apply_credit_bytes: APPLY_CREDIT_BYTES,
             message_bytes_max: MESSAGE_BYTES_MAX,
             request_timeout_ticks: 70,
@@ -206,6 +225,8 @@ pub enum ConsensusInput {
     Snapshot(Box<raftpb::Message>),
     /// A message to this peer was dropped, or its connection is down.
     Unreachable(MemberId),
+    /// The `MsgProp` with this context was never sent, because the queue to the leader was full.
+    NotForwarded(Bytes),
     /// The outcome of a [`ConsensusOutput::SendSnapshot`].
     SnapshotSent {
         /// Identifies the snapshot.
@@ -327,6 +348,8 @@ pub enum ConsensusOutput {
         /// Why the proposal was rejected.
         reason: RejectReason,
     },
+    /// This proposal was probably lost with a former leader, but may still be committed.
+    Abandoned(RequestId),
     /// A linearizable read failed to get a read index.
     ReadRefused {
         /// The token of the refused read.
@@ -356,6 +379,8 @@ pub struct SnapshotNumber(pub u64);
 pub enum RejectReason {
     /// The member is overloaded.
     TooManyRequests,
+    /// The disk is [`DiskCondition::Bypassed`].
+    DiskStalled,
     /// The request timed out waiting for a leader.
     NoLeader,
     /// This member is not in the cluster any more.

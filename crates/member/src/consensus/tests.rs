@@ -14,7 +14,7 @@ use kvorum_proto::{raftpb, walpb};
 
 use super::{Consensus, ConsensusInput, ConvertError, RaftRestoreError, ReadToken};
 use cluster::RaftTestCluster;
-use member::{TestMember, config};
+use member::{PausableComponent, TestMember, config};
 
 #[test]
 fn restore_rejects_inconsistent_raft_log() {
@@ -123,6 +123,33 @@ fn read_index_skips_heartbeats_when_requester_completes_quorum() {
     assert_eq!(
         leader_messages_after_read_request(3, other_member),
         round[..2]
+    );
+}
+
+/// Whether the leader changes under steady writes, if the disks of `slow` members finish one every other tick.
+fn hands_over_with_slow_disks(slow: usize) -> bool {
+    let mut cluster = RaftTestCluster::new(3);
+    let leader = cluster.elect_leader();
+    (0..300).any(|tick| {
+        for offset in 0..slow {
+            let member = &mut cluster.members[(leader + offset) % 3];
+            member.pause(PausableComponent::Disk);
+            if (tick + offset) % 2 == 0 {
+                member.sync();
+            }
+        }
+        cluster.members[leader].propose(0, b"x");
+        cluster.run_until_idle();
+        cluster.tick();
+        !cluster.members[leader].consensus.is_leader()
+    })
+}
+
+#[test]
+fn slow_leader_hands_over_only_to_faster_quorum() {
+    assert_eq!(
+        [0, 1, 2, 3].map(hands_over_with_slow_disks),
+        [false, true, false, false]
     );
 }
 

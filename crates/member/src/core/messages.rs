@@ -1,7 +1,9 @@
 //! The inputs and outputs of [`Core`](super::Core).
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use kvorum_mvcc::{ReplacedRuns, watch};
 use kvorum_proto::ids::{LeaseId, LogIndex, MemberId, RequestId};
 use kvorum_proto::raftpb;
@@ -57,6 +59,10 @@ pub enum CoreInput {
     },
     /// A message to this peer was dropped, or its connection is down. Once per burst is enough.
     Unreachable(MemberId),
+    /// The `MsgProp` with this context was never sent, because the queue to the leader was full.
+    NotForwarded(Bytes),
+    /// The shell took no inputs for this long, because it was waiting for the disk.
+    Blocked(Duration),
     /// The outcome of a [`CoreOutput::SendSnapshot`].
     SnapshotSent {
         /// Identifies the snapshot.
@@ -95,14 +101,16 @@ pub enum CoreOutput {
     StateJob(Box<checkpoint::StateJob>),
     /// The new view for readers. Comes before all outputs that depend on it.
     Publish(Arc<ReadView>),
-    /// The result of a request, at most one per request. A request that was lost with its leader never gets one and
-    /// times out. See also [`CoreOutput::RepliesLost`].
+    /// The result of a request, at most one per request. A lost request never gets one; see
+    /// [`CoreOutput::Abandoned`] and [`CoreOutput::RepliesLost`].
     Reply {
         /// The request's ID.
         id: RequestId,
         /// The request's response or error.
         result: Result<ApplyResponse, RequestError>,
     },
+    /// This request was probably lost with a former leader. Its outcome is unknown, and a reply may still follow.
+    Abandoned(RequestId),
     /// A request has been applied. Its reply will follow, however long that takes.
     Accepted {
         /// The request's ID.

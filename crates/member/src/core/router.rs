@@ -118,6 +118,7 @@ impl Router {
                 id,
                 result: Err(to_request_error(reason)),
             }),
+            ConsensusOutput::Abandoned(id) => RoutedOutput::Shell(CoreOutput::Abandoned(id)),
             // Without a leader there is no way to tell which proposals the snapshot covers, so stop waiting.
             ConsensusOutput::ReadRefused { token, .. } if token.0 >= INSTALLED_TOKENS => {
                 RoutedOutput::Shell(CoreOutput::RepliesLost)
@@ -294,6 +295,7 @@ fn to_request_error(reason: RejectReason) -> RequestError {
         RejectReason::TooManyRequests => RequestError::TooManyRequests,
         // In etcd, a request without a leader times out.
         RejectReason::NoLeader => RequestError::Timeout,
+        RejectReason::DiskStalled => RequestError::DiskStalled,
         RejectReason::Removed => RequestError::Stopped,
         RejectReason::Malformed => RequestError::MalformedMembershipChange,
     }

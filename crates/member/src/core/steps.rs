@@ -8,13 +8,23 @@ use super::router::{self, CONFIRM_TOKENS, INSTALLED_TOKENS, RoutedOutput, WalInp
 use super::{Core, CoreOutput};
 use crate::apply::{self, ApplyEffect};
 use crate::backend::BackendExport;
-use crate::consensus::{self, ReadToken, SnapshotNumber};
+use crate::consensus::{self, DiskCondition, ReadToken, SnapshotNumber};
 use crate::lease;
 
 impl Core {
     pub(super) fn step_consensus(&mut self) {
         while let Some(input) = self.queues.consensus.pop_front() {
-            self.consensus.input(input);
+            match input {
+                consensus::ConsensusInput::Read(token)
+                    if token.0 < CONFIRM_TOKENS
+                        && self.disk_condition() == DiskCondition::Bypassed =>
+                {
+                    let error = apply::RequestError::DiskStalled;
+                    self.outputs
+                        .push_back(CoreOutput::ReadRefused { token, error });
+                }
+                input => self.consensus.input(input),
+            }
         }
         // Progress comes after the other inputs: consensus must know a membership change before the applied index that
         // covers it, and entries that become durable only now must not get earlier requests refused.
@@ -119,6 +129,9 @@ impl Core {
                     }
                     batches.push(batch);
                     continue;
+                }
+                ApplyEffect::Reply { id, .. } | ApplyEffect::ReplyDeferred { id } => {
+                    self.consensus.mark_proposal_applied(id);
                 }
                 // Watchers must get changes before they learn that these are compacted.
                 ApplyEffect::CompactionScheduled { .. } => {

@@ -243,6 +243,7 @@ impl CoreFixture {
             CoreOutput::Send(message) => self.sent.push(*message),
             CoreOutput::Stop { reason } => self.stopped = Some(reason),
             CoreOutput::Accepted { .. }
+            | CoreOutput::Abandoned(_)
             | CoreOutput::RepliesLost
             | CoreOutput::Free(_)
             | CoreOutput::ReadRefused { .. }

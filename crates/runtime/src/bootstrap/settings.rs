@@ -63,6 +63,10 @@ pub(super) fn consensus_config(config: &Config, member: MemberId) -> consensus::
         pre_vote: config.pre_vote,
         snapshot_count: config.snapshot_count,
         catch_up_entries: config.snapshot_catchup_entries,
+        // An operator who lowers the number wants a short log.
+        keeps_log_for_absent: config.snapshot_catchup_entries >= consensus::CATCH_UP_ENTRIES,
+        disk_timeout_ticks: (config.kvorum_disk_timeout.to_duration().as_micros() as u64)
+            .div_ceil(1_000 * config.heartbeat_interval_ms.max(1)),
         unsafe_disk: config.unsafe_no_fsync,
         request_timeout_ticks: request_timeout(config).as_millis() as u64
             / config.heartbeat_interval_ms.max(1),

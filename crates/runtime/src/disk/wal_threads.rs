@@ -21,8 +21,12 @@ use kvorum_threads::JoinHandle;
 use crate::commands::command::CoreCommand;
 use crate::commands::command_queue::CommandQueue;
 use crate::pacing::io_throttle::WalLatency;
+use kvorum_config::GoDuration;
 use kvorum_logging::format_error_chain;
 use kvorum_metrics::Metrics;
+
+/// Longer writes are logged. Source: etcd v3.7.1 `server/storage/wal/wal.go`, `warnSyncDuration`.
+const SLOW_SYNC: Duration = Duration::from_secs(1);
 
 type ForegroundJobRunner = Arc<Mutex<dyn FnMut(&WalJob) -> Result<(), WalError> + Send>>;
 
@@ -196,6 +200,13 @@ fn run_job_and_record_latency<V: Vfs>(
         let took = started.elapsed();
         metrics.wal_fsync.observe_duration(took);
         latency.record_write(took);
+        if took > SLOW_SYNC {
+            tracing::warn!(
+                took = %GoDuration::from(took),
+                "expected-duration" = %GoDuration::from(SLOW_SYNC),
+                "slow fdatasync"
+            );
+        }
         metrics.wal_write_bytes.add(bytes as f64);
         // Write and sync are a single call, so all of the time counts as sync time.
         metrics.wal_write.observe_duration(Duration::ZERO);

@@ -7,6 +7,7 @@
 
 mod cluster_log;
 mod outputs;
+mod stalled_disk;
 mod wal_jobs;
 
 use std::collections::BTreeSet;
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_member::apply::{ClusterState, RequestError};
 use kvorum_member::checkpoint;
-use kvorum_member::consensus::{Proposal, ReadToken};
+use kvorum_member::consensus::{DiskCondition, Proposal, ReadToken};
 use kvorum_member::core::{self, Core, MemberComponent};
 use kvorum_member::lease;
 use kvorum_proto::ids::{MemberId, Moment, RequestId};
@@ -99,6 +100,8 @@ pub(crate) struct CoreThread {
     /// When this member learned of the latest leader.
     leader_elected_at: Option<Instant>,
     heartbeats: LateHeartbeatDetector,
+    /// The condition of the disk that was last acted on.
+    disk_condition: DiskCondition,
     /// The cluster state last exported to the metrics.
     last_reported_cluster: Option<Arc<ClusterState>>,
     /// Whether this is a single-member cluster. If so, the core thread may block on a WAL write, since no
@@ -177,6 +180,7 @@ impl CoreThread {
             leader: MemberId(0),
             leader_elected_at: None,
             heartbeats: LateHeartbeatDetector::default(),
+            disk_condition: DiskCondition::Working,
             last_reported_cluster: None,
             has_no_peers: false,
             commands_in_iteration: 0,
@@ -387,6 +391,7 @@ impl CoreThread {
             self.dispatch_step_outputs_and_record_latency(machine, started, started.elapsed());
         }
         self.sync_peers_with_membership();
+        self.act_on_disk_condition();
         self.time_out_expired_requests(now);
         self.stop_if_removed(now);
         self.update_metrics();

@@ -38,11 +38,13 @@ pub enum FaultDrill {
     Comebacks,
     /// A member with unapplied entries receives a snapshot and loses power while recording it in the WAL.
     Snapshots,
+    /// Single faults with deadlines, instead of random ones; see `liveness`. Some quiet runs have this drill.
+    Liveness,
 }
 
 impl FaultDrill {
-    /// Every drill.
-    pub const ALL: [FaultDrill; 5] = [
+    /// The drills that run together with random faults.
+    pub const WITH_RANDOM_FAULTS: [FaultDrill; 5] = [
         FaultDrill::Elections,
         FaultDrill::Links,
         FaultDrill::Membership,
@@ -59,6 +61,7 @@ impl FaultDrill {
             FaultDrill::Membership => "membership",
             FaultDrill::Comebacks => "comebacks",
             FaultDrill::Snapshots => "snapshots",
+            FaultDrill::Liveness => "liveness",
         }
     }
 }
@@ -90,7 +93,7 @@ impl DrillState {
 impl Simulation {
     pub(super) fn schedule_drill_step(&mut self) {
         let pause = match self.config.drill {
-            None | Some(FaultDrill::Elections) => return,
+            None | Some(FaultDrill::Elections | FaultDrill::Liveness) => return,
             Some(FaultDrill::Comebacks) => comeback::POLL_INTERVAL,
             Some(_) => self.drill_state.random_millis(300, 3_000),
         };
@@ -115,7 +118,7 @@ impl Simulation {
             Some(FaultDrill::Membership) => self.race_learner_removal_and_promotion(),
             Some(FaultDrill::Snapshots) => self.stall_member_across_membership_changes(),
             Some(FaultDrill::Comebacks) => self.advance_comeback_drill(),
-            Some(FaultDrill::Elections) | None => {}
+            Some(FaultDrill::Elections | FaultDrill::Liveness) | None => {}
         }
     }
 

@@ -19,7 +19,7 @@ use kvorum_storage::wal::WalError;
 use super::node::NodeIndex;
 use super::process::{MemberProcess, ProcessConfig, ProcessStartError};
 use super::transfer::IncomingSnapshot;
-use super::{FAULTS, FaultIntensity, SimEvent, Simulation};
+use super::{FAULTS, FaultDrill, FaultIntensity, SimEvent, Simulation};
 use crate::disk::DiskFault;
 
 /// On average, the process pauses once in this many state machine steps.
@@ -33,7 +33,7 @@ impl Simulation {
     }
 
     pub(super) fn inject_random_fault(&mut self) {
-        if self.is_recovering {
+        if self.is_recovering || self.is_drill_active(FaultDrill::Liveness) {
             return;
         }
         if !self.config.has_random_faults {

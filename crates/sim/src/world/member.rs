@@ -8,7 +8,7 @@ use kvorum_member::checkpoint;
 use kvorum_member::core::{CoreInput, CoreOutput, MemberComponent};
 use kvorum_member::lease;
 use kvorum_mvcc::{HistoryPageLimits, StoreJob, watch};
-use kvorum_proto::ids::{Moment, RequestId};
+use kvorum_proto::ids::{LogIndex, Moment, RequestId};
 use kvorum_storage::wal::WalDiskOp;
 
 use super::network::SLOWDOWN_FACTOR;
@@ -126,6 +126,7 @@ impl Simulation {
                     self.publish_view(node_index, Arc::unwrap_or_clone(view));
                 }
                 CoreOutput::Reply { id, result } => self.on_proposal_result(node_index, id, result),
+                CoreOutput::Abandoned(id) => self.abandon_proposal_of_former_leader(node_index, id),
                 CoreOutput::RepliesLost => self.abandon_proposals_before_snapshot(node_index),
                 CoreOutput::ReadReady(tokens) => {
                     for token in tokens {
@@ -222,16 +223,44 @@ impl Simulation {
             return;
         };
         for waiter in process.take_waiters_from_before_snapshot() {
-            match waiter {
-                SimProposalWaiter::Client(operation) => {
-                    self.count_event("responses lost to a snapshot");
-                    self.abandon_request(operation);
-                }
-                SimProposalWaiter::Operator(change) => {
-                    self.on_operator_response(change, Err(RequestError::Timeout));
-                }
-                SimProposalWaiter::Alarm(_) | SimProposalWaiter::Administrator => {}
+            self.abandon_waiter(waiter, "responses lost to a snapshot");
+        }
+    }
+
+    fn abandon_proposal_of_former_leader(&mut self, node_index: NodeIndex, id: RequestId) {
+        if let Some(process) = &mut self.nodes[node_index].process
+            && let Some(waiter) = process.proposed.remove(&id)
+        {
+            process.unanswered.insert(id);
+            self.abandon_waiter(waiter, "proposals lost with a leader");
+        }
+    }
+
+    fn abandon_waiter(&mut self, waiter: SimProposalWaiter, counter: &'static str) {
+        match waiter {
+            SimProposalWaiter::Client(operation) => {
+                self.count_event(counter);
+                self.abandon_request(operation);
             }
+            SimProposalWaiter::Operator(change) => {
+                self.on_operator_response(change, Err(RequestError::Timeout));
+            }
+            SimProposalWaiter::Alarm(_) | SimProposalWaiter::Administrator => {}
+        }
+    }
+
+    /// Keeps apply busy in proportion to the size of the entries after `from` and up to `to`.
+    fn charge_apply_time(&mut self, node_index: NodeIndex, from: LogIndex, to: LogIndex) {
+        let node = &mut self.nodes[node_index];
+        let Some(process) = &node.process else {
+            return;
+        };
+        let entries = (from.0 + 1..=to.0).filter_map(|index| process.core.entry(LogIndex(index)));
+        let bytes: usize = entries.map(|entry| entry.data().len()).sum();
+        let done = self.now + self.config.apply_time_per_byte * bytes as u32;
+        if done > node.stalled_until.max(self.now) {
+            node.stalled_until = done;
+            self.schedule_at(done, SimEvent::ApplyDone);
         }
     }
 
@@ -258,6 +287,7 @@ impl Simulation {
         let history = view.keys.history_page(from, everything);
         process.view = view;
         self.check_applied_entries(node_index, applied.0, applied.1);
+        self.charge_apply_time(node_index, applied.0, applied.1);
         self.check_auth_status(node_index);
         self.check_digests(node_index, applied.0, applied.1);
         match history {
@@ -394,6 +424,7 @@ impl Simulation {
         if node.slow_until > self.now {
             delay *= SLOWDOWN_FACTOR;
         }
+        delay += node.disk_hung_until.since(self.now);
         if self.hanging_job == Some(self.jobs) {
             node.hang = Some(HANG);
         }

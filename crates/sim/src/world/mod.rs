@@ -17,6 +17,7 @@ mod digests;
 mod drill;
 mod fault_injection;
 mod faults;
+mod liveness;
 mod member;
 mod network;
 mod node;
@@ -165,6 +166,8 @@ enum SimEvent {
         message: watch::EncodedWatchResponse,
     },
     InjectFault,
+    /// A member has finished applying a batch, and may take the next.
+    ApplyDone,
     /// Injects the next fault of a scripted fault sequence.
     Drill,
     /// Cuts all links of a member.
@@ -368,6 +371,9 @@ impl Simulation {
     /// Runs workloads and faults, then recovery and the final checks.
     pub fn run(&mut self) {
         let end = self.now + self.config.length;
+        if self.is_drill_active(FaultDrill::Liveness) {
+            self.run_liveness_drill(end);
+        }
         self.run_until(end);
         self.recover_and_verify();
     }
@@ -621,6 +627,7 @@ impl Simulation {
                 self.deliver_watch_message(client, &message);
             }
             SimEvent::InjectFault => self.inject_random_fault(),
+            SimEvent::ApplyDone => {}
             SimEvent::Drill => self.run_drill_step(),
             SimEvent::Isolate { node_index, length } => self.isolate_member(node_index, length),
             SimEvent::TransferLeadership { .. }

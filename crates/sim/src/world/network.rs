@@ -59,6 +59,9 @@ impl Simulation {
             );
         };
         self.count_event("messages between members");
+        if message.r#type() == MessageType::MsgReadIndexResp && message.reject() {
+            self.count_event("forwarded proposals refused");
+        }
         self.inject_election_faults(from, to, &message);
         let is_lost =
             !self.is_recovering && self.network_rng.chance(self.config.lost_per_mille, 1_000);

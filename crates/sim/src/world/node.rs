@@ -31,6 +31,8 @@ pub(super) struct SimNode {
     pub(super) slow_until: Moment,
     /// The member applies no log entries until this time.
     pub(super) stalled_until: Moment,
+    /// No disk job starts before this time.
+    pub(super) disk_hung_until: Moment,
     /// The next disk job hangs for this long.
     pub(super) hang: Option<Duration>,
     /// The disk's fault counts when coverage was last recorded.
@@ -52,6 +54,7 @@ impl SimNode {
             paused_until: Moment::default(),
             slow_until: Moment::default(),
             stalled_until: Moment::default(),
+            disk_hung_until: Moment::default(),
             hang: None,
             recorded_faults: FaultCounts::default(),
         }

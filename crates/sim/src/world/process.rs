@@ -81,7 +81,7 @@ pub(super) struct MemberProcess {
     /// Requests that wait for their entry to be applied.
     pub(super) proposed: BTreeMap<RequestId, SimProposalWaiter>,
     last_request_before_snapshot: RequestId,
-    /// Proposals whose responses may be lost because a snapshot replaced their entries.
+    /// Proposals whose responses may be lost with a leader, or because a snapshot replaced their entries.
     pub(super) unanswered: BTreeSet<RequestId>,
     /// Pending reads and keep-alives.
     pub(super) pending_by_token: BTreeMap<u64, OperationId>,
@@ -207,6 +207,8 @@ impl MemberProcess {
         config.snapshot_count = start.mix.snapshot_count;
         config.catch_up_entries = start.mix.catch_up_entries;
         config.catch_up_bytes_max = start.mix.catch_up_bytes_max;
+        config.keeps_log_for_absent = start.mix.keeps_log_for_absent;
+        config.unapplied_bytes_max = start.mix.unapplied_bytes_max;
         config.apply_credit_bytes = start.mix.apply_credit_bytes;
         config.message_bytes_max = start.mix.append_bytes_max;
         // Term 0 means the first WAL write never finished, so it is safe to start afresh.

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kvorum_member::checkpoint::CheckpointPolicy;
-use kvorum_member::consensus::{APPLY_CREDIT_BYTES, CATCH_UP_BYTES_MAX, MESSAGE_BYTES_MAX};
+use kvorum_member::consensus::{
+    APPLY_CREDIT_BYTES, CATCH_UP_BYTES_MAX, MESSAGE_BYTES_MAX, UNAPPLIED_BYTES_MAX,
+};
 use kvorum_mvcc::STORE_BASE_BYTES;
 use kvorum_storage::wal::WalOptions;
 
@@ -41,6 +43,14 @@ pub struct RunConfig {
     pub catch_up_entries: u64,
     /// Maximum total size of the log entries retained for slow followers.
     pub catch_up_bytes_max: u64,
+    /// Whether a leader retains entries for followers that do not respond.
+    pub keeps_log_for_absent: bool,
+    /// Proposals are refused beyond this many bytes that are not applied yet.
+    pub unapplied_bytes_max: u64,
+    /// The time that apply takes per byte of entries.
+    pub apply_time_per_byte: Duration,
+    /// The time that a snapshot transfer takes per byte.
+    pub transfer_time_per_byte: Duration,
     /// Bytes of committed entries that may be in flight to apply. Small values cause backpressure.
     pub apply_credit_bytes: u64,
     /// Maximum bytes of entries per peer message. One entry is always allowed.
@@ -144,6 +154,39 @@ impl RunConfig {
     /// Generates a random configuration and applies `options`.
     #[must_use]
     pub fn generate(random: &mut SimRng, options: &RunOptions) -> Self {
+        let config = Self::with_random_faults(random, options);
+        let is_drawn = config.intensity == FaultIntensity::Quiet
+            && config.members >= 3
+            && random.derive_rng("liveness").chance(1, 5);
+        let is_liveness = options
+            .drill
+            .map_or(is_drawn, |drill| drill == FaultDrill::Liveness);
+        if !is_liveness || options.no_drill {
+            return config;
+        }
+        // Nothing but the drill's own faults may delay or refuse a request.
+        let quiet = RunOptions {
+            intensity: Some(FaultIntensity::Quiet),
+            ..options.clone()
+        };
+        Self {
+            drill: Some(FaultDrill::Liveness),
+            members: config.members.max(3),
+            has_operator: false,
+            has_users: false,
+            quota_bytes: None,
+            snapshot_count: 5,
+            catch_up_entries: 5,
+            catch_up_bytes_max: CATCH_UP_BYTES_MAX,
+            keeps_log_for_absent: random.chance(1, 2),
+            unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
+            transfer_time_per_byte: Duration::from_micros(1),
+            think_micros: (50_000, 400_000),
+            ..Self::with_random_faults(random, &quiet)
+        }
+    }
+
+    fn with_random_faults(random: &mut SimRng, options: &RunOptions) -> Self {
         let intensity = *random.pick(&[
             FaultIntensity::Quiet,
             FaultIntensity::Rough,
@@ -184,7 +227,9 @@ impl RunConfig {
             // Leave time between faults for an election, which takes a second or two.
             fault_gap_millis = (200, 4_000);
         }
-        let drawn = *random.derive_rng("drill").pick(&FaultDrill::ALL);
+        let drawn = *random
+            .derive_rng("drill")
+            .pick(&FaultDrill::WITH_RANDOM_FAULTS);
         let is_drilled = members > 1 && intensity != FaultIntensity::Quiet && !options.no_drill;
         let drill = is_drilled.then_some(options.drill.unwrap_or(drawn));
         let (snapshot_counts, catch_ups): (&[u64], &[u64]) = match drill {
@@ -242,6 +287,14 @@ impl RunConfig {
             message_bytes_max: *paces.pick(&[500, 3_000, 1 << 20]),
             chunk_bytes: *paces.pick(&[4 << 10, 16 << 10, 64 << 10]),
             chunk_gap_micros: *paces.pick(&[(0, 500), (0, 5_000), (500, 50_000)]),
+            keeps_log_for_absent: paces.chance(1, 8),
+            unapplied_bytes_max: if paces.chance(1, 10) {
+                2_000
+            } else {
+                UNAPPLIED_BYTES_MAX
+            },
+            apply_time_per_byte: Duration::from_nanos(*paces.pick(&[0, 10, 1_000])),
+            transfer_time_per_byte: Duration::from_nanos(*paces.pick(&[1, 10, 100])),
             compact_step,
             compact_pause_micros,
             checks_invariants: random.chance(1, 8),
@@ -297,6 +350,10 @@ impl RunConfig {
             message_bytes_max: 500,
             chunk_bytes: 4 << 10,
             chunk_gap_micros: (0, 500),
+            keeps_log_for_absent: true,
+            unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
+            apply_time_per_byte: Duration::ZERO,
+            transfer_time_per_byte: Duration::ZERO,
             compact_step: 3,
             compact_pause_micros: 20_000,
             checks_invariants: false,

@@ -392,7 +392,8 @@ impl Simulation {
             Ok(()) => {
                 let (low, high) = self.config.chunk_gap_micros;
                 let pause = Duration::from_micros(self.network_rng.between(low, high));
-                let delay = self.random_peer_latency(from, to) + pause;
+                let sending = self.config.transfer_time_per_byte * (end - offset) as u32;
+                let delay = self.random_peer_latency(from, to) + pause + sending;
                 self.schedule(delay, SimEvent::SnapshotChunk { transfer: id });
             }
             Err(_) if self.nodes[to].disk.is_crashed() => {

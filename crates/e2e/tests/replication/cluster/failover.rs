@@ -195,7 +195,10 @@ fn minority_rejects_writes_and_linearizable_reads(subject: ServerUnderTest) {
     cluster.put("k", "x");
 }
 
-async fn open_watch(connection: &RawGrpcConnection, headers: &[(&str, &str)]) -> RawGrpcStream {
+pub(super) async fn open_watch(
+    connection: &RawGrpcConnection,
+    headers: &[(&str, &str)],
+) -> RawGrpcStream {
     let stream = connection
         .start_call("etcdserverpb.Watch/Watch", headers)
         .await;

@@ -5,6 +5,7 @@ mod disk_space;
 mod drop_in;
 mod failover;
 mod faulty_peer;
+mod hung_disks;
 mod membership;
 mod mixed;
 mod oversized;

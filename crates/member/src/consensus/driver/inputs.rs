@@ -10,8 +10,9 @@ use raft::{SnapshotStatus, StateRole};
 
 use super::super::fast_election::FastElection;
 use super::super::first_start::MessageVerdict;
+use super::super::refusals::{self, Proposer};
 use super::super::{
-    CATCH_UP_BYTES_ALONE, ConsensusOutput, DataDirMismatch, FORWARDED_PENDING_APPLY_ENTRIES_MAX,
+    ConsensusOutput, DataDirMismatch, DiskCondition, FORWARDED_PENDING_APPLY_ENTRIES_MAX,
     HELD_BYTES_MAX, HELD_PROPOSALS_MAX, HistoryCheck, PENDING_APPLY_ENTRIES_MAX, Proposal,
     RejectReason, SnapshotNumber, StartStatusAtPeer, convert, reads,
 };
@@ -24,6 +25,10 @@ impl Consensus {
             self.node.tick();
         }
         self.advance_fast_election();
+        self.check_disk();
+        self.abandon_proposals_of_former_leaders();
+        self.track_followers();
+        self.trim_log();
         let oldest = self.now.saturating_sub(self.config.request_timeout_ticks);
         for token in self.reads.expire_reads(self.now, oldest) {
             self.outputs.push_back(ConsensusOutput::ReadRefused {
@@ -33,7 +38,7 @@ impl Consensus {
         }
         while let Some((_, proposal)) = self.queued.pop_front_if(|(arrived, _)| *arrived < oldest) {
             self.queued_bytes -= proposal.size_bytes();
-            self.reject_proposal(proposal.id, RejectReason::NoLeader);
+            self.reject_proposal(proposal.proposer, RejectReason::NoLeader);
         }
     }
 
@@ -71,12 +76,15 @@ impl Consensus {
             Ok(entry) => self.queue_proposal(id, entry),
             Err(error) => {
                 tracing::warn!(%error, "refused to propose a malformed membership change");
-                self.reject_proposal(id, RejectReason::Malformed);
+                self.reject_proposal(Proposer::Local(id), RejectReason::Malformed);
             }
         }
     }
 
     pub(super) fn queue_proposal(&mut self, id: RequestId, entry: eraftpb::Entry) {
+        if self.disk.condition() == DiskCondition::Bypassed {
+            return self.reject_proposal(Proposer::Local(id), RejectReason::DiskStalled);
+        }
         self.queue_proposal_for_term(id, entry, None);
     }
 
@@ -87,7 +95,12 @@ impl Consensus {
         entry: eraftpb::Entry,
         required_term: Option<u64>,
     ) {
-        self.queue_proposal_unless_overloaded(PENDING_APPLY_ENTRIES_MAX, id, entry, required_term);
+        self.queue_proposal_unless_overloaded(
+            PENDING_APPLY_ENTRIES_MAX,
+            Proposer::Local(id),
+            entry,
+            required_term,
+        );
     }
 
     /// Rejects the proposal if more than `entries_max` entries wait for apply. Unpersisted entries do not
@@ -95,12 +108,12 @@ impl Consensus {
     fn queue_proposal_unless_overloaded(
         &mut self,
         entries_max: u64,
-        id: RequestId,
+        proposer: Proposer,
         entry: eraftpb::Entry,
         required_term: Option<u64>,
     ) {
         let proposal = QueuedProposal {
-            id,
+            proposer,
             required_term,
             entry,
         };
@@ -108,7 +121,7 @@ impl Consensus {
         let behind = log.committed.min(log.persisted).saturating_sub(log.applied) > entries_max;
         let full = self.queued.len() >= HELD_PROPOSALS_MAX || self.queued_bytes >= HELD_BYTES_MAX;
         if behind || (full && !self.may_propose()) {
-            return self.reject_proposal(id, RejectReason::TooManyRequests);
+            return self.reject_proposal(proposer, RejectReason::TooManyRequests);
         }
         self.queued_bytes += proposal.size_bytes();
         self.queued.push_back((self.now, proposal));
@@ -119,6 +132,7 @@ impl Consensus {
             self.bootstrap_ticket = None;
         }
         if let Some((batch, messages)) = self.gates.take_persisted(ticket) {
+            self.disk.on_write_done();
             self.node.on_persist_ready(batch);
             self.outputs
                 .extend(messages.into_iter().map(to_send_output));
@@ -140,18 +154,7 @@ impl Consensus {
         self.node.advance_apply_to(index.0);
         self.flow.on_applied(index);
         self.node.mut_store().set_applied(index.0);
-        let keep = self.config.catch_up_entries;
-        let in_memory = index.0.saturating_sub(self.node.store().trimmed_index());
-        if in_memory >= self.config.snapshot_count.max(keep).saturating_add(keep) {
-            self.node.mut_store().trim(index.0 - keep);
-        }
-        let has_no_peers = self.node.store().is_single_member();
-        let bytes_max = if has_no_peers {
-            self.config.catch_up_bytes_max.min(CATCH_UP_BYTES_ALONE)
-        } else {
-            self.config.catch_up_bytes_max
-        };
-        self.node.mut_store().trim_to_bytes(bytes_max);
+        self.trim_log();
     }
 
     pub(super) fn on_conf_change_applied(&mut self, index: LogIndex, change: &raftpb::ConfChange) {
@@ -196,6 +199,10 @@ impl Consensus {
             // The leader will resend the dropped entries.
             return;
         }
+        if is_append && self.disk.condition() == DiskCondition::Bypassed {
+            // The entries would pile up in memory for as long as the disk hangs.
+            return;
+        }
         if !self.enforce_first_start_rules(&message)
             || self.detect_lost_entries(&message)
             || self.halt_if_history_conflicts(&message)
@@ -214,8 +221,17 @@ impl Consensus {
         if message.msg_type == MessageType::MsgPropose {
             return self.on_forwarded_proposals(message);
         }
+        if refusals::is_refusal(&message) {
+            return self.on_forwarding_refused(&message.context);
+        }
+        if message.msg_type == MessageType::MsgHeartbeatResponse && self.is_leader() {
+            self.retention.on_heartbeat_response(self.now, from.0);
+        }
         if self.read_request_proves_quorum(&message) {
             return self.respond_with_read_index(message);
+        }
+        if is_append {
+            self.disk.on_commit_announced(message.commit);
         }
         let (committed, queued) = (self.node.raft.raft_log.committed, self.node.raft.msgs.len());
         let is_empty = message.entries.is_empty();
@@ -393,18 +409,29 @@ impl Consensus {
         }
     }
 
-    /// As in etcd, a rejected forwarded proposal is dropped silently and its client times out, so the limit
+    /// An etcd follower is not told about a rejected proposal and its client times out, so the limit
     /// is generous. Proposals that arrive during a leadership transfer go to the next leader.
     fn on_forwarded_proposals(&mut self, mut message: eraftpb::Message) {
         let entries: Vec<_> = message.take_entries().into();
+        let from = MemberId(message.from);
+        let mut proposers =
+            refusals::decode_ids(&message.context).map(|id| Proposer::Follower(from, id));
         for mut entry in entries {
             (entry.index, entry.term) = (0, 0);
             self.queue_proposal_unless_overloaded(
                 FORWARDED_PENDING_APPLY_ENTRIES_MAX,
-                RequestId(0),
+                proposers.next().unwrap_or(Proposer::NOBODY),
                 entry,
                 None,
             );
+        }
+    }
+
+    pub(super) fn on_forwarding_refused(&mut self, ids: &[u8]) {
+        for id in refusals::decode_ids(ids) {
+            if self.submitted.remove(id) {
+                self.reject_proposal(Proposer::Local(id), RejectReason::TooManyRequests);
+            }
         }
     }
 
@@ -510,11 +537,14 @@ impl Consensus {
         } else {
             SnapshotStatus::Failure
         };
+        // The report makes raft-rs forget the snapshot's index.
+        self.track_followers();
         self.node.report_snapshot(to.0, status);
     }
 
     /// Starts a fast election if the disconnected peer was the leader.
     pub(super) fn on_peer_disconnected(&mut self, peer: MemberId) {
+        self.retention.on_disconnected(peer.0);
         let raft = &mut self.node.raft;
         if raft.leader_id != peer.0 || peer == self.config.member {
             return;

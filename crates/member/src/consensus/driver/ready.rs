@@ -5,7 +5,9 @@ use kvorum_storage::wal::WalAppend;
 use raft::Ready;
 use raft::eraftpb::{self, MessageType};
 
-use super::super::{ConsensusOutput, RejectReason, UNAPPLIED_BYTES_MAX, convert};
+use super::super::refusals::{self, Proposer};
+use super::super::retention::LogRetention;
+use super::super::{ConsensusOutput, RejectReason, convert};
 use super::{Consensus, READIES_PER_CREDIT, to_send_output};
 
 impl Consensus {
@@ -22,18 +24,20 @@ impl Consensus {
 
     /// Passes queued proposals to raft-rs in messages of bounded size.
     pub(super) fn flush_proposals(&mut self) {
-        while !self.queued.is_empty() && self.may_propose() {
-            let mut ids = self.spare_ids.take();
+        while self.is_next_proposal_ready() && self.may_propose() {
+            let mut proposers = self.spare_proposers.take();
             // raft-rs takes ownership of this list, so it cannot be reused.
             let mut entries = Vec::with_capacity(self.queued.len());
             let mut bytes = 0;
             let leader_term = self.is_leader().then_some(self.node.raft.term);
-            while let Some((_, proposal)) = self.queued.pop_front() {
+            while self.is_next_proposal_ready()
+                && let Some((_, proposal)) = self.queued.pop_front()
+            {
                 bytes += proposal.size_bytes();
                 if proposal.required_term.is_some() && proposal.required_term != leader_term {
                     continue;
                 }
-                ids.push(proposal.id);
+                proposers.push(proposal.proposer);
                 entries.push(proposal.entry);
                 if bytes as u64 >= self.config.message_bytes_max {
                     break;
@@ -43,21 +47,40 @@ impl Consensus {
             if entries.is_empty() {
                 continue;
             }
-            if let Err(reason) = self.submit_proposals(entries, bytes) {
-                ids.drain(..)
-                    .for_each(|id| self.reject_proposal(id, reason));
+            let result = self.submit_proposals(&proposers, entries, bytes);
+            for proposer in proposers.drain(..) {
+                match result {
+                    Ok(()) => self.track_submission(proposer.local_id()),
+                    Err(reason) => self.reject_proposal(proposer, reason),
+                }
             }
-            self.spare_ids.put_back(ids);
+            self.spare_proposers.put_back(proposers);
         }
     }
 
-    pub(super) fn submit_proposals(
+    /// A new leader silently discards membership changes until it has applied the entries of earlier terms.
+    fn is_next_proposal_ready(&self) -> bool {
+        self.queued.front().is_some_and(|(_, next)| {
+            next.entry.entry_type == eraftpb::EntryType::EntryNormal
+                || self.node.raft.apply_to_current_term()
+        })
+    }
+
+    fn track_submission(&mut self, id: RequestId) {
+        if id != RequestId(0) && !self.leadership.alone {
+            let expiry = self.now + self.config.request_timeout_ticks;
+            self.submitted.insert(id, Term(self.node.raft.term), expiry);
+        }
+    }
+
+    fn submit_proposals(
         &mut self,
+        proposers: &[Proposer],
         entries: Vec<eraftpb::Entry>,
         bytes: usize,
     ) -> Result<(), RejectReason> {
         let unapplied = self.unapplied_bytes();
-        if unapplied > 0 && unapplied + bytes as u64 > UNAPPLIED_BYTES_MAX {
+        if unapplied > 0 && unapplied + bytes as u64 > self.config.unapplied_bytes_max {
             return Err(RejectReason::TooManyRequests);
         }
         let mut message = eraftpb::Message {
@@ -66,6 +89,9 @@ impl Consensus {
         };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(entries.into());
+        if !self.is_leader() {
+            message.context = refusals::encode_ids(proposers.iter().map(|it| it.local_id()));
+        }
         // All other reasons for raft-rs to drop a proposal were ruled out earlier.
         self.node
             .raft
@@ -225,6 +251,7 @@ impl Consensus {
         if (current.term, current.leader) != (before.term, before.leader) {
             // A read index request sent under another leader may never be answered.
             self.reads.abandon_read_index_round();
+            self.retention = LogRetention::default();
         }
         tracing::info!(
             term = current.term.0,
@@ -237,9 +264,25 @@ impl Consensus {
         self.outputs.push_back(ConsensusOutput::Leadership(current));
     }
 
-    pub(super) fn reject_proposal(&mut self, id: RequestId, reason: RejectReason) {
-        self.outputs
-            .push_back(ConsensusOutput::Refused { id, reason });
+    pub(super) fn reject_proposal(&mut self, proposer: Proposer, reason: RejectReason) {
+        match proposer {
+            Proposer::Local(id) => self
+                .outputs
+                .push_back(ConsensusOutput::Refused { id, reason }),
+            Proposer::Follower(member, id) if reason == RejectReason::TooManyRequests => {
+                self.refused.entry(member).or_default().push(id);
+            }
+            // The other reasons come with a leader change, after which the follower stops waiting.
+            Proposer::Follower(..) => {}
+        }
+    }
+
+    pub(super) fn send_refusals(&mut self) {
+        while let Some((follower, ids)) = self.refused.pop_first() {
+            let message = refusals::refusal_message(self.config.member, follower, ids);
+            self.outputs
+                .push_back(to_send_output(convert::message_to_wire(message)));
+        }
     }
 }
 

@@ -67,6 +67,9 @@ impl<'a> ScriptCommand<'a> {
                 "snapshot-count" => config.snapshot_count = parse_number(value),
                 "catch-up-entries" => config.catch_up_entries = parse_number(value),
                 "catch-up-bytes" => config.catch_up_bytes_max = parse_number(value),
+                "keeps-log-for-absent" => config.keeps_log_for_absent = value.parse().unwrap(),
+                "unapplied-bytes" => config.unapplied_bytes_max = parse_number(value),
+                "disk-timeout" => config.disk_timeout_ticks = parse_number(value),
                 "unsafe-disk" => config.unsafe_disk = value.parse().unwrap(),
                 other => panic!("no such option: {other}"),
             }

@@ -78,6 +78,7 @@ fn format_output(output: &ConsensusOutput) -> String {
             format!("reads {tokens:?} at {}", index.0)
         }
         ConsensusOutput::Refused { id, reason } => format!("refuse {} {reason:?}", id.0),
+        ConsensusOutput::Abandoned(id) => format!("abandon {}", id.0),
         ConsensusOutput::ReadRefused { token, reason } => {
             format!("refuse read {} {reason:?}", token.0)
         }

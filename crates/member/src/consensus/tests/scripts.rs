@@ -47,6 +47,21 @@ fn snapshots_are_sent_and_installed() {
 }
 
 #[test]
+fn member_with_hung_disk_steps_aside() {
+    assert_script_output(include_str!("../testdata/hung_disk.txt"));
+}
+
+#[test]
+fn leader_keeps_entries_that_followers_lack() {
+    assert_script_output(include_str!("../testdata/retention.txt"));
+}
+
+#[test]
+fn lost_and_refused_proposals_are_reported() {
+    assert_script_output(include_str!("../testdata/lost_proposals.txt"));
+}
+
+#[test]
 fn initial_members_may_start_late() {
     assert_script_output(include_str!("../testdata/first_start.txt"));
 }
@@ -159,6 +174,7 @@ fn run_member_command(
             member.consensus.require_history_check(),
         )),
         "status" => print_line(render::format_status(id, &member.consensus)),
+        "disk" => print_line(format!("{id}: {:?}", member.consensus.disk_condition())),
         "log" => print_line(render::format_log_bounds(id, &member.consensus)),
         "conf" => print_line(render::format_conf_state(id, &member.consensus)),
         other => match command.to_input() {

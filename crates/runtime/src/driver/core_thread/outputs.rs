@@ -54,6 +54,7 @@ impl CoreThread {
                     self.complete_proposal(id, result, started, elapsed);
                 }
                 core::CoreOutput::Accepted { id } => self.waiters.cancel_deadline(id),
+                core::CoreOutput::Abandoned(id) => self.fail_abandoned_proposal(id),
                 core::CoreOutput::RepliesLost => self.fail_proposals_predating_snapshot(),
                 core::CoreOutput::ReadReady(tokens) => {
                     for token in tokens {
@@ -140,6 +141,12 @@ impl CoreThread {
                 );
             }
             ProposalWaiter::Internal(callback) => callback(result),
+        }
+    }
+
+    fn fail_abandoned_proposal(&mut self, id: RequestId) {
+        if let Some(pending) = self.waiters.take(id) {
+            self.fail_proposal(pending, RequestError::TimeoutDueToLeaderFail);
         }
     }
 
@@ -239,7 +246,13 @@ impl CoreThread {
         // A commit notice is left to its task, so that it does not delay the reply to the client.
         let is_commit_notice =
             message.r#type() == raftpb::MessageType::MsgApp && message.entries.is_empty();
-        match (self.links.send(message), &mut self.inline_outputs) {
+        let is_proposal = message.r#type() == raftpb::MessageType::MsgProp;
+        let forwarded = message.context.as_ref().filter(|_| is_proposal).cloned();
+        let sent = self.links.send(message);
+        if let (None, Some(context)) = (&sent, forwarded) {
+            self.core.input(core::CoreInput::NotForwarded(context));
+        }
+        match (sent, &mut self.inline_outputs) {
             (Some(flush), Some(inline)) if !is_commit_notice => inline.messages.push(flush),
             (None, _) if self.unreachable.insert(to) => {
                 self.core.input(core::CoreInput::Unreachable(to));

@@ -31,7 +31,13 @@ impl CoreThread {
                 self.published.metrics().inline_wal_writes.increment();
                 // Replies that are ready must not wait for the disk.
                 completion::flush_wakeups();
-                match self.wal_threads.run_job_inline(&job) {
+                let started = self.clock.now();
+                let result = self.wal_threads.run_job_inline(&job);
+                let took = self.clock.now().since(started);
+                if took > self.settings.tick {
+                    self.core.input(CoreInput::Blocked(took));
+                }
+                match result {
                     Ok(()) => self.on_wal_job_done(job),
                     Err(error) => self.stop_with_fatal_error(format_error_chain(&error)),
                 }

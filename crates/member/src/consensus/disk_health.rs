@@ -1,0 +1,189 @@
+//! Decides when a hung or slow disk makes a member give up the leadership or its clients.
+//!
+//! A leader writes its WAL in parallel with its followers, so Raft never notices that its disk hangs. But it
+//! applies nothing, and so cannot answer its own clients.
+//!
+//! Stepping aside helps only if the others are better off, and the log shows whether they are. An entry that
+//! is committed but not durable here was stored by a quorum without this member. That may have happened just
+//! before all disks stalled together, so the proof is a *witness*: an entry that was appended well into the
+//! stall. A leader appends an empty one. A follower waits for the next write, because an empty entry makes an
+//! etcd leader restart all leases.
+//!
+//! Time is counted in ticks, so a pause of the whole process is not blamed on the disk.
+
+use super::{RaftConfig, RaftRole, RaftStatus};
+
+/// Election timeouts between two handovers by one member, unless its disk is [`DiskCondition::Bypassed`].
+const HANDOVER_PAUSE_ELECTIONS: u64 = 60;
+/// Election timeouts before a bypassed leader tries again. A failed attempt delays writes by one.
+const HANDOVER_RETRY_ELECTIONS: u64 = 3;
+/// A slow disk is judged over this many ticks.
+const SLOW_WINDOW_TICKS: u64 = 100;
+/// Fewer writes in a window could be a single stall.
+const SLOW_WRITES_MIN: u64 = 10;
+/// A disk is slow if entries wait this many times as long for it as for their commit.
+const SLOW_FACTOR: u64 = 4;
+
+/// The state of the WAL's disk. Each state after `Stalled` includes the one before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskCondition {
+    /// Writes complete.
+    #[default]
+    Working,
+    /// A write has been running for twice the disk timeout.
+    Stalled,
+    /// Committed entries wait for that write, so the member is not ready for linearizable reads.
+    Behind,
+    /// The other members keep committing, so this one sends its clients to them.
+    Bypassed,
+}
+
+/// What a leader must do about its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DiskAction {
+    AppendWitness,
+    HandOver,
+}
+
+#[derive(Debug)]
+pub(super) struct DiskHealth {
+    /// 0 disables all checks.
+    timeout_ticks: u64,
+    election_ticks: u64,
+    /// The highest commit index in a leader's append. It can be beyond the local log: after a lost append, the
+    /// request to repeat it waits for the disk too.
+    announced_commit: u64,
+    write: RunningWrite,
+    window: LatencyWindow,
+    /// The verdict on the last complete window.
+    is_slow: bool,
+    handed_over_at: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct RunningWrite {
+    ticks: u64,
+    /// Ticks at which committed entries waited for this write.
+    behind_ticks: u64,
+    witness_index: Option<u64>,
+    ticks_since_witness_committed: u64,
+}
+
+impl RunningWrite {
+    /// When a shared stall ends, some disk is the last to finish. It gets a whole tick to do so.
+    fn is_bypassed(&self) -> bool {
+        self.ticks_since_witness_committed > 1
+    }
+}
+
+/// Queue lengths, summed over ticks. By Little's law, they are in the same ratio as the mean waiting times.
+#[derive(Debug, Default)]
+struct LatencyWindow {
+    ticks: u64,
+    writing_ticks: u64,
+    writes: u64,
+    unpersisted: u64,
+    uncommitted: u64,
+}
+
+impl LatencyWindow {
+    fn is_slow(&self) -> bool {
+        let writes_take_half_a_tick = 2 * self.writing_ticks >= self.writes;
+        self.writes >= SLOW_WRITES_MIN
+            && writes_take_half_a_tick
+            && self.unpersisted > SLOW_FACTOR * self.uncommitted.max(SLOW_WRITES_MIN / 2)
+    }
+}
+
+impl DiskHealth {
+    pub(super) fn new(config: &RaftConfig) -> Self {
+        Self {
+            timeout_ticks: config.disk_timeout_ticks,
+            election_ticks: config.election_ticks as u64,
+            announced_commit: 0,
+            write: RunningWrite::default(),
+            window: LatencyWindow::default(),
+            is_slow: false,
+            handed_over_at: None,
+        }
+    }
+
+    pub(super) fn condition(&self) -> DiskCondition {
+        if self.timeout_ticks == 0 || self.write.ticks / 2 < self.timeout_ticks {
+            DiskCondition::Working
+        } else if self.write.is_bypassed() {
+            DiskCondition::Bypassed
+        } else if self.write.behind_ticks > 0 {
+            DiskCondition::Behind
+        } else {
+            DiskCondition::Stalled
+        }
+    }
+
+    pub(super) fn on_commit_announced(&mut self, index: u64) {
+        self.announced_commit = self.announced_commit.max(index);
+    }
+
+    pub(super) fn on_write_done(&mut self) {
+        self.write = RunningWrite::default();
+        self.window.writes += 1;
+    }
+
+    pub(super) fn tick(
+        &mut self,
+        now: u64,
+        log: &RaftStatus,
+        is_writing: bool,
+    ) -> Option<DiskAction> {
+        let is_leader = log.leadership.role == RaftRole::Leader;
+        if is_leader {
+            self.sample_latency(log, is_writing);
+        } else {
+            (self.window, self.is_slow) = (LatencyWindow::default(), false);
+        }
+        if self.timeout_ticks == 0 || !is_writing {
+            return None;
+        }
+        let write = &mut self.write;
+        write.ticks += 1;
+        let committed = log.committed.0.max(self.announced_commit);
+        let is_behind = committed > log.persisted.0;
+        write.behind_ticks += u64::from(is_behind);
+        match write.witness_index {
+            Some(index) => {
+                write.ticks_since_witness_committed += u64::from(committed >= index);
+            }
+            None if write.behind_ticks > self.timeout_ticks / 2 => {
+                write.witness_index = Some(log.last.0.max(committed) + 1);
+                return is_leader.then_some(DiskAction::AppendWitness);
+            }
+            None => {}
+        }
+        let hangs = write.ticks >= self.timeout_ticks && write.is_bypassed();
+        if is_leader && (hangs || self.is_slow && is_behind) && self.may_hand_over(now) {
+            self.handed_over_at = Some(now);
+            return Some(DiskAction::HandOver);
+        }
+        None
+    }
+
+    fn sample_latency(&mut self, log: &RaftStatus, is_writing: bool) {
+        let window = &mut self.window;
+        window.ticks += 1;
+        window.writing_ticks += u64::from(is_writing);
+        window.unpersisted += log.last.0 - log.persisted.0;
+        window.uncommitted += log.last.0 - log.committed.0;
+        if window.ticks == SLOW_WINDOW_TICKS {
+            self.is_slow = std::mem::take(window).is_slow();
+        }
+    }
+
+    fn may_hand_over(&self, now: u64) -> bool {
+        let elections = match self.condition() {
+            DiskCondition::Bypassed => HANDOVER_RETRY_ELECTIONS,
+            _ => HANDOVER_PAUSE_ELECTIONS,
+        };
+        let pause = elections * self.election_ticks;
+        self.handed_over_at.is_none_or(|last| now >= last + pause)
+    }
+}

@@ -1,0 +1,324 @@
+//! The liveness drill: one fault at a time in a healthy cluster, each with a deadline.
+//!
+//! The other runs require progress only after faults and workloads have stopped, because random faults excuse
+//! any delay. So they pass even if a member needs snapshot after snapshot, or if a leader ends the leases that
+//! it fails to renew. Here the workloads continue, joined by a steady writer and by a client that keeps renewing
+//! one lease.
+
+use std::time::Duration;
+
+use kvorum_member::consensus::DiskCondition;
+use kvorum_member::core::Core;
+use kvorum_proto::ids::{LeaseId, Moment, RequestId, Term};
+
+use super::Simulation;
+use super::client::SimClient;
+use super::node::NodeIndex;
+use crate::checkers::Violation;
+use crate::history::ClientRequest;
+use crate::workload::WorkloadKind;
+
+/// No workload uses this ID.
+const LEASE: LeaseId = LeaseId(i64::MAX);
+const TTL_SECONDS: i64 = 3;
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+const WRITE_INTERVAL: Duration = Duration::from_millis(50);
+/// Longer than the TTL.
+const FAULT_LENGTH: Duration = Duration::from_secs(5);
+/// Between one and two disk timeouts.
+const HICCUP: Duration = Duration::from_millis(850);
+const SECOND: Duration = Duration::from_secs(1);
+const HANDOVER_MAX: Duration = Duration::from_millis(1_500);
+/// The time allowed for an election or for catching up.
+const RECOVERY_MAX: Duration = Duration::from_secs(30);
+
+type Verdict = Result<(), Violation>;
+
+struct LivenessDrill<'a> {
+    world: &'a mut Simulation,
+    /// The member that led when the current fault began. Faults hit it and the members after it.
+    leader: NodeIndex,
+    writer: usize,
+    holder: usize,
+    /// `None` until the lease is granted.
+    next_renewal: Option<Moment>,
+}
+
+impl Simulation {
+    pub(super) fn run_liveness_drill(&mut self, end: Moment) {
+        let [writer, holder] = [0, 1].map(|offset| self.clients.len() + offset);
+        for name in [writer, holder] {
+            let mut client = SimClient::new(
+                name as u32,
+                WorkloadKind::Registers,
+                self.config.value_bytes,
+            );
+            client.runs_workload = false;
+            self.clients.push(client);
+        }
+        let mut drill = LivenessDrill {
+            world: self,
+            leader: 0,
+            writer,
+            holder,
+            next_renewal: None,
+        };
+        if let Err(violation) = drill.run(end)
+            && self.violations.is_empty()
+        {
+            self.report_violation(violation.property, violation.details);
+        }
+    }
+}
+
+// The faults.
+impl LivenessDrill<'_> {
+    fn run(&mut self, end: Moment) -> Verdict {
+        self.await_healthy_cluster()?;
+        let grant = ClientRequest::Grant {
+            lease: LEASE.0,
+            ttl_seconds: TTL_SECONDS,
+        };
+        self.send(self.holder, grant);
+        self.run_for(SECOND)?;
+        self.next_renewal = Some(self.world.now);
+        while self.world.now < end {
+            self.await_healthy_cluster()?;
+            match self.world.fault_rng.below(8) {
+                0 => self.hang_one_disk(self.leader),
+                1 => self.hang_one_disk(self.follower(1)),
+                2 => self.hang_all_disks(),
+                3 => self.hang_disk_that_quorum_needs(),
+                4 => self.hang_leader_disk_briefly_twice(),
+                5 => self.stall_leader_apply(),
+                6 => self.isolate_leader(),
+                _ => self.isolate_follower(),
+            }?;
+            self.world.count_event("liveness faults survived");
+        }
+        Ok(())
+    }
+
+    fn hang_one_disk(&mut self, member: NodeIndex) -> Verdict {
+        self.hang_disk(member, FAULT_LENGTH);
+        self.await_state(
+            "a member with a hung disk must step aside",
+            HANDOVER_MAX,
+            |it| {
+                it.world.leader().is_some_and(|leader| leader != member)
+                    && it.refuses_clients(member)
+            },
+        )?;
+        self.run_for(FAULT_LENGTH)
+    }
+
+    /// The leader's disk stalls a little earlier, so that the others may commit an entry without it.
+    fn hang_all_disks(&mut self) -> Verdict {
+        self.hang_disk(self.leader, FAULT_LENGTH);
+        self.run_for(2 * WRITE_INTERVAL)?;
+        for member in 0..self.world.nodes.len() {
+            self.hang_disk(member, FAULT_LENGTH);
+        }
+        self.expect_nobody_steps_aside(FAULT_LENGTH + SECOND)
+    }
+
+    fn hang_disk_that_quorum_needs(&mut self) -> Verdict {
+        for offset in 1..self.world.nodes.len().div_ceil(2) {
+            self.isolate(self.follower(offset), FAULT_LENGTH + SECOND);
+        }
+        self.hang_disk(self.leader, FAULT_LENGTH);
+        self.expect_nobody_steps_aside(FAULT_LENGTH + SECOND)
+    }
+
+    fn hang_leader_disk_briefly_twice(&mut self) -> Verdict {
+        self.hang_disk(self.leader, HICCUP);
+        self.run_for(2 * SECOND)?;
+        let Some(successor) = self.world.leader().filter(|it| *it != self.leader) else {
+            return Ok(());
+        };
+        self.world
+            .transfer_leadership(successor, self.world.nodes[self.leader].id);
+        self.run_for(SECOND)?;
+        self.hang_disk(self.leader, HICCUP);
+        self.expect_nobody_steps_aside(2 * SECOND)
+    }
+
+    fn stall_leader_apply(&mut self) -> Verdict {
+        self.world
+            .log_and_count_fault(self.leader, "stops applying entries", "apply stalls");
+        self.world.nodes[self.leader].stalled_until = self.world.now + FAULT_LENGTH;
+        self.run_for(FAULT_LENGTH)
+    }
+
+    fn isolate_leader(&mut self) -> Verdict {
+        let term = self.term();
+        let first = self.next_request_id();
+        self.isolate(self.leader, RECOVERY_MAX);
+        self.await_state("a majority must elect a leader", RECOVERY_MAX, |it| {
+            let mut leaderships = it.cores().map(|core| core.status().leadership);
+            leaderships.any(|it| it.settled && it.term > term)
+        })?;
+        let last = self.next_request_id();
+        self.await_state(
+            "writes must be answered after a leader change",
+            SECOND,
+            |it| {
+                let process = it.world.nodes[it.endpoint()].process.as_ref();
+                process.is_some_and(|it| it.proposed.range(first..last).next().is_none())
+            },
+        )?;
+        self.world.cuts.clear();
+        Ok(())
+    }
+
+    fn isolate_follower(&mut self) -> Verdict {
+        let installed = |it: &Self| {
+            it.world
+                .counts
+                .get("snapshots installed")
+                .copied()
+                .unwrap_or(0)
+        };
+        let allowed = installed(self) + u64::from(!self.world.config.keeps_log_for_absent);
+        self.isolate(self.follower(1), FAULT_LENGTH);
+        self.run_for(FAULT_LENGTH)?;
+        self.await_healthy_cluster()?;
+        self.require(
+            "a lagging member must not need extra snapshots",
+            installed(self) <= allowed,
+        )
+    }
+}
+
+// The clients and the checks.
+impl LivenessDrill<'_> {
+    /// Waits until there is a leader, and all members have applied all committed entries.
+    fn await_healthy_cluster(&mut self) -> Verdict {
+        self.await_state(
+            "a lagging member must catch up under load",
+            RECOVERY_MAX,
+            |it| {
+                let committed = it.cores().map(|core| core.status().committed).max();
+                let applied = it.cores().map(|core| core.status().applied).min();
+                it.world.leader().is_some() && applied == committed
+            },
+        )?;
+        self.run_for(SECOND)?;
+        self.leader = self.world.leader().unwrap_or(self.leader);
+        Ok(())
+    }
+
+    fn await_state(
+        &mut self,
+        property: &'static str,
+        limit: Duration,
+        is_reached: impl Fn(&Self) -> bool,
+    ) -> Verdict {
+        let deadline = self.world.now + limit;
+        while !is_reached(self) {
+            self.require(property, self.world.now < deadline)?;
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    fn expect_nobody_steps_aside(&mut self, length: Duration) -> Verdict {
+        let (end, term) = (self.world.now + length, self.term());
+        while self.world.now < end {
+            self.step()?;
+            let refuses = (0..self.world.nodes.len()).any(|member| self.refuses_clients(member));
+            self.require(
+                "members must not step aside in vain",
+                self.term() == term && !refuses,
+            )?;
+        }
+        Ok(())
+    }
+
+    fn run_for(&mut self, length: Duration) -> Verdict {
+        let end = self.world.now + length;
+        while self.world.now < end {
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    fn step(&mut self) -> Verdict {
+        let world = &mut *self.world;
+        let put = world.clients[self.writer].probe_put_request(&mut world.traffic_rng);
+        self.send(self.writer, put);
+        if self.next_renewal.is_some_and(|due| due <= self.world.now) {
+            self.next_renewal = Some(self.world.now + RENEWAL_INTERVAL);
+            self.send(self.holder, ClientRequest::KeepAlive { lease: LEASE.0 });
+            let exists = self
+                .cores()
+                .all(|core| core.applied_state().grants().lease(LEASE).is_some());
+            self.require("a lease that is being renewed must not end", exists)?;
+        }
+        self.world.run_until(self.world.now + WRITE_INTERVAL);
+        // Time stands still after another checker has failed.
+        self.world.violations.first().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Sends a request without waiting for the client's previous one.
+    fn send(&mut self, client: usize, request: ClientRequest) {
+        if let Some(boot) = self.world.boot_if_serving(self.endpoint()) {
+            self.world.send_request(client, boot, request);
+        }
+    }
+
+    fn require(&self, property: &'static str, holds: bool) -> Verdict {
+        if holds {
+            return Ok(());
+        }
+        let states = self
+            .cores()
+            .map(|core| (core.status(), core.disk_condition()));
+        let details = format!("the members are at {:?}", states.collect::<Vec<_>>());
+        Err(Violation { property, details })
+    }
+
+    fn hang_disk(&mut self, member: NodeIndex, length: Duration) {
+        self.world
+            .log_and_count_fault(member, "has a disk that hangs", "disk jobs hung");
+        self.world.nodes[member].disk_hung_until = self.world.now + length;
+    }
+
+    fn isolate(&mut self, member: NodeIndex, length: Duration) {
+        self.world
+            .log_and_count_fault(member, "is isolated from all peers", "partitions");
+        self.world.isolate_member(member, length);
+    }
+
+    fn follower(&self, offset: usize) -> NodeIndex {
+        (self.leader + offset) % self.world.nodes.len()
+    }
+
+    /// The member that the writer and the lease holder use.
+    fn endpoint(&self) -> NodeIndex {
+        self.follower(self.world.nodes.len() - 1)
+    }
+
+    fn next_request_id(&mut self) -> RequestId {
+        let endpoint = self.endpoint();
+        let process = self.world.nodes[endpoint].process.as_mut();
+        process
+            .expect("this drill kills no member")
+            .next_request_id()
+    }
+
+    fn cores(&self) -> impl Iterator<Item = &Core> {
+        let nodes = self.world.nodes.iter();
+        nodes.filter_map(|node| Some(&node.process.as_ref()?.core))
+    }
+
+    fn term(&self) -> Term {
+        let terms = self.cores().map(|core| core.status().leadership.term);
+        terms.max().unwrap_or_default()
+    }
+
+    fn refuses_clients(&self, member: NodeIndex) -> bool {
+        let process = self.world.nodes[member].process.as_ref();
+        process.is_some_and(|it| it.core.disk_condition() == DiskCondition::Bypassed)
+    }
+}
