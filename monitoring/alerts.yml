@@ -30,6 +30,13 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }} keeps changing its leader."
+      - alert: KvorumDiskStalled
+        expr: kvorum_disk_stalled == 1 or increase(kvorum_disk_stalls_total[10m]) > 2
+        for: 15s
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} hangs."
       - alert: KvorumSlowCommits
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(kvorum_commit_seconds_bucket[2m]))) > 0.1
         for: 2m

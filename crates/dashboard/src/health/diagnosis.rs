@@ -55,6 +55,9 @@ pub(super) enum Diagnosis {
         member: HexMemberId,
     },
     NoSpace,
+    StalledDisk {
+        member: HexMemberId,
+    },
     Unreachable {
         member: HexMemberId,
         spare: usize,
@@ -129,6 +132,11 @@ impl ClusterObservations {
         }
         if !self.no_space.is_empty() {
             return Diagnosis::NoSpace;
+        }
+        let is_stalled =
+            |it: &&ObservedMemberStatus| it.live.as_ref().is_some_and(|live| live.is_disk_stalled);
+        if let Some(stalled) = self.members.iter().find(is_stalled) {
+            return Diagnosis::StalledDisk { member: stalled.id };
         }
         let is_lost = |member: &&ObservedMemberStatus| {
             member
@@ -290,6 +298,8 @@ mod tests {
                 spare: 0
             }
         );
+        member_report_mut(&mut facts, 1).is_disk_stalled = true;
+        assert_eq!(facts.diagnose(), Diagnosis::StalledDisk { member: ids[1] });
         facts.no_space.push(ids[0]);
         assert_eq!(facts.diagnose(), Diagnosis::NoSpace);
         facts.corrupt.push(ids[1]);

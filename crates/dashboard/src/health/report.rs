@@ -51,6 +51,7 @@ pub(super) struct MemberStatusReport {
     pub(super) latency: LatencyReport,
     /// How long the 99th percentile of commit latency has been above the heartbeat interval.
     pub(super) slow_for: f32,
+    pub(super) is_disk_stalled: bool,
     pub(super) heartbeat_interval: f32,
     pub(super) election_timeout: f32,
     pub(super) requests_per_second: f32,

@@ -129,6 +129,7 @@ impl MemberMetricsSampler {
                 .collect(),
             latency: self.recent_latency(),
             slow_for: self.slow_since.map_or(0.0, seconds_since),
+            is_disk_stalled: metrics.disk_stalled.value() > 0.0,
             requests_per_second: self.ticks.front().zip(self.ticks.back()).map_or(0.0, rate),
             keys: metrics.keys.value() as u64,
             watchers: metrics.watchers.value() as u64,

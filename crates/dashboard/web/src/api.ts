@@ -53,7 +53,7 @@ export interface Member {
 type Diagnosis =
   | { kind: "noQuorum"; reached: number; voters: number; needed: number }
   | { kind: "electing"; age: number }
-  | { kind: "corrupt" | "slowDisk" | "slowNetwork"; member: string }
+  | { kind: "corrupt" | "stalledDisk" | "slowDisk" | "slowNetwork"; member: string }
   | { kind: "noSpace" | "unstable" }
   | { kind: "unreachable"; member: string; spare: number }
   | { kind: "lowSpace"; used: number; lasts: Seconds }

@@ -25,6 +25,7 @@ const TEXTS = {
   unreachable: ["{0} is unreachable.", "{0} 不可达。"],
   lastSpare: [" One more loss stops writes.", "再失去一个成员将无法写入。"],
   unstable: ["Leadership is unstable.", "领导者不稳定。"],
+  stalledDisk: ["The disk of {0} has stalled.", "{0} 的磁盘无响应。"],
   slowDisk: ["Slow: writes wait for the disk of {0}.", "缓慢：写入在等待 {0} 的磁盘。"],
   slowNetwork: ["Slow: writes wait for the network to {0}.", "缓慢：写入在等待通往 {0} 的网络。"],
   spaceLasts: ["Space lasts about {0}.", "空间约可再用 {0}。"],

@@ -23,7 +23,8 @@ function sentence(cluster: Cluster): [severity: "good" | "warn" | "bad", text: s
     case "corrupt":
       return ["bad", t(it.member === "0" ? "corruptUnknown" : it.kind, name)];
     case "noSpace":
-      return ["bad", t(it.kind)];
+    case "stalledDisk":
+      return ["bad", t(it.kind, name)];
     case "unreachable":
       return ["warn", t(it.kind, name) + (it.spare ? "" : t("lastSpare"))];
     case "unstable":
