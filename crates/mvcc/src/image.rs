@@ -173,6 +173,7 @@ impl Store {
             index,
             log: RecordLog::from_segments(segments),
             current: image.current_revision,
+            visible_sub_max: i64::MAX,
             compacted: image.compact_revision,
             compaction_hashes: RecentCompactionHashes::from_finished_hashes(&image.hashes),
             sizes: image.sizes,

@@ -175,6 +175,24 @@ impl KvRecord {
         )
     }
 
+    /// The encoded length of [`KvRecord::without_value`].
+    pub(crate) fn len_without_value(
+        key: KeyRef<'_>,
+        change: &ChangeMeta,
+        with_lease: bool,
+    ) -> usize {
+        let numbers = [
+            key.len() as i64,
+            change.create_revision(),
+            change.mod_revision().main,
+            change.version(),
+            if with_lease { change.lease().0 } else { 0 },
+        ];
+        let written = numbers.into_iter().filter(|number| *number != 0);
+        let lengths = written.map(|number| TAG_BYTES + encoded_len_varint(number as u64));
+        key.len() + lengths.sum::<usize>()
+    }
+
     /// A change that only bumps the revision of a restored member. It has the empty key, which no request can
     /// name, and encodes to zero bytes.
     ///

@@ -53,6 +53,11 @@ impl Store {
         self.view.clone()
     }
 
+    /// Like [`Store::view`], without counting references.
+    pub fn borrow_view(&self) -> &View {
+        &self.view
+    }
+
     /// The store revision of the newest change; 1 while there is none.
     pub fn current_revision(&self) -> i64 {
         self.view.current_revision()

@@ -25,6 +25,8 @@ pub struct View {
     pub(crate) index: KeyIndex,
     pub(crate) log: RecordLog,
     pub(crate) current: i64,
+    /// Ranges see the current revision up to this sub revision. Only a `PendingRange` lowers it.
+    pub(crate) visible_sub_max: i64,
     pub(crate) compacted: i64,
     pub(crate) compaction_hashes: RecentCompactionHashes,
     pub(crate) sizes: DbSize,
@@ -76,6 +78,7 @@ impl Default for View {
             index: KeyIndex::default(),
             log: RecordLog::default(),
             current: REVISION_FIRST,
+            visible_sub_max: i64::MAX,
             compacted: NEVER_COMPACTED,
             compaction_hashes: RecentCompactionHashes::default(),
             sizes: DbSize::default(),
@@ -121,6 +124,17 @@ impl View {
         }
         self.check_not_compacted(asked)?;
         Ok(asked)
+    }
+
+    /// The last change that a range at `revision` sees.
+    pub(crate) fn read_point(&self, revision: i64) -> Revision {
+        match revision == self.current {
+            true => Revision {
+                main: revision,
+                sub: self.visible_sub_max,
+            },
+            false => Revision::end_of(revision),
+        }
     }
 
     /// Validates the revision of a range in a transaction. Unlike in a standalone range, a negative revision

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::ids::LeaseId;
 
-use crate::range::{self, RangeReply, RangeSource};
+use crate::range::{self, PendingRange, RangeReply, RangeSource};
 use crate::store::Store;
 use crate::{
     ChangeMeta, EventBatch, Interval, KeyEvent, KeyPath, KvRecord, PREFETCH_KEYS_MAX, Revision,
@@ -26,7 +26,31 @@ pub struct WriteTxn<'a> {
     operations: u64,
 }
 
+/// A [`WriteTxn`] between two slices of its work. Until it is resumed and finished, the store must not be written,
+/// sealed or compacted, and its view must not be published. The default value has done nothing yet.
+#[derive(Debug, Default)]
+pub struct SuspendedTxn {
+    events: Vec<KeyEvent>,
+    operations: u64,
+}
+
 impl Store {
+    /// Continues a transaction.
+    pub fn resume(&mut self, SuspendedTxn { events, operations }: SuspendedTxn) -> WriteTxn<'_> {
+        let last = events.last().map(|event| event.record.mod_revision());
+        assert!(
+            last.is_none_or(
+                |last| last.main == self.view.current && !self.view.log.is_active_run_empty()
+            ),
+            "the store must not be written or sealed while a transaction is suspended"
+        );
+        WriteTxn {
+            store: self,
+            events,
+            operations,
+        }
+    }
+
     /// Speeds up upcoming writes to at most [`PREFETCH_KEYS_MAX`] keys by loading their part of the index into the
     /// CPU cache. Returns their paths, for [`Store::expect_key_at`].
     pub fn prefetch(&self, keys: &[&[u8]]) -> [Option<KeyPath>; PREFETCH_KEYS_MAX] {
@@ -60,6 +84,11 @@ impl WriteTxn<'_> {
         self.store.view.current
     }
 
+    /// The changes so far.
+    pub fn events(&self) -> &[KeyEvent] {
+        &self.events
+    }
+
     /// Writes a pair and returns the lease that the key had before. Lease 0 means no lease.
     pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> LeaseId {
         let at = self.allocate_change_revision();
@@ -84,8 +113,18 @@ impl WriteTxn<'_> {
     /// Deletes the keys of an interval in ascending order and returns their metadata. Callers that need the
     /// values must read them first.
     pub fn delete_range(&mut self, interval: &Interval) -> Vec<(Bytes, ChangeMeta)> {
+        self.count_delete();
+        self.delete_part(interval)
+    }
+
+    /// Counts a delete for the metrics, however many parts it has.
+    pub fn count_delete(&mut self) {
         self.operations += 1;
         self.store.counts.deletes += 1;
+    }
+
+    /// Like [`WriteTxn::delete_range`], without [`WriteTxn::count_delete`].
+    pub fn delete_part(&mut self, interval: &Interval) -> Vec<(Bytes, ChangeMeta)> {
         let deleted = self.store.view.live_keys(interval);
         let deleted: Vec<_> = deleted
             .map(|(key, change)| (key.to_bytes(), change))
@@ -112,6 +151,21 @@ impl WriteTxn<'_> {
         range::execute(self, request)
     }
 
+    /// Like [`WriteTxn::range`], but leaves the evaluation to the caller.
+    pub fn defer_range(&mut self, request: &RangeRequest) -> PendingRange {
+        self.operations += 1;
+        self.store.counts.ranges += 1;
+        PendingRange::new(self.view(), request.clone())
+    }
+
+    /// Releases the store until [`Store::resume`].
+    pub fn suspend(mut self) -> SuspendedTxn {
+        SuspendedTxn {
+            events: std::mem::take(&mut self.events),
+            operations: self.operations,
+        }
+    }
+
     /// Ends the transaction. Returns `None`, and leaves the revision unchanged, if it wrote nothing.
     pub fn finish(mut self) -> Option<EventBatch> {
         if self.operations > 1 {
@@ -122,7 +176,10 @@ impl WriteTxn<'_> {
         self.store.seal_if_full();
         let batch = (!events.is_empty()).then(|| EventBatch {
             revision,
-            events: events.drain(..).collect(),
+            events: match events.len() {
+                ..=EVENT_BUFFER_KEPT => events.drain(..).collect(),
+                _ => std::mem::take(&mut events).into(),
+            },
         });
         events.shrink_to(EVENT_BUFFER_KEPT);
         self.store.event_buffer = events;

@@ -9,6 +9,7 @@ use std::alloc::System;
 
 use bytes::Bytes;
 use kvorum_mvcc::{Interval, Store, View};
+use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::ids::LeaseId;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
@@ -137,4 +138,29 @@ fn steady_writes_take_few_allocations() {
     let puts_and_deletes = allocations_per_write(|| mixed.run_puts_and_deletes(WRITES, 64));
     check("puts and deletes", puts_and_deletes, 3.0);
     eprintln!("{report:#?}");
+    assert_lists_take_no_memory_per_key();
+}
+
+/// Not a test of its own, which would run at the same time and disturb the counts.
+fn assert_lists_take_no_memory_per_key() {
+    let view = WriteWorkload::new(100_000, 1).store.view();
+    for (sort_target, limit, keys_only) in
+        [(0, 0, false), (0, 0, true), (3, 10, false), (4, 10, false)]
+    {
+        let request = RangeRequest {
+            range_end: Bytes::from_static(&[0]),
+            sort_order: 2,
+            sort_target,
+            limit,
+            keys_only,
+            ..RangeRequest::default()
+        };
+        let region = Region::new(ALLOCATOR);
+        view.range_with_byte_limit(&request, usize::MAX).unwrap();
+        let (bytes, estimate) = (region.change().bytes_allocated, view.range_memory(&request));
+        assert!(
+            bytes <= estimate && estimate < 512 << 10,
+            "{bytes} bytes, estimated {estimate}, for {request:?}"
+        );
+    }
 }

@@ -390,11 +390,19 @@ impl KeyHistory {
 
     /// The change visible at `revision`, or `None` if the key did not exist.
     pub(crate) fn live_at(&self, revision: i64) -> Option<ChangeMeta> {
-        if let KeyHistory::Inline { main, version, .. } = self {
-            return (*main <= revision && *version != 0).then(|| self.newest());
+        self.live_as_of(Revision::end_of(revision))
+    }
+
+    /// Like [`KeyHistory::live_at`], for a point within a revision.
+    pub(crate) fn live_as_of(&self, at: Revision) -> Option<ChangeMeta> {
+        if let KeyHistory::Inline {
+            main, sub, version, ..
+        } = self
+        {
+            let is_visible = (*main, i64::from(*sub)) <= (at.main, at.sub);
+            return (is_visible && *version != 0).then(|| self.newest());
         }
-        self.floor(Revision::end_of(revision))
-            .filter(|change| !change.is_tombstone())
+        self.floor(at).filter(|change| !change.is_tombstone())
     }
 
     /// Whether a change of this key still exists in a store compacted at `compacted`.

@@ -20,7 +20,8 @@ pub(super) fn count_keys(
     revision: i64,
 ) -> Result<i64, SegmentDamage> {
     if interval.end == IntervalEnd::Single {
-        let live = view.index.live_at(&interval.start, revision);
+        let history = view.index.history(&interval.start);
+        let live = history.and_then(|it| it.live_as_of(view.read_point(revision)));
         return Ok(i64::from(live.is_some()));
     }
     if revision == view.current {
@@ -54,7 +55,7 @@ fn count_by_undoing_changes(
         let history = view.index.history(change.key());
         let history =
             history.expect("a key changed after an uncompacted revision must be in the index");
-        let newest = history.floor(Revision::end_of(view.current));
+        let newest = history.floor(view.read_point(view.current));
         if newest.is_some_and(|newest| newest.mod_revision() == change.mod_revision()) {
             count += i64::from(history.live_at(revision).is_some());
             count -= i64::from(!change.is_tombstone());

@@ -11,8 +11,9 @@ use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_storage::segment::SegmentDamage;
 use thiserror::Error;
 
-use super::records::{RangeRecords, ReturnedFields};
-use super::{KeyAndChange, RangePlan, RangeReply, count_keys, has_revision_filter};
+use super::plan::{KeyAndChange, RangePlan, ReturnedFields};
+use super::records::RangeRecords;
+use super::{RangeReply, count_keys};
 use crate::btree::KeyRef;
 use crate::interval::IntervalEnd;
 use crate::{Interval, KvRecord, SmallList, StoreReadError, View};
@@ -69,12 +70,12 @@ impl RangePageIter {
         request: &RangeRequest,
         chunk_bytes_target: usize,
     ) -> Result<Self, RangeStreamError> {
-        let plan = RangePlan::new(request, usize::MAX);
+        let plan = RangePlan::new(request);
         // A sort target without an order means ascending, so it is a custom order too.
         if plan.target != SortTarget::Key || request.sort_order == SortOrder::Descend as i32 {
             return Err(RangeStreamError::SortOrder);
         }
-        if has_revision_filter(request) {
+        if plan.filtered {
             return Err(RangeStreamError::RevisionFilter);
         }
         let revision = view.resolve_read_revision(request.revision)?;

@@ -5,8 +5,7 @@ use kvorum_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use kvorum_storage::segment::SegmentDamage;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
-use super::records::RangeRecords;
-use crate::record_log::RecordQueue;
+use super::records::{RangeRecords, TAG_BYTES, UnreadRecords, encoded_field_len};
 use crate::{KvRecord, SmallList};
 
 /// Field numbers of `etcdserverpb.RangeResponse`.
@@ -16,9 +15,6 @@ mod field {
     pub(super) const MORE: u32 = 3;
     pub(super) const COUNT: u32 = 4;
 }
-
-/// All field numbers are below 16, so tags take one byte.
-const TAG_BYTES: usize = 1;
 
 /// Target size of a response chunk.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -89,14 +85,23 @@ pub struct LazyRangeReply {
 impl LazyRangeReply {
     /// Total length of [`LazyRangeReply::into_chunks`].
     pub fn encoded_len(&self, header: Option<&[u8]>) -> usize {
-        let read = self.records.read.iter().map(|record| &record.encoded()[..]);
-        response_len(header, read, self.more, self.count) + self.records.queued_bytes
+        response_len(header, [], self.more, self.count) + self.pairs_len()
+    }
+
+    /// Total length of [`LazyRangeReply::into_pair_chunks`].
+    pub fn pairs_len(&self) -> usize {
+        self.records.bytes
+    }
+
+    /// Roughly the heap memory that the reply holds, apart from what it shares with the store.
+    pub fn memory_bytes(&self) -> usize {
+        self.records.memory_bytes()
     }
 
     /// Number of pairs, or `None` if some have not been read yet.
     pub fn pair_count_if_read(&self) -> Option<usize> {
-        let RangeRecords { read, queued, .. } = &self.records;
-        queued.is_empty().then_some(read.len())
+        let RangeRecords { read, unread, .. } = &self.records;
+        unread.is_empty().then_some(read.len())
     }
 
     /// Reads the remaining values.
@@ -123,8 +128,18 @@ impl LazyRangeReply {
             buffer,
             large: None,
             read: self.records.read.into_vec().into_iter(),
-            queued: self.records.queued,
+            unread: self.records.unread,
+            pair_field: field::KVS,
             end: Some((self.more, self.count)),
+        }
+    }
+
+    /// Encodes only the pairs, as a repeated field of another message. Its number must be below 16.
+    pub fn into_pair_chunks(self, pair_field: u32) -> RangeReplyChunks {
+        RangeReplyChunks {
+            pair_field,
+            end: None,
+            ..self.into_chunks(None)
         }
     }
 }
@@ -167,7 +182,8 @@ pub struct RangeReplyChunks {
     /// A large key-value pair to emit next. Its protobuf tag and length ended the previous chunk.
     large: Option<Bytes>,
     read: std::vec::IntoIter<KvRecord>,
-    queued: RecordQueue,
+    unread: UnreadRecords,
+    pair_field: u32,
     /// The response's trailing `more` and `count` fields, until they are encoded.
     end: Option<(bool, i64)>,
 }
@@ -181,7 +197,7 @@ impl Iterator for RangeReplyChunks {
             return Some(Ok(large));
         }
         while self.buffer.len() < CHUNK_BYTES {
-            let record = match self.read.next().map(Ok).or_else(|| self.queued.next()) {
+            let record = match self.read.next().map(Ok).or_else(|| self.unread.next()) {
                 Some(Ok(record)) => record,
                 Some(Err(damage)) => return Some(Err(damage)),
                 None => {
@@ -191,7 +207,7 @@ impl Iterator for RangeReplyChunks {
                     break;
                 }
             };
-            put_pair_tag_and_length(record.encoded(), &mut self.buffer);
+            put_pair_tag_and_length(self.pair_field, record.encoded(), &mut self.buffer);
             if record.encoded().len() >= UNCOPIED_PAIR_BYTES_MIN {
                 self.large = Some(record.encoded().clone());
                 break;
@@ -230,7 +246,7 @@ fn put_response<'a>(
         put_header(header, out);
     }
     for pair in pairs {
-        put_pair_tag_and_length(pair, out);
+        put_pair_tag_and_length(field::KVS, pair, out);
         out.put_slice(pair);
     }
     put_more_and_count(more, count, out);
@@ -242,8 +258,8 @@ fn put_header(header: &[u8], out: &mut impl BufMut) {
     out.put_slice(header);
 }
 
-fn put_pair_tag_and_length(pair: &[u8], out: &mut impl BufMut) {
-    encode_key(field::KVS, WireType::LengthDelimited, out);
+fn put_pair_tag_and_length(field: u32, pair: &[u8], out: &mut impl BufMut) {
+    encode_key(field, WireType::LengthDelimited, out);
     encode_varint(pair.len() as u64, out);
 }
 
@@ -256,9 +272,4 @@ fn put_more_and_count(more: bool, count: i64, out: &mut impl BufMut) {
         encode_key(field::COUNT, WireType::Varint, out);
         encode_varint(count as u64, out);
     }
-}
-
-/// Size of a length-delimited field, including tag and length.
-pub(super) fn encoded_field_len(length: usize) -> usize {
-    TAG_BYTES + encoded_len_varint(length as u64) + length
 }

@@ -75,6 +75,10 @@ impl RecordQueue {
         self.records.push_back(record);
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.records.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.records.is_empty()
     }

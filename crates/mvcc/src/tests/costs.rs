@@ -4,8 +4,9 @@ use bytes::Bytes;
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::ids::LeaseId;
 
+use super::segments::all_keys_request;
 use crate::btree::ENTRIES_YIELDED;
-use crate::{Store, View};
+use crate::{CreationOrder, Interval, Store, View};
 
 const KEYS: usize = 20_000;
 const PAGE: usize = 500;
@@ -83,4 +84,78 @@ fn page_and_count_costs_are_independent_of_store_size() {
             );
         }
     }
+}
+
+fn delete(store: &mut Store, key: Bytes, range_end: Bytes) {
+    let mut txn = store.begin();
+    txn.delete_range(&Interval::from_wire(key, range_end));
+    txn.finish();
+}
+
+#[test]
+fn cost_estimate_is_cheap_and_finds_heavy_ranges() {
+    const CAP: usize = 100;
+    let mut store = Store::new();
+    (0..2000).for_each(|number| put_numbered_key(&mut store, number));
+    delete(&mut store, numbered_key(1000), numbered_key(1500));
+    let mut txn = store.begin();
+    txn.put(b"large", &vec![0; CAP << 10], LeaseId(0));
+    txn.finish();
+    type Change = fn(&mut RangeRequest);
+    let cases: [(Change, bool); 9] = [
+        (|_| {}, false),
+        (|it| it.limit = 0, true),
+        (|it| (it.limit, it.count_only) = (0, true), false),
+        (|it| (it.sort_target, it.sort_order) = (2, 1), true),
+        (|it| it.min_mod_revision = 900, true),
+        (|it| it.revision = 900, true),
+        (|it| it.key = numbered_key(1000), true),
+        (|it| it.key = "large".into(), true),
+        (|it| (it.key, it.keys_only) = ("large".into(), true), false),
+    ];
+    for (change, is_heavy) in cases {
+        let mut request = RangeRequest {
+            limit: 10,
+            ..all_keys_request()
+        };
+        change(&mut request);
+        ENTRIES_YIELDED.set(0);
+        assert_eq!(
+            store.view().range_cost(&request, CAP) > CAP,
+            is_heavy,
+            "{request:?}"
+        );
+        assert!(ENTRIES_YIELDED.get() <= CAP + PAGE_OVERHEAD, "{request:?}");
+    }
+}
+
+#[test]
+fn lock_queue_takes_constant_work_per_waiter() {
+    const WAITERS: usize = 1000;
+    let (mut store, mut order) = (Store::new(), CreationOrder::default());
+    let mut predecessor = |store: &Store, waiter: usize| {
+        let found = order.last_created_before(&store.view(), &Interval::all(), waiter as i64 + 2);
+        found.unwrap()
+    };
+    let number = |waiter| waiter * 7919 % WAITERS;
+    let key = |waiter| numbered_key(number(waiter));
+    ENTRIES_YIELDED.set(0);
+    for waiter in 0..WAITERS {
+        put_numbered_key(&mut store, number(waiter));
+        assert_eq!(predecessor(&store, waiter), waiter.checked_sub(1).map(key));
+    }
+    for waiter in 0..WAITERS {
+        assert_eq!(predecessor(&store, waiter), None);
+        // The owner unlocks and queues up again with the same key.
+        delete(&mut store, key(waiter), Bytes::new());
+        put_numbered_key(&mut store, number(waiter));
+    }
+    assert!(
+        ENTRIES_YIELDED.get() < 5 * WAITERS,
+        "{}",
+        ENTRIES_YIELDED.get()
+    );
+    store.compact(store.current_revision()).unwrap();
+    while store.compact_step(usize::MAX).unwrap().pending {}
+    assert_eq!(predecessor(&store, 3 * WAITERS - 1), Some(key(WAITERS - 2)));
 }

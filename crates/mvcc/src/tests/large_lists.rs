@@ -8,7 +8,7 @@ use kvorum_proto::ids::LeaseId;
 use super::disk::FakeSegmentDisk;
 use super::segments::{all_keys_request, restore_with_corrupt_values};
 use crate::Store;
-use crate::range::RangePageIter;
+use crate::range::{RangeError, RangePageIter};
 
 const KEYS: usize = 300;
 
@@ -98,6 +98,9 @@ fn large_list_detects_corruption_while_streaming() {
     let intact = store.view().range(&all_keys_request()).expect("undamaged");
     let view = restore_with_corrupt_values(&disk, &mut store).view();
     assert!(view.range(&all_keys_request()).is_err());
+    // The size of an oversized range comes from the index.
+    let oversized = view.range_with_byte_limit(&all_keys_request(), 0);
+    assert!(matches!(oversized, Err(RangeError::TooLarge { .. })));
 
     let lazy = view.range_with_byte_limit(&all_keys_request(), usize::MAX);
     let chunks = lazy.expect("the last value is unread").into_chunks(None);

@@ -7,3 +7,4 @@ mod large_lists;
 mod model;
 mod random_histories;
 mod segments;
+mod shared_histories;

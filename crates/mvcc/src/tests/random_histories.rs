@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::disk::FakeSegmentDisk;
 use super::model::{ModelChange, StoreModel};
-use crate::range::{LazyRangeReply, RangePage, RangePageIter};
+use crate::range::{PendingRange, RangePage, RangePageIter};
 use crate::{
     DbRecordLength, EventBatch, HistoryPageLimits, Interval, KvRecord, Store, StoreReadError, View,
     WriteTxn,
@@ -258,12 +258,11 @@ fn check_range(view: &View, model: &StoreModel, request: &RangeRequest, revision
             *pair = without_value(pair, lease);
         }
     }
-    let reply = view
-        .range(&RangeRequest {
-            revision,
-            ..request.clone()
-        })
-        .expect("readable");
+    let request = RangeRequest {
+        revision,
+        ..request.clone()
+    };
+    let reply = view.range(&request).expect("readable");
     let pairs: Vec<ModelChange> = reply.records.iter().map(to_model_change).collect();
     assert_eq!(
         (pairs, reply.more, reply.count),
@@ -272,7 +271,11 @@ fn check_range(view: &View, model: &StoreModel, request: &RangeRequest, revision
     for header in [None, Some(&b"\x18\x07"[..])] {
         let bytes = reply.encode(header);
         assert_eq!(bytes.len(), reply.encoded_len(header));
-        let chunks = LazyRangeReply::from(reply.clone()).into_chunks(header);
+        let lazy = PendingRange::new(view, request.clone())
+            .evaluate()
+            .expect("readable");
+        assert_eq!(lazy.encoded_len(header), bytes.len());
+        let chunks = lazy.into_chunks(header);
         let chunks: Vec<Bytes> = chunks.map(|chunk| chunk.expect("undamaged")).collect();
         assert_eq!(chunks.concat(), bytes);
         let message = RangeResponse::decode(bytes).expect("a response decodes");

@@ -318,11 +318,6 @@ fn key_listings_counts_and_writes_read_no_values() {
         view.range(&count_only).map(|reply| reply.count),
         Ok(KEYS as i64 - 1)
     );
-    // The size of an oversized range also comes from the index.
-    assert_eq!(
-        view.range_with_byte_limit(&all_keys_request(), 0).err(),
-        Some(RangeError::TooLarge { bytes: all })
-    );
     assert_eq!(view.live_keys(&Interval::all()).count(), KEYS - 1);
     assert!(view.get(b"key-00").is_err() && view.range(&all_keys_request()).is_err());
     put(&mut store, 0, 7);
