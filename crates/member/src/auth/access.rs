@@ -113,10 +113,22 @@ impl PermissionChecker<'_> {
 
     /// Requires WRITE on each key of a lease, or the root role: a lease controls the lifetime of its keys.
     pub fn check_lease_access(self, id: LeaseId, grants: &LeaseTable) -> CheckResult {
-        let grant = grants.lease(id);
-        grant.map_or(Ok(()), |grant| {
-            self.check_permission_on_each_key(AccessKind::Write, grant.keys())
-        })
+        let Some(grant) = grants.lease(id) else {
+            return Ok(());
+        };
+        // Usually one permission covers all keys, which saves a check of each on every put and keep-alive.
+        let mut keys = grant.keys();
+        let may_write = |key, end| {
+            self.check_permission_on_range(AccessKind::Write, key, end)
+                .is_ok()
+        };
+        if let (Some(first), Some(last)) = (keys.next(), keys.next_back())
+            && may_write(first, last)
+            && may_write(last, &[])
+        {
+            return Ok(());
+        }
+        self.check_permission_on_each_key(AccessKind::Write, grant.keys())
     }
 
     /// Checks the permissions for a proposal. Without `grants`, keys attached to leases are not checked.

@@ -10,9 +10,9 @@ use kvorum_proto::etcdserverpb::{
 };
 use tracing::info;
 
+use super::password;
 use super::role::{GrantedRange, StoredRole};
 use super::store::{AuthStore, ROOT, StoredUser};
-use super::{password, permission_order};
 use crate::request_error::RequestError;
 
 type ChangeResult = Result<(), RequestError>;
@@ -61,7 +61,9 @@ impl AuthStore {
     pub(crate) fn delete_user(&mut self, name: &str) -> ChangeResult {
         self.reject_root_removal_if_auth_enabled(name == ROOT)?;
         let removed = self.users.remove(name.as_bytes());
-        removed.ok_or(RequestError::UserNotFound)?;
+        for role in &removed.ok_or(RequestError::UserNotFound)?.roles {
+            self.remove_holder(role, name.as_bytes());
+        }
         self.status.revision += 1;
         info!(user_name = name, "deleted a user");
         Ok(())
@@ -86,6 +88,7 @@ impl AuthStore {
         if !user.has_role(role) {
             user.roles.push(to_bytes(role));
             user.roles.sort();
+            self.add_holder(role.as_bytes(), name.as_bytes());
             self.save_user(name, user);
             info!(
                 user_name = name,
@@ -103,6 +106,7 @@ impl AuthStore {
             return Err(RequestError::RoleNotGranted);
         }
         user.roles.retain(|granted| granted != role.as_bytes());
+        self.remove_holder(role.as_bytes(), name.as_bytes());
         self.save_user(name, user);
         info!(
             user_name = name,
@@ -119,7 +123,7 @@ impl AuthStore {
         if self.role(name).is_ok() {
             return Err(RequestError::RoleAlreadyExist);
         }
-        self.save_role(name, Vec::new());
+        self.save_role(name, StoredRole::default());
         info!(role_name = name, "created a role");
         Ok(())
     }
@@ -128,9 +132,16 @@ impl AuthStore {
         self.reject_root_removal_if_auth_enabled(name == ROOT)?;
         let removed = self.roles.remove(name.as_bytes());
         removed.ok_or(RequestError::RoleNotFound)?;
-        for user in self.users.values_mut().filter(|user| user.has_role(name)) {
-            let roles = &mut Arc::make_mut(user).roles;
-            roles.retain(|granted| granted != name.as_bytes());
+        let holders = self.holders.remove(name.as_bytes()).unwrap_or_default();
+        for (holder, ()) in holders.iter() {
+            let holder = holder.to_slice();
+            let user = self
+                .users
+                .get(&holder)
+                .expect("the holder of a role must be a user");
+            let mut user = StoredUser::clone(user);
+            user.roles.retain(|granted| granted != name.as_bytes());
+            self.users.insert(holder, Arc::new(user));
         }
         self.status.revision += 1;
         info!(role_name = name, "deleted a role");
@@ -144,21 +155,14 @@ impl AuthStore {
         let new = request.perm.as_ref();
         let new = new.ok_or(RequestError::PermissionNotGiven)?;
         GrantedRange::from_permission(new).ok_or(RequestError::InvalidAuthManagement)?;
-        let mut permissions = self.role(&request.name)?.permissions().to_vec();
-        // Like etcd, compare only the first permission with this key. A later one with the same range stays.
-        match permissions.iter_mut().find(|old| old.key == new.key) {
-            Some(old) if old.range_end == new.range_end => old.perm_type = new.perm_type,
-            _ => {
-                // Copy the permission's keys, because a slice would keep the buffer of the whole batch alive.
-                let new = Permission {
-                    perm_type: new.perm_type,
-                    key: Bytes::copy_from_slice(&new.key),
-                    range_end: Bytes::copy_from_slice(&new.range_end),
-                };
-                permission_order::insert_sorted(&mut permissions, new);
-            }
-        }
-        self.save_role(&request.name, permissions);
+        let mut role = self.role(&request.name)?.clone();
+        // Copy the permission's keys, because a slice would keep the buffer of the whole batch alive.
+        role.grant(Permission {
+            perm_type: new.perm_type,
+            key: Bytes::copy_from_slice(&new.key),
+            range_end: Bytes::copy_from_slice(&new.range_end),
+        });
+        self.save_role(&request.name, role);
         info!(
             role_name = request.name,
             "granted/updated a permission to a user"
@@ -170,13 +174,11 @@ impl AuthStore {
         &mut self,
         request: &AuthRoleRevokePermissionRequest,
     ) -> ChangeResult {
-        let old = self.role(&request.role)?.permissions();
-        let mut permissions = old.to_vec();
-        permissions.retain(|it| it.key != request.key || it.range_end != request.range_end);
-        if permissions.len() == old.len() {
+        let mut role = self.role(&request.role)?.clone();
+        if !role.revoke(&request.key, &request.range_end) {
             return Err(RequestError::PermissionNotGranted);
         }
-        self.save_role(&request.role, permissions);
+        self.save_role(&request.role, role);
         info!(role_name = request.role, "revoked a permission on range");
         Ok(())
     }
@@ -213,13 +215,12 @@ impl AuthStore {
     }
 
     fn save_user(&mut self, name: &str, user: StoredUser) {
-        self.users.insert(to_bytes(name), Arc::new(user));
+        self.users.insert(name, Arc::new(user));
         self.status.revision += 1;
     }
 
-    fn save_role(&mut self, name: &str, permissions: Vec<Permission>) {
-        let role = Arc::new(StoredRole::new(permissions));
-        self.roles.insert(to_bytes(name), role);
+    fn save_role(&mut self, name: &str, role: StoredRole) {
+        self.roles.insert(name, Arc::new(role));
         self.status.revision += 1;
     }
 }

@@ -12,7 +12,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use kvorum_proto::authpb::Permission;
 
-const UNSTABLE_LENGTHS: Range<usize> = 13..50;
+pub(super) const UNSTABLE_LENGTHS: Range<usize> = 13..50;
 
 /// Adds a permission to a role's sorted list, ordering equal keys exactly as etcd does.
 pub(super) fn insert_sorted(list: &mut Vec<Permission>, new: Permission) {

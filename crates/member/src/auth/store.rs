@@ -1,9 +1,9 @@
 //! The users and roles of a cluster, and their form in checkpoints and snapshots.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvorum_mvcc::SharedMap;
 use kvorum_proto::authpb::{self, Permission, UserAddOptions, permission};
 use prost::{DecodeError, Message};
 
@@ -62,8 +62,10 @@ impl StoredUser {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthStore {
     pub(crate) status: AuthStatus,
-    pub(super) users: BTreeMap<Bytes, Arc<StoredUser>>,
-    pub(super) roles: BTreeMap<Bytes, Arc<StoredRole>>,
+    pub(super) users: SharedMap<Arc<StoredUser>>,
+    pub(super) roles: SharedMap<Arc<StoredRole>>,
+    /// The names of the users that have each role; never an empty set.
+    pub(super) holders: SharedMap<SharedMap<()>>,
 }
 
 impl AuthStore {
@@ -92,12 +94,12 @@ impl AuthStore {
 
     /// The names of all users, sorted.
     pub fn user_names(&self) -> Vec<Bytes> {
-        self.users.keys().cloned().collect()
+        self.users.iter().map(|(name, _)| name.to_bytes()).collect()
     }
 
     /// The names of all roles, sorted.
     pub fn role_names(&self) -> Vec<Bytes> {
-        self.roles.keys().cloned().collect()
+        self.roles.iter().map(|(name, _)| name.to_bytes()).collect()
     }
 
     /// The permissions of a role as clients see them.
@@ -107,7 +109,7 @@ impl AuthStore {
     pub fn permissions(&self, role: &str) -> Result<Vec<Permission>, RequestError> {
         let stored = self.role(role)?;
         if role != ROOT {
-            return Ok(stored.permissions().to_vec());
+            return Ok(stored.permissions().cloned().collect());
         }
         Ok(vec![Permission {
             perm_type: permission::Type::Readwrite as i32,
@@ -121,27 +123,44 @@ impl AuthStore {
         Ok(role.ok_or(RequestError::RoleNotFound)?)
     }
 
+    pub(super) fn add_holder(&mut self, role: &[u8], user: &[u8]) {
+        let mut users = self.holders.remove(role).unwrap_or_default();
+        users.insert(user, ());
+        self.holders.insert(role, users);
+    }
+
+    pub(super) fn remove_holder(&mut self, role: &[u8], user: &[u8]) {
+        let mut users = self.holders.remove(role).unwrap_or_default();
+        users.remove(user);
+        if users.iter().next().is_some() {
+            self.holders.insert(role, users);
+        }
+    }
+
     /// Exports the users as key-value pairs of etcd's `authUsers` bucket.
     pub(crate) fn export_users(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         let users = self.users.iter();
-        users.map(|(name, user)| (name.to_vec(), user.encode_to_vec()))
+        users.map(|(name, user)| (name.parts().concat(), user.encode_to_vec()))
     }
 
     /// Exports the roles as key-value pairs of etcd's `authRoles` bucket.
     pub(crate) fn export_roles(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         self.roles.iter().map(|(name, role)| {
             let stored = authpb::Role {
-                name: name.clone(),
-                key_permission: role.permissions().to_vec(),
+                name: name.to_bytes(),
+                key_permission: role.permissions().cloned().collect(),
             };
-            (name.to_vec(), stored.encode_to_vec())
+            (name.parts().concat(), stored.encode_to_vec())
         })
     }
 
     /// Imports a user from etcd's `authUsers` bucket.
     pub(crate) fn import_user(&mut self, name: Bytes, stored: &[u8]) -> Result<(), DecodeError> {
-        self.users
-            .insert(name, Arc::new(StoredUser::decode(stored)?));
+        let user = StoredUser::decode(stored)?;
+        for role in &user.roles {
+            self.add_holder(role, &name);
+        }
+        self.users.insert(name, Arc::new(user));
         Ok(())
     }
 

@@ -10,6 +10,7 @@ use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::{self as pb, RequestHeader};
 use kvorum_proto::ids::{LeaseId, RequestId};
 
+use super::permission_order::insert_sorted;
 use super::role::StoredRole;
 use super::{AuthStatus, AuthStore, PermissionChecker, Principal, ROOT, StoredUser};
 use crate::lease::LeaseTable;
@@ -41,7 +42,7 @@ fn store_with(roles: &[&[Grant<'_>]]) -> AuthStore {
             range_end: bytes(end),
         });
         let role = Arc::new(StoredRole::new(permissions.collect()));
-        store.roles.insert(number.to_string().into(), role);
+        store.roles.insert(number.to_string(), role);
     }
     for (name, roles) in [("ann", store.role_names()), (ROOT, vec![bytes(ROOT)])] {
         let user = StoredUser {
@@ -186,7 +187,8 @@ fn inverted_ranges_follow_the_shape_of_a_red_black_tree() {
         let grants: Vec<_> = (0..order.len())
             .map(|at| (Read, &order[at..=at], ""))
             .collect();
-        let store = store_with(&[&grants]);
+        // One role each, because a role keeps its permissions sorted.
+        let store = store_with(&Vec::from_iter(grants.chunks(1)));
         for (start, ancestor) in (b'1'..).zip(ancestors.bytes()) {
             for end in b'1'..start {
                 let found = checker(&store, "ann").check_read(&[start], &[end]);
@@ -343,6 +345,51 @@ fn only_root_manages_users_but_users_see_themselves_and_their_roles() {
             store.status.enabled = enabled;
             let check = |name| checker(&store, name).check_request(&request, None);
             assert_eq!(["ann", ROOT, ""].map(check), expected, "{request:?}");
+        }
+    }
+}
+
+#[test]
+fn lease_access_checks_keys_between_first_and_last() {
+    let mut leases = LeaseTable::new();
+    leases.grant(LeaseId(1), 5);
+    for key in [b"a", b"b", b"c"] {
+        leases.move_key(key, LeaseId(0), LeaseId(1));
+    }
+    let [a, b, c] = ["a", "b", "c"].map(|key| (Write, key, ""));
+    for (grants, is_allowed) in [
+        (&[(Write, "a", "d")][..], true),
+        (&[(Write, "a", "c")], false),
+        (&[a, c], false),
+        (&[a, b, c], true),
+    ] {
+        let found = checker(&store_with(&[grants]), "ann").check_lease_access(LeaseId(1), &leases);
+        assert_eq!(found, verdict(is_allowed), "{grants:?}");
+    }
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(32))]
+    #[test]
+    fn changed_role_equals_one_built_from_its_list(
+        changes in proptest::collection::vec((0..4_i32, 1..60_u8, 0..3_u8), 300),
+    ) {
+        let (mut role, mut list) = (StoredRole::default(), Vec::<Permission>::new());
+        for (perm_type, key, length) in changes {
+            let range_end = Bytes::from_iter((length > 0).then_some(key + length));
+            let new = Permission { perm_type, key: vec![key].into(), range_end };
+            let has_same_range = |it: &Permission| it.key == new.key && it.range_end == new.range_end;
+            if Type::try_from(perm_type).is_err() {
+                assert_eq!(role.revoke(&new.key, &new.range_end), list.iter().any(has_same_range));
+                list.retain(|it| !has_same_range(it));
+            } else {
+                role.grant(new.clone());
+                match list.iter_mut().find(|it| it.key == new.key) {
+                    Some(old) if has_same_range(old) => *old = new,
+                    _ => insert_sorted(&mut list, new),
+                }
+            }
+            assert_eq!(role, StoredRole::new(list.clone()));
         }
     }
 }

@@ -28,7 +28,7 @@ impl PartialEq for AttachedKeys {
 impl Eq for AttachedKeys {}
 
 impl AttachedKeys {
-    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
         let (one, set) = match self {
             Self::One(key) => (Some(key), None),
             Self::Set(set) => (None, set.as_deref()),

@@ -19,7 +19,7 @@ pub struct StoredLease {
 
 impl StoredLease {
     /// The attached keys, in ascending order.
-    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
         self.keys.iter()
     }
 }
