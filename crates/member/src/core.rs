@@ -53,6 +53,7 @@ mod router;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod unapplied_revokes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -70,12 +71,16 @@ use crate::consensus::{
 use crate::lease::{self, LeaseDeadlines};
 use crate::spare::ReusableVec;
 use router::{RoutedOutput, Router, WalInput};
+use unapplied_revokes::UnappliedRevokes;
 
 pub use messages::{CoreInput, CoreOutput};
 pub use router::MEMBER_REMOVED;
 
 /// Default number of records per compaction step, which takes well under a millisecond.
 const COMPACT_STEP_RECORDS: usize = 500;
+
+/// Default number of keys visited or KiB read per apply step. A full batch of plain puts fits.
+const APPLY_SLICE_COST: usize = 4096;
 
 /// The revision of a store that nothing was written to.
 const EMPTY_REVISION: i64 = 1;
@@ -126,6 +131,7 @@ pub struct Core {
     apply: Apply,
     lease: LeaseDeadlines,
     lease_ticked: Option<Moment>,
+    unapplied_revokes: UnappliedRevokes,
     router: Router,
     compact_step_records: usize,
     checkpoints: Checkpointer,
@@ -251,6 +257,7 @@ impl Core {
             apply,
             lease,
             lease_ticked: None,
+            unapplied_revokes: UnappliedRevokes::default(),
             router,
             compact_step_records: COMPACT_STEP_RECORDS,
             checkpoints,
@@ -271,6 +278,7 @@ impl Core {
             let leases = core.apply.grants().to_restore_input();
             core.queues.lease.push_back(leases);
         }
+        core.set_apply_slice_cost(APPLY_SLICE_COST);
         core.set_flush_threshold_bytes(HISTORY_SEGMENT_BYTES);
         core.route_wal_outputs();
         core
@@ -279,6 +287,11 @@ impl Core {
     /// Sets the number of records per compaction step (at least one). Affects only speed, not the result.
     pub fn set_compaction_step_records(&mut self, records_max: usize) {
         self.compact_step_records = records_max.max(1);
+    }
+
+    /// Limits the work of one apply step; see [`Apply::set_slice_cost`].
+    pub fn set_apply_slice_cost(&mut self, cost_max: usize) {
+        self.apply.set_slice_cost(cost_max);
     }
 
     /// Returns a finished WAL job so that its buffers can be reused.
@@ -405,6 +418,8 @@ impl Core {
             }
             // Backpressure: stop applying while segment writes lag behind.
             MemberComponent::Apply => !queues.apply.is_empty() && !self.apply.is_backlogged(),
+            // It would seal or publish half a revision.
+            MemberComponent::Checkpoint if self.apply.is_mid_entry() => false,
             MemberComponent::Checkpoint => {
                 !queues.state_done.is_empty() || self.checkpoint_is_due(now)
             }
@@ -433,7 +448,7 @@ impl Core {
         }
     }
 
-    /// Processes the queued inputs of one state machine. Apply handles only one input per step.
+    /// Processes the queued inputs of one state machine. Apply handles only one input or slice per step.
     pub fn step(&mut self, machine: MemberComponent, now: Moment) {
         match machine {
             MemberComponent::Consensus => self.step_consensus(),

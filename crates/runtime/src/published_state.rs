@@ -3,6 +3,8 @@
 //! The core thread writes it after each step of the state machines. Connections, peers and background threads read it
 //! without taking a lock, so a range never waits for a put.
 
+mod responses;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -203,7 +205,7 @@ impl PublishedState {
         }
     }
 
-    /// Encodes a response with its header.
+    /// Encodes a small response with its header; see [`PublishedState::finish_response`] for the others.
     #[must_use]
     pub fn encode_response(&self, response: &ApplyResponse) -> ReplyBody {
         let header = self.response_header(0);

@@ -133,6 +133,7 @@ const MINIMUM_COUNTS: &[(&str, u64)] = &[
     ("starts that failed", 100),
     ("starts", 4_000),
     ("states compared", 30_000),
+    ("steps amid a sliced entry", 50_000),
     ("syncs failed", 50),
     ("syncs ignored", 5_000),
     ("torn tails cut", 1),

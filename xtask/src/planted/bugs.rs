@@ -136,7 +136,7 @@ pub(super) const BUGS: &[Bug] = &[
         drill: None,
         change: (
             "Payload::Put(request) => {",
-            "Payload::Put(mut request) => {\n                if BUG && needs_reply && request.lease != 0 {\n                    request.lease = 0;\n                }",
+            "Payload::Put(mut request) => {\n                if BUG && reply.needs_reply && request.lease != 0 {\n                    request.lease = 0;\n                }",
         ),
     },
     Bug {

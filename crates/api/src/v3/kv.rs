@@ -230,9 +230,12 @@ pub(super) fn txn(
             access::authorize_read(&member, &call, view, |it| it.check_txn(&request, None))?;
             kvorum_member::apply::read_txn(&view.keys, &request)
         });
+        let result = result
+            .map_err(to_grpc_status)
+            .and_then(|txn| member.finish_response(ApplyResponse::Txn(txn)));
         member.record_range_execution(started.elapsed(), result.is_ok());
         record_request_duration(member.metrics(), "ReadonlyTxn", true, since.elapsed());
-        Ok(member.encode_response(&ApplyResponse::Txn(result.map_err(to_grpc_status)?)))
+        result
     };
     if route == RequestRoute::Serializable {
         return reply.compute_and_send_in_caller_task(run);

@@ -7,7 +7,7 @@ use kvorum_proto::etcdserverpb::InternalAuthenticateRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::LogIndex;
 
-use super::machine::NoResponse;
+use super::no_response::NoResponse;
 use super::response::AuthResult;
 use super::state::ReplicatedState;
 use super::{ApplyEffect, ApplyResponse, RequestError};

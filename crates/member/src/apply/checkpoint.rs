@@ -68,7 +68,8 @@ impl Apply {
 
     /// Whether applying log entries should pause until pending segment files are written.
     pub fn is_backlogged(&self) -> bool {
-        self.state.store.is_backlogged()
+        // Written segments are not accepted in the middle of an entry, so it has to finish first.
+        !self.is_mid_entry() && self.state.store.is_backlogged()
     }
 
     /// Mutable access to the key-value store, for segment maintenance only: keys change only through log

@@ -9,7 +9,7 @@ use kvorum_proto::membershippb::{
 };
 use kvorum_proto::raftpb::ConfChange;
 
-use super::machine::NoResponse;
+use super::no_response::NoResponse;
 use super::state::ReplicatedState;
 use super::{ApplyEffect, ApplyResponse};
 use crate::cluster::{DowngradeStatus, MembershipChange, SERVER_VERSION, Version};

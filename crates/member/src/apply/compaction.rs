@@ -6,7 +6,7 @@
 use kvorum_proto::etcdserverpb::CompactionRequest;
 use kvorum_proto::ids::RequestId;
 
-use super::machine::NoResponse;
+use super::no_response::NoResponse;
 use super::state::ReplicatedState;
 use super::{ApplyEffect, ApplyResponse, RequestError};
 use kvorum_mvcc::{CompactError, FinishedCompaction};

@@ -20,7 +20,10 @@ impl ApplyInput {
                 entries.len() <= QUICK_ENTRIES_MAX && entries.iter().all(is_quick_to_apply)
             }
             Self::ReadAt { .. } => true,
-            Self::InstallSnapshot(_) | Self::CompactStep { .. } | Self::Defragment => false,
+            Self::NextSlice
+            | Self::InstallSnapshot(_)
+            | Self::CompactStep { .. }
+            | Self::Defragment => false,
         }
     }
 }

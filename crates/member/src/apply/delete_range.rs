@@ -3,8 +3,10 @@
 //! Source: etcd v3.7.1 server/etcdserver/txn/txn.go (deleteRange).
 
 use kvorum_mvcc::Interval;
-use kvorum_proto::etcdserverpb::DeleteRangeRequest;
+use kvorum_mvcc::range::PendingRange;
+use kvorum_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 
+use super::reply_budget::ReplyBudget;
 use super::response::DeleteRangeResult;
 use super::writer::KvWriter;
 use super::{ApplyResponse, RequestError};
@@ -16,22 +18,45 @@ use super::{ApplyResponse, RequestError};
 pub(super) fn apply_delete_range(
     writer: &mut KvWriter<'_>,
     delete: &DeleteRangeRequest,
+    reply: &mut ReplyBudget,
 ) -> Result<DeleteRangeResult, RequestError> {
+    let (interval, mut result) = begin_delete(writer, delete, reply)?;
+    delete_keys(writer, &interval, &mut result);
+    Ok(result)
+}
+
+/// Captures the previous pairs, if requested. Returns the arguments for [`delete_keys`].
+pub(super) fn begin_delete(
+    writer: &mut KvWriter<'_>,
+    delete: &DeleteRangeRequest,
+    reply: &mut ReplyBudget,
+) -> Result<(Interval, DeleteRangeResult), RequestError> {
     let interval = Interval::from_wire(delete.key.clone(), delete.range_end.clone());
-    let previous = if delete.prev_kv {
-        writer
-            .view()
-            .live_records(&interval)
-            .collect::<Result<_, _>>()?
-    } else {
-        Vec::new()
-    };
-    let deleted = writer.delete_range(&interval);
-    Ok(DeleteRangeResult {
-        revision: writer.revision(),
-        deleted: deleted as i64,
-        previous,
-    })
+    let (view, mut result) = (writer.view(), DeleteRangeResult::default());
+    if delete.prev_kv && reply.needs_reply {
+        let range = RangeRequest {
+            key: delete.key.clone(),
+            range_end: delete.range_end.clone(),
+            ..RangeRequest::default()
+        };
+        if reply.admit(view, &range) {
+            result.previous = view.live_records(&interval).collect::<Result<_, _>>()?;
+        } else {
+            result.pending_previous = Some(Box::new(PendingRange::new(view, range)));
+        }
+    }
+    writer.txn().count_delete();
+    Ok((interval, result))
+}
+
+/// Deletes all keys of a delete, or the next part of them.
+pub(super) fn delete_keys(
+    writer: &mut KvWriter<'_>,
+    keys: &Interval,
+    result: &mut DeleteRangeResult,
+) {
+    result.deleted += writer.delete_part(keys) as i64;
+    result.revision = writer.revision();
 }
 
 impl From<DeleteRangeResult> for ApplyResponse {

@@ -4,13 +4,14 @@
 //! equal on all healthy members, including those whose state came from different official members; see
 //! `docs/design/digest.md`. Any change here needs a new [`DIGEST_SCHEME`](crate::divergence::DIGEST_SCHEME).
 
+use kvorum_mvcc::KeyEvent;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::{LeaseId, MemberId, RequestId};
 
+use super::ApplyEffect;
 use super::state::ReplicatedState;
-use super::{Apply, ApplyEffect};
 use crate::consensus::FOUNDING_TERM;
-use crate::divergence::{DigestHistory, EntryChecksums};
+use crate::divergence::EntryChecksums;
 
 /// The part of the replicated state, other than keys, that a log entry affects.
 #[derive(Clone, Copy, Debug)]
@@ -52,21 +53,16 @@ impl EntrySubject {
     }
 }
 
-impl Apply {
-    /// The digests of the most recently applied entries.
-    pub fn digest_history(&self) -> &DigestHistory {
-        &self.state.digest_history
-    }
-}
-
 impl ReplicatedState {
-    /// Records the digest of the entry that was just applied. `effects` are those of this entry only.
+    /// Records the digest of the entry that was just applied. Its events are either in `effects`, which are those of
+    /// this entry only, or given as `checksums`.
     #[inline(never)] // Keeps the cost visible in profiles.
     pub(super) fn record_digest(
         &mut self,
         id: RequestId,
         subject: EntrySubject,
         effects: &[ApplyEffect],
+        checksums: &[u32],
     ) {
         // Each member writes its founding entries itself, so they are not replicated.
         if self.term.0 <= FOUNDING_TERM {
@@ -82,10 +78,13 @@ impl ReplicatedState {
                 self.store.current_revision() as u64,
             );
         }
+        for checksum in checksums {
+            state = mix_hash(state, (*checksum).into());
+        }
         for effect in effects {
             if let ApplyEffect::Events(batch) = effect {
                 for event in &batch.events[..] {
-                    state = mix_hash(state, crc32c::crc32c(event.record.encoded()).into());
+                    state = mix_hash(state, event_checksum(event).into());
                 }
             }
         }
@@ -118,6 +117,10 @@ impl ReplicatedState {
             }
         })
     }
+}
+
+pub(super) fn event_checksum(event: &KeyEvent) -> u32 {
+    crc32c::crc32c(event.record.encoded())
 }
 
 /// Mixes a number into a running hash. Unlike a CRC it is not linear, so equal errors in two entries do not

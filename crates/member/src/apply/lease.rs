@@ -5,12 +5,10 @@
 //!
 //! Source: etcd v3.7.1 server/lease/lessor.go (Grant, Revoke, Checkpoint).
 
-use bytes::Bytes;
-use kvorum_mvcc::Interval;
 use kvorum_proto::etcdserverpb::{LeaseCheckpointRequest, LeaseGrantRequest};
 use kvorum_proto::ids::LeaseId;
 
-use super::machine::NoResponse;
+use super::no_response::NoResponse;
 use super::state::ReplicatedState;
 use super::{ApplyEffect, ApplyResponse, RequestError};
 use crate::lease::{LeaseInput, TTL_SECONDS_MAX};
@@ -43,13 +41,9 @@ pub(super) fn revoke(
     state: &mut ReplicatedState,
     id: LeaseId,
     effects: &mut Vec<ApplyEffect>,
-) -> Result<ApplyResponse, NoResponse> {
-    let lease = state.grants.revoke(id).ok_or(RequestError::LeaseNotFound)?;
-    let ((), events) = state.with_write_txn(|writer| {
-        for key in lease.keys() {
-            writer.delete_range(&Interval::single(Bytes::copy_from_slice(key)));
-        }
-    });
+) -> Result<ApplyResponse, RequestError> {
+    let (_, events) = state.with_write_txn(|writer| writer.delete_keys_of_lease(id, usize::MAX));
+    state.grants.revoke(id).ok_or(RequestError::LeaseNotFound)?;
     effects.extend(events.map(ApplyEffect::Events));
     effects.push(ApplyEffect::Lease(LeaseInput::Revoked(id)));
     Ok(ApplyResponse::LeaseRevoke {

@@ -1,7 +1,6 @@
 //! The apply state machine, which turns committed entries into effects.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 
 use bytes::Bytes;
 use kvorum_mvcc::{DbSize, PREFETCH_KEYS_MAX, SegmentCounts, StoreCounters};
@@ -14,8 +13,12 @@ use prost::Message as _;
 
 use super::compaction::{self, PendingCompactions};
 use super::entry_digest::EntrySubject;
+use super::no_response::NoResponse;
 use super::prefetch::prefetch_keys;
+use super::reply_budget::ReplyBudget;
+use super::request_cost::apply_cost;
 use super::response::RangeResult;
+use super::sliced_write::SlicedWrite;
 use super::state::ReplicatedState;
 use super::{
     ApplyEffect, ApplyResponse, ClusterState, ReadView, RequestError, StateDigest, alarm, auth,
@@ -23,6 +26,7 @@ use super::{
 };
 use crate::auth::{Principal, TokenChange};
 use crate::consensus::ReadToken;
+use crate::divergence::DigestHistory;
 use crate::lease::LeaseTable;
 use crate::spare::{ReusableTxn, ReusableVec};
 
@@ -31,6 +35,8 @@ use crate::spare::{ReusableTxn, ReusableVec};
 pub enum ApplyInput {
     /// Committed entries, contiguous with the last applied one.
     Committed(Vec<raftpb::Entry>),
+    /// Continues with the committed entries; see [`Apply::has_next_slice`].
+    NextSlice,
     /// These linearizable reads may run once log entry `index` is applied.
     ReadAt {
         /// The tokens of the waiting reads.
@@ -76,31 +82,20 @@ impl LocalIdentity {
     }
 }
 
-/// Why applying a log entry produced no response.
+/// What remains to be known about a log entry once its request is decoded.
+#[derive(Clone, Copy, Debug)]
+struct EntryInfo {
+    id: RequestId,
+    term: Term,
+    subject: EntrySubject,
+}
+
+/// An entry that is being applied in slices.
 #[derive(Debug)]
-pub(super) enum NoResponse {
-    /// The request failed, identically on every member.
-    Rejected(RequestError),
-    /// The entry cannot be applied and the process must stop.
-    Fatal(String),
-    /// The request was applied and its response is sent later.
-    Deferred,
-}
-
-impl NoResponse {
-    pub(super) fn fatal(reason: &dyn fmt::Display) -> Self {
-        Self::Fatal(reason.to_string())
-    }
-}
-
-impl From<RequestError> for NoResponse {
-    fn from(error: RequestError) -> Self {
-        match error {
-            // Disk corruption is local, so treating it as a result would make members diverge.
-            RequestError::Damaged(damage) => Self::Fatal(damage.to_string()),
-            error => Self::Rejected(error),
-        }
-    }
+struct SlicedEntry {
+    info: EntryInfo,
+    write: SlicedWrite,
+    view_before: ReadView,
 }
 
 /// Applies committed entries to the replicated state.
@@ -110,6 +105,11 @@ pub struct Apply {
     pub(super) state: ReplicatedState,
     /// The segment files that the replicated state was restored from.
     pub(super) files: Vec<ListedSegment>,
+    /// The entries of the current batch that have not been started.
+    batch: std::vec::IntoIter<raftpb::Entry>,
+    sliced: Option<Box<SlicedEntry>>,
+    slice_cost_max: usize,
+    slice_cost_spent: usize,
     /// Linearizable reads whose read index is not applied yet.
     reads: BTreeMap<LogIndex, Vec<ReadToken>>,
     pub(super) compactions: PendingCompactions,
@@ -128,6 +128,10 @@ impl Apply {
             local,
             state: ReplicatedState::default(),
             files: Vec::new(),
+            batch: Vec::new().into_iter(),
+            sliced: None,
+            slice_cost_max: usize::MAX,
+            slice_cost_spent: 0,
             reads: BTreeMap::new(),
             compactions: PendingCompactions::default(),
             stopped: false,
@@ -137,13 +141,43 @@ impl Apply {
         }
     }
 
+    /// Ends each slice after about this many keys visited or KiB read (at least one). Affects only timing, not the
+    /// result. By default a batch is applied whole.
+    pub fn set_slice_cost(&mut self, cost_max: usize) {
+        self.slice_cost_max = cost_max.max(1);
+    }
+
+    /// Whether the last batch is unfinished. [`ApplyInput::NextSlice`] must then come before further entries or a
+    /// snapshot.
+    pub fn has_next_slice(&self) -> bool {
+        !self.stopped && (self.is_mid_entry() || self.batch.len() > 0)
+    }
+
+    /// Whether an entry is partly applied. Only [`ApplyInput::NextSlice`] may change the store then.
+    pub fn is_mid_entry(&self) -> bool {
+        self.sliced.is_some()
+    }
+
     /// Feeds one input to the apply state machine.
     pub fn input(&mut self, input: ApplyInput) {
         if self.stopped {
             return;
         }
+        let is_in_order = match input {
+            ApplyInput::NextSlice | ApplyInput::ReadAt { .. } => true,
+            ApplyInput::Committed(_) | ApplyInput::InstallSnapshot(_) => !self.has_next_slice(),
+            ApplyInput::CompactStep { .. } | ApplyInput::Defragment => !self.is_mid_entry(),
+        };
+        assert!(
+            is_in_order,
+            "an input must not overtake the remaining slices"
+        );
         match input {
-            ApplyInput::Committed(entries) => self.apply_entries(entries),
+            ApplyInput::Committed(entries) => {
+                self.batch = entries.into_iter();
+                self.apply_slice();
+            }
+            ApplyInput::NextSlice => self.apply_slice(),
             ApplyInput::ReadAt { tokens, index } => {
                 if index <= self.state.applied {
                     self.effects.push_back(ApplyEffect::ReadReady(tokens));
@@ -173,7 +207,10 @@ impl Apply {
 
     /// The state for readers, as of the last entry applied.
     pub fn read_view(&self) -> ReadView {
-        self.state.read_view()
+        match &self.sliced {
+            Some(entry) => entry.view_before.clone(),
+            None => self.state.read_view(),
+        }
     }
 
     /// The replicated state other than keys and leases.
@@ -181,7 +218,7 @@ impl Apply {
         self.state.cluster()
     }
 
-    /// The leases and their attached keys.
+    /// The leases as of the last entry applied. As in etcd, their attached keys follow a partly applied entry.
     pub fn grants(&self) -> &LeaseTable {
         &self.state.grants
     }
@@ -206,13 +243,22 @@ impl Apply {
         self.state.store.segment_counts()
     }
 
-    /// Whether compacted history waits to be removed by [`ApplyInput::CompactStep`].
+    /// Whether [`ApplyInput::CompactStep`] can remove compacted history now.
     pub fn compaction_pending(&self) -> bool {
-        self.compactions.pending
+        self.compactions.pending && !self.is_mid_entry()
+    }
+
+    /// The digests of the most recently applied entries.
+    pub fn digest_history(&self) -> &DigestHistory {
+        &self.state.digest_history
     }
 
     /// Hashes the replicated state in a full scan. For tests and the simulator.
     pub fn digest(&self) -> StateDigest {
+        assert!(
+            !self.is_mid_entry(),
+            "a partly applied entry has no state digest"
+        );
         self.state.digest()
     }
 
@@ -264,24 +310,22 @@ impl Apply {
         self.effects.push_back(ApplyEffect::Stop(reason));
     }
 
-    fn apply_entries(&mut self, entries: Vec<raftpb::Entry>) {
+    fn apply_slice(&mut self) {
         let mut effects = self.spare_effects.take();
-        let mut fatal_error = None;
-        let mut entries = entries.into_iter();
-        let mut paths = [None; PREFETCH_KEYS_MAX];
-        for position in (0..PREFETCH_KEYS_MAX).cycle() {
-            if position == 0 {
-                paths = prefetch_keys(&self.state.store, entries.as_slice());
-            }
-            let Some(entry) = entries.next() else { break };
-            self.state.store.expect_key_at(paths[position]);
-            let index = entry.index();
-            if let Err(reason) = self.apply_entry(entry, &mut effects) {
-                fatal_error = Some(format!("cannot apply log entry {index}: {reason}"));
-                break;
-            }
-        }
-        self.state.store.expect_key_at(None);
+        let outcome = if let Some(mut entry) = self.sliced.take() {
+            let cost_max = self.slice_cost_max;
+            let Some(result) = entry
+                .write
+                .run_slice(&mut self.state, cost_max, &mut effects)
+            else {
+                self.sliced = Some(entry);
+                return self.spare_effects.put_back(effects);
+            };
+            // The slice ends with the entry, so that a series of large entries cannot starve checkpoints.
+            self.finish_sliced_entry(&entry, result, &mut effects)
+        } else {
+            self.apply_whole_entries(&mut effects)
+        };
         self.effects
             .push_back(ApplyEffect::Published(self.state.read_view().into()));
         self.effects.extend(effects.drain(..));
@@ -289,9 +333,48 @@ impl Apply {
         self.release_reads_up_to_applied_index();
         self.effects
             .push_back(ApplyEffect::Applied(self.state.applied));
-        if let Some(reason) = fatal_error {
-            self.stop_with_fatal_error(reason);
+        if let Err((index, reason)) = outcome {
+            self.stop_with_fatal_error(format!("cannot apply log entry {index}: {reason}"));
         }
+    }
+
+    /// Applies entries until the slice is spent or one needs slices of its own. That one has written nothing yet.
+    /// An error has the index of its entry.
+    fn apply_whole_entries(&mut self, effects: &mut Vec<ApplyEffect>) -> Result<(), (u64, String)> {
+        self.slice_cost_spent = 0;
+        let mut paths = [None; PREFETCH_KEYS_MAX];
+        for position in (0..PREFETCH_KEYS_MAX).cycle() {
+            if position == 0 {
+                paths = prefetch_keys(&self.state.store, self.batch.as_slice());
+            }
+            let Some(entry) = self.batch.next() else {
+                break;
+            };
+            self.state.store.expect_key_at(paths[position]);
+            let index = entry.index();
+            self.apply_entry(entry, effects)
+                .map_err(|reason| (index, reason))?;
+            if self.slice_cost_spent >= self.slice_cost_max {
+                break;
+            }
+        }
+        self.state.store.expect_key_at(None);
+        Ok(())
+    }
+
+    fn finish_sliced_entry(
+        &mut self,
+        entry: &SlicedEntry,
+        result: Result<ApplyResponse, RequestError>,
+        effects: &mut Vec<ApplyEffect>,
+    ) -> Result<(), (u64, String)> {
+        let (EntryInfo { id, term, subject }, index) = (entry.info, self.state.applied.0 + 1);
+        self.emit_reply_if_own_proposal(id, result.map_err(NoResponse::from), effects)
+            .map_err(|reason| (index, reason))?;
+        (self.state.applied, self.state.term) = (LogIndex(index), term);
+        self.state
+            .record_digest(id, subject, &[], &entry.write.checksums);
+        Ok(())
     }
 
     /// Releases linearizable reads whose read index is applied. Their view must already be published.
@@ -334,10 +417,12 @@ impl Apply {
                     request.id
                 });
                 let principal = Principal::from_header(request.header.as_ref());
-                (
-                    id,
-                    Some(self.apply_request(id, principal, request.payload, effects)),
-                )
+                let info = EntryInfo { id, term, subject };
+                let result = self.apply_request(info, principal, request.payload, effects);
+                if self.is_mid_entry() {
+                    return Ok(());
+                }
+                (id, Some(result))
             }
             Ok(EntryType::EntryConfChange) => {
                 let change = raftpb::ConfChange::decode(data)
@@ -368,7 +453,7 @@ impl Apply {
         self.state.applied = LogIndex(index);
         self.state.term = term;
         self.state
-            .record_digest(id, subject, &effects[first_effect..]);
+            .record_digest(id, subject, &effects[first_effect..], &[]);
         Ok(())
     }
 
@@ -392,7 +477,7 @@ impl Apply {
 
     fn apply_request(
         &mut self,
-        id: RequestId,
+        info: EntryInfo,
         principal: Principal<'_>,
         payload: Option<Payload>,
         effects: &mut Vec<ApplyEffect>,
@@ -401,11 +486,24 @@ impl Apply {
         alarm::check_alarms(&self.state.cluster().alarms, &payload)?;
         let access = self.state.cluster().auth.permission_checker(principal);
         access.check_request(&payload, Some(&self.state.grants))?;
-        let needs_reply = self.local.is_own_proposal(id);
+        let (id, needs_reply) = (info.id, self.local.is_own_proposal(info.id));
+        let mut reply = ReplyBudget::new(needs_reply, self.slice_cost_max);
+        let cost = apply_cost(&self.state, &payload, self.slice_cost_max);
+        self.slice_cost_spent += cost;
+        if cost > self.slice_cost_max && SlicedWrite::supports(&payload) {
+            self.sliced = Some(Box::new(SlicedEntry {
+                info,
+                write: SlicedWrite::new(payload, reply),
+                view_before: self.state.read_view(),
+            }));
+            return Err(NoResponse::Deferred);
+        }
         let state = &mut self.state;
         match payload {
             Payload::Range(_) | Payload::Put(_) | Payload::DeleteRange(_) | Payload::Txn(_) => {
-                self.apply_kv_request(payload, needs_reply, effects)
+                let result = self.apply_kv_request(payload, &mut reply, effects);
+                self.slice_cost_spent += reply.spent;
+                result
             }
             Payload::Compaction(request) => {
                 let response = compaction::apply_compaction(state, &request, effects)?;
@@ -419,7 +517,9 @@ impl Apply {
                 Ok(response)
             }
             Payload::LeaseGrant(request) => lease::grant(state, &request, effects),
-            Payload::LeaseRevoke(request) => lease::revoke(state, LeaseId(request.id), effects),
+            Payload::LeaseRevoke(request) => {
+                Ok(lease::revoke(state, LeaseId(request.id), effects)?)
+            }
             Payload::LeaseCheckpoint(request) => {
                 lease::checkpoint_remaining_ttls(state, &request, effects)
             }
@@ -444,7 +544,7 @@ impl Apply {
     fn apply_kv_request(
         &mut self,
         payload: Payload,
-        needs_reply: bool,
+        reply: &mut ReplyBudget,
         effects: &mut Vec<ApplyEffect>,
     ) -> Result<ApplyResponse, NoResponse> {
         let state = &mut self.state;
@@ -467,14 +567,15 @@ impl Apply {
                 Ok(put?.into())
             }
             Payload::DeleteRange(request) => {
-                let (delete, events) = state
-                    .with_write_txn(|writer| delete_range::apply_delete_range(writer, &request));
+                let (delete, events) = state.with_write_txn(|writer| {
+                    delete_range::apply_delete_range(writer, &request, reply)
+                });
                 effects.extend(events.map(ApplyEffect::Events));
                 Ok(delete?.into())
             }
             Payload::Txn(request) => {
                 let (txn, events) =
-                    state.with_write_txn(|writer| txn::apply_txn(writer, &request, needs_reply));
+                    state.with_write_txn(|writer| txn::apply_txn(writer, &request, reply));
                 self.spare_txn.put_back(request);
                 effects.extend(events.map(ApplyEffect::Events));
                 Ok(txn?.into())

@@ -15,6 +15,13 @@
 //! any other. An entry that no correct member could have proposed (undecodable bytes, an unknown request)
 //! stops the process, because skipping it could make members diverge.
 //!
+//! # Large requests
+//!
+//! One input does a bounded amount of work, a *slice* ([`Apply::set_slice_cost`]), so the thread can serve Raft and
+//! leases in between. A slice ends between two entries, or within a large delete, comparison or revoke. Such an entry
+//! has no effects until its last slice. Large reads do not run here at all: the response carries their view
+//! ([`ApplyResponse::has_pending_reads`]).
+//!
 //! # Invariants
 //!
 //! * entries are applied exactly once, without a gap
@@ -32,12 +39,18 @@ mod delete_range;
 mod digest;
 mod effect;
 mod entry_digest;
+mod lazy_response;
 mod lease;
 mod machine;
+mod no_response;
 mod preceding_writes;
 mod prefetch;
 mod put;
+mod reply_budget;
+mod request_cost;
 mod response;
+mod sliced_txn;
+mod sliced_write;
 mod state;
 mod txn;
 mod v2;
@@ -50,7 +63,9 @@ mod tests;
 pub use alarm::check_alarms;
 pub use digest::StateDigest;
 pub use effect::ApplyEffect;
+pub use lazy_response::ResponseChunks;
 pub use machine::{Apply, ApplyInput, LocalIdentity, MEMBER_BITS};
+pub use request_cost::read_txn_cost;
 pub use response::{
     ApplyResponse, AuthResult, DeleteRangeResult, PutResult, RangeResult, TxnOpResult, TxnResult,
 };

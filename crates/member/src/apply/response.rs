@@ -9,13 +9,14 @@
 //! Source: etcd v3.7.1 server/etcdserver/txn/txn.go (newTxnResp), api/v3rpc/header.go.
 
 use bytes::{BufMut, Bytes};
+use kvorum_mvcc::range::PendingRange;
 use kvorum_mvcc::{KvRecord, RangeReply, SmallList};
 use kvorum_proto::authpb::Permission;
 use kvorum_proto::etcdserverpb::{AlarmMember, Member, ResponseHeader};
 use kvorum_proto::ids::{LeaseId, LogIndex};
 use prost::Message as _;
 
-use super::wire::{BufferSink, ByteCounter, NestedMessage, ProtoSink};
+use super::wire::{BufferSink, ByteCounter, NestedMessage, PendingFields, ProtoSink};
 use crate::auth;
 
 /// The response to a successfully applied request.
@@ -117,7 +118,7 @@ pub struct PutResult {
 }
 
 /// The result of a delete.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct DeleteRangeResult {
     /// The store's revision after the delete.
     pub revision: i64,
@@ -125,6 +126,8 @@ pub struct DeleteRangeResult {
     pub deleted: i64,
     /// The deleted key-value pairs, if requested.
     pub previous: Vec<KvRecord>,
+    /// Takes the place of `previous` if that is too large to read at once.
+    pub pending_previous: Option<Box<PendingRange>>,
 }
 
 /// The result of a transaction.
@@ -143,6 +146,8 @@ pub struct TxnResult {
 pub enum TxnOpResult {
     /// Result of a range; `None` if it was skipped because no client is waiting.
     Range(Option<RangeResult>),
+    /// A range that is too large to evaluate at once.
+    PendingRange(Box<PendingRange>),
     /// Result of a put.
     Put(PutResult),
     /// Result of a delete.
@@ -180,11 +185,14 @@ impl ApplyResponse {
     }
 
     /// Appends the encoded response, using `header` with its revision replaced.
+    ///
+    /// # Panics
+    /// If the response [has pending reads](ApplyResponse::has_pending_reads), as does [`ApplyResponse::encoded_len`].
     pub fn encode(&self, header: &ResponseHeader, out: &mut impl BufMut) {
         self.write_fields(header, &mut BufferSink(out));
     }
 
-    fn write_fields(&self, header: &ResponseHeader, out: &mut impl ProtoSink) {
+    pub(super) fn write_fields(&self, header: &ResponseHeader, out: &mut impl ProtoSink) {
         out.write_header_field(&ResponseHeader {
             revision: self.revision(),
             ..*header
@@ -237,7 +245,7 @@ impl AuthResult {
 impl PutResult {
     fn write_body(&self, out: &mut impl ProtoSink) {
         if let Some(previous) = &self.previous {
-            out.write_bytes_field(2, previous.encoded());
+            out.write_record_field(2, previous);
         }
     }
 }
@@ -246,7 +254,10 @@ impl DeleteRangeResult {
     fn write_body(&self, out: &mut impl ProtoSink) {
         out.write_int_field(2, self.deleted);
         for previous in &self.previous {
-            out.write_bytes_field(3, previous.encoded());
+            out.write_record_field(3, previous);
+        }
+        if let Some(previous) = &self.pending_previous {
+            out.write_pending_fields(previous, PendingFields::PairsAs(3));
         }
     }
 }
@@ -265,6 +276,7 @@ impl NestedMessage for TxnOpResult {
     fn write_fields(&self, out: &mut impl ProtoSink) {
         match self {
             Self::Range(Some(range)) => out.write_message_field(1, range),
+            Self::PendingRange(range) => out.write_message_field(1, &**range),
             Self::Put(put) => out.write_message_field(2, put),
             Self::DeleteRange(delete) => out.write_message_field(3, delete),
             Self::Txn(txn) => out.write_message_field(4, &**txn),
@@ -277,6 +289,13 @@ impl NestedMessage for RangeResult {
     fn write_fields(&self, out: &mut impl ProtoSink) {
         out.write_header_field(&revision_header(self.revision));
         out.write_range_fields(&self.reply);
+    }
+}
+
+impl NestedMessage for PendingRange {
+    fn write_fields(&self, out: &mut impl ProtoSink) {
+        out.write_header_field(&revision_header(self.revision()));
+        out.write_pending_fields(self, PendingFields::RangeResponse);
     }
 }
 

@@ -14,6 +14,7 @@
 
 use std::cmp::Ordering;
 
+use kvorum_mvcc::range::PendingRange;
 use kvorum_mvcc::{ChangeMeta, Interval, KvRecord, SmallList, View};
 use kvorum_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_proto::etcdserverpb::request_op::Request;
@@ -21,8 +22,9 @@ use kvorum_proto::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest};
 
 use kvorum_storage::segment::SegmentDamage;
 
-use super::machine::NoResponse;
+use super::no_response::NoResponse;
 use super::preceding_writes::PrecedingWrites;
+use super::reply_budget::ReplyBudget;
 use super::response::{RangeResult, TxnOpResult, TxnResult};
 use super::writer::KvWriter;
 use super::{ApplyResponse, RequestError, delete_range, put};
@@ -116,31 +118,14 @@ impl<'a> TxnPlan<'a> {
     fn execute(
         &self,
         writer: &mut KvWriter<'_>,
-        needs_reply: bool,
+        reply: &mut ReplyBudget,
     ) -> Result<TxnResult, RequestError> {
         let mut responses = SmallList::default();
         for step in &self.steps {
             responses.push(match step {
-                PlannedOp::Plain(Request::RequestRange(_)) if !needs_reply => {
-                    TxnOpResult::Range(None)
-                }
-                PlannedOp::Plain(Request::RequestRange(range)) => {
-                    let reply = writer.txn().range(range)?;
-                    TxnOpResult::Range(Some(RangeResult {
-                        revision: writer.revision(),
-                        reply,
-                    }))
-                }
-                PlannedOp::Plain(Request::RequestPut(put)) => {
-                    TxnOpResult::Put(put::apply_put(writer, put)?)
-                }
-                PlannedOp::Plain(Request::RequestDeleteRange(delete)) => {
-                    TxnOpResult::DeleteRange(delete_range::apply_delete_range(writer, delete)?)
-                }
-                PlannedOp::Nested(plan) => {
-                    TxnOpResult::Txn(Box::new(plan.execute(writer, needs_reply)?))
-                }
-                PlannedOp::Plain(Request::RequestTxn(_)) | PlannedOp::Empty => TxnOpResult::Empty,
+                PlannedOp::Plain(request) => execute_operation(writer, request, reply)?,
+                PlannedOp::Nested(plan) => TxnOpResult::Txn(Box::new(plan.execute(writer, reply)?)),
+                PlannedOp::Empty => TxnOpResult::Empty,
             });
         }
         Ok(TxnResult {
@@ -151,14 +136,39 @@ impl<'a> TxnPlan<'a> {
     }
 }
 
-/// Validates and applies a transaction. Ranges are skipped unless `needs_reply` is set.
+/// Executes a validated operation other than a nested transaction.
+pub(super) fn execute_operation(
+    writer: &mut KvWriter<'_>,
+    request: &Request,
+    reply: &mut ReplyBudget,
+) -> Result<TxnOpResult, RequestError> {
+    Ok(match request {
+        Request::RequestRange(_) if !reply.needs_reply => TxnOpResult::Range(None),
+        Request::RequestRange(range) if reply.admit(writer.view(), range) => {
+            TxnOpResult::Range(Some(RangeResult {
+                revision: writer.revision(),
+                reply: writer.txn().range(range)?,
+            }))
+        }
+        Request::RequestRange(range) => {
+            TxnOpResult::PendingRange(Box::new(writer.txn().defer_range(range)))
+        }
+        Request::RequestPut(put) => TxnOpResult::Put(put::apply_put(writer, put)?),
+        Request::RequestDeleteRange(delete) => {
+            TxnOpResult::DeleteRange(delete_range::apply_delete_range(writer, delete, reply)?)
+        }
+        Request::RequestTxn(_) => unreachable!("planning must resolve nested transactions"),
+    })
+}
+
+/// Validates and applies a transaction.
 ///
 /// # Errors
 /// The error of the first invalid operation. Nothing is written in that case.
 pub(super) fn apply_txn(
     writer: &mut KvWriter<'_>,
     txn: &TxnRequest,
-    needs_reply: bool,
+    reply: &mut ReplyBudget,
 ) -> Result<TxnResult, NoResponse> {
     let plan = TxnPlan::new(writer.view(), txn).map_err(RequestError::from)?;
     plan.validate(writer.view(), writer.grants())?;
@@ -167,7 +177,7 @@ pub(super) fn apply_txn(
             "a transaction passed validation but failed while being applied: {error}"
         ))
     };
-    let responses = plan.execute(writer, needs_reply).map_err(broken)?;
+    let responses = plan.execute(writer, reply).map_err(broken)?;
     Ok(TxnResult {
         revision: writer.revision(),
         ..responses
@@ -175,7 +185,7 @@ pub(super) fn apply_txn(
 }
 
 /// Serves a read-only transaction from a view, bypassing the log. The request must have passed
-/// [`crate::check::txn`] and [`crate::check::txn_route`].
+/// [`crate::check::txn`] and [`crate::check::txn_route`]. Large ranges are left pending.
 ///
 /// # Errors
 /// If a range asks for a compacted or future revision, or a value is corrupt.
@@ -184,8 +194,12 @@ pub fn read_txn(view: &View, txn: &TxnRequest) -> Result<TxnResult, RequestError
     plan.validate(view, &LeaseTable::new())?;
     let revision = view.current_revision();
     let mut responses = SmallList::default();
+    let mut reply = ReplyBudget::new(true, usize::MAX);
     for step in &plan.steps {
         responses.push(match step {
+            PlannedOp::Plain(Request::RequestRange(range)) if !reply.admit(view, range) => {
+                TxnOpResult::PendingRange(Box::new(PendingRange::new(view, range.clone())))
+            }
             PlannedOp::Plain(Request::RequestRange(range)) => {
                 TxnOpResult::Range(Some(RangeResult {
                     revision,
@@ -202,7 +216,7 @@ pub fn read_txn(view: &View, txn: &TxnRequest) -> Result<TxnResult, RequestError
     })
 }
 
-fn validate_operation(
+pub(super) fn validate_operation(
     view: &View,
     grants: &LeaseTable,
     earlier: &PrecedingWrites<'_>,
@@ -256,19 +270,35 @@ fn evaluate_compare(view: &View, compare: &Compare) -> Result<bool, SegmentDamag
         return Ok(pair.is_some_and(|pair| compare_value(compare, &pair)));
     }
     let interval = Interval::from_wire(compare.key.clone(), compare.range_end.clone());
-    let mut pairs = view.live_keys(&interval).peekable();
+    let holds = compare_existing_keys(view, compare, &interval)?;
+    Ok(holds.unwrap_or_else(|| compare_missing_key(compare)))
+}
+
+/// Whether the comparison holds for every key in `interval`; `None` if there is no key.
+pub(super) fn compare_existing_keys(
+    view: &View,
+    compare: &Compare,
+    interval: &Interval,
+) -> Result<Option<bool>, SegmentDamage> {
+    let mut pairs = view.live_keys(interval).peekable();
     if pairs.peek().is_none() {
-        return Ok(!by_value && compare_metadata(compare, None));
+        return Ok(None);
     }
-    if by_value {
-        for pair in view.live_records(&interval) {
+    if compare.target == CompareTarget::Value as i32 {
+        for pair in view.live_records(interval) {
             if !compare_value(compare, &pair?) {
-                return Ok(false);
+                return Ok(Some(false));
             }
         }
-        return Ok(true);
+        return Ok(Some(true));
     }
-    Ok(pairs.all(|(_, pair)| compare_metadata(compare, Some(&pair))))
+    Ok(Some(
+        pairs.all(|(_, pair)| compare_metadata(compare, Some(&pair))),
+    ))
+}
+
+pub(super) fn compare_missing_key(compare: &Compare) -> bool {
+    compare.target != CompareTarget::Value as i32 && compare_metadata(compare, None)
 }
 
 fn compare_value(compare: &Compare, pair: &KvRecord) -> bool {

@@ -14,7 +14,7 @@ use kvorum_proto::membershippb::{
 use kvorum_proto::raftpb::Entry;
 use serde::Deserialize;
 
-use super::machine::NoResponse;
+use super::no_response::NoResponse;
 use super::state::ReplicatedState;
 use super::{ApplyEffect, ApplyResponse, cluster};
 use crate::legacy_v2::{V2Effect, has_v2_store};

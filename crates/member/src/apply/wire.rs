@@ -4,7 +4,8 @@
 //! nested messages get their length prefix without a temporary buffer. The two sinks must agree on each field's length.
 
 use bytes::BufMut;
-use kvorum_mvcc::RangeReply;
+use kvorum_mvcc::range::PendingRange;
+use kvorum_mvcc::{KvRecord, RangeReply};
 use kvorum_proto::FieldBuffer;
 use kvorum_proto::etcdserverpb::ResponseHeader;
 use prost::Message as _;
@@ -16,6 +17,15 @@ const HEADER_FIELD: u32 = 1;
 /// A message that can be nested in a response.
 pub(super) trait NestedMessage {
     fn write_fields(&self, out: &mut impl ProtoSink);
+}
+
+/// What a pending read contributes to its message.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum PendingFields {
+    /// The fields of a `RangeResponse` that follow its header.
+    RangeResponse,
+    /// Only the pairs, with this field number.
+    PairsAs(u32),
 }
 
 pub(super) trait ProtoSink {
@@ -32,6 +42,14 @@ pub(super) trait ProtoSink {
 
     /// Writes the fields of a `RangeResponse` that follow its header.
     fn write_range_fields(&mut self, reply: &RangeReply);
+
+    fn write_record_field(&mut self, field: u32, record: &KvRecord) {
+        self.write_bytes_field(field, record.encoded());
+    }
+
+    fn write_pending_fields(&mut self, _range: &PendingRange, _fields: PendingFields) {
+        panic!("a response with pending reads must be encoded lazily");
+    }
 }
 
 #[derive(Default)]

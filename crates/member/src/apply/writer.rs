@@ -1,7 +1,7 @@
 //! A write transaction over keys and their lease attachments.
 
 use bytes::Bytes;
-use kvorum_mvcc::{EventBatch, Interval, View, WriteTxn};
+use kvorum_mvcc::{EventBatch, Interval, SuspendedTxn, View, WriteTxn};
 use kvorum_proto::ids::LeaseId;
 
 use crate::lease::LeaseTable;
@@ -44,14 +44,31 @@ impl<'a> KvWriter<'a> {
     }
 
     /// Returns the number of deleted keys.
-    pub(super) fn delete_range(&mut self, interval: &Interval) -> usize {
-        let deleted = self.txn.delete_range(interval);
+    pub(super) fn delete_part(&mut self, interval: &Interval) -> usize {
+        let deleted = self.txn.delete_part(interval);
         for (key, change) in &deleted {
             if change.lease() != LeaseId(0) {
                 self.grants.move_key(key, change.lease(), LeaseId(0));
             }
         }
         deleted.len()
+    }
+
+    /// Deletes the first keys of a lease, at most `keys_max`. Returns whether it ran out of keys.
+    pub(super) fn delete_keys_of_lease(&mut self, id: LeaseId, keys_max: usize) -> bool {
+        for _ in 0..keys_max {
+            let Some(key) = self.grants.lease(id).and_then(|lease| lease.keys().next()) else {
+                return true;
+            };
+            let key = Bytes::copy_from_slice(key);
+            self.grants.move_key(&key, id, LeaseId(0));
+            self.txn.delete_range(&Interval::single(key));
+        }
+        false
+    }
+
+    pub(super) fn suspend(self) -> SuspendedTxn {
+        self.txn.suspend()
     }
 
     /// Commits the transaction and returns its events.

@@ -42,7 +42,7 @@ impl Core {
     }
 
     fn may_checkpoint(&self) -> bool {
-        self.replay_progress().is_none()
+        self.replay_progress().is_none() && !self.apply.is_mid_entry()
     }
 
     pub(super) fn step_checkpoint(&mut self, now: Moment) {

@@ -96,6 +96,9 @@ impl Core {
                 _ => 0,
             };
             self.apply.input(input);
+            if self.apply.has_next_slice() {
+                self.queues.apply.push_front(apply::ApplyInput::NextSlice);
+            }
             if installs {
                 self.on_snapshot_installed();
             }
@@ -170,6 +173,24 @@ impl Core {
         }
         if !tokens.is_empty() {
             self.outputs.push_back(CoreOutput::ReadReady(tokens));
+        }
+    }
+
+    /// Tells the lease deadlines at once of a read index that has to wait for apply; see [`super::unapplied_revokes`].
+    fn confirm_keep_alives_before_apply(&mut self, tokens: &[ReadToken], index: LogIndex) {
+        let applied = self.apply.applied_index();
+        let must_wait =
+            index > applied || !self.queues.apply.is_empty() || self.apply.is_backlogged();
+        let is_check = |token: &&ReadToken| (CONFIRM_TOKENS..INSTALLED_TOKENS).contains(&token.0);
+        let entry_at = |index| self.consensus.entry(index);
+        if must_wait
+            && let Some(last) = tokens.iter().rfind(is_check)
+            && let Some(revoked) = self.unapplied_revokes.between(applied, index, entry_at)
+        {
+            let round = router::leadership_check_id_from_token(*last);
+            self.queues
+                .lease
+                .push_back(lease::LeaseInput::ConfirmedBeforeApply { round, revoked });
         }
     }
 
@@ -264,10 +285,16 @@ impl Core {
                 self.attach_state_and_send_snapshot(number, message);
             }
             RoutedOutput::Apply(input) => {
-                if let apply::ApplyInput::Committed(entries) = &input {
-                    self.checkpoints.count_entry_bytes(entries);
+                match &input {
+                    apply::ApplyInput::Committed(entries) => {
+                        self.checkpoints.count_entry_bytes(entries);
+                    }
+                    apply::ApplyInput::ReadAt { tokens, index } => {
+                        self.confirm_keep_alives_before_apply(tokens, *index);
+                    }
+                    _ => {}
                 }
-                queues.apply.push_back(input);
+                self.queues.apply.push_back(input);
             }
             RoutedOutput::Lease(input) => queues.lease.push_back(input),
             RoutedOutput::WrongDisk(reason) => self.stop_for_data_dir_mismatch(reason),

@@ -4,6 +4,7 @@ mod checkpoints;
 mod disk;
 mod force_new_cluster;
 mod lost_replies;
+mod slices;
 mod stream;
 
 use std::collections::BTreeMap;

@@ -171,6 +171,9 @@ impl LeaseDeadlines {
             }
             LeaseInput::TimeToLive { token, id } => self.respond_with_remaining_ttl(now, token, id),
             LeaseInput::Confirmed(round) => self.on_leadership_confirmed(now, round),
+            LeaseInput::ConfirmedBeforeApply { round, revoked } => {
+                self.renew_before_apply(now, round, &revoked);
+            }
             LeaseInput::Unconfirmed(round) => self.reject_unconfirmed_keep_alives(round),
             LeaseInput::Cancel(token) => {
                 self.unconfirmed.retain(|waiting| waiting.token != token);
@@ -438,6 +441,26 @@ impl LeaseDeadlines {
         while let Some(keep_alive) = self.unconfirmed.pop_front_if(|it| it.round <= round) {
             self.handle_confirmed_keep_alive(now, keep_alive);
         }
+    }
+
+    /// Answers the confirmed keep-alives whose outcome no unapplied entry can change. An unknown lease may be about
+    /// to be granted, so its keep-alive waits too.
+    fn renew_before_apply(&mut self, now: Moment, round: LeadershipCheckId, revoked: &[LeaseId]) {
+        let is_renewable = |lease: &LeaseTimer| {
+            let checkpoint = lease.checkpoint();
+            lease.expiry > now && checkpoint.remaining_seconds == 0 && !checkpoint.is_proposed
+        };
+        let mut unconfirmed = std::mem::take(&mut self.unconfirmed);
+        unconfirmed.retain(|it| {
+            let is_decided = it.round <= round
+                && revoked.binary_search(&it.id).is_err()
+                && self.leases.get(&it.id).is_some_and(is_renewable);
+            if is_decided {
+                self.handle_confirmed_keep_alive(now, *it);
+            }
+            !is_decided
+        });
+        self.unconfirmed = unconfirmed;
     }
 
     fn reject_unconfirmed_keep_alives(&mut self, round: LeadershipCheckId) {

@@ -65,6 +65,13 @@ pub enum LeaseInput {
     },
     /// A quorum confirmed leadership after the [`LeaseOutput::Confirm`].
     Confirmed(LeadershipCheckId),
+    /// Precedes [`LeaseInput::Confirmed`] while the entries that were committed by then are still being applied.
+    ConfirmedBeforeApply {
+        /// The confirmed check.
+        round: LeadershipCheckId,
+        /// The leases that those entries may revoke, sorted.
+        revoked: Vec<LeaseId>,
+    },
     /// Leadership could not be confirmed.
     Unconfirmed(LeadershipCheckId),
     /// The client has canceled its lease request.

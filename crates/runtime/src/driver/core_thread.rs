@@ -45,6 +45,9 @@ const REMOVED_STOP_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of commands per iteration of the core thread.
 const BATCH_COMMANDS_MAX: usize = 4096;
 
+/// After applying for this long, an iteration ends, so that ticks, peer messages and keep-alives get their turn.
+const ITERATION_APPLY_TIME_MAX: Duration = Duration::from_millis(10);
+
 /// How often the segment and checkpoint metrics are refreshed.
 const FILE_METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -119,6 +122,8 @@ pub(crate) struct CoreThread {
     next_file_metrics_at: Moment,
     /// When the running compaction took its first step.
     compacting_since: Option<Instant>,
+    /// The time spent on the slices of a partly applied entry.
+    sliced_entry_time: Duration,
     stop: Option<StopReason>,
     stop_after_removal_at: Option<Moment>,
     membership_changed: bool,
@@ -191,6 +196,7 @@ impl CoreThread {
             last_checkpoint_at: clock.now(),
             next_file_metrics_at: Moment::default(),
             compacting_since: None,
+            sliced_entry_time: Duration::ZERO,
             stop: None,
             stop_after_removal_at: None,
             membership_changed: true,
@@ -265,6 +271,12 @@ impl CoreThread {
     }
 
     fn next_deadline(&self) -> Moment {
+        if self
+            .core
+            .is_ready(MemberComponent::Apply, Moment::default())
+        {
+            return Moment::default();
+        }
         // Even without ticks, wake up to refresh time-based metrics such as the checkpoint age.
         let mut next = match self.core.needs_ticks() {
             true => self.next_tick,
@@ -370,7 +382,8 @@ impl CoreThread {
         self.step_state_machines(false);
     }
 
-    /// Steps the state machines until they are idle. Returns false if it stopped early, before a slow step.
+    /// Steps the state machines until they are idle or apply has had its time. Returns false if it stopped early,
+    /// before a slow step.
     fn step_state_machines(&mut self, only_quick_steps: bool) -> bool {
         self.took_wal_shortcut = false;
         let now = self.clock.now();
@@ -378,7 +391,8 @@ impl CoreThread {
             self.core.propose(&mut self.proposals);
         }
         self.tick_if_due(now);
-        while let Some(machine) = self.next_ready_machine(now) {
+        let mut apply_time = Duration::ZERO;
+        while let Some(machine) = self.next_ready_machine(now, apply_time) {
             if only_quick_steps && !self.core.is_next_step_quick(machine) {
                 return false;
             }
@@ -388,7 +402,11 @@ impl CoreThread {
             }
             let started = Instant::now();
             self.core.step(machine, now);
-            self.dispatch_step_outputs_and_record_latency(machine, started, started.elapsed());
+            let elapsed = started.elapsed();
+            if machine == MemberComponent::Apply {
+                apply_time += elapsed;
+            }
+            self.dispatch_step_outputs_and_record_latency(machine, started, elapsed);
         }
         self.sync_peers_with_membership();
         self.act_on_disk_condition();
@@ -464,9 +482,14 @@ impl CoreThread {
     }
 
     /// Picks the next state machine to step. Compaction has the lowest priority and pauses after each step.
-    fn next_ready_machine(&self, now: Moment) -> Option<MemberComponent> {
-        self.core.ready_machines(now).find(|machine| {
-            *machine != MemberComponent::Compaction || self.compaction.next_slice_at() <= now
+    fn next_ready_machine(&self, now: Moment, apply_time: Duration) -> Option<MemberComponent> {
+        self.core.ready_machines(now).find(|machine| match machine {
+            MemberComponent::Compaction => self.compaction.next_slice_at() <= now,
+            // A member that replays its log serves nobody yet.
+            MemberComponent::Apply => {
+                apply_time < ITERATION_APPLY_TIME_MAX || self.core.replay_progress().is_some()
+            }
+            _ => true,
         })
     }
 
@@ -605,7 +628,8 @@ impl CoreThread {
         self.published.watch_handle().stop();
         // Flush the commit index, so that the next start immediately knows which entries are committed.
         self.core.input(core::CoreInput::Flush);
-        while let Some(machine) = self.next_ready_machine(self.clock.now()) {
+        // Apply gets no more time: the next start replays its entries anyway.
+        while let Some(machine) = self.next_ready_machine(self.clock.now(), Duration::MAX) {
             self.core.step(machine, self.clock.now());
             while let Some(output) = self.core.take_output() {
                 if let core::CoreOutput::Job(job) = output {

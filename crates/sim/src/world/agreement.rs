@@ -71,6 +71,9 @@ impl Simulation {
             return;
         };
         let apply = process.core.applied_state();
+        if apply.is_mid_entry() {
+            return;
+        }
         let (index, digest) = (apply.applied_index(), apply.digest());
         let known = *self.agreed.digests.entry(index).or_insert(digest);
         if known != digest {

@@ -103,6 +103,9 @@ impl Simulation {
         {
             process.check_invariants();
         }
+        if process.core.applied_state().is_mid_entry() {
+            self.count_event("steps amid a sliced entry");
+        }
         self.log.write_line(self.now, || match task {
             MemberTask::Machine(machine) => format!("member {node_index}: step {machine:?}"),
             MemberTask::Hub => format!("member {node_index}: step WatchHub"),

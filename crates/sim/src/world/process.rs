@@ -224,6 +224,7 @@ impl MemberProcess {
         core.set_checkpoint_policy(start.mix.state.policy);
         core.set_flush_threshold_bytes(start.mix.state.segment_bytes);
         core.set_compaction_step_records(start.mix.compact_step);
+        core.set_apply_slice_cost(start.mix.apply_slice_cost);
         let process = Self {
             boot,
             member,

@@ -311,6 +311,9 @@ impl Simulation {
             return;
         };
         let apply = process.core.applied_state();
+        if apply.is_mid_entry() {
+            return;
+        }
         let view = apply.read_view().keys;
         let same = backup::backup_and_restore(apply, self.fault_rng.derive_rng("backup")).and_then(
             |restored| {

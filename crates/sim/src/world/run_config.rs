@@ -91,6 +91,8 @@ pub struct RunConfig {
     pub chunk_gap_micros: (u64, u64),
     /// Records processed per compaction step.
     pub compact_step: usize,
+    /// Keys visited per apply step. Larger reads are left pending in their responses.
+    pub apply_slice_cost: usize,
     /// Maximum pause between compaction steps.
     pub compact_pause_micros: u64,
     /// Whether to check the state machines' invariants. This is slow, so only some seeds do.
@@ -296,6 +298,7 @@ impl RunConfig {
             apply_time_per_byte: Duration::from_nanos(*paces.pick(&[0, 10, 1_000])),
             transfer_time_per_byte: Duration::from_nanos(*paces.pick(&[1, 10, 100])),
             compact_step,
+            apply_slice_cost: *random.derive_rng("slices").pick(&[1, 3, 4096, 4096]),
             compact_pause_micros,
             checks_invariants: random.chance(1, 8),
             length: options.length,
@@ -355,6 +358,7 @@ impl RunConfig {
             apply_time_per_byte: Duration::ZERO,
             transfer_time_per_byte: Duration::ZERO,
             compact_step: 3,
+            apply_slice_cost: 4096,
             compact_pause_micros: 20_000,
             checks_invariants: false,
             length: Duration::from_millis(1_200),

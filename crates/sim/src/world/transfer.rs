@@ -134,7 +134,8 @@ impl Simulation {
         };
         let (sender, index) = (process.boot, state.snapshot_metadata().index());
         let apply = process.core.applied_state();
-        let digest = (apply.applied_index().0 == index).then(|| apply.digest());
+        let digest =
+            (apply.applied_index().0 == index && !apply.is_mid_entry()).then(|| apply.digest());
         self.transfers_begun += 1;
         let id = self.transfers_begun;
         let form = match id % 2 {

@@ -193,11 +193,21 @@ pub(super) fn round_trip_response(
 ) -> Result<ClientResponse, String> {
     let header = ResponseHeader::default();
     let mut bytes = Vec::new();
-    response.encode(&header, &mut bytes);
-    if bytes.len() != response.encoded_len(&header) {
+    let length = if response.has_pending_reads() {
+        let (length, chunks) = response
+            .encode_lazily(&header)
+            .map_err(|it| it.to_string())?;
+        for chunk in chunks {
+            bytes.extend(chunk.map_err(|it| it.to_string())?);
+        }
+        length
+    } else {
+        response.encode(&header, &mut bytes);
+        response.encoded_len(&header)
+    };
+    if bytes.len() != length {
         return Err(format!(
-            "the response's encoded_len is {}, but {} bytes were written",
-            response.encoded_len(&header),
+            "the response's encoded_len is {length}, but {} bytes were written",
             bytes.len()
         ));
     }

@@ -4,6 +4,7 @@
 mod concurrent_gets;
 mod election;
 mod health;
+mod large_requests;
 mod listeners;
 mod lock;
 mod maintenance;

@@ -13,11 +13,11 @@ use super::*;
 use crate::checkpoint::{capture_checkpoint, state_from_checkpoint};
 use crate::cluster::{ClusterMember, Membership, MembershipChange};
 
-fn arbitrary_key() -> impl Strategy<Value = String> {
+pub(super) fn arbitrary_key() -> impl Strategy<Value = String> {
     proptest::sample::select(vec!["a", "b", "c", "d", "e"]).prop_map(str::to_owned)
 }
 
-fn arbitrary_put() -> impl Strategy<Value = PutRequest> {
+pub(super) fn arbitrary_put() -> impl Strategy<Value = PutRequest> {
     (arbitrary_key(), 0..4_i64, any::<[bool; 3]>()).prop_map(|(key, lease, flags)| PutRequest {
         prev_kv: flags[0],
         ignore_value: flags[1] && flags[2],
@@ -46,7 +46,7 @@ fn arbitrary_txn() -> impl Strategy<Value = TxnRequest> {
     })
 }
 
-fn arbitrary_payload() -> impl Strategy<Value = Payload> {
+pub(super) fn arbitrary_payload() -> impl Strategy<Value = Payload> {
     prop_oneof![
         6 => arbitrary_put().prop_map(Payload::Put),
         2 => (arbitrary_key(), arbitrary_key()).prop_map(|(a, b)| Payload::DeleteRange(delete(&a, &b))),

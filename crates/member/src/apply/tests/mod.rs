@@ -6,6 +6,7 @@ mod determinism;
 mod keys;
 mod leases;
 mod machine;
+mod slices;
 mod wire;
 
 use bytes::Bytes;

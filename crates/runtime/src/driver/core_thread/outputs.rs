@@ -1,5 +1,6 @@
 //! Dispatches the outputs of the state machines.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_config::GoDuration;
@@ -36,7 +37,11 @@ impl CoreThread {
             );
         }
         if machine == MemberComponent::Apply {
-            self.warn_if_apply_was_slow(elapsed);
+            self.sliced_entry_time += elapsed;
+            if !self.core.applied_state().is_mid_entry() {
+                let took = std::mem::take(&mut self.sliced_entry_time);
+                self.warn_if_apply_was_slow(took);
+            }
         }
     }
 
@@ -113,7 +118,7 @@ impl CoreThread {
             self.published.metrics(),
             kind,
             &result,
-            elapsed,
+            self.sliced_entry_time + elapsed,
         );
         let Some(PendingProposal {
             waiter,
@@ -133,13 +138,16 @@ impl CoreThread {
         self.request_histograms
             .record_request_duration(self.published.metrics(), kind, true, took);
         match waiter {
-            ProposalWaiter::Client(reply) => {
-                reply.send(
-                    result
-                        .map(|response| self.published.encode_response(&response))
-                        .map_err(to_grpc_status),
-                );
-            }
+            ProposalWaiter::Client(reply) => match result {
+                Ok(response) if response.has_pending_reads() => {
+                    let published = Arc::clone(&self.published);
+                    reply.compute_and_send_in_caller_task(move || {
+                        published.finish_response(response)
+                    });
+                }
+                Ok(response) => reply.send(self.published.finish_response(response)),
+                Err(error) => reply.send(Err(to_grpc_status(error))),
+            },
             ProposalWaiter::Internal(callback) => callback(result),
         }
     }
