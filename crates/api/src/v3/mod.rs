@@ -58,6 +58,7 @@ pub(crate) struct GrpcApi {
     tasks: Handle,
     /// Limits the number of concurrent snapshot streams.
     snapshots: Arc<Semaphore>,
+    queue_orders: recipes::QueueOrders,
     /// Caches the unary call counter for the first client API version seen, which covers nearly all calls. A
     /// label lookup would take a lock.
     cached_call_counter: OnceLock<(String, Arc<Counter>)>,
@@ -84,6 +85,7 @@ pub fn create_services(
         metrics,
         tasks: Handle::current(),
         snapshots: Arc::new(Semaphore::new(snapshot::CONCURRENT_SNAPSHOTS_MAX)),
+        queue_orders: recipes::QueueOrders::default(),
         cached_call_counter: OnceLock::new(),
     })))
 }

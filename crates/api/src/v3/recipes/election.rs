@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvorum_proto::etcdserverpb::range_request::SortOrder;
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, ResponseHeader, TxnRequest, TxnResponse,
@@ -171,13 +170,7 @@ async fn read_current_leader(
     session: &RecipeCallContext,
     prefix: &Bytes,
 ) -> Result<(ResponseHeader, Option<KeyValue>), Status> {
-    let response = session
-        .range(&session::oldest_or_newest_key_request(
-            prefix,
-            SortOrder::Ascend,
-            0,
-        ))
-        .await?;
+    let response = session.range(&session::oldest_key_request(prefix)).await?;
     Ok((
         response.header.unwrap_or_default(),
         response.kvs.into_iter().next(),

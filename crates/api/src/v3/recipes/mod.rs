@@ -13,8 +13,10 @@
 mod election;
 mod lock;
 mod queue;
+mod queue_orders;
 mod session;
 
 pub(super) use election::{ObserveLeaderStream, campaign, leader, proclaim, resign};
 pub(super) use lock::{lock, unlock};
+pub(super) use queue_orders::QueueOrders;
 pub(super) use session::RecipeCallContext;

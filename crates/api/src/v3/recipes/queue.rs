@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kvorum_member::apply::RequestError;
 use kvorum_member::auth::Principal;
+use kvorum_mvcc::Interval;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
-use kvorum_proto::etcdserverpb::range_request::SortOrder;
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::response_op::Response;
 use kvorum_proto::etcdserverpb::watch_create_request::FilterType;
@@ -85,7 +85,7 @@ impl LockQueueEntry {
             ..RangeRequest::default()
         };
         // This read makes the transaction fail before it writes if the caller may not read the queue.
-        let owner = session::oldest_or_newest_key_request(&prefix, SortOrder::Ascend, 0);
+        let owner = session::oldest_key_request(&prefix);
         let response = session
             .txn(TxnRequest {
                 compare: vec![session::compare_create_revision(&key, 0)],
@@ -128,18 +128,19 @@ impl LockQueueEntry {
     }
 
     async fn wait_until_first_in_queue(&self) -> Result<(), Status> {
+        let order = self.session.api.queue_orders.join(&self.prefix);
         loop {
-            let earlier = session::oldest_or_newest_key_request(
-                &self.prefix,
-                SortOrder::Descend,
-                self.revision - 1,
-            );
-            let response = self.session.range(&earlier).await?;
-            let Some(last) = response.kvs.into_iter().next() else {
+            let mut queue = session::oldest_key_request(&self.prefix);
+            let view = self.session.view_for_reading(&mut queue).await?;
+            let keys = Interval::from_wire(queue.key, queue.range_end);
+            let last = order.last_created_before(&view, &keys, self.revision);
+            let Some(last) = last.map_err(session::recipe_error_status)? else {
                 return Ok(());
             };
-            let from = response.header.unwrap_or_default().revision + 1;
-            self.wait_until_deleted(last.key, from).await?;
+            let from = view.current_revision() + 1;
+            // A view would keep old data in memory for the whole wait.
+            drop(view);
+            self.wait_until_deleted(last, from).await?;
         }
     }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kvorum_auth::CallUser;
 use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;
+use kvorum_mvcc::View;
 use kvorum_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -71,31 +72,39 @@ impl RecipeCallContext {
 
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
         let response = self.propose(Payload::Txn(request)).await?;
-        let mut bytes = Vec::new();
-        response.encode(&self.api.member.response_header(0), &mut bytes);
-        crate::v3::decode(bytes.into())
+        crate::v3::decode(self.api.member.finish_response(response)?.into_message())
     }
 
     /// Executes a linearizable range.
     pub(super) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Status> {
+        let mut request = request.clone();
+        let view = self.view_for_reading(&mut request).await?;
+        let reply = view
+            .range(&request)
+            .map_err(|error| recipe_error_status(error.into()))?;
+        Ok(reply.to_message(Some(
+            self.api.member.response_header(view.current_revision()),
+        )))
+    }
+
+    /// Returns a view for a linearizable read, if the caller may read these keys. Excludes reserved keys from them.
+    pub(super) async fn view_for_reading(
+        &self,
+        request: &mut RangeRequest,
+    ) -> Result<View, Status> {
         let member = &self.api.member;
         member
             .wait_for_read_index()
             .await
             .map_err(recipe_error_status)?;
         let view = member.read_view();
-        let mut request = request.clone();
         reserved::exclude_reserved_keys_from_range(member, &request.key, &mut request.range_end)
             .map_err(recipe_error_status)?;
         let access = view.cluster.auth.permission_checker(self.principal()?);
         access
             .check_read(&request.key, &request.range_end)
             .map_err(recipe_error_status)?;
-        let reply = view
-            .keys
-            .range(&request)
-            .map_err(|error| recipe_error_status(error.into()))?;
-        Ok(reply.to_message(Some(member.response_header(view.keys.current_revision()))))
+        Ok(view.keys)
     }
 
     /// Returns the given lease, or for 0 a new one of `ttl_seconds` that is not kept alive.
@@ -128,19 +137,13 @@ pub(super) fn compare_create_revision(key: &Bytes, revision: i64) -> Compare {
     }
 }
 
-/// A `max_create_revision` of 0 means no limit.
-pub(super) fn oldest_or_newest_key_request(
-    prefix: &Bytes,
-    order: SortOrder,
-    max_create_revision: i64,
-) -> RangeRequest {
+pub(super) fn oldest_key_request(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
         range_end: prefix_end(prefix),
         limit: 1,
-        sort_order: order as i32,
+        sort_order: SortOrder::Ascend as i32,
         sort_target: SortTarget::Create as i32,
-        max_create_revision,
         ..RangeRequest::default()
     }
 }
