@@ -84,7 +84,7 @@ fn bytes_allocated(names: usize) -> [usize; CHANGES.len()] {
 
 #[test]
 fn tenfold_users_roles_and_permissions_cost_under_fifteenfold() {
-    let (few, many) = (bytes_allocated(1_000), bytes_allocated(10_000));
+    let (few, many) = (bytes_allocated(2_000), bytes_allocated(20_000));
     assert!(
         few.iter().zip(many).all(|(few, many)| many <= 15 * few),
         "{few:?} and {many:?}"
