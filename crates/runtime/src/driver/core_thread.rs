@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_member::apply::{ClusterState, RequestError};
 use kvorum_member::checkpoint;
-use kvorum_member::consensus::{DiskCondition, Proposal, ReadToken};
+use kvorum_member::consensus::{DiskCondition, PENDING_APPLY_ENTRIES_MAX, Proposal, ReadToken};
 use kvorum_member::core::{self, Core, MemberComponent};
 use kvorum_member::lease;
 use kvorum_proto::ids::{MemberId, Moment, RequestId};
@@ -274,6 +274,7 @@ impl CoreThread {
         if self
             .core
             .is_ready(MemberComponent::Apply, Moment::default())
+            || !self.proposals.is_empty()
         {
             return Moment::default();
         }
@@ -387,7 +388,7 @@ impl CoreThread {
     fn step_state_machines(&mut self, only_quick_steps: bool) -> bool {
         self.took_wal_shortcut = false;
         let now = self.clock.now();
-        if !self.proposals.is_empty() {
+        if !self.proposals.is_empty() && !self.should_hold_proposals(now) {
             self.core.propose(&mut self.proposals);
         }
         self.tick_if_due(now);
@@ -414,6 +415,17 @@ impl CoreThread {
         self.stop_if_removed(now);
         self.update_metrics();
         true
+    }
+
+    /// Whether consensus would refuse proposals for a backlog that apply is working off. They wait then, but only
+    /// as many as have not timed out.
+    fn should_hold_proposals(&self, now: Moment) -> bool {
+        if !self.core.is_ready(MemberComponent::Apply, now) {
+            return false;
+        }
+        let log = self.core.status();
+        log.committed.0 > log.applied.0 + PENDING_APPLY_ENTRIES_MAX
+            && self.proposals.len() <= self.waiters.len()
     }
 
     fn run_compaction_step(&mut self, now: Moment) {
