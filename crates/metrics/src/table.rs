@@ -177,6 +177,13 @@ metrics! {
     disk_stalled: Gauge => "kvorum_disk_stalled", "1 while a WAL write has been running for twice --kvorum-disk-timeout.";
     disk_stalls: Counter => "kvorum_disk_stalls_total", "WAL writes that took more than twice --kvorum-disk-timeout.";
     heartbeat_round_trip: Histogram["To"] in BUCKETS_FROM_100_US => "kvorum_heartbeat_round_trip_seconds", "Time from sending a heartbeat until the follower responds; sampled on the leader.";
+    heavy_reads: Counter => "kvorum_heavy_reads_total", "Reads that were too large for a connection's task and went to the pool.";
+    memory_limit: Gauge => "kvorum_memory_limit_bytes", "The memory limit in effect; 0 if there is none.";
+    memory_pool: Gauge["pool"] => "kvorum_memory_pool_bytes", "Memory reserved for heavy reads and large requests, and held by unsent replies.";
+    memory_used: Gauge => "kvorum_memory_used_bytes", "Resident memory of the process without mapped files.";
+    overload_refused: Counter => "kvorum_overload_refused_total", "Requests refused for lack of memory.";
+    overload_stalled: Counter => "kvorum_overload_stalled_calls_total", "Calls ended because their client stopped reading or sending while memory was short.";
+    overload_waiting: Gauge["pool"] => "kvorum_overload_waiting", "Requests that wait for memory or a thread.";
     scrub_bytes: Counter => "kvorum_scrub_bytes_total", "Bytes of checkpoint files checked for corruption.";
     scrub_damages: Counter => "kvorum_scrub_damages_total", "Corrupt files found; a corrupt segment stops the member.";
     scrub_last: Gauge => "kvorum_scrub_last_round_timestamp_seconds", "Unix time at which the last scrub completed; 0 before the first.";
