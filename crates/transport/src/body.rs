@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Code, Status};
-use crate::{arena, gzip};
+use crate::{Reservation, arena, gzip};
 
 /// Length of the prefix before each gRPC message: one flag byte, four bytes of big-endian length.
 pub(super) const PREFIX_BYTES: usize = 5;
@@ -237,7 +237,7 @@ impl ReplyBody {
         Bytes::from([front, self.tail].concat())
     }
 
-    /// The length of the message and its bytes, without the prefix. Chunks may be empty.
+    /// The length of the message and its bytes, without the prefix. An empty chunk is an occasion to yield.
     pub fn into_chunks(self) -> (usize, impl Iterator<Item = Bytes> + Send + 'static) {
         let length = self.wire_len() - PREFIX_BYTES;
         let encoded = [self.head.slice(PREFIX_BYTES..), self.tail];
@@ -245,7 +245,19 @@ impl ReplyBody {
             length,
             encoded
                 .into_iter()
+                .filter(|chunk| !chunk.is_empty())
                 .chain(self.lazy_chunks.into_iter().flatten()),
+        )
+    }
+
+    /// Keeps `memory` reserved until the reply's chunks are dropped.
+    pub(super) fn holding(self, memory: Reservation) -> Self {
+        let (length, chunks) = self.into_chunks();
+        Self::from_lazy_chunks(
+            length,
+            chunks.inspect(move |_| {
+                let _held = &memory;
+            }),
         )
     }
 

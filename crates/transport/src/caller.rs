@@ -16,6 +16,7 @@ use super::routes::GrpcRouteTable;
 use super::service::run_turn;
 use super::stream::{NextStreamOutput, StreamReplyReceiver};
 use super::{Call, Code, Metadata, MethodKind, RemoteClient, ReplyBody};
+use super::{ClientBudget, HTTP_RESPONSE_BUFFER_BYTES, ReadOutcome};
 use super::{ReplySink, RequestStream, Service, Status, StreamSink};
 use kvorum_metrics::{CallStartTime, GrpcMetrics, Metrics};
 
@@ -29,6 +30,7 @@ pub struct InProcessCaller(Arc<RoutedService>);
 struct RoutedService {
     service: Arc<dyn Service>,
     routes: GrpcRouteTable,
+    budget: Arc<ClientBudget>,
     metrics: Arc<GrpcMetrics>,
 }
 
@@ -47,7 +49,18 @@ impl InProcessCaller {
     /// A caller of `service`. Its calls are part of the gRPC metrics.
     #[must_use]
     pub fn new(service: Arc<dyn Service>, metrics: &Metrics) -> Self {
+        Self::with_budget(service, metrics, Arc::default())
+    }
+
+    /// Like [`InProcessCaller::new`], for calls that count against a member's `budget`.
+    #[must_use]
+    pub fn with_budget(
+        service: Arc<dyn Service>,
+        metrics: &Metrics,
+        budget: Arc<ClientBudget>,
+    ) -> Self {
         Self(Arc::new(RoutedService {
+            budget,
             routes: GrpcRouteTable::new(&*service),
             metrics: metrics.get_or_init_grpc(service.methods()),
             service,
@@ -81,7 +94,7 @@ impl InProcessCaller {
     ) -> Result<ReplyBody, Status> {
         let (index, call) =
             self.look_up_method_and_build_call(path, context, |kind| kind == MethodKind::Unary)?;
-        let deadline = call.deadline;
+        let (deadline, peer) = (call.deadline, Arc::clone(&call.peer));
         let mut call_metrics = CallMetricsGuard::new(&self.0.metrics, index);
         self.0.metrics.record_message_received(index, message.len());
         let mut reply = PendingReply::default();
@@ -90,9 +103,22 @@ impl InProcessCaller {
         run_turn(service, |turn| {
             service.handle_unary(turn, call, message, sink);
         });
+        let finished = async {
+            match poll_fn(|cx| reply.poll(cx)).await {
+                ReadOutcome::Done(result) => result,
+                ReadOutcome::Heavy(read) => {
+                    let run = self
+                        .0
+                        .budget
+                        .run_heavy_read(read, &peer, HTTP_RESPONSE_BUFFER_BYTES);
+                    let (result, memory) = Box::pin(run).await;
+                    result.map(|body| body.holding(memory))
+                }
+            }
+        };
         let result = tokio::select! {
             biased;
-            result = poll_fn(|cx| reply.poll(cx)) => result,
+            result = finished => result,
             () = sleep_until_deadline(deadline) => Err(Status::deadline_exceeded()),
         };
         let result = result.and_then(|body| body.check_reply_size_limit().map(|()| body));
@@ -113,7 +139,7 @@ impl InProcessCaller {
         let (index, call) =
             self.look_up_method_and_build_call(path, context, |kind| kind != MethodKind::Unary)?;
         let (kind, deadline) = (call.method.kind, call.deadline);
-        let output = StreamReplyReceiver::new(deadline);
+        let output = StreamReplyReceiver::new(deadline, self.0.budget.unsent());
         let call_metrics = CallMetricsGuard::new(&self.0.metrics, index);
         let replies = StreamSink::new(Arc::clone(&output.state));
         Ok(StreamingCall {
@@ -206,17 +232,21 @@ struct PendingReply {
 }
 
 impl PendingReply {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<ReplyBody, Status>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ReadOutcome> {
         while self
             .completions
             .drain_or_register_waker(&mut self.batch, cx.waker())
         {
             while let Some(completion) = self.batch.pop_front() {
                 match completion {
-                    Completion::Reply { result, .. } => return Poll::Ready(result),
+                    Completion::Reply { result, .. } => {
+                        return Poll::Ready(ReadOutcome::Done(result));
+                    }
                     Completion::Run { work, .. } => return Poll::Ready(work()),
                     Completion::Observe { observer, .. } => self.observers.push(observer),
-                    Completion::Poll { .. } | Completion::Page { .. } => {}
+                    Completion::Poll { .. }
+                    | Completion::Page { .. }
+                    | Completion::Admit { .. } => {}
                 }
             }
         }

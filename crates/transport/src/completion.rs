@@ -13,7 +13,7 @@ use std::task::Waker;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{HttpResponse, ReplyBody, Status};
+use super::{HttpResponse, ReadOutcome, ReplyBody, Status};
 
 /// Deferred wake-ups of connection tasks are flushed at this count, which is enough to keep the workers busy.
 const DEFERRED_WAKEUPS_MAX: usize = 64;
@@ -65,8 +65,8 @@ fn wake_or_defer(waker: Waker) {
     }
 }
 
-/// A closure that executes a read request in the connection's task and returns its reply.
-pub(super) type ReplyFn = Box<dyn FnOnce() -> Result<ReplyBody, Status> + Send>;
+/// A closure that executes a read request in the connection's task, or finds it too heavy for that.
+pub(super) type ReplyFn = Box<dyn FnOnce() -> ReadOutcome + Send>;
 
 /// Called with the result that the client gets, or dropped if the call is canceled.
 pub(super) type ReplyObserver = Box<dyn FnOnce(&Result<ReplyBody, Status>) + Send>;
@@ -89,6 +89,8 @@ pub(super) enum Completion {
     Page { stream: u32, event: PageEvent },
     /// Asks the connection to poll a stream that may be able to make progress.
     Poll { stream: u32 },
+    /// A large request was granted its memory.
+    Admit { stream: u32 },
 }
 
 /// An event from the task that serves a non-gRPC HTTP request.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{HttpHandler, ReadinessGate, Service, TlsServer};
+use super::{ClientBudget, HttpHandler, ReadinessGate, Service, TlsServer};
 use kvorum_metrics::Metrics;
 
 /// An address to listen on or connect to.
@@ -64,6 +64,8 @@ pub struct TransportSettings {
     pub port_role: PortRole,
     /// The registry in which connections record gRPC call and traffic metrics.
     pub metrics: Arc<Metrics>,
+    /// The threads and memory that the connections share.
+    pub budget: Arc<ClientBudget>,
 }
 
 /// Whether a port serves clients or peers.
@@ -111,6 +113,7 @@ impl TransportSettings {
             warning_unary_duration: Duration::from_millis(300),
             gate: None,
             port_role: PortRole::Client,
+            budget: Arc::default(),
             metrics,
         }
     }

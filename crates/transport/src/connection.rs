@@ -1,13 +1,18 @@
 //! One HTTP/2 connection and all its calls, in one task.
 //!
 //! The task works in turns. A turn processes all pending requests and completions, then writes the output at
-//! once. A unary call has no task, timer or channel; it is only an entry in the stream table.
+//! once. A unary call has no task, timer or channel; it is only an entry in the stream table. Receiving, reading
+//! and sending each get a time slice, after which the task yields.
 //!
 //! Invariants:
 //! - Finished calls are removed from the table, so a completion for an unknown stream is stale and is
 //!   ignored.
 //! - `next_deadline` is never later than the deadline of any call.
 //! - `abandoned_calls` counts canceled or expired calls that the service is still processing.
+
+mod heavy_reads;
+mod large_requests;
+mod stalls;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -22,6 +27,7 @@ use tokio::io::ReadBuf;
 use tokio::time::Sleep;
 
 use super::batched_tcp::begin_turn_and_decide_batching;
+use super::budget::{Charge, ReadOutcome};
 use super::completion::{Completion, CompletionQueue, PageEvent, ReplyFn};
 use super::frames::{ErrorCode, PREFACE, complete_frame};
 use super::framing::MessageDecoder;
@@ -35,6 +41,7 @@ use super::service::{run_turn, with_thread_turn};
 use super::socket::AcceptedSocket;
 use super::stream::StreamState;
 use super::stream_call::{Http2StreamingCall, StreamCallProgress, StreamingCallParams};
+use super::time_slice::{TimeSlice, yield_to_other_tasks};
 use super::unary::{UnaryAwaitingReply, UnaryReceivingRequest};
 use super::{Call, Code, GRPC_OVERHEAD_BYTES, MethodKind, RemoteClient, ReplyBody};
 use super::{HttpHandler, HttpResponse};
@@ -42,8 +49,15 @@ use super::{ReplySink, Service, Status, StreamSink, TransportSettings, Turn};
 use kvorum_go::GoDuration;
 use kvorum_metrics::GrpcMetrics;
 
-/// Read requests are deferred while more reply bytes than this wait for the client.
+/// Read requests are deferred while more reply bytes than this wait for the client. Light and heavy reads are counted
+/// apart, so that light ones pass.
 pub(super) const UNSENT_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The limit for light reads while memory is tight.
+const TIGHT_UNSENT_BYTES_MAX: usize = 64 * 1024;
+
+/// Streams start with a window so small that this many large requests can wait for memory, if HTTP/2 allows.
+const WAITING_REQUESTS_MIN: usize = 2500;
 
 /// Above this many abandoned calls the socket is not read. This bounds the cost of a rapid reset attack.
 const ABANDONED_MAX: usize = 1024;
@@ -103,8 +117,16 @@ pub(super) struct Http2ServerConnection {
     completions: Arc<CompletionQueue>,
     batch: VecDeque<Completion>,
     partial_frame: Vec<u8>,
-    /// Read requests that wait until the client has consumed earlier replies.
+    /// Read requests that wait for their time slice, or until the client has consumed earlier replies.
     deferred_reads: VecDeque<(u32, ReplyFn)>,
+    heavy_reads: heavy_reads::HeavyReads,
+    /// The unsent replies that have no reservation.
+    unsent_charge: Charge,
+    needs_stall_check: bool,
+    stall_timer: Option<Pin<Box<Sleep>>>,
+    slice: TimeSlice,
+    /// A time slice has ended with work left.
+    must_yield: bool,
     abandoned_calls: usize,
     /// Start and end time of unary calls. Read once per batch of requests or replies, and after each deferred read.
     now: Instant,
@@ -131,7 +153,11 @@ impl Http2ServerConnection {
     ) -> Self {
         let settings = &shared.settings;
         let mut connection = Self {
-            http2: Http2Session::new(settings.max_concurrent_streams, pages.is_some()),
+            http2: Http2Session::new(
+                settings.max_concurrent_streams,
+                pages.is_some(),
+                settings.budget.limits.waiting_request_bytes / WAITING_REQUESTS_MIN,
+            ),
             socket,
             peer,
             pages: pages.map(HttpRequestTaskSpawner::new),
@@ -139,6 +165,12 @@ impl Http2ServerConnection {
             batch: VecDeque::new(),
             partial_frame: Vec::new(),
             deferred_reads: VecDeque::new(),
+            heavy_reads: heavy_reads::HeavyReads::default(),
+            unsent_charge: Charge::new(settings.budget.unsent()),
+            needs_stall_check: false,
+            stall_timer: None,
+            slice: TimeSlice::default(),
+            must_yield: false,
             abandoned_calls: 0,
             now: Instant::now(),
             next_deadline: None,
@@ -170,6 +202,8 @@ impl Http2ServerConnection {
     /// Cancels all calls and returns the socket so that the caller can close it gracefully.
     pub(super) fn cancel_all_calls(&mut self) -> &mut AcceptedSocket {
         self.completions.close();
+        self.heavy_reads = heavy_reads::HeavyReads::default();
+        self.unsent_charge.set(0);
         for call in self.http2.take_calls() {
             record_canceled_call(&self.shared.metrics, &call);
         }
@@ -190,7 +224,7 @@ impl Http2ServerConnection {
             self.shared.service.end_turn(turn);
             let replies = turn.inline_replies.finish();
             if replies.len() > 0 && !self.has_failed {
-                self.now = Instant::now();
+                self.now = self.slice.read_clock();
                 replies.for_each(|(stream, result)| self.reply_unless_abandoned(stream, result));
             }
         });
@@ -198,7 +232,7 @@ impl Http2ServerConnection {
     }
 
     fn process_received_bytes(&mut self, turn: &mut Turn, mut bytes: &[u8]) {
-        self.now = Instant::now();
+        self.now = self.slice.read_clock();
         self.received_data |= !bytes.is_empty();
         if !self.partial_frame.is_empty() {
             let mut frame = std::mem::take(&mut self.partial_frame);
@@ -306,7 +340,12 @@ impl Http2ServerConnection {
             return;
         }
         let kind = headers.method.kind;
-        let state = StreamState::new(stream, Arc::clone(&self.completions), deadline);
+        let state = StreamState::new(
+            stream,
+            Arc::clone(&self.completions),
+            deadline,
+            &self.unsent_charge.meter,
+        );
         let sink = StreamSink::new(Arc::clone(&state));
         let handler = self
             .shared
@@ -350,7 +389,7 @@ impl Http2ServerConnection {
         else {
             return;
         };
-        if self.http2.unsent_bytes() > UNSENT_BYTES_MAX {
+        if self.http2.unsent_bytes() - self.unsent_heavy_bytes() > UNSENT_BYTES_MAX {
             return self.http2.refuse_stream(stream);
         }
         request.peer = Arc::clone(&self.peer);
@@ -397,11 +436,11 @@ impl Http2ServerConnection {
         };
         match call {
             CallState::ReceivingRequest(receiving) => {
-                let request = receiving.receive_data(data, ended, message_bytes_max);
+                let Some(request) = receiving.receive_data(data, ended, message_bytes_max) else {
+                    return self.continue_request(turn, stream, data.len());
+                };
                 self.http2.release_window(stream, data.len());
-                if let Some(request) = request {
-                    self.dispatch_unary(turn, stream, request);
-                }
+                self.dispatch_unary(turn, stream, Ok(request));
             }
             CallState::Streaming(streaming) => {
                 streaming.receive_data(data, ended);
@@ -434,28 +473,33 @@ impl Http2ServerConnection {
                 return self.send_unary_reply(stream, index, started, Err(status));
             }
         };
-        let awaiting = receiving.to_awaiting_reply();
+        let awaiting = receiving.start_awaiting_reply();
         let deadline = receiving.deadline;
         let service_call = build_service_call(&receiving.head, deadline, &self.peer);
         self.shared
             .metrics
             .record_message_received(awaiting.index, message.len());
         *call = CallState::AwaitingReply(awaiting);
-        let unsent_bytes = self.http2.unsent_bytes() + turn.inline_replies.bytes();
         let sink = ReplySink::new(
             stream,
             Arc::clone(&self.completions),
             deadline,
-            unsent_bytes <= UNSENT_BYTES_MAX,
+            self.has_reply_capacity_after(turn.inline_replies.bytes()),
         );
         self.shared
             .service
             .handle_unary(turn, service_call, message, sink);
     }
 
-    /// Whether the replies that wait for the client are within their limit.
+    /// Whether the light replies that wait for the client are within their limit.
     fn has_reply_capacity(&self) -> bool {
-        self.http2.unsent_bytes() <= UNSENT_BYTES_MAX
+        self.has_reply_capacity_after(0)
+    }
+
+    fn has_reply_capacity_after(&self, added_bytes: usize) -> bool {
+        let bytes = self.http2.unsent_final_bytes() - self.unsent_heavy_bytes() + added_bytes;
+        bytes <= TIGHT_UNSENT_BYTES_MAX
+            || bytes <= UNSENT_BYTES_MAX && !self.unsent_charge.meter.is_tight()
     }
 
     fn resume_stream(&mut self, turn: &mut Turn, stream: u32) {
@@ -554,10 +598,8 @@ impl Http2ServerConnection {
     fn handle_completion(&mut self, turn: &mut Turn, completion: Completion) {
         match completion {
             Completion::Reply { stream, result } => self.reply_unless_abandoned(stream, result),
-            Completion::Run { stream, work } if !self.has_reply_capacity() => {
-                self.deferred_reads.push_back((stream, work));
-            }
-            Completion::Run { stream, work } => self.run_and_reply(stream, work),
+            Completion::Run { stream, work } => self.deferred_reads.push_back((stream, work)),
+            Completion::Admit { stream } => self.admit_request(turn, stream),
             Completion::Observe { stream, observer } => {
                 if let Some(CallState::AwaitingReply(awaiting)) = self.http2.call_mut(stream) {
                     awaiting.observers.push(observer);
@@ -575,14 +617,26 @@ impl Http2ServerConnection {
         }
     }
 
-    fn run_and_reply(&mut self, stream: u32, work: ReplyFn) {
-        match self.find_awaiting_call(stream) {
-            Some((index, started)) => {
-                let result = work();
-                self.now = Instant::now();
-                self.send_unary_reply(stream, index, started, result);
+    /// Runs waiting reads for one time slice.
+    fn run_deferred_reads(&mut self) {
+        let mut slice = TimeSlice::default();
+        while self.has_reply_capacity()
+            && let Some((stream, work)) = self.deferred_reads.pop_front()
+        {
+            let Some((index, started)) = self.find_awaiting_call(stream) else {
+                self.abandoned_calls = self.abandoned_calls.saturating_sub(1);
+                continue;
+            };
+            let outcome = work();
+            self.now = slice.read_clock();
+            match outcome {
+                ReadOutcome::Done(result) => self.send_unary_reply(stream, index, started, result),
+                ReadOutcome::Heavy(read) => self.heavy_reads.queued.push_back((stream, read)),
             }
-            None => self.abandoned_calls = self.abandoned_calls.saturating_sub(1),
+            if slice.is_over() {
+                self.must_yield = true;
+                return;
+            }
         }
     }
 
@@ -696,7 +750,7 @@ impl Http2ServerConnection {
                 .iter()
                 .any(|it| matches!(it, Completion::Reply { .. }))
             {
-                self.now = Instant::now();
+                self.now = self.slice.read_clock();
             }
             let shared = Arc::clone(&self.shared);
             run_turn(&*shared.service, |turn| {
@@ -711,8 +765,17 @@ impl Http2ServerConnection {
 
     /// Writes pending output. `Ready` means that the socket has failed.
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut slice = TimeSlice::default();
         loop {
-            self.http2.fill_outbox();
+            let has_backlog = self.http2.has_sendable_data();
+            if has_backlog {
+                slice.read_clock();
+            }
+            if slice.is_over() {
+                self.must_yield = true;
+            } else {
+                self.http2.fill_outbox();
+            }
             let drained = self.http2.take_drained_streams();
             if !drained.is_empty() {
                 let shared = Arc::clone(&self.shared);
@@ -724,6 +787,9 @@ impl Http2ServerConnection {
             }
             let outbox = &self.http2.outbox;
             if outbox.unwritten_bytes() == 0 {
+                if has_backlog && !slice.is_over() {
+                    continue;
+                }
                 return match self.socket.poll_flush(cx) {
                     Poll::Ready(Err(_)) => Poll::Ready(()),
                     Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
@@ -735,6 +801,15 @@ impl Http2ServerConnection {
                 Poll::Ready(_) => return Poll::Ready(()),
             }
         }
+    }
+
+    /// Takes and returns memory after a flush. Returns whether there may be more to send.
+    fn poll_budget(&mut self, cx: &mut Context<'_>) -> bool {
+        let has_replied = !self.heavy_reads.is_empty() && self.poll_heavy_reads(cx);
+        let unsent_bytes = self.http2.unsent_bytes();
+        self.unsent_charge
+            .set(unsent_bytes - self.unsent_heavy_bytes());
+        has_replied || (self.needs_stall_check || unsent_bytes > 0) && self.poll_stall_check(cx)
     }
 
     /// Runs one turn of the connection's task. `Ready` means that the connection has ended.
@@ -769,17 +844,17 @@ impl Http2ServerConnection {
                 );
                 return Poll::Ready(());
             }
-            while self.has_reply_capacity()
-                && let Some((stream, work)) = self.deferred_reads.pop_front()
-            {
-                self.run_and_reply(stream, work);
-            }
             progressed |= self.process_completions(cx, progressed);
+            if !self.deferred_reads.is_empty() && self.has_reply_capacity() {
+                self.run_deferred_reads();
+                progressed = true;
+            }
             progressed |= self.poll_timer_and_fail_expired_calls(cx);
             if self.http2.is_shutdown_complete() {
                 return Poll::Ready(());
             }
-            if !progressed {
+            self.must_yield |= progressed && self.slice.is_over();
+            if !progressed || self.must_yield {
                 return Poll::Pending;
             }
         }
@@ -830,6 +905,7 @@ impl Future for Http2ServerConnection {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
+        (this.slice, this.must_yield) = (TimeSlice::default(), false);
         this.completions.drain_and_clear_waker(&mut this.batch);
         this.socket
             .set_write_batching(begin_turn_and_decide_batching(!this.batch.is_empty()));
@@ -842,11 +918,16 @@ impl Future for Http2ServerConnection {
                 return Poll::Ready(());
             }
             // The flush may have lifted the backpressure on socket reads or deferred reads.
-            let can_resume = !could_read && self.http2.outbox.has_capacity()
+            let can_resume = self.poll_budget(cx)
+                || !could_read && self.http2.outbox.has_capacity()
                 || !self.deferred_reads.is_empty() && self.has_reply_capacity();
+            if self.must_yield {
+                return yield_to_other_tasks(cx);
+            }
             if !can_resume {
                 return Poll::Pending;
             }
+            self.slice.read_clock();
         }
     }
 }

@@ -47,6 +47,7 @@ pub(super) const MAX_HEADER_LIST_SIZE: u16 = 6;
 pub(super) enum ErrorCode {
     None = 0,
     Protocol = 1,
+    Internal = 2,
     FlowControl = 3,
     StreamClosed = 5,
     FrameSize = 6,

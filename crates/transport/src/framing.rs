@@ -55,6 +55,21 @@ impl MessageDecoder {
         self.buffer.extend_from_slice(data);
     }
 
+    /// Like [`MessageDecoder::push`], but allocates nothing for the rest of the message.
+    pub(super) fn push_without_reserving(&mut self, data: &[u8]) {
+        self.buffer.extend_from_slice(data);
+    }
+
+    /// The length of the next message, if its prefix has arrived and is valid.
+    pub(super) fn announced_length(&self) -> Option<usize> {
+        parse_message_length(
+            *self.buffer.first_chunk()?,
+            self.message_bytes_max,
+            self.uses_gzip,
+        )
+        .ok()
+    }
+
     /// Returns the next message, or `None` if more data is needed.
     ///
     /// # Errors

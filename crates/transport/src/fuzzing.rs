@@ -60,7 +60,7 @@ pub fn fuzz_http1(bytes: &[u8]) -> bool {
                 false,
                 Arc::default(),
                 Arc::new(FuzzEchoService),
-                SHARED.settings.header_timeout,
+                SHARED.settings.clone(),
                 stop,
                 flusher,
             )

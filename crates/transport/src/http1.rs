@@ -1,5 +1,6 @@
 //! HTTP/1 connections, served like Go's `net/http` does.
 
+mod budgeting;
 mod input;
 mod splitter;
 
@@ -7,7 +8,6 @@ use std::convert::Infallible;
 use std::future::{poll_fn, ready};
 use std::sync::{Arc, mpsc};
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::Version;
@@ -23,10 +23,11 @@ use super::http_body::HyperBodyAdapter;
 use super::socket::RewoundSocket;
 use super::stopping::wait_for_stop_signal;
 use super::target::RequestTarget;
-use super::{HalfClosePolicy, RemoteClient, websocket};
+use super::{HalfClosePolicy, RemoteClient, TransportSettings, websocket};
 use super::{
     HttpBody, HttpHandler, HttpRequest, HttpResponse, OutgoingHttpBody, StreamingHttpResponse,
 };
+use budgeting::{WriteStallGuard, wait_for_request_memory};
 use input::SplittingSocket;
 use splitter::HEAD_BYTES_MAX;
 
@@ -39,18 +40,20 @@ pub(super) async fn serve_connection(
     is_secure: bool,
     peer: Arc<RemoteClient>,
     handler: Arc<dyn HttpHandler>,
-    header_timeout: Duration,
+    settings: TransportSettings,
     mut shutdown: watch::Receiver<bool>,
     flusher: ConnectionFlusher,
 ) {
     let (upgrades, upgraded) = mpsc::channel();
-    let (socket, half_close) = (SplittingSocket::new(io), HalfClosePolicy::default());
+    let stalls = WriteStallGuard::new(Arc::clone(&settings.budget), Arc::clone(&peer));
+    let (socket, half_close) = (SplittingSocket::new(io, stalls), HalfClosePolicy::default());
     let answer = service_fn(|request: http::Request<hyper::body::Incoming>| {
         let (mut head, body) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>();
         let upgrade = upgrade.map(|io| (io, upgrades.clone(), socket.clone()));
         let request = http::Request::from_parts(head, ());
-        let target = socket.start_body(body.size_hint().exact());
+        let length = body.size_hint().exact();
+        let target = socket.start_body(length);
         half_close.reset();
         let reply = match parse_target(&request, target) {
             Ok(target) => handler.handle_with_body(
@@ -67,6 +70,7 @@ pub(super) async fn serve_connection(
             ),
             Err(refusal) => Box::pin(ready(refusal.into())),
         };
+        let reply = wait_for_request_memory(reply, length.unwrap_or(0), &peer, &settings);
         let flusher = flusher.clone();
         async move {
             let mut answer = reply.await;
@@ -85,7 +89,7 @@ pub(super) async fn serve_connection(
     });
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(header_timeout)
+        .header_read_timeout(settings.header_timeout)
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADER_LINES_MAX)
         .title_case_headers(true)

@@ -22,12 +22,13 @@
 //!
 //! Design rules: no task, timer or channel per request; no write per reply; no unbounded queue that a client
 //! controls, except its in-flight calls (`--max-concurrent-streams`); and a connection's task waits only for
-//! its socket.
+//! its socket. Long work goes to the pool of the [`ClientBudget`], or yields (`time_slice`).
 
 pub mod arena;
 mod base64;
 mod batched_tcp;
 mod body;
+mod budget;
 mod caller;
 pub mod completion;
 mod config;
@@ -70,6 +71,7 @@ mod target;
 mod tcp;
 #[cfg(test)]
 mod tests;
+mod time_slice;
 mod tls;
 mod turn;
 mod unary;
@@ -80,6 +82,10 @@ pub use kvorum_proto::grpc::Code;
 
 pub use batched_tcp::on_worker_unpark;
 pub use body::{REPLY_BYTES_MAX, ReplyBody};
+pub use budget::{
+    BudgetLimits, ClientBudget, ClientKey, HTTP_RESPONSE_BUFFER_BYTES, HeavyRead, MemoryMeter,
+    ReadOutcome, Reservation,
+};
 pub use caller::{CallContext, InProcessCaller, StreamEvent, StreamingCall};
 pub use config::{
     GRPC_OVERHEAD_BYTES, ListenerConfig, PortRole, RESERVED_DESCRIPTORS, SocketAddress,
@@ -105,6 +111,7 @@ pub use stream::{
     SendCapacity, StreamReplyReceiver, StreamSink,
 };
 pub use tcp::enable_tcp_keepalive;
+pub use time_slice::YieldingChunks;
 pub use tls::{
     AllowedCertNames, CertKeyFiles, CertificateExpiryTracker, TlsClient, TlsError, TlsServer,
     TlsVersions, TransportTlsOptions, ensure_self_signed,

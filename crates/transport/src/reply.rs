@@ -7,7 +7,7 @@ use std::time::Instant;
 use tokio::sync::oneshot;
 
 use super::completion::{Completion, CompletionQueue};
-use super::{Code, ReplyBody, Status, Turn};
+use super::{Code, HeavyRead, ReadOutcome, ReplyBody, Status, Turn};
 
 /// Where a unary reply goes. Owned by the `ReplySink`, so a call needs no allocation shared with its
 /// connection.
@@ -54,8 +54,30 @@ impl ReplySink {
     /// Runs `work` in the caller's task and replies with its result. This moves a read off the core thread
     /// once its read index is confirmed. `work` is skipped if the call was canceled.
     pub fn compute_and_send_in_caller_task(
-        mut self,
+        self,
         work: impl FnOnce() -> Result<ReplyBody, Status> + Send + 'static,
+    ) {
+        self.start_read_in_caller_task(move || ReadOutcome::Done(work()));
+    }
+
+    /// Runs `work` as a [`HeavyRead`] and replies with its result. Never blocks or refuses.
+    pub fn compute_and_send_in_pool(
+        self,
+        memory_bytes: usize,
+        work: impl FnOnce() -> Result<ReplyBody, Status> + Send + 'static,
+    ) {
+        let read = HeavyRead {
+            user: None,
+            memory_bytes,
+            work: Box::new(work),
+        };
+        self.start_read_in_caller_task(move || ReadOutcome::Heavy(read));
+    }
+
+    /// Like [`ReplySink::compute_and_send_in_caller_task`], but `work` may pass the read on to the pool.
+    pub fn start_read_in_caller_task(
+        mut self,
+        work: impl FnOnce() -> ReadOutcome + Send + 'static,
     ) {
         if let Some(caller) = self.destination.take() {
             caller.completions.push(Completion::Run {

@@ -212,7 +212,7 @@ async fn detect_protocol_and_serve(
                     is_secure,
                     peer,
                     Arc::clone(handler),
-                    endpoint.settings.header_timeout,
+                    endpoint.settings.clone(),
                     stop,
                     flusher,
                 )

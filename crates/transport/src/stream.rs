@@ -2,7 +2,7 @@
 //!
 //! A [`StreamSink`] never rejects a reply. Instead, the service stays within [`StreamSink::capacity`] and then
 //! waits for [`RequestStream::on_send_capacity`](super::RequestStream::on_send_capacity). So a client that opens a watch and never
-//! reads costs at most [`STREAM_QUEUED_BYTES_MAX`] plus one message.
+//! reads costs at most [`STREAM_QUEUED_BYTES_MAX`] plus one message. Queues shrink while all of them together hold much memory.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -10,11 +10,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Context;
 use std::time::Instant;
 
+use super::budget::{Charge, MemoryMeter};
 use super::completion::{Completion, CompletionQueue};
 use super::{Code, ReplyBody, Status};
 
 /// Capacity of a stream's reply queue, in bytes.
 pub const STREAM_QUEUED_BYTES_MAX: usize = 1024 * 1024;
+
+/// While memory is tight, a queue is full at this many bytes, including the message that is being sent.
+const TIGHT_QUEUED_BYTES_MAX: usize = 16 * 1024;
 
 /// Once this many bytes are queued on a stream, further replies are copied out of the arena.
 const SHARED_QUEUED_BYTES_MAX: usize = 4 * 1024;
@@ -52,10 +56,12 @@ pub(super) struct StreamState {
     outbox: Mutex<ReplyQueue>,
 }
 
-#[derive(Default)]
 struct ReplyQueue {
     messages: VecDeque<ReplyBody>,
     bytes: usize,
+    charge: Charge,
+    /// The size of the message that was taken last, until the next is asked for.
+    sending_bytes: usize,
     finished: Option<Result<(), Status>>,
     poll_scheduled: bool,
     /// The service found the reply queue full and must be notified when it drains.
@@ -63,12 +69,39 @@ struct ReplyQueue {
 }
 
 impl ReplyQueue {
+    fn new(meter: &Arc<MemoryMeter>) -> Self {
+        Self {
+            messages: VecDeque::new(),
+            bytes: 0,
+            charge: Charge::new(meter),
+            sending_bytes: 0,
+            finished: None,
+            poll_scheduled: false,
+            awaits_capacity: false,
+        }
+    }
+
+    fn set_bytes(&mut self, bytes: usize) {
+        self.bytes = bytes;
+        self.charge.set(bytes);
+    }
+
+    fn is_held_back(&self) -> bool {
+        self.bytes + self.sending_bytes >= TIGHT_QUEUED_BYTES_MAX && self.charge.meter.is_tight()
+    }
+
+    fn is_half_free(&self) -> bool {
+        self.bytes <= STREAM_QUEUED_BYTES_MAX / 2
+            && self.messages.len() <= STREAM_QUEUED_MESSAGES_MAX / 2
+            && !self.is_held_back()
+    }
+
     fn capacity(&self) -> SendCapacity {
         let capacity = SendCapacity {
             bytes: STREAM_QUEUED_BYTES_MAX.saturating_sub(self.bytes),
             messages: STREAM_QUEUED_MESSAGES_MAX.saturating_sub(self.messages.len()),
         };
-        if capacity.is_exhausted() {
+        if capacity.is_exhausted() || self.is_held_back() {
             return SendCapacity {
                 bytes: 0,
                 messages: 0,
@@ -90,6 +123,7 @@ impl StreamState {
         stream: u32,
         completions: Arc<CompletionQueue>,
         deadline: Option<Instant>,
+        meter: &Arc<MemoryMeter>,
     ) -> Arc<Self> {
         Arc::new(Self {
             stream,
@@ -97,7 +131,7 @@ impl StreamState {
             deadline,
             closed: AtomicBool::new(false),
             requests: AtomicUsize::new(0),
-            outbox: Mutex::default(),
+            outbox: Mutex::new(ReplyQueue::new(meter)),
         })
     }
 
@@ -129,10 +163,13 @@ impl StreamState {
     pub(super) fn pop_output(&self) -> NextStreamOutput {
         let mut outbox = self.lock();
         if let Some(body) = outbox.messages.pop_front() {
-            outbox.bytes -= body.wire_len();
+            outbox.sending_bytes = body.wire_len();
+            let left = outbox.bytes - outbox.sending_bytes;
+            outbox.set_bytes(left);
             return NextStreamOutput::Message(body);
         }
         outbox.poll_scheduled = false;
+        outbox.sending_bytes = 0;
         match &outbox.finished {
             Some(result) => NextStreamOutput::Finish(result.clone()),
             None => NextStreamOutput::Nothing,
@@ -142,9 +179,7 @@ impl StreamState {
     /// Returns `true` once if the service is waiting for capacity and half of the reply queue is free.
     pub(super) fn take_capacity_notification(&self) -> bool {
         let mut outbox = self.lock();
-        let returned = outbox.awaits_capacity
-            && outbox.bytes <= STREAM_QUEUED_BYTES_MAX / 2
-            && outbox.messages.len() <= STREAM_QUEUED_MESSAGES_MAX / 2;
+        let returned = outbox.awaits_capacity && outbox.is_half_free();
         if returned {
             outbox.awaits_capacity = false;
         }
@@ -167,7 +202,7 @@ impl StreamState {
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
         let mut outbox = self.lock();
-        outbox.bytes = 0;
+        outbox.set_bytes(0);
         let messages = std::mem::take(&mut outbox.messages);
         drop(outbox);
         drop(messages);
@@ -231,14 +266,14 @@ impl StreamSink {
     /// A sink and the [`StreamReplyReceiver`] that receives its replies.
     #[must_use]
     pub fn channel() -> (Self, StreamReplyReceiver) {
-        let output = StreamReplyReceiver::new(None);
+        let output = StreamReplyReceiver::new(None, &MemoryMeter::new(usize::MAX));
         (Self::new(Arc::clone(&output.state)), output)
     }
 
     /// Queues one reply. Nothing happens if the stream is finished or closed.
     pub fn send(&self, body: ReplyBody) {
         self.inner.state.update_queue_and_wake(|outbox| {
-            outbox.bytes += body.wire_len();
+            outbox.set_bytes(outbox.bytes + body.wire_len());
             // A slow reader must not keep shared arena blocks alive.
             let waits = outbox.bytes > SHARED_QUEUED_BYTES_MAX;
             let body = if waits {
@@ -273,10 +308,9 @@ impl StreamSink {
     #[must_use]
     pub fn capacity_and_notify_when_half_free(&self) -> SendCapacity {
         let mut outbox = self.inner.state.lock();
-        let is_half_free = outbox.bytes <= STREAM_QUEUED_BYTES_MAX / 2
-            && outbox.messages.len() <= STREAM_QUEUED_MESSAGES_MAX / 2;
-        outbox.awaits_capacity |= !is_half_free;
-        outbox.capacity()
+        let capacity = outbox.capacity();
+        outbox.awaits_capacity |= capacity.is_exhausted() || !outbox.is_half_free();
+        capacity
     }
 
     /// Whether the call was canceled, has expired or has lost its connection. Once true, it stays true.
@@ -305,9 +339,9 @@ pub struct StreamReplyReceiver {
 }
 
 impl StreamReplyReceiver {
-    pub(super) fn new(deadline: Option<Instant>) -> Self {
+    pub(super) fn new(deadline: Option<Instant>, meter: &Arc<MemoryMeter>) -> Self {
         Self {
-            state: StreamState::new(0, Arc::default(), deadline),
+            state: StreamState::new(0, Arc::default(), deadline, meter),
             batch: VecDeque::new(),
         }
     }

@@ -6,6 +6,7 @@ pub(super) mod echo;
 mod encoder;
 mod flow;
 mod hostile;
+mod overload;
 mod requests;
 mod wakeups;
 

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::budget::{Charge, Reservation};
 use super::completion::ReplyObserver;
 use super::framing::MessageDecoder;
 use super::head::ParsedHeaders;
@@ -20,6 +21,24 @@ pub(super) struct UnaryReceivingRequest {
     pub(super) started: CallStartTime,
     /// The gRPC message decoder, allocated only if the single-message fast path does not apply.
     decoder: Option<Box<MessageDecoder>>,
+    /// The client has half-closed the stream.
+    ended: bool,
+    pub(super) memory: Option<Box<RequestMemory>>,
+}
+
+/// The memory of a large request, from its length prefix to its reply.
+pub(super) struct RequestMemory {
+    pub(super) _reservation: Reservation,
+    /// Until the reservation is granted: the part that the client may send anyway.
+    pub(super) waiting: Option<Charge>,
+    pub(super) is_idle: bool,
+}
+
+impl RequestMemory {
+    /// Returns whether the request has held its memory without receiving data since the last call.
+    pub(super) fn mark_idle(&mut self) -> bool {
+        self.waiting.is_none() && std::mem::replace(&mut self.is_idle, true)
+    }
 }
 
 /// A unary call that the service is processing.
@@ -28,6 +47,7 @@ pub(super) struct UnaryAwaitingReply {
     pub(super) started: CallStartTime,
     pub(super) deadline: Option<Instant>,
     pub(super) observers: Vec<ReplyObserver>,
+    pub(super) memory: Option<Box<RequestMemory>>,
 }
 
 impl UnaryReceivingRequest {
@@ -43,31 +63,53 @@ impl UnaryReceivingRequest {
             deadline,
             started,
             decoder: None,
+            ended: false,
+            memory: None,
         }
     }
 
-    /// Decodes the data of a unary request. Returns the request or an error, or `None` if more data is
-    /// needed.
+    /// Returns the request if `data` is all of it, and otherwise buffers `data`.
     pub(super) fn receive_data(
         &mut self,
         data: &[u8],
         ended: bool,
         message_bytes_max: usize,
-    ) -> Option<Result<Bytes, Status>> {
+    ) -> Option<Bytes> {
         if self.decoder.is_none()
             && let Some(message) = MessageDecoder::decode_single_message(data, message_bytes_max)
         {
-            return Some(Ok(message));
+            return Some(message);
         }
         let uses_gzip = self.head.uses_gzip();
         let decoder = self
             .decoder
             .get_or_insert_with(|| Box::new(MessageDecoder::new(message_bytes_max, uses_gzip)));
-        decoder.push(data);
+        match &mut self.memory {
+            Some(memory) if memory.waiting.is_none() => {
+                memory.is_idle = false;
+                decoder.push(data);
+            }
+            _ => decoder.push_without_reserving(data),
+        }
+        self.ended = ended;
+        None
+    }
+
+    /// The length of the buffered request, or 0 while it is unknown.
+    pub(super) fn announced_length(&self) -> usize {
+        self.decoder
+            .as_ref()
+            .and_then(|it| it.announced_length())
+            .unwrap_or(0)
+    }
+
+    /// Returns the buffered request or an error, or `None` if more data is needed.
+    pub(super) fn take_request(&mut self) -> Option<Result<Bytes, Status>> {
+        let decoder = self.decoder.as_mut()?;
         match decoder.next() {
             Ok(Some(message)) => Some(Ok(message)),
             Err(status) => Some(Err(status)),
-            Ok(None) if !ended => None,
+            Ok(None) if !self.ended => None,
             Ok(None) => {
                 // For a missing or truncated unary request, etcd passes on the raw I/O error, which maps to
                 // `Unknown`.
@@ -81,12 +123,13 @@ impl UnaryReceivingRequest {
         }
     }
 
-    pub(super) fn to_awaiting_reply(&self) -> UnaryAwaitingReply {
+    pub(super) fn start_awaiting_reply(&mut self) -> UnaryAwaitingReply {
         UnaryAwaitingReply {
             index: self.index,
             started: self.started,
             deadline: self.deadline,
             observers: Vec::new(),
+            memory: self.memory.take(),
         }
     }
 }

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::budgeting::WriteStallGuard;
 use super::splitter::RequestSplitter;
 use crate::socket::RewoundSocket;
 
@@ -18,12 +19,17 @@ pub(super) struct SplittingSocket(Arc<Mutex<SocketAndSplitter>>);
 struct SocketAndSplitter {
     socket: RewoundSocket,
     splitter: RequestSplitter,
+    stalls: WriteStallGuard,
 }
 
 impl SplittingSocket {
-    pub(super) fn new(socket: RewoundSocket) -> Self {
+    pub(super) fn new(socket: RewoundSocket, stalls: WriteStallGuard) -> Self {
         let splitter = RequestSplitter::default();
-        Self(Arc::new(Mutex::new(SocketAndSplitter { socket, splitter })))
+        Self(Arc::new(Mutex::new(SocketAndSplitter {
+            socket,
+            splitter,
+            stalls,
+        })))
     }
 
     /// See [`RequestSplitter::start_body`].
@@ -37,7 +43,9 @@ impl SplittingSocket {
 
     /// Ready once the input has ended after a complete request. hyper does not read while it responds.
     pub(super) fn poll_end_of_input(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let SocketAndSplitter { socket, splitter } = &mut *self.lock();
+        let SocketAndSplitter {
+            socket, splitter, ..
+        } = &mut *self.lock();
         if !splitter.is_between_requests() {
             return Poll::Pending;
         }
@@ -65,7 +73,9 @@ impl AsyncRead for SplittingSocket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let SocketAndSplitter { socket, splitter } = &mut *self.lock();
+        let SocketAndSplitter {
+            socket, splitter, ..
+        } = &mut *self.lock();
         let start = buffer.filled().len();
         while buffer.filled().len() == start {
             let ready = splitter.take_ready(buffer.remaining());
@@ -103,7 +113,9 @@ impl AsyncWrite for SplittingSocket {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.lock().socket.socket.poll_write_vectored(cx, slices)
+        let mut shared = self.lock();
+        let write = shared.socket.socket.poll_write_vectored(cx, slices);
+        shared.stalls.check(cx, write)
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

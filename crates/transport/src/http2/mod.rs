@@ -155,6 +155,10 @@ pub(super) struct Http2Session<C> {
     /// Streams whose send buffer has emptied since the last `take_drained_streams`.
     drained: Vec<u32>,
     unsent_bytes: usize,
+    /// The part of `unsent_bytes` that belongs to complete responses, as opposed to open streams.
+    unsent_final_bytes: usize,
+    /// The receive window with which each new stream starts.
+    stream_window: u32,
     settings_received: bool,
     shutdown: ShutdownPhase,
     error_resets: u32,
@@ -165,10 +169,13 @@ pub(super) struct Http2Session<C> {
 
 impl<C> Http2Session<C> {
     /// A connection whose client has sent its preface. `has_pages`: accepts requests that are not gRPC.
-    pub(super) fn new(max_concurrent_streams: u32, has_pages: bool) -> Self {
+    /// `stream_window`: how much of a request the client may send unasked; adjusted to the supported range.
+    pub(super) fn new(max_concurrent_streams: u32, has_pages: bool, stream_window: usize) -> Self {
+        let stream_window =
+            stream_window.clamp(INITIAL_WINDOW as usize, STREAM_WINDOW as usize) as u32;
         let mut outbox = FrameOutbox::default();
         let mut settings = vec![
-            (frames::INITIAL_WINDOW_SIZE, STREAM_WINDOW),
+            (frames::INITIAL_WINDOW_SIZE, stream_window),
             (frames::MAX_HEADER_LIST_SIZE, HEADER_BYTES_MAX as u32),
         ];
         if max_concurrent_streams < u32::MAX {
@@ -194,6 +201,8 @@ impl<C> Http2Session<C> {
             send_queue: VecDeque::new(),
             drained: Vec::new(),
             unsent_bytes: 0,
+            unsent_final_bytes: 0,
+            stream_window,
             settings_received: false,
             shutdown: ShutdownPhase::Running,
             error_resets: 0,
@@ -207,7 +216,11 @@ impl<C> Http2Session<C> {
         let state = Http2Stream {
             remote_ended: ended,
             content_length: self.content_length,
-            ..Http2Stream::new(call, self.initial_window, ReceiveWindow::new(STREAM_WINDOW))
+            ..Http2Stream::new(
+                call,
+                self.initial_window,
+                ReceiveWindow::new(self.stream_window),
+            )
         };
         self.streams.insert(stream, state);
     }
@@ -226,6 +239,7 @@ impl<C> Http2Session<C> {
     /// Removes all HTTP/2 streams and returns their call states.
     pub(super) fn take_calls(&mut self) -> impl Iterator<Item = C> + use<C> {
         self.unsent_bytes = 0;
+        self.unsent_final_bytes = 0;
         self.send_queue.clear();
         let streams = std::mem::take(&mut self.streams);
         streams.into_streams().map(|state| state.call)
@@ -245,6 +259,14 @@ impl<C> Http2Session<C> {
     /// Reply bytes buffered in the streams, excluding the outbox.
     pub(super) fn unsent_bytes(&self) -> usize {
         self.unsent_bytes
+    }
+
+    pub(super) fn unsent_final_bytes(&self) -> usize {
+        self.unsent_final_bytes
+    }
+
+    pub(super) fn initial_stream_window(&self) -> usize {
+        self.stream_window as usize
     }
 
     pub(super) fn has_received_settings(&self) -> bool {
@@ -288,6 +310,8 @@ impl<C> Http2Session<C> {
             self.unsent_bytes, waiting,
             "the HTTP/2 connection's unsent byte count differs from its streams' buffers"
         );
+        let final_bytes = self.streams.iter().map(|(_, state)| state.final_bytes());
+        assert_eq!(self.unsent_final_bytes, final_bytes.sum::<usize>());
         for (stream, state) in self.streams.iter() {
             let occurrences = self
                 .send_queue

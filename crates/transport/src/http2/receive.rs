@@ -481,7 +481,16 @@ impl<C> Http2Session<C> {
         self.release_connection_window(bytes);
     }
 
-    fn release_connection_window(&mut self, bytes: u32) {
+    /// Lets the client send a large request at full speed. The connection's window is released separately.
+    pub(crate) fn open_stream_window(&mut self, stream: u32) {
+        if let Some(state) = self.streams.get_mut(stream)
+            && let Some(increment) = state.receive_window.reopen(super::STREAM_WINDOW)
+        {
+            self.outbox.write_window_update(stream, increment);
+        }
+    }
+
+    pub(crate) fn release_connection_window(&mut self, bytes: u32) {
         if let Some(increment) = self.receive_window.release(bytes) {
             self.outbox.write_window_update(0, increment);
         }

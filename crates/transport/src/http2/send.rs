@@ -138,8 +138,29 @@ impl<C> Http2Session<C> {
 
     /// Whether the stream's send buffer is empty.
     pub(crate) fn is_send_buffer_empty(&self, stream: u32) -> bool {
-        let state = self.streams.get(stream);
-        state.is_none_or(|state| state.buffered_bytes() == 0)
+        self.buffered_bytes(stream) == 0
+    }
+
+    pub(crate) fn buffered_bytes(&self, stream: u32) -> usize {
+        self.streams
+            .get(stream)
+            .map_or(0, super::Http2Stream::buffered_bytes)
+    }
+
+    /// Returns whether the stream has buffered data, of which nothing was sent since the last call.
+    pub(crate) fn mark_send_buffer_idle(&mut self, stream: u32) -> bool {
+        let buffer = self
+            .streams
+            .get_mut(stream)
+            .and_then(|it| it.send_buffer.as_mut());
+        buffer.is_some_and(|it| std::mem::replace(&mut it.is_idle, true))
+    }
+
+    /// Resets a stream, even in the middle of a message. gRPC clients report `Internal`: they resume a watch, and do not
+    /// take a write for refused.
+    pub(crate) fn abort_stream(&mut self, stream: u32) -> Option<C> {
+        self.outbox.write_rst_stream(stream, ErrorCode::Internal);
+        self.remove_stream(stream)
     }
 
     /// Ends the stream after its buffered data. Returns the call's state if the stream has closed.
@@ -148,20 +169,32 @@ impl<C> Http2Session<C> {
         if let Some(waiting) = &mut state.send_buffer
             && waiting.bytes > 0
         {
-            waiting.end = Some(result);
+            if waiting.end.replace(result).is_none() {
+                self.unsent_final_bytes += waiting.bytes;
+            }
             return None;
         }
         self.end_response(stream, &result)
     }
 
-    /// Moves buffered data into the outbox, as far as the flow control windows and its capacity allow.
+    /// Moves buffered data into the outbox, as far as the flow control windows and its capacity allow. Stops
+    /// early if a lazy reply has worked without a result, so that the caller can yield.
     pub(crate) fn fill_outbox(&mut self) {
         while self.send_window > 0
             && self.outbox.has_capacity()
             && let Some(stream) = self.send_queue.pop_front()
         {
+            let before = self.unsent_bytes;
             self.send_next_data_frame(stream);
+            if self.unsent_bytes == before && self.send_queue.back() == Some(&stream) {
+                return;
+            }
         }
+    }
+
+    /// Whether flow control allows more buffered data to be sent.
+    pub(crate) fn has_sendable_data(&self) -> bool {
+        self.send_window > 0 && !self.send_queue.is_empty()
     }
 
     /// Returns the open streams whose send buffer has emptied since the last call.
@@ -181,12 +214,16 @@ impl<C> Http2Session<C> {
         let mut budget = window.min(PAYLOAD_BYTES_MAX);
         while budget > 0
             && let Some(data) = buffer.take_up_to(budget)
+            && !data.is_empty()
         {
             self.outbox.write_data(stream, &data);
             budget -= data.len();
             state.send_window -= data.len() as i64;
             self.send_window -= data.len() as i64;
             self.unsent_bytes -= data.len();
+            if buffer.end.is_some() {
+                self.unsent_final_bytes -= data.len();
+            }
         }
         if buffer.bytes > 0 {
             if state.mark_queued_if_sendable() {
@@ -279,6 +316,7 @@ impl<C> Http2Session<C> {
     pub(super) fn remove_stream(&mut self, stream: u32) -> Option<C> {
         let state = self.streams.remove(stream)?;
         self.unsent_bytes -= state.buffered_bytes();
+        self.unsent_final_bytes -= state.final_bytes();
         if state.send_buffer.is_some_and(|waiting| waiting.queued) {
             self.send_queue.retain(|other| *other != stream);
         }

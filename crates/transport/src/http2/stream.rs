@@ -43,6 +43,8 @@ pub(super) struct SendBuffer {
     pub(super) end: Option<Result<(), Status>>,
     /// The stream is in the send queue.
     pub(super) queued: bool,
+    /// Nothing was sent since the last check for stalls.
+    pub(super) is_idle: bool,
 }
 
 #[derive(Debug)]
@@ -53,7 +55,8 @@ enum BufferedChunk {
 }
 
 impl SendBuffer {
-    /// Takes up to `bytes_max` bytes from the send buffer. Returns `None` if the buffer is empty.
+    /// Takes up to `bytes_max` bytes from the send buffer. Returns `None` if the buffer is empty, and no bytes
+    /// if a lazy reply has worked without a result.
     pub(super) fn take_up_to(&mut self, bytes_max: usize) -> Option<Bytes> {
         loop {
             match self.chunks.front_mut()? {
@@ -63,6 +66,7 @@ impl SendBuffer {
                         self.chunks.pop_front();
                     }
                     self.bytes -= data.len();
+                    self.is_idle = false;
                     return Some(data);
                 }
                 BufferedChunk::Lazy(rest) => match rest.next() {
@@ -106,6 +110,12 @@ impl<C> Http2Stream<C> {
 
     pub(super) fn buffered_bytes(&self) -> usize {
         self.send_buffer.as_ref().map_or(0, |waiting| waiting.bytes)
+    }
+
+    /// The buffered bytes, if they complete the response.
+    pub(super) fn final_bytes(&self) -> usize {
+        let complete = self.send_buffer.as_ref().filter(|it| it.end.is_some());
+        complete.map_or(0, |it| it.bytes)
     }
 
     pub(super) fn buffer_chunk(&mut self, chunk: Bytes) {

@@ -66,7 +66,7 @@ impl Http2Fixture {
 
     fn with_options(streams_max: u32, has_pages: bool) -> Self {
         let mut fixture = Self {
-            http2: Http2Session::new(streams_max, has_pages),
+            http2: Http2Session::new(streams_max, has_pages, usize::MAX),
             routes: GrpcRouteTable::new(&EchoService::new()),
         };
         assert_eq!(

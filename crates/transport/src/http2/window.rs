@@ -28,6 +28,13 @@ impl ReceiveWindow {
         left.is_some()
     }
 
+    /// Grows the window to `size` and counts all received bytes as processed. Returns the WINDOW_UPDATE increment, if
+    /// one is due.
+    pub(super) fn reopen(&mut self, size: u32) -> Option<u32> {
+        (self.size, self.released) = (size, 0);
+        self.release(size - self.available)
+    }
+
     /// Releases processed bytes. Returns the WINDOW_UPDATE increment once half the window has been released.
     pub(super) fn release(&mut self, bytes: u32) -> Option<u32> {
         self.released += bytes;

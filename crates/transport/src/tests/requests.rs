@@ -34,7 +34,7 @@ fn client_preface() -> Vec<u8> {
 /// Feeds `bytes`, split at `cuts`, and returns the metadata of each request.
 fn decode_request_metadata(bytes: &[u8], cuts: &[usize]) -> Vec<Vec<(String, String)>> {
     let routes = GrpcRouteTable::new(&EchoService::new());
-    let mut http2 = Http2Session::new(u32::MAX, false);
+    let mut http2 = Http2Session::new(u32::MAX, false, usize::MAX);
     let mut requests = Vec::new();
     let mut buffered = Vec::new();
     let mut start = 0;
@@ -164,7 +164,7 @@ proptest! {
     #[test]
     fn random_frames_never_panic(rest in proptest::collection::vec(any::<u8>(), 0..500)) {
         let routes = GrpcRouteTable::new(&EchoService::new());
-        let mut http2: Http2Session<()> = Http2Session::new(u32::MAX, false);
+        let mut http2: Http2Session<()> = Http2Session::new(u32::MAX, false, usize::MAX);
         let bytes = [frame(SETTINGS, 0, 0, &[]), rest].concat();
         let mut rest = &bytes[..];
         while let Ok(Some(_)) = http2.next_event(&mut rest, &routes) {}

@@ -242,7 +242,7 @@ fn http2_protocol_violations_close_the_connection() {
             .try_for_each(|frame| fixture.send_from_client(frame).map(drop));
         assert_eq!(result, Err(ConnectionError(code)), "{name}");
     }
-    let mut unopened: Http2Session<()> = Http2Session::new(u32::MAX, false);
+    let mut unopened: Http2Session<()> = Http2Session::new(u32::MAX, false, usize::MAX);
     let early = request_frame(1, 0);
     let early = unopened.next_event(&mut &early[..], &GrpcRouteTable::new(&EchoService::new()));
     assert!(

@@ -1,0 +1,73 @@
+//! Counts memory that is allocated without waiting for it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Charges are rounded down to this, so that small messages touch no shared counter.
+const BLOCK_BYTES: usize = 8 << 10;
+
+/// A meter is tight above this fraction of its capacity. Each client may still add a little, and many do.
+const TIGHT_DIVISOR: usize = 6;
+
+/// The sum of all charges against one capacity.
+#[derive(Debug)]
+pub struct MemoryMeter {
+    capacity: usize,
+    bytes: AtomicUsize,
+}
+
+impl MemoryMeter {
+    pub(crate) fn new(capacity: usize) -> Arc<Self> {
+        Arc::new(Self {
+            capacity,
+            bytes: AtomicUsize::new(0),
+        })
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether buffers should be kept small.
+    #[must_use]
+    pub fn is_tight(&self) -> bool {
+        self.bytes() > self.capacity / TIGHT_DIVISOR
+    }
+
+    /// Whether the capacity is used up.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.bytes() > self.capacity
+    }
+}
+
+/// The bytes that one owner has on a meter, until it is dropped.
+pub(crate) struct Charge {
+    pub(crate) meter: Arc<MemoryMeter>,
+    bytes: usize,
+}
+
+impl Charge {
+    pub(crate) fn new(meter: &Arc<MemoryMeter>) -> Self {
+        Self {
+            meter: Arc::clone(meter),
+            bytes: 0,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn set(&mut self, bytes: usize) {
+        let bytes = bytes - bytes % BLOCK_BYTES;
+        if bytes != self.bytes {
+            // The addition wraps too, so this also subtracts.
+            let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+            self.meter.bytes.fetch_add(change, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}

@@ -1,0 +1,63 @@
+//! Takes memory back from calls whose client has stopped reading or sending, if other clients need it.
+//!
+//! Each check marks the transfers as idle, and progress clears the mark. A transfer that is still marked at the next
+//! check has stalled.
+
+use std::task::Context;
+
+use super::{CallState, Http2ServerConnection};
+
+impl Http2ServerConnection {
+    /// Returns whether a check was due. The timer runs only while the connection holds memory.
+    #[cold]
+    pub(super) fn poll_stall_check(&mut self, cx: &mut Context<'_>) -> bool {
+        let timeout = self.shared.settings.budget.limits.stall_timeout;
+        let timer = self
+            .stall_timer
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
+        if timer.as_mut().poll(cx).is_pending() {
+            return false;
+        }
+        (self.stall_timer, self.needs_stall_check) = (None, false);
+        let mut streams: Vec<u32> = self.http2.calls().map(|(stream, _)| stream).collect();
+        streams.retain(|stream| self.mark_and_check_if_blocking_others(*stream));
+        if !streams.is_empty() {
+            self.shared
+                .settings
+                .budget
+                .record_stalled_calls(&self.peer, streams.len());
+        }
+        for stream in streams {
+            if let Some(mut call) = self.http2.abort_stream(stream) {
+                self.cancel_call(&mut call);
+            }
+        }
+        true
+    }
+
+    fn mark_and_check_if_blocking_others(&mut self, stream: u32) -> bool {
+        let budget = &self.shared.settings.budget;
+        let is_unread = self.http2.mark_send_buffer_idle(stream);
+        match self.http2.call_mut(stream) {
+            Some(CallState::ReceivingRequest(receiving)) => {
+                self.needs_stall_check |= receiving.memory.is_some();
+                receiving
+                    .memory
+                    .as_mut()
+                    .is_some_and(|memory| memory.mark_idle())
+                    && budget.requests.waiters() > 0
+            }
+            Some(CallState::AwaitingReply(awaiting)) => {
+                // A call may wait for a lock forever, and must not block other requests meanwhile.
+                awaiting.memory.take_if(|memory| memory.mark_idle());
+                self.needs_stall_check |= awaiting.memory.is_some();
+                false
+            }
+            Some(CallState::Streaming(_)) => is_unread && budget.unsent().is_full(),
+            Some(CallState::Draining | CallState::Page(_)) => {
+                is_unread && budget.needs_reply_memory()
+            }
+            None => false,
+        }
+    }
+}
