@@ -1,11 +1,9 @@
 //! Turns replies and errors into HTTP responses.
 
-use std::task::{Context, Poll};
-
 use bytes::Bytes;
 use kvorum_transport::http_responses::{self, json_string};
 use kvorum_transport::{
-    BodyChunkSource, Code, HttpResponse, OutgoingHttpBody, ReplyBody, Status, StreamingHttpResponse,
+    Code, HttpResponse, OutgoingHttpBody, ReplyBody, Status, StreamingHttpResponse, YieldingChunks,
 };
 
 use crate::json::{self, ChunkedJsonEncoder, EncodeError};
@@ -35,26 +33,15 @@ pub(crate) fn unary_response(
     Ok(success(if rest.is_finished() {
         OutgoingHttpBody::Whole(first)
     } else {
-        OutgoingHttpBody::Chunked(Box::new(ChunkedReplyBody {
-            first: Some(first),
-            rest,
-        }))
-    }))
-}
-
-struct ChunkedReplyBody<I> {
-    first: Option<Bytes>,
-    rest: ChunkedJsonEncoder<I>,
-}
-
-impl<I: Iterator<Item = Bytes> + Send + 'static> BodyChunkSource for ChunkedReplyBody<I> {
-    fn poll_chunk(&mut self, _: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        if self.first.is_some() || self.rest.is_finished() {
-            return Poll::Ready(self.first.take());
-        }
         // After an error the JSON stays unfinished, so the client cannot mistake it for the whole reply.
-        Poll::Ready(self.rest.next_chunk().map_err(internal_error).ok())
-    }
+        let rest = std::iter::from_fn(move || match rest.is_finished() {
+            true => None,
+            false => rest.next_chunk().map_err(internal_error).ok(),
+        });
+        OutgoingHttpBody::Chunked(Box::new(YieldingChunks::new(
+            std::iter::once(first).chain(rest),
+        )))
+    }))
 }
 
 /// Encodes one streamed reply as a JSON line.

@@ -82,7 +82,7 @@ impl<I: Iterator<Item = Bytes>> ChunkedJsonEncoder<I> {
         self.encoder.stack.is_empty()
     }
 
-    /// The next JSON chunk, which is empty only if the message was finished before.
+    /// The next JSON chunk, which may be empty if `source` yields an empty one.
     pub(crate) fn next_chunk(&mut self) -> Result<Bytes, EncodeError> {
         let expected = self.encoder.remaining.min(CHUNK_BYTES) / 2 * 3;
         let mut out = Vec::with_capacity(expected + EXTRA_BYTES);
@@ -95,6 +95,9 @@ impl<I: Iterator<Item = Bytes>> ChunkedJsonEncoder<I> {
                 return Ok(out.into());
             }
             let more = self.source.next().ok_or(EncodeError)?;
+            if more.is_empty() {
+                return Ok(out.into());
+            }
             self.input = if self.input.is_empty() {
                 more
             } else {
