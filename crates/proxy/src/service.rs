@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvorum_proto::etcdserverpb::RangeRequest;
+use kvorum_proto::etcdserverpb::request_op::Request;
+use kvorum_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, TxnRequest};
 use kvorum_transport::{Call, GrpcMethod, ReplySink, RequestStream, Service, StreamSink, Turn};
 
 use crate::forwarder::{Forwarder, UnaryCall};
@@ -17,6 +18,9 @@ use crate::watch::{ClientWatchStream, SharedWatches};
 /// Maximum size of each forwarded header of a pipelined call, so that all of them fit in one HTTP/2 frame.
 const PIPELINED_HEADER_BYTES_MAX: usize = 4 << 10;
 
+/// Longer lists are not pipelined: the replies to all other clients would queue behind them.
+const PIPELINED_KEYS_MAX: i64 = 100;
+
 pub(crate) struct GrpcProxyService {
     pub(crate) methods: &'static [GrpcMethod],
     pub(crate) request_bytes_max: usize,
@@ -28,12 +32,12 @@ pub(crate) struct GrpcProxyService {
 impl GrpcProxyService {
     fn can_pipeline(&self, call: &UnaryCall) -> bool {
         let is_plain_forward = match call.path {
-            PUT | DELETE_RANGE => true,
+            PUT => true,
+            DELETE_RANGE => decode(call.request.clone()).is_ok_and(|it| is_small_delete(&it)),
             _ if self.forwarder.ordering.is_some() => false,
-            TXN => true,
-            RANGE => {
-                decode(call.request.clone()).is_ok_and(|range: RangeRequest| !range.serializable)
-            }
+            TXN => decode(call.request.clone()).is_ok_and(|it| is_small_txn(&it)),
+            RANGE => decode(call.request.clone())
+                .is_ok_and(|range: RangeRequest| !range.serializable && is_small_range(&range)),
             _ => false,
         };
         let mut headers = FORWARDED_HEADERS
@@ -43,6 +47,28 @@ impl GrpcProxyService {
             && call.request.len() <= self.request_bytes_max.min(PIPELINED_REQUEST_BYTES_MAX)
             && headers.all(|value| value.len() <= PIPELINED_HEADER_BYTES_MAX)
     }
+}
+
+fn is_small_range(range: &RangeRequest) -> bool {
+    range.range_end.is_empty()
+        || range.count_only
+        || (1..=PIPELINED_KEYS_MAX).contains(&range.limit)
+}
+
+fn is_small_delete(delete: &DeleteRangeRequest) -> bool {
+    delete.range_end.is_empty() || !delete.prev_kv
+}
+
+fn is_small_txn(txn: &TxnRequest) -> bool {
+    txn.success
+        .iter()
+        .chain(&txn.failure)
+        .all(|op| match &op.request {
+            Some(Request::RequestRange(range)) => is_small_range(range),
+            Some(Request::RequestDeleteRange(delete)) => is_small_delete(delete),
+            Some(Request::RequestTxn(nested)) => is_small_txn(nested),
+            Some(Request::RequestPut(_)) | None => true,
+        })
 }
 
 impl Service for GrpcProxyService {
