@@ -1,8 +1,8 @@
 //! Hashes and checks passwords without holding up other requests.
 //!
-//! bcrypt runs on low-priority threads, at most one per core. The logins of one user are checked one after the other,
+//! bcrypt runs on threads of its own, at most one per core. The logins of one user are checked one after the other,
 //! and a success is cached. So a thousand clients that reconnect as one user cost one hash, and a flood of wrong
-//! passwords for one user occupies one thread.
+//! passwords for one user occupies one thread. The threads have normal priority, or logins would time out on a busy host.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,9 +26,6 @@ const CACHED_USERS_MAX: usize = 16_384;
 
 /// Logins of one user that may wait for bcrypt. More are refused.
 const WAITING_LOGINS_MAX: usize = 32_768;
-
-/// How much lower the priority of a bcrypt thread is: it gets a quarter of a busy core.
-const NICENESS: i32 = 5;
 
 /// Hashes and checks passwords.
 pub struct PasswordHasher {
@@ -158,8 +155,6 @@ impl PasswordHasher {
         let (sender, result) = oneshot::channel();
         let started = kvorum_threads::spawn("bcrypt", move || {
             let _permit = permit;
-            // On Linux `nice` affects only the calling thread. If it is not allowed, the priority stays.
-            let _ = rustix::process::nice(NICENESS);
             let _ = sender.send(work());
         });
         if let Err(error) = started {

@@ -1,6 +1,6 @@
 //! Streams a snapshot to a client as etcd's database file, at the client's pace.
 //!
-//! The state is captured once, between two applies, and writes continue meanwhile. A dedicated low-priority
+//! The state is captured once, between two applies, and writes continue meanwhile. A dedicated
 //! thread walks it twice: first to compute the file's size, then to encode it. It sleeps between steps while
 //! clients are writing.
 //!
@@ -26,7 +26,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tracing::{info, warn};
 
 use super::{GrpcApi, decode, to_grpc_status};
-use kvorum_runtime::{YieldToWrites, lower_priority};
+use kvorum_runtime::YieldToWrites;
 use kvorum_transport::completion;
 use kvorum_transport::{Code, ReplyBody, RequestPermit, RequestStream, Status, StreamSink, Turn};
 
@@ -118,7 +118,6 @@ impl RequestStream for SnapshotStream {
         };
         let api = Arc::clone(&self.api);
         let started = kvorum_threads::spawn("snapshot", move || {
-            lower_priority();
             capture_and_send_snapshot(&api, reader, permit);
         });
         if let Err(error) = started {
@@ -311,7 +310,6 @@ impl BackgroundHasher {
     fn start() -> Result<Self, SnapshotSendError> {
         let (sender, batches) = sync_channel::<Vec<Bytes>>(1);
         let thread = kvorum_threads::spawn("snapshot-hash", move || {
-            lower_priority();
             let mut hash = Sha256::new();
             for chunks in batches {
                 chunks.iter().for_each(|chunk| hash.update(chunk));

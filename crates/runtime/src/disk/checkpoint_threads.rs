@@ -77,7 +77,7 @@ impl CheckpointThreads {
             finished.fetch_sub(1 + removals, Ordering::Relaxed);
             result
         };
-        spawn_job_thread("state", || {}, jobs, run, Arc::clone(completions))?;
+        spawn_job_thread("state", jobs, run, Arc::clone(completions))?;
         let (merge_jobs, jobs) = channel();
         let mut throttle = IoThrottle::new(latency.clone(), MERGE_BYTES_PER_SECOND_MAX);
         let metrics = Arc::clone(metrics);
@@ -90,7 +90,6 @@ impl CheckpointThreads {
         };
         spawn_job_thread(
             "copier",
-            lower_priority,
             jobs,
             throttled_job_runner(executor, latency, pace),
             Arc::clone(completions),
@@ -223,7 +222,7 @@ fn throttled_job_runner<V: Vfs, P: FnMut(usize) + Send + 'static>(
 
 fn spawn_job_thread(
     name: &str,
-    init_thread: fn(),
+
     jobs: Receiver<StateJob>,
     mut run: impl FnMut(StateJob, &mut CheckpointJobQueue) -> Result<StateJobDone, CheckpointFileError>
     + Send
@@ -231,7 +230,6 @@ fn spawn_job_thread(
     done: Arc<CommandQueue>,
 ) -> std::io::Result<()> {
     let run = move || {
-        init_thread();
         let mut queue = CheckpointJobQueue {
             jobs,
             waiting: VecDeque::new(),

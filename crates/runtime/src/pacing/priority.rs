@@ -6,7 +6,8 @@ use tracing::debug;
 /// would starve it on a busy machine, and delay the resources that it frees.
 const NICE_INCREMENT: i32 = 5;
 
-/// Lowers the calling thread's CPU priority, on a best-effort basis.
+/// Lowers the calling thread's CPU priority, on a best-effort basis. Not for work that a client waits for: on a busy
+/// host, it would take three times as long.
 pub fn lower_priority() {
     // On Linux niceness belongs to a thread, not to its process.
     if let Err(error) = rustix::process::nice(NICE_INCREMENT) {
