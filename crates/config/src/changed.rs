@@ -36,6 +36,9 @@ impl Config {
 fn format_flag_value(kind: &FlagValueType, config: &mut Config) -> String {
     match kind {
         FlagValueType::Bool(field) => field(config).to_string(),
+        FlagValueType::MemoryLimit(field) => {
+            field(config).map_or("auto".to_owned(), |it| it.to_string())
+        }
         FlagValueType::Uint(field) => field(config).to_string(),
         FlagValueType::Uint32(field) => field(config).to_string(),
         FlagValueType::Int(field) => field(config).to_string(),

@@ -295,7 +295,8 @@ fn set_flag_from_yaml(
         FlagValueType::Origins(_)
         | FlagValueType::Hosts(_)
         | FlagValueType::Gates
-        | FlagValueType::Path(_) => {
+        | FlagValueType::Path(_)
+        | FlagValueType::MemoryLimit(_) => {
             let value = text()?;
             if !value.is_empty() {
                 flag.kind

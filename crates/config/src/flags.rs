@@ -13,8 +13,8 @@
 
 use super::settings::Config;
 use super::value::FlagValueType::{
-    self, Bool, Choice, Duration, EnforcedChoice, Gates, Hosts, Ignored, Int, List, Origins, Path,
-    Paths, Set, Text, Uint, Uint32, Urls,
+    self, Bool, Choice, Duration, EnforcedChoice, Gates, Hosts, Ignored, Int, List, MemoryLimit,
+    Origins, Path, Paths, Set, Text, Uint, Uint32, Urls,
 };
 
 use FlagSupport::{NoEffect, Works};
@@ -510,6 +510,10 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
             Duration(|c| &mut c.kvorum_checkpoint_pause),
             "5s", Works,
             "Minimum interval between checkpoints, unless the WAL has grown by 32 MiB."),
+        flag("kvorum-memory-limit",
+            MemoryLimit(|c| &mut c.kvorum_memory_limit),
+            "auto", Works,
+            "Memory to stay within, such as 2GiB. 'auto' is the cgroup's limit or else all memory; 0 disables it."),
         flag("kvorum-digest", Bool(|c| &mut c.kvorum_digest), "true", Works,
             "Compare the result of each log entry with the peers, and raise the CORRUPT alarm if it differs."),
         flag("kvorum-dashboard",

@@ -32,6 +32,7 @@ pub mod fuzzing;
 mod gates;
 mod go_runtime;
 mod help;
+mod memory_limit;
 mod names;
 mod problem;
 mod retired;

@@ -163,6 +163,8 @@ pub struct Config {
     pub kvorum_check: bool,
     /// Minimum interval between checkpoints; may be zero.
     pub kvorum_checkpoint_pause: GoDuration,
+    /// The memory limit in bytes; 0 for none, and `None` to ask the operating system.
+    pub kvorum_memory_limit: Option<u64>,
     /// Compare the digests of applied entries with the peers.
     pub kvorum_digest: bool,
     /// Who may open the dashboard: `local`, `on` or `off`.

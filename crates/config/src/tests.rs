@@ -24,6 +24,7 @@ const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 const OWN_FLAGS: [&str; 7] = [
     "kvorum-check",
     "kvorum-checkpoint-pause",
+    "kvorum-memory-limit",
     "kvorum-digest",
     "kvorum-dashboard",
     "kvorum-disk-timeout",

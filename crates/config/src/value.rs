@@ -25,6 +25,8 @@ pub(super) enum FlagValueType {
     /// A Go `int` or `int64`.
     Int(fn(&mut Config) -> &mut i64),
     Duration(fn(&mut Config) -> &mut GoDuration),
+    /// A size with an optional unit, or `auto`.
+    MemoryLimit(fn(&mut Config) -> &mut Option<u64>),
     Text(fn(&mut Config) -> &mut String),
     /// The path of a file or directory: any bytes.
     Path(fn(&mut Config) -> &mut OsString),
@@ -72,6 +74,7 @@ impl FlagValueType {
             }
             Self::Int(_) => "a whole number, without a unit",
             Self::Duration(_) => "a duration with a unit, such as 500ms or 10m",
+            Self::MemoryLimit(_) => "a size such as 512MiB or 2GB, auto, or 0 for no limit",
             Self::Text(_) => "text in UTF-8",
             Self::Path(_) => "a path without quotes, blanks or a comment around it",
             Self::Choice(valid, _) | Self::EnforcedChoice(valid) => {
@@ -136,6 +139,7 @@ impl FlagValueType {
                 *field(config) =
                     GoDuration::parse(word).ok_or_else(|| NumberError::Syntax.flag_error_text())?;
             }
+            Self::MemoryLimit(field) => *field(config) = super::memory_limit::parse(word)?,
             Self::Text(field) => *field(config) = text.to_owned(),
             Self::Choice(valid, field) => {
                 if !valid.contains(&word) {
@@ -181,6 +185,7 @@ impl FlagValueType {
     pub(super) fn has_same_value(&self, one: &mut Config, other: &mut Config) -> bool {
         match self {
             Self::Bool(field) => field(one) == field(other),
+            Self::MemoryLimit(field) => field(one) == field(other),
             Self::Uint(field) => field(one) == field(other),
             Self::Uint32(field) => field(one) == field(other),
             Self::Int(field) => field(one) == field(other),

@@ -78,7 +78,11 @@ impl Dashboard {
             guard: self.guard.clone(),
             health: Arc::clone(&self.health),
             workers: self.workers.clone(),
-            caller: InProcessCaller::new(gate.wrap_service(services), self.member.metrics()),
+            caller: InProcessCaller::with_budget(
+                gate.wrap_service(services),
+                self.member.metrics(),
+                Arc::clone(self.member.memory().budget()),
+            ),
             gate: gate.clone(),
         });
         Arc::new(DashboardHttpHandler { site, fallback })

@@ -9,6 +9,7 @@ use kvorum_member::quota::Quota;
 use kvorum_metrics::Metrics;
 use kvorum_mvcc::watch;
 use kvorum_runtime::disk::data_directory::DataDirectory;
+use kvorum_runtime::memory::MemoryPlan;
 use kvorum_runtime::peer::Dialer;
 use kvorum_runtime::{
     CoreSettings, MemberSettings, MemberStartOptions, PeerSettings, RequestIdSource, RunningMember,
@@ -66,6 +67,7 @@ pub(crate) fn bootstrap_and_start_member(
             seed: identity.member.0,
         },
         member: MemberSettings {
+            memory: MemoryPlan::new(config),
             quota: Quota::from_flag(config.quota_backend_bytes),
             request_timeout: bootstrap::request_timeout(config),
             serves_v2: config.enable_v2,

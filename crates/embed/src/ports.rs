@@ -260,7 +260,7 @@ pub(crate) fn start_client_server(
     metrics: Arc<Metrics>,
     tracer: Option<&Tracer>,
 ) -> ClientFacingServer {
-    let gate = bound.gate;
+    let (gate, budget) = (bound.gate, member.memory().budget());
     let pages = |kind| {
         let health = Arc::new(MemberHealthSource(member.clone(), gate.clone()));
         StatusPagesHandler::new(kind, http_options(config), health, Arc::clone(&metrics))
@@ -270,7 +270,8 @@ pub(crate) fn start_client_server(
         if !config.enable_grpc_gateway {
             return Arc::new(pages);
         }
-        let caller = InProcessCaller::new(gate.wrap_service(services), &metrics);
+        let caller =
+            InProcessCaller::with_budget(gate.wrap_service(services), &metrics, Arc::clone(budget));
         Arc::new(GatewayHttpHandler {
             pages,
             gateway: Arc::new(JsonGateway::new(caller, config.max_request_bytes as usize)),
@@ -330,6 +331,7 @@ pub(crate) fn start_client_server(
     }
     let settings = TransportSettings {
         gate: Some(gate.clone()),
+        budget: Arc::clone(budget),
         ..transport_settings(config, metrics, bound.connections_max)
     };
     let server = TransportServer::start(listeners, settings.clone());

@@ -9,6 +9,8 @@ use tracing::info;
 
 /// Starts the tasks that run for as long as the member does.
 pub(crate) fn spawn_background_tasks(config: &Config, member: &MemberHandle) -> anyhow::Result<()> {
+    let monitored = member.clone();
+    tokio::spawn(async move { monitored.memory().run().await });
     spawn_version_and_corruption_monitors(config, member);
     if let Some(retention) = kvorum_config::auto_compaction_retention(config)? {
         tokio::spawn(auto_compaction::run_auto_compaction(

@@ -27,6 +27,7 @@ mod commands;
 mod driver;
 mod identity;
 mod member;
+pub mod memory;
 mod pacing;
 mod published_state;
 mod running;

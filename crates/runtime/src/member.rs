@@ -25,6 +25,7 @@ use crate::commands::command::CoreCommand;
 use crate::commands::command_queue::CommandQueue;
 use crate::commands::turn::take_commands;
 use crate::member::request_ids::RequestIdGenerator;
+use crate::memory::{MemoryMonitor, MemoryPlan};
 use crate::telemetry::measure;
 use kvorum_transport::Turn;
 
@@ -33,6 +34,8 @@ use kvorum_transport::Turn;
 pub struct MemberSettings {
     /// The storage quota.
     pub quota: Quota,
+    /// The memory limit.
+    pub memory: MemoryPlan,
     /// The request timeout: 5 s plus two election timeouts.
     pub request_timeout: Duration,
     /// Refuse membership changes that endanger the quorum (`--strict-reconfig-check`).
@@ -63,6 +66,7 @@ struct MemberHandleInner {
     /// Whether the disk has no space for more data.
     is_disk_low: AtomicBool,
     diverged: AtomicBool,
+    memory: MemoryMonitor,
     hash_threads: Arc<Semaphore>,
     range_histograms: measure::RangeHistograms,
 }
@@ -82,6 +86,7 @@ impl MemberHandle {
         queue: Arc<CommandQueue>,
         request_ids: RequestIdGenerator,
         settings: MemberSettings,
+        memory: MemoryMonitor,
     ) -> Self {
         Self(Arc::new(MemberHandleInner {
             published,
@@ -91,6 +96,7 @@ impl MemberHandle {
             request_ids,
             is_disk_low: AtomicBool::new(false),
             diverged: AtomicBool::new(false),
+            memory,
             hash_threads: Arc::new(Semaphore::new(background::CONCURRENT_HASHES_MAX)),
             range_histograms: measure::RangeHistograms::default(),
         }))
@@ -100,6 +106,12 @@ impl MemberHandle {
     #[must_use]
     pub fn settings(&self) -> MemberSettings {
         self.0.settings
+    }
+
+    /// The memory limit and the budget of the clients.
+    #[must_use]
+    pub fn memory(&self) -> &MemoryMonitor {
+        &self.0.memory
     }
 
     /// The storage quota.

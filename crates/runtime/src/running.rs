@@ -27,6 +27,7 @@ use crate::disk::wal_threads::WalThreads;
 use crate::driver::core_driver::SharedCoreDriver;
 use crate::driver::core_thread::{CoreSettings, CoreThread, StopReason};
 use crate::member::request_ids::RequestIdGenerator;
+use crate::memory::MemoryMonitor;
 use crate::peer::{Dialer, LocalMemberContext, PeerLinks};
 use crate::running::receive::SnapshotInstaller;
 use kvorum_metrics::Metrics;
@@ -121,7 +122,15 @@ impl RunningMember {
         let (watch, watchers) = watch_thread::create_watch_channel();
         let view = core.applied_state().read_view();
         let revision = view.keys.current_revision();
-        watchers.start(options.watch, &view, clock, Arc::clone(&options.metrics))?;
+        let memory = MemoryMonitor::new(options.member.memory, Arc::clone(&options.metrics));
+        let unsent = Arc::clone(memory.budget().unsent());
+        watchers.start(
+            options.watch,
+            &view,
+            clock,
+            Arc::clone(&options.metrics),
+            unsent,
+        )?;
         let wal_threads = WalThreads::start(executor, background, &queue, &options.metrics)?;
         let receiving = state.clone();
         let latency = wal_threads.wal_load().latency().clone();
@@ -146,6 +155,7 @@ impl RunningMember {
             Arc::clone(&queue),
             request_ids.0,
             options.member,
+            memory,
         );
         if options.scrub_pause > Duration::ZERO {
             let scrubber = Scrubber {

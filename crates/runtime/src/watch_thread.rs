@@ -35,7 +35,8 @@ use crate::errors::to_grpc_status;
 use crate::telemetry::measure;
 use kvorum_metrics::Metrics;
 use kvorum_transport::{
-    ReplyBody, RequestPermit, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, StreamSink,
+    MemoryMeter, ReplyBody, RequestPermit, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX,
+    StreamSink,
 };
 
 /// Maximum commands per iteration of the watch thread, so that responses are still delivered under heavy
@@ -52,6 +53,9 @@ const _: () = assert!(UNCHECKED_BYTES_MAX <= STREAM_QUEUED_BYTES_MAX / 8);
 
 /// How long the watch thread sleeps if it has no deadline.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
+
+/// How often the watch thread checks whether there is memory to resume catching up.
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The recipient of a watch stream's responses.
 pub enum WatchDestination {
@@ -218,6 +222,7 @@ impl UnstartedWatchThread {
         view: &ReadView,
         clock: MonotonicClock,
         metrics: Arc<Metrics>,
+        unsent: Arc<MemoryMeter>,
     ) -> std::io::Result<JoinHandle<()>> {
         let mut watchers = WatchThread {
             hub: WatchHub::new(config, view.keys.clone()),
@@ -227,6 +232,8 @@ impl UnstartedWatchThread {
             streams: SequentialIdMap::default(),
             streams_to_check: Vec::new(),
             refuses_clients: false,
+            unsent,
+            is_memory_tight: false,
         };
         let body = move || watchers.run_command_loop(&self.commands);
         kvorum_threads::spawn("watch", body)
@@ -244,6 +251,8 @@ struct WatchStreamState {
     /// requests.
     held_credits: Vec<RequestPermit>,
     needs_capacity_check: bool,
+    /// The hub was told that the queue is full.
+    is_paused: bool,
 }
 
 struct WatchThread {
@@ -255,12 +264,15 @@ struct WatchThread {
     streams: SequentialIdMap<StreamId, WatchStreamState>,
     streams_to_check: Vec<StreamId>,
     refuses_clients: bool,
+    unsent: Arc<MemoryMeter>,
+    is_memory_tight: bool,
 }
 
 impl WatchThread {
     fn run_command_loop(&mut self, commands: &Receiver<WatchCommand>) {
         loop {
             let sleep = match self.hub.next_deadline() {
+                _ if self.hub.has_catch_up_work() && self.unsent.is_full() => MEMORY_POLL_INTERVAL,
                 _ if self.hub.has_catch_up_work() => Duration::ZERO,
                 Some(deadline) => self.clock.duration_until(deadline).min(SLEEP_MAX),
                 None => SLEEP_MAX,
@@ -293,9 +305,23 @@ impl WatchThread {
             if self.refuses_clients {
                 self.end_client_streams(now);
             }
-            self.hub.catch_up(CATCH_UP_BUDGET);
+            self.catch_up_within_memory_budget();
             self.deliver_hub_outputs();
             measure::update_watch_gauges(&self.metrics, &self.hub.stats());
+        }
+    }
+
+    /// Lagging watchers are only cursors, so they can wait for memory.
+    fn catch_up_within_memory_budget(&mut self) {
+        self.is_memory_tight = self.unsent.is_tight();
+        self.hub.use_small_pages(self.is_memory_tight);
+        if !self.unsent.is_full() {
+            // A shrunken queue must be checked after each step.
+            self.hub.catch_up(if self.is_memory_tight {
+                1
+            } else {
+                CATCH_UP_BUDGET
+            });
         }
     }
 
@@ -318,6 +344,7 @@ impl WatchThread {
                     queued_bytes: 0,
                     held_credits: Vec::new(),
                     needs_capacity_check: false,
+                    is_paused: false,
                 };
                 self.streams.insert(stream, state);
                 let window = MessagesAndBytes {
@@ -443,7 +470,8 @@ impl WatchThread {
         stream.queued_bytes += bytes;
         let should_check = stream.queued_sizes.len() >= UNCHECKED_MESSAGES_MAX
             || stream.queued_bytes >= UNCHECKED_BYTES_MAX
-            || !stream.held_credits.is_empty();
+            || !stream.held_credits.is_empty()
+            || self.is_memory_tight;
         if should_check && !std::mem::replace(&mut stream.needs_capacity_check, true) {
             self.streams_to_check.push(id);
         }
@@ -462,7 +490,8 @@ impl WatchThread {
                 let free = sink.capacity_and_notify_when_half_free();
                 if free.is_exhausted() {
                     // The transport notifies this thread when the stream has capacity again.
-                    return;
+                    stream.is_paused = true;
+                    return self.hub.pause_stream(id);
                 }
                 STREAM_QUEUED_MESSAGES_MAX - free.messages
             }
@@ -472,7 +501,7 @@ impl WatchThread {
         let sent_messages = stream.queued_sizes.len().saturating_sub(queued);
         let sent_bytes = stream.queued_sizes.drain(..sent_messages).sum();
         stream.queued_bytes -= sent_bytes;
-        if sent_messages > 0 {
+        if std::mem::take(&mut stream.is_paused) || sent_messages > 0 {
             let gone = MessagesAndBytes {
                 messages: sent_messages,
                 bytes: sent_bytes,

@@ -9,8 +9,8 @@ use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
 use super::batched_tcp::BatchedTcpStream;
 use super::socket::AcceptedSocket;
-use super::tcp::enable_tcp_keepalive;
-use super::{HttpHandler, ListenerConfig, Service, SocketAddress};
+use super::tcp::{enable_tcp_keepalive, limit_unsent_bytes};
+use super::{HttpHandler, ListenerConfig, PortRole, Service, SocketAddress};
 
 /// Length of the listen backlog. The kernel caps it at `net.core.somaxconn`, the value that Go uses.
 const BACKLOG: u32 = 4096;
@@ -99,6 +99,9 @@ impl Listener {
                 let (stream, address) = listener.accept().await?;
                 // Replies are already batched per turn, so Nagle's algorithm would only add latency.
                 stream.set_nodelay(true)?;
+                if self.config.port_role == PortRole::Client {
+                    limit_unsent_bytes(&stream);
+                }
                 Ok((
                     AcceptedSocket::Tcp(BatchedTcpStream::new(stream)),
                     address.to_string(),

@@ -1,4 +1,4 @@
-//! Chooses the TCP keepalive timers for a port.
+//! Chooses the TCP options for a port.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -17,4 +17,12 @@ pub fn enable_tcp_keepalive(socket: impl AsFd, side: PortRole) -> io::Result<()>
         PortRole::Client => TcpKeepalive::FROM_CLIENT.enable(socket),
         PortRole::Peer => TcpKeepalive::BETWEEN_PEERS.enable(socket),
     }
+}
+
+/// Keeps megabytes from queueing in the kernel, where a small reply cannot pass them and no budget counts them. Data in
+/// flight is not limited.
+pub(super) fn limit_unsent_bytes(socket: &impl AsFd) {
+    const UNSENT_BYTES_MAX: u32 = 256 << 10;
+    // The connection works without the option.
+    let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
 }

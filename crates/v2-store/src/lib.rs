@@ -24,5 +24,5 @@ pub use deadlines::NodeExpiries;
 pub use error::{Error, V2ErrorCode};
 pub use legacy::LegacyStore;
 pub use node::{Action, NANOS_PER_SECOND, V2Event, V2Node, format_time};
-pub use tree::V2Tree;
+pub use tree::{V2Tree, children_lazily};
 pub use write::V2Write;

@@ -108,6 +108,35 @@ impl V2Tree for View {
     }
 }
 
+/// Like [`V2Tree::children`], but reads only a few children ahead.
+pub fn children_lazily(
+    view: &View,
+    directory: &[u8],
+) -> impl Iterator<Item = (Bytes, V2Node)> + Send + use<> {
+    const PAGE_NODES: usize = 64;
+    let (view, prefix) = (view.clone(), layout::children_prefix(directory));
+    let (name_start, end) = (prefix.len(), layout::prefix_end(&prefix));
+    let mut start = Some(prefix);
+    let pages = std::iter::from_fn(move || {
+        let interval = Interval::from_wire(start.take()?, end.clone());
+        let page: Vec<_> = view
+            .live_records(&interval)
+            .take(PAGE_NODES)
+            .map(panic_if_corrupt)
+            .collect();
+        start = page
+            .get(PAGE_NODES - 1)
+            .map(|last| [&last.key_bytes()[..], &[0]].concat().into());
+        Some(page)
+    });
+    pages.flatten().filter_map(move |record| {
+        Some((
+            record.key_bytes().slice(name_start..),
+            V2Node::decode(record.value_bytes()).ok()?,
+        ))
+    })
+}
+
 /// A damaged file stops the process, as it does on every other read.
 fn panic_if_corrupt<T>(read: Result<T, impl std::fmt::Display>) -> T {
     read.unwrap_or_else(|damage| panic!("cannot read v2 data: {damage}"))

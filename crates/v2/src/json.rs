@@ -5,9 +5,15 @@
 use bytes::Bytes;
 use kvorum_mvcc::View;
 use kvorum_transport::http_responses::json_string;
-use kvorum_v2_store::{Error, NANOS_PER_SECOND, V2Event, V2Node, V2Tree as _, format_time, path};
+use kvorum_v2_store::{
+    Error, NANOS_PER_SECOND, V2Event, V2Node, children_lazily, format_time, path,
+};
 
 use crate::clock;
+
+/// A chunk of a listing ends at this size, or after visiting this many nodes.
+const CHUNK_BYTES: usize = 128 << 10;
+const CHUNK_NODES_MAX: usize = 1000;
 
 /// Encodes the JSON response to a v2 write or watch.
 pub(crate) fn encode_event(event: &V2Event) -> Bytes {
@@ -35,47 +41,91 @@ pub(crate) fn encode_action_only(event: &V2Event) -> Bytes {
     JsonLineWriter::for_action(event.action().name()).finish()
 }
 
-/// Encodes the JSON response to a v2 read of `node`.
-pub(crate) fn encode_listing(view: &View, path: &[u8], node: V2Node, is_recursive: bool) -> Bytes {
-    let now = clock::now();
-    let mut out = JsonLineWriter::for_action("get");
-    out.write_field_name("node");
-    out.write_node_start(path, &node, now);
-    if !node.is_directory {
-        out.write_node_end(&node);
-        return out.finish();
-    }
-    let mut path = path.to_vec();
-    let mut stack = vec![DirectoryCursor::new(view, &path, node)];
-    while let Some(directory) = stack.last_mut() {
-        let Some((name, child)) = directory.children.find(|(name, _)| !name.starts_with(b"_"))
-        else {
-            if directory.has_listed_any {
-                out.0.push(b']');
-            }
-            out.write_node_end(&directory.node);
-            stack.pop();
-            continue;
+/// Encodes the JSON response to a v2 read, chunk by chunk.
+pub(crate) struct ListingEncoder {
+    view: View,
+    is_recursive: bool,
+    now: i64,
+    path: Vec<u8>,
+    /// The directories that are being listed, outermost first.
+    stack: Vec<DirectoryCursor>,
+    out: JsonLineWriter,
+}
+
+impl ListingEncoder {
+    pub(crate) fn new(view: View, path: &[u8], node: V2Node, is_recursive: bool) -> Self {
+        let mut out = JsonLineWriter::for_action("get");
+        out.write_field_name("node");
+        let mut encoder = Self {
+            view,
+            is_recursive,
+            now: clock::now(),
+            path: path.to_vec(),
+            stack: Vec::new(),
+            out,
         };
-        let is_first = !std::mem::replace(&mut directory.has_listed_any, true);
-        out.write_raw(if is_first { ",\"nodes\":[" } else { "," });
-        path.truncate(directory.path_length);
-        path.push(b'/');
-        path.extend_from_slice(&name);
-        out.write_node_start(&path, &child, now);
-        if child.is_directory && is_recursive {
-            stack.push(DirectoryCursor::new(view, &path, child));
+        encoder.write_node(node, true);
+        encoder
+    }
+
+    /// Whether the latest chunk was the last.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.stack.is_empty()
+    }
+
+    /// Returns the next chunk, which is empty if all its nodes are hidden.
+    pub(crate) fn next_chunk(&mut self) -> Bytes {
+        for _ in 0..CHUNK_NODES_MAX {
+            let Some(directory) = self
+                .stack
+                .last_mut()
+                .filter(|_| self.out.0.len() < CHUNK_BYTES)
+            else {
+                break;
+            };
+            match directory.children.next() {
+                Some((name, _)) if name.starts_with(b"_") => {}
+                Some((name, child)) => {
+                    let is_first = !std::mem::replace(&mut directory.has_listed_any, true);
+                    self.out
+                        .write_raw(if is_first { ",\"nodes\":[" } else { "," });
+                    self.path.truncate(directory.path_length);
+                    self.path.push(b'/');
+                    self.path.extend_from_slice(&name);
+                    self.write_node(child, self.is_recursive);
+                }
+                None => {
+                    if directory.has_listed_any {
+                        self.out.write_raw("]");
+                    }
+                    self.out.write_node_end(&directory.node);
+                    self.stack.pop();
+                }
+            }
+        }
+        let out = JsonLineWriter(std::mem::take(&mut self.out.0));
+        if self.is_finished() {
+            out.finish()
         } else {
-            out.write_node_end(&child);
+            out.0.into()
         }
     }
-    out.finish()
+
+    fn write_node(&mut self, node: V2Node, lists_children: bool) {
+        self.out.write_node_start(&self.path, &node, self.now);
+        if node.is_directory && lists_children {
+            self.stack
+                .push(DirectoryCursor::new(&self.view, &self.path, node));
+        } else {
+            self.out.write_node_end(&node);
+        }
+    }
 }
 
 struct DirectoryCursor {
     node: V2Node,
     path_length: usize,
-    children: Box<dyn Iterator<Item = (Bytes, V2Node)>>,
+    children: Box<dyn Iterator<Item = (Bytes, V2Node)> + Send>,
     has_listed_any: bool,
 }
 
@@ -84,7 +134,7 @@ impl DirectoryCursor {
         Self {
             node,
             path_length: path.len(),
-            children: view.children(path),
+            children: Box::new(children_lazily(view, path)),
             has_listed_any: false,
         }
     }

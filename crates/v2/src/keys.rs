@@ -3,27 +3,20 @@
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use kvorum_member::apply::RequestError;
-use kvorum_mvcc::{Interval, View};
 use kvorum_runtime::MemberHandle;
 use kvorum_transport::{
-    BodyChunkSource, HalfClosePolicy, HttpRequest, OutgoingHttpBody, StreamingHttpResponse,
+    BodyChunkSource, ClientKey, HalfClosePolicy, HttpRequest, OutgoingHttpBody,
+    StreamingHttpResponse,
 };
-use kvorum_v2_store::{Error, V2ErrorCode, V2Tree as _, layout};
-use tokio::sync::Semaphore;
+use kvorum_v2_store::{Error, V2ErrorCode, V2Tree as _};
 
 use crate::auth::KeyAccess;
 use crate::form::KeyRequest;
 use crate::json;
+use crate::listing::listing_body;
 use crate::responses::{JSON, internal_key_error};
 use crate::state::V2State;
 use crate::watchers::{Subscription, V2WatchFilter};
-
-/// A directory with more nodes below it is listed on another thread, so that it delays no other connection.
-const INLINE_NODES_MAX: i64 = 1000;
-
-/// How many large directory listings are encoded at once. Further ones wait.
-const LARGE_LISTINGS_MAX: usize = 4;
 
 /// `key` is the decoded path after `/v2/keys`.
 pub(crate) async fn handle_request(
@@ -54,7 +47,14 @@ pub(crate) async fn handle_request(
     if request.wait {
         handle_watch(state, request, access, http.half_close.clone())
     } else if is_read {
-        handle_read(state, request.write.path, request.write.is_recursive).await
+        let client = || ClientKey::new(access.user(), &http.peer);
+        handle_read(
+            state,
+            request.write.path,
+            request.write.is_recursive,
+            client,
+        )
+        .await
     } else {
         handle_write(state, request).await
     }
@@ -65,6 +65,13 @@ async fn handle_write(
     request: KeyRequest,
 ) -> Result<StreamingHttpResponse, Error> {
     let action = request.write.action();
+    let added_bytes = request.write.value.len() as u64;
+    state
+        .member
+        .memory()
+        .wait_to_write(added_bytes)
+        .await
+        .map_err(internal_key_error)?;
     let event = state
         .writer
         .write(request.write)
@@ -92,37 +99,15 @@ async fn handle_read(
     state: &V2State,
     path: Bytes,
     is_recursive: bool,
+    client: impl FnOnce() -> ClientKey,
 ) -> Result<StreamingHttpResponse, Error> {
-    static LARGE_LISTINGS: Semaphore = Semaphore::const_new(LARGE_LISTINGS_MAX);
     let view = state.member.keys_view();
     let found = view.find(&path);
     state.counters.reads(is_recursive).record(found.is_ok());
     let (node, index) = (found?, view.index());
-    let body = if node.is_directory && is_large_directory(&view, &path) {
-        let permit = LARGE_LISTINGS.acquire().await;
-        let listed = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            json::encode_listing(&view, &path, node, is_recursive)
-        });
-        listed
-            .await
-            .map_err(|_| internal_key_error(RequestError::Stopped))?
-    } else {
-        json::encode_listing(&view, &path, node, is_recursive)
-    };
-    Ok(success_response(
-        state,
-        200,
-        index,
-        OutgoingHttpBody::Whole(body),
-    ))
-}
-
-fn is_large_directory(view: &View, directory: &[u8]) -> bool {
-    let prefix = layout::descendants_prefix(directory);
-    let interval = Interval::from_wire(prefix.clone(), layout::prefix_end(&prefix));
-    view.count(&interval, 0)
-        .is_ok_and(|nodes| nodes > INLINE_NODES_MAX)
+    let encoder = json::ListingEncoder::new(view, &path, node, is_recursive);
+    let body = listing_body(encoder, state.member.memory().budget(), client).await;
+    Ok(success_response(state, 200, index, body))
 }
 
 fn handle_watch(

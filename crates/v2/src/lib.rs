@@ -18,6 +18,7 @@ mod form;
 mod import;
 mod json;
 mod keys;
+mod listing;
 mod members;
 mod responses;
 mod service;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use kvorum_auth::{CallCredentials, CallUser};
 use kvorum_member::apply::{ReadView, RequestError};
 use kvorum_member::auth::PermissionChecker;
+use kvorum_member::quota::request_cost;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_runtime::MemberHandle;
 use kvorum_transport::{Call, ReplySink, Turn};
@@ -41,6 +42,14 @@ fn identify_caller(
     member
         .authenticator()
         .identify_user(credentials, &view.cluster.auth)
+}
+
+/// The name under which the caller shares the pool for heavy reads.
+pub(super) fn user_name(member: &MemberHandle, call: &Call) -> Option<String> {
+    let user = member
+        .with_read_view(|view| identify_caller(member, call, view))
+        .ok()?;
+    Some(user.principal().name.to_owned())
 }
 
 /// Checks the caller's permissions against the newest view. Returns the user, for later checks of the same
@@ -89,6 +98,9 @@ pub(super) fn authorize_and_propose(
 ) {
     let limit = api.limits.request_bytes_max;
     if let Ok(user) = authorize_proposal(&api.member, &call, payload) {
+        if !api.member.memory().admits_write(|| request_cost(payload)) {
+            return propose_when_memory_allows(api, call, payload.clone(), reply);
+        }
         return api
             .member
             .propose(turn, user.principal(), (payload, message), limit, reply);
@@ -96,16 +108,43 @@ pub(super) fn authorize_and_propose(
     // Catch up with the log before denying the request: the permission may have just been granted through
     // another member.
     let payload = payload.clone();
-    resume_after_catching_up(
-        api,
-        reply,
-        move |api, turn, reply| match authorize_proposal(&api.member, &call, &payload) {
-            Ok(user) => api
+    resume_after_catching_up(api, reply, move |api, turn, reply| {
+        propose_unless_denied(api, turn, &call, &payload, reply);
+    });
+}
+
+#[cold]
+fn propose_when_memory_allows(api: &Arc<GrpcApi>, call: Call, payload: Payload, reply: ReplySink) {
+    let (task, canceled) = (Arc::clone(api), reply.closed());
+    api.tasks.spawn(async move {
+        let admitted = tokio::select! {
+            biased;
+            () = canceled => return,
+            admitted = task.member.memory().wait_to_write(request_cost(&payload)) => admitted,
+        };
+        match admitted {
+            Ok(()) => task
                 .member
-                .propose(turn, user.principal(), (&payload, None), limit, reply),
+                .run_in_new_turn(|turn| propose_unless_denied(&task, turn, &call, &payload, reply)),
             Err(error) => reply.send(Err(to_grpc_status(error))),
-        },
-    );
+        }
+    });
+}
+
+fn propose_unless_denied(
+    api: &GrpcApi,
+    turn: &mut Turn,
+    call: &Call,
+    payload: &Payload,
+    reply: ReplySink,
+) {
+    let limit = api.limits.request_bytes_max;
+    match authorize_proposal(&api.member, call, payload) {
+        Ok(user) => api
+            .member
+            .propose(turn, user.principal(), (payload, None), limit, reply),
+        Err(error) => reply.send(Err(to_grpc_status(error))),
+    }
 }
 
 /// Checks a proposal's permissions as apply will, except for the keys of leases, which views do not have.

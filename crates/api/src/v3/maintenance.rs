@@ -97,7 +97,7 @@ pub(super) fn defragment(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
 pub(super) fn hash(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
     let _request: HashRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
-    reply.compute_and_send_in_caller_task(move || {
+    reply.compute_and_send_in_pool(0, move || {
         let started = Instant::now();
         let view = member.keys_view();
         let hash = view
@@ -114,7 +114,7 @@ pub(super) fn hash(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
 pub(super) fn hash_kv(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
     let request: HashKvRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
-    reply.compute_and_send_in_caller_task(move || {
+    reply.compute_and_send_in_pool(0, move || {
         let started = Instant::now();
         let view = member.keys_view();
         let hash = view

@@ -19,9 +19,18 @@ use super::targets::{IntervalIndex, WatchTarget};
 /// Maximum number of lagging watchers served in one catch-up step.
 const GROUP_WATCHERS_MAX: usize = 512;
 
+const SMALL_PAGE_BYTES_MAX: usize = 32 << 10;
+
 type WatchersByTarget = BTreeMap<SlabKey<WatchTarget>, Vec<SlabKey<WatcherState>>>;
 
 impl WatchHub {
+    /// Chooses whether lagging watchers get their events in small pages, which saves memory and costs CPU.
+    pub fn use_small_pages(&mut self, small: bool) {
+        if std::mem::replace(&mut self.uses_small_pages, small) != small {
+            self.cached_page = None;
+        }
+    }
+
     /// Whether [`WatchHub::catch_up`] has anything to do.
     pub fn has_catch_up_work(&self) -> bool {
         !self.stopped && (self.has_missed_revisions() || !self.ready_streams.is_empty())
@@ -117,7 +126,11 @@ impl WatchHub {
             !self.has_missed_revisions(),
             "the watch hub must process the revisions it missed before lagging watchers catch up"
         );
-        let history = self.view.history_page(from, PAGE_BOUNDS)?;
+        let mut bounds = PAGE_BOUNDS;
+        if self.uses_small_pages {
+            bounds.bytes_max = SMALL_PAGE_BYTES_MAX;
+        }
+        let history = self.view.history_page(from, bounds)?;
         Ok(EventPage::new(
             from,
             history.next_revision,

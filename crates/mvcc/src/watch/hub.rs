@@ -63,6 +63,7 @@ pub struct WatchHub {
     pub(super) last_served_stream: SlabKey<HubStream>,
     /// The last history page read, cached for other streams that catch up from the same revision.
     pub(super) cached_page: Option<EventPage>,
+    pub(super) uses_small_pages: bool,
     /// When each watch stream's next progress notification is due.
     pub(super) timers: BTreeSet<(Moment, SlabKey<HubStream>)>,
     /// Number of random jitter values drawn so far for progress timers.
@@ -90,6 +91,7 @@ impl WatchHub {
             ready_streams: BTreeSet::new(),
             last_served_stream: SlabKey::MIN,
             cached_page: None,
+            uses_small_pages: false,
             timers: BTreeSet::new(),
             draws: 0,
             outputs: VecDeque::new(),
@@ -339,6 +341,14 @@ impl WatchHub {
             self.ready_streams.insert(slot);
         } else {
             self.ready_streams.remove(&slot);
+        }
+    }
+
+    /// Treats a stream's window as full until the next [`WatchHubInput::WindowFreed`].
+    pub fn pause_stream(&mut self, stream: StreamId) {
+        if let Some(slot) = self.streams_by_id.get(&stream).copied() {
+            self.streams[slot].close_window();
+            self.update_stream_catch_up_eligibility(slot);
         }
     }
 

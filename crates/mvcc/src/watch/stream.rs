@@ -114,6 +114,10 @@ impl HubStream {
         }
     }
 
+    pub(super) fn close_window(&mut self) {
+        self.window_open = false;
+    }
+
     pub(super) fn free_window(&mut self, sent: MessagesAndBytes) {
         self.unsent.messages = self.unsent.messages.saturating_sub(sent.messages);
         self.unsent.bytes = self.unsent.bytes.saturating_sub(sent.bytes);

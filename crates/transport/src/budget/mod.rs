@@ -109,6 +109,8 @@ impl ClientBudget {
     /// Waits until a heavy read may use `bytes` of memory.
     pub async fn reserve_for_read(&self, client: ClientKey, bytes: usize) -> Reservation {
         self.heavy_reads.increment();
+        // One huge read, which may be sent slowly, must not block all other clients.
+        let bytes = bytes.min(self.limits.read_bytes.div_ceil(2));
         self.reads.reserve(client, bytes).await
     }
 

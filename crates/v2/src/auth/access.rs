@@ -53,6 +53,10 @@ impl KeyAccess {
         Ok(access)
     }
 
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.user.as_deref()
+    }
+
     pub(crate) fn is_allowed(&self, member: &MemberHandle) -> bool {
         member.with_read_view(|view| {
             let view = &view.keys;
