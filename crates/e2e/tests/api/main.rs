@@ -6,6 +6,7 @@ mod go_clients;
 mod hostile_connections;
 mod oracle;
 mod other_clients;
+mod overload;
 mod service_rules;
 mod services;
 mod v2;
