@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Code, Status};
-use crate::{Reservation, arena, gzip};
+use crate::{arena, gzip};
 
 /// Length of the prefix before each gRPC message: one flag byte, four bytes of big-endian length.
 pub(super) const PREFIX_BYTES: usize = 5;
@@ -251,7 +251,7 @@ impl ReplyBody {
     }
 
     /// Keeps `memory` reserved until the reply's chunks are dropped.
-    pub(super) fn holding(self, memory: Reservation) -> Self {
+    pub(super) fn holding(self, memory: impl Send + 'static) -> Self {
         let (length, chunks) = self.into_chunks();
         Self::from_lazy_chunks(
             length,

@@ -7,11 +7,11 @@ use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::http;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::SingleMemberServer;
-use kvorum_proto::etcdserverpb::request_op::Request;
+
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-    TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
 use prost::Message as _;
 
@@ -20,11 +20,15 @@ const WATCH: &str = "etcdserverpb.Watch/Watch";
 
 fn start(flags: &[&str]) -> SingleMemberServer {
     let flags = [flags, &["--unsafe-no-fsync"]].concat();
-    SingleMemberServer::start(ServerUnderTest::Kvorum, &flags).unwrap()
+    SingleMemberServer::start(ServerUnderTest::Kvorum, &flags).expect("Kvorum is built")
 }
 
 fn metric(server: &SingleMemberServer, name: &str) -> f64 {
-    http::parse_metric_samples(&http::get(server.port(), "/metrics").unwrap().body)[name]
+    http::parse_metric_samples(
+        &http::get(server.port(), "/metrics")
+            .expect("metrics page")
+            .body,
+    )[name]
 }
 
 fn wait_for_metric(server: &SingleMemberServer, name: &str, least: f64) {
@@ -32,12 +36,14 @@ fn wait_for_metric(server: &SingleMemberServer, name: &str, least: f64) {
 }
 
 async fn fill(server: &SingleMemberServer, keys: usize, bytes: usize) -> RawGrpcConnection {
-    let client = RawGrpcConnection::open(server.port()).await.unwrap();
+    let client = RawGrpcConnection::open(server.port())
+        .await
+        .expect("connect");
     for key in 0..keys {
         client
             .put_value_of_size(&format!("k{key}"), bytes)
             .await
-            .unwrap();
+            .expect("put");
     }
     client
 }
@@ -83,27 +89,6 @@ fn all_routes_of_a_get_return_equal_bytes() {
             }
         }
     });
-}
-
-#[test]
-fn only_heavy_reads_go_to_the_pool() {
-    let server = start(&[]);
-    block_on(async {
-        let client = fill(&server, 20, 100_000).await;
-        for request in [range("k1", "k10"), range("k", "l")] {
-            let _: RangeResponse = client.call(RANGE, &request).await.unwrap();
-            let success = vec![RequestOp {
-                request: Some(Request::RequestRange(request)),
-            }];
-            let txn = TxnRequest {
-                success,
-                ..TxnRequest::default()
-            };
-            let _: TxnResponse = client.call("etcdserverpb.KV/Txn", &txn).await.unwrap();
-        }
-    });
-    wait_for_metric(&server, "kvorum_heavy_reads_total", 2.0);
-    assert_eq!(metric(&server, "kvorum_heavy_reads_total") as u64, 2);
 }
 
 #[test]

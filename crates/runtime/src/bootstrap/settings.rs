@@ -10,6 +10,7 @@ use kvorum_proto::ids::MemberId;
 use kvorum_storage::vfs::{OsVfs, SyncMode};
 use kvorum_storage::wal;
 
+use crate::memory::MemoryPlan;
 use kvorum_config::{Config, FeatureGate};
 
 /// How often the remaining TTL of long leases is persisted (feature gate `LeaseCheckpoint`).
@@ -57,6 +58,7 @@ pub(super) fn consensus_config(config: &Config, member: MemberId) -> consensus::
     let started = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let nanoseconds = started.unwrap_or_default().as_nanos() as u64;
     let ticks = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
+    let memory = MemoryPlan::new(config);
     let defaults = consensus::RaftConfig::new(member, nanoseconds ^ member.0, nanoseconds);
     consensus::RaftConfig {
         election_ticks: ticks(config.election_ticks()),
@@ -70,6 +72,7 @@ pub(super) fn consensus_config(config: &Config, member: MemberId) -> consensus::
         unsafe_disk: config.unsafe_no_fsync,
         request_timeout_ticks: request_timeout(config).as_millis() as u64
             / config.heartbeat_interval_ms.max(1),
+        catch_up_bytes_max: memory.catch_up_bytes_max(),
         ..defaults
     }
 }

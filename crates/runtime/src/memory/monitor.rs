@@ -129,7 +129,7 @@ mod tests {
     async fn small_writes_resume_before_large_ones() {
         let plan = MemoryPlan {
             limit_bytes: Some(100),
-            request_bytes_max: 0,
+
             workers: 1,
         };
         let monitor = MemoryMonitor::new(plan, Arc::new(Metrics::new(false)));

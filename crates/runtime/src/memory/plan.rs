@@ -1,7 +1,7 @@
 //! Divides the memory limit between its uses.
 
 use kvorum_config::Config;
-use kvorum_member::consensus::{CATCH_UP_BYTES_MAX, UNAPPLIED_BYTES_MAX};
+use kvorum_member::consensus::CATCH_UP_BYTES_MAX;
 use kvorum_transport::BudgetLimits;
 
 use super::system;
@@ -16,7 +16,7 @@ const SMALL_WRITE_BYTES_MAX: u64 = 16 << 10;
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryPlan {
     pub(super) limit_bytes: Option<u64>,
-    pub(super) request_bytes_max: u64,
+
     pub(super) workers: usize,
 }
 
@@ -27,7 +27,7 @@ impl MemoryPlan {
         let limit_bytes = config.kvorum_memory_limit.or_else(system::limit_bytes);
         Self {
             limit_bytes: limit_bytes.filter(|bytes| *bytes > 0),
-            request_bytes_max: config.max_request_bytes,
+
             workers: config.worker_threads(),
         }
     }
@@ -48,14 +48,6 @@ impl MemoryPlan {
             unsent_bytes: self.percent(20) as usize,
             ..BudgetLimits::default()
         }
-    }
-
-    /// Leaves space for the large requests of all members, so that they wait there instead of being refused here.
-    pub(crate) fn unapplied_bytes_max(&self) -> u64 {
-        let overshoot = self.request_bytes_max.saturating_mul(8);
-        self.percent(15)
-            .saturating_add(overshoot)
-            .min(UNAPPLIED_BYTES_MAX)
     }
 
     pub(crate) fn catch_up_bytes_max(&self) -> u64 {
