@@ -44,6 +44,14 @@ fn identify_caller(
         .identify_user(credentials, &view.cluster.auth)
 }
 
+/// The name under which the caller shares the pool for heavy reads.
+pub(super) fn user_name(member: &MemberHandle, call: &Call) -> Option<String> {
+    let user = member
+        .with_read_view(|view| identify_caller(member, call, view))
+        .ok()?;
+    Some(user.principal().name.to_owned())
+}
+
 /// Checks the caller's permissions against the newest view. Returns the user, for later checks of the same
 /// call.
 pub(super) fn authorize(

@@ -8,7 +8,7 @@ use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_runtime::MemberHandle;
 use kvorum_transport::{Call, ReplyBody, ReplySink, Turn};
 
-use super::kv::{self, COPIED_PAIR_BYTES_MAX};
+use super::reads::{COPIED_PAIR_BYTES_MAX, Read, ReadRequest as _};
 
 /// A read that waits for the end of its turn.
 pub(super) struct PendingGet {
@@ -68,7 +68,7 @@ fn reject_denied(
 ) {
     let mut index = 0;
     while let Some(PendingGet { call, request, .. }) = gets.get_mut(index) {
-        match kv::exclude_reserved_keys_and_authorize_range(member, call, view, request) {
+        match request.authorize(member, call, view) {
             Ok(()) => index += 1,
             Err(denied) => {
                 member.record_range_latency(since.elapsed());
@@ -110,8 +110,10 @@ fn read_and_reply(
 
 /// For a large record, which must wait for space in the connection's buffer, and to report a damaged one.
 fn read_as_general_range(member: &MemberHandle, get: PendingGet, since: Instant) {
-    let read = kv::range_reader(get.call, get.request, since);
-    let member = member.clone();
-    get.reply
-        .compute_and_send_in_caller_task(move || read(&member, Instant::now()));
+    let read = Read {
+        call: get.call,
+        request: get.request,
+        since,
+    };
+    read.start(member.clone(), get.reply);
 }

@@ -14,6 +14,8 @@ mod lease;
 mod maintenance;
 mod methods;
 mod quarantine;
+mod range_stream;
+mod reads;
 mod recipes;
 mod reserved;
 mod snapshot;
@@ -214,7 +216,7 @@ impl GrpcApi {
         }
         let api = self;
         match RPCS[call.index] {
-            Rpc::RangeStream => Box::new(kv::RangeStream::new(api, call, replies)),
+            Rpc::RangeStream => Box::new(range_stream::RangeStream::new(api, call, replies)),
             Rpc::Watch => Box::new(watch::WatchStream::new(api, call, replies)),
             Rpc::LeaseKeepAlive => Box::new(lease::KeepAliveStream::new(api, call, replies)),
             Rpc::Snapshot => Box::new(snapshot::SnapshotStream::new(api, replies)),

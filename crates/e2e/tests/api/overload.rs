@@ -8,10 +8,11 @@ use kvorum_e2e::http;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::SingleMemberServer;
 
+use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse, WatchCreateRequest,
-    WatchRequest, WatchResponse,
+    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+    TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use prost::Message as _;
 
@@ -89,6 +90,27 @@ fn all_routes_of_a_get_return_equal_bytes() {
             }
         }
     });
+}
+
+#[test]
+fn only_heavy_reads_go_to_the_pool() {
+    let server = start(&[]);
+    block_on(async {
+        let client = fill(&server, 20, 100_000).await;
+        for request in [range("k1", "k10"), range("k", "l")] {
+            let _: RangeResponse = client.call(RANGE, &request).await.unwrap();
+            let success = vec![RequestOp {
+                request: Some(Request::RequestRange(request)),
+            }];
+            let txn = TxnRequest {
+                success,
+                ..TxnRequest::default()
+            };
+            let _: TxnResponse = client.call("etcdserverpb.KV/Txn", &txn).await.unwrap();
+        }
+    });
+    wait_for_metric(&server, "kvorum_heavy_reads_total", 2.0);
+    assert_eq!(metric(&server, "kvorum_heavy_reads_total") as u64, 2);
 }
 
 #[test]

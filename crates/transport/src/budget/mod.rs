@@ -110,7 +110,7 @@ impl ClientBudget {
     pub async fn reserve_for_read(&self, client: ClientKey, bytes: usize) -> Reservation {
         self.heavy_reads.increment();
         // One huge read, which may be sent slowly, must not block all other clients.
-        let bytes = bytes.min(self.limits.read_bytes.div_ceil(2));
+        let bytes = bytes.min(self.limits.read_bytes.div_ceil(2)).max(1);
         self.reads.reserve(client, bytes).await
     }
 

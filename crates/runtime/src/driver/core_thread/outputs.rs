@@ -141,7 +141,7 @@ impl CoreThread {
             ProposalWaiter::Client(reply) => match result {
                 Ok(response) if response.has_pending_reads() => {
                     let published = Arc::clone(&self.published);
-                    reply.compute_and_send_in_caller_task(move || {
+                    reply.compute_and_send_in_pool(response.pending_read_memory(), move || {
                         published.finish_response(response)
                     });
                 }
