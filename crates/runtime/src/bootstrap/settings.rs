@@ -73,6 +73,7 @@ pub(super) fn consensus_config(config: &Config, member: MemberId) -> consensus::
         request_timeout_ticks: request_timeout(config).as_millis() as u64
             / config.heartbeat_interval_ms.max(1),
         catch_up_bytes_max: memory.catch_up_bytes_max(),
+        unapplied_bytes_max: memory.unapplied_bytes_max(config.max_request_bytes),
         ..defaults
     }
 }

@@ -1,13 +1,13 @@
 //! Divides the memory limit between its uses.
 
 use kvorum_config::Config;
-use kvorum_member::consensus::CATCH_UP_BYTES_MAX;
+use kvorum_member::consensus::{CATCH_UP_BYTES_MAX, UNAPPLIED_BYTES_MAX};
 use kvorum_transport::BudgetLimits;
 
 use super::system;
 
 /// More large requests in progress would only lengthen the queue that small writes wait in.
-const REQUEST_BYTES_MAX: u64 = 128 << 20;
+const REQUEST_BYTES_MAX: u64 = 64 << 20;
 
 /// Writes above this size stop first, so that a flood of them does not hold up small ones.
 const SMALL_WRITE_BYTES_MAX: u64 = 16 << 10;
@@ -48,6 +48,14 @@ impl MemoryPlan {
             unsent_bytes: self.percent(20) as usize,
             ..BudgetLimits::default()
         }
+    }
+
+    /// Leaves space for the large requests of seven members, so that they wait there instead of being refused here.
+    pub(crate) fn unapplied_bytes_max(&self, request_bytes_max: u64) -> u64 {
+        let overshoot = request_bytes_max.saturating_mul(7);
+        self.percent(15)
+            .saturating_add(overshoot)
+            .min(UNAPPLIED_BYTES_MAX)
     }
 
     pub(crate) fn catch_up_bytes_max(&self) -> u64 {
