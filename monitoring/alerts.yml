@@ -65,3 +65,17 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} reaches its quota within a day."
+      - alert: KvorumLowMemory
+        expr: kvorum_memory_used_bytes / (kvorum_memory_limit_bytes > 0) > 0.7
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses over 70 % of its memory limit."
+      - alert: KvorumOverloaded
+        expr: increase(kvorum_overload_refused_total[5m]) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests for lack of memory."
