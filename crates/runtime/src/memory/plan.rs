@@ -7,7 +7,7 @@ use kvorum_transport::BudgetLimits;
 use super::system;
 
 /// More large requests in progress would only lengthen the queue that small writes wait in.
-const REQUEST_BYTES_MAX: u64 = 64 << 20;
+const REQUEST_BYTES_MAX: u64 = 32 << 20;
 
 /// Writes above this size stop first, so that a flood of them does not hold up small ones.
 const SMALL_WRITE_BYTES_MAX: u64 = 16 << 10;
@@ -42,8 +42,8 @@ impl MemoryPlan {
             // One client may use half, so with two threads a long read never blocks everybody.
             threads: self.workers.max(2),
             read_bytes: self.percent(20) as usize,
-            // A write is copied several times on its way through the log.
-            request_bytes: self.percent(2).min(REQUEST_BYTES_MAX) as usize,
+            // A write is copied several times on its way through the log, and small writes queue behind it.
+            request_bytes: self.percent(1).min(REQUEST_BYTES_MAX) as usize,
             waiting_request_bytes: self.percent(15) as usize,
             unsent_bytes: self.percent(20) as usize,
             ..BudgetLimits::default()
