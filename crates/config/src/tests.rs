@@ -21,7 +21,7 @@ use tempfile::TempDir;
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 7] = [
+const OWN_FLAGS: [&str; 8] = [
     "kvorum-check",
     "kvorum-checkpoint-pause",
     "kvorum-memory-limit",
