@@ -45,6 +45,7 @@ impl RangeStream {
     }
 }
 
+// The transport passes a server-streaming call exactly one request, or fails it.
 impl RequestStream for RangeStream {
     fn on_message(&mut self, _turn: &mut Turn, message: Bytes, _credit: RequestPermit) {
         let sender = Arc::clone(&self.sender);
