@@ -252,8 +252,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/lease/deadlines.rs",
         drill: Some("liveness"),
         change: (
-            "let oldest = self.unconfirmed.front();",
-            "let oldest = self.unconfirmed.front().filter(|_| !BUG);",
+            "let now = self.clock.advance(now, self.clock_limit());",
+            "if BUG && matches!(input, LeaseInput::ConfirmedBeforeApply { .. }) { return; } let now = if BUG { now } else { self.clock.advance(now, self.clock_limit()) };",
         ),
     },
     Bug {
