@@ -26,6 +26,7 @@ mod state;
 mod stats;
 mod txn;
 mod watchers;
+mod write_plan;
 mod writer;
 
 pub use service::V2Service;
