@@ -229,6 +229,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-fuzz",
         &[
+            "kvorum-auth",
+            "kvorum-cli",
+            "kvorum-client",
+            "kvorum-config",
+            "kvorum-go",
+            "kvorum-net",
+            "kvorum-v2",
             "kvorum-proto",
             "kvorum-storage",
             "kvorum-member",

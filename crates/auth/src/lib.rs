@@ -15,6 +15,7 @@ mod user;
 
 pub use authenticator::{Authenticator, CallCredentials, TokenProvider};
 pub use jwt::JwtIssuerAndVerifier;
+pub use jwt::fuzzing::fuzz_jwt;
 pub use options::AuthConfigError;
 pub use passwords::PasswordHasher;
 pub use simple::SimpleTokens;

@@ -12,6 +12,9 @@ mod network;
 mod random;
 mod seeds;
 mod targets;
+mod text;
+mod tls;
+mod wal;
 
 pub use random::FuzzRng;
 pub use targets::FuzzTarget;
@@ -113,7 +116,7 @@ mod tests {
     fn fuzz_targets_accept_seeds_and_some_mutated_inputs() {
         for target in FuzzTarget::ALL {
             for seed in target.seed_inputs() {
-                assert!(target.run(&seed), "{target:?}");
+                assert!(target.run(&seed), "{target:?}: {}", seed.escape_ascii());
                 let mut sealed = seed.clone();
                 target.repair_checksums(&mut sealed);
                 assert_eq!(

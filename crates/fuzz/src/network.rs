@@ -144,3 +144,16 @@ pub(crate) fn peer_stream_seeds() -> Vec<Vec<u8>> {
     };
     kvorum_runtime::peer::fuzzing::encode_valid_raft_streams(&[append(4), append(5), append(6)])
 }
+
+/// Responses with an SRV and a PTR record, whose names point to the question.
+pub(crate) fn dns_seeds() -> Vec<Vec<u8>> {
+    let response = |kind: u8, data: &[u8]| {
+        let head = b"\0\x01\x81\x80\0\x01\0\x01\0\0\0\0\x07example\0";
+        let answer = [0xc0, 12, 0, kind, 0, 1, 0, 0, 0, 60, 0, data.len() as u8];
+        [&head[..], &[0, kind, 0, 1], &answer, data].concat()
+    };
+    vec![
+        response(33, b"\0\x01\0\x02\x09\x4b\x04etcd\xc0\x0c"),
+        response(12, b"\x04etcd\xc0\x0c"),
+    ]
+}

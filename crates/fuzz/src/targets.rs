@@ -4,12 +4,13 @@ use std::cell::Cell;
 use std::io;
 
 use bytes::Bytes;
+use kvorum_net::{dns, handshake};
 use kvorum_storage::bolt::{BoltReadError, BoltReader, ReadAt};
 use kvorum_storage::checkpoint::Manifest;
 use kvorum_storage::segment::{MergedKeyTables, Segment, SegmentDamage, SegmentScrubber};
 use kvorum_transport::fuzzing;
 
-use crate::{json, network, seeds};
+use crate::{json, network, seeds, text, tls, wal};
 
 /// A parser of files or network input that can be fuzzed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,11 +33,37 @@ pub enum FuzzTarget {
     Peer,
     /// Fuzzes the JSON gateway's request parser.
     Json,
+    /// Fuzzes the reader of the write-ahead log.
+    Wal,
+    /// Fuzzes the parser of a name server's responses.
+    Dns,
+    /// Fuzzes the parsers of `resolv.conf` and `hosts`.
+    Resolver,
+    /// Fuzzes the certificate verifier.
+    X509,
+    /// Fuzzes the reader of PEM files.
+    Pem,
+    /// Fuzzes the filter for TLS client hellos.
+    Hello,
+    /// Fuzzes JWTs and `--auth-token`.
+    Jwt,
+    /// Fuzzes the server's flags and environment variables.
+    Flags,
+    /// Fuzzes the configuration file.
+    Yaml,
+    /// Fuzzes URLs, endpoints and their lists.
+    Url,
+    /// Fuzzes Go's numbers, durations, quoting and escaping.
+    Go,
+    /// Fuzzes the command lines of the tools.
+    Cli,
+    /// Fuzzes the paths and forms of v2 requests.
+    V2,
 }
 
 impl FuzzTarget {
     /// All fuzz targets.
-    pub const ALL: [FuzzTarget; 9] = [
+    pub const ALL: [FuzzTarget; 22] = [
         FuzzTarget::Segment,
         FuzzTarget::Manifest,
         FuzzTarget::Bolt,
@@ -46,6 +73,19 @@ impl FuzzTarget {
         FuzzTarget::Grpc,
         FuzzTarget::Peer,
         FuzzTarget::Json,
+        FuzzTarget::Wal,
+        FuzzTarget::Dns,
+        FuzzTarget::Resolver,
+        FuzzTarget::X509,
+        FuzzTarget::Pem,
+        FuzzTarget::Hello,
+        FuzzTarget::Jwt,
+        FuzzTarget::Flags,
+        FuzzTarget::Yaml,
+        FuzzTarget::Url,
+        FuzzTarget::Go,
+        FuzzTarget::Cli,
+        FuzzTarget::V2,
     ];
 
     /// Looks up a target by name, ignoring case.
@@ -71,6 +111,19 @@ impl FuzzTarget {
             FuzzTarget::Grpc => network::fuzz_grpc_call(bytes),
             FuzzTarget::Peer => kvorum_runtime::peer::fuzzing::fuzz_stream_decoder(bytes),
             FuzzTarget::Json => json::fuzz_json_request(bytes),
+            FuzzTarget::Wal => wal::fuzz_wal(bytes),
+            FuzzTarget::Dns => dns::fuzzing::fuzz_response(bytes),
+            FuzzTarget::Resolver => dns::fuzzing::fuzz_resolver_files(bytes),
+            FuzzTarget::X509 => tls::fuzz_certificate(bytes),
+            FuzzTarget::Pem => tls::fuzz_pem(bytes),
+            FuzzTarget::Hello => handshake::fuzz_client_hello(bytes),
+            FuzzTarget::Jwt => kvorum_auth::fuzz_jwt(bytes),
+            FuzzTarget::Flags => kvorum_config::fuzzing::fuzz_flags(bytes),
+            FuzzTarget::Yaml => kvorum_config::fuzzing::fuzz_file(bytes),
+            FuzzTarget::Url => text::fuzz_urls(bytes),
+            FuzzTarget::Go => text::fuzz_go_values(bytes),
+            FuzzTarget::Cli => text::fuzz_command_line(bytes),
+            FuzzTarget::V2 => kvorum_v2::fuzzing::fuzz_key_requests(bytes),
         }
     }
 
@@ -85,6 +138,19 @@ impl FuzzTarget {
             FuzzTarget::Grpc => network::grpc_seeds(),
             FuzzTarget::Peer => network::peer_stream_seeds(),
             FuzzTarget::Json => json::seed_inputs(),
+            FuzzTarget::Wal => wal::seed_inputs(),
+            FuzzTarget::Dns => network::dns_seeds(),
+            FuzzTarget::Resolver => text::to_seeds(text::RESOLVER_FILES),
+            FuzzTarget::X509 => tls::certificate_seeds(),
+            FuzzTarget::Pem => tls::pem_seeds(),
+            FuzzTarget::Hello => tls::client_hello_seeds(),
+            FuzzTarget::Jwt => text::to_seeds(text::JWTS),
+            FuzzTarget::Flags => text::to_seeds(text::FLAGS),
+            FuzzTarget::Yaml => text::to_seeds(text::YAML),
+            FuzzTarget::Url => text::to_seeds(text::URLS),
+            FuzzTarget::Go => text::to_seeds(text::GO_VALUES),
+            FuzzTarget::Cli => text::to_seeds(text::COMMAND_LINES),
+            FuzzTarget::V2 => text::to_seeds(text::V2_FORMS),
         }
     }
 
@@ -94,6 +160,7 @@ impl FuzzTarget {
             FuzzTarget::Segment => repair_segment_checksum(file),
             FuzzTarget::Manifest => repair_manifest_checksums(file),
             FuzzTarget::Bolt => repair_bolt_checksums(file),
+            FuzzTarget::X509 => tls::repair_signature(file),
             _ => None,
         };
         // A file too malformed to hold a checksum is left as it is.

@@ -15,6 +15,7 @@ mod counters;
 mod expiry;
 mod feed;
 mod form;
+pub mod fuzzing;
 mod import;
 mod json;
 mod keys;

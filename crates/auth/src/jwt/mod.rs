@@ -5,6 +5,7 @@
 //!
 //! Source: etcd v3.7.1 `server/auth/jwt.go`.
 
+pub(crate) mod fuzzing;
 mod key;
 #[cfg(test)]
 mod tests;
