@@ -3,9 +3,8 @@
 //! A [`FuzzTarget`] parses bytes and panics if an invariant is broken. No input may cause a panic, an endless
 //! loop or allocations out of proportion to its size, and accepted input must be self-consistent.
 //!
-//! Targets would suit any fuzzing engine, but coverage-guided ones need a nightly compiler. [`Fuzzer`]
-//! instead mutates valid inputs at random. It repairs checksums half of the time, to reach the code behind
-//! them.
+//! [`Fuzzer`] mutates valid inputs at random, which needs no special build. It repairs checksums half of the time,
+//! to reach the code behind them. The script `guided` runs the same targets with coverage feedback.
 
 mod json;
 mod network;

@@ -29,7 +29,7 @@ fn main() -> ExitCode {
             Ok(bytes) => {
                 eprintln!(
                     "the fuzz target accepted the input as valid: {}",
-                    target.run(&bytes)
+                    target.run_with_repair(&bytes)
                 );
                 ExitCode::SUCCESS
             }

@@ -127,7 +127,16 @@ impl FuzzTarget {
         }
     }
 
-    pub(crate) fn seed_inputs(self) -> Vec<Vec<u8>> {
+    /// Like [`run`](Self::run), and once more with repaired checksums.
+    pub fn run_with_repair(self, bytes: &[u8]) -> bool {
+        let mut repaired = bytes.to_vec();
+        self.repair_checksums(&mut repaired);
+        self.run(bytes) | (repaired != bytes && self.run(&repaired))
+    }
+
+    /// Valid inputs to mutate.
+    #[must_use]
+    pub fn seed_inputs(self) -> Vec<Vec<u8>> {
         match self {
             FuzzTarget::Segment => seeds::segment_seeds(),
             FuzzTarget::Manifest => seeds::manifest_seeds(),
