@@ -17,14 +17,13 @@ pub(super) fn closest_name<'a>(
         // A spelled-out name, such as `data-directory` for `data-dir`, counts as one edit.
         let is_longer = known.len() >= WORD_LETTERS_MIN && written.starts_with(&known);
         if is_longer {
-            1
+            Some(1)
         } else {
-            edit_distance(&written, &known)
+            edit_distance(&written, &known, allowed)
         }
     };
     known
-        .map(|known| (distance(known), known))
-        .filter(|(distance, _)| *distance <= allowed)
+        .filter_map(|known| Some((distance(known)?, known)))
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, known)| known)
 }
@@ -38,7 +37,9 @@ pub(super) fn is_within_one_typo(one: &str, other: &str) -> bool {
     edit_distance(
         &lowercase_alphanumerics(one),
         &lowercase_alphanumerics(other),
-    ) <= 1
+        1,
+    )
+    .is_some()
 }
 
 fn lowercase_alphanumerics(name: &str) -> String {
@@ -48,8 +49,12 @@ fn lowercase_alphanumerics(name: &str) -> String {
         .collect()
 }
 
-/// The edit distance between two names. Counts insertions, deletions, substitutions and transpositions.
-fn edit_distance(from: &str, to: &str) -> usize {
+/// The edit distance between two names, if it is at most `allowed`. Counts insertions, deletions, substitutions and
+/// transpositions.
+fn edit_distance(from: &str, to: &str, allowed: usize) -> Option<usize> {
+    if from.chars().count().abs_diff(to.chars().count()) > allowed {
+        return None;
+    }
     let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
     // rows[i][j]: the distance between the first i letters of one and the first j of the other.
     let mut rows = vec![(0..=to.len()).collect::<Vec<usize>>()];
@@ -65,7 +70,7 @@ fn edit_distance(from: &str, to: &str) -> usize {
         }
         rows.push(row);
     }
-    rows[from.len()][to.len()]
+    Some(rows[from.len()][to.len()]).filter(|distance| *distance <= allowed)
 }
 
 #[cfg(test)]
