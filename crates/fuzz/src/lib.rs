@@ -113,9 +113,12 @@ mod tests {
 
     #[test]
     fn fuzz_targets_accept_seeds_and_some_mutated_inputs() {
+        let mut problems = Vec::new();
         for target in FuzzTarget::ALL {
             for seed in target.seed_inputs() {
-                assert!(target.run(&seed), "{target:?}: {}", seed.escape_ascii());
+                if !target.run(&seed) {
+                    problems.push(format!("{target:?} rejects {}", seed.escape_ascii()));
+                }
                 let mut sealed = seed.clone();
                 target.repair_checksums(&mut sealed);
                 assert_eq!(
@@ -126,11 +129,11 @@ mod tests {
             let mut fuzzer = Fuzzer::new(target, 2);
             let inputs = (0..INPUTS).map(|_| fuzzer.next_input());
             let opened = inputs.filter(|input| target.run(input)).count();
-            assert!(
-                opened > INPUTS / 100,
-                "{target:?}: only {opened} inputs were accepted"
-            );
+            if opened <= INPUTS / 100 {
+                problems.push(format!("{target:?} accepts only {opened} inputs"));
+            }
         }
+        assert!(problems.is_empty(), "{problems:#?}");
     }
 
     #[test]

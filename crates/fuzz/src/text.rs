@@ -9,7 +9,7 @@ pub(crate) const FLAGS: &[&str] = &[
     "--name=a\n--data-dir\n/fuzz/data\n--initial-cluster=a=http://a:2380,b=https://[::1]:2380",
     "--listen-client-urls=http://127.0.0.1:2379,unix://socket:0\nETCD_ADVERTISE_CLIENT_URLS=http://a:2379",
     "-heartbeat-interval=0x64\n--election-timeout=1_000\n--grpc-keepalive-timeout=1m2.5s\nGOMAXPROCS=2",
-    "--auto-compaction-mode=periodic\nETCD_AUTO_COMPACTION_RETENTION=\"24\"\n--log-outputs=stderr",
+    "--auto-compaction-mode=periodic\nETCD_AUTO_COMPACTION_RETENTION=24\n--log-outputs=stderr",
     "--feature-gates=InitialCorruptCheck=true\n--tls-min-version=TLS1.2\n--cors=*\n--enable-v2",
     "--enable-log-rotation\n--log-outputs=/fuzz/log\n--log-rotation-config-json={\"maxsize\":1}",
 ];
