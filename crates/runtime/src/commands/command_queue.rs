@@ -1,9 +1,9 @@
 //! The queue of commands for the core thread.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::mpsc::Sender;
 use std::sync::{OnceLock, Weak};
 
+use super::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use super::sync::mpsc::Sender;
 use crate::commands::command::CoreCommand;
 use crate::commands::turn::CommandListPool;
 

@@ -4,3 +4,9 @@ pub(crate) mod command;
 pub(crate) mod command_queue;
 pub(crate) mod turn;
 pub(crate) mod waiters;
+
+// The queue takes its primitives from here, so that a test can substitute them.
+use std::sync;
+
+#[cfg(test)]
+mod tests;
