@@ -62,7 +62,7 @@ impl SplittingSocket {
     }
 
     fn lock(&self) -> MutexGuard<'_, SocketAndSplitter> {
-        // Ignore lock poisoning: a panic ends the process.
+        // Ignore lock poisoning: a panic stops the member.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
