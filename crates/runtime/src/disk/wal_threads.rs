@@ -51,16 +51,6 @@ impl WalLoad {
     }
 }
 
-/// A WAL job together with the queue of its thread.
-#[must_use = "the WAL waits for this job"]
-pub(crate) struct PreparedWalJob(Sender<WalJob>, WalJob);
-
-impl PreparedWalJob {
-    pub(crate) fn submit(self) {
-        let _ = self.0.send(self.1);
-    }
-}
-
 /// Routes WAL jobs to the foreground or background thread.
 pub(crate) struct WalThreads {
     load: WalLoad,
@@ -120,12 +110,6 @@ impl WalThreads {
     /// Queues a WAL job. Send errors are ignored: a thread that has exited has already reported its failure.
     pub(crate) fn submit_job(&self, job: WalJob) {
         let _ = self.count_and_select_lane(&job).send(job);
-    }
-
-    /// Like [`Self::submit_job`], but the caller queues the job later. Its lane gets no other job until this one
-    /// is done, so it cannot be overtaken.
-    pub(crate) fn prepare_job(&self, job: WalJob) -> PreparedWalJob {
-        PreparedWalJob(self.count_and_select_lane(&job).clone(), job)
     }
 
     fn count_and_select_lane(&self, job: &WalJob) -> &Sender<WalJob> {

@@ -57,12 +57,10 @@ pub(super) fn choose_driver(work: Work, load: MemberLoad) -> Driver {
     }
 }
 
-/// Who runs a WAL job, and when.
+/// The thread that runs a WAL job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WalWriter {
     WalThread,
-    /// The WAL thread, once the driver has sent the leader's appends.
-    WalThreadAfterAppends,
     /// The thread that drives the state machines.
     Driver,
 }
@@ -72,21 +70,15 @@ pub(super) enum WalWriter {
 pub(super) struct WalWrite {
     pub(super) is_small: bool,
     pub(super) has_peers: bool,
-    /// This member leads, and the driver will write messages to the followers' sockets itself.
-    pub(super) has_unsent_appends: bool,
     pub(super) commands_in_iteration: usize,
-    /// An earlier job of this iteration did not go straight to the WAL thread.
-    pub(super) follows_shortcut: bool,
+    /// The driver has already written a group in this iteration.
+    pub(super) wrote_inline: bool,
 }
 
 pub(super) fn choose_wal_writer(write: WalWrite) -> WalWriter {
     // A chain of groups, as when many leases expire at once, would starve other commands.
-    if !write.is_small || write.follows_shortcut {
+    if !write.is_small || write.wrote_inline {
         return WalWriter::WalThread;
-    }
-    // The followers' writes take a round trip longer, so they should start first.
-    if write.has_unsent_appends {
-        return WalWriter::WalThreadAfterAppends;
     }
     // Peers expect heartbeats even while the disk hangs.
     if write.has_peers || write.commands_in_iteration > INLINE_COMMANDS_MAX {
@@ -144,26 +136,21 @@ mod tests {
 
     #[test]
     fn driver_writes_only_a_single_members_first_small_group() {
-        use WalWriter::{Driver, WalThread, WalThreadAfterAppends};
+        use WalWriter::{Driver, WalThread};
         let cases = [
-            // small, peers, unsent appends, commands, after a shortcut
-            (true, false, false, 8, false, Driver),
-            (true, false, false, 9, false, WalThread),
-            (true, false, false, 1, true, WalThread),
-            (false, false, false, 1, false, WalThread),
-            (true, true, false, 1, false, WalThread),
-            (true, true, true, 1, false, WalThreadAfterAppends),
-            (true, true, true, 1, true, WalThread),
-            (false, true, true, 1, false, WalThread),
+            // small, peers, commands, after an inline write
+            (true, false, 8, false, Driver),
+            (true, false, 9, false, WalThread),
+            (true, false, 1, true, WalThread),
+            (false, false, 1, false, WalThread),
+            (true, true, 1, false, WalThread),
         ];
-        for (is_small, has_peers, has_unsent_appends, commands, follows_shortcut, expected) in cases
-        {
+        for (is_small, has_peers, commands, wrote_inline, expected) in cases {
             let write = WalWrite {
                 is_small,
                 has_peers,
-                has_unsent_appends,
                 commands_in_iteration: commands,
-                follows_shortcut,
+                wrote_inline,
             };
             assert_eq!(choose_wal_writer(write), expected, "{write:?}");
         }

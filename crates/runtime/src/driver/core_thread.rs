@@ -30,7 +30,7 @@ use crate::commands::waiters::{
     ExpiringWaiters, LeaseWaiter, PendingProposal, ReadIndexCallback, SequentialIdMap,
 };
 use crate::disk::checkpoint_threads::CheckpointThreads;
-use crate::disk::wal_threads::{PreparedWalJob, WalThreads};
+use crate::disk::wal_threads::WalThreads;
 use crate::driver::compaction_pacer::CompactionPacer;
 use crate::driver::timeouts;
 use crate::peer::{PeerLinks, PendingFlush};
@@ -111,8 +111,8 @@ pub(crate) struct CoreThread {
     /// peer awaits its messages.
     has_no_peers: bool,
     commands_in_iteration: usize,
-    /// Whether this iteration has already written or held back a WAL group.
-    took_wal_shortcut: bool,
+    /// Whether this iteration has already written a WAL group on this thread.
+    wrote_inline: bool,
     /// The core thread's next scheduled wakeup.
     sleeps_until: Moment,
     request_histograms: measure::RequestHistograms,
@@ -140,14 +140,11 @@ pub(crate) struct CoreThread {
 #[must_use = "call `dispatch`"]
 pub(crate) struct InlineOutputs {
     messages: Vec<PendingFlush>,
-    /// The leader's own write. It comes after the appends, because followers take longer.
-    wal_write: Option<PreparedWalJob>,
 }
 
 impl InlineOutputs {
     pub(crate) fn dispatch(self) {
         self.messages.into_iter().for_each(PendingFlush::flush);
-        self.wal_write.into_iter().for_each(PreparedWalJob::submit);
     }
 }
 
@@ -189,7 +186,7 @@ impl CoreThread {
             last_reported_cluster: None,
             has_no_peers: false,
             commands_in_iteration: 0,
-            took_wal_shortcut: false,
+            wrote_inline: false,
             sleeps_until: Moment::default(),
             request_histograms: measure::RequestHistograms::default(),
             baseline: None,
@@ -386,7 +383,7 @@ impl CoreThread {
     /// Steps the state machines until they are idle or apply has had its time. Returns false if it stopped early,
     /// before a slow step.
     fn step_state_machines(&mut self, only_quick_steps: bool) -> bool {
-        self.took_wal_shortcut = false;
+        self.wrote_inline = false;
         let now = self.clock.now();
         if !self.proposals.is_empty() && !self.should_hold_proposals(now) {
             self.core.propose(&mut self.proposals);

@@ -10,24 +10,16 @@ use crate::driver::choice::{WalWrite, WalWriter, choose_wal_writer};
 
 impl CoreThread {
     pub(super) fn start_wal_job(&mut self, job: WalJob) {
-        let inline = self.inline_outputs.as_mut();
-        let unsent = inline.filter(|it| !it.messages.is_empty() && self.published.is_leader());
         let writer = choose_wal_writer(WalWrite {
             is_small: job.is_small_write(),
             has_peers: !self.has_no_peers,
-            has_unsent_appends: unsent.is_some(),
             commands_in_iteration: self.commands_in_iteration,
-            follows_shortcut: self.took_wal_shortcut,
+            wrote_inline: self.wrote_inline,
         });
-        self.took_wal_shortcut |= writer != WalWriter::WalThread;
         match writer {
             WalWriter::WalThread => self.wal_threads.submit_job(job),
-            WalWriter::WalThreadAfterAppends => {
-                let unsent = unsent.expect("chosen only with unsent appends");
-                assert!(unsent.wal_write.is_none(), "one write waits for appends");
-                unsent.wal_write = Some(self.wal_threads.prepare_job(job));
-            }
             WalWriter::Driver => {
+                self.wrote_inline = true;
                 self.published.metrics().inline_wal_writes.increment();
                 // Replies that are ready must not wait for the disk.
                 completion::flush_wakeups();
