@@ -11,7 +11,7 @@
 //! The core thread only drives the [`Core`](kvorum_member::core::Core): it batches the requests of all
 //! connections and dispatches the outputs. It never encodes a range response, and its only file I/O is small
 //! WAL writes in a single-member cluster. While it is idle, a connection may drive the state machines itself
-//! (`core_driver`). Ranges run in the connection's task on the latest published view. Watchers have their own
+//! (`driver`). Light ranges run in the connection's task on the latest published view. Watchers have their own
 //! thread, so a burst of events does not delay a put.
 
 pub mod bootstrap;

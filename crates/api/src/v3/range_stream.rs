@@ -96,6 +96,7 @@ impl PageSender {
                 let _memory = budget
                     .reserve_for_read(client.clone(), self.api.limits.request_bytes_max)
                     .await;
+                // The meter only counts bytes and wakes no waiters, so poll it.
                 while budget.unsent().is_full() {
                     tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
                 }
