@@ -102,7 +102,7 @@ spec:
                     app.kubernetes.io/instance: "kvorum"
       containers:
         - name: etcd
-          image: localhost/kvorum/etcd:v3.7.1-kvorum0.1.0
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.2.0
           imagePullPolicy: IfNotPresent
           command: [/usr/local/bin/etcd]
           args:

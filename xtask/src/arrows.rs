@@ -25,6 +25,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-v2-store",
         ],
     ),
+    ("kvorum-backup", &[]),
+    ("kvorum-backup-store", &["kvorum-backup"]),
     ("kvorum-logging", &[]),
     ("kvorum-metrics", &["kvorum-proto", "kvorum-logging"]),
     (
@@ -212,6 +214,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-etcdutl",
         &[
+            "kvorum-backup-store",
             "kvorum-cli",
             "kvorum-net",
             "kvorum-proto",

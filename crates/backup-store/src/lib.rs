@@ -1,0 +1,1 @@
+//! Reads and writes backups in a bucket or a folder.
