@@ -37,4 +37,7 @@ jobs:
       GIT_CONFIG_VALUE_0: "*"
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The full tier builds the previous release from the history.
+          fetch-depth: 0
       - run: ./run test ${{ github.event_name == 'schedule' && '--full' || '' }}

@@ -14,6 +14,7 @@ mod installer;
 mod lint;
 mod peers;
 mod planted;
+mod previous_release;
 mod process;
 mod sim;
 mod source;
@@ -40,7 +41,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                       check `cargo install --git` and `--path`; builds in target/install-check
   release-check reproducible [DIST OPTIONS]
                       run dist in a fresh clone and compare its checksums with target/dist
-  tidy                check crate dependencies, file sizes, leftover markers and COMPAT.md rows
+  tidy                check crate dependencies, file sizes, leftover markers and the compatibility table
   lint                run ruff and mypy on the Python code, gofmt and go vet on the Go code, actionlint on the workflow
   peers               fetch and build the third-party programs for the end-to-end tests into target/peers
   sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N] [--find N] [--pairs] [--verbose]

@@ -21,6 +21,9 @@ pub enum ServerUnderTest {
     Official3423,
     /// The Kvorum server.
     Kvorum,
+    /// Kvorum's previous release. Only the full tier builds it, and only that tier runs tests whose path
+    /// contains `previous_release`.
+    PreviousRelease,
 }
 
 impl ServerUnderTest {
@@ -28,6 +31,7 @@ impl ServerUnderTest {
     pub fn etcd_binary(self) -> Option<PathBuf> {
         match self.install_dir_name() {
             Some(folder) => third_party_file(folder, "etcd"),
+            None if self == Self::PreviousRelease => previous_release_binary(),
             None => Some(kvorum_server_binary()),
         }
     }
@@ -40,7 +44,7 @@ impl ServerUnderTest {
             ServerUnderTest::Official3536 => Some("etcd-3.5.36"),
             ServerUnderTest::Official351 => Some("etcd-3.5.1"),
             ServerUnderTest::Official3423 => Some("etcd-3.4.23"),
-            ServerUnderTest::Kvorum => None,
+            ServerUnderTest::Kvorum | ServerUnderTest::PreviousRelease => None,
         }
     }
 
@@ -116,6 +120,22 @@ fn kvorum_server_binary() -> PathBuf {
     BUILT
         .get_or_init(|| cargo_build_binary("kvorum-server", "etcd"))
         .clone()
+}
+
+/// Returns the path in `KVORUM_ETCD_RELEASED`, or the server that the stage `previous-release` has built.
+fn previous_release_binary() -> Option<PathBuf> {
+    if let Some(path) = std::env::var_os("KVORUM_ETCD_RELEASED") {
+        return Some(path.into());
+    }
+    let built = workspace_root().join("target/previous-release/etcd");
+    if built.exists() {
+        return Some(built);
+    }
+    record_skip(
+        "previous-release",
+        "not built; run `./run test previous-release`, or set KVORUM_ETCD_RELEASED",
+    );
+    None
 }
 
 /// Returns the path in `KVORUM_ETCDCTL`, or builds our etcdctl and returns its path.

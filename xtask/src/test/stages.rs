@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::Tier;
 use super::nextest::{self, TestResults};
 use crate::process::run_verbose;
-use crate::{dashboard, developer_tools, lint, peers, root, sim, tidy};
+use crate::{dashboard, developer_tools, lint, peers, previous_release, root, sim, tidy};
 
 pub(super) struct Stage {
     pub(super) name: &'static str,
@@ -41,6 +41,7 @@ pub(super) const STAGES: &[Stage] = &[
         run_cargo("test --workspace --doc --no-fail-fast --quiet")
     }),
     check("peers", TEST_AND_FULL, peers::install_third_party_programs),
+    check("previous-release", &[Tier::Full], previous_release::build),
     check("lint", TEST_AND_FULL, lint::run),
     Stage {
         name: "tests",

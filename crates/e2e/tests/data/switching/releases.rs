@@ -32,7 +32,7 @@ pub(crate) fn minor_version(server: ServerUnderTest) -> &'static str {
         Official3423 => "3.4",
         Official351 | Official3536 => "3.5",
         Official3614 => "3.6",
-        Official371 | Kvorum => "3.7",
+        Official371 | Kvorum | ServerUnderTest::PreviousRelease => "3.7",
     }
 }
 
