@@ -1,4 +1,4 @@
-//! Checks that a test proves each row of COMPAT.md.
+//! Checks that a test proves each row of docs/compatibility.md.
 //!
 //! A row is `| subject | state | note |`. [`TESTS_FILE`] lists the test functions for each subject. `tidy`
 //! checks that they exist, and a full test run checks that they ran.
@@ -12,14 +12,14 @@ use crate::source::Source;
 
 const TESTS_FILE: &str = "xtask/compat-tests.txt";
 
-/// Reports COMPAT.md rows without a test, tests without a row, and tests that do not exist.
+/// Reports docs/compatibility.md rows without a test, tests without a row, and tests that do not exist.
 pub(crate) fn find_row_and_test_mismatches(sources: &[Source]) -> Result<Vec<String>> {
     let functions = sources
         .iter()
         .flat_map(|source| function_names(&source.text))
         .collect();
     let list = read_file(TESTS_FILE)?;
-    let mut findings = match_rows_with_tests(&read_file("COMPAT.md")?, &list);
+    let mut findings = match_rows_with_tests(&read_file("docs/compatibility.md")?, &list);
     findings.extend(absent_tests(&list, &functions, "does not exist"));
     Ok(findings)
 }
@@ -48,11 +48,11 @@ fn match_rows_with_tests(page: &str, list: &str) -> Vec<String> {
             }
             _ => "the state column must be same, different or missing".to_owned(),
         };
-        findings.push(format!("COMPAT.md: {subject}: {problem}"));
+        findings.push(format!("docs/compatibility.md: {subject}: {problem}"));
     }
     for subject in tests.keys() {
         findings.push(format!(
-            "{TESTS_FILE}: {subject}: this entry has no row in COMPAT.md"
+            "{TESTS_FILE}: {subject}: this entry has no row in docs/compatibility.md"
         ));
     }
     findings
@@ -110,9 +110,9 @@ mod tests {
         assert_eq!(
             match_rows_with_tests(page, list),
             [
-                "COMPAT.md: b: this row has no test listed in xtask/compat-tests.txt",
-                "COMPAT.md: d: the state column must be same, different or missing",
-                "xtask/compat-tests.txt: e: this entry has no row in COMPAT.md",
+                "docs/compatibility.md: b: this row has no test listed in xtask/compat-tests.txt",
+                "docs/compatibility.md: d: the state column must be same, different or missing",
+                "xtask/compat-tests.txt: e: this entry has no row in docs/compatibility.md",
             ]
         );
         assert_eq!(

@@ -14,6 +14,7 @@ use crate::error::Error;
 use crate::kv::KeyRange;
 use crate::watch::Watcher;
 
+/// Keys per request of the initial copy, as in etcd's client.
 const KEYS_PER_PAGE: i64 = 1000;
 
 /// Reads all keys under a prefix, then watches them.

@@ -2,7 +2,7 @@
 //! Old names of these flags are in `names`.
 //!
 //! The table drives the command line, environment variables, configuration file keys, help text, startup
-//! warnings and the rows of `COMPAT.md`.
+//! warnings and the rows of `docs/compatibility.md`.
 //!
 //! Each flag has a support level:
 //!

@@ -21,6 +21,7 @@ const INTERNAL_SCOPE: &str = "go.etcd.io/etcd";
 
 /// Spans that may wait for the collector. Further ones are dropped.
 const QUEUED_SPANS_MAX: usize = 8192;
+/// A batch is exported as soon as it has this many spans, as in etcd.
 const BATCH_SPANS_MAX: usize = 512;
 
 /// Longest wait for a batch of spans to fill, and the pause after a failed export.

@@ -219,7 +219,7 @@ impl RequestGenerator {
     fn random_streamed_range(&mut self) -> RangeRequest {
         let range = self.random_range();
         if self.rng.once_in(4) {
-            // Unlike etcd, Kvorum rejects a sort target without an order; see COMPAT.md.
+            // Unlike etcd, Kvorum rejects a sort target without an order; see docs/compatibility.md.
             let sort_target = if range.sort_order == 0 {
                 0
             } else {

@@ -1,4 +1,4 @@
-//! Tests for the known differences from official etcd. `COMPAT.md` lists each one with its reason.
+//! Tests for the known differences from official etcd. `docs/compatibility.md` lists each one with its reason.
 
 use std::fs;
 use std::process::Command;

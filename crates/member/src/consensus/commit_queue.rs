@@ -13,6 +13,7 @@ use super::APPLY_CREDIT_BYTES;
 /// A batch of committed entries is closed once it reaches this size.
 const BATCH_BYTES_MAX: u64 = 1024 * 1024;
 
+/// Committed entries beyond this many go into the next batch.
 const BATCH_ENTRIES_MAX: usize = 4096;
 
 /// Per-entry overhead, added to the data size for flow control.

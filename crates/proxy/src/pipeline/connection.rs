@@ -22,6 +22,7 @@ use super::headers::write_request_headers;
 use super::session::{CallOutcome, ClientSession};
 use crate::forwarder::{Forwarder, UnaryCall};
 
+/// Batches queued per endpoint. Further calls go to the next endpoint, or are forwarded on their own.
 const QUEUED_BATCHES_MAX: usize = 1024;
 const READ_BYTES: usize = 64 << 10;
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);

@@ -15,8 +15,11 @@ const FRAME_HEADER_BYTES: usize = 9;
 const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 /// Size of the gRPC message prefix: the compression flag and the message length.
 const MESSAGE_PREFIX_BYTES: usize = 5;
+/// A larger request is forwarded on its own.
 pub(crate) const PIPELINED_REQUEST_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - MESSAGE_PREFIX_BYTES;
+/// Open calls per endpoint. Further ones go to the next endpoint, or are forwarded on their own.
 const PIPELINED_CALLS_MAX: usize = 4096;
+/// Larger trailers close the connection.
 const TRAILER_BYTES_MAX: usize = 1 << 20;
 const INITIAL_WINDOW: u32 = 65_535;
 /// The largest HTTP/2 flow control window, which is also the largest stream ID.

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::timeout_from_flag;
 
+/// Idle connections kept per endpoint, as in etcd. Further ones are closed.
 const IDLE_CONNECTIONS_MAX: usize = 128;
 /// HTTP bodies larger than this are streamed in chunks instead of being sent at once.
 const CHUNK_BYTES: usize = 64 << 10;

@@ -24,6 +24,7 @@ pub(crate) const STATUS_DIVERGED: u16 = 409;
 /// Timeout of a digest request. A hung peer delays each comparison by this much.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A larger response is discarded, and the peer is asked again in the next round.
 const RESPONSE_BYTES_MAX: usize = 4096;
 
 /// Fetches digests from one peer over a persistent connection.

@@ -9,7 +9,7 @@
 //! | `lines N` | read only N lines of an endless stream |
 //! | `ignore FIELD...` | the values of these fields may differ |
 //! | `save NAME POINTER` | `$NAME` in later requests is this field of the response |
-//! | `ours TEXT` | a difference listed in COMPAT.md: only our server is asked, and its body contains TEXT |
+//! | `ours TEXT` | a difference listed in docs/compatibility.md: only our server is asked, and its body contains TEXT |
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;

@@ -82,7 +82,7 @@ fn compare_authorization_with_etcd(credentials: CredentialKind) {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// Whether the two outcomes differ in a way that COMPAT.md lists.
+/// Whether the two outcomes differ in a way that docs/compatibility.md lists.
 fn is_intended_difference(call: &str, official: &str, ours: &str) -> bool {
     call.contains("Election/Observe")
         && official == "ended without a response"

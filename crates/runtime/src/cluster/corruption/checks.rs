@@ -1,6 +1,6 @@
 //! etcd's three corruption checks: initial, periodic and compaction hash.
 //!
-//! In all three the majority decides which member is wrong. etcd does so only for compactions; see COMPAT.md.
+//! In all three the majority decides which member is wrong. etcd does so only for compactions; see docs/compatibility.md.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/corrupt.go`.
 
