@@ -1,16 +1,32 @@
 # shellcheck shell=bash
 # A practice cluster for the manual. In an empty directory, run `source lab.sh SIZE` in bash.
 # Member N is named mN, listens on 127.0.0.N, keeps its data in mN.etcd and logs to mN.log.
+# If `etcdutl init` has written kvorum-tls into the directory, the members use its settings and certificates.
 
-cluster=$(for n in $(seq "${1:-3}"); do echo "m$n=http://127.0.0.$n:2380"; done | paste -sd,)
+if [ -d kvorum-tls ]; then scheme=https; else scheme=http; fi
+cluster=$(for n in $(seq "${1:-3}"); do echo "m$n=$scheme://127.0.0.$n:2380"; done | paste -sd,)
 pids=()
 
-# start N [FLAG...]: starts a member in the background. SERVER selects another binary.
-start() {
+# exec_member N [FLAG...]: replaces the shell with a member. SERVER selects another binary.
+exec_member() {
+  if [ "$scheme" = https ]; then
+    set -a
+    # shellcheck source=/dev/null
+    . "kvorum-tls/members/m$1/kvorum.env" || exit
+    exec "${SERVER:-etcd}" "${@:2}"
+  fi
   local client=http://127.0.0.$1:2379 peer=http://127.0.0.$1:2380
-  "${SERVER:-etcd}" --name "m$1" --data-dir "m$1.etcd" --initial-cluster "$cluster" \
+  exec "${SERVER:-etcd}" --name "m$1" --data-dir "m$1.etcd" --initial-cluster "$cluster" \
     --listen-client-urls "$client" --advertise-client-urls "$client" \
-    --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" "${@:2}" >>"m$1.log" 2>&1 &
+    --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" "${@:2}"
+}
+
+# run N [FLAG...]: runs etcd in the foreground with a member's settings.
+run() (exec_member "$@")
+
+# start N [FLAG...]: starts a member in the background.
+start() {
+  exec_member "$@" >>"m$1.log" 2>&1 &
   pids[$1]=$!
 }
 
@@ -27,8 +43,14 @@ stop() {
 ready() {
   local n
   for n; do
-    retry etcdctl --endpoints "127.0.0.$n:2379" endpoint health >/dev/null || return
+    ETCDCTL_ENDPOINTS=127.0.0.$n:2379 retry etcdctl endpoint health >/dev/null || return
   done
+}
+
+# fetch N PATH: prints an HTTP page of a member, using etcdctl's certificate if there is one.
+fetch() {
+  curl -fsS ${ETCDCTL_CERT:+--cacert "$ETCDCTL_CACERT" --cert "$ETCDCTL_CERT" --key "$ETCDCTL_KEY"} \
+    "$scheme://127.0.0.$1:2379$2"
 }
 
 # retry COMMAND...: repeats a command until it succeeds, at most 300 times, and prints its last output.

@@ -34,7 +34,7 @@ pages! {
     first_cluster_page_works: "first-cluster.md", Shell::new;
     migrate_page_works: "migrate.md", shell_with_official_etcd;
     monitor_page_works: "monitor.md", shell_with_promtool;
-    tls_page_works: "tls.md", Shell::new;
+    tls_page_works: "tls.md", shell_with_lab;
     troubleshoot_page_works: "troubleshoot.md", shell_with_lab;
     tune_page_works: "tune.md", shell_with_lab;
     undo_page_works: "undo.md", shell_with_lab;
