@@ -91,6 +91,7 @@ pub(crate) fn bootstrap_and_start_member(
             outbox_bytes_max: kvorum_runtime::peer::OUTBOX_BYTES_MAX,
             runtime: peers,
         },
+        entry_sink: None,
         workers: clients.metrics().num_workers(),
         scrub_pause: config.kvorum_scrub_pause.to_duration(),
         metrics: Arc::clone(metrics),

@@ -289,6 +289,11 @@ impl Core {
         self.compact_step_records = records_max.max(1);
     }
 
+    /// Emits all applied entries as notices; see [`Apply::record_applied_entries`].
+    pub fn record_applied_entries(&mut self) {
+        self.apply.record_applied_entries();
+    }
+
     /// Limits the work of one apply step; see [`Apply::set_slice_cost`].
     pub fn set_apply_slice_cost(&mut self, cost_max: usize) {
         self.apply.set_slice_cost(cost_max);

@@ -35,7 +35,7 @@ mod watch_thread;
 
 pub use clock::MonotonicClock;
 pub use commands::waiters::{LeaseResult, LeaseResultSink, LeaseWaiter};
-pub use driver::core_thread::{CoreSettings, StopReason};
+pub use driver::core_thread::{CoreSettings, EntrySink, StopReason};
 pub use identity::MemberIdentity;
 pub use member::{MemberHandle, MemberSettings};
 pub(crate) use pacing::io_throttle::{BackgroundIoGuard, IoThrottle, WalLatency};

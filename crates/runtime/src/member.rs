@@ -9,7 +9,7 @@ mod reads;
 pub(crate) mod request_ids;
 
 use std::ops::Deref;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -118,6 +118,12 @@ impl MemberHandle {
     #[must_use]
     pub fn quota(&self) -> Quota {
         self.0.settings.quota
+    }
+
+    /// Whether the disk has no space for more data.
+    #[must_use]
+    pub fn is_disk_low(&self) -> bool {
+        self.0.is_disk_low.load(Ordering::Relaxed)
     }
 
     /// Whether the member is shutting down.

@@ -25,7 +25,7 @@ use crate::disk::checkpoint_threads::CheckpointThreads;
 use crate::disk::scrub::Scrubber;
 use crate::disk::wal_threads::WalThreads;
 use crate::driver::core_driver::SharedCoreDriver;
-use crate::driver::core_thread::{CoreSettings, CoreThread, StopReason};
+use crate::driver::core_thread::{CoreSettings, CoreThread, EntrySink, StopReason};
 use crate::member::request_ids::RequestIdGenerator;
 use crate::memory::MemoryMonitor;
 use crate::peer::{Dialer, LocalMemberContext, PeerLinks};
@@ -64,6 +64,8 @@ pub struct MemberStartOptions {
     pub peers: PeerSettings,
     /// Interval between scrubs of the checkpoint files. Zero disables scrubbing.
     pub scrub_pause: Duration,
+    /// Where applied entries go for continuous backup.
+    pub entry_sink: Option<EntrySink>,
     /// The number of threads that serve clients.
     pub workers: usize,
     /// The member's metrics.
@@ -198,6 +200,7 @@ impl RunningMember {
             clock,
             options.settings,
             (wal_threads, state),
+            options.entry_sink,
         );
         let core_thread = kvorum_threads::spawn("core", move || {
             let _is_running = is_running;

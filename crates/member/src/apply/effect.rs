@@ -6,7 +6,7 @@ use kvorum_mvcc::{EventBatch, HashKv};
 use kvorum_proto::ids::{LogIndex, RequestId};
 use kvorum_proto::raftpb;
 
-use super::ApplyResponse;
+use super::{AppliedEntry, ApplyResponse};
 use crate::auth::TokenChange;
 use crate::cluster::Version;
 use crate::consensus::ReadToken;
@@ -21,6 +21,9 @@ pub enum ApplyEffect {
     /// Simple tokens have changed. Precedes the view of its entry, so a token is never checked against a newer view
     /// than the table of tokens has seen.
     Tokens(TokenChange),
+    /// The entries of one slice, also during replay; see [`super::Apply::record_applied_entries`]. Precedes their
+    /// view, so a view can be ahead of these entries only after a snapshot.
+    Entries(Vec<AppliedEntry>),
     /// Publishes the view that readers see from now on.
     Published(Arc<ReadView>),
     /// The changes of one revision, for watchers.

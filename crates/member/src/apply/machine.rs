@@ -15,6 +15,7 @@ use super::compaction::{self, PendingCompactions};
 use super::entry_digest::EntrySubject;
 use super::no_response::NoResponse;
 use super::prefetch::prefetch_keys;
+use super::recorder::EntryRecorder;
 use super::reply_budget::ReplyBudget;
 use super::request_cost::apply_cost;
 use super::response::RangeResult;
@@ -108,6 +109,7 @@ pub struct Apply {
     /// The entries of the current batch that have not been started.
     batch: std::vec::IntoIter<raftpb::Entry>,
     sliced: Option<Box<SlicedEntry>>,
+    recorder: EntryRecorder,
     slice_cost_max: usize,
     slice_cost_spent: usize,
     /// Linearizable reads whose read index is not applied yet.
@@ -130,6 +132,7 @@ impl Apply {
             files: Vec::new(),
             batch: Vec::new().into_iter(),
             sliced: None,
+            recorder: EntryRecorder::default(),
             slice_cost_max: usize::MAX,
             slice_cost_spent: 0,
             reads: BTreeMap::new(),
@@ -151,6 +154,11 @@ impl Apply {
     /// snapshot.
     pub fn has_next_slice(&self) -> bool {
         !self.stopped && (self.is_mid_entry() || self.batch.len() > 0)
+    }
+
+    /// Turns on [`ApplyEffect::Entries`].
+    pub fn record_applied_entries(&mut self) {
+        self.recorder.is_enabled = true;
     }
 
     /// Whether an entry is partly applied. Only [`ApplyInput::NextSlice`] may change the store then.
@@ -326,6 +334,10 @@ impl Apply {
         } else {
             self.apply_whole_entries(&mut effects)
         };
+        self.recorder.finish_entry(&self.state);
+        if let Some(entries) = self.recorder.take_entries() {
+            self.effects.push_back(ApplyEffect::Entries(entries));
+        }
         self.effects
             .push_back(ApplyEffect::Published(self.state.read_view().into()));
         self.effects.extend(effects.drain(..));
@@ -352,8 +364,10 @@ impl Apply {
             };
             self.state.store.expect_key_at(paths[position]);
             let index = entry.index();
+            self.recorder.begin_entry(&entry);
             self.apply_entry(entry, effects)
                 .map_err(|reason| (index, reason))?;
+            self.recorder.finish_entry(&self.state);
             if self.slice_cost_spent >= self.slice_cost_max {
                 break;
             }

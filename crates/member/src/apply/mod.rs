@@ -46,6 +46,7 @@ mod no_response;
 mod preceding_writes;
 mod prefetch;
 mod put;
+mod recorder;
 mod reply_budget;
 mod request_cost;
 mod response;
@@ -65,6 +66,7 @@ pub use digest::StateDigest;
 pub use effect::ApplyEffect;
 pub use lazy_response::ResponseChunks;
 pub use machine::{Apply, ApplyInput, LocalIdentity, MEMBER_BITS};
+pub use recorder::AppliedEntry;
 pub use request_cost::read_txn_cost;
 pub use response::{
     ApplyResponse, AuthResult, DeleteRangeResult, PutResult, RangeResult, TxnOpResult, TxnResult,

@@ -33,6 +33,8 @@ pub mod import;
 mod tests;
 pub(crate) mod v2_store;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kvorum_mvcc::{DbRecord, View};
 use kvorum_proto::etcdserverpb::AlarmType;
@@ -44,6 +46,7 @@ use kvorum_v2_store::{LegacyStore, layout, snapshot};
 use prost::Message as _;
 use serde::Serialize;
 
+use crate::alarm::Alarms;
 use crate::cluster::{ClusterMember, STORAGE_VERSION, Version};
 use crate::lease::LeaseTable;
 use crate::legacy_v2::has_v2_store;
@@ -198,6 +201,12 @@ impl BackendExport {
     /// file newer than itself.
     pub fn with_cluster_format_version(mut self) -> Self {
         self.version = storage_version(self.view.cluster.version);
+        self
+    }
+
+    /// Leaves out the alarms, which would block writes in a restored cluster.
+    pub fn without_alarms(mut self) -> Self {
+        Arc::make_mut(&mut self.view.cluster).alarms = Alarms::new();
         self
     }
 

@@ -209,6 +209,7 @@ impl Router {
             ApplyEffect::Stop(reason) => RoutedOutput::Shell(CoreOutput::Stop { reason }),
             notice @ (ApplyEffect::MembershipChanged
             | ApplyEffect::Tokens(_)
+            | ApplyEffect::Entries(_)
             | ApplyEffect::AlarmsChanged
             | ApplyEffect::ClusterVersionChanged { .. }
             | ApplyEffect::Checkpointed(_)

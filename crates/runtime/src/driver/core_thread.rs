@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-use kvorum_member::apply::{ClusterState, RequestError};
+use kvorum_member::apply::{AppliedEntry, ClusterState, RequestError};
 use kvorum_member::checkpoint;
 use kvorum_member::consensus::{DiskCondition, PENDING_APPLY_ENTRIES_MAX, Proposal, ReadToken};
 use kvorum_member::core::{self, Core, MemberComponent};
@@ -70,6 +70,9 @@ pub struct CoreSettings {
     pub warning_apply_duration: Duration,
 }
 
+/// Receives all applied entries, on the thread that drives the state machines. It must not block.
+pub type EntrySink = Box<dyn FnMut(&[AppliedEntry]) + Send>;
+
 /// Why the core thread stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopReason {
@@ -91,6 +94,7 @@ pub(crate) struct CoreThread {
     settings: CoreSettings,
     wal_threads: WalThreads,
     checkpoint_threads: CheckpointThreads,
+    entry_sink: Option<EntrySink>,
     proposals: Vec<Proposal>,
     waiters: ExpiringWaiters<RequestId, PendingProposal>,
     last_snapshot_received_at: Moment,
@@ -157,11 +161,15 @@ impl CoreThread {
         clock: MonotonicClock,
         settings: CoreSettings,
         (wal_threads, checkpoint_threads): (WalThreads, CheckpointThreads),
+        entry_sink: Option<EntrySink>,
     ) -> Self {
         let compaction =
             CompactionPacer::new(settings.compaction_step_records, settings.compaction_pause);
         core.set_compaction_step_records(compaction.records_per_slice());
         core.set_checkpoint_policy(settings.checkpoint);
+        if entry_sink.is_some() {
+            core.record_applied_entries();
+        }
         Self {
             core,
             published,
@@ -171,6 +179,7 @@ impl CoreThread {
             settings,
             wal_threads,
             checkpoint_threads,
+            entry_sink,
             proposals: Vec::new(),
             waiters: ExpiringWaiters::default(),
             last_snapshot_received_at: Moment::default(),

@@ -194,6 +194,11 @@ impl CoreThread {
         measure::record_time_if_compaction_finished(self.published.metrics(), effect);
         match effect {
             ApplyEffect::Tokens(change) => self.published.authenticator().update_tokens(change),
+            ApplyEffect::Entries(entries) => {
+                if let Some(sink) = &mut self.entry_sink {
+                    sink(entries);
+                }
+            }
             ApplyEffect::MembershipChanged => self.membership_changed = true,
             ApplyEffect::CompactionFinished { revision, hash, .. } => {
                 if let Some(since) = self.compacting_since.take() {
