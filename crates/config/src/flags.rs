@@ -503,6 +503,14 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
             "Let etcd 3.4 join a cluster of etcd 3.5."),
     ]),
     ("Kvorum extensions", &[
+        flag("kvorum-backup-url", Text(|c| &mut c.kvorum_backup_url), "", Works,
+            "Back up continuously to s3://bucket/prefix or file:///path. S3 settings come from the AWS_* variables."),
+        flag("kvorum-backup-interval", Duration(|c| &mut c.kvorum_backup_interval), "500ms", Works,
+            "Time for which writes are collected before they are uploaded to the backup."),
+        flag("kvorum-backup-keep", Duration(|c| &mut c.kvorum_backup_keep), "168h0m0s", Works,
+            "How far back the backup reaches. Older objects are deleted (0 to keep everything)."),
+        flag("kvorum-backup-recipients", Path(|c| &mut c.kvorum_backup_recipients), "", Works,
+            "File of age public keys, one per line, for which the backup is encrypted."),
         flag("kvorum-check", Bool(|c| &mut c.kvorum_check), "false", Works,
             "Report all problems with the settings, certificates, data directory and disk space, and exit with 0 or 1. Changes nothing.")
             .without_config_file_key(),

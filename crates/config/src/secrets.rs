@@ -8,7 +8,9 @@ const REDACTED: &str = "[redacted]";
 /// variables of container images (`ETCD_ROOT_PASSWORD`) are covered too.
 pub(super) fn redact(name: &str, value: &OsStr) -> String {
     let (name, value) = (name.to_ascii_lowercase(), value.to_string_lossy());
-    if name.contains("pass") || name.contains("secret") {
+    // A backup URL with credentials is refused, but only after it was logged.
+    let has_credentials = name.contains("backup") && value.contains(['@', '?']);
+    if name.contains("pass") || name.contains("secret") || has_credentials {
         return REDACTED.to_owned();
     }
     match value.split_once(':') {

@@ -171,6 +171,14 @@ pub struct Config {
     pub kvorum_dashboard: String,
     /// Promote learners that have caught up, while this member leads.
     pub kvorum_promote_learners: bool,
+    /// The location of the continuous backup; empty for none.
+    pub kvorum_backup_url: String,
+    /// How long applied entries are collected for one upload.
+    pub kvorum_backup_interval: GoDuration,
+    /// How far back the backup reaches; zero keeps everything.
+    pub kvorum_backup_keep: GoDuration,
+    /// A file of age public keys; empty for an unencrypted backup.
+    pub kvorum_backup_recipients: OsString,
     /// Pause between scrubs; zero disables scrubbing.
     pub kvorum_scrub_pause: GoDuration,
     /// How long a WAL write may take before the member steps aside; zero for no limit.

@@ -21,7 +21,11 @@ use tempfile::TempDir;
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 8] = [
+const OWN_FLAGS: [&str; 12] = [
+    "kvorum-backup-url",
+    "kvorum-backup-interval",
+    "kvorum-backup-keep",
+    "kvorum-backup-recipients",
     "kvorum-check",
     "kvorum-checkpoint-pause",
     "kvorum-memory-limit",
