@@ -30,7 +30,7 @@ struct PutConnection {
     connection: Option<GrpcConnection>,
     /// Send times of the outstanding puts, by stream ID.
     waiting: BTreeMap<u32, Instant>,
-    /// The server sent GOAWAY.
+    /// The server sent GOAWAY, or the client has left it.
     is_closing: bool,
 }
 
@@ -182,6 +182,7 @@ impl RecoveryProbe {
 pub(super) struct FailoverClient {
     connections: Vec<PutConnection>,
     put: PutWorkload,
+    leaves_after_error: bool,
 }
 
 #[derive(Debug)]
@@ -200,7 +201,14 @@ impl FailoverClient {
         Ok(Self {
             connections: connections.collect::<Result<_>>()?,
             put,
+            leaves_after_error: false,
         })
+    }
+
+    /// Also fails over when a put on the first endpoint fails.
+    pub(super) fn leaving_after_error(mut self) -> Self {
+        self.leaves_after_error = true;
+        self
     }
 
     /// Keeps writing before and after calling `disrupt`. Returns the longest gap between acknowledged puts,
@@ -245,6 +253,7 @@ impl FailoverClient {
                     last = now;
                 }
             }
+            self.connections[0].is_closing |= self.leaves_after_error && impact.errors > 0;
             // Poll often enough to time the gaps between responses.
             std::thread::sleep(USER_EVERY / 8);
         }

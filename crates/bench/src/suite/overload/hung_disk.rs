@@ -12,12 +12,16 @@ use crate::target::TargetServers;
 
 const DISK_CALLS: &str = "fsync,fdatasync,pwrite64,pwritev,pwritev2";
 
-/// Measures the longest gap in a steady flow of puts through a follower, and keeps the disk hanging until `until`.
+/// Measures the longest gap in a steady flow of puts that starts on the leader, and keeps the disk hanging until `until`.
 pub(super) fn measure_write_gap(
-    leader_pid: u32,
-    followers: &TargetServers,
+    members: &TargetServers,
+    leader: usize,
     until: Instant,
 ) -> Result<RoundOutcome> {
+    let leader_pid = members.pids[leader];
+    // Puts through a follower would show no gap, because they do not need the leader's disk.
+    let mut endpoints = members.endpoints.clone();
+    endpoints.rotate_left(leader);
     let mut command = Command::new("strace");
     command
         .args(["-f", "-o/dev/null", &format!("-p{leader_pid}")])
@@ -25,7 +29,8 @@ pub(super) fn measure_write_gap(
         .arg(format!("-einject={DISK_CALLS}:delay_enter=3600s"))
         .stderr(Stdio::piped());
     let mut strace = None;
-    let impact = FailoverClient::open(&followers.endpoints)?.measure_disruption(|| {
+    let client = FailoverClient::open(&endpoints)?.leaving_after_error();
+    let impact = client.measure_disruption(|| {
         strace = Some(
             command
                 .spawn()

@@ -113,7 +113,7 @@ fn run_load(load: Load, context: &mut ScenarioContext<'_>) -> Result<RoundOutcom
                 // A shorter hang could not cost the lease.
                 let until =
                     until.max(Instant::now() + Duration::from_secs(2 * LEASE_TTL_SECONDS as u64));
-                hung_disk::measure_write_gap(members.pids[leader], &target, until)
+                hung_disk::measure_write_gap(&members, leader, until)
             }
         }
     })?;
