@@ -1,6 +1,7 @@
 //! A local cluster with one process per member. Kvorum and official members can be mixed.
 
 mod etcdctl_calls;
+mod log_length;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -123,6 +123,7 @@ metrics! {
     known_peers: Gauge["Local", "Remote"] => "etcd_network_known_peers", "1 for each peer that is known.";
     appends_received: Counter => "kvorum_raft_appends_received_total", "Append messages received from leaders.";
     appends_sent: Counter => "kvorum_raft_appends_sent_total", "Append messages sent to followers.";
+    raft_log_entries: Gauge => "kvorum_raft_log_entries", "Log entries in memory. A follower that is further behind needs a snapshot.";
     peer_received_bytes: Counter["From"] => "etcd_network_peer_received_bytes_total", "Bytes received from peers.";
     peer_received_failures: Counter["From"] => "etcd_network_peer_received_failures_total", "Failed requests from peers.";
     peer_round_trip: Histogram["To"] in exponential_buckets(0.0001, 2.0, 16) => "etcd_network_peer_round_trip_time_seconds", "Round-trip time to a peer.";

@@ -71,6 +71,7 @@ fn force_snapshot_transfer(cluster: &mut TestCluster, leader: usize, follower: u
     // The other follower may lead by now.
     cluster.move_leader_to(leader);
     write_past_log_retention(cluster, leader, &format!("to{follower}-"));
+    cluster.wait_until_log_is_shorter(leader, PUTS);
     cluster.launch(follower);
     assert!(cluster.wait_for_log_line(leader, "sent database snapshot", TIMEOUT));
     cluster.wait_ready(follower);

@@ -400,6 +400,7 @@ impl Consensus {
         let log = &raft.raft_log;
         RaftStatus {
             leadership: self.leadership,
+            trimmed: LogIndex(self.node.store().trimmed_index()),
             last: LogIndex(log.last_index()),
             persisted: LogIndex(log.persisted),
             committed: LogIndex(log.committed),

@@ -441,6 +441,8 @@ pub struct PeerProgress {
 pub struct RaftStatus {
     /// The term, leader and role.
     pub leadership: Leadership,
+    /// The last index that was dropped from memory. A follower that lacks it needs a snapshot.
+    pub trimmed: LogIndex,
     /// The last index in the log.
     pub last: LogIndex,
     /// The last log index that is durable on the local disk.

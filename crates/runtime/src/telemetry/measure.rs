@@ -39,6 +39,8 @@ pub(crate) fn update_raft_gauges(metrics: &Metrics, core: &Core, pending_proposa
     metrics.proposals_committed.set(status.committed.0 as f64);
     metrics.proposals_applied.set(status.applied.0 as f64);
     metrics.proposals_pending.set(pending_proposals as f64);
+    let entries = status.last.0.saturating_sub(status.trimmed.0);
+    metrics.raft_log_entries.set(entries as f64);
 }
 
 pub(crate) fn update_store_gauges(metrics: &Metrics, core: &Core) {

@@ -187,6 +187,7 @@ fn check_snapshot_catch_up(cluster: &mut TestCluster) {
     for number in 0..60 {
         cluster.etcdctl_ok_on(leader, &["put", &format!("k{number}"), "v"]);
     }
+    cluster.wait_until_log_is_shorter(leader, 60);
     cluster.launch(0);
     assert!(cluster.wait_for_log_line(leader, "sent database snapshot", TIMEOUT));
     cluster.wait_ready(0);

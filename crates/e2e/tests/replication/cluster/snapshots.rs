@@ -38,6 +38,7 @@ fn write_past_log_retention(cluster: &TestCluster, leader: usize, round: usize) 
     for number in 0..60 {
         cluster.etcdctl_ok_on(leader, &["put", &format!("r{round}n{number}"), "v"]);
     }
+    cluster.wait_until_log_is_shorter(leader, 60);
 }
 
 /// Kills a member, lets it fall behind, and checks that it catches up from a snapshot.

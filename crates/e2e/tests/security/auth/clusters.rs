@@ -78,6 +78,7 @@ fn check_mixed_cluster_enforces_permissions(subjects: [ServerUnderTest; 3]) {
     let root = AuthClient::connect(cluster.client_port(0)).enable_authentication();
     add_user_ann(&root);
     (0..250).for_each(|_| root.assert_ok(put("filler")));
+    cluster.wait_until_log_is_shorter(0, 250);
     cluster.restart(2);
     let metrics =
         kvorum_e2e::http::get(cluster.client_port(2), "/metrics").expect("an HTTP response");
