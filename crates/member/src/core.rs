@@ -48,6 +48,7 @@
 
 mod data_dir_check;
 mod durability;
+mod health_probes;
 mod messages;
 mod router;
 mod steps;
@@ -70,6 +71,7 @@ use crate::consensus::{
 };
 use crate::lease::{self, LeaseDeadlines};
 use crate::spare::ReusableVec;
+use health_probes::HealthProbes;
 use router::{RoutedOutput, Router, WalInput};
 use unapplied_revokes::UnappliedRevokes;
 
@@ -132,6 +134,7 @@ pub struct Core {
     lease: LeaseDeadlines,
     lease_ticked: Option<Moment>,
     unapplied_revokes: UnappliedRevokes,
+    health_probes: HealthProbes,
     router: Router,
     compact_step_records: usize,
     checkpoints: Checkpointer,
@@ -258,6 +261,7 @@ impl Core {
             lease,
             lease_ticked: None,
             unapplied_revokes: UnappliedRevokes::default(),
+            health_probes: HealthProbes::default(),
             router,
             compact_step_records: COMPACT_STEP_RECORDS,
             checkpoints,
@@ -431,6 +435,12 @@ impl Core {
             MemberComponent::Lease => !queues.lease.is_empty() || self.lease_tick_is_due(now),
             MemberComponent::Compaction => self.apply.compaction_pending(),
         }
+    }
+
+    /// Whether a [`CoreInput::Defragment`] still waits behind log entries.
+    pub fn is_defragment_pending(&self) -> bool {
+        let mut waiting = self.queues.apply.iter();
+        waiting.any(|input| matches!(input, apply::ApplyInput::Defragment))
     }
 
     /// The state machines with pending work, in the server's stepping order.

@@ -63,7 +63,7 @@ impl HealthSource for MemberHealthSource {
             ProbeConsistency::Linearizable if self.0.disk_condition() >= DiskCondition::Behind => {
                 done.send(Err("the disk of this member has stalled".to_owned()));
             }
-            ProbeConsistency::Linearizable => self.0.read_index_outside_turn(move |confirmed| {
+            ProbeConsistency::Linearizable => self.0.probe_read_index(move |confirmed| {
                 done.send(
                     confirmed
                         .map_err(|error| error_message(error).to_owned())

@@ -103,6 +103,10 @@ impl Core {
                 self.on_snapshot_installed();
             }
             self.route_apply_effects(replayed, entries);
+            if !self.health_probes.is_empty() && self.apply.is_mid_entry() {
+                let passing = self.health_probes.take_passing(&self.consensus.status());
+                self.route_ready_reads(passing);
+            }
         }
     }
 
@@ -172,6 +176,7 @@ impl Core {
                 .push_back(lease::LeaseInput::Confirmed(round));
         }
         if !tokens.is_empty() {
+            self.health_probes.on_answered(&tokens);
             self.outputs.push_back(CoreOutput::ReadReady(tokens));
         }
     }
@@ -291,6 +296,7 @@ impl Core {
                     }
                     apply::ApplyInput::ReadAt { tokens, index } => {
                         self.confirm_keep_alives_before_apply(tokens, *index);
+                        self.health_probes.on_confirmed(tokens, *index);
                     }
                     _ => {}
                 }

@@ -46,6 +46,8 @@ pub(crate) enum CoreCommand {
     Removed,
     /// Confirm a linearizable read.
     Read(ReadIndexCallback),
+    /// Confirm that a linearizable read would work.
+    HealthProbe(ReadIndexCallback),
     /// Renew a lease or query its remaining TTL.
     Lease {
         id: LeaseId,
@@ -106,7 +108,7 @@ impl CoreCommand {
             Self::Propose { pending, .. } | Self::ProposeChange { pending, .. } => {
                 pending.waiter.send_error(RequestError::Stopped);
             }
-            Self::Read(waiter) => waiter(Err(RequestError::Stopped)),
+            Self::Read(waiter) | Self::HealthProbe(waiter) => waiter(Err(RequestError::Stopped)),
             Self::Lease { waiter, .. } => waiter.deliver_result(Err(RequestError::Stopped)),
             Self::Inspect(_)
             | Self::Message { .. }
@@ -130,7 +132,7 @@ impl CoreCommand {
                     (kind.max(it.kind), items + it.items, bytes + it.bytes)
                 }),
             Self::Propose { data, .. } => (WorkKind::Request, 1, data.len()),
-            Self::Read(_) | Self::Lease { .. } => (WorkKind::Request, 1, 0),
+            Self::Read(_) | Self::HealthProbe(_) | Self::Lease { .. } => (WorkKind::Request, 1, 0),
             Self::Message { message, .. } => {
                 let bytes = message.entries.iter().map(|entry| entry.data().len());
                 (WorkKind::Replication, message.entries.len(), bytes.sum())

@@ -99,6 +99,7 @@ pub(crate) struct CoreThread {
     waiters: ExpiringWaiters<RequestId, PendingProposal>,
     last_snapshot_received_at: Moment,
     reads: ExpiringWaiters<ReadToken, ReadIndexCallback>,
+    defragment_waiters: Vec<Box<dyn FnOnce() + Send>>,
     leases: SequentialIdMap<lease::LeaseRequestToken, LeaseWaiter>,
     next_token: u64,
     next_tick: Moment,
@@ -184,6 +185,7 @@ impl CoreThread {
             waiters: ExpiringWaiters::default(),
             last_snapshot_received_at: Moment::default(),
             reads: ExpiringWaiters::default(),
+            defragment_waiters: Vec::new(),
             leases: SequentialIdMap::default(),
             next_token: 0,
             next_tick: clock.now() + settings.tick,
@@ -355,6 +357,12 @@ impl CoreThread {
                     .add(token, waiter, now + self.settings.request_timeout);
                 self.core.input(core::CoreInput::Read(token));
             }
+            CoreCommand::HealthProbe(waiter) => {
+                let token = ReadToken(self.next_read_or_lease_token()).for_health_probe();
+                self.reads
+                    .add(token, waiter, now + self.settings.request_timeout);
+                self.core.input(core::CoreInput::Read(token));
+            }
             CoreCommand::Lease {
                 id,
                 make_input,
@@ -367,8 +375,7 @@ impl CoreThread {
             CoreCommand::Inspect(inspect) => inspect(&self.core, self.core.status()),
             CoreCommand::Defragment(waiter) => {
                 self.core.input(core::CoreInput::Defragment);
-                self.drive_state_machines();
-                waiter();
+                self.defragment_waiters.push(waiter);
             }
             CoreCommand::CheckpointJobDone(done) => {
                 self.core.input(core::CoreInput::StateDone(done));

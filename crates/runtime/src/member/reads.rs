@@ -30,6 +30,19 @@ impl MemberHandle {
         self.run_in_new_turn(|turn| self.read_index(turn, callback));
     }
 
+    /// Checks that linearizable reads work, without waiting for a client's large write. The view may still be stale.
+    pub fn probe_read_index(
+        &self,
+        callback: impl FnOnce(Result<(), RequestError>) + Send + 'static,
+    ) {
+        if self.can_skip_read_index() {
+            return callback(Ok(()));
+        }
+        self.0
+            .queue
+            .send(CoreCommand::HealthProbe(Box::new(callback)));
+    }
+
     /// Waits until reading the newest view is linearizable.
     ///
     /// # Errors

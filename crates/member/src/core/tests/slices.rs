@@ -76,3 +76,28 @@ fn checkpoint_waits_for_the_last_slice() {
     assert_eq!(fixture.core.last_checkpoint(), fixture.view.applied);
     assert_eq!(fixture.value("9"), None);
 }
+
+#[test]
+fn health_probe_passes_a_long_entry_but_reads_wait() {
+    let mut fixture = leader_amid_revoke();
+    let probe = ReadToken(2).for_health_probe();
+    for token in [ReadToken(1), probe] {
+        fixture.core.input(CoreInput::Read(token));
+    }
+    run_all_but_apply(&mut fixture);
+    fixture.core.step(MemberComponent::Apply, fixture.now);
+    fixture.drain_outputs();
+    assert_eq!(fixture.reads, [probe.0]);
+    fixture.run_until_idle();
+    assert!(fixture.reads.contains(&1));
+}
+
+#[test]
+fn defragment_is_pending_until_after_the_last_slice() {
+    let mut fixture = leader_amid_revoke();
+    fixture.core.input(CoreInput::Defragment);
+    fixture.core.step(MemberComponent::Apply, fixture.now);
+    assert!(fixture.core.is_defragment_pending());
+    fixture.run_until_idle();
+    assert!(!fixture.core.is_defragment_pending());
+}

@@ -41,6 +41,11 @@ impl CoreThread {
             if !self.core.applied_state().is_mid_entry() {
                 let took = std::mem::take(&mut self.sliced_entry_time);
                 self.warn_if_apply_was_slow(took);
+                if !self.defragment_waiters.is_empty() && !self.core.is_defragment_pending() {
+                    self.defragment_waiters
+                        .drain(..)
+                        .for_each(|waiter| waiter());
+                }
             }
         }
     }
