@@ -6,7 +6,11 @@ use percent_encoding::percent_decode_str;
 use crate::responses;
 use crate::schema::Route;
 
-pub(crate) const OPENAPI_FILES: [(&str, &str); 3] = [
+pub(crate) const OPENAPI_FILES: [(&str, &str); 4] = [
+    (
+        "/v3/openapi/kvorum.swagger.json",
+        include_str!("generated/kvorum.swagger.json"),
+    ),
     (
         "/v3/openapi/rpc.swagger.json",
         include_str!("generated/rpc.swagger.json"),

@@ -6,6 +6,7 @@
 
 pub mod address;
 mod field_buffer;
+pub mod folders;
 pub mod grpc;
 pub mod ids;
 pub mod list;
@@ -33,6 +34,10 @@ package!(
 package!(
     /// Protobuf types for the client API and the requests inside log entries.
     etcdserverpb, "etcdserverpb"
+);
+package!(
+    /// Protobuf types of Kvorum's own Insight service.
+    kvorumpb, "kvorumpb"
 );
 package!(
     /// Protobuf types for leases as etcd stores them.

@@ -10,7 +10,7 @@ use kvorum_proto::etcdserverpb::{
     WatchResponse, request_op::Request, response_op::Response, watch_request::RequestUnion,
 };
 use kvorum_proto::mvccpb::KeyValue;
-use kvorum_transport::Status;
+use kvorum_transport::{Code, Status};
 use prost::Message;
 
 use crate::upstream::{DELETE_RANGE, PUT, RANGE, TXN, WATCH, decode};
@@ -49,6 +49,11 @@ impl KeyNamespace {
                     self.add_to_range(&mut create.key, &mut create.range_end);
                 }
             }),
+            // These methods would show keys outside the namespace. On this code, the tools fall back to ranges.
+            _ if path.starts_with("/kvorumpb.") => Err(Status::new(
+                Code::Unimplemented,
+                "the gRPC proxy does not serve this method under --namespace",
+            )),
             _ => Ok(request),
         }
     }

@@ -1,4 +1,4 @@
-//! The table of methods: every RPC of etcd 3.7.1, in one flat list.
+//! The table of methods: every RPC of etcd 3.7.1 and our own, in one flat list.
 
 use kvorum_transport::{GrpcMethod, MethodKind};
 
@@ -41,6 +41,10 @@ pub(super) enum Rpc {
     HealthCheck,
     HealthList,
     HealthWatch,
+    Usage,
+    History,
+    Top,
+    Report,
 }
 
 /// The methods that manage users and roles.
@@ -86,6 +90,8 @@ impl Rpc {
             | Self::LeaseLeases
             | Self::MemberList
             | Self::Status
+            | Self::Usage
+            | Self::History
             | Self::Alarm => AllowedCallers::Identified,
             Self::Compact
             | Self::MemberAdd
@@ -97,6 +103,7 @@ impl Rpc {
             | Self::HashKv
             | Self::Snapshot
             | Self::MoveLeader
+            | Self::Top
             | Self::Downgrade => AllowedCallers::Root,
             Self::Range
             | Self::RangeStream
@@ -112,6 +119,7 @@ impl Rpc {
             | Self::Proclaim
             | Self::Leader
             | Self::Observe
+            | Self::Report
             | Self::Resign => AllowedCallers::ByRequest,
         }
     }
@@ -198,6 +206,12 @@ methods! {
         "Check" Unary Rpc::HealthCheck;
         "List" Unary Rpc::HealthList;
         "Watch" ServerStream Rpc::HealthWatch;
+    }
+    "kvorumpb.Insight" {
+        "Usage" Unary Rpc::Usage;
+        "History" Unary Rpc::History;
+        "Top" Unary Rpc::Top;
+        "Report" Unary Rpc::Report;
     }
 }
 

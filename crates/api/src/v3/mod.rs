@@ -195,6 +195,10 @@ impl GrpcApi {
             Rpc::Resign => recipes::resign(session(), message, reply),
             Rpc::HealthCheck => api.health.check(message, reply),
             Rpc::HealthList => api.health.list(reply),
+            Rpc::Usage | Rpc::History | Rpc::Top | Rpc::Report => {
+                let text = "this port does not serve the method";
+                reply.send(Err(Status::new(Code::Unimplemented, text)));
+            }
             Rpc::RangeStream
             | Rpc::Watch
             | Rpc::LeaseKeepAlive
@@ -273,13 +277,13 @@ impl GrpcApi {
         look_up().increment();
     }
 
-    /// A learner serves only Status, Snapshot and serializable ranges.
+    /// A learner serves only Status, Snapshot, Top, Report and serializable ranges.
     fn check_allowed_on_learner(&self, rpc: Rpc, message: Option<&Bytes>) -> Result<(), Status> {
         if !self.member.is_learner() {
             return Ok(());
         }
         let allowed = match (rpc, message) {
-            (Rpc::Status | Rpc::Snapshot, _) => true,
+            (Rpc::Status | Rpc::Snapshot | Rpc::Top | Rpc::Report, _) => true,
             (Rpc::Range, Some(message)) => kv::is_serializable_range(message),
             _ => false,
         };

@@ -5,11 +5,13 @@ use kvorum_transport::{Call, Code, Status};
 
 use super::methods::{METHODS, RPCS, Rpc};
 
-/// The services that an operator needs to inspect and replace a diverged member.
-const OPEN_SERVICES: [&str; 3] = [
+/// The services and methods that an operator needs to inspect and replace a diverged member.
+const OPEN_SERVICES: [&str; 5] = [
     "/etcdserverpb.Maintenance/",
     "/etcdserverpb.Cluster/",
     "/etcdserverpb.Auth/",
+    "/kvorumpb.Insight/Top",
+    "/kvorumpb.Insight/Report",
 ];
 
 /// Refuses calls that would expose diverged data. `Unavailable` makes clients retry reads on another member.
