@@ -89,7 +89,7 @@ impl ChangeMeta {
     }
 
     /// Bytes that the change adds to the reported database size.
-    pub(crate) fn quota_bytes(&self) -> u64 {
+    pub fn quota_bytes(&self) -> u64 {
         u64::from(self.stored_bytes) + RECORD_OVERHEAD_BYTES
     }
 }

@@ -51,6 +51,7 @@ mod image;
 mod import;
 mod index;
 mod interval;
+mod kept_changes;
 mod lookup_many;
 pub mod range;
 mod record;
