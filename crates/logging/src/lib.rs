@@ -15,6 +15,7 @@ mod encode;
 mod events;
 mod line;
 mod output;
+mod rotating_file;
 mod rotation;
 mod settings;
 mod writer;
@@ -31,6 +32,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 
 pub use causes::format_error_chain;
 pub use line::{LogLevel, LogLine};
+pub use rotating_file::RotatingFile;
 pub use settings::LogSettings;
 pub use writer::dropped_lines;
 

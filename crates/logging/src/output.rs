@@ -46,14 +46,7 @@ impl LogOutput {
 
     /// Opens a log file that is rotated. Devices and pipes are opened without rotation.
     pub(super) fn open_rotating_file(path: &Path, policy: RotationPolicy) -> io::Result<Self> {
-        if path.metadata().is_ok_and(|found| !found.is_file()) {
-            return Self::open_file(path);
-        }
-        let (file, rotation) = LogRotator::open(path, policy)?;
-        Ok(Self::File(LogFile {
-            rotation: Some(rotation),
-            ..LogFile::new(file)
-        }))
+        LogFile::open_rotating(path, policy).map(Self::File)
     }
 
     pub(super) fn connect_journal() -> io::Result<Self> {
@@ -87,7 +80,18 @@ impl LogFile {
         }
     }
 
-    fn write(&mut self, text: &str) -> io::Result<()> {
+    pub(super) fn open_rotating(path: &Path, policy: RotationPolicy) -> io::Result<Self> {
+        if path.metadata().is_ok_and(|found| !found.is_file()) {
+            return OpenOptions::new().append(true).open(path).map(Self::new);
+        }
+        let (file, rotation) = LogRotator::open(path, policy)?;
+        Ok(Self {
+            rotation: Some(rotation),
+            ..Self::new(file)
+        })
+    }
+
+    pub(super) fn write(&mut self, text: &str) -> io::Result<()> {
         if self.ends_mid_line {
             write_all(self.file.as_fd(), &mut "\n".as_bytes())?;
             self.ends_mid_line = false;
