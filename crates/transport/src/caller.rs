@@ -97,7 +97,11 @@ impl InProcessCaller {
         let (deadline, peer) = (call.deadline, Arc::clone(&call.peer));
         let mut call_metrics = CallMetricsGuard::new(&self.0.metrics, index);
         self.0.metrics.record_message_received(index, message.len());
-        let mut reply = PendingReply::default();
+        let mut reply = PendingReply {
+            completions: Arc::new(CompletionQueue::new(peer.ip())),
+            batch: VecDeque::new(),
+            observers: Vec::new(),
+        };
         let sink = ReplySink::new(STREAM, Arc::clone(&reply.completions), deadline, false);
         let service = &*self.0.service;
         run_turn(service, |turn| {
@@ -224,7 +228,6 @@ impl Drop for CallMetricsGuard {
 }
 
 /// A unary call that waits for its reply. Dropping it cancels the call.
-#[derive(Default)]
 struct PendingReply {
     completions: Arc<CompletionQueue>,
     batch: VecDeque<Completion>,

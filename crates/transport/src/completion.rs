@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
@@ -118,6 +119,7 @@ pub(super) enum PageEvent {
 #[derive(Default)]
 pub(super) struct CompletionQueue {
     state: Mutex<CompletionQueueState>,
+    pub(super) client_ip: Option<IpAddr>,
 }
 
 #[derive(Default)]
@@ -128,6 +130,13 @@ struct CompletionQueueState {
 }
 
 impl CompletionQueue {
+    pub(super) fn new(client_ip: Option<IpAddr>) -> Self {
+        Self {
+            state: Mutex::default(),
+            client_ip,
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, CompletionQueueState> {
         // Nothing that can panic runs under this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,5 +1,6 @@
 //! Replies to unary calls, from any thread.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -129,6 +130,12 @@ impl ReplySink {
                 observer: Box::new(observer),
             });
         }
+    }
+
+    /// The caller's IP address; `None` on a unix socket.
+    #[must_use]
+    pub fn client_ip(&self) -> Option<IpAddr> {
+        self.destination.as_ref()?.completions.client_ip
     }
 
     /// The call's deadline, if any. The transport enforces it.
