@@ -516,6 +516,16 @@ impl Core {
             .min()
     }
 
+    /// Starts [`Apply::journal`], with at most `events_max` events per entry. Clear it after each step of apply.
+    pub fn enable_journal(&mut self, events_max: usize) {
+        self.apply.journal.enable(events_max);
+    }
+
+    /// Empties [`Apply::journal`].
+    pub fn clear_journal(&mut self) {
+        self.apply.journal.clear_finished();
+    }
+
     /// The progress of the log replay, or `None` if no replay is running.
     pub fn replay_progress(&self) -> Option<ReplayProgress> {
         let (applied, end) = (self.apply.applied_index(), self.consensus.replay_end());

@@ -13,6 +13,7 @@ use prost::Message as _;
 
 use super::compaction::{self, PendingCompactions};
 use super::entry_digest::EntrySubject;
+use super::journal::{Journal, JournalEntry};
 use super::no_response::NoResponse;
 use super::prefetch::prefetch_keys;
 use super::recorder::EntryRecorder;
@@ -115,6 +116,7 @@ pub struct Apply {
     /// Linearizable reads whose read index is not applied yet.
     reads: BTreeMap<LogIndex, Vec<ReadToken>>,
     pub(super) compactions: PendingCompactions,
+    pub(crate) journal: Journal,
     /// Set after a log entry or snapshot could not be applied; further inputs are ignored.
     stopped: bool,
     pub(super) effects: VecDeque<ApplyEffect>,
@@ -137,6 +139,7 @@ impl Apply {
             slice_cost_spent: 0,
             reads: BTreeMap::new(),
             compactions: PendingCompactions::default(),
+            journal: Journal::default(),
             stopped: false,
             effects: VecDeque::new(),
             spare_effects: ReusableVec::default(),
@@ -234,6 +237,11 @@ impl Apply {
     /// The index of the last applied log entry; 0 before the first.
     pub fn applied_index(&self) -> LogIndex {
         self.state.applied
+    }
+
+    /// What the entries did that were applied since [`Core::clear_journal`](crate::core::Core::clear_journal).
+    pub fn journal(&self) -> &[JournalEntry] {
+        self.journal.finished()
     }
 
     /// The database size in bytes: total and in use.
@@ -385,6 +393,7 @@ impl Apply {
         let (EntryInfo { id, term, subject }, index) = (entry.info, self.state.applied.0 + 1);
         self.emit_reply_if_own_proposal(id, result.map_err(NoResponse::from), effects)
             .map_err(|reason| (index, reason))?;
+        self.journal.finish(id, effects);
         (self.state.applied, self.state.term) = (LogIndex(index), term);
         self.state
             .record_digest(id, subject, &[], &entry.write.checksums);
@@ -413,6 +422,7 @@ impl Apply {
                 "committed entry is out of sequence, expected index {expected}"
             ));
         }
+        self.journal.begin(LogIndex(index));
         let is_v2_write = self.state.cluster().legacy_v2.is_some()
             && v2::apply_to_legacy_store(&mut self.state, &entry);
         let kind = entry.r#type.unwrap_or_default();
@@ -432,7 +442,9 @@ impl Apply {
                 });
                 let principal = Principal::from_header(request.header.as_ref());
                 let info = EntryInfo { id, term, subject };
+                self.journal.note_request(request.payload.as_ref());
                 let result = self.apply_request(info, principal, request.payload, effects);
+                self.journal.note_user(request.header);
                 if self.is_mid_entry() {
                     return Ok(());
                 }
@@ -443,6 +455,7 @@ impl Apply {
                     .map_err(|error| format!("cannot decode configuration change: {error}"))?;
                 let id = RequestId(change.id());
                 subject = EntrySubject::Member(MemberId(change.node_id()));
+                self.journal.note_membership_change(&change);
                 let local_id = self.local.member;
                 (
                     id,
@@ -464,6 +477,7 @@ impl Apply {
         if let Some(result) = result {
             self.emit_reply_if_own_proposal(id, result, effects)?;
         }
+        self.journal.finish(id, &effects[first_effect..]);
         self.state.applied = LogIndex(index);
         self.state.term = term;
         self.state
@@ -479,7 +493,10 @@ impl Apply {
     ) -> Result<(), String> {
         let result = match result {
             Ok(response) => Ok(response),
-            Err(NoResponse::Rejected(error)) => Err(error),
+            Err(NoResponse::Rejected(error)) => {
+                self.journal.note_error(error);
+                Err(error)
+            }
             Err(NoResponse::Fatal(reason)) => return Err(reason),
             Err(NoResponse::Deferred) => return Ok(()),
         };
