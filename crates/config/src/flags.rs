@@ -443,6 +443,10 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
             Text(|c| &mut c.log.rotation_json),
             "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", Works,
             "Rotation as JSON: maxsize in MiB, maxage in days, maxbackups in files (0 keeps all)."),
+        flag("kvorum-audit-log", Path(|c| &mut c.kvorum_audit_log), "", Works,
+            "File that gets a JSON line for each write, login and denied request. It is rotated as --log-rotation-config-json says."),
+        flag("kvorum-audit-exclude", Paths(|c| &mut c.kvorum_audit_exclude), "", Works,
+            "Comma-separated key prefixes. Writes that change only such keys are left out of the audit log."),
     ]),
     ("Features and maintenance", &[
         flag("feature-gates", Gates, "", Works,

@@ -152,6 +152,10 @@ pub struct Config {
 
     /// Logging settings.
     pub log: LogSettings,
+    /// Path of the audit log; empty without one.
+    pub kvorum_audit_log: OsString,
+    /// Key prefixes whose writes are left out of the audit log.
+    pub kvorum_audit_exclude: BTreeSet<OsString>,
     /// `--log-package-levels`, which is accepted but ignored.
     pub log_package_levels: String,
 

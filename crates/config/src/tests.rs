@@ -21,7 +21,9 @@ use tempfile::TempDir;
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 12] = [
+const OWN_FLAGS: [&str; 14] = [
+    "kvorum-audit-exclude",
+    "kvorum-audit-log",
     "kvorum-backup-url",
     "kvorum-backup-interval",
     "kvorum-backup-keep",

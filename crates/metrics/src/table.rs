@@ -121,6 +121,7 @@ metrics! {
     active_peers: Gauge["Local", "Remote"] => "etcd_network_active_peers", "1 for each connected peer.";
     disconnected_peers: Counter["Local", "Remote"] => "etcd_network_disconnected_peers_total", "Connections to peers that were lost.";
     known_peers: Gauge["Local", "Remote"] => "etcd_network_known_peers", "1 for each peer that is known.";
+    audit_lost: Counter => "kvorum_audit_log_lost_total", "Log entries and calls missing from the audit log because its file was too slow or could not be written.";
     appends_received: Counter => "kvorum_raft_appends_received_total", "Append messages received from leaders.";
     appends_sent: Counter => "kvorum_raft_appends_sent_total", "Append messages sent to followers.";
     raft_log_entries: Gauge => "kvorum_raft_log_entries", "Log entries in memory. A follower that is further behind needs a snapshot.";
