@@ -28,6 +28,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long a client has to read the final frames before the socket is closed.
 const LINGER: Duration = Duration::from_millis(500);
 
+/// Connections closed before the scheduler looks for new requests. It accepts at most as many in one round.
+const CLOSES_PER_ROUND: usize = 128;
+
 /// The running listeners and their connections.
 #[derive(Debug)]
 pub struct TransportServer {
@@ -45,6 +48,7 @@ struct ListenerContext {
     opener: ConnectionOpener,
     settings: TransportSettings,
     stop: watch::Receiver<bool>,
+    closing: Semaphore,
 }
 
 impl ListenerContext {
@@ -84,6 +88,7 @@ impl TransportServer {
                 (gate, shared)
             });
             let endpoint = Arc::new(ListenerContext {
+                closing: Semaphore::new(CLOSES_PER_ROUND),
                 grpc: service.map(|service| share(Arc::clone(service))),
                 gated,
                 http: listener.config.http.clone(),
@@ -197,12 +202,7 @@ async fn detect_protocol_and_serve(
                 Http2ServerConnection::new(socket, &first, Arc::clone(shared), peer, pages);
             drop(first);
             // Boxed so that the task is not sized for both protocols and the sniffing buffer.
-            Box::pin(serve_http2(
-                connection,
-                endpoint.settings.sniff_timeout,
-                stop,
-            ))
-            .await;
+            Box::pin(serve_http2(connection, endpoint, stop)).await;
         }
         (DetectedProtocol::Http1, _, Some(handler)) => {
             let io = RewoundSocket { first, socket };
@@ -230,9 +230,10 @@ async fn detect_protocol_and_serve(
 
 async fn serve_http2(
     mut connection: Http2ServerConnection,
-    open_timeout: Duration,
+    endpoint: &ListenerContext,
     stop: watch::Receiver<bool>,
 ) {
+    let open_timeout = endpoint.settings.sniff_timeout;
     let opened = poll_fn(|cx| connection.poll_handshake(cx));
     if tokio::time::timeout(open_timeout, opened).await.is_err() {
         return;
@@ -241,12 +242,13 @@ async fn serve_http2(
         connection.start_shutdown();
         (&mut connection).await;
     }
+    let socket = connection.cancel_all_calls();
+    // When a host with thousands of connections leaves, the other clients get a turn between the closes.
+    if let Ok(_turn) = endpoint.closing.acquire().await {
+        tokio::task::yield_now().await;
+    }
     // Closing a socket with unread input sends a TCP reset, which could discard our final frames.
-    let _ = tokio::time::timeout(
-        LINGER,
-        close_write_half_and_discard_input(connection.cancel_all_calls()),
-    )
-    .await;
+    let _ = tokio::time::timeout(LINGER, close_write_half_and_discard_input(socket)).await;
 }
 
 /// Returns `true` if the server is stopping, `false` if the connection has ended.
