@@ -46,6 +46,9 @@ static ROUTES: &[Route] = &[
     Route { path: "/v3/auth/role/delete", method: "/etcdserverpb.Auth/RoleDelete", kind: MethodKind::Unary, request: &ETCDSERVERPB_AUTHROLEDELETEREQUEST, response: &ETCDSERVERPB_AUTHROLEDELETERESPONSE },
     Route { path: "/v3/auth/role/grant", method: "/etcdserverpb.Auth/RoleGrantPermission", kind: MethodKind::Unary, request: &ETCDSERVERPB_AUTHROLEGRANTPERMISSIONREQUEST, response: &ETCDSERVERPB_AUTHROLEGRANTPERMISSIONRESPONSE },
     Route { path: "/v3/auth/role/revoke", method: "/etcdserverpb.Auth/RoleRevokePermission", kind: MethodKind::Unary, request: &ETCDSERVERPB_AUTHROLEREVOKEPERMISSIONREQUEST, response: &ETCDSERVERPB_AUTHROLEREVOKEPERMISSIONRESPONSE },
+    Route { path: "/v3/kvorum/usage", method: "/kvorumpb.Insight/Usage", kind: MethodKind::Unary, request: &KVORUMPB_USAGEREQUEST, response: &KVORUMPB_USAGERESPONSE },
+    Route { path: "/v3/kvorum/history", method: "/kvorumpb.Insight/History", kind: MethodKind::Unary, request: &KVORUMPB_HISTORYREQUEST, response: &KVORUMPB_HISTORYRESPONSE },
+    Route { path: "/v3/kvorum/top", method: "/kvorumpb.Insight/Top", kind: MethodKind::Unary, request: &KVORUMPB_TOPREQUEST, response: &KVORUMPB_TOPRESPONSE },
     Route { path: "/v3/election/campaign", method: "/v3electionpb.Election/Campaign", kind: MethodKind::Unary, request: &V3ELECTIONPB_CAMPAIGNREQUEST, response: &V3ELECTIONPB_CAMPAIGNRESPONSE },
     Route { path: "/v3/election/proclaim", method: "/v3electionpb.Election/Proclaim", kind: MethodKind::Unary, request: &V3ELECTIONPB_PROCLAIMREQUEST, response: &V3ELECTIONPB_PROCLAIMRESPONSE },
     Route { path: "/v3/election/leader", method: "/v3electionpb.Election/Leader", kind: MethodKind::Unary, request: &V3ELECTIONPB_LEADERREQUEST, response: &V3ELECTIONPB_LEADERRESPONSE },
@@ -559,6 +562,83 @@ static ETCDSERVERPB_WATCHRESPONSE: Message = Message(&[
     Field { number: 6, name: "cancel_reason", json_name: "cancelReason", kind: Kind::String, label: Label::Single },
     Field { number: 7, name: "fragment", json_name: "fragment", kind: Kind::Bool, label: Label::Single },
     Field { number: 11, name: "events", json_name: "events", kind: Kind::Message(&MVCCPB_EVENT), label: Label::Repeated },
+]);
+
+static KVORUMPB_AUTHOR: Message = Message(&[
+    Field { number: 1, name: "time", json_name: "time", kind: Kind::Int64, label: Label::Single },
+    Field { number: 2, name: "user", json_name: "user", kind: Kind::String, label: Label::Single },
+    Field { number: 3, name: "address", json_name: "address", kind: Kind::String, label: Label::Single },
+    Field { number: 4, name: "member", json_name: "member", kind: Kind::String, label: Label::Single },
+    Field { number: 5, name: "lease", json_name: "lease", kind: Kind::Int64, label: Label::Single },
+]);
+
+static KVORUMPB_CHANGE: Message = Message(&[
+    Field { number: 1, name: "revision", json_name: "revision", kind: Kind::Int64, label: Label::Single },
+    Field { number: 2, name: "puts", json_name: "puts", kind: Kind::Uint64, label: Label::Single },
+    Field { number: 3, name: "deletes", json_name: "deletes", kind: Kind::Uint64, label: Label::Single },
+    Field { number: 4, name: "kv", json_name: "kv", kind: Kind::Message(&MVCCPB_KEYVALUE), label: Label::Single },
+    Field { number: 5, name: "author", json_name: "author", kind: Kind::Message(&KVORUMPB_AUTHOR), label: Label::Single },
+]);
+
+static KVORUMPB_HISTORYREQUEST: Message = Message(&[
+    Field { number: 1, name: "key", json_name: "key", kind: Kind::Bytes, label: Label::Single },
+    Field { number: 2, name: "range_end", json_name: "rangeEnd", kind: Kind::Bytes, label: Label::Single },
+    Field { number: 3, name: "revision", json_name: "revision", kind: Kind::Int64, label: Label::Single },
+    Field { number: 4, name: "limit", json_name: "limit", kind: Kind::Uint32, label: Label::Single },
+    Field { number: 5, name: "keys_only", json_name: "keysOnly", kind: Kind::Bool, label: Label::Single },
+]);
+
+static KVORUMPB_HISTORYRESPONSE: Message = Message(&[
+    Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), label: Label::Single },
+    Field { number: 2, name: "changes", json_name: "changes", kind: Kind::Message(&KVORUMPB_CHANGE), label: Label::Repeated },
+    Field { number: 3, name: "next_revision", json_name: "nextRevision", kind: Kind::Int64, label: Label::Single },
+    Field { number: 4, name: "compact_revision", json_name: "compactRevision", kind: Kind::Int64, label: Label::Single },
+]);
+
+static KVORUMPB_TOPREQUEST: Message = Message(&[
+    Field { number: 1, name: "duration_ms", json_name: "durationMs", kind: Kind::Uint32, label: Label::Single },
+    Field { number: 2, name: "by", json_name: "by", kind: Kind::Enum(&[("CLIENT", 0), ("KEY", 1), ("PREFIX", 2)]), label: Label::Single },
+    Field { number: 3, name: "sort", json_name: "sort", kind: Kind::Enum(&[("REQUESTS", 0), ("BYTES", 1)]), label: Label::Single },
+    Field { number: 4, name: "separator", json_name: "separator", kind: Kind::Bytes, label: Label::Single },
+    Field { number: 5, name: "depth", json_name: "depth", kind: Kind::Uint32, label: Label::Single },
+    Field { number: 6, name: "limit", json_name: "limit", kind: Kind::Uint32, label: Label::Single },
+]);
+
+static KVORUMPB_TOPRESPONSE: Message = Message(&[
+    Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), label: Label::Single },
+    Field { number: 2, name: "rows", json_name: "rows", kind: Kind::Message(&KVORUMPB_TOPROW), label: Label::Repeated },
+    Field { number: 3, name: "total", json_name: "total", kind: Kind::Message(&KVORUMPB_TOPROW), label: Label::Single },
+    Field { number: 4, name: "duration_ms", json_name: "durationMs", kind: Kind::Uint32, label: Label::Single },
+]);
+
+static KVORUMPB_TOPROW: Message = Message(&[
+    Field { number: 1, name: "name", json_name: "name", kind: Kind::Bytes, label: Label::Single },
+    Field { number: 2, name: "reads", json_name: "reads", kind: Kind::Uint64, label: Label::Single },
+    Field { number: 3, name: "writes", json_name: "writes", kind: Kind::Uint64, label: Label::Single },
+    Field { number: 4, name: "received_bytes", json_name: "receivedBytes", kind: Kind::Uint64, label: Label::Single },
+    Field { number: 5, name: "sent_bytes", json_name: "sentBytes", kind: Kind::Uint64, label: Label::Single },
+]);
+
+static KVORUMPB_USAGEREQUEST: Message = Message(&[
+    Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, label: Label::Single },
+    Field { number: 2, name: "separator", json_name: "separator", kind: Kind::Bytes, label: Label::Single },
+    Field { number: 3, name: "depth", json_name: "depth", kind: Kind::Uint32, label: Label::Single },
+    Field { number: 4, name: "limit", json_name: "limit", kind: Kind::Uint32, label: Label::Single },
+    Field { number: 5, name: "cursor", json_name: "cursor", kind: Kind::Bytes, label: Label::Single },
+]);
+
+static KVORUMPB_USAGERESPONSE: Message = Message(&[
+    Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), label: Label::Single },
+    Field { number: 2, name: "rows", json_name: "rows", kind: Kind::Message(&KVORUMPB_USAGEROW), label: Label::Repeated },
+    Field { number: 3, name: "total", json_name: "total", kind: Kind::Message(&KVORUMPB_USAGEROW), label: Label::Single },
+    Field { number: 4, name: "cursor", json_name: "cursor", kind: Kind::Bytes, label: Label::Single },
+]);
+
+static KVORUMPB_USAGEROW: Message = Message(&[
+    Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, label: Label::Single },
+    Field { number: 2, name: "keys", json_name: "keys", kind: Kind::Uint64, label: Label::Single },
+    Field { number: 3, name: "live_bytes", json_name: "liveBytes", kind: Kind::Uint64, label: Label::Single },
+    Field { number: 4, name: "history_bytes", json_name: "historyBytes", kind: Kind::Uint64, label: Label::Single },
 ]);
 
 static MVCCPB_EVENT: Message = Message(&[
