@@ -37,6 +37,13 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} hangs."
+      - alert: KvorumAuditLogLosesLines
+        expr: increase(kvorum_audit_log_lost_total[10m]) > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot write all lines of its audit log."
       - alert: KvorumSlowCommits
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(kvorum_commit_seconds_bucket[2m]))) > 0.1
         for: 2m

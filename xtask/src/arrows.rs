@@ -49,6 +49,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["kvorum-go", "kvorum-net", "kvorum-proto", "kvorum-metrics"],
     ),
     ("kvorum-threads", &[]),
+    (
+        "kvorum-insight",
+        &[
+            "kvorum-logging",
+            "kvorum-member",
+            "kvorum-metrics",
+            "kvorum-mvcc",
+            "kvorum-proto",
+        ],
+    ),
     ("kvorum-gateway", &["kvorum-transport"]),
     (
         "kvorum-traces",
@@ -62,6 +72,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-runtime",
         &[
+            "kvorum-insight",
             "kvorum-go",
             "kvorum-auth",
             "kvorum-client",
@@ -95,6 +106,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-api",
         &[
+            "kvorum-insight",
             "kvorum-auth",
             "kvorum-config",
             "kvorum-member",
@@ -124,6 +136,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-dashboard",
         &[
+            "kvorum-insight",
             "kvorum-auth",
             "kvorum-proto",
             "kvorum-mvcc",
@@ -138,6 +151,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-embed",
         &[
+            "kvorum-insight",
             "kvorum-net",
             "kvorum-auth",
             "kvorum-api",

@@ -181,11 +181,7 @@ impl DashboardRouter {
                     .run(keys::search, &viewer, parse_json_body(body)?)
                     .await
             }
-            "largest" => {
-                scans
-                    .run(keys::largest_folders, &viewer, parse_json_body(body)?)
-                    .await
-            }
+            "largest" => keys::largest_folders(&viewer, scans, parse_json_body(body)?).await,
             "value" => {
                 lookups
                     .run(values::read_value, &viewer, parse_json_body(body)?)

@@ -34,7 +34,7 @@ impl Dashboard {
             member: member.clone(),
             guard: HostAndSourceGuard::new(config),
             health: ClusterHealthMonitor::start(config, member),
-            workers: ReadWorkers::default(),
+            workers: ReadWorkers::new(member),
         })
     }
 

@@ -10,7 +10,6 @@ mod data;
 mod guard;
 mod health;
 mod peer_port;
-mod span;
 mod viewer;
 
 pub use dashboard::Dashboard;

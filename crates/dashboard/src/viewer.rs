@@ -7,16 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_auth::{CallCredentials, CallUser};
+use kvorum_insight::{KeyInterval, KeySpanSet, key_spans_readable_by};
 use kvorum_member::apply::{ReadView, RequestError};
-use kvorum_member::auth::{AuthStore, PermissionChecker, Principal};
+use kvorum_member::auth::PermissionChecker;
 use kvorum_runtime::{MemberHandle, errors};
 use kvorum_transport::{
     CallContext, Code, HttpRequest, InProcessCaller, Metadata, ReadinessGate, Status,
 };
 use prost::Message;
 use tokio::time::timeout;
-
-use crate::span::{KeyInterval, KeySpanSet};
 
 /// How long a dashboard read waits for the leader before falling back to local state.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -151,27 +150,6 @@ impl DashboardUserContext {
             .auth
             .permission_checker(self.user.principal()))
     }
-}
-
-/// All keys that a user may read. The user's roles only suggest ranges; [`PermissionChecker`] decides on each.
-pub(crate) fn key_spans_readable_by(store: &AuthStore, principal: Principal<'_>) -> KeySpanSet {
-    let roles = store
-        .user(principal.name)
-        .into_iter()
-        .flat_map(|user| &user.roles);
-    let granted = roles
-        .flat_map(|role| {
-            store
-                .permissions(&String::from_utf8_lossy(role))
-                .unwrap_or_default()
-        })
-        .map(|permission| KeyInterval::from_wire(&permission.key, &permission.range_end));
-    let access = store.permission_checker(principal);
-    KeySpanSet::new(
-        granted
-            .chain([KeyInterval::prefix(b"")])
-            .filter(|span| access.check_read(&span.start, &span.end).is_ok()),
-    )
 }
 
 /// Converts a request error for the dashboard, keeping the gRPC message. Errors that a login would fix map to

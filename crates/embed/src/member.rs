@@ -1,10 +1,13 @@
 //! Passes the flags on to the runtime, and starts the member's threads.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use kvorum_auth::Authenticator;
 use kvorum_config::{Config, FeatureGate};
+use kvorum_insight::{AuditLog, Insight};
 use kvorum_member::quota::Quota;
 use kvorum_metrics::Metrics;
 use kvorum_mvcc::watch;
@@ -38,6 +41,10 @@ pub(crate) fn bootstrap_and_start_member(
 ) -> anyhow::Result<RunningMember> {
     let authenticator = Arc::new(Authenticator::open(config, Arc::clone(metrics))?);
     clients.spawn(Arc::clone(&authenticator).reload_jwt_keys_periodically());
+    let insight = Arc::new(Insight {
+        audit: open_audit_log(config, metrics)?,
+        ..Insight::default()
+    });
     let mut request_ids = None;
     let bootstrapped = bootstrap::bootstrap_member(config, directory, &peers, &dialer, |member| {
         request_ids
@@ -79,6 +86,7 @@ pub(crate) fn bootstrap_and_start_member(
                 .enabled(FeatureGate::StopGRPCServiceOnDefrag),
         },
         authenticator,
+        insight,
         peers: PeerSettings {
             urls: config
                 .initial_advertise_peer_urls
@@ -98,6 +106,25 @@ pub(crate) fn bootstrap_and_start_member(
     };
     ports::set_static_info_metrics(config, identity, metrics);
     Ok(RunningMember::start(bootstrapped, request_ids, options)?)
+}
+
+fn open_audit_log(config: &Config, metrics: &Arc<Metrics>) -> anyhow::Result<Option<AuditLog>> {
+    if config.kvorum_audit_log.is_empty() {
+        return Ok(None);
+    }
+    let path = Path::new(&config.kvorum_audit_log);
+    let excluded = config
+        .kvorum_audit_exclude
+        .iter()
+        .map(|it| it.as_encoded_bytes().to_vec());
+    AuditLog::open(
+        path,
+        &config.log.rotation_json,
+        excluded.collect(),
+        Arc::clone(metrics),
+    )
+    .map(Some)
+    .with_context(|| format!("cannot open --kvorum-audit-log {}", path.display()))
 }
 
 #[cfg(test)]

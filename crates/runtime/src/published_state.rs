@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use kvorum_auth::Authenticator;
+use kvorum_insight::Insight;
 use kvorum_member::apply::{ApplyResponse, ReadView};
 use kvorum_member::consensus::{DiskCondition, Leadership};
 use kvorum_mvcc::View;
@@ -28,6 +29,7 @@ pub struct PublishedState {
     identity: MemberIdentity,
     metrics: Arc<Metrics>,
     watch: WatchHandle,
+    insight: Arc<Insight>,
     authenticator: Arc<Authenticator>,
     /// The newest read view, replaced after each batch of applied entries.
     view: ArcSwap<ReadView>,
@@ -53,11 +55,13 @@ impl PublishedState {
         watch: WatchHandle,
         authenticator: Arc<Authenticator>,
         metrics: Arc<Metrics>,
+        insight: Arc<Insight>,
     ) -> Self {
         Self {
             identity,
             metrics,
             watch,
+            insight,
             authenticator,
             stored_bytes: AtomicU64::new(view.keys.sizes().in_use_bytes),
             is_learner: AtomicBool::new(is_learner(identity, &view)),
@@ -126,6 +130,12 @@ impl PublishedState {
     #[must_use]
     pub fn is_auth_enabled(&self) -> bool {
         self.with_read_view(|view| view.cluster.auth.status().enabled)
+    }
+
+    /// What this member records about its use.
+    #[must_use]
+    pub fn insight(&self) -> &Arc<Insight> {
+        &self.insight
     }
 
     /// The handle to the watch thread.
@@ -269,8 +279,14 @@ mod tests {
         let (watch, _watchers) = watch_thread::create_watch_channel();
         let metrics = Arc::new(Metrics::new(false));
         let authenticator = Authenticator::open(&Config::default(), Arc::clone(&metrics)).unwrap();
-        let published =
-            PublishedState::new(identity, view(&store), watch, authenticator.into(), metrics);
+        let published = PublishedState::new(
+            identity,
+            view(&store),
+            watch,
+            authenticator.into(),
+            metrics,
+            Arc::default(),
+        );
         let mut txn = store.begin();
         txn.put(b"k", b"v", LeaseId(0));
         txn.finish().expect("commit put");

@@ -11,6 +11,7 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use kvorum_auth::Authenticator;
+use kvorum_insight::Insight;
 use kvorum_member::apply;
 use kvorum_mvcc::watch;
 use kvorum_proto::ids::MemberId;
@@ -60,6 +61,8 @@ pub struct MemberStartOptions {
     pub member: MemberSettings,
     /// Maps callers' credentials to users.
     pub authenticator: Arc<Authenticator>,
+    /// Records how the member is used.
+    pub insight: Arc<Insight>,
     /// Peer link settings.
     pub peers: PeerSettings,
     /// Interval between scrubs of the checkpoint files. Zero disables scrubbing.
@@ -148,6 +151,7 @@ impl RunningMember {
             watch,
             options.authenticator,
             options.metrics,
+            options.insight,
         );
         let published = Arc::new(published);
         let runtime = options.peers.runtime;

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
 use kvorum_auth::CallUser;
+use kvorum_insight::WatchMeter;
 use kvorum_member::apply::{ReadView, RequestError};
 use kvorum_member::auth::AuthStore;
 use kvorum_mvcc::View;
@@ -60,7 +61,7 @@ const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The recipient of a watch stream's responses.
 pub enum WatchDestination {
     /// Watch responses go to a client's gRPC stream.
-    Client(StreamSink),
+    Client(StreamSink, WatchMeter),
     /// Watch responses go to a consumer within the server, without backpressure.
     Internal(UnboundedSender<Bytes>),
 }
@@ -420,7 +421,7 @@ impl WatchThread {
                 }
                 WatchHubOutput::NoLeader { stream } => {
                     if let Some(WatchStreamState {
-                        target: WatchDestination::Client(sink),
+                        target: WatchDestination::Client(sink, _),
                         ..
                     }) = self.streams.remove(&stream)
                     {
@@ -448,7 +449,8 @@ impl WatchThread {
         };
         let bytes = message.encoded_len();
         match &stream.target {
-            WatchDestination::Client(sink) => {
+            WatchDestination::Client(sink, meter) => {
+                meter.count_response(message);
                 sink.send(LastMessageCache::get_or_encode(cache, message));
             }
             WatchDestination::Internal(sender) => {
@@ -484,7 +486,7 @@ impl WatchThread {
         };
         stream.needs_capacity_check = false;
         let queued = match &stream.target {
-            WatchDestination::Client(sink) => {
+            WatchDestination::Client(sink, _) => {
                 // The hub resumes a full stream once half of its window is free, so ask for a callback at
                 // that point.
                 let free = sink.capacity_and_notify_when_half_free();
@@ -519,7 +521,7 @@ impl WatchThread {
     /// Stops reading requests from a full stream, since their responses would need memory too.
     fn hold_credit_if_stream_full(&mut self, id: StreamId, credit: RequestPermit) {
         if let Some(stream) = self.streams.get_mut(&id)
-            && let WatchDestination::Client(sink) = &stream.target
+            && let WatchDestination::Client(sink, _) = &stream.target
             && sink.capacity().is_exhausted()
         {
             stream.held_credits.push(credit);
@@ -528,7 +530,7 @@ impl WatchThread {
 
     fn end_client_streams(&mut self, now: Moment) {
         self.streams.retain(|&stream, state| {
-            let WatchDestination::Client(sink) = &state.target else {
+            let WatchDestination::Client(sink, _) = &state.target else {
                 return true;
             };
             sink.finish(Err(to_grpc_status(RequestError::DiskStalled)));
@@ -539,7 +541,7 @@ impl WatchThread {
 
     fn close_all_streams(&mut self) {
         for (_, stream) in self.streams.drain() {
-            if let WatchDestination::Client(sink) = stream.target {
+            if let WatchDestination::Client(sink, _) = stream.target {
                 sink.finish(Err(to_grpc_status(RequestError::Stopped)));
             }
         }

@@ -1,11 +1,11 @@
-//! Identifies the caller and checks permissions before a request is executed or proposed.
+//! Checks the caller's permissions before a request is executed or proposed.
 //!
 //! The rules themselves are in [`PermissionChecker`], which apply uses too.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvorum_auth::{CallCredentials, CallUser};
+use kvorum_auth::CallUser;
 use kvorum_member::apply::{ReadView, RequestError};
 use kvorum_member::auth::PermissionChecker;
 use kvorum_member::quota::request_cost;
@@ -13,14 +13,8 @@ use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_runtime::MemberHandle;
 use kvorum_transport::{Call, ReplySink, Turn};
 
-use super::{GrpcApi, to_grpc_status};
-
-pub(super) fn auth_token(call: &Call) -> Option<&[u8]> {
-    let metadata = &call.metadata;
-    metadata
-        .get_bytes("token")
-        .or_else(|| metadata.get_bytes("authorization"))
-}
+use super::caller::{auth_token, identify_caller};
+use super::{GrpcApi, audit, to_grpc_status};
 
 /// Whether the call's token was issued by a log entry that this member has not applied yet.
 pub(super) fn is_token_newer_than_applied(member: &MemberHandle, call: &Call) -> bool {
@@ -28,20 +22,6 @@ pub(super) fn is_token_newer_than_applied(member: &MemberHandle, call: &Call) ->
         let applied = member.with_read_view(|view| view.applied);
         member.authenticator().is_token_newer_than(token, applied)
     })
-}
-
-fn identify_caller(
-    member: &MemberHandle,
-    call: &Call,
-    view: &ReadView,
-) -> Result<CallUser, RequestError> {
-    let credentials = CallCredentials {
-        token: auth_token(call),
-        certificate_name: call.peer.certificate_name.as_deref(),
-    };
-    member
-        .authenticator()
-        .identify_user(credentials, &view.cluster.auth)
 }
 
 /// The name under which the caller shares the pool for heavy reads.
@@ -59,11 +39,13 @@ pub(super) fn authorize(
     call: &Call,
     check: impl FnOnce(PermissionChecker<'_>) -> Result<(), RequestError>,
 ) -> Result<CallUser, RequestError> {
-    member.with_read_view(|view| {
-        let (user, store) = (identify_caller(member, call, view)?, &view.cluster.auth);
-        check(store.permission_checker(user.principal()))?;
-        Ok(user.exempt_from_future_revision_checks(store))
-    })
+    member
+        .with_read_view(|view| {
+            let (user, store) = (identify_caller(member, call, view)?, &view.cluster.auth);
+            check(store.permission_checker(user.principal()))?;
+            Ok(user.exempt_from_future_revision_checks(store))
+        })
+        .inspect_err(|error| audit::record_if_denied(member, call, &[], *error))
 }
 
 /// Checks the caller's read permission against the view that will be read.
@@ -143,7 +125,7 @@ fn propose_unless_denied(
         Ok(user) => api
             .member
             .propose(turn, user.principal(), (payload, None), limit, reply),
-        Err(error) => reply.send(Err(to_grpc_status(error))),
+        Err(error) => reply.send(Err(audit::deny_proposal(&api.member, call, payload, error))),
     }
 }
 

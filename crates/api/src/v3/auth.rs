@@ -18,7 +18,7 @@ use kvorum_v2_store::{V2Tree as _, path};
 use tracing::warn;
 
 use super::methods::AuthRpc;
-use super::{GrpcApi, access, decode, decode_or_reject, ok_response, to_grpc_status};
+use super::{GrpcApi, access, audit, decode, decode_or_reject, ok_response, to_grpc_status};
 
 /// The longest name of a user or role. Names are keys in etcd's database file, which allows no more.
 const NAME_BYTES_MAX: usize = 32_768;
@@ -38,7 +38,7 @@ pub(super) fn handle_auth_management(
         if matches!(request, Payload::AuthDisable(_)) {
             require_no_v2_users(&member, &call, &request).await?;
         }
-        let response = hash_password_and_propose(&member, &call, request).await;
+        let response = hash_password_and_propose(&member, rpc, &call, request).await;
         Ok(member.encode_response(&response.map_err(to_grpc_status)?))
     });
 }
@@ -74,7 +74,8 @@ async fn require_no_v2_users(
     request: &Payload,
 ) -> Result<(), Status> {
     member.wait_for_read_index().await.map_err(to_grpc_status)?;
-    access::authorize_proposal(member, call, request).map_err(to_grpc_status)?;
+    access::authorize_proposal(member, call, request)
+        .map_err(|error| audit::deny(member, call, &[], error))?;
     let keys = member.keys_view();
     if member.is_auth_enabled() && keys.children(path::USERS.as_bytes()).next().is_some() {
         let message = "cannot disable v3 authentication while v2 users exist; disable v2 authentication \
@@ -86,6 +87,7 @@ async fn require_no_v2_users(
 
 async fn hash_password_and_propose(
     member: &MemberHandle,
+    rpc: AuthRpc,
     call: &Call,
     mut request: Payload,
 ) -> Result<ApplyResponse, RequestError> {
@@ -95,7 +97,10 @@ async fn hash_password_and_propose(
         member.wait_for_read_index().await?;
         user = access::authorize_proposal(member, call, &request);
     }
-    let user = user?;
+    let user = user.inspect_err(|error| audit::record_if_denied(member, call, &[], *error))?;
+    if !rpc.is_read() {
+        audit::record_allowed(member, call);
+    }
     let passwords = &member.authenticator().passwords;
     match &mut request {
         Payload::AuthUserAdd(add) => {
@@ -115,7 +120,7 @@ async fn hash_password_and_propose(
     member.propose_as(user.principal(), request).await
 }
 
-pub(super) fn authenticate(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
+pub(super) fn authenticate(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply: ReplySink) {
     let request: AuthenticateRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
     api.respond_from_task(reply, async move {
@@ -126,6 +131,9 @@ pub(super) fn authenticate(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink)
                 member.with_read_view(|view| view.cluster.auth.user(&request.name).is_some());
             let user = if is_known { &request.name } else { "(unknown)" };
             warn!(user, %error, "invalid authentication was requested");
+            audit::record(&member, &call, user, &[], Some(error));
+        } else if token.is_ok() {
+            audit::record(&member, &call, &request.name, &[], None);
         }
         ok_response(&AuthenticateResponse {
             header: Some(member.response_header(member.current_revision())),

@@ -10,7 +10,7 @@ use kvorum_proto::etcdserverpb::{
 };
 use kvorum_proto::ids::MemberId;
 
-use super::{GrpcApi, access, decode_or_reject, ok_response, to_grpc_status};
+use super::{GrpcApi, caller, decode_or_reject, ok_response, to_grpc_status};
 use kvorum_runtime::cluster::reconfigure;
 use kvorum_transport::{Call, ReplySink, Turn};
 
@@ -87,7 +87,7 @@ pub(super) fn member_promote(api: &Arc<GrpcApi>, call: Call, message: Bytes, rep
     let member = api.member.clone();
     api.respond_from_task(reply, async move {
         let outcome =
-            reconfigure::promote_learner(&member, MemberId(request.id), access::auth_token(&call))
+            reconfigure::promote_learner(&member, MemberId(request.id), caller::auth_token(&call))
                 .await;
         ok_response(&MemberPromoteResponse {
             header: Some(member.response_header(0)),

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use kvorum_insight::Counts;
 use kvorum_member::apply::{ReadView, encode_header};
 use kvorum_mvcc::PREFETCH_KEYS_MAX;
 use kvorum_proto::etcdserverpb::RangeRequest;
@@ -9,6 +10,7 @@ use kvorum_runtime::MemberHandle;
 use kvorum_transport::{Call, ReplyBody, ReplySink, Turn};
 
 use super::reads::{COPIED_PAIR_BYTES_MAX, Read, ReadRequest as _};
+use super::traffic;
 
 /// A read that waits for the end of its turn.
 pub(super) struct PendingGet {
@@ -101,6 +103,12 @@ fn read_and_reply(
         };
         let length = found.encoded_len(&header);
         let body = ReplyBody::encode_in_arena(length, |out| found.encode_into(&header, out));
+        traffic::count(
+            member,
+            &get.call,
+            &get.request.key,
+            Counts::sent(body.wire_len()),
+        );
         get.reply.send_inline(turn, Ok(body));
         answered += 1;
     }
@@ -110,6 +118,7 @@ fn read_and_reply(
 
 /// For a large record, which must wait for space in the connection's buffer, and to report a damaged one.
 fn read_as_general_range(member: &MemberHandle, get: PendingGet, since: Instant) {
+    traffic::count_reply(member, &get.call, &get.request.key, &get.reply);
     let read = Read {
         call: get.call,
         request: get.request,

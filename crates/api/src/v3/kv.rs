@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use kvorum_insight::Counts;
 use kvorum_member::check::{self, RequestRoute};
 use kvorum_member::spare::ReusableTxn;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
@@ -13,7 +14,9 @@ use prost::Message;
 
 use super::gets::{self, PendingGet};
 use super::reads::Read;
-use super::{GrpcApi, access, decode_error_status, decode_or_reject, reserved, to_grpc_status};
+use super::{
+    GrpcApi, access, decode_error_status, decode_or_reject, reserved, to_grpc_status, traffic,
+};
 use kvorum_transport::{Call, ReplySink, Turn};
 
 pub(super) fn range(
@@ -23,7 +26,9 @@ pub(super) fn range(
     message: Bytes,
     reply: ReplySink,
 ) {
+    let counts = Counts::read(message.len());
     let request: RangeRequest = decode_or_reject!(message, reply);
+    traffic::count(&api.member, &call, &request.key, counts);
     if let Err(error) = check::range(&request) {
         return reply.send(Err(to_grpc_status(error)));
     }
@@ -43,6 +48,7 @@ pub(super) fn range(
             },
         );
     }
+    traffic::count_reply(&api.member, &call, &request.key, &reply);
     let read = Read {
         call,
         request,
@@ -69,6 +75,16 @@ pub(super) fn put(
     reply: ReplySink,
 ) {
     let request: PutRequest = decode_or_reject!(message.clone(), reply);
+    traffic::count(
+        &api.member,
+        &call,
+        &request.key,
+        Counts::write(message.len()),
+    );
+    // Any other reply is only a header.
+    if request.prev_kv {
+        traffic::count_reply(&api.member, &call, &request.key, &reply);
+    }
     if let Err(error) = check::put(&request) {
         return reply.send(Err(to_grpc_status(error)));
     }
@@ -84,6 +100,13 @@ pub(super) fn delete_range(
     reply: ReplySink,
 ) {
     let request: DeleteRangeRequest = decode_or_reject!(message.clone(), reply);
+    traffic::count(
+        &api.member,
+        &call,
+        &request.key,
+        Counts::write(message.len()),
+    );
+    traffic::count_reply(&api.member, &call, &request.key, &reply);
     if let Err(error) = check::delete_range(&request) {
         return reply.send(Err(to_grpc_status(error)));
     }
@@ -133,6 +156,11 @@ pub(super) fn txn(
         return reply.send(Err(to_grpc_status(error)));
     }
     let route = check::txn_route(&request);
+    let counts = match route {
+        RequestRoute::Propose => Counts::write(message.len()),
+        _ => Counts::read(message.len()),
+    };
+    traffic::count_txn(&api.member, &call, &request, counts, &reply);
     if route == RequestRoute::Propose {
         let mut payload = Payload::Txn(request);
         propose_write(api, turn, call, (&mut payload, &message), reply);

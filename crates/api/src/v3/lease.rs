@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use kvorum_insight::Counts;
 use kvorum_member::apply::RequestError;
 use kvorum_member::core::CoreInput;
 use kvorum_member::{check, lease};
@@ -16,7 +17,9 @@ use kvorum_proto::etcdserverpb::{
 };
 use kvorum_proto::ids::LeaseId;
 
-use super::{GrpcApi, access, decode, decode_or_reject, ok_response, to_grpc_status};
+use super::{
+    GrpcApi, access, audit, decode, decode_or_reject, ok_response, to_grpc_status, traffic,
+};
 use kvorum_runtime::cluster::lease_forwarding;
 use kvorum_runtime::{LeaseResult, LeaseResultSink, LeaseWaiter};
 use kvorum_transport::{
@@ -137,6 +140,7 @@ pub(super) fn list_leases(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply:
             store
                 .permission_checker(it.principal())
                 .check_read_each(keys)
+                .inspect_err(|error| audit::record_if_denied(&member, &call, &[], *error))
         }) {
             return reply.send(Err(to_grpc_status(denied)));
         }
@@ -269,7 +273,11 @@ impl KeepAliveProcessor {
                     .cluster()
                     .auth
                     .permission_checker(user.principal());
-                access.check_lease_access(renewal.id, core.applied_state().grants())
+                access
+                    .check_lease_access(renewal.id, core.applied_state().grants())
+                    .inspect_err(|error| {
+                        audit::record_if_denied(&shared.api.member, &shared.call, &[], *error);
+                    })
             });
             match allowed {
                 Ok(()) => shared.api.member.run_in_new_turn(|turn| {
@@ -365,6 +373,12 @@ impl LeaseResultSink for KeepAliveProcessor {
 
 impl RequestStream for KeepAliveStream {
     fn on_message(&mut self, turn: &mut Turn, message: Bytes, credit: RequestPermit) {
+        traffic::count(
+            &self.shared.api.member,
+            &self.shared.call,
+            &[],
+            Counts::write(message.len()),
+        );
         let request: Result<LeaseKeepAliveRequest, Status> = decode(message);
         match request {
             Ok(request) => {

@@ -78,7 +78,31 @@ pub(super) enum AllowedCallers {
     ByRequest,
 }
 
+impl AuthRpc {
+    pub(super) fn is_read(self) -> bool {
+        matches!(
+            self,
+            Self::AuthStatus | Self::UserGet | Self::UserList | Self::RoleGet | Self::RoleList
+        )
+    }
+}
+
 impl Rpc {
+    /// Whether each allowed call gets a line in the audit log, because no log entry names its caller.
+    pub(super) fn is_audited(self) -> bool {
+        matches!(
+            self,
+            Self::MemberAdd
+                | Self::MemberRemove
+                | Self::MemberUpdate
+                | Self::MemberPromote
+                | Self::Defragment
+                | Self::Snapshot
+                | Self::MoveLeader
+                | Self::Downgrade
+        )
+    }
+
     pub(super) fn allowed_callers(self) -> AllowedCallers {
         match self {
             Self::Authenticate | Self::HealthCheck | Self::HealthList | Self::HealthWatch => {

@@ -4,11 +4,14 @@
 //! replicated decisions and never blocks: responses go through the transport's sinks.
 
 mod access;
+mod audit;
 mod auth;
+mod caller;
 mod cluster;
 mod deferred_stream;
 mod gets;
 mod health;
+mod insight;
 mod kv;
 mod lease;
 mod maintenance;
@@ -19,6 +22,7 @@ mod reads;
 mod recipes;
 mod reserved;
 mod snapshot;
+mod traffic;
 mod watch;
 
 use std::sync::{Arc, OnceLock};
@@ -158,6 +162,7 @@ impl GrpcApi {
         message: Bytes,
         reply: ReplySink,
     ) {
+        traffic::count_keyless_call(&self.member, &call, message.len(), &reply);
         if let Err(denied) = self.check_method_permission(&call) {
             return reply.send(Err(denied));
         }
@@ -185,7 +190,7 @@ impl GrpcApi {
             Rpc::HashKv => maintenance::hash_kv(api, message, reply),
             Rpc::MoveLeader => maintenance::move_leader(api, message, reply),
             Rpc::Downgrade => maintenance::downgrade(api, turn, message, reply),
-            Rpc::Authenticate => auth::authenticate(api, message, reply),
+            Rpc::Authenticate => auth::authenticate(api, call, message, reply),
             Rpc::Auth(rpc) => auth::handle_auth_management(api, rpc, call, message, reply),
             Rpc::Lock => recipes::lock(session(), message, reply),
             Rpc::Unlock => recipes::unlock(session(), message, reply),
@@ -195,7 +200,10 @@ impl GrpcApi {
             Rpc::Resign => recipes::resign(session(), message, reply),
             Rpc::HealthCheck => api.health.check(message, reply),
             Rpc::HealthList => api.health.list(reply),
-            Rpc::Usage | Rpc::History | Rpc::Top | Rpc::Report => {
+            Rpc::Usage => insight::usage(api, call, message, reply),
+            Rpc::History => insight::history(api, call, message, reply),
+            Rpc::Top => insight::top(api, message, reply),
+            Rpc::Report => {
                 let text = "this port does not serve the method";
                 reply.send(Err(Status::new(Code::Unimplemented, text)));
             }
@@ -246,7 +254,11 @@ impl GrpcApi {
             }
             AllowedCallers::Root => access::authorize(&self.member, call, |it| it.check_root()),
         };
-        checked.map(drop).map_err(to_grpc_status)
+        checked.map_err(to_grpc_status)?;
+        if RPCS[call.index].is_audited() {
+            audit::record_allowed(&self.member, call);
+        }
+        Ok(())
     }
 
     /// Checks the preconditions that apply to every gRPC call.

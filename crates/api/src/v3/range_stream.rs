@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_insight::Counts;
 use kvorum_member::check;
 use kvorum_mvcc::range::{RangePage, RangePageIter, RangeStreamError};
 use kvorum_proto::etcdserverpb::{RangeRequest, ResponseHeader};
@@ -16,7 +17,7 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use super::reads::ReadRequest as _;
-use super::{GrpcApi, access, decode, to_grpc_status};
+use super::{GrpcApi, access, decode, to_grpc_status, traffic};
 
 /// How often a heavy stream checks whether there is memory for its next page.
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -69,7 +70,9 @@ impl RequestStream for RangeStream {
 impl PageSender {
     async fn send_pages(&self, message: Bytes) -> Result<(), Status> {
         let member = &self.api.member;
+        let counts = Counts::read(message.len());
         let mut request: RangeRequest = decode(message)?;
+        traffic::count(member, &self.call, &request.key, counts);
         check::range(&request).map_err(to_grpc_status)?;
         if !request.serializable {
             member.wait_for_read_index().await.map_err(to_grpc_status)?;
@@ -107,8 +110,14 @@ impl PageSender {
                 page = pages.next();
             }
             let Some(page) = page else { return Ok(()) };
-            self.replies
-                .send(page.map_err(|damage| to_grpc_status(damage.into()))?);
+            let page = page.map_err(|damage| to_grpc_status(damage.into()))?;
+            traffic::count(
+                member,
+                &self.call,
+                &request.key,
+                Counts::sent(page.wire_len()),
+            );
+            self.replies.send(page);
         }
     }
 }

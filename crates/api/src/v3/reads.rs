@@ -15,7 +15,7 @@ use kvorum_transport::{
     Call, HeavyRead, REPLY_BYTES_MAX, ReadOutcome, ReplyBody, ReplySink, Status, Turn,
 };
 
-use super::{access, reserved, to_grpc_status};
+use super::{access, audit, reserved, to_grpc_status, traffic};
 
 /// A request that only reads.
 pub(super) trait ReadRequest: Send + 'static {
@@ -59,14 +59,19 @@ impl<R: ReadRequest> Read<R> {
     pub(super) fn start(mut self, member: MemberHandle, reply: ReplySink) {
         reply.start_read_in_caller_task(move || {
             let heavy = member.with_read_view(|view| {
-                // A caller without permission must not take a place in the pool.
-                let is_heavy = self.request.is_heavy(&view.keys)
-                    && self.request.authorize(&member, &self.call, view).is_ok();
-                is_heavy.then(|| self.request.memory_bytes(&view.keys))
+                self.request.is_heavy(&view.keys).then(|| {
+                    // A caller without permission must not take a place in the pool.
+                    let allowed = self.request.authorize(&member, &self.call, view);
+                    allowed.map(|()| self.request.memory_bytes(&view.keys))
+                })
             });
             match heavy {
                 None => ReadOutcome::Done(self.run(&member)),
-                Some(memory_bytes) => ReadOutcome::Heavy(HeavyRead {
+                Some(Err(denied)) => {
+                    R::record_latency(&member, self.since.elapsed());
+                    ReadOutcome::Done(Err(denied))
+                }
+                Some(Ok(memory_bytes)) => ReadOutcome::Heavy(HeavyRead {
                     user: access::user_name(&member, &self.call),
                     memory_bytes,
                     work: Box::new(move || self.run(&member)),
@@ -102,7 +107,7 @@ impl ReadRequest for RangeRequest {
         reserved::exclude_reserved_keys_from_range(member, key, range_end)
             .map_err(to_grpc_status)?;
         access::authorize_read(member, call, view, |it| it.check_read(key, range_end))
-            .map_err(to_grpc_status)
+            .map_err(|error| audit::deny(member, call, key, error))
     }
 
     fn is_heavy(&self, keys: &View) -> bool {
@@ -135,8 +140,14 @@ impl ReadRequest for TxnRequest {
         view: &ReadView,
     ) -> Result<(), Status> {
         reserved::exclude_from_txn(member, self).map_err(to_grpc_status)?;
-        access::authorize_read(member, call, view, |it| it.check_txn(self, None))
-            .map_err(to_grpc_status)
+        access::authorize_read(member, call, view, |it| it.check_txn(self, None)).map_err(|error| {
+            audit::deny(
+                member,
+                call,
+                traffic::first_key(self).map_or(&[], |key| key),
+                error,
+            )
+        })
     }
 
     fn is_heavy(&self, keys: &View) -> bool {

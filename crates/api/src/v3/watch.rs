@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvorum_insight::Counts;
 use kvorum_mvcc::watch::{StreamId, WatchHubInput};
 use kvorum_proto::etcdserverpb::WatchRequest;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 
-use super::{GrpcApi, access, decode, requires_leader, reserved};
+use super::{GrpcApi, access, audit, decode, requires_leader, reserved, traffic};
 use kvorum_runtime::WatchDestination;
 use kvorum_transport::{Call, RequestPermit, RequestStream, Status, StreamSink, Turn};
 
@@ -21,7 +22,8 @@ pub(super) struct WatchStream {
 
 impl WatchStream {
     pub(super) fn new(api: &Arc<GrpcApi>, call: Call, replies: StreamSink) -> Self {
-        let target = WatchDestination::Client(replies.clone());
+        let target =
+            WatchDestination::Client(replies.clone(), traffic::watch_meter(&api.member, &call));
         let stream =
             api.member
                 .watch_handle()
@@ -39,6 +41,7 @@ impl WatchStream {
 
 impl RequestStream for WatchStream {
     fn on_message(&mut self, _turn: &mut Turn, message: Bytes, credit: RequestPermit) {
+        let counts = Counts::read(message.len());
         let request: Result<WatchRequest, Status> = decode(message);
         let union = match request {
             Ok(request) => request.request_union,
@@ -48,8 +51,15 @@ impl RequestStream for WatchStream {
         let input = match union {
             Some(RequestUnion::CreateRequest(mut request)) => {
                 let member = &self.api.member;
-                let user = access::authorize(member, &self.call, |_| {
-                    reserved::exclude_from_watch(&mut request).map(drop)
+                traffic::count(member, &self.call, &request.key, counts);
+                let user = access::authorize(member, &self.call, |access| {
+                    reserved::exclude_from_watch(&mut request)?;
+                    // The watch thread decides by the same rule, but does not know the caller's address.
+                    let key = (&request.key[..]).max(&[0]);
+                    if let Err(denied) = access.check_read(key, &request.range_end) {
+                        audit::record_if_denied(member, &self.call, key, denied);
+                    }
+                    Ok(())
                 });
                 return member.watch_handle().create_watcher(
                     stream,

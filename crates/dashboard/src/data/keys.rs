@@ -3,19 +3,20 @@
 //! Listing a folder reads one key per child and skips the rest; counts come from the sums in the index. So the cost does
 //! not depend on the number of keys below it. A user with a limited role sees the tree of the keys they may read.
 
-use std::cmp::Reverse;
 use std::time::Instant;
 
 use bytes::Bytes;
+use kvorum_insight::{KeyInterval, KeySpanSet, SCAN_STEP, step_timer, usage_step};
 use kvorum_mvcc::View;
+use kvorum_proto::folders::UsageTally;
+use kvorum_proto::kvorumpb::{UsageRequest, UsageResponse};
 use kvorum_transport::Status;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::encoding::{Base64Bytes, LIST_BYTES_MAX, to_base64};
-use super::workers::SCAN_STEP;
-use crate::span::{KeyInterval, KeySpanSet};
-use crate::viewer::{DashboardUserContext, to_dashboard_status};
+use super::workers::SerialReadWorker;
+use crate::viewer::DashboardUserContext;
 
 const PAGE_CHILDREN_MAX: usize = 200;
 
@@ -23,9 +24,6 @@ const PAGE_CHILDREN_MAX: usize = 200;
 /// returns.
 const COMPARED_CHILDREN_MAX: usize = 2000;
 const LARGEST_FOLDERS_MAX: usize = 10;
-
-/// Maximum number of values sampled to estimate the size of a key folder.
-const SAMPLED_VALUES_MAX: usize = 16;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -124,10 +122,49 @@ pub(crate) fn search(viewer: &DashboardUserContext, query: &KeyListQuery) -> Res
 }
 
 /// The largest folders at the first level where the tree branches, such as below `/registry/`.
-pub(crate) fn largest_folders(
+pub(crate) async fn largest_folders(
     viewer: &DashboardUserContext,
-    query: &KeyListQuery,
+    worker: &SerialReadWorker,
+    query: KeyListQuery,
 ) -> Result<Value, Status> {
+    let mut request = UsageRequest {
+        separator: query.separator.0.clone().into(),
+        prefix: worker.run(branching_prefix, viewer, query).await?,
+        limit: COMPARED_CHILDREN_MAX as u32,
+        ..UsageRequest::default()
+    };
+    let mut tally = UsageTally::new(request.limit);
+    // Without a separator there are no folders.
+    while !request.separator.is_empty() {
+        let step = worker.run(measure_step, viewer, request.clone()).await?;
+        tally.add_step(&step);
+        if step.cursor.is_empty() {
+            break;
+        }
+        request.cursor = step.cursor;
+    }
+    let rows = tally.into_largest().0.into_iter();
+    let folders = rows.filter(|row| row.prefix.ends_with(&request.separator)).take(LARGEST_FOLDERS_MAX).map(|row| {
+        json!({ "key": to_base64(row.prefix), "count": row.keys, "size": row.live_bytes, "history": row.history_bytes })
+    });
+    Ok(json!({ "folders": folders.collect::<Value>() }))
+}
+
+fn measure_step(
+    viewer: &DashboardUserContext,
+    request: &UsageRequest,
+) -> Result<UsageResponse, Status> {
+    let readable = viewer.readable_key_spans(&KeyInterval::prefix(b""))?;
+    Ok(usage_step(
+        &viewer.view.keys,
+        &readable,
+        request,
+        step_timer(),
+    ))
+}
+
+/// Descends while there is only one folder, and it has folders of its own.
+fn branching_prefix(viewer: &DashboardUserContext, query: &KeyListQuery) -> Result<Bytes, Status> {
     let (view, spans) = (
         &viewer.view.keys,
         viewer.readable_key_spans(&KeyInterval::prefix(b""))?,
@@ -145,40 +182,15 @@ pub(crate) fn largest_folders(
         .map(|child| child.key)
         .collect()
     };
-    let mut folders = folders_in(b"");
+    let (mut prefix, mut folders) = (Bytes::new(), folders_in(b""));
     while let [only] = &folders[..] {
         let inner = folders_in(only);
         if inner.is_empty() || started.elapsed() > SCAN_STEP {
             break;
         }
-        folders = inner;
+        (prefix, folders) = (only.clone(), inner);
     }
-    let mut sized = Vec::new();
-    for folder in folders {
-        let inside = spans.intersect(&KeyInterval::prefix(&folder));
-        let keys = count_keys(view, &inside);
-        sized.push((
-            Reverse(keys * estimate_mean_key_value_bytes(view, &inside)?),
-            keys,
-            folder,
-        ));
-    }
-    sized.sort();
-    let rows = sized
-        .iter()
-        .take(LARGEST_FOLDERS_MAX)
-        .map(|(size, keys, key)| json!({ "key": to_base64(key), "count": keys, "size": size.0 }));
-    Ok(json!({ "folders": rows.collect::<Value>() }))
-}
-
-fn estimate_mean_key_value_bytes(view: &View, spans: &KeySpanSet) -> Result<i64, Status> {
-    let (mut pairs, mut bytes) = (0, 0);
-    for child in folder_children(view, spans.clone(), 0, b"").take(SAMPLED_VALUES_MAX) {
-        let record = view.get_at(&child.key, 0).map_err(to_dashboard_status)?;
-        pairs += 1;
-        bytes += record.map_or(0, |record| record.storage_encoding().len() as i64);
-    }
-    Ok(bytes / pairs.max(1))
+    Ok(prefix)
 }
 
 /// The keys in `rest`, grouped by the first separator after their common prefix.

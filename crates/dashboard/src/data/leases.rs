@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kvorum_insight::KeyInterval;
 use kvorum_member::lease::LeaseTable;
 use kvorum_proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -17,7 +18,6 @@ use tokio::time::timeout;
 
 use super::encoding::{Base64Bytes, EXCERPT_BYTES_MAX, format_lease_id, record_to_json, to_base64};
 use super::workers::SerialReadWorker;
-use crate::span::KeyInterval;
 use crate::viewer::{DashboardUserContext, LEADER_TIMEOUT, to_dashboard_status};
 
 const PAGE_LEASES_MAX: usize = 100;

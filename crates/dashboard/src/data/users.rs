@@ -1,6 +1,7 @@
 //! Logins, users and roles.
 
 use bytes::Bytes;
+use kvorum_insight::key_spans_readable_by;
 use kvorum_member::auth::Principal;
 use kvorum_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use kvorum_transport::Status;
@@ -8,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::encoding::to_base64;
-use crate::viewer::{DashboardUserContext, key_spans_readable_by};
+use crate::viewer::DashboardUserContext;
 
 #[derive(Deserialize)]
 pub(crate) struct LoginRequest {

@@ -3,14 +3,13 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use kvorum_insight::{KeyInterval, SCAN_STEP};
 use kvorum_mvcc::{HistoryPageLimits, StoreReadError};
 use kvorum_transport::Status;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::encoding::{Base64Bytes, EXCERPT_BYTES_MAX, LIST_BYTES_MAX, record_to_json};
-use super::workers::SCAN_STEP;
-use crate::span::KeyInterval;
 use crate::viewer::{DashboardUserContext, to_dashboard_status};
 
 /// Value previews are truncated to this size; downloads are not.

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hash, Hasher};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -21,6 +22,13 @@ pub(crate) enum ProposalWaiter {
 }
 
 impl ProposalWaiter {
+    pub(crate) fn client_ip(&self) -> Option<IpAddr> {
+        match self {
+            Self::Client(reply) => reply.client_ip(),
+            Self::Internal(_) => None,
+        }
+    }
+
     pub(crate) fn send_error(self, error: RequestError) {
         match self {
             Self::Client(reply) => reply.send(Err(to_grpc_status(error))),

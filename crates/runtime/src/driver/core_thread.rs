@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
+use kvorum_insight::Recorder;
 use kvorum_member::apply::{AppliedEntry, ClusterState, RequestError};
 use kvorum_member::checkpoint;
 use kvorum_member::consensus::{DiskCondition, PENDING_APPLY_ENTRIES_MAX, Proposal, ReadToken};
@@ -87,6 +88,7 @@ pub enum StopReason {
 /// The state machines and the requests waiting on them.
 pub(crate) struct CoreThread {
     core: Core,
+    recorder: Recorder,
     published: Arc<PublishedState>,
     queue: Arc<CommandQueue>,
     links: PeerLinks,
@@ -172,6 +174,7 @@ impl CoreThread {
             core.record_applied_entries();
         }
         Self {
+            recorder: Recorder::new(&mut core, Arc::clone(published.insight())),
             core,
             published,
             queue,

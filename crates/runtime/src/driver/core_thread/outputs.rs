@@ -27,6 +27,10 @@ impl CoreThread {
         elapsed: Duration,
     ) {
         completion::with_deferred_wakeups(|| self.dispatch_outputs(started, elapsed));
+        match machine {
+            MemberComponent::Apply => self.recorder.record_step(&mut self.core),
+            _ => self.recorder.skip_step(),
+        }
         if machine == MemberComponent::Consensus && self.published.is_leader() {
             let (log, metrics) = (self.core.status(), self.published.metrics());
             self.published.leader_latency().track_commit_latency(
@@ -118,6 +122,8 @@ impl CoreThread {
     ) {
         let applied = started + elapsed;
         let pending = self.waiters.take(id);
+        let address = pending.as_ref().and_then(|it| it.waiter.client_ip());
+        self.recorder.note_reply(id, address);
         let kind = pending.as_ref().map_or("unknown", |it| it.kind);
         self.request_histograms.record_apply_duration(
             self.published.metrics(),

@@ -1,22 +1,25 @@
 //! Ranges of keys.
 
 use bytes::Bytes;
-use kvorum_client::prefix_end;
+use kvorum_member::auth::{AuthStore, Principal};
 use kvorum_mvcc::{Interval, IntervalEnd};
+use kvorum_proto::prefix_end;
 
 /// Keys from here on are reserved for the server's own data and never shown.
-const RESERVED: &[u8] = &[0xff; 16];
+pub(crate) const RESERVED: &[u8] = &[0xff; 16];
 
 /// A half-open range of keys that ends before the reserved ones.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct KeyInterval {
-    pub(crate) start: Bytes,
-    pub(crate) end: Bytes,
+pub struct KeyInterval {
+    /// The first key.
+    pub start: Bytes,
+    /// The first key after the range.
+    pub end: Bytes,
 }
 
 impl KeyInterval {
     /// Interprets `key` and `range_end` as in a request or permission.
-    pub(crate) fn from_wire(key: &[u8], range_end: &[u8]) -> Self {
+    pub fn from_wire(key: &[u8], range_end: &[u8]) -> Self {
         let end: Bytes = match range_end {
             [] => [key, &[0]].concat().into(),
             [0] => RESERVED.into(),
@@ -28,20 +31,23 @@ impl KeyInterval {
         }
     }
 
-    pub(crate) fn single_key(key: &[u8]) -> Self {
+    /// Only this key.
+    pub fn single_key(key: &[u8]) -> Self {
         Self::from_wire(key, &[])
     }
 
-    pub(crate) fn prefix(prefix: &[u8]) -> Self {
+    /// The keys with this prefix.
+    pub fn prefix(prefix: &[u8]) -> Self {
         Self::from_wire(prefix, &prefix_end(prefix))
     }
 
-    pub(crate) fn starting_at(key: &[u8]) -> Self {
+    /// This key and all after it.
+    pub fn starting_at(key: &[u8]) -> Self {
         Self::from_wire(key, &[0])
     }
 
     /// The `range_end` as a client would write it.
-    pub(crate) fn range_end(&self) -> &[u8] {
+    pub fn range_end(&self) -> &[u8] {
         if self.end == RESERVED {
             &[0]
         } else {
@@ -49,7 +55,8 @@ impl KeyInterval {
         }
     }
 
-    pub(crate) fn interval(&self) -> Interval {
+    /// The same range for the store.
+    pub fn interval(&self) -> Interval {
         Interval {
             start: self.start.clone(),
             end: IntervalEnd::Before(self.end.clone()),
@@ -59,10 +66,11 @@ impl KeyInterval {
 
 /// A set of keys: ascending, non-empty ranges that neither overlap nor touch.
 #[derive(Clone, Debug)]
-pub(crate) struct KeySpanSet(Vec<KeyInterval>);
+pub struct KeySpanSet(Vec<KeyInterval>);
 
 impl KeySpanSet {
-    pub(crate) fn new(spans: impl IntoIterator<Item = KeyInterval>) -> Self {
+    /// The union of `spans`.
+    pub fn new(spans: impl IntoIterator<Item = KeyInterval>) -> Self {
         let mut sorted: Vec<KeyInterval> = spans
             .into_iter()
             .filter(|span| span.start < span.end)
@@ -78,22 +86,45 @@ impl KeySpanSet {
         Self(merged)
     }
 
-    pub(crate) fn ranges(&self) -> &[KeyInterval] {
+    /// The ranges, in key order.
+    pub fn ranges(&self) -> &[KeyInterval] {
         &self.0
     }
 
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+    /// Whether a range has this key.
+    pub fn contains(&self, key: &[u8]) -> bool {
         let index = self.0.partition_point(|span| span.end[..] <= *key);
         self.0.get(index).is_some_and(|span| span.start[..] <= *key)
     }
 
     /// The part of this key set inside `bounds`.
-    pub(crate) fn intersect(&self, bounds: &KeyInterval) -> Self {
+    pub fn intersect(&self, bounds: &KeyInterval) -> Self {
         Self::new(self.0.iter().map(|span| KeyInterval {
             start: span.start.clone().max(bounds.start.clone()),
             end: span.end.clone().min(bounds.end.clone()),
         }))
     }
+}
+
+/// All keys that a user may read. The user's roles only suggest ranges; the permission check decides on each.
+pub fn key_spans_readable_by(store: &AuthStore, principal: Principal<'_>) -> KeySpanSet {
+    let roles = store
+        .user(principal.name)
+        .into_iter()
+        .flat_map(|user| &user.roles);
+    let granted = roles
+        .flat_map(|role| {
+            store
+                .permissions(&String::from_utf8_lossy(role))
+                .unwrap_or_default()
+        })
+        .map(|permission| KeyInterval::from_wire(&permission.key, &permission.range_end));
+    let access = store.permission_checker(principal);
+    KeySpanSet::new(
+        granted
+            .chain([KeyInterval::prefix(b"")])
+            .filter(|span| access.check_read(&span.start, &span.end).is_ok()),
+    )
 }
 
 #[cfg(test)]

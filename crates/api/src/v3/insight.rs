@@ -1,0 +1,138 @@
+//! The Insight service, which etcd does not have. `Report` is answered by the dashboard, which wraps these services.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvorum_insight::{
+    HistoryScan, KeyInterval, RECORDINGS_MAX, key_spans_readable_by, step_timer, usage_step,
+};
+use kvorum_member::apply::RequestError;
+use kvorum_member::check;
+use kvorum_proto::etcdserverpb::RangeRequest;
+use kvorum_proto::kvorumpb::{
+    HistoryRequest, HistoryResponse, TopRequest, UsageRequest, UsageResponse,
+};
+use kvorum_runtime::MemberHandle;
+use kvorum_transport::{Call, Code, ReplySink, Status};
+use tokio::sync::oneshot;
+
+use super::reads::ReadRequest as _;
+use super::{GrpcApi, access, audit, caller, decode_or_reject, ok_response, to_grpc_status};
+
+const TOP_MS_DEFAULT: u32 = 1000;
+const TOP_MS_MAX: u32 = 60_000;
+
+pub(super) fn usage(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply: ReplySink) {
+    let request: UsageRequest = decode_or_reject!(message, reply);
+    let member = api.member.clone();
+    api.respond_from_task(reply, async move {
+        member.wait_for_read_index().await.map_err(to_grpc_status)?;
+        let scans = member.insight().scans.clone();
+        // The view is taken when the step starts, so waiting calls hold none.
+        let step = scans.run(move || {
+            read_usage(&member, &call, &request)
+                .map_err(|error| audit::deny(&member, &call, &request.prefix, error))
+        });
+        ok_response(&step.await.ok_or_else(Status::canceled)??)
+    });
+}
+
+fn read_usage(
+    member: &MemberHandle,
+    call: &Call,
+    request: &UsageRequest,
+) -> Result<UsageResponse, RequestError> {
+    let view = member.read_view();
+    let (user, store) = (
+        caller::identify_caller(member, call, &view)?,
+        &view.cluster.auth,
+    );
+    let asked = KeyInterval::prefix(&request.prefix);
+    let readable = key_spans_readable_by(store, user.principal()).intersect(&asked);
+    // With nothing readable, this gives the error of a range, such as for an outdated token.
+    let first = readable.ranges().first().unwrap_or(&asked);
+    access::authorize_read(member, call, &view, |it| {
+        it.check_read(&first.start, &first.end)
+    })?;
+    Ok(UsageResponse {
+        header: Some(member.response_header(view.keys.current_revision())),
+        ..usage_step(&view.keys, &readable, request, step_timer())
+    })
+}
+
+pub(super) fn history(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply: ReplySink) {
+    let request: HistoryRequest = decode_or_reject!(message, reply);
+    let member = api.member.clone();
+    api.respond_from_task(reply, async move {
+        let mut range = RangeRequest {
+            key: request.key.clone(),
+            range_end: request.range_end.clone(),
+            ..RangeRequest::default()
+        };
+        check::range(&range).map_err(to_grpc_status)?;
+        member.wait_for_read_index().await.map_err(to_grpc_status)?;
+        let view = member.read_view();
+        range.authorize(&member, &call, &view)?;
+        let is_root = access::authorize_read(&member, &call, &view, |it| it.check_root()).is_ok();
+        let header = member.response_header(view.keys.current_revision());
+        let scan =
+            HistoryScan::new(view.keys, &request).map_err(|error| to_grpc_status(error.into()))?;
+        let mut page = run_scan(&member, scan).await?;
+        page.header = Some(header);
+        if is_root {
+            wait_for_authors(&member).await;
+            for change in &mut page.changes {
+                change.author = member
+                    .insight()
+                    .authors
+                    .find(change.revision, &view.cluster.membership);
+            }
+        }
+        ok_response(&page)
+    });
+}
+
+async fn run_scan(member: &MemberHandle, mut scan: HistoryScan) -> Result<HistoryResponse, Status> {
+    loop {
+        let step = member
+            .insight()
+            .scans
+            .run(move || (scan.step(step_timer()), scan));
+        match step.await.ok_or_else(Status::canceled)? {
+            (Ok(None), unfinished) => scan = unfinished,
+            (Ok(Some(page)), _) => return Ok(page),
+            (Err(error), _) => return Err(to_grpc_status(error.into())),
+        }
+    }
+}
+
+/// A step of apply publishes its view first and records its authors last, so wait until the running step is over.
+async fn wait_for_authors(member: &MemberHandle) {
+    let (sender, between_steps) = oneshot::channel::<()>();
+    member.inspect_core(move |_, _| drop(sender));
+    _ = between_steps.await;
+}
+
+pub(super) fn top(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
+    let request: TopRequest = decode_or_reject!(message, reply);
+    let milliseconds = match request.duration_ms {
+        0 => TOP_MS_DEFAULT,
+        milliseconds @ 1..=TOP_MS_MAX => milliseconds,
+        _ => {
+            let text = format!("top counts for at most {TOP_MS_MAX} ms");
+            return reply.send(Err(Status::new(Code::InvalidArgument, text)));
+        }
+    };
+    let member = api.member.clone();
+    api.respond_from_task(reply, async move {
+        let recording = member.insight().traffic.record(&request).ok_or_else(|| {
+            let text = format!("{RECORDINGS_MAX} calls of top are already running on this member");
+            Status::new(Code::ResourceExhausted, text)
+        })?;
+        tokio::time::sleep(Duration::from_millis(milliseconds.into())).await;
+        let mut response = recording.finish();
+        response.header = Some(member.response_header(member.current_revision()));
+        ok_response(&response)
+    });
+}
