@@ -34,9 +34,9 @@ pub(crate) const PASSWORD: &str = "bench";
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for calls that process the whole store.
-const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-fn call_unary<M: Message + Default>(
+pub(crate) fn call_unary<M: Message + Default>(
     endpoint: &ServerEndpoint,
     path: &str,
     request: &impl Message,

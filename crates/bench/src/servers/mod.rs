@@ -101,6 +101,11 @@ impl LocalCluster {
         Ok(servers)
     }
 
+    /// Adds a flag for the members that start from now on.
+    pub(crate) fn add_flag(&mut self, flag: String) {
+        self.setup.flags.push(flag);
+    }
+
     fn new_member(&mut self) -> Result<ServerProcess> {
         self.members_created += 1;
         ServerProcess::new(

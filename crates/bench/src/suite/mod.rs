@@ -8,6 +8,7 @@ mod churn;
 mod cluster;
 mod failover;
 mod gateway;
+mod insight;
 pub(crate) mod lease;
 mod matrix;
 mod overload;
@@ -45,6 +46,8 @@ pub(crate) enum Suite {
     Gateway,
     /// One member: writes and listings of the v2 API; compare with etcd 3.4
     V2,
+    /// One member: `du`, and puts with `top` or an audit log; only `insight-download` runs on etcd
+    Insight,
     /// Three members with limited memory: heavy clients and a hung disk; CPU for many users and lock waiters
     Overload,
 }
@@ -294,6 +297,7 @@ pub(crate) fn scenario_groups(suite: Suite, size: SuiteSize) -> Vec<ScenarioGrou
         Suite::Lone => single_member::scenario_groups(size),
         Suite::Store => store::scenario_groups(size),
         Suite::Cluster => cluster::scenario_groups(size),
+        Suite::Insight => insight::scenario_groups(size),
         Suite::Matrix => matrix::scenario_groups(size),
         Suite::Overload => overload::scenario_groups(),
         Suite::V2 => v2::scenario_groups(size),

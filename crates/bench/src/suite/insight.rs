@@ -1,0 +1,187 @@
+//! What `top` and the audit log add to the `put` scenario, and `du` against downloading all keys.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, ensure};
+use kvorum_proto::etcdserverpb::RangeRequest;
+use kvorum_proto::kvorumpb::top_request::Grouping;
+use kvorum_proto::kvorumpb::{TopRequest, TopResponse, UsageRequest, UsageResponse};
+use prost::Message as _;
+
+use super::{
+    ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize,
+    scale_load_to_suite_size,
+};
+use crate::api::{self, LONG_CALL_TIMEOUT, call_unary};
+use crate::endpoint::ServerEndpoint;
+use crate::http2::GrpcConnection;
+use crate::keys::{self, KeySpace};
+use crate::load::{LoadConfig, LoadKind};
+use crate::results::RoundOutcome;
+
+/// Time for the load to connect, during which `top` already counts.
+const TOP_MARGIN: Duration = Duration::from_secs(1);
+
+pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
+    let puts = scale_load_to_suite_size(LoadConfig::new(LoadKind::Put), size);
+    let with_puts =
+        |name,
+         description,
+         run: fn(&mut ScenarioContext<'_>, &LoadConfig) -> Result<RoundOutcome>| {
+            let load = puts.clone();
+            ScenarioSpec {
+                load: Some(puts.clone()),
+                ..ScenarioSpec::new(name, description, move |context| run(context, &load))
+            }
+        };
+    let keys = KeySpace::with_short_keys(size.pick(200, 1_000_000, 1_000_000), 256);
+    let timed = |name, description, read: fn(&ServerEndpoint, KeySpace) -> Result<()>| {
+        let run = move |context: &mut ScenarioContext<'_>| {
+            let (target, started) = (context.servers.target_all_members(), Instant::now());
+            read(target.first_endpoint()?, keys)?;
+            Ok(RoundOutcome::default().with_figure("time", started.elapsed().as_secs_f64() * 1e3))
+        };
+        ScenarioSpec::new(name, description, run).with_figure("time", description, "ms")
+    };
+    vec![
+        ScenarioGroup {
+            fixture: ScenarioClusterSpec::empty_each_round(1),
+            scenarios: vec![
+                with_puts(
+                    "insight-top-client",
+                    "put during top by client, 100 × 10",
+                    |it, load| during_top(it, load, Grouping::Client),
+                ),
+                with_puts(
+                    "insight-top-key",
+                    "put during top by key, 100 × 10",
+                    |it, load| during_top(it, load, Grouping::Key),
+                ),
+                with_puts(
+                    "insight-audit",
+                    "put with an audit log, 100 × 10",
+                    with_audit_log,
+                ),
+            ],
+        },
+        ScenarioGroup {
+            fixture: ScenarioClusterSpec::preloaded(1, keys),
+            scenarios: vec![
+                timed("insight-du", "du of a million keys", du),
+                timed(
+                    "insight-download",
+                    "download of a million keys in one range",
+                    download,
+                ),
+            ],
+        },
+    ]
+}
+
+fn during_top(
+    context: &ScenarioContext<'_>,
+    load: &LoadConfig,
+    by: Grouping,
+) -> Result<RoundOutcome> {
+    let target = context.servers.target_all_members();
+    let (endpoint, duration) = (
+        target.first_endpoint()?,
+        context.times.warm_up + context.times.window + TOP_MARGIN,
+    );
+    let request = TopRequest {
+        duration_ms: duration.as_millis() as u32,
+        by: by.into(),
+        ..TopRequest::default()
+    };
+    std::thread::scope(|scope| {
+        let top = scope.spawn(|| {
+            call_unary(
+                endpoint,
+                "/kvorumpb.Insight/Top",
+                &request,
+                LONG_CALL_TIMEOUT,
+            )
+        });
+        let run = context.measure_load(load, &target)?;
+        let top: TopResponse = top
+            .join()
+            .map_err(|_| anyhow!("the call of top panicked"))??;
+        let counted = top.total.unwrap_or_default().writes;
+        ensure!(
+            counted >= run.operations,
+            "top counted only {counted} of {} puts",
+            run.operations
+        );
+        Ok(RoundOutcome::from_run(run))
+    })
+}
+
+fn with_audit_log(context: &mut ScenarioContext<'_>, load: &LoadConfig) -> Result<RoundOutcome> {
+    let path = context.servers.directory().join("audit.log");
+    context.servers.stop_gracefully(0)?;
+    context
+        .servers
+        .add_flag(format!("--kvorum-audit-log={}", path.display()));
+    context.servers.restart_and_time_first_read(0)?;
+    let run = context.measure_load(load, &context.servers.target_all_members())?;
+    ensure!(
+        !std::fs::read_to_string(path)?.contains("\"gap\""),
+        "the audit log lost lines"
+    );
+    Ok(RoundOutcome::from_run(run))
+}
+
+/// Each key is a row of its own, which is the slowest case.
+fn du(endpoint: &ServerEndpoint, keys: KeySpace) -> Result<()> {
+    let (mut request, mut counted) = (
+        UsageRequest {
+            prefix: keys::PREFIX.into(),
+            limit: 20,
+            ..UsageRequest::default()
+        },
+        0,
+    );
+    loop {
+        let step: UsageResponse = call_unary(
+            endpoint,
+            "/kvorumpb.Insight/Usage",
+            &request,
+            LONG_CALL_TIMEOUT,
+        )?;
+        counted += step.total.unwrap_or_default().keys;
+        if step.cursor.is_empty() {
+            ensure!(
+                counted == keys.count,
+                "du counted {counted} of {} keys",
+                keys.count
+            );
+            return Ok(());
+        }
+        request.cursor = step.cursor;
+    }
+}
+
+/// The response is not decoded, so this is a lower bound for any tool.
+fn download(endpoint: &ServerEndpoint, keys: KeySpace) -> Result<()> {
+    let request = RangeRequest {
+        key: keys::PREFIX.into(),
+        range_end: keys::range_end().into(),
+        ..RangeRequest::default()
+    };
+    let mut bytes = 0;
+    GrpcConnection::call_unary_in_chunks(
+        endpoint,
+        api::RANGE,
+        &request.encode_to_vec(),
+        LONG_CALL_TIMEOUT,
+        |chunk| {
+            bytes += chunk.len();
+            Ok(())
+        },
+    )?;
+    ensure!(
+        bytes > keys.count as usize * keys.value_bytes,
+        "the range has only {bytes} bytes"
+    );
+    Ok(())
+}
