@@ -214,7 +214,7 @@ impl GlobalSettings {
     }
 
     /// A short command keeps dialing until its timeout, so a long one does too.
-    fn connect_timeout(&self) -> Duration {
+    pub(crate) fn connect_timeout(&self) -> Duration {
         self.config.dial_timeout.max(self.command_timeout)
     }
 

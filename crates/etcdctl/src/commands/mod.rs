@@ -7,6 +7,7 @@
 
 mod authentication;
 mod concurrency;
+mod insight;
 mod keys;
 mod maintenance;
 mod revisions;
@@ -37,12 +38,14 @@ pub(crate) enum EtcdctlAction {
     DowngradeCancel,
     DowngradeEnable,
     DowngradeValidate,
+    Du,
     Elect,
     EndpointHashkv,
     EndpointHealth,
     EndpointStatus,
     Get,
     Help,
+    History,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseList,
@@ -68,6 +71,7 @@ pub(crate) enum EtcdctlAction {
     SnapshotRestore,
     SnapshotSave,
     SnapshotStatus,
+    Top,
     Txn,
     Undo,
     UserAdd,
@@ -112,10 +116,12 @@ pub(crate) static TOOL: ToolSpec<EtcdctlAction> = ToolSpec {
             keys::DEL,
             revisions::DIFF,
             maintenance::DOWNGRADE,
+            insight::DU,
             concurrency::ELECT,
             maintenance::ENDPOINT,
             keys::GET,
             utility::HELP,
+            insight::HISTORY,
             keys::LEASE,
             concurrency::LOCK,
             utility::MAKE_MIRROR,
@@ -126,6 +132,7 @@ pub(crate) static TOOL: ToolSpec<EtcdctlAction> = ToolSpec {
             keys::PUT,
             authentication::ROLE,
             maintenance::SNAPSHOT,
+            insight::TOP,
             keys::TXN,
             revisions::UNDO,
             authentication::USER,

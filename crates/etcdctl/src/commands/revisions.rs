@@ -45,8 +45,8 @@ pub(super) const UNDO: CommandSpec<EtcdctlAction> = CommandSpec {
     usage: "undo (--to <rev> | --revision <rev>) --prefix <prefix>",
     short: "Reverts keys to an earlier revision",
     long: "\
-Reverts keys by writing their old values as a new revision. Use `diff` to find
-the revision, or --from-endpoints if it has been compacted.
+Reverts keys by writing their old values as a new revision. Use `history` to
+find the revision, or --from-endpoints if it has been compacted.
 
 Without --confirm, it only prints a plan of the keys that it would restore (+),
 change (~), delete (-) or skip (!). It skips keys with leases, such as locks,

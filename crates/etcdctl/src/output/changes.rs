@@ -9,6 +9,7 @@ use kvorum_cli::{CommandError, go, print_text};
 use kvorum_client::{KeyChange, UndoAction, UndoPlan};
 use similar::{Algorithm, capture_diff_slices_deadline, group_diff_ops};
 
+use super::columns::escape;
 use super::json::ObjectBuilderExt as _;
 use super::{OutputFormat, Printer};
 
@@ -19,7 +20,7 @@ const JSON_START: &str = r#"{"changes":["#;
 
 /// Prints a list of changed keys.
 pub(crate) struct ChangePrinter {
-    is_json: bool,
+    pub(super) is_json: bool,
     hex: bool,
     has_json_started: bool,
 }
@@ -97,23 +98,18 @@ impl ChangePrinter {
     }
 
     /// Quotes all but plain words, so that no key can look like another.
-    fn format_key(&self, key: &[u8]) -> String {
+    pub(super) fn format_key(&self, key: &[u8]) -> String {
         if !self.hex && key.iter().any(|byte| b" \t\"".contains(byte)) {
             return go::quote(key);
         }
         self.format_line(key)
     }
 
-    /// Quotes a line if it has bytes that a terminal would interpret or hide.
-    fn format_line(&self, line: &[u8]) -> String {
+    pub(super) fn format_line(&self, line: &[u8]) -> String {
         if self.hex {
             return line.iter().map(|byte| format!("\\x{byte:02x}")).collect();
         }
-        let mut unusual = line.split(|byte| matches!(byte, b'\t' | b' '..=b'~'));
-        match unusual.all(|part| part.is_empty() || !go::quote(part).contains('\\')) {
-            true => String::from_utf8_lossy(line).into_owned(),
-            false => go::quote(line),
-        }
+        escape(line)
     }
 
     fn format_values(&self, change: &KeyChange) -> String {

@@ -5,7 +5,9 @@
 //! Source: v3.7.1 `etcdctl/ctlv3/command/printer.go` and the files beside it.
 
 pub(crate) mod changes;
+pub(crate) mod columns;
 mod fields;
+pub(crate) mod insight;
 mod json;
 mod protobuf;
 mod simple;

@@ -6,6 +6,7 @@ mod check;
 mod downgrade;
 mod endpoint;
 mod if_lock;
+mod insight;
 mod keys;
 mod lease;
 mod member;
@@ -45,6 +46,9 @@ pub(crate) async fn dispatch_command(
         EtcdctlAction::Compaction => keys::compact(line).await,
         EtcdctlAction::Diff => revisions::diff(line).await,
         EtcdctlAction::Undo => revisions::undo(line).await,
+        EtcdctlAction::Du => insight::du(line).await,
+        EtcdctlAction::History => insight::history(line).await,
+        EtcdctlAction::Top => insight::top(line).await,
         EtcdctlAction::Txn => txn::run_txn(line).await,
         EtcdctlAction::Watch => watch::run_watch(line).await,
         EtcdctlAction::LeaseGrant => lease::grant(line).await,

@@ -203,7 +203,7 @@ fn refuse<T>(message: &str) -> Result<T, CommandError> {
     Err(CommandError::bad_arguments(message))
 }
 
-fn parse_revision(text: &[u8]) -> Result<i64, CommandError> {
+pub(super) fn parse_revision(text: &[u8]) -> Result<i64, CommandError> {
     match go::parse_int(text.trim_ascii(), 10) {
         Ok(revision @ 1..) => Ok(revision),
         _ => refuse(&format!(

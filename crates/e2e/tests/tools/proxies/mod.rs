@@ -2,7 +2,7 @@
 
 mod flags;
 mod forwarding;
-mod harness;
+pub(crate) mod harness;
 mod sharing;
 mod tls;
 mod v2;

@@ -5,6 +5,7 @@ mod failover;
 mod guarded_writes;
 mod help_texts;
 mod init;
+mod inspect;
 mod offline;
 mod outcomes;
 mod timeouts;

@@ -160,7 +160,16 @@ fn mistaken_diff_or_undo_names_the_cause() {
 fn added_commands_keep_abbreviations_and_fit_80_columns() {
     let (ctl, utl) = (kvorum_etcdctl_binary(), kvorum_etcdutl_binary());
     assert!(succeed(&mut command(&ctl, "u list --help")).contains("etcdctl user list"));
-    for (tool, name) in [(&ctl, "diff"), (&ctl, "undo"), (&utl, "init")] {
+    assert!(succeed(&mut command(&ctl, "t --help")).contains("etcdctl txn"));
+    assert!(succeed(&mut command(&ctl, "h put")).contains("etcdctl put"));
+    for (tool, name) in [
+        (&ctl, "diff"),
+        (&ctl, "undo"),
+        (&ctl, "du"),
+        (&ctl, "history"),
+        (&ctl, "top"),
+        (&utl, "init"),
+    ] {
         let start = &name[..2];
         assert!(succeed(&mut command(tool, &format!("__complete {start}"))).starts_with(name));
         let help = succeed(&mut command(tool, &format!("{start} --help")));

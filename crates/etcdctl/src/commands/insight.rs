@@ -1,0 +1,108 @@
+//! Command definitions for `du`, `history` and `top`, which etcd's tool does not have.
+
+use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
+
+use super::{EtcdctlAction, KEYS, MAINTENANCE};
+
+const CLUSTER: FlagSpec = FlagSpec::switch("cluster", "ask all members, not only --endpoints");
+const DEPTH: FlagSpec = FlagSpec::new("depth", FlagType::Uint, "1", "levels of folders");
+const LIMIT: FlagSpec = FlagSpec::new(
+    "limit",
+    FlagType::Uint,
+    "20",
+    "maximum number of rows; 0 for all",
+);
+const SEPARATOR: FlagSpec = FlagSpec::bytes("separator", "/", "ends the name of a folder");
+
+pub(super) const DU: CommandSpec<EtcdctlAction> = CommandSpec {
+    name: "du",
+    usage: "du [prefix]",
+    short: "Shows which keys fill the store",
+    long: "\
+Lists the largest folders and keys below a prefix. LIVE is the size of the
+current versions. HISTORY is that of older versions and deleted keys, which a
+compaction frees. Sizes are exact, and counted as for the quota. Only keys that
+you may read are counted, in at most 10,000 rows.
+
+etcd reports no sizes, so there it counts keys, unless you add --scan.
+The output formats are simple and json.",
+    example: "  etcdctl du
+  etcdctl du /registry/ --depth 2",
+    group: KEYS,
+    flags: &[
+        DEPTH,
+        LIMIT,
+        // People type it from habit.
+        FlagSpec::switch("prefix", "the argument is always a prefix").hidden(),
+        FlagSpec::switch("scan", "on etcd, download the values to measure them"),
+        SEPARATOR,
+    ],
+    is_extension: true,
+    action: Some(EtcdctlAction::Du),
+    ..CommandSpec::NONE
+};
+
+pub(super) const HISTORY: CommandSpec<EtcdctlAction> = CommandSpec {
+    name: "history",
+    usage: "history [--prefix] <key>",
+    short: "Shows who changed or deleted keys, and when",
+    long: "\
+Lists the revisions that changed a key or prefix, newest first, back to the last
+compaction. `undo --revision` reverts one of them.
+
+With authentication, only root sees the time, user and address. Members keep
+these in memory, for recent changes. FROM says \"via m2\" if only that member can
+know the address; --cluster asks it.
+
+etcd records no authors. There it searches 10,000 revisions, and follows a
+single key back to its creation. The output formats are simple and json.",
+    example: "  etcdctl history /app/db
+  etcdctl history --prefix /app/ --cluster
+  etcdctl undo --prefix /app/ --revision 9120",
+    group: KEYS,
+    flags: &[
+        CLUSTER,
+        LIMIT,
+        FlagSpec::switch("prefix", "select all keys that start with <key>"),
+        FlagSpec::bytes("rev", "", "start at this revision, not the current one")
+            .placeholder(" rev"),
+    ],
+    is_extension: true,
+    action: Some(EtcdctlAction::History),
+    ..CommandSpec::NONE
+};
+
+pub(super) const TOP: CommandSpec<EtcdctlAction> = CommandSpec {
+    name: "top",
+    usage: "top",
+    short: "Shows which clients and keys load the cluster",
+    long: "\
+Counts requests for a while, and lists the busiest clients, keys or prefixes, up
+to 1,024 from each member. On a terminal it repeats until Ctrl-C. A range or
+transaction counts under its first key. OUT includes watch events.
+
+Each member counts the calls that it takes itself; members that run etcd cannot.
+With authentication, it needs root. The output formats are simple and json.",
+    example: "  etcdctl top --cluster
+  etcdctl top --by prefix --depth 2 --sort bytes",
+    group: MAINTENANCE,
+    flags: &[
+        FlagSpec::text("by", "client", "client, key or prefix")
+            .choices(&["client", "key", "prefix"]),
+        CLUSTER,
+        DEPTH,
+        FlagSpec::new(
+            "interval",
+            FlagType::Duration,
+            "2s",
+            "how long to count, at most 1m",
+        ),
+        LIMIT,
+        FlagSpec::switch("once", "do not repeat on a terminal"),
+        SEPARATOR,
+        FlagSpec::text("sort", "requests", "requests or bytes").choices(&["requests", "bytes"]),
+    ],
+    is_extension: true,
+    action: Some(EtcdctlAction::Top),
+    ..CommandSpec::NONE
+};
