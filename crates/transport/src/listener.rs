@@ -16,9 +16,10 @@ use super::{HttpHandler, ListenerConfig, PortRole, Service, SocketAddress};
 const BACKLOG: u32 = 4096;
 
 /// A bound socket. Connections wait in its backlog until a [`TransportServer`](super::TransportServer)
-/// accepts them.
+/// accepts them. Clones share the socket.
+#[derive(Clone)]
 pub struct Listener {
-    bound: ListeningSocket,
+    bound: Arc<ListeningSocket>,
     pub(super) config: ListenerConfig,
 }
 
@@ -54,6 +55,7 @@ impl Listener {
                 ListeningSocket::Unix(UnixListener::bind(path)?, SocketFileGuard(path.clone()))
             }
         };
+        let bound = Arc::new(bound);
         Ok(Self { bound, config })
     }
 
@@ -83,7 +85,7 @@ impl Listener {
     /// chose.
     #[must_use]
     pub fn local_address(&self) -> SocketAddress {
-        match &self.bound {
+        match &*self.bound {
             ListeningSocket::Tcp(listener) => match listener.local_addr() {
                 Ok(address) => SocketAddress::Tcp(address.to_string()),
                 Err(_) => self.config.address.clone(),
@@ -94,7 +96,7 @@ impl Listener {
 
     /// Waits for a connection; returns it with the address of the client.
     pub(super) async fn accept(&self) -> io::Result<(AcceptedSocket, String)> {
-        match &self.bound {
+        match &*self.bound {
             ListeningSocket::Tcp(listener) => {
                 let (stream, address) = listener.accept().await?;
                 // Replies are already batched per turn, so Nagle's algorithm would only add latency.
