@@ -2,6 +2,7 @@
 //!
 //! [`core::Core`] holds them and the queues between them.
 
+pub mod admission;
 pub mod alarm;
 pub mod apply;
 pub mod auth;

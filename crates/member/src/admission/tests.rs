@@ -1,0 +1,217 @@
+//! Single rules. The simulator runs whole admissions, with their files.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kvorum_proto::ids::{ClusterId, LogIndex, MemberId};
+
+use super::*;
+use crate::cluster::identity::initial_member_id;
+use crate::cluster::{ClusterMember, Membership, MembershipChange};
+use crate::consensus::{DataDirMismatch, PeerProgress};
+
+fn member(id: u64, host: &str) -> ClusterMember {
+    let mut member = ClusterMember::new(MemberId(id), vec![format!("http://{host}:1")], false);
+    (member.name, member.client_urls) = (host.to_owned(), vec![format!("http://{host}:2")]);
+    member
+}
+
+/// Member 1 leads, and the host of member 3 asks to replace it.
+struct Case {
+    policy: AdmissionPolicy,
+    members: Vec<ClusterMember>,
+    contacts: [Contact; 2],
+    request: JoinRequest,
+}
+
+impl Case {
+    fn new() -> Self {
+        Self {
+            policy: AdmissionPolicy {
+                is_enabled: true,
+                token: DEFAULT_TOKEN.to_owned(),
+                learners_max: 1,
+                settle_time: SETTLE_TIME,
+            },
+            members: vec![member(1, "a"), member(2, "b"), member(3, "c")],
+            contacts: [
+                Contact::Connected(SETTLE_TIME),
+                Contact::Silent(SETTLE_TIME),
+            ],
+            request: JoinRequest {
+                member: member(9, "c"),
+                cluster: Some(7),
+                token: None,
+                step: JoinStep::Enter { replaces: Some(3) },
+            },
+        }
+    }
+
+    fn ask_for_promotion(&mut self) -> &mut Self {
+        self.members[2].is_learner = true;
+        self.contacts[1] = Contact::Connected(SETTLE_TIME);
+        (self.request.member, self.request.step) = (member(3, "c"), JoinStep::Promote);
+        self
+    }
+}
+
+#[track_caller]
+fn check(expected: &str, change: impl FnOnce(&mut Case)) {
+    let mut case = Case::new();
+    change(&mut case);
+    let (mut membership, mut progress) = (Membership::new(), Vec::new());
+    for it in &case.members {
+        membership.apply(MembershipChange::Add(it.clone()));
+        progress.push(PeerProgress {
+            member: it.id(),
+            is_learner: it.is_learner,
+            matched: LogIndex(5),
+            is_active: true,
+        });
+    }
+    let view = LeaderView {
+        policy: &case.policy,
+        cluster: ClusterId(7),
+        leader: MemberId(1),
+        membership: &membership,
+        progress: &progress,
+        contacts: case.members[1..]
+            .iter()
+            .map(ClusterMember::id)
+            .zip(case.contacts)
+            .collect(),
+        callback_error: None,
+    };
+    let decision = format!("{:?}", view.decide(&case.request));
+    assert!(decision.contains(expected), "{decision}");
+}
+
+const BRIEFLY: Duration = Duration::from_millis(4_999);
+const REMOVAL: &str = "Remove(MemberId(3))";
+
+#[test]
+fn leader_removes_only_the_named_silent_predecessor() {
+    check(REMOVAL, |_| {});
+    check("Offer", |it| it.request.step = JoinStep::Inquire);
+    check("Offer", |it| {
+        it.request.step = JoinStep::Enter { replaces: Some(2) }
+    });
+    check("without --kvorum-replace-lost", |it| {
+        it.policy.is_enabled = false;
+    });
+    check("belongs to cluster 8", |it| it.request.cluster = Some(8));
+    check("not been silent", |it| {
+        it.contacts[1] = Contact::Silent(BRIEFLY);
+    });
+    check("not been silent", |it| {
+        it.contacts[1] = Contact::Connected(SETTLE_TIME);
+    });
+    check("only 1 of 3", |it| {
+        it.contacts[0] = Contact::Connected(BRIEFLY);
+    });
+    check("whose name is", |it| {
+        it.request.member.name = "d".to_owned();
+    });
+    check("another --name", |it| {
+        it.request.member.peer_urls[0].push('0');
+    });
+    check("several members", |it| {
+        it.request.member.peer_urls.push("http://b:1".to_owned());
+    });
+}
+
+#[test]
+fn leader_promotes_only_steady_published_learners() {
+    check("Promote(", |it| _ = it.ask_for_promotion());
+    check("not caught up", |it| {
+        it.ask_for_promotion().members[2].client_urls.clear();
+    });
+    check("not been connected", |it| {
+        it.ask_for_promotion().contacts[1] = Contact::Connected(BRIEFLY);
+    });
+    check("only 1 of 2", |it| {
+        it.ask_for_promotion().contacts[0] = Contact::Silent(BRIEFLY);
+    });
+}
+
+#[test]
+fn another_cluster_token_is_refused() {
+    let refusal = "another --initial-cluster-token";
+    for (founder, leader, applicant, expected) in [
+        ("old", "old", "new", refusal),
+        ("old", "old", DEFAULT_TOKEN, refusal),
+        (DEFAULT_TOKEN, DEFAULT_TOKEN, "new", refusal),
+        ("old", "wrong", "old", REMOVAL),
+        ("restored", "old", "old", REMOVAL),
+        ("restored", DEFAULT_TOKEN, "old", REMOVAL),
+    ] {
+        check(expected, |it| {
+            it.members[1] = member(initial_member_id(&it.members[1].peer_urls, founder).0, "b");
+            (it.policy.token, it.request.token) = (leader.to_owned(), Some(applicant.to_owned()));
+        });
+    }
+}
+
+#[test]
+fn restored_data_is_never_given_up() {
+    let flags = JoinFlags {
+        joins: true,
+        replaces_lost: true,
+        has_new_key: true,
+    };
+    for cause in [
+        StopCause::Mismatch(DataDirMismatch::Lost),
+        StopCause::Removed,
+    ] {
+        assert!(flags.applies_after(cause, DataOrigin::Founding));
+        assert!(!flags.applies_after(cause, DataOrigin::Restored));
+        assert!(!JoinFlags::default().applies_after(cause, DataOrigin::Founding));
+    }
+}
+
+#[test]
+fn lagging_peer_cannot_hand_out_a_used_id() {
+    let Case {
+        members: started,
+        request,
+        ..
+    } = Case::new();
+    let mut added = started.clone();
+    added[2] = ClusterMember::new(MemberId(3), request.member.peer_urls.clone(), false);
+    let (a, b) = (&started[0].peer_urls[0], &started[1].peer_urls[0]);
+    assert_eq!(
+        find_prepared_member(&request, &[(a, &added), (b, &added)]),
+        Some(&added[2])
+    );
+    assert_eq!(
+        find_prepared_member(&request, &[(a, &added), (b, &started)]),
+        None
+    );
+    assert_eq!(find_prepared_member(&request, &[(a, &added)]), None);
+}
+
+#[test]
+fn active_learner_with_small_lag_is_caught_up() {
+    let peer = |id, is_learner, matched, is_active| PeerProgress {
+        member: MemberId(id),
+        is_learner,
+        matched: LogIndex(matched),
+        is_active,
+    };
+    let check = |learner: PeerProgress, expected: bool| {
+        let progress = [
+            peer(1, false, 5000, true),
+            peer(3, false, 5000, true),
+            learner,
+        ];
+        let found = caught_up_learners(&progress, MemberId(1));
+        let wanted = expected.then_some(learner.member).into_iter().collect();
+        assert_eq!(found, wanted, "{learner:?}");
+    };
+    check(peer(2, true, 4000, true), true);
+    check(peer(2, true, 3999, true), false);
+    check(peer(2, true, 5000, false), false);
+    // A learner that has never responded does not count as caught up, even if the log is short.
+    let progress = [peer(1, false, 9, true), peer(2, true, 0, true)];
+    assert_eq!(caught_up_learners(&progress, MemberId(1)), BTreeSet::new());
+}
