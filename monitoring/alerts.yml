@@ -58,6 +58,27 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} waits for follower {{ $labels.To }}."
+      - alert: KvorumJoinStuck
+        expr: kvorum_admission_pending == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot finish joining; its log says why."
+      - alert: KvorumMemberReplaced
+        expr: time() - kvorum_admission_timestamp_seconds{kind="replaced"} < 3600
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} lost its data and rejoined under a new ID."
+      - alert: KvorumMemberJoined
+        expr: time() - kvorum_admission_timestamp_seconds{kind="joined"} < 3600
+        for: 0s
+        labels:
+          severity: info
+        annotations:
+          summary: "{{ $labels.instance }} added itself to the cluster."
       - alert: KvorumLowSpace
         expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
         for: 5m

@@ -173,6 +173,12 @@ pub struct Config {
     pub kvorum_digest: bool,
     /// Who may open the dashboard: `local`, `on` or `off`.
     pub kvorum_dashboard: String,
+    /// Peer URLs of the cluster that a member without data joins.
+    pub kvorum_join: Vec<Url>,
+    /// Rejoin after losing the disk, and admit other members while this one leads.
+    pub kvorum_replace_lost: bool,
+    /// A removed member joins again once this has changed; empty for never.
+    pub kvorum_rejoin_key: String,
     /// Promote learners that have caught up, while this member leads.
     pub kvorum_promote_learners: bool,
     /// The location of the continuous backup; empty for none.

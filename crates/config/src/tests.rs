@@ -21,7 +21,7 @@ use tempfile::TempDir;
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 14] = [
+const OWN_FLAGS: [&str; 17] = [
     "kvorum-audit-exclude",
     "kvorum-audit-log",
     "kvorum-backup-url",
@@ -34,6 +34,9 @@ const OWN_FLAGS: [&str; 14] = [
     "kvorum-digest",
     "kvorum-dashboard",
     "kvorum-disk-timeout",
+    "kvorum-join",
+    "kvorum-replace-lost",
+    "kvorum-rejoin-key",
     "kvorum-promote-learners",
     "kvorum-scrub-pause",
 ];

@@ -11,6 +11,7 @@ use kvorum_insight::{AuditLog, Insight};
 use kvorum_member::quota::Quota;
 use kvorum_metrics::Metrics;
 use kvorum_mvcc::watch;
+use kvorum_runtime::admission::{Admission, StartContext};
 use kvorum_runtime::disk::data_directory::DataDirectory;
 use kvorum_runtime::memory::MemoryPlan;
 use kvorum_runtime::peer::Dialer;
@@ -18,26 +19,30 @@ use kvorum_runtime::{
     CoreSettings, MemberSettings, MemberStartOptions, PeerSettings, RequestIdSource, RunningMember,
     bootstrap,
 };
+use kvorum_transport::{HttpHandler, TransportServer};
 use tokio::runtime::Handle;
 
 use crate::ports;
 
 /// The two runtimes, and the way to the peers.
-pub(crate) struct Networking {
+pub(crate) struct Networking<'a> {
     pub(crate) clients: Handle,
     pub(crate) peers: Handle,
     pub(crate) dialer: Dialer,
+    pub(crate) serve_peer_ports: &'a dyn Fn(Arc<dyn HttpHandler>) -> TransportServer,
 }
 
 pub(crate) fn bootstrap_and_start_member(
     config: &Config,
     directory: &mut DataDirectory,
+    admission: &mut Admission<'_>,
     metrics: &Arc<Metrics>,
     Networking {
         clients,
         peers,
         dialer,
-    }: Networking,
+        serve_peer_ports,
+    }: Networking<'_>,
 ) -> anyhow::Result<RunningMember> {
     let authenticator = Arc::new(Authenticator::open(config, Arc::clone(metrics))?);
     clients.spawn(Arc::clone(&authenticator).reload_jwt_keys_periodically());
@@ -46,7 +51,13 @@ pub(crate) fn bootstrap_and_start_member(
         ..Insight::default()
     });
     let mut request_ids = None;
-    let bootstrapped = bootstrap::bootstrap_member(config, directory, &peers, &dialer, |member| {
+    let context = StartContext {
+        runtime: &peers,
+        dialer: &dialer,
+        metrics,
+        serve_peer_ports,
+    };
+    let bootstrapped = admission.bootstrap_member(directory, &context, |member| {
         request_ids
             .insert(RequestIdSource::new(member))
             .first_request_id()

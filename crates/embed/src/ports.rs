@@ -1,5 +1,6 @@
 //! Binds the listeners and attaches their services.
 
+mod starting;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +23,7 @@ use kvorum_pages::{
     GatewayHttpHandler, HttpOptions, HttpPortKind, MemberHealthSource, StatusPagesHandler,
     V2HttpHandler,
 };
-use kvorum_runtime::peer_port::PeerPortGuard;
+use kvorum_runtime::peer_port::{JoinHandler, PeerPortGuard};
 use kvorum_runtime::{MemberHandle, MemberIdentity, RunningMember};
 use kvorum_traces::Tracer;
 use kvorum_transport::{
@@ -185,7 +186,7 @@ pub(crate) fn start_peer_server(
     );
     let guard = PeerPortGuard::new(config);
     let mut port: Arc<dyn HttpHandler> =
-        Arc::new(running.peer_port_handler(guard, Arc::new(common)));
+        Arc::new(running.peer_port_handler(guard, JoinHandler::new(config), Arc::new(common)));
     bound.dashboard = Dashboard::start(config, &running.member);
     if let Some(dashboard) = &bound.dashboard {
         port = dashboard.wrap_peer_handler(guard, port);

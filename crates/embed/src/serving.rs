@@ -10,6 +10,7 @@ use kvorum_config::{Config, Url};
 use kvorum_logging::format_error_chain;
 use kvorum_member::cluster::Version;
 use kvorum_metrics::Metrics;
+use kvorum_runtime::admission::Admission;
 use kvorum_runtime::cluster::{leader_transfer, versions};
 use kvorum_runtime::disk::data_directory::{self, DataDirectory};
 use kvorum_runtime::disk::disk_space::{self, DiskSpaceMonitor};
@@ -117,7 +118,8 @@ fn open_and_serve(
     threads: &ThreadGroup,
     owner: &Owner,
 ) -> anyhow::Result<(StopReason, Option<Version>)> {
-    let has_restarted = bootstrap::is_initialized(&config)?;
+    // Bootstrap finds the same error, and may be able to cure it.
+    let has_restarted = bootstrap::is_initialized(&config).unwrap_or(true);
     config.startup_log_line(has_restarted).write();
     let security = PeerTlsAndDialer::from_config(&config, has_restarted)?;
     let client_security = ClientPortTlsConfigs::from_config(&config)?;
@@ -153,8 +155,13 @@ fn open_and_serve(
         clients: Handle::current(),
         peers: peers.handle().clone(),
         dialer: security.dialer,
+        serve_peer_ports: &|handler| bound.serve_peer_ports_during_start(handler, &metrics),
     };
-    let mut running = bootstrap_and_start_member(&config, directory, &metrics, networking)?;
+    let probes = bound.serve_metrics_ports_during_start(&metrics);
+    let mut admission = Admission::open(&config)?;
+    let mut running =
+        bootstrap_and_start_member(&config, directory, &mut admission, &metrics, networking)?;
+    peers.block_on(probes.shutdown());
     disk_space::spawn_monitor_thread(running.member.clone(), disk);
     let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect();
     let _ = owner.opened.send(Ok(OpenedMember {
@@ -171,7 +178,8 @@ fn open_and_serve(
             &mut running,
             bound,
             tracer.as_ref(),
-            has_restarted,
+            has_restarted && !admission.is_pending(),
+            &mut admission,
             owner,
         );
         tokio::select! {
@@ -180,7 +188,8 @@ fn open_and_serve(
             served = serving => served,
         }
     });
-    let reason = running.stop();
+    let member = running.member.clone();
+    let reason = admission.after_stop(&member, running.stop());
     info!("closed etcd server");
     if let Some(tracer) = tracer {
         clients.block_on(tracer.finish());
@@ -196,6 +205,7 @@ async fn serve(
     mut bound: BoundListeners,
     tracer: Option<&Tracer>,
     has_restarted: bool,
+    admission: &mut Admission<'_>,
     owner: &Owner,
 ) -> anyhow::Result<Option<Version>> {
     owner.wait_for(Order::Serve).await;
@@ -209,8 +219,10 @@ async fn serve(
     let joining = async {
         upkeep::run_startup_defrag_and_corruption_check(config, &member, has_restarted).await?;
         publish::publish_member_attributes_and_initial_version(config, &member).await;
+        admission.confirm_membership();
         server.start_serving_grpc_and_v2();
         owner.stages.send_replace(Stage::Ready);
+        admission.finish(&member).await;
         anyhow::Ok(())
     };
     tokio::select! {

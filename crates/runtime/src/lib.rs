@@ -14,6 +14,7 @@
 //! (`driver`). Light ranges run in the connection's task on the latest published view. Watchers have their own
 //! thread, so a burst of events does not delay a put.
 
+pub mod admission;
 pub mod bootstrap;
 pub mod cluster;
 pub mod disk;

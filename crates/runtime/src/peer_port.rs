@@ -5,6 +5,7 @@
 //! Source: etcd v3.7.1 `server/etcdserver/api/etcdhttp/peer.go`.
 
 mod access;
+mod admission;
 mod comparisons;
 mod leases;
 
@@ -29,6 +30,7 @@ use kvorum_transport::{
 };
 
 pub use access::PeerPortGuard;
+pub use admission::JoinHandler;
 
 /// The paths of the peer port, apart from the dashboard's. No other path is served.
 pub const ROUTES: &[&str] = &[
@@ -43,6 +45,7 @@ pub const ROUTES: &[&str] = &[
     "/leases",
     "/leases/internal",
     "/downgrade/enabled",
+    "/kvorum/join",
     "/kvorum/snapshot",
     "/kvorum/digest",
     "/kvorum/entry/*",
@@ -59,6 +62,7 @@ pub struct PeerPortHandler {
     member: MemberHandle,
     links: PeerLinks,
     guard: PeerPortGuard,
+    joins: Arc<JoinHandler>,
     /// Handles the HTTP paths shared with the client port.
     common: Arc<dyn HttpHandler>,
 }
@@ -68,12 +72,14 @@ impl PeerPortHandler {
         member: MemberHandle,
         links: PeerLinks,
         guard: PeerPortGuard,
+        joins: JoinHandler,
         common: Arc<dyn HttpHandler>,
     ) -> Self {
         Self {
             member,
             links,
             guard,
+            joins: Arc::new(joins),
             common,
         }
     }
@@ -91,6 +97,14 @@ impl HttpHandler for PeerPortHandler {
             return Box::pin(async { response.into() });
         }
         match request.path.as_str() {
+            crate::peer::admission::PATH => {
+                let (member, guard, joins) =
+                    (self.member.clone(), self.guard, Arc::clone(&self.joins));
+                Box::pin(async move {
+                    let response = joins.handle(&member, guard, &request, body).await;
+                    response.unwrap_or_else(identity).into()
+                })
+            }
             "/version" => {
                 let reply = self.common.handle(request);
                 Box::pin(async move { reply.await.into() })

@@ -6,13 +6,13 @@
 mod responses;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use arc_swap::ArcSwap;
 use kvorum_auth::Authenticator;
 use kvorum_insight::Insight;
 use kvorum_member::apply::{ApplyResponse, ReadView};
-use kvorum_member::consensus::{DiskCondition, Leadership};
+use kvorum_member::consensus::{DataDirMismatch, DiskCondition, Leadership};
 use kvorum_mvcc::View;
 use kvorum_proto::etcdserverpb::ResponseHeader;
 use kvorum_proto::ids::MemberId;
@@ -42,6 +42,7 @@ pub struct PublishedState {
     leader: AtomicU64,
     /// Whether linearizable reads need no read index; see [`Leadership::alone`].
     is_sole_voter: AtomicBool,
+    data_dir_mismatch: OnceLock<DataDirMismatch>,
     latency: LeaderLatency,
     disk_condition: ArcSwap<DiskCondition>,
     elections: Mutex<ElectionHistory>,
@@ -69,6 +70,7 @@ impl PublishedState {
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
             is_sole_voter: AtomicBool::new(false),
+            data_dir_mismatch: OnceLock::new(),
             latency: LeaderLatency::default(),
             disk_condition: ArcSwap::default(),
             elections: Mutex::new(ElectionHistory::new()),
@@ -102,6 +104,15 @@ impl PublishedState {
     #[must_use]
     pub fn disk_condition(&self) -> DiskCondition {
         **self.disk_condition.load()
+    }
+
+    /// The mismatch that has stopped the member, if any.
+    pub(super) fn data_dir_mismatch(&self) -> Option<DataDirMismatch> {
+        self.data_dir_mismatch.get().copied()
+    }
+
+    pub(super) fn set_data_dir_mismatch(&self, mismatch: DataDirMismatch) {
+        self.data_dir_mismatch.get_or_init(|| mismatch);
     }
 
     pub(super) fn set_disk_condition(&self, condition: DiskCondition) {

@@ -237,9 +237,16 @@ impl RunningMember {
     pub fn peer_port_handler(
         &self,
         guard: crate::peer_port::PeerPortGuard,
+        joins: crate::peer_port::JoinHandler,
         common: Arc<dyn HttpHandler>,
     ) -> PeerPortHandler {
-        PeerPortHandler::new(self.member.clone(), self.links.clone(), guard, common)
+        PeerPortHandler::new(
+            self.member.clone(),
+            self.links.clone(),
+            guard,
+            joins,
+            common,
+        )
     }
 
     /// Closes all connections to peers.

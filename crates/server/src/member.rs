@@ -1,14 +1,16 @@
 //! Connects a member to the process: stop signals, systemd and huge pages.
 
 use std::mem::ManuallyDrop;
+use std::sync::atomic::Ordering;
 
 use kvorum_config::Config;
 use kvorum_embed::binary::{Host, Opened, downgrade_target};
 use kvorum_embed::{Server, StopReason};
 use kvorum_member::cluster::Version;
+use kvorum_runtime::bootstrap::{MemberStartError, NewMemberError};
 
 use crate::huge_pages::DeferredHugePages;
-use crate::signals::{StopSignal, StopSignalListener};
+use crate::signals::{StopSignal, StopSignalListener, exit_on_stop_signal_if_init};
 use crate::systemd;
 
 pub(crate) enum ExitReason {
@@ -35,16 +37,32 @@ pub(crate) fn run_member_and_flush_logs(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()?;
-    let opened = Opened::new(config.clone(), Host::Binary)?;
+    let is_starting = exit_on_stop_signal_if_init()?;
+    let opened = match Opened::new(config.clone(), Host::Binary) {
+        Err(error) if is_removal(&error) => {
+            tracing::warn!(%error, "server error");
+            kvorum_logging::flush();
+            return Ok(ExitReason::Stopped(StopReason::Removed));
+        }
+        opened => opened?,
+    };
     let exit = runtime.block_on(async {
         // Until here a signal kills the process, which may be waiting for a lock or for discovery.
         let signals = StopSignalListener::install_handlers()?;
+        is_starting.store(false, Ordering::SeqCst);
         // The exit of the process must not wait for a merge or a hash.
         let server = ManuallyDrop::new(opened.serve());
         Ok(serve_until_signal(&server, signals).await)
     });
     kvorum_logging::flush();
     exit
+}
+
+fn is_removal(error: &anyhow::Error) -> bool {
+    matches!(
+        error.downcast_ref(),
+        Some(MemberStartError::NewMember(NewMemberError::Removed))
+    )
 }
 
 async fn serve_until_signal(server: &Server, mut signals: StopSignalListener) -> ExitReason {

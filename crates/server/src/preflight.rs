@@ -169,6 +169,7 @@ fn founding_members_problem(config: &Config, invalid: &BTreeSet<&str>) -> Option
     ];
     if inputs.iter().any(|flag| invalid.contains(flag))
         || config.discovery.is_enabled()
+        || !config.kvorum_join.is_empty()
         || bootstrap::is_initialized(config).unwrap_or(true)
     {
         return None;

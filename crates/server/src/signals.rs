@@ -25,6 +25,22 @@ pub(crate) fn ignore_sigxfsz() {
     let _ = signal_hook::flag::register(SIGXFSZ, Arc::new(AtomicBool::new(false)));
 }
 
+/// Lets a stop signal end PID 1, as it ends any other process, while the returned flag is set. Otherwise a container
+/// that waits to join could do so after it was told to stop.
+pub(crate) fn exit_on_stop_signal_if_init() -> io::Result<Arc<AtomicBool>> {
+    let is_enabled = Arc::new(AtomicBool::new(true));
+    if std::process::id() == INIT_PROCESS {
+        for signal in [StopSignal::Terminate, StopSignal::Interrupt] {
+            signal_hook::flag::register_conditional_shutdown(
+                signal.number(),
+                0,
+                Arc::clone(&is_enabled),
+            )?;
+        }
+    }
+    Ok(is_enabled)
+}
+
 /// A signal that asks the process to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopSignal {

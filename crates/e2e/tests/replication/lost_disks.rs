@@ -18,7 +18,7 @@ fn path_str(path: &Path) -> &str {
     path.to_str().expect("a UTF-8 path")
 }
 
-fn copy_directory(from: &Path, to: &Path) {
+pub(crate) fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a directory");
     for entry in fs::read_dir(from).expect("a directory") {
         let path = entry.expect("an entry").path();
@@ -80,7 +80,7 @@ fn launch_as_initial_member(cluster: &mut TestCluster, member: usize) {
     cluster.launch(member);
 }
 
-fn save_snapshot(cluster: &TestCluster) -> PathBuf {
+pub(crate) fn save_snapshot(cluster: &TestCluster) -> PathBuf {
     let file = cluster.folder().join("saved");
     let _ = fs::remove_file(&file);
     let saved = cluster.etcdctl_on(0, &["snapshot", "save", path_str(&file)]);
@@ -88,7 +88,7 @@ fn save_snapshot(cluster: &TestCluster) -> PathBuf {
     file
 }
 
-fn restore_data_directory(
+pub(crate) fn restore_data_directory(
     cluster: &TestCluster,
     member: usize,
     tool: &Path,

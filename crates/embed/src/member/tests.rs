@@ -48,9 +48,17 @@ impl SingleMemberFixture {
             clients: runtime.handle().clone(),
             peers: runtime.handle().clone(),
             dialer: security.dialer,
+            serve_peer_ports: &|_| unreachable!("a founder does not apply for admission"),
         };
         let metrics = Arc::new(Metrics::new(false));
-        let running = bootstrap_and_start_member(&config, &mut directory, &metrics, networking);
+        let mut admission = Admission::open(&config).expect("read the data directory");
+        let running = bootstrap_and_start_member(
+            &config,
+            &mut directory,
+            &mut admission,
+            &metrics,
+            networking,
+        );
         Self {
             running: running.expect("start member"),
             runtime,

@@ -46,6 +46,7 @@ impl Core {
             &self.own_name,
             &self.own_urls,
         );
+        self.outputs.push_back(CoreOutput::WrongDisk(reason));
         self.outputs.push_back(CoreOutput::Stop {
             reason: format!("{reason}; {steps}"),
         });

@@ -13,7 +13,8 @@ use crate::apply::{Apply, ApplyEffect, ApplyResponse, ReadView, RequestError};
 use crate::backend::BackendExport;
 use crate::checkpoint;
 use crate::consensus::{
-    HistoryCheck, Leadership, Proposal, ReadToken, SnapshotNumber, StartStatusAtPeer,
+    DataDirMismatch, HistoryCheck, Leadership, Proposal, ReadToken, SnapshotNumber,
+    StartStatusAtPeer,
 };
 use crate::lease;
 
@@ -160,6 +161,8 @@ pub enum CoreOutput {
     Free(ReplacedRuns),
     /// An event for operators or metrics. The published view already contains it.
     Notice(ApplyEffect),
+    /// The cause of the [`CoreOutput::Stop`] that follows.
+    WrongDisk(DataDirMismatch),
     /// The process must stop.
     Stop {
         /// Why the process must stop, as a log message.

@@ -246,6 +246,7 @@ impl CoreFixture {
             CoreOutput::Accepted { .. }
             | CoreOutput::Abandoned(_)
             | CoreOutput::RepliesLost
+            | CoreOutput::WrongDisk(_)
             | CoreOutput::Free(_)
             | CoreOutput::ReadRefused { .. }
             | CoreOutput::Watch(_)

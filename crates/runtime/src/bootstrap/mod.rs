@@ -8,6 +8,7 @@ mod discovery;
 mod discovery_v2;
 mod member_lists;
 mod new_member;
+mod peer_urls;
 mod restart;
 mod settings;
 
@@ -32,7 +33,10 @@ pub use directory_check::{check_data_directory, describe_directory_failure};
 pub use discovery::{DiscoveryError, DiscoveryServiceError};
 pub(crate) use member_lists::{find_by_id_or_url, has_started_before};
 pub use new_member::NewMemberError;
+pub(crate) use new_member::check_version_compatibility;
 use new_member::{BootstrapMode, BootstrapPlan};
+pub(crate) use peer_urls::{configured_peer_urls, own_peer_urls, with_srv_members};
+pub(crate) use settings::admission_files;
 pub use settings::{checkpoint_policy, election_timeout, request_timeout};
 use settings::{configured_vfs, consensus_config, new_lease_deadlines, wal_options};
 
@@ -53,6 +57,14 @@ pub enum MemberStartError {
     /// The member cannot found or join the cluster.
     #[error(transparent)]
     NewMember(#[from] NewMemberError),
+    /// The files of an admission cannot be read, written or moved.
+    #[error("cannot prepare {directory} for joining the cluster")]
+    AdmissionFiles {
+        /// Path of the `member` directory.
+        directory: String,
+        /// The underlying error.
+        source: std::io::Error,
+    },
     /// The WAL cannot be opened or created.
     #[error(transparent)]
     Log(#[from] WalError),
@@ -185,6 +197,32 @@ fn bootstrap_new_member(
     first_request: impl FnOnce(MemberId) -> RequestId,
 ) -> Result<BootstrappedMember, MemberStartError> {
     let plan = runtime.block_on(new_member::plan_bootstrap(config, dialer))?;
+    create_member(config, directory, &plan, first_request)
+}
+
+/// Creates the WAL and the state machines of a member that the leader has just added to `members`.
+pub(crate) fn bootstrap_admitted_member(
+    config: &Config,
+    directory: &DataDirectory,
+    identity: MemberIdentity,
+    members: Vec<ClusterMember>,
+    first_request: impl FnOnce(MemberId) -> RequestId,
+) -> Result<BootstrappedMember, MemberStartError> {
+    let mode = BootstrapMode::JoinExisting(members);
+    create_member(
+        config,
+        directory,
+        &BootstrapPlan { identity, mode },
+        first_request,
+    )
+}
+
+fn create_member(
+    config: &Config,
+    directory: &DataDirectory,
+    plan: &BootstrapPlan,
+    first_request: impl FnOnce(MemberId) -> RequestId,
+) -> Result<BootstrappedMember, MemberStartError> {
     let identity = plan.identity;
     info!(
         cluster_id = %identity.cluster,
@@ -208,7 +246,7 @@ fn bootstrap_new_member(
         member: identity.member,
         first_request: first_request(identity.member),
     });
-    let mut core = build_initial_core(config, &plan, opened.log, apply)?;
+    let mut core = build_initial_core(config, plan, opened.log, apply)?;
     Ok(BootstrappedMember {
         first_start: require_peer_confirmation_on_first_start(config, identity, &mut core),
         core,

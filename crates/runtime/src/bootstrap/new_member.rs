@@ -23,7 +23,7 @@ use tracing::{info, warn};
 use super::member_lists::{
     MemberListRequests, find_by_id_or_url, has_started_before, urls_equal_after_resolution,
 };
-use super::{MemberStartError, discovery, discovery_v2, election_timeout};
+use super::{MemberStartError, admission_files, discovery, discovery_v2, election_timeout};
 use crate::MemberIdentity;
 use crate::peer::{Dialer, MIN_CLUSTER_VERSION, rpc};
 use kvorum_config::{Config, Url};
@@ -63,6 +63,20 @@ pub enum NewMemberError {
     /// This release does not support the running cluster's version.
     #[error("incompatible with current running cluster")]
     Incompatible,
+    /// The member must not found a cluster.
+    #[error("this member has no data, and may only join a running cluster")]
+    MustJoin,
+    /// The cluster does not replace the member.
+    #[error("this member cannot be replaced automatically, because {refusal}; {reason}")]
+    NotReplaced {
+        /// Why the cluster refuses.
+        refusal: String,
+        /// Why the member cannot start, with the manual remedy.
+        reason: String,
+    },
+    /// An operator has removed the member.
+    #[error("the member has been permanently removed from the cluster")]
+    Removed,
 }
 
 /// The identity of a new member and how it enters its cluster.
@@ -104,6 +118,9 @@ pub(super) async fn plan_bootstrap(
     config: &Config,
     dialer: &Dialer,
 ) -> Result<BootstrapPlan, MemberStartError> {
+    if !config.kvorum_join.is_empty() || !matches!(admission_files(config).load(), Ok(None)) {
+        return Err(NewMemberError::MustJoin.into());
+    }
     let config = &with_discovered_members(config).await?;
     let configured = config.validated_founding_members()?;
     let timeout = Duration::from_secs(1) + election_timeout(config);
@@ -383,7 +400,7 @@ fn match_members_by_peer_urls(
 }
 
 /// Checks that this release is compatible with the cluster version and with every reachable member.
-async fn check_version_compatibility(
+pub(crate) async fn check_version_compatibility(
     dialer: &Dialer,
     running: &[ClusterMember],
     own: MemberId,

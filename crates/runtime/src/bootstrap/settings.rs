@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kvorum_member::admission::AdmissionFiles;
 use kvorum_member::checkpoint::CheckpointPolicy;
 use kvorum_member::consensus;
 use kvorum_member::lease::LeaseDeadlines;
@@ -23,6 +24,14 @@ pub(super) fn configured_vfs(config: &Config) -> OsVfs {
     } else {
         SyncMode::Dsync
     })
+}
+
+pub(crate) fn admission_files(config: &Config) -> AdmissionFiles<OsVfs> {
+    AdmissionFiles {
+        vfs: configured_vfs(config),
+        member: config.member_directory(),
+        wal: config.wal_directory(),
+    }
 }
 
 pub(super) fn v2_data_policy(config: &Config) -> V2DataPolicy {

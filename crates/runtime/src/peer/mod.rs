@@ -25,6 +25,7 @@
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp`.
 
+pub(crate) mod admission;
 mod commit_notices;
 mod dialing;
 pub(crate) mod digests;
@@ -48,6 +49,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
+use kvorum_member::admission::Contact;
 use kvorum_member::backend::BackendExport;
 use kvorum_member::cluster::Membership;
 use kvorum_member::consensus::SnapshotNumber;
@@ -206,6 +208,15 @@ impl PeerLinks {
     /// When the peer last became reachable. `None` if it is unreachable or is the local member.
     pub(crate) fn active_since(&self, id: MemberId) -> Option<Instant> {
         self.link(id)?.status.active_since()
+    }
+
+    /// The state of the link to each peer.
+    pub(crate) fn contacts(&self) -> BTreeMap<MemberId, Contact> {
+        let links = self.read_lock();
+        links
+            .iter()
+            .map(|(id, link)| (*id, link.status.contact()))
+            .collect()
     }
 
     /// Whether any stream to or from the peer is open.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use kvorum_member::admission::Contact;
 use kvorum_proto::ids::MemberId;
 use tracing::{info, warn};
 
@@ -16,10 +17,12 @@ pub(super) struct PeerReachabilityTracker {
     disconnected: Arc<Counter>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct PeerReachability {
     /// When the peer last became reachable.
     since: Option<Instant>,
+    /// When the peer last became unreachable, or the link was created.
+    lost_at: Instant,
     /// Whether the peer was removed from the cluster.
     is_removed: bool,
 }
@@ -30,7 +33,11 @@ impl PeerReachabilityTracker {
         let labels = labels.each_ref().map(String::as_str);
         Self {
             peer,
-            reachability: Mutex::default(),
+            reachability: Mutex::new(PeerReachability {
+                since: None,
+                lost_at: Instant::now(),
+                is_removed: false,
+            }),
             active: metrics.active_peers.with_labels(&labels),
             disconnected: metrics.disconnected_peers.with_labels(&labels),
         }
@@ -48,6 +55,14 @@ impl PeerReachabilityTracker {
         self.lock().since
     }
 
+    pub(super) fn contact(&self) -> Contact {
+        let state = self.lock();
+        match state.since {
+            Some(since) => Contact::Connected(since.elapsed()),
+            None => Contact::Silent(state.lost_at.elapsed()),
+        }
+    }
+
     pub(super) fn mark_active(&self) {
         let mut state = self.lock();
         if state.since.is_none() && !state.is_removed {
@@ -58,8 +73,9 @@ impl PeerReachabilityTracker {
     }
 
     pub(super) fn mark_inactive(&self, action: &str, error: &dyn std::fmt::Display) {
-        let was_active = self.lock().since.take().is_some();
-        if was_active {
+        let mut state = self.lock();
+        if state.since.take().is_some() {
+            state.lost_at = Instant::now();
             warn!("peer-id" = %self.peer, error = %format_args!("failed to {action} ({error})"), "peer became inactive (message send to peer failed)");
             self.active.set(0.0);
             self.disconnected.increment();

@@ -153,5 +153,6 @@ fn stop_as_replaced_member(
     members: &[ClusterMember],
 ) {
     let steps = ReplacementInstructions::for_member(id, members, &own.name, &own.peer_urls);
+    member.set_data_dir_mismatch(DataDirMismatch::Lost);
     member.stop_on_disk_failure(format!("{}; {steps}", DataDirMismatch::Lost));
 }

@@ -182,6 +182,8 @@ impl Simulation {
                 } => {
                     self.send_snapshot(node_index, number, message, *state);
                 }
+                // The stop that follows is a violation.
+                CoreOutput::WrongDisk(_) => {}
                 CoreOutput::Stop { reason } if reason == REMOVED => {
                     self.stop_removed_member(node_index);
                 }

@@ -12,7 +12,7 @@ mod disk;
 mod kills;
 mod members;
 mod network;
-mod soak;
+pub(crate) mod soak;
 mod trial;
 mod worker_threads;
 

@@ -33,6 +33,7 @@ pages! {
     failures_page_works: "failures.md", shell_with_lab;
     first_cluster_page_works: "first-cluster.md", Shell::new;
     inspect_page_works: "inspect.md", shell_with_lab;
+    members_page_works: "members.md", shell_with_lab;
     migrate_page_works: "migrate.md", shell_with_official_etcd;
     monitor_page_works: "monitor.md", shell_with_promtool;
     tls_page_works: "tls.md", shell_with_lab;

@@ -105,6 +105,7 @@ impl CoreThread {
                 }
                 core::CoreOutput::Leadership(leadership) => self.on_leadership_change(leadership),
                 core::CoreOutput::Notice(effect) => self.handle_apply_effect(&effect),
+                core::CoreOutput::WrongDisk(cause) => self.published.set_data_dir_mismatch(cause),
                 core::CoreOutput::Stop { reason } if reason == core::MEMBER_REMOVED => {
                     self.schedule_stop_after_removal();
                 }

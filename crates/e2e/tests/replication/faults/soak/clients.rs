@@ -27,7 +27,7 @@ const BATCH_KEYS: usize = 100;
 const LIST_PAUSE: Duration = Duration::from_millis(200);
 
 /// Requires certificates of clients and peers. etcdctl gets that of root.
-pub(super) fn enable_tls(cluster: &mut TestCluster) {
+pub(crate) fn enable_tls(cluster: &mut TestCluster) {
     let ca = TestCa::new(cluster.folder(), "ca");
     for name in ["member", "root", "worker"] {
         ca.issue_certificate(name, name, &["127.0.0.1"]);
@@ -54,7 +54,7 @@ pub(super) fn enable_tls(cluster: &mut TestCluster) {
 }
 
 /// Lets `worker` use all keys, and `reader` list the bulk keys.
-pub(super) fn enable_users(cluster: &TestCluster) {
+pub(crate) fn enable_users(cluster: &TestCluster) {
     let run = |arguments: &[&str]| {
         // An election on a busy machine can swallow the response.
         cluster.poll_until(&arguments.join(" "), || {
@@ -77,7 +77,7 @@ pub(super) fn enable_users(cluster: &TestCluster) {
 }
 
 /// Connects with the certificate of `user`.
-pub(super) fn connector(folder: &Path, user: &str) -> Connector {
+pub(crate) fn connector(folder: &Path, user: &str) -> Connector {
     let options = TlsOptions {
         ca_file: Some(folder.join("ca.pem")),
         cert_file: Some(folder.join(format!("{user}.pem"))),

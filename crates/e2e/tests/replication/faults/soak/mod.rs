@@ -3,7 +3,7 @@
 //! Each round has one fault and its own history, which is checked and dropped, so the checkers' memory and time do not
 //! depend on the length of the soak.
 
-mod clients;
+pub(crate) mod clients;
 mod resources;
 
 use std::net::SocketAddr;

@@ -1,0 +1,38 @@
+//! The peer URLs that a member knows from its flags alone.
+
+use std::collections::BTreeSet;
+
+use kvorum_config::{Config, Url, parse_initial_cluster};
+
+use super::discovery::{self, DiscoveryError};
+use super::member_lists::urls_equal_after_resolution;
+
+/// The URLs of other members in `--kvorum-join` and `--initial-cluster`.
+pub(crate) fn configured_peer_urls(config: &Config) -> BTreeSet<String> {
+    let mut listed = parse_initial_cluster(&config.initial_cluster).unwrap_or_default();
+    listed.remove(&config.name);
+    let urls = listed.values().flatten().chain(&config.kvorum_join);
+    urls.filter(|url| !config.initial_advertise_peer_urls.contains(url))
+        .map(Url::to_string)
+        .collect()
+}
+
+/// This member's URLs as the membership has them. `--initial-cluster` may give a host name for an advertised address.
+pub(crate) fn own_peer_urls(config: &Config) -> Vec<String> {
+    let texts = |urls: &Vec<Url>| urls.iter().map(Url::to_string).collect::<Vec<_>>();
+    let advertised = texts(&config.initial_advertise_peer_urls);
+    let listed = parse_initial_cluster(&config.initial_cluster).unwrap_or_default();
+    let listed = listed.get(&config.name).map(texts);
+    listed
+        .filter(|listed| urls_equal_after_resolution(listed, &advertised))
+        .unwrap_or(advertised)
+}
+
+/// Returns `config` with `initial_cluster` filled in from `--discovery-srv`, unless `--kvorum-join` names the peers.
+pub(crate) async fn with_srv_members(config: &Config) -> Result<Config, DiscoveryError> {
+    let mut config = config.clone();
+    if !config.discovery.srv.is_empty() && config.kvorum_join.is_empty() {
+        config.initial_cluster = discovery::discover_via_srv(&config).await?;
+    }
+    Ok(config)
+}
