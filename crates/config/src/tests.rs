@@ -3,6 +3,7 @@
 mod check;
 mod files;
 mod old_names;
+mod reference;
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
