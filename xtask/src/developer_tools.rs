@@ -41,6 +41,12 @@ pub(crate) const ACTIONLINT: DeveloperTool = DeveloperTool {
     source: Source::GoPackage("github.com/rhysd/actionlint/cmd/actionlint"),
 };
 
+pub(crate) const MDBOOK: DeveloperTool = DeveloperTool {
+    name: "mdbook",
+    version: "0.5.2",
+    source: Source::Crate,
+};
+
 impl DeveloperTool {
     /// Returns a command that runs the tool in the workspace root. Installs the tool if it is missing.
     pub(crate) fn command(&self) -> Result<Command> {

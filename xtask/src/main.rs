@@ -10,6 +10,7 @@ mod cycles;
 mod dashboard;
 mod developer_tools;
 mod dist;
+mod docs;
 mod installer;
 mod lint;
 mod peers;
@@ -41,7 +42,9 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                       check `cargo install --git` and `--path`; builds in target/install-check
   release-check reproducible [DIST OPTIONS]
                       run dist in a fresh clone and compare its checksums with target/dist
-  tidy                check crate dependencies, file sizes, leftover markers and the compatibility table
+  tidy                check crate dependencies, file sizes, leftover markers, links and the compatibility table
+  site                build the documentation as a searchable site into target/site
+  links DIR           check the links in an unpacked package or a site
   lint                run ruff and mypy on the Python code, gofmt and go vet on the Go code, actionlint on the workflow
   peers               fetch and build the third-party programs for the end-to-end tests into target/peers
   sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N] [--find N] [--pairs] [--verbose]
@@ -73,6 +76,8 @@ fn main() -> ExitCode {
         }
         ["pgo"] => dist::pgo::record_profile_and_build_server(),
         ["tidy"] => tidy::run(),
+        ["site"] => docs::site::build(),
+        ["links", directory] => docs::links::check_directory(Path::new(directory)),
         ["lint"] => lint::run(),
         ["peers"] => peers::install_third_party_programs(),
         ["sim", arguments @ ..] => sim::run(arguments),

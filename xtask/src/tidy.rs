@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 
 use crate::source::{self, Source};
-use crate::{arrows, codegen, compat, cycles, planted};
+use crate::{arrows, codegen, compat, cycles, docs, planted};
 
 /// Maximum length of a source file, including tests. [`LONG_FILES`] lists the exceptions.
 const FILE_LINES_MAX: usize = 1_000;
@@ -43,6 +43,7 @@ pub(crate) fn run() -> Result<()> {
     }
     findings.extend(cycles::import_cycle_violations(&sources)?);
     findings.extend(compat::find_row_and_test_mismatches(&sources)?);
+    findings.extend(docs::links::find_broken_in_repository()?);
     findings.extend(check_architecture_length()?);
     for finding in &findings {
         eprintln!("tidy: {finding}");

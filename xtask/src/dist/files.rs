@@ -25,6 +25,8 @@ enum Origin {
 /// The package formats that contain a file, and its path in them.
 type Destination = (&'static [Format], &'static str);
 
+pub(super) const DOCUMENTATION_DIRECTORY: &str = "usr/share/doc/kvorum/";
+
 const TAR: &[Format] = &[Tarball];
 const SYSTEM: &[Format] = &[Deb, Rpm];
 
@@ -54,7 +56,6 @@ const FILES: &[(Origin, u32, &[Destination])] = &[
     (Repository("deploy/linux/kvorum.env"), 0o644, &[(TAR, "systemd/kvorum.env"),
         (&[Deb], "etc/default/kvorum"), (&[Rpm], "etc/sysconfig/kvorum")]),
 
-    (Repository("README.md"), 0o644, &[(TAR, "README.md"), (SYSTEM, "usr/share/doc/kvorum/README.md")]),
     (Repository("LICENSE"), 0o644, &[(TAR, "LICENSE"), (&[Rpm, Image], "usr/share/doc/kvorum/LICENSE")]),
     (Staged("sbom.cdx.json"), 0o644, &[(&[Deb, Rpm, Image], "usr/share/doc/kvorum/sbom.cdx.json")]),
     (Staged("changelog.gz"), 0o644, &[(SYSTEM, "usr/share/doc/kvorum/changelog.gz")]),
@@ -70,7 +71,7 @@ const FILES: &[(Origin, u32, &[Destination])] = &[
 pub(super) struct PackageFile {
     pub(super) source: PathBuf,
     /// The install path, relative to the package's root.
-    pub(super) path: &'static str,
+    pub(super) path: String,
     pub(super) mode: u32,
 }
 
@@ -79,6 +80,18 @@ pub(super) fn files_for_format(
     release: &Release,
     format: Format,
 ) -> impl Iterator<Item = PackageFile> {
+    let documentation = release.documentation.iter().filter_map(move |path| {
+        let directory = match format {
+            Tarball => "",
+            Deb | Rpm => DOCUMENTATION_DIRECTORY,
+            Image => return None,
+        };
+        Some(PackageFile {
+            source: root().join(path),
+            path: format!("{directory}{path}"),
+            mode: 0o644,
+        })
+    });
     FILES
         .iter()
         .filter_map(move |(origin, mode, destinations)| {
@@ -91,8 +104,9 @@ pub(super) fn files_for_format(
             };
             Some(PackageFile {
                 source,
-                path,
+                path: (*path).to_owned(),
                 mode: *mode,
             })
         })
+        .chain(documentation)
 }

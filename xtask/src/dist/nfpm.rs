@@ -1,6 +1,8 @@
 //! Builds the .deb and the .rpm with nfpm.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
@@ -54,7 +56,8 @@ pub(super) fn write_packages(release: &Release) -> Result<()> {
 }
 
 fn package_contents(release: &Release, format: Format) -> Value {
-    let files = files::files_for_format(release, format).map(|file| {
+    let files: Vec<_> = files::files_for_format(release, format).collect();
+    let entries = files.iter().map(|file| {
         json!({
             "src": file.source,
             "dst": format!("/{}", file.path),
@@ -63,6 +66,13 @@ fn package_contents(release: &Release, format: Format) -> Value {
         })
     });
     // rpm removes only the directories that a package lists.
-    let documentation = json!({ "dst": "/usr/share/doc/kvorum", "type": "dir" });
-    files.chain([documentation]).collect()
+    let directories: BTreeSet<&Path> = files
+        .iter()
+        .flat_map(|file| Path::new(&file.path).ancestors().skip(1))
+        .filter(|directory| directory.starts_with(files::DOCUMENTATION_DIRECTORY))
+        .collect();
+    let directories = directories
+        .iter()
+        .map(|path| json!({ "dst": Path::new("/").join(path), "type": "dir" }));
+    directories.chain(entries).collect()
 }

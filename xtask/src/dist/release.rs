@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::options::Options;
 use crate::process::output;
-use crate::root;
+use crate::{docs, root};
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -24,6 +24,8 @@ pub(super) struct Release {
     /// `Name <address>`, from `KVORUM_MAINTAINER` or the last commit.
     pub(super) maintainer: String,
     pub(super) timestamp: DateTime<Utc>,
+    /// The manual and the files that it links to, relative to the workspace root.
+    pub(super) documentation: Vec<String>,
     staging: TempDir,
 }
 
@@ -49,6 +51,7 @@ impl Release {
             commit: field("Git SHA: ")?,
             maintainer: std::env::var("KVORUM_MAINTAINER").or_else(|_| last_commit("%cn <%ce>"))?,
             timestamp: source_date()?,
+            documentation: docs::published_files()?,
             staging: TempDir::with_prefix_in(".staging", &options.output)?,
         })
     }

@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::Tier;
 use super::nextest::{self, TestResults};
 use crate::process::run_verbose;
-use crate::{dashboard, developer_tools, lint, peers, previous_release, root, sim, tidy};
+use crate::{dashboard, developer_tools, docs, lint, peers, previous_release, root, sim, tidy};
 
 pub(super) struct Stage {
     pub(super) name: &'static str,
@@ -34,6 +34,7 @@ pub(super) const STAGES: &[Stage] = &[
         run_cargo("clippy --workspace --all-targets --quiet -- -Dwarnings")
     }),
     check("docs", TEST_AND_FULL, build_docs),
+    check("site", TEST_AND_FULL, docs::site::build),
     check("licences", TEST_AND_FULL, check_licences_and_bans),
     check("dashboard", TEST_AND_FULL, dashboard::run_npm_checks),
     check("build", ALL_TIERS, build_everything),
