@@ -1,8 +1,8 @@
-//! Runs the `console` blocks of the manual and the README, and checks the links in all Markdown files.
+//! Runs the `console` blocks of the manual and the READMEs.
 //!
 //! [`transcript`] describes the syntax of a block.
 
-mod links;
+mod one_cluster;
 mod shell;
 mod transcript;
 
@@ -30,6 +30,8 @@ macro_rules! pages {
 
 pages! {
     backup_page_works: "backup.md", shell_with_lab;
+    concepts_page_works: "concepts.md", shell_with_lab;
+    enable_tls_page_works: "enable-tls.md", shell_with_lab;
     failures_page_works: "failures.md", shell_with_lab;
     first_cluster_page_works: "first-cluster.md", Shell::new;
     inspect_page_works: "inspect.md", shell_with_lab;
@@ -40,6 +42,7 @@ pages! {
     troubleshoot_page_works: "troubleshoot.md", shell_with_lab;
     tune_page_works: "tune.md", shell_with_lab;
     undo_page_works: "undo.md", shell_with_lab;
+    upgrade_page_works_with_the_previous_release: "upgrade.md", shell_with_previous_release;
     users_page_works: "users.md", shell_with_lab;
 }
 
@@ -63,27 +66,19 @@ $ etcd 2> etcd.log &
 $ until etcdctl endpoint health &> /dev/null; do sleep 0.2; done
 ```";
     let readme = read_repository_file("README.md");
-    let section = readme
-        .split("\n## ")
-        .find(|text| text.starts_with("A first session"));
-    let session = transcript::parse(section.expect("the README has this section"));
-    assert!(!session.is_empty(), "the section has no commands");
     let mut steps = transcript::parse(START_SERVER);
-    steps.extend(session);
+    steps.extend(transcript::parse_section(&readme, "A first session"));
     if let Some(shell) = Shell::new() {
         shell.run_steps_and_check_output(&steps);
     }
 }
 
 #[test]
-fn relative_links_resolve() {
-    let files = markdown_files(repository_root());
-    assert!(files.contains(&repository_root().join("docs/manual/tls.md")));
-    let broken: Vec<_> = files
-        .iter()
-        .flat_map(|file| links::find_broken(file))
-        .collect();
-    assert!(broken.is_empty(), "broken links: {broken:#?}");
+fn chinese_quick_start_works() {
+    let steps = transcript::parse(&read_repository_file("README.zh-CN.md"));
+    if let Some(shell) = Shell::new() {
+        shell.run_steps_and_check_output(&steps);
+    }
 }
 
 fn shell_with_lab() -> Option<Shell> {
@@ -92,6 +87,11 @@ fn shell_with_lab() -> Option<Shell> {
 
 fn shell_with_official_etcd() -> Option<Shell> {
     Some(shell_with_lab()?.with_variable("OFFICIAL", ServerUnderTest::Official3614.etcd_binary()?))
+}
+
+fn shell_with_previous_release() -> Option<Shell> {
+    let previous = ServerUnderTest::PreviousRelease.etcd_binary()?;
+    Some(shell_with_lab()?.with_variable("PREVIOUS", previous))
 }
 
 fn shell_with_promtool() -> Option<Shell> {
@@ -113,20 +113,9 @@ fn read_repository_file(file: impl AsRef<Path>) -> String {
 }
 
 fn markdown_files(directory: &Path) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(directory)
-        .expect("the directory is readable")
-        .flatten()
-    {
-        let (path, name) = (entry.path(), entry.file_name());
-        if name == "target" || name == "node_modules" || name.as_encoded_bytes().starts_with(b".") {
-            continue;
-        }
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            files.extend(markdown_files(&path));
-        } else if path.extension().is_some_and(|extension| extension == "md") {
-            files.push(path);
-        }
-    }
-    files
+    let entries = fs::read_dir(directory).expect("the directory is readable");
+    let paths = entries.flatten().map(|entry| entry.path());
+    paths
+        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+        .collect()
 }

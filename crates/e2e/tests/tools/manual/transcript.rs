@@ -51,7 +51,20 @@ pub(crate) fn parse(markdown: &str) -> Vec<CommandWithExpectedOutput> {
     steps
 }
 
-fn parse_block(block: &str) -> Vec<CommandWithExpectedOutput> {
+/// Returns the steps between a heading below the title and the next one. Panics if there are none.
+pub(crate) fn parse_section(markdown: &str, heading: &str) -> Vec<CommandWithExpectedOutput> {
+    let section = markdown
+        .split("\n##")
+        .find(|text| text.trim_start_matches(['#', ' ']).lines().next() == Some(heading));
+    let steps = parse(section.unwrap_or_default());
+    assert!(
+        !steps.is_empty(),
+        "no commands under the heading {heading:?}"
+    );
+    steps
+}
+
+pub(crate) fn parse_block(block: &str) -> Vec<CommandWithExpectedOutput> {
     let mut steps = Vec::new();
     let mut lines = block.lines();
     while let Some(line) = lines.next() {
