@@ -140,6 +140,8 @@ impl Core {
                 ApplyEffect::Reply { id, .. } | ApplyEffect::ReplyDeferred { id } => {
                     self.consensus.mark_proposal_applied(id);
                 }
+                // Otherwise a power failure brings back the old membership, which may no longer have a quorum.
+                ApplyEffect::ConfChanged { .. } => self.queues.flush |= !replayed,
                 // Watchers must get changes before they learn that these are compacted.
                 ApplyEffect::CompactionScheduled { .. } => {
                     self.send_events_to_watch_hub(&mut batches);
