@@ -75,6 +75,7 @@ pub(crate) fn bootstrap_and_start_member(
             compaction_step_records: config.compaction_step_records(),
             checkpoint: bootstrap::checkpoint_policy(config),
             warning_apply_duration: config.warning_apply_duration.to_duration(),
+            warning_unary_duration: config.warning_unary_request_duration.to_duration(),
         },
         watch: watch::WatchHubConfig {
             cluster: identity.cluster,

@@ -4,10 +4,12 @@
 //! with labels form a [`MetricFamily`]; frequent callers should look up their series once and keep it.
 
 mod family;
+mod first_key;
 mod grpc;
 mod method;
 mod process;
 mod slow_calls;
+mod stages;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -23,6 +25,7 @@ pub use kvorum_proto::grpc::Code;
 pub use method::{GrpcMethod, MethodKind};
 pub use process::descriptor_limit;
 pub use slow_calls::{SlowCall, SlowCalls};
+pub use stages::{CallProgress, LogPositions, LogTimeline, Stages};
 pub use table::Table;
 pub use text::CONTENT_TYPE;
 pub use value::{Counter, ExponentialBuckets, Gauge, Histogram};
@@ -40,6 +43,8 @@ pub struct Metrics {
     scrapes: Counter,
     /// The latest slow calls, which are not part of `/metrics`.
     pub slow_calls: SlowCalls,
+    /// When the log advanced, from which slow calls get their stages.
+    pub log_timeline: LogTimeline,
 }
 
 impl Metrics {
@@ -54,6 +59,7 @@ impl Metrics {
             sent_bytes: Arc::default(),
             scrapes: Counter::default(),
             slow_calls: SlowCalls::default(),
+            log_timeline: LogTimeline::default(),
         }
     }
 
@@ -73,6 +79,14 @@ impl Metrics {
     #[must_use]
     pub fn requests_received(&self) -> u64 {
         self.grpc.get().map_or(0, |grpc| grpc.requests_received())
+    }
+
+    /// The text of the metrics in the [`Table`]. Reads no file and does not count as a scrape.
+    #[must_use]
+    pub fn render_table(&self) -> String {
+        let mut writer = PrometheusTextWriter::default();
+        self.table.write(&mut writer);
+        writer.finish()
     }
 
     /// The text of all metrics, for `/metrics`. Counts as one scrape.

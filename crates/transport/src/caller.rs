@@ -248,6 +248,7 @@ impl PendingReply {
                     Completion::Run { work, .. } => return Poll::Ready(work()),
                     Completion::Observe { observer, .. } => self.observers.push(observer),
                     Completion::Poll { .. }
+                    | Completion::LogIndex { .. }
                     | Completion::Page { .. }
                     | Completion::Admit { .. } => {}
                 }

@@ -81,6 +81,8 @@ pub(super) enum Completion {
     },
     /// A function that produces the reply to a unary call.
     Run { stream: u32, work: ReplyFn },
+    /// The log entry of a slow write has at least this index.
+    LogIndex { stream: u32, index: u64 },
     /// Registers an observer of a unary call's result.
     Observe {
         stream: u32,

@@ -12,6 +12,7 @@
 
 mod heavy_reads;
 mod large_requests;
+mod slow_calls;
 mod stalls;
 
 use std::cell::RefCell;
@@ -20,7 +21,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use tokio::io::ReadBuf;
@@ -46,8 +47,7 @@ use super::unary::{UnaryAwaitingReply, UnaryReceivingRequest};
 use super::{Call, Code, GRPC_OVERHEAD_BYTES, MethodKind, RemoteClient, ReplyBody};
 use super::{HttpHandler, HttpResponse};
 use super::{ReplySink, Service, Status, StreamSink, TransportSettings, Turn};
-use kvorum_go::GoDuration;
-use kvorum_metrics::GrpcMetrics;
+use kvorum_metrics::{CallProgress, GrpcMetrics};
 
 /// Read requests are deferred while more reply bytes than this wait for the client. Light and heavy reads are counted
 /// apart, so that light ones pass.
@@ -206,6 +206,7 @@ impl Http2ServerConnection {
         self.unsent_charge.set(0);
         for call in self.http2.take_calls() {
             record_canceled_call(&self.shared.metrics, &call);
+            self.record_cancellation_if_slow(&call);
         }
         &mut self.socket
     }
@@ -473,9 +474,9 @@ impl Http2ServerConnection {
                 return self.send_unary_reply(stream, index, started, Err(status));
             }
         };
-        let awaiting = receiving.start_awaiting_reply();
         let deadline = receiving.deadline;
         let service_call = build_service_call(&receiving.head, deadline, &self.peer);
+        let awaiting = receiving.start_awaiting_reply(service_call.method, &message);
         self.shared
             .metrics
             .record_message_received(awaiting.index, message.len());
@@ -541,7 +542,7 @@ impl Http2ServerConnection {
         self.shared
             .metrics
             .record_call_finished(index, code, started);
-        self.record_and_log_if_slow(index, started.elapsed_at(self.now), &result);
+        self.record_reply_if_slow(stream, (index, started), code, result.as_ref().ok());
         if let Some(call) = self.http2.call_mut(stream) {
             if let CallState::AwaitingReply(awaiting) = call {
                 while let Some(observer) = awaiting.observers.pop() {
@@ -561,44 +562,16 @@ impl Http2ServerConnection {
         }
     }
 
-    /// Source: etcd v3.7.1 `server/etcdserver/api/v3rpc/interceptor.go`, `logExpensiveRequestStats`.
-    fn record_and_log_if_slow(
-        &self,
-        index: usize,
-        spent: Duration,
-        result: &Result<ReplyBody, Status>,
-    ) {
-        let limit = self.shared.settings.warning_unary_duration;
-        if limit.is_zero() || spent <= limit {
-            return;
-        }
-        let response_bytes = result.as_ref().map_or(0, ReplyBody::wire_len);
-        self.shared
-            .settings
-            .metrics
-            .slow_calls
-            .record(kvorum_metrics::SlowCall {
-                at: Instant::now(),
-                method: self.shared.service.methods()[index],
-                duration: spent,
-                response_bytes,
-                code: result.as_ref().map_or_else(Status::code, |_| Code::Ok),
-            });
-        tracing::warn!(
-            "time spent" = %GoDuration::from(spent),
-            remote = self.peer.address,
-            "response type" = self.shared.service.methods()[index].path,
-            "request count" = 1,
-            "response count" = u8::from(result.is_ok()),
-            "response size" = response_bytes,
-            "request stats"
-        );
-    }
-
     fn handle_completion(&mut self, turn: &mut Turn, completion: Completion) {
         match completion {
             Completion::Reply { stream, result } => self.reply_unless_abandoned(stream, result),
-            Completion::Run { stream, work } => self.deferred_reads.push_back((stream, work)),
+            Completion::Run { stream, work } => {
+                self.note_progress(stream, CallProgress::Readable(self.now));
+                self.deferred_reads.push_back((stream, work));
+            }
+            Completion::LogIndex { stream, index } => {
+                self.note_progress(stream, CallProgress::Entry(index));
+            }
             Completion::Admit { stream } => self.admit_request(turn, stream),
             Completion::Observe { stream, observer } => {
                 if let Some(CallState::AwaitingReply(awaiting)) = self.http2.call_mut(stream) {
@@ -658,6 +631,7 @@ impl Http2ServerConnection {
         }
         self.abandoned_calls += usize::from(matches!(call, CallState::AwaitingReply(_)));
         record_canceled_call(&self.shared.metrics, call);
+        self.record_cancellation_if_slow(call);
     }
 
     /// Fails the calls whose deadline has passed and updates `next_deadline`.
@@ -748,7 +722,7 @@ impl Http2ServerConnection {
         if more {
             if batch
                 .iter()
-                .any(|it| matches!(it, Completion::Reply { .. }))
+                .any(|it| matches!(it, Completion::Reply { .. } | Completion::Run { .. }))
             {
                 self.now = self.slice.read_clock();
             }

@@ -108,6 +108,17 @@ impl ReplySink {
         self.send(result);
     }
 
+    /// Tells the caller's task that the write's log entry has at least this index, so that it can find the stages of
+    /// a slow call.
+    pub fn note_log_index(&self, index: u64) {
+        if let Some(caller) = &self.destination {
+            let stream = caller.stream;
+            caller
+                .completions
+                .push(Completion::LogIndex { stream, index });
+        }
+    }
+
     /// Resolves when the call is canceled, its deadline expires or its connection closes. Costs one message
     /// to the caller's task.
     pub fn closed(&self) -> impl Future<Output = ()> + Send + 'static {

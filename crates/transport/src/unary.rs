@@ -9,8 +9,8 @@ use super::budget::{Charge, Reservation};
 use super::completion::ReplyObserver;
 use super::framing::MessageDecoder;
 use super::head::ParsedHeaders;
-use super::{Code, Status};
-use kvorum_metrics::CallStartTime;
+use super::{Code, GrpcMethod, Status, arena};
+use kvorum_metrics::{CallProgress, CallStartTime, SlowCall};
 
 /// A unary call whose request is still arriving.
 pub(super) struct UnaryReceivingRequest {
@@ -47,6 +47,10 @@ pub(super) struct UnaryAwaitingReply {
     pub(super) started: CallStartTime,
     pub(super) deadline: Option<Instant>,
     pub(super) observers: Vec<ReplyObserver>,
+    /// Names the key if the call turns out slow. Empty outside the KV service: a call that waits for a lock
+    /// would keep a block of the arena for hours.
+    pub(super) request_start: Bytes,
+    pub(super) progress: CallProgress,
     pub(super) memory: Option<Box<RequestMemory>>,
 }
 
@@ -123,8 +127,19 @@ impl UnaryReceivingRequest {
         }
     }
 
-    pub(super) fn start_awaiting_reply(&mut self) -> UnaryAwaitingReply {
+    pub(super) fn start_awaiting_reply(
+        &mut self,
+        method: GrpcMethod,
+        message: &Bytes,
+    ) -> UnaryAwaitingReply {
+        let request_start = match message.len() {
+            _ if !method.path.starts_with("/etcdserverpb.KV/") => Bytes::new(),
+            ..=arena::SMALL_BYTES_MAX => message.clone(),
+            _ => arena::copy(&message[..SlowCall::REQUEST_START_BYTES]),
+        };
         UnaryAwaitingReply {
+            request_start,
+            progress: CallProgress::Unknown,
             index: self.index,
             started: self.started,
             deadline: self.deadline,

@@ -7,6 +7,7 @@
 
 mod cluster_log;
 mod outputs;
+mod stages;
 mod stalled_disk;
 mod wal_jobs;
 
@@ -21,6 +22,7 @@ use kvorum_member::checkpoint;
 use kvorum_member::consensus::{DiskCondition, PENDING_APPLY_ENTRIES_MAX, Proposal, ReadToken};
 use kvorum_member::core::{self, Core, MemberComponent};
 use kvorum_member::lease;
+use kvorum_metrics::LogPositions;
 use kvorum_proto::ids::{MemberId, Moment, RequestId};
 use tracing::{error, warn};
 
@@ -69,6 +71,8 @@ pub struct CoreSettings {
     pub checkpoint: checkpoint::CheckpointPolicy,
     /// Requests that take longer to apply are logged (`--warning-apply-duration`). Zero logs all of them.
     pub warning_apply_duration: Duration,
+    /// Calls that take longer are recorded with their stages (`--warning-unary-request-duration`).
+    pub warning_unary_duration: Duration,
 }
 
 /// Receives all applied entries, on the thread that drives the state machines. It must not block.
@@ -131,6 +135,10 @@ pub(crate) struct CoreThread {
     compacting_since: Option<Instant>,
     /// The time spent on the slices of a partly applied entry.
     sliced_entry_time: Duration,
+    /// The newest note in the timeline for slow calls.
+    noted_positions: LogPositions,
+    /// The lowest log index that a reply of the current step can belong to.
+    first_entry_of_step: u64,
     stop: Option<StopReason>,
     stop_after_removal_at: Option<Moment>,
     membership_changed: bool,
@@ -208,6 +216,8 @@ impl CoreThread {
             next_file_metrics_at: Moment::default(),
             compacting_since: None,
             sliced_entry_time: Duration::ZERO,
+            noted_positions: LogPositions::default(),
+            first_entry_of_step: 0,
             stop: None,
             stop_after_removal_at: None,
             membership_changed: true,

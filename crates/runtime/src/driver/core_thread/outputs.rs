@@ -26,6 +26,7 @@ impl CoreThread {
         started: Instant,
         elapsed: Duration,
     ) {
+        self.note_log_positions(machine, started + elapsed);
         completion::with_deferred_wakeups(|| self.dispatch_outputs(started, elapsed));
         match machine {
             MemberComponent::Apply => self.recorder.record_step(&mut self.core),
@@ -149,6 +150,12 @@ impl CoreThread {
         let took = applied.saturating_duration_since(received_at);
         self.request_histograms
             .record_request_duration(self.published.metrics(), kind, true, took);
+        // If a write that was faster up to here still turns out slow, most of its time is in the reply.
+        if took.saturating_add(took) > self.settings.warning_unary_duration
+            && let ProposalWaiter::Client(reply) = &waiter
+        {
+            reply.note_log_index(self.first_entry_of_step);
+        }
         match waiter {
             ProposalWaiter::Client(reply) => match result {
                 Ok(response) if response.has_pending_reads() => {
