@@ -93,6 +93,34 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} reaches its quota within a day."
+      - alert: KvorumLowDisk
+        expr: kvorum_disk_free_bytes < 512 * 1024 * 1024
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has less than 512 MiB left."
+      - alert: KvorumDiskFullSoon
+        expr: predict_linear(kvorum_disk_free_bytes[1h], 86400) < 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} fills up within a day."
+      - alert: KvorumCertificateExpiring
+        expr: kvorum_certificate_expiry_days >= 0 < 30
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 30 days."
+      - alert: KvorumCertificateExpired
+        expr: kvorum_certificate_expiry_days < 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} has expired."
       - alert: KvorumLowMemory
         expr: kvorum_memory_used_bytes / (kvorum_memory_limit_bytes > 0) > 0.7
         for: 5m

@@ -132,15 +132,18 @@ fn leader_exports_round_trip_metrics_for_etcd_followers() {
 }
 
 #[test]
-fn prometheus_alert_rules_are_valid() {
+fn prometheus_alert_rules_pass_their_tests() {
     let Some(promtool) = third_party_file("promtool", "promtool") else {
         return;
     };
-    let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/../../monitoring/alerts.yml");
-    let checked = process::run_to_completion(
-        Command::new(promtool).args(["check", "rules", rules]),
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../monitoring/tests");
+    let files = std::fs::read_dir(folder)
+        .unwrap()
+        .map(|it| it.unwrap().path());
+    let tested = process::run_to_completion(
+        Command::new(promtool).args(["test", "rules"]).args(files),
         "",
         LIMIT,
     );
-    assert_eq!(checked.code, Some(0), "{}", checked.stderr);
+    assert_eq!(tested.code, Some(0), "{}{}", tested.stdout, tested.stderr);
 }
