@@ -191,6 +191,23 @@ impl Client {
         self.pool.connection_error()
     }
 
+    /// Runs work that uses this client, but gives up once a connection attempt fails while no endpoint is
+    /// connected. Use it to examine a single endpoint that may be down.
+    ///
+    /// # Errors
+    /// The error of `call`, or [`Error::DeadlineExceeded`] with an empty method and the connection error.
+    pub async fn unless_unreachable<T>(
+        &self,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        tokio::select! {
+            // The wait must begin before the call dials.
+            biased;
+            () = self.pool.wait_for_failed_dial() => Err(self.deadline_error("", None)),
+            result = call => result,
+        }
+    }
+
     /// Fetches an auth token now instead of on the first call.
     ///
     /// # Errors

@@ -105,6 +105,16 @@ impl ConnectionPool {
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 
+    /// Waits until a connection attempt ends and leaves no endpoint connected.
+    pub(crate) async fn wait_for_failed_dial(&self) {
+        loop {
+            self.dial_ended.notified().await;
+            if self.connection_error().is_some() {
+                return;
+            }
+        }
+    }
+
     /// Removes a failed connection, so that the next call reconnects. Calls in flight continue if they can.
     pub(crate) fn discard_connection(&self, pooled: &PooledConnection) {
         self.lock()[pooled.slot]
