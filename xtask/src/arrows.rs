@@ -133,9 +133,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-v2",
         ],
     ),
+    ("kvorum-findings", &["kvorum-proto"]),
     (
         "kvorum-dashboard",
         &[
+            "kvorum-findings",
             "kvorum-insight",
             "kvorum-auth",
             "kvorum-proto",
@@ -221,6 +223,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-cli",
             "kvorum-client",
             "kvorum-etcdutl",
+            "kvorum-findings",
+            "kvorum-metrics",
             "kvorum-proto",
             "kvorum-transport",
         ],

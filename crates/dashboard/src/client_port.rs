@@ -6,7 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_runtime::MemberHandle;
-use kvorum_transport::{Code, InProcessCaller, ReadinessGate, Status, gzip, http_responses};
+use kvorum_transport::{
+    CallContext, Code, InProcessCaller, Metadata, ReadinessGate, Status, browser, gzip,
+    http_responses,
+};
 use kvorum_transport::{
     HttpBody, HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, StreamingResponseFuture,
 };
@@ -15,8 +18,9 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::data::{ReadWorkers, keys, leases, users, values};
-use crate::guard::{self, HostAndSourceGuard};
+use crate::guard::HostAndSourceGuard;
 use crate::health::ClusterHealthMonitor;
+use crate::top;
 use crate::viewer::DashboardUserContext;
 
 /// Size limit of a dashboard query: enough for two keys of the largest default size in base64.
@@ -50,11 +54,12 @@ const FILES: [(&str, &str, &str); 4] = [
 ];
 
 /// The calls under `/dashboard/api/`. No other call is served.
-const CALLS: [&str; 14] = [
+const CALLS: [&str; 15] = [
     "login",
     "overview",
     "latency",
     "slow",
+    "top",
     "configuration",
     "keys",
     "search",
@@ -110,47 +115,65 @@ impl DashboardRouter {
         if let Some(redirect) = http_responses::redirect_to_clean_path(request) {
             return redirect;
         }
-        let mut response = match request.path.strip_prefix("/dashboard/api/") {
+        browser::with_security_headers(match request.path.strip_prefix("/dashboard/api/") {
             None => serve_static_file(request),
-            Some(_) if request.method != "POST" => http_responses::method_not_allowed("POST"),
-            Some(_) if !guard::is_same_origin(request) => http_responses::error(
-                403,
-                "cross-origin request rejected: only the dashboard's own pages may call this \
-                     API",
-            ),
-            Some(name) if !CALLS.contains(&name) => to_response(Err(unknown_call())),
-            Some(name) => {
-                let result =
-                    timeout(CALL_TIMEOUT, self.dispatch_api_call(name, request, body)).await;
-                to_response(result.unwrap_or_else(|_| Err(Status::deadline_exceeded())))
-            }
-        };
-        for (name, value) in guard::HEADERS {
-            response.headers.retain(|(existing, _)| *existing != name);
-            response.headers.push((name, value.to_owned()));
-        }
-        response
+            Some(name) => self.handle_api_request(name, request, body).await,
+        })
     }
 
-    async fn dispatch_api_call(
+    async fn handle_api_request(
         &self,
         name: &str,
         request: &HttpRequest,
         body: HttpBody,
+    ) -> HttpResponse {
+        if let Some(refusal) = browser::refuse_foreign_call(request) {
+            return refusal;
+        }
+        let call = async {
+            let body = body
+                .read_to_end(QUERY_BYTES_MAX)
+                .await
+                .map_err(invalid_argument)?;
+            let token = request
+                .header("authorization")
+                .map(|token| ("token", token));
+            let viewer = self.identify_viewer(CallContext {
+                metadata: Metadata::from_pairs(token.as_slice()),
+                deadline: None,
+                peer: Arc::clone(&request.peer),
+            })?;
+            self.dispatch_api_call(name, &body, viewer).await
+        };
+        match timeout(CALL_TIMEOUT, call).await {
+            Ok(Ok(reply)) => http_responses::ok("application/json", reply.to_string()),
+            Ok(Err(error)) => browser::error_response(&error),
+            Err(_) => browser::error_response(&Status::deadline_exceeded()),
+        }
+    }
+
+    pub(crate) fn identify_viewer(
+        &self,
+        context: CallContext,
+    ) -> Result<DashboardUserContext, Status> {
+        DashboardUserContext::new(&self.member, &self.caller, &self.gate, context)
+    }
+
+    pub(crate) async fn dispatch_api_call(
+        &self,
+        name: &str,
+        body: &[u8],
+        viewer: DashboardUserContext,
     ) -> Result<Value, Status> {
-        let body = body
-            .read_to_end(QUERY_BYTES_MAX)
-            .await
-            .map_err(invalid_argument)?;
-        let viewer =
-            DashboardUserContext::from_request(&self.member, &self.caller, &self.gate, request)?;
         match name {
-            "login" => users::log_in(&viewer, parse_json_body(&body)?).await,
+            _ if !CALLS.contains(&name) => Err(unknown_call()),
+            "login" => users::log_in(&viewer, parse_json_body(body)?).await,
             "overview" => Ok(self.health.overview(&viewer).await),
-            "latency" => Ok(self.health.latency_history(parse_json_body(&body)?).await),
+            "latency" => Ok(self.health.latency_history(parse_json_body(body)?).await),
             "slow" => self.health.slow_requests(&viewer).await,
+            "top" => top::measure(&viewer, parse_json_body(body)?).await,
             "configuration" => self.health.changed_flags_by_member(&viewer).await,
-            _ => self.dispatch_data_call(name, &body, viewer).await,
+            _ => self.dispatch_data_call(name, body, viewer).await,
         }
     }
 
@@ -208,12 +231,18 @@ impl DashboardRouter {
     }
 }
 
+/// Returns the content type and the content.
+pub(crate) fn find_file(path: &str) -> Option<(&'static str, &'static str)> {
+    let found = FILES.into_iter().find(|file| file.0 == path);
+    found.map(|(_, kind, content)| (kind, content))
+}
+
 fn serve_static_file(request: &HttpRequest) -> HttpResponse {
     if !matches!(request.method.as_str(), "GET" | "HEAD") {
         return http_responses::method_not_allowed("GET, HEAD");
     }
-    match FILES.into_iter().find(|(path, ..)| *path == request.path) {
-        Some((_, kind, content)) => {
+    match find_file(&request.path) {
+        Some((kind, content)) => {
             gzip::compress_if_accepted(request, http_responses::ok(kind, content))
         }
         None if request.path == "/dashboard" => HttpResponse {
@@ -233,21 +262,6 @@ fn unknown_call() -> Status {
     Status::new(Code::NotFound, "unknown dashboard API call")
 }
 
-fn invalid_argument(error: impl ToString) -> Status {
+pub(crate) fn invalid_argument(error: impl ToString) -> Status {
     Status::new(Code::InvalidArgument, error.to_string())
-}
-
-fn to_response(result: Result<Value, Status>) -> HttpResponse {
-    let error = match result {
-        Ok(reply) => return http_responses::ok("application/json", reply.to_string()),
-        Err(error) => error,
-    };
-    let status = match error.code() {
-        Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => 400,
-        Code::Unauthenticated => 401,
-        Code::PermissionDenied => 403,
-        Code::NotFound => 404,
-        _ => 503,
-    };
-    http_responses::error(status, error.message())
 }

@@ -13,12 +13,14 @@ use tracing::info;
 
 use crate::client_port::{self, DashboardHttpHandler, DashboardRouter};
 use crate::data::ReadWorkers;
+use crate::grpc_port::ReportService;
 use crate::guard::HostAndSourceGuard;
 use crate::health::ClusterHealthMonitor;
 use crate::peer_port::{self, PeerReportHandler};
 
 /// The dashboard of one member.
 pub struct Dashboard {
+    is_off: bool,
     member: MemberHandle,
     guard: HostAndSourceGuard,
     health: Arc<ClusterHealthMonitor>,
@@ -26,16 +28,17 @@ pub struct Dashboard {
 }
 
 impl Dashboard {
-    /// Starts sampling the member's health on the current tokio runtime. Returns `None` if the dashboard is
-    /// off.
+    /// Starts sampling the member's health on the current tokio runtime. `etcdctl doctor` needs that even if the
+    /// dashboard is off.
     #[must_use]
-    pub fn start(config: &Config, member: &MemberHandle) -> Option<Self> {
-        (config.kvorum_dashboard != "off").then(|| Self {
+    pub fn start(config: &Config, member: &MemberHandle) -> Self {
+        Self {
+            is_off: config.kvorum_dashboard == "off",
             member: member.clone(),
             guard: HostAndSourceGuard::new(config),
             health: ClusterHealthMonitor::start(config, member),
             workers: ReadWorkers::new(member),
-        })
+        }
     }
 
     /// The dashboard's paths on a client port.
@@ -57,6 +60,9 @@ impl Dashboard {
         guard: PeerPortGuard,
         fallback: Arc<dyn HttpHandler>,
     ) -> Arc<dyn HttpHandler> {
+        if self.is_off {
+            return fallback;
+        }
         Arc::new(PeerReportHandler {
             health: Arc::clone(&self.health),
             member: self.member.clone(),
@@ -73,7 +79,26 @@ impl Dashboard {
         services: Arc<dyn Service>,
         gate: &ReadinessGate,
     ) -> Arc<dyn HttpHandler> {
-        let site = Arc::new(DashboardRouter {
+        if self.is_off {
+            return fallback;
+        }
+        let site = self.new_router(services, gate);
+        Arc::new(DashboardHttpHandler { site, fallback })
+    }
+
+    /// Adds `Insight.Report` to the gRPC `services`.
+    #[must_use]
+    pub fn wrap_services(
+        &self,
+        services: Arc<dyn Service>,
+        gate: &ReadinessGate,
+    ) -> Arc<dyn Service> {
+        let site = self.new_router(Arc::clone(&services), gate);
+        Arc::new(ReportService::new(site, self.is_off, services))
+    }
+
+    fn new_router(&self, services: Arc<dyn Service>, gate: &ReadinessGate) -> Arc<DashboardRouter> {
+        Arc::new(DashboardRouter {
             member: self.member.clone(),
             guard: self.guard.clone(),
             health: Arc::clone(&self.health),
@@ -84,12 +109,14 @@ impl Dashboard {
                 Arc::clone(self.member.memory().budget()),
             ),
             gate: gate.clone(),
-        });
-        Arc::new(DashboardHttpHandler { site, fallback })
+        })
     }
 
     /// Logs how to open the dashboard on a client port.
     pub fn log_dashboard_url(&self, listener: &Listener) {
+        if self.is_off {
+            return;
+        }
         let SocketAddress::Tcp(mut host) = listener.local_address() else {
             return;
         };
@@ -101,8 +128,8 @@ impl Dashboard {
         } else if self.guard.is_local && !address.ip().is_loopback() {
             info!(
                 address = host,
-                "the dashboard is not served on this non-loopback address; use a loopback client \
-                 URL or --kvorum-dashboard=on"
+                "the dashboard is not served on this non-loopback address; use `etcdctl dashboard` \
+                 or --kvorum-dashboard=on"
             );
             return;
         }
@@ -111,8 +138,8 @@ impl Dashboard {
         if self.guard.is_local {
             info!(
                 url,
-                "serving the dashboard to local clients only; for remote access use ssh -L or \
-                 --kvorum-dashboard=on"
+                "serving the dashboard to local clients only; for remote access use \
+                 `etcdctl dashboard` or --kvorum-dashboard=on"
             );
         } else {
             info!(url, "serving the dashboard");

@@ -8,8 +8,7 @@ use kvorum_transport::{
     HttpBody, HttpHandler, HttpRequest, HttpResponseFuture, StreamingResponseFuture, http_responses,
 };
 
-use crate::health::ClusterHealthMonitor;
-use crate::health::report::{FLAGS_PATH, HISTORY_PATH, LIVE_PATH, SLOW_PATH};
+use crate::health::{ClusterHealthMonitor, FLAGS_PATH, HISTORY_PATH, LIVE_PATH, SLOW_PATH};
 
 /// The reports that the dashboard shows without a login.
 pub(crate) const OPEN_ROUTES: [&str; 2] = [LIVE_PATH, HISTORY_PATH];

@@ -3,7 +3,6 @@
 //! The dashboard shows nothing that gRPC on the same port would deny: the same authenticator identifies the
 //! caller, and the same [`PermissionChecker`] checks run against the view being read.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_auth::{CallCredentials, CallUser};
@@ -11,9 +10,7 @@ use kvorum_insight::{KeyInterval, KeySpanSet, key_spans_readable_by};
 use kvorum_member::apply::{ReadView, RequestError};
 use kvorum_member::auth::PermissionChecker;
 use kvorum_runtime::{MemberHandle, errors};
-use kvorum_transport::{
-    CallContext, Code, HttpRequest, InProcessCaller, Metadata, ReadinessGate, Status,
-};
+use kvorum_transport::{CallContext, Code, InProcessCaller, ReadinessGate, Status};
 use prost::Message;
 use tokio::time::timeout;
 
@@ -32,26 +29,19 @@ pub(crate) struct DashboardUserContext {
 }
 
 impl DashboardUserContext {
-    pub(crate) fn from_request(
+    pub(crate) fn new(
         member: &MemberHandle,
         caller: &InProcessCaller,
         gate: &ReadinessGate,
-        request: &HttpRequest,
+        context: CallContext,
     ) -> Result<Self, Status> {
-        let token = request
-            .header("authorization")
-            .map(|token| ("token", token));
         let mut viewer = Self {
             member: member.clone(),
             is_serving: gate.is_open(),
             view: member.read_view(),
             user: CallUser::default(),
             caller: caller.clone(),
-            context: CallContext {
-                metadata: Metadata::from_pairs(token.as_slice()),
-                deadline: None,
-                peer: Arc::clone(&request.peer),
-            },
+            context,
         };
         viewer.user = viewer.authenticate().map_err(to_dashboard_status)?;
         Ok(viewer)
@@ -72,9 +62,18 @@ impl DashboardUserContext {
         Ok(is_current)
     }
 
-    /// The user name, which is empty for an anonymous caller.
+    /// The user name; empty for an anonymous caller, and for a certificate that names no user.
     pub(crate) fn name(&self) -> &str {
-        self.user.principal().name
+        let name = self.user.principal().name;
+        self.view.cluster.auth.user(name).map_or("", |_| name)
+    }
+
+    /// Applies a check of the user alone, which also works on a learner.
+    pub(crate) fn check_access(
+        &self,
+        check: fn(PermissionChecker<'_>) -> Result<(), RequestError>,
+    ) -> Result<(), Status> {
+        check(self.permission_checker()?).map_err(to_dashboard_status)
     }
 
     /// Applies the same access check as `MemberList` and `LeaseTimeToLive`.
@@ -82,16 +81,12 @@ impl DashboardUserContext {
         if self.member.is_learner() {
             return Err(to_dashboard_status(RequestError::NotSupportedForLearner));
         }
-        self.permission_checker()?
-            .check_identified()
-            .map_err(to_dashboard_status)
+        self.check_access(|it| it.check_identified())
     }
 
     pub(crate) fn check_root(&self) -> Result<(), Status> {
         self.check_identified()?;
-        self.permission_checker()?
-            .check_root()
-            .map_err(to_dashboard_status)
+        self.check_access(|it| it.check_root())
     }
 
     /// The keys in `bounds` that the user may read. Fails if there are none.
@@ -156,7 +151,9 @@ impl DashboardUserContext {
 /// `Unauthenticated`, which makes the page offer one.
 pub(crate) fn to_dashboard_status(error: impl Into<RequestError>) -> Status {
     match error.into() {
-        error @ (RequestError::UserEmpty | RequestError::AuthOldRevision) => {
+        error @ (RequestError::UserEmpty
+        | RequestError::UserNotFound
+        | RequestError::AuthOldRevision) => {
             Status::new(Code::Unauthenticated, errors::error_message(error))
         }
         error => errors::to_grpc_status(error),

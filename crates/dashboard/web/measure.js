@@ -65,16 +65,13 @@ async function start(mode) {
   return { url, cpu, post };
 }
 
-const [off, idle, open] = [await start("off"), await start("local"), await start("local")];
+const [idle, open] = [await start("local"), await start("local")];
 await sleep(2000);
 const polls = [
   setInterval(() => open.post("dashboard/api/overview", {}), 1000),
   setInterval(() => open.post("dashboard/api/latency", { seconds: 300 }), 5000),
 ];
-console.log(
-  "dashboard off: %s; no page open: %s; overview open: %s",
-  ...(await Promise.all([off.cpu(), idle.cpu(), open.cpu()])),
-);
+console.log("no page open: %s; overview open: %s", ...(await Promise.all([idle.cpu(), open.cpu()])));
 polls.forEach(clearInterval);
 
 for (let batch = 0; batch < Number(keys) / BATCH; batch++) {

@@ -131,6 +131,7 @@ impl TestCertificates {
     /// | `elsewhere.pem`, `elsewhere.key` | signed by it, for another host |
     /// | `client.pem`, `client.key` | signed by it, for the user `worker` |
     /// | `alone.pem`, `alone.key` | self-signed with `CA:TRUE`, for `127.0.0.1` |
+    /// | `expired.pem`, `expired.key` | the same, but expired |
     /// | `other-ca.pem` | an untrusted CA |
     /// | `other.pem`, `other.key` | a client certificate from the untrusted CA |
     ///
@@ -146,7 +147,8 @@ impl TestCertificates {
         ca.issue_certificate("elsewhere", USER, &["node.elsewhere.example"]);
         ca.issue_certificate("client", USER, &[]);
         other.issue_certificate("other", USER, &[]);
-        certificates.write_self_signed_certificate();
+        certificates.write_self_signed_certificate("alone", 4096);
+        certificates.write_self_signed_certificate("expired", 2020);
         certificates
     }
 
@@ -159,15 +161,16 @@ impl TestCertificates {
         path.to_str().expect("path must be UTF-8").to_owned()
     }
 
-    fn write_self_signed_certificate(&self) {
+    fn write_self_signed_certificate(&self, name: &str, expiry_year: i32) {
         let hosts = vec!["127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(hosts).expect("invalid certificate host name");
+        params.not_after = date_time_ymd(expiry_year, 1, 1);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().expect("failed to generate key");
         let certificate = params
             .self_signed(&key)
             .expect("failed to sign certificate");
-        write_pem_file(&self.folder, "alone.pem", &certificate.pem());
-        write_pem_file(&self.folder, "alone.key", &key.serialize_pem());
+        write_pem_file(&self.folder, &format!("{name}.pem"), &certificate.pem());
+        write_pem_file(&self.folder, &format!("{name}.key"), &key.serialize_pem());
     }
 }

@@ -187,10 +187,10 @@ pub(crate) fn start_peer_server(
     let guard = PeerPortGuard::new(config);
     let mut port: Arc<dyn HttpHandler> =
         Arc::new(running.peer_port_handler(guard, JoinHandler::new(config), Arc::new(common)));
-    bound.dashboard = Dashboard::start(config, &running.member);
-    if let Some(dashboard) = &bound.dashboard {
-        port = dashboard.wrap_peer_handler(guard, port);
-    }
+    let dashboard = bound
+        .dashboard
+        .insert(Dashboard::start(config, &running.member));
+    port = dashboard.wrap_peer_handler(guard, port);
     let (peer_listeners, others): (Vec<_>, Vec<_>) = std::mem::take(&mut bound.listeners)
         .into_iter()
         .partition(|(purpose, _)| *purpose == ListenerPurpose::Peers);
@@ -262,6 +262,10 @@ pub(crate) fn start_client_server(
     tracer: Option<&Tracer>,
 ) -> ClientFacingServer {
     let (gate, budget) = (bound.gate, member.memory().budget());
+    let services = match &bound.dashboard {
+        Some(dashboard) => dashboard.wrap_services(services, &gate),
+        None => services,
+    };
     let pages = |kind| {
         let health = Arc::new(MemberHealthSource(member.clone(), gate.clone()));
         StatusPagesHandler::new(kind, http_options(config), health, Arc::clone(&metrics))

@@ -140,7 +140,7 @@ const SERVER_ERROR_HINTS: [(&str, &str); 7] = [
     ),
 ];
 
-fn troubleshooting_hint(error: &Error) -> Option<String> {
+pub(crate) fn troubleshooting_hint(error: &Error) -> Option<String> {
     match error {
         Error::DeadlineExceeded {
             endpoints,

@@ -47,6 +47,7 @@ fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
         .parse_args()
         .map_err(|error| match resolved.command.action {
             Some(commands::EtcdctlAction::Diff) => run::as_diff_error(error),
+            Some(commands::EtcdctlAction::Doctor) => run::as_doctor_error(error),
             _ => error,
         })?;
     let Some(action) = resolved.command.action.filter(|_| !line.bool_flag("help")) else {

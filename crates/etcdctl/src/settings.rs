@@ -192,7 +192,7 @@ impl GlobalSettings {
         answered.await.map_err(connection_failure)
     }
 
-    async fn wait_for_connection(&self, client: &Client) -> Result<(), Error> {
+    pub(crate) async fn wait_for_connection(&self, client: &Client) -> Result<(), Error> {
         client.with_timeout(self.connect_timeout()).connect().await
     }
 

@@ -28,6 +28,7 @@ pub mod arena;
 mod base64;
 mod batched_tcp;
 mod body;
+pub mod browser;
 mod budget;
 mod caller;
 pub mod completion;

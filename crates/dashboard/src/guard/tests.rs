@@ -1,7 +1,8 @@
 use kvorum_config::{Config, Url};
+use kvorum_transport::browser::is_same_origin;
 use kvorum_transport::{HttpRequest, RemoteClient};
 
-use super::{HostAndSourceGuard, is_same_origin};
+use super::HostAndSourceGuard;
 
 const LOOPBACK: &str = "127.0.0.1:1";
 

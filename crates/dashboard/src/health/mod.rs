@@ -1,15 +1,17 @@
 //! The health of the cluster, from the reports of all members. Nothing here needs a quorum.
 
-mod diagnosis;
-pub(crate) mod report;
 mod report_collector;
 mod sampler;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use kvorum_config::{Config, version};
+use kvorum_findings::report::{
+    HexMemberId, LatencyHistory, MemberStatusReport, SlowReport, SlowRequest, VersionReport,
+};
+use kvorum_findings::{ClusterFacts, ContactFailure, MemberFacts, MetricsPage, Upkeep, examine};
 use kvorum_proto::etcdserverpb::AlarmType;
 use kvorum_proto::ids::MemberId;
 use kvorum_runtime::MemberHandle;
@@ -20,10 +22,13 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::viewer::DashboardUserContext;
-use diagnosis::{ClusterObservations, MemberContactFailure, ObservedMemberStatus};
-use report::{HexMemberId, LatencyHistory, MemberStatusReport, SlowRequest, VersionReport};
 use report_collector::{MemberReportResult, PeerReportCollector};
 use sampler::MemberMetricsSampler;
+
+pub(crate) const LIVE_PATH: &str = "/kvorum/live";
+pub(crate) const HISTORY_PATH: &str = "/kvorum/live/history";
+pub(crate) const SLOW_PATH: &str = "/kvorum/live/slow";
+pub(crate) const FLAGS_PATH: &str = "/kvorum/live/flags";
 
 /// How often peers' reports may be fetched: just under the intervals at which the dashboard polls the
 /// overview and the chart.
@@ -55,16 +60,18 @@ impl ClusterHealthMonitor {
             member: member.clone(),
             config: config.clone(),
             sampler: Mutex::default(),
-            live: PeerReportCollector::new(report::LIVE_PATH, SHORT_INTERVAL),
+            live: PeerReportCollector::new(LIVE_PATH, SHORT_INTERVAL),
             versions: PeerReportCollector::new("/version", LONG_INTERVAL),
-            history: PeerReportCollector::new(report::HISTORY_PATH, LONG_INTERVAL),
-            slow: PeerReportCollector::new(report::SLOW_PATH, SHORT_INTERVAL),
-            flags: PeerReportCollector::new(report::FLAGS_PATH, SHORT_INTERVAL),
+            history: PeerReportCollector::new(HISTORY_PATH, LONG_INTERVAL),
+            slow: PeerReportCollector::new(SLOW_PATH, SHORT_INTERVAL),
+            flags: PeerReportCollector::new(FLAGS_PATH, SHORT_INTERVAL),
         });
         let task = Arc::clone(&health);
+        let election_timeout = Duration::from_millis(config.election_timeout_ms);
         tokio::spawn(async move {
             while !task.member.is_stopping() {
-                task.lock_sampler().sample_metrics(&task.member);
+                task.lock_sampler()
+                    .sample_metrics(&task.member, election_timeout);
                 sleep(sampler::TICK).await;
             }
         });
@@ -74,53 +81,58 @@ impl ClusterHealthMonitor {
     /// This member's dashboard report for an HTTP path on the peer port.
     pub(crate) async fn local_report_json(&self, path: &str) -> Option<Vec<u8>> {
         let json = match path {
-            report::LIVE_PATH => serde_json::to_vec(&self.local_status_report().await),
-            report::HISTORY_PATH => serde_json::to_vec(&self.local_latency_history()),
-            report::SLOW_PATH => serde_json::to_vec(&self.local_slow_requests()),
-            report::FLAGS_PATH => serde_json::to_vec(&self.config.changed_flags()),
+            LIVE_PATH => serde_json::to_vec(&self.local_status_report().await),
+            HISTORY_PATH => serde_json::to_vec(&self.local_latency_history()),
+            SLOW_PATH => {
+                // Keys and addresses stay off the peer port, which may be unprotected.
+                let requests = self.local_slow_report().requests.into_iter();
+                serde_json::to_vec(&Vec::from_iter(requests.map(|it| SlowRequest {
+                    key: None,
+                    remote: None,
+                    ..it
+                })))
+            }
+            FLAGS_PATH => serde_json::to_vec(&self.config.changed_flags()),
             _ => return None,
         };
         json.ok()
     }
 
     pub(crate) async fn overview(&self, viewer: &DashboardUserContext) -> Value {
-        let own = VersionReport {
-            etcdserver: version::ETCD.to_owned(),
-            kvorum: Some(version::KVORUM.to_owned()),
+        let mut facts = match viewer.check_root() {
+            Ok(()) => self.all_facts().await,
+            Err(_) => self.collect_facts(viewer.check_identified().is_ok()).await,
         };
-        let (facts, versions) = tokio::join!(
-            self.collect_observations(),
-            self.versions.collect_reports(&self.member, own)
-        );
-        let cluster = &viewer.view.cluster;
-        let shows_names = viewer.check_identified().is_ok();
-        let members = facts.members.iter().map(|observed| {
-            let mut row = json!(observed);
-            row["versions"] = json!(
-                versions
-                    .get(&observed.id)
-                    .and_then(MemberReportResult::report_if_reachable)
-            );
-            if let Some(listed) = cluster
-                .membership
-                .member(observed.id.0)
-                .filter(|_| shows_names)
-            {
-                row["name"] = json!(listed.name);
-                row["peerUrls"] = json!(listed.peer_urls);
-                row["clientUrls"] = json!(listed.client_urls);
-            }
-            row
-        });
+        let findings = examine(&facts);
+        // The page polls this every second, and has a call of its own for flags.
+        facts.members.iter_mut().for_each(|it| it.flags = None);
         json!({
-            "diagnosis": facts.diagnose(),
+            "findings": findings,
             "local": HexMemberId(self.member.identity().member),
             "own": facts.own,
-            "members": members.collect::<Value>(),
+            "members": facts.members,
             "alarms": { "CORRUPT": facts.corrupt, "NOSPACE": facts.no_space },
-            "authEnabled": cluster.auth.status().enabled,
+            "backup": facts.backup(),
+            "authEnabled": viewer.view.cluster.auth.status().enabled,
             "user": viewer.name(),
         })
+    }
+
+    /// Includes the facts that only root may see.
+    pub(crate) async fn all_facts(&self) -> ClusterFacts {
+        let (mut facts, flags) = tokio::join!(
+            self.collect_facts(true),
+            self.flags
+                .collect_reports(&self.member, self.config.changed_flags())
+        );
+        for member in &mut facts.members {
+            member.flags = flags
+                .get(&member.id)
+                .and_then(MemberReportResult::report_if_reachable)
+                .cloned();
+        }
+        facts.has_users = Some(self.member.read_view().cluster.auth.status().enabled);
+        facts
     }
 
     /// Combines all members' latency samples, because each only measures while it is the leader.
@@ -150,14 +162,12 @@ impl ClusterHealthMonitor {
         viewer: &DashboardUserContext,
     ) -> Result<Value, Status> {
         viewer.check_root()?;
-        let results = self
-            .slow
-            .collect_reports(&self.member, self.local_slow_requests())
-            .await;
-        let threshold = self.config.warning_unary_request_duration.to_duration();
-        Ok(
-            json!({ "members": reports_of_reachable_members(&results), "threshold": threshold.as_secs_f64() }),
-        )
+        let SlowReport {
+            threshold,
+            requests,
+        } = self.local_slow_report();
+        let results = self.slow.collect_reports(&self.member, requests).await;
+        Ok(json!({ "members": reports_of_reachable_members(&results), "threshold": threshold }))
     }
 
     pub(crate) async fn changed_flags_by_member(
@@ -172,20 +182,40 @@ impl ClusterHealthMonitor {
         Ok(json!({ "members": reports_of_reachable_members(&results) }))
     }
 
-    async fn collect_observations(&self) -> ClusterObservations {
+    async fn collect_facts(&self, with_names: bool) -> ClusterFacts {
         let own = self.local_status_report().await;
-        let results = self.live.collect_reports(&self.member, own.clone()).await;
+        let own_versions = VersionReport {
+            etcdserver: version::ETCD.to_owned(),
+            kvorum: Some(version::KVORUM.to_owned()),
+        };
+        let (results, versions) = tokio::join!(
+            self.live.collect_reports(&self.member, own.clone()),
+            self.versions.collect_reports(&self.member, own_versions)
+        );
         let cluster = self.member.read_view().cluster;
         let members = results.iter().filter_map(|(id, result)| {
-            Some(ObservedMemberStatus {
+            let listed = cluster.membership.member(id.0)?;
+            let mut member = MemberFacts {
                 id: *id,
-                is_learner: cluster.membership.member(id.0)?.is_learner,
+                is_learner: listed.is_learner,
                 live: result.report_if_reachable().cloned(),
-                failure: result.failure.map(|(reason, since)| MemberContactFailure {
+                failure: result.failure.map(|(reason, since)| ContactFailure {
                     reason,
                     age: since.elapsed().as_secs_f32(),
+                    is_confirmed: false,
                 }),
-            })
+                versions: versions
+                    .get(id)
+                    .and_then(MemberReportResult::report_if_reachable)
+                    .cloned(),
+                ..MemberFacts::default()
+            };
+            if with_names {
+                member.name.clone_from(&listed.name);
+                member.peer_urls.clone_from(&listed.peer_urls);
+                member.client_urls.clone_from(&listed.client_urls);
+            }
+            Some(member)
         });
         let alarmed = |kind: AlarmType| {
             cluster
@@ -195,12 +225,14 @@ impl ClusterHealthMonitor {
                 .map(|alarm| HexMemberId(MemberId(alarm.member_id)))
                 .collect()
         };
-        let mut facts = ClusterObservations {
+        let mut facts = ClusterFacts {
             own,
             members: members.collect(),
             corrupt: alarmed(AlarmType::Corrupt),
             no_space: alarmed(AlarmType::Nospace),
+            ..ClusterFacts::default()
         };
+        facts.members.sort_by_key(MemberFacts::to_string);
         facts.update_failures_from_raft_heartbeats();
         facts
     }
@@ -213,8 +245,15 @@ impl ClusterHealthMonitor {
             .await
             .ok()
             .and_then(Result::ok);
+        let metrics = MetricsPage(self.member.metrics().render_table());
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         MemberStatusReport {
             leases,
+            upkeep: Upkeep::from_metrics(&metrics, now.as_secs_f64()),
+            compacts_automatically: matches!(
+                kvorum_config::auto_compaction_retention(&self.config),
+                Ok(Some(_))
+            ),
             heartbeat_interval: self.config.heartbeat_interval_ms as f32 / 1000.0,
             election_timeout: self.config.election_timeout_ms as f32 / 1000.0,
             ..self.lock_sampler().status_report(&self.member)
@@ -225,18 +264,25 @@ impl ClusterHealthMonitor {
         self.lock_sampler().latency_history()
     }
 
-    fn local_slow_requests(&self) -> Vec<SlowRequest> {
-        let calls = self.member.metrics().slow_calls.list();
-        calls
-            .iter()
-            .map(|call| SlowRequest {
-                age: call.at.elapsed().as_secs_f64(),
-                method: call.method.service_and_method_name().1.to_owned(),
-                duration: call.duration.as_secs_f32(),
-                size: call.response_bytes,
-                code: call.code.name().to_owned(),
-            })
-            .collect()
+    pub(crate) fn local_slow_report(&self) -> SlowReport {
+        let calls = self.member.metrics().slow_calls.list().into_iter();
+        let requests = calls.map(|call| SlowRequest {
+            age: call.at.elapsed().as_secs_f64(),
+            method: call.method.service_and_method_name().1.to_owned(),
+            duration: call.duration.as_secs_f32(),
+            size: call.response_bytes,
+            code: call.code.name().to_owned(),
+            stages: call
+                .stages
+                .map(|stages| stages.map(|time| Some(time?.as_secs_f32()))),
+            key: call.key,
+            remote: Some(call.remote),
+        });
+        let threshold = self.config.warning_unary_request_duration.to_duration();
+        SlowReport {
+            threshold: threshold.as_secs_f32(),
+            requests: requests.collect(),
+        }
     }
 
     fn lock_sampler(&self) -> MutexGuard<'_, MemberMetricsSampler> {

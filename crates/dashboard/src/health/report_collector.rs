@@ -5,15 +5,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_findings::FailureReason;
+use kvorum_findings::report::HexMemberId;
 use kvorum_runtime::MemberHandle;
 use kvorum_transport::{HttpConnection, OutgoingHttpBody, OutgoingRequest};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
-
-use super::report::HexMemberId;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORT_BYTES_MAX: usize = 4 << 20;
@@ -25,25 +24,13 @@ const FAILING_WAIT: Duration = Duration::from_millis(30);
 /// A failure to fetch a peer's report is forgotten once its retry is this overdue.
 const FAILURE_MEMORY: Duration = Duration::from_secs(10);
 
-/// Why a member gave no dashboard report. Unlike the text of an error, it reveals no address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) enum FetchFailureReason {
-    Refused,
-    TimedOut,
-    Certificate,
-    UnknownName,
-    BadAnswer,
-    Disconnected,
-}
-
 #[derive(Clone, Default)]
 pub(super) struct MemberReportResult<T> {
     /// The member's last dashboard report and when it arrived. Official members, those with the dashboard off
     /// and those that keep the report from this member have none.
     pub(super) report: Option<(Arc<T>, Instant)>,
     /// Why fetching the member's report fails, and since when.
-    pub(super) failure: Option<(FetchFailureReason, Instant)>,
+    pub(super) failure: Option<(FailureReason, Instant)>,
 }
 
 impl<T> MemberReportResult<T> {
@@ -197,17 +184,15 @@ async fn fetch_report<T: DeserializeOwned>(
     Ok(FetchedReport { report, connection })
 }
 
-fn classify_fetch_error(error: &io::Error) -> FetchFailureReason {
-    // Neither TLS nor DNS errors have their own `ErrorKind`, so match on the text.
-    let text = format!("{error:?}").to_lowercase();
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused => FetchFailureReason::Refused,
-        io::ErrorKind::TimedOut => FetchFailureReason::TimedOut,
-        _ if text.contains("certificate") || text.contains("tls:") => {
-            FetchFailureReason::Certificate
-        }
-        _ if text.contains("lookup") => FetchFailureReason::UnknownName,
-        io::ErrorKind::InvalidData => FetchFailureReason::BadAnswer,
-        _ => FetchFailureReason::Disconnected,
+fn classify_fetch_error(error: &io::Error) -> FailureReason {
+    match (
+        error.kind(),
+        FailureReason::from_error_text(&format!("{error:?}")),
+    ) {
+        (io::ErrorKind::ConnectionRefused, _) => FailureReason::Refused,
+        (io::ErrorKind::TimedOut, _) => FailureReason::TimedOut,
+        (_, Some(reason)) => reason,
+        (io::ErrorKind::InvalidData, _) => FailureReason::BadAnswer,
+        _ => FailureReason::Disconnected,
     }
 }

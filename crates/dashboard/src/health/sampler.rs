@@ -4,15 +4,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use kvorum_findings::report::{
+    FollowerLatencyReport, HexMemberId, LatencyHistory, LatencyReport, LeaderChangeReport,
+    MemberStatusReport, StorageUsageReport,
+};
 use kvorum_metrics::Histogram;
 use kvorum_proto::ids::MemberId;
 use kvorum_runtime::MemberHandle;
 use kvorum_runtime::telemetry::latency::{LatencySummary, LatencyWindow};
-
-use super::report::{
-    FollowerLatencyReport, HexMemberId, LatencyHistory, LatencyReport, LeaderChangeReport,
-    MemberStatusReport, StorageUsageReport,
-};
 
 pub(super) const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_SAMPLE: usize = 5;
@@ -30,6 +29,8 @@ pub(super) struct MemberMetricsSampler {
     samples: VecDeque<HistorySample>,
     slow_since: Option<Instant>,
     disconnected_since: BTreeMap<MemberId, Instant>,
+    /// When each peer was last seen to be down.
+    last_down_at: BTreeMap<MemberId, Instant>,
 }
 
 struct PerSecondSample {
@@ -54,7 +55,7 @@ struct HistogramTotals {
 }
 
 impl MemberMetricsSampler {
-    pub(super) fn sample_metrics(&mut self, member: &MemberHandle) {
+    pub(super) fn sample_metrics(&mut self, member: &MemberHandle, election_timeout: Duration) {
         let (now, metrics, leader) = (Instant::now(), member.metrics(), member.leader());
         if self.ticks.len() > TICKS_PER_SAMPLE {
             self.ticks.pop_front();
@@ -64,10 +65,16 @@ impl MemberMetricsSampler {
                 &metrics.peer_round_trip.with_labels(&[&leader.to_string()]),
             )
         });
+        let mut window = member.leader_latency().take_window(now);
+        let silences = member.leader_latency().unanswered_heartbeat_ages(now);
+        let down = silences
+            .into_iter()
+            .filter(|(id, silence)| *silence > election_timeout || !member.is_peer_reachable(*id));
+        self.drop_outages(&mut window, down.map(|(id, _)| id), now);
         self.ticks.push_back(PerSecondSample {
             at: now,
             leader,
-            window: member.leader_latency().take_window(now),
+            window,
             requests: metrics.requests_received(),
             syncs: HistogramTotals::from_histogram(&metrics.wal_fsync),
             probes: probes.unwrap_or_default(),
@@ -143,6 +150,25 @@ impl MemberMetricsSampler {
             .iter()
             .map(|sample| (seconds_since(sample.at), sample.latency.clone()))
             .collect()
+    }
+
+    /// An outage is no latency: drops the round trips of followers that are down, or were down during them.
+    fn drop_outages(
+        &mut self,
+        window: &mut LatencyWindow,
+        down: impl Iterator<Item = MemberId>,
+        now: Instant,
+    ) {
+        self.last_down_at.extend(down.map(|id| (id, now)));
+        self.last_down_at
+            .retain(|id, _| window.heartbeats.contains_key(id));
+        for round_trips in [&mut window.appends, &mut window.heartbeats] {
+            round_trips.retain(|id, trips| {
+                self.last_down_at
+                    .get(id)
+                    .is_none_or(|at| trips.max < (now - *at).as_secs_f64())
+            });
+        }
     }
 
     fn append_to_history(&mut self, sample: HistorySample) {
@@ -265,6 +291,27 @@ mod tests {
             });
         }
         sampler
+    }
+
+    #[test]
+    fn outage_of_a_follower_is_not_sampled_as_latency() {
+        let (mut sampler, start, id) =
+            (MemberMetricsSampler::default(), Instant::now(), MemberId(1));
+        for (second, is_down, latency, is_kept) in [
+            (0, false, 0.5, true),
+            (9, true, 9.0, false),
+            (10, false, 9.5, false),
+            (11, false, 0.5, true),
+        ] {
+            let mut window = LatencyWindow::default();
+            window.heartbeats.entry(id).or_default().max = latency;
+            sampler.drop_outages(
+                &mut window,
+                is_down.then_some(id).into_iter(),
+                start + second * TICK,
+            );
+            assert_eq!(window.heartbeats.contains_key(&id), is_kept, "{second}");
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ export interface Latency {
 
 export interface Live {
   leader: string | null;
+  leaderAge: number;
   term: number;
   vote: string | null;
   changes: { age: number; leader: string; term: number }[];
@@ -43,6 +44,7 @@ export interface Member {
   failure: {
     reason: "refused" | "timedOut" | "certificate" | "unknownName" | "badAnswer" | "disconnected";
     age: number;
+    isConfirmed: boolean;
   } | null;
   versions: { etcdserver: string; kvorum: string | null } | null;
   name?: string;
@@ -50,17 +52,29 @@ export interface Member {
   clientUrls?: string[];
 }
 
-type Diagnosis =
-  | { kind: "noQuorum"; reached: number; voters: number; needed: number }
-  | { kind: "electing"; age: number }
-  | { kind: "corrupt" | "stalledDisk" | "slowDisk" | "slowNetwork"; member: string }
-  | { kind: "noSpace" | "unstable" }
-  | { kind: "unreachable"; member: string; spare: number }
-  | { kind: "lowSpace"; used: number; lasts: Seconds }
-  | { kind: "healthy"; member: string; age: number; write: Seconds };
+export type Translated = { english: string; chinese: string };
+
+export interface Finding {
+  id: string;
+  severity: "fail" | "warn" | "note";
+  member: string | null;
+  summary: Translated;
+  remedy: Translated;
+  commands: string[];
+}
+
+export interface SlowRequest {
+  age: number;
+  method: string;
+  duration: number;
+  size: number;
+  code: string;
+  stages: Seconds[] | null;
+}
 
 export interface Cluster {
-  diagnosis: Diagnosis;
+  findings: Finding[];
+  backup: { age: number; revision: number } | null;
   local: string;
   own: Live;
   members: Member[];
@@ -96,14 +110,12 @@ export interface Replies {
   login: { token: string };
   overview: Cluster;
   latency: Sample[];
-  slow: {
-    threshold: number;
-    members: Record<string, { age: number; method: string; duration: number; size: number; code: string }[] | null>;
-  };
+  slow: { threshold: number; members: Record<string, SlowRequest[] | null> };
+  top: { rows: { name: string; reads: number; writes: number; received: number; sent: number }[] };
   configuration: { members: Record<string, Record<string, string> | null> };
   keys: Listing;
   search: Listing;
-  largest: Read & { folders: { key: string; count: number; size: number }[] };
+  largest: Read & { folders: { key: string; count: number; size: number; history: number }[] };
   value: Read & { pair: Pair | null };
   history: Read & { changes: { modified: number; version: number }[]; next: number | null; compacted: number };
   watch: Read & { events: Event[]; count: number; next: number };

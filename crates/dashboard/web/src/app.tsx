@@ -7,7 +7,7 @@ import { Login } from "./login";
 import { PAGES } from "./pages";
 import { usePoll } from "./poll";
 import { Help, onKeyDown, openHelp } from "./shortcuts";
-import { language, link, onChange, paused, route, theme, toggle, token } from "./state";
+import { isRelayed, language, link, onChange, paused, route, theme, toggle, token } from "./state";
 import { t } from "./texts";
 import { Loaded } from "./widgets";
 
@@ -29,7 +29,7 @@ function App() {
   const polled = usePoll("overview", 1, loadCluster);
   const [cluster, page] = [polled.data, currentPage()];
   const local = cluster ? nameOf(cluster, cluster.local) : location.host;
-  const needsLogin = cluster?.authEnabled && !cluster.user;
+  const needsLogin = cluster?.authEnabled && !cluster.user && !isRelayed;
   return (
     <LocalName.Provider value={local}>
       <header>
@@ -44,12 +44,21 @@ function App() {
             </a>
           ))}
         </nav>
+        <select
+          aria-label={t("page")}
+          value={page.name}
+          onChange={(event) => location.assign(link(event.currentTarget.value))}
+        >
+          {PAGES.map(({ name }) => (
+            <option value={name}>{t(name)}</option>
+          ))}
+        </select>
         <small>{t("servedBy", local)}</small>
       </header>
       <main class="stack">
         <div class="row spread">
           <h1>{t(page.name)}</h1>
-          <div class="row">
+          <div class="row toolbar">
             {needsLogin && page.isPublic && <a href={link("keys")}>{t("logIn")}</a>}
             {token.get() && (
               <button type="button" onClick={() => token.set("")}>
@@ -65,12 +74,12 @@ function App() {
             <button type="button" onClick={() => language.set(language.get() === "en" ? "zh-Hans" : "en")}>
               {t("otherLanguage")}
             </button>
-            <button type="button" onClick={openHelp}>
+            <button type="button" class="wide" onClick={openHelp}>
               {t("shortcuts")}
             </button>
           </div>
         </div>
-        {polled.error && cluster && <OtherMembers cluster={cluster} />}
+        {polled.error && cluster && !isRelayed && <OtherMembers cluster={cluster} />}
         <Loaded from={polled}>
           {(data) => (needsLogin && !page.isPublic ? <Login /> : <page.View cluster={data} />)}
         </Loaded>

@@ -1,9 +1,9 @@
 import { useState } from "preact/hooks";
 import { call, toCallError } from "./api";
 import { token } from "./state";
-import { t } from "./texts";
+import { type Text, t } from "./texts";
 
-export function Login() {
+export function Login({ reason = "loginNeeded" }: { reason?: Text }) {
   const [error, setError] = useState("");
   return (
     <form
@@ -16,7 +16,7 @@ export function Login() {
         );
       }}
     >
-      <p class="muted">{t("loginNeeded")}</p>
+      <p class="muted">{t(reason)}</p>
       <label>
         {t("name")}
         <input name="name" autocomplete="username" required />

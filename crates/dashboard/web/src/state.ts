@@ -26,6 +26,9 @@ export const shortcutsOff = stored(localStorage, "shortcuts-off");
 export const token = stored(sessionStorage, "token");
 export const paused = stored(sessionStorage, "paused");
 
+/** Whether `etcdctl dashboard` serves the page. It chooses the user and the member. */
+export const isRelayed = /^\/[0-9a-f]{32}\//.test(location.pathname);
+
 export const toggle = (flag: typeof paused) => flag.set(flag.get() ? "" : "1");
 
 type Params = Record<string, string | number | undefined>;

@@ -1,4 +1,7 @@
-// Every text, in English and Simplified Chinese. A missing one does not compile. The server's errors stay English.
+// Every text, in English and Simplified Chinese. A missing one does not compile. The server translates its findings;
+// its errors stay English.
+import type { Translated } from "./api";
+import { visible } from "./bytes";
 import { language } from "./state";
 
 const TEXTS = {
@@ -10,35 +13,11 @@ const TEXTS = {
   locks: ["Locks", "锁"],
   space: ["Space", "空间"],
   users: ["Users", "用户"],
+  top: ["Load", "负载"],
   slow: ["Slow requests", "慢请求"],
   configuration: ["Configuration", "配置"],
   healthy: ["Healthy. {0} has led for {1}.", "运行正常。{0} 已担任领导者 {1}。"],
   writeTakes: [" A write takes {0}.", "一次写入耗时 {0}。"],
-  noQuorum: [
-    "No quorum: {0} of {1} voters reached, {2} needed. Writes fail.",
-    "未达法定人数：{1} 个投票成员中 {0} 个可达，需要 {2} 个。写入失败。",
-  ],
-  electing: ["Electing for {0}.", "选举已持续 {0}。"],
-  corrupt: ["The data of {0} differ from the others'.", "{0} 的数据与其他成员不一致。"],
-  corruptUnknown: ["The members' data differ.", "成员之间的数据不一致。"],
-  noSpace: ["No space: writes are refused.", "空间不足：写入被拒绝。"],
-  unreachable: ["{0} is unreachable.", "{0} 不可达。"],
-  lastSpare: [" One more loss stops writes.", "再失去一个成员将无法写入。"],
-  unstable: ["Leadership is unstable.", "领导者不稳定。"],
-  stalledDisk: ["The disk of {0} has stalled.", "{0} 的磁盘无响应。"],
-  slowDisk: ["Slow: writes wait for the disk of {0}.", "缓慢：写入在等待 {0} 的磁盘。"],
-  slowNetwork: ["Slow: writes wait for the network to {0}.", "缓慢：写入在等待通往 {0} 的网络。"],
-  spaceLasts: ["Space lasts about {0}.", "空间约可再用 {0}。"],
-  spaceUsed: ["Space is running out: {0} % of the quota is used.", "空间即将耗尽：已使用配额的 {0}%。"],
-  replace: [
-    "Stop the member and move its data directory away. Then remove it, add it again and start it empty:",
-    "停止该成员并移走其数据目录，然后将其移除、重新添加并以空目录启动：",
-  ],
-  compareHashes: ["Compare the hashes to find the member to replace:", "比较哈希值，找出需要替换的成员："],
-  freeSpace: [
-    "Delete keys that you no longer need or free disk space. Then drop the history and clear the alarm:",
-    "删除不再需要的键或释放磁盘空间，然后压缩历史并解除告警：",
-  ],
   votes: ["{0}: term {1}, vote for {2}", "{0}：任期 {1}，投票给 {2}"],
   noVote: ["{0}: term {1}, no vote yet", "{0}：任期 {1}，尚未投票"],
   change: [
@@ -142,7 +121,20 @@ const TEXTS = {
   noTrend: ["no steady growth", "无持续增长"],
   compaction: ["Last compaction", "上次压缩"],
   largest: ["Largest folders", "最大的目录"],
-  estimate: ["Estimated size", "估计大小"],
+  current: ["Current values", "当前值"],
+  backup: ["Backup", "备份"],
+  backupAge: ["{0} old", "{0}前"],
+  backupOff: ["off", "未开启"],
+  backupEmpty: ["none yet", "尚无"],
+  client: ["Client", "客户端"],
+  key: ["Key", "键"],
+  bytes: ["Bytes/s", "每秒字节"],
+  reads: ["Reads/s", "每秒读取"],
+  writes: ["Writes/s", "每秒写入"],
+  received: ["In/s", "每秒接收"],
+  sent: ["Out/s", "每秒发送"],
+  idle: ["No requests.", "没有请求。"],
+  topScope: ["These are the requests to {0}. For all members:", "以上是发往 {0} 的请求。查看所有成员："],
   authOff: [
     "Authentication is off: whoever reaches this port can read and change everything.",
     "认证未开启：任何能访问此端口的人都可以读取和修改所有数据。",
@@ -157,9 +149,16 @@ const TEXTS = {
   time: ["Time", "时间"],
   method: ["Method", "方法"],
   duration: ["Duration", "耗时"],
+  queue: ["Queue", "排队"],
+  wal: ["WAL", "WAL"],
+  quorum: ["Quorum", "法定人数"],
+  apply: ["Apply", "应用"],
+  reply: ["Reply", "响应"],
+  slowKeys: ["For keys and clients:", "查看键和客户端："],
   code: ["Code", "状态码"],
   flag: ["Flag", "参数"],
   differing: ["Different between members", "成员之间不同"],
+  individual: ["Names, addresses and files of each member", "各成员的名称、地址和文件"],
   shared: ["Changed from the default", "与默认值不同"],
   default: ["default", "默认"],
   allDefaults: ["All defaults.", "全部为默认值。"],
@@ -170,12 +169,14 @@ const TEXTS = {
     "Names, URLs and keys need a login, and logging in needs a quorum.",
     "查看名称、URL 和键需要登录，而登录需要法定人数。",
   ],
+  otherUser: ["Log in as a user who may see this.", "请以有权查看的用户登录。"],
   loading: ["Loading…", "加载中…"],
   stale: ["Last updated {0} ago.", "上次更新于 {0} 前。"],
   retry: ["Trying again in {0}.", "{0} 后重试。"],
   tryOthers: ["Other members:", "其他成员："],
   outdated: ["As {0} saw it at revision {1}; may be out of date.", "这是 {0} 在修订版本 {1} 的数据，可能已过时。"],
   servedBy: ["Read-only · served by {0}", "只读 · 由 {0} 提供"],
+  page: ["Page", "页面"],
   pause: ["Pause", "暂停"],
   resume: ["Resume", "继续"],
   theme: ["Theme", "主题"],
@@ -188,6 +189,8 @@ const TEXTS = {
 } satisfies Record<string, [english: string, chinese: string]>;
 
 export type Text = keyof typeof TEXTS;
+
+export const translated = (text: Translated) => visible(language.get() === "en" ? text.english : text.chinese);
 
 export function t(name: Text, ...values: (string | number)[]): string {
   return TEXTS[name][language.get() === "en" ? 0 : 1].replace(/\{(\d)\}/g, (_, index) => `${values[index]}`);

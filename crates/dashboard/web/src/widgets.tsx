@@ -6,7 +6,7 @@ import { LocalName } from "./cluster";
 import { duration, NONE } from "./format";
 import { Login } from "./login";
 import { type Polled, useClock } from "./poll";
-import { link, route } from "./state";
+import { isRelayed, link, route, token } from "./state";
 import { type Text, t } from "./texts";
 
 /** Shows polled data with its error. After three missed refreshes it turns grey and shows its age. */
@@ -21,7 +21,7 @@ export function Loaded<T extends object>({
 }) {
   const { data, error, interval } = from;
   const [time, member] = [useClock(), useContext(LocalName)];
-  if (error?.status === 401) return <Login />;
+  if (error?.status === 401 && !isRelayed) return <Login />;
   const isStale = data && (error || (interval > 0 && time - from.loadedAt > 3 * Math.max(1, interval)));
   const revision = data && "isCurrent" in data && !data.isCurrent && "revision" in data && `${data.revision}`;
   return (
@@ -34,6 +34,8 @@ export function Loaded<T extends object>({
           {t("retry", duration(from.retryAt - time))}
         </p>
       )}
+      {/* The user of a client certificate cannot log out first. */}
+      {error?.status === 403 && !token.get() && !isRelayed && !nested && <Login reason="otherUser" />}
       {isStale && !nested && <p class="notice">{t("stale", duration(time - from.loadedAt))}</p>}
       {revision && !nested && <p class="notice warn">{t("outdated", member, revision)}</p>}
       {!data && !error && <p class="muted loading">{t("loading")}</p>}

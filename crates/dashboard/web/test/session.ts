@@ -5,6 +5,8 @@ import type { Page } from "playwright-core";
 /** A page that records script errors, CSP violations and requests to other origins. */
 export class Session {
   origin = "";
+  /** The origin, followed by the token of `etcdctl dashboard`. */
+  base = "";
   readonly violations: string[] = [];
 
   constructor(readonly page: Page) {
@@ -14,7 +16,15 @@ export class Session {
   }
 
   open(view: string) {
-    return this.page.goto(`${this.origin}/dashboard/#/${view}`);
+    return this.page.goto(`${this.base}/dashboard/#/${view}`);
+  }
+
+  async logIn(name: string, view: string) {
+    await this.open(view);
+    await this.page.reload();
+    await this.page.getByLabel("Name").fill(name);
+    await this.page.getByLabel("Password").fill("pass");
+    await this.page.keyboard.press("Enter");
   }
 
   async see(text: string | RegExp) {

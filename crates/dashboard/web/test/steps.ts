@@ -5,9 +5,13 @@ const MARKUP = "<img src=x onerror=alert(1)>";
 const field = (number: number, bytes: string) => String.fromCharCode((number << 3) | 2, bytes.length) + bytes;
 
 export const STEPS: Record<string, (session: Session, argument: string) => unknown> = {
-  use(session, origin) {
-    session.origin = origin;
+  async use(session, base) {
+    await session.page.goto("about:blank");
+    session.origin = new URL(base).origin;
+    session.base = base;
   },
+  logInAsRoot: (session, view) => session.logIn("root", view),
+  width: ({ page }, width) => page.setViewportSize({ width: Number(width), height: 800 }),
   open: (session, view) => session.open(view),
   text: (session, pattern) => session.see(new RegExp(pattern)),
   audit: (session, name) => session.audit(name),
@@ -91,6 +95,33 @@ export const STEPS: Record<string, (session: Session, argument: string) => unkno
     assert.match(await session.page.locator("tbody tr").first().innerText(), /Holder.*worker-3/s);
   },
 
+  async configuration(session) {
+    await session.open("configuration");
+    await session.see("--max-txn-ops");
+    const cards = session.page.locator("main .card");
+    assert.deepEqual(await cards.first().locator("td:first-child").allInnerTexts(), ["--max-txn-ops"]);
+    assert.match(await cards.last().innerText(), /--data-dir/);
+  },
+
+  async top(session) {
+    let isDone = false;
+    const load = (async () => {
+      while (!isDone) await session.v3("kv/range", { key: btoa("/services/api/1") });
+    })();
+    await session.open("top");
+    await session.see("127.0.0.1");
+    await session.page.getByRole("link", { name: "Prefix" }).click();
+    await session.see(/^\/services\/api\/$/);
+    await session.audit("top");
+    isDone = true;
+    await load;
+  },
+
+  async noLatency({ page }, name) {
+    const rows = page.locator(".legend tr", { hasText: name });
+    await rows.locator('[data-label="Now"]', { hasNotText: "–" }).first().waitFor({ state: "detached" });
+  },
+
   async otherSite(session) {
     const { members } = await (await session.post("dashboard/api/overview", {})).json();
     const other = await session.page.context().newPage();
@@ -124,6 +155,11 @@ export const STEPS: Record<string, (session: Session, argument: string) => unkno
     await session.see("领导者延迟");
     await session.audit("overview-narrow-chinese");
     await page.getByRole("button", { name: "English" }).press("Enter");
+    const content = await page.locator(".findings").boundingBox();
+    assert(content && content.y < 800 / 6, `on a phone, the content starts at ${content?.y}`);
+    await page.getByLabel("Page").selectOption("space");
+    await session.see("Largest folders");
+    await session.audit("space-narrow");
   },
 
   async permissions(session) {
@@ -143,19 +179,23 @@ export const STEPS: Record<string, (session: Session, argument: string) => unkno
       });
     }
     await session.v3("auth/enable", {});
-    const logIn = async (name: string, view: string) => {
-      await session.open(view);
-      await page.reload();
-      await page.getByLabel("Name").fill(name);
-      await page.getByLabel("Password").fill("pass");
-      await page.keyboard.press("Enter");
-    };
-    await logIn("ann", "keys");
+    await session.logIn("ann", "keys");
     await session.see("payments");
     assert.doesNotMatch(await page.locator(".tree").innerText(), /secret|jobs/);
     const token = await page.evaluate<string>("sessionStorage['kvorum-token']");
     const secret = { key: btoa("/secret/key"), prefix: btoa("/secret/") };
-    for (const name of ["keys", "search", "value", "history", "watch", "leases", "users", "slow", "configuration"]) {
+    for (const name of [
+      "keys",
+      "search",
+      "value",
+      "history",
+      "watch",
+      "leases",
+      "users",
+      "slow",
+      "top",
+      "configuration",
+    ]) {
       assert.equal((await session.post(`dashboard/api/${name}`, secret)).status, 401, name);
       assert.equal((await session.post(`dashboard/api/${name}`, secret, token)).status, 403, name);
     }
@@ -165,7 +205,7 @@ export const STEPS: Record<string, (session: Session, argument: string) => unkno
     assert.equal((await asAnn("watch", { revision: 7 })).count, 1);
     assert.doesNotMatch(await (await session.post("dashboard/api/overview", {})).text(), /"n\d"|http/);
     await page.getByRole("button", { name: "Log out" }).click();
-    await logIn("root", "users");
+    await session.logIn("root", "users");
     await session.see("/config/…");
     await session.audit("users-narrow");
     await page.getByRole("button", { name: "Log out" }).click();

@@ -27,7 +27,16 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const RELEASE: (u32, u32) = (3, 7);
 
 /// The commands and flags that only our etcdctl has.
-const EXTENSIONS: [&str; 6] = ["diff", "du", "history", "top", "undo", "--if-lock"];
+const EXTENSIONS: [&str; 8] = [
+    "dashboard",
+    "diff",
+    "doctor",
+    "du",
+    "history",
+    "top",
+    "undo",
+    "--if-lock",
+];
 
 const CLI_SCRIPT: &str = include_str!("../testdata/own_etcdctl.txt");
 const API_SCRIPT: &str = include_str!("../testdata/etcdctl.txt");

@@ -7,6 +7,7 @@
 
 mod authentication;
 mod concurrency;
+mod diagnosis;
 mod insight;
 mod keys;
 mod maintenance;
@@ -32,9 +33,11 @@ pub(crate) enum EtcdctlAction {
     CheckPerf,
     Compaction,
     Completion,
+    Dashboard,
     Defrag,
     Del,
     Diff,
+    Doctor,
     DowngradeCancel,
     DowngradeEnable,
     DowngradeValidate,
@@ -112,9 +115,11 @@ pub(crate) static TOOL: ToolSpec<EtcdctlAction> = ToolSpec {
             utility::CHECK,
             keys::COMPACTION,
             utility::COMPLETION,
+            diagnosis::DASHBOARD,
             maintenance::DEFRAG,
             keys::DEL,
             revisions::DIFF,
+            diagnosis::DOCTOR,
             maintenance::DOWNGRADE,
             insight::DU,
             concurrency::ELECT,

@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use kvorum_cli::failure::BAD_FEATURE;
 use kvorum_cli::json::ObjectBuilder;
 use kvorum_cli::{CommandError, go, print_text};
 use kvorum_client::{KeyChange, UndoAction, UndoPlan};
 use similar::{Algorithm, capture_diff_slices_deadline, group_diff_ops};
 
+use super::Printer;
 use super::columns::escape;
 use super::json::ObjectBuilderExt as _;
-use super::{OutputFormat, Printer};
 
 const CONTEXT_LINES: usize = 3;
 /// After this time, the comparison of two values settles for a longer diff.
@@ -27,18 +26,8 @@ pub(crate) struct ChangePrinter {
 
 impl ChangePrinter {
     pub(crate) fn new(printer: Printer) -> Result<Self, CommandError> {
-        let is_json = match printer.format {
-            OutputFormat::Simple => false,
-            OutputFormat::Json => true,
-            _ => {
-                return Err(CommandError::new(
-                    BAD_FEATURE,
-                    "the output format must be simple or json",
-                ));
-            }
-        };
         Ok(Self {
-            is_json,
+            is_json: printer.wants_json()?,
             hex: printer.hex,
             has_json_started: false,
         })

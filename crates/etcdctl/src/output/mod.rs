@@ -7,10 +7,12 @@
 pub(crate) mod changes;
 pub(crate) mod columns;
 mod fields;
+pub(crate) mod findings;
 pub(crate) mod insight;
 mod json;
 mod protobuf;
 mod simple;
+pub(crate) mod slow_requests;
 mod table;
 
 use kvorum_proto::etcdserverpb::{
@@ -103,6 +105,18 @@ impl PrintableReply {
 }
 
 impl Printer {
+    /// For our own commands, which have only two formats.
+    pub(crate) fn wants_json(&self) -> Result<bool, CommandError> {
+        match self.format {
+            OutputFormat::Simple => Ok(false),
+            OutputFormat::Json => Ok(true),
+            _ => Err(CommandError::new(
+                BAD_FEATURE,
+                "the output format must be simple or json",
+            )),
+        }
+    }
+
     /// Writes the reply to standard output.
     ///
     /// # Errors

@@ -3,6 +3,8 @@
 
 mod authentication;
 mod check;
+mod dashboard;
+mod doctor;
 mod downgrade;
 mod endpoint;
 mod if_lock;
@@ -11,6 +13,7 @@ mod keys;
 mod lease;
 mod member;
 mod mirror;
+mod report;
 mod revisions;
 mod session;
 mod snapshot;
@@ -29,6 +32,7 @@ use kvorum_cli::line::{self, ParsedArgs};
 use kvorum_cli::{CommandError, completion, go, input, print_stderr, print_text, usage};
 use kvorum_client::DowngradeAction;
 
+pub(crate) use doctor::as_doctor_error;
 pub(crate) use revisions::as_diff_error;
 
 /// The etcd version that this tool is compatible with.
@@ -63,6 +67,8 @@ pub(crate) async fn dispatch_command(
             kvorum_etcdutl::defragment_directory(&line.path_flag("data-dir"))
         }
         EtcdctlAction::Defrag => endpoint::defragment(line).await,
+        EtcdctlAction::Doctor => doctor::run_doctor(line).await,
+        EtcdctlAction::Dashboard => dashboard::serve_dashboard(line).await,
         EtcdctlAction::AlarmList => endpoint::alarm_list(line).await,
         EtcdctlAction::AlarmDisarm => endpoint::alarm_disarm(line).await,
         EtcdctlAction::MoveLeader => endpoint::move_leader(line).await,

@@ -7,6 +7,7 @@ import { Members } from "./members";
 import { Overview } from "./overview";
 import { Configuration, SlowRequests } from "./reports";
 import { Space } from "./space";
+import { Top } from "./top";
 import { Users } from "./users";
 import { Watch } from "./watch";
 
@@ -21,6 +22,7 @@ export const PAGES: [Page, ...Page[]] = [
   { name: "locks", letter: "l", View: Locks },
   { name: "space", letter: "s", View: Space, isPublic: true },
   { name: "users", letter: "u", View: Users },
+  { name: "top", letter: "t", View: Top },
   { name: "slow", letter: "r", View: SlowRequests },
   { name: "configuration", letter: "c", View: Configuration },
 ];

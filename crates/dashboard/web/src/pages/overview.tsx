@@ -1,23 +1,25 @@
 import { lag, nameOf, type PageProps, Problem, Role, Usage } from "../cluster";
-import { count, latency } from "../format";
+import { count, duration, latency } from "../format";
 import { now, useCall } from "../poll";
 import { route } from "../state";
+import { t } from "../texts";
 import { Card, Facts } from "../widgets";
 import { Diagnosis } from "./diagnosis";
 import { LeaderLatency, PERIODS } from "./latency";
 import { LargestFolders } from "./space";
 
 export function Overview({ cluster }: PageProps) {
-  const { own, members, diagnosis } = cluster;
+  const { own, members, backup } = cluster;
+  const headline = cluster.findings[0]?.id;
   const period = PERIODS.find((it) => `${it}` === route().params.period) ?? PERIODS[0];
-  const history = useCall("latency", { seconds: diagnosis.kind === "unstable" ? PERIODS[1] : period }, 5);
+  const history = useCall("latency", { seconds: headline === "unstable" ? PERIODS[1] : period }, 5);
   const samples = (history.data ?? []).map((it) => ({ ...it, age: it.age + now() - history.loadedAt }));
   const total = (field: "requestsPerSecond" | "watchers") =>
     count(members.reduce((sum, it) => sum + (it.live?.[field] ?? 0), 0));
   return (
     <>
       <Diagnosis cluster={cluster} samples={samples} />
-      {diagnosis.kind === "lowSpace" && <LargestFolders />}
+      {headline === "low-space" && <LargestFolders />}
       <Facts
         kind="tiles"
         items={[
@@ -26,6 +28,7 @@ export function Overview({ cluster }: PageProps) {
           ["watchers", total("watchers")],
           ["leases", count(own.leases)],
           ["space", <Usage space={own.space} />],
+          ["backup", backup?.revision ? t("backupAge", duration(backup.age)) : t(backup ? "backupEmpty" : "backupOff")],
         ]}
       />
       <div class="columns overview">

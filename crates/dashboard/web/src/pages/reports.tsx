@@ -1,10 +1,29 @@
 // Slow requests and configuration: pages that merge one report from each member.
+import type { SlowRequest } from "../api";
 import { visible } from "../bytes";
 import { nameOf, type PageProps } from "../cluster";
 import { dateTime, latency, size } from "../format";
 import { useCall } from "../poll";
 import { t } from "../texts";
-import { Card, type Column, Loaded, Table } from "../widgets";
+import { Card, type Column, Command, Loaded, Table } from "../widgets";
+
+const STAGES = ["queue", "wal", "quorum", "apply", "reply"] as const;
+
+/** The flags whose values differ between members by design. */
+const INDIVIDUAL =
+  /^(name|initial-cluster(-state)?|log-outputs|kvorum-(join|audit-log))$|-(urls|dir|file|instance-id)$/;
+
+/** The longest stage stands out. */
+const stageColumns = () =>
+  STAGES.map(
+    (stage, index): Column<SlowRequest> => [
+      t(stage),
+      ({ stages }) => {
+        const time = stages?.[index];
+        return time && stages.every((it) => (it ?? 0) <= time) ? <b>{latency(time)}</b> : latency(time);
+      },
+    ],
+  );
 
 function Missing({ cluster, reports }: PageProps & { reports: Record<string, unknown> }) {
   const names = cluster.members.filter(({ id }) => !reports[id]).map(({ id }) => nameOf(cluster, id));
@@ -29,10 +48,13 @@ export function SlowRequests({ cluster }: PageProps) {
                   [t("member"), (it) => nameOf(cluster, it.id)],
                   [t("method"), (it) => it.method],
                   [t("duration"), (it) => latency(it.duration)],
+                  ...stageColumns(),
                   [t("size"), (it) => size(it.size)],
                   [t("code"), (it) => it.code],
                 ]}
               />
+              <p class="muted">{t("slowKeys")}</p>
+              <Command words={["doctor --slow"]} />
             </Card>
           </>
         );
@@ -53,13 +75,21 @@ export function Configuration({ cluster }: PageProps) {
           heading,
           (flag) => <code>{visible(members[id]?.[flag] ?? `(${t("default")})`)}</code>,
         ];
+        // A certificate file that only some members have is a real difference.
+        const isExpected = (flag: string) =>
+          INDIVIDUAL.test(flag) && (!flag.endsWith("-file") || ids.every((id) => members[id]?.[flag]));
+        const comparison = (title: string, rows: string[]) =>
+          rows.length > 0 && (
+            <Card title={title}>
+              <Table rows={rows} columns={[name, ...ids.map((id) => value(nameOf(cluster, id), id))]} />
+            </Card>
+          );
         return (
           <>
             <Missing cluster={cluster} reports={members} />
-            {differing.length > 0 && (
-              <Card title={t("differing")}>
-                <Table rows={differing} columns={[name, ...ids.map((id) => value(nameOf(cluster, id), id))]} />
-              </Card>
+            {comparison(
+              t("differing"),
+              differing.filter((flag) => !isExpected(flag)),
             )}
             <Card title={t("shared")}>
               <Table
@@ -68,6 +98,7 @@ export function Configuration({ cluster }: PageProps) {
                 columns={[name, value(t("value"), cluster.local)]}
               />
             </Card>
+            {comparison(t("individual"), differing.filter(isExpected))}
           </>
         );
       }}

@@ -2,7 +2,8 @@ import { nameOf, type PageProps, Problem, Usage } from "../cluster";
 import { count, dateTime, duration, size } from "../format";
 import { useCall } from "../poll";
 import { t } from "../texts";
-import { Card, Command, KeyLink, Loaded, Table } from "../widgets";
+import { Card, KeyLink, Loaded, Table } from "../widgets";
+import { Remedy } from "./diagnosis";
 
 export function Space({ cluster }: PageProps) {
   const alarms = Object.entries(cluster.alarms).flatMap(([kind, ids]) =>
@@ -16,7 +17,7 @@ export function Space({ cluster }: PageProps) {
         ) : (
           <p class="muted">{t("noAlarms")}</p>
         )}
-        {!!cluster.alarms.NOSPACE?.length && <FreeSpace cluster={cluster} />}
+        {cluster.findings.map((it) => it.id === "no-space" && <Remedy finding={it} />)}
       </Card>
       <Card>
         <Table
@@ -53,28 +54,21 @@ export function Space({ cluster }: PageProps) {
   );
 }
 
-export function FreeSpace({ cluster }: PageProps) {
-  return (
-    <>
-      <p>{t("freeSpace")}</p>
-      {[`compact ${cluster.own.revision}`, "defrag --cluster", "alarm disarm"].map((command) => (
-        <Command words={[command]} />
-      ))}
-    </>
-  );
-}
+/** Each call scans the whole index. */
+const SCAN_INTERVAL_SECONDS = 30;
 
 export function LargestFolders() {
   return (
     <Card title={t("largest")}>
-      <Loaded from={useCall("largest", { separator: btoa("/") }, 5)}>
+      <Loaded from={useCall("largest", { separator: btoa("/") }, SCAN_INTERVAL_SECONDS)}>
         {({ folders }) => (
           <Table
             rows={folders}
             columns={[
               [t("prefix"), (it) => <KeyLink wire={it.key} as="prefix" />],
               [t("keys"), (it) => count(it.count)],
-              [t("estimate"), (it) => size(it.size)],
+              [t("current"), (it) => size(it.size)],
+              [t("history"), (it) => size(it.history)],
             ]}
           />
         )}

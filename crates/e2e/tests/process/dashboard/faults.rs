@@ -44,6 +44,9 @@ fn dashboard_diagnosis_reports_most_severe_of_several_faults() {
         r"^n2 is unreachable\. One more loss stops writes",
     );
     browser.run_step("text", "timed out");
+    browser.run_step("text", "^Leadership is unstable");
+    browser.run_step("noLatency", "n2");
+    browser.run_step("audit", "unreachable");
     cluster.signal(2, Signal::CONT);
     browser.run_step("sentence", "^Leadership is unstable");
     let member_id = u64::from_str_radix(&cluster.member_id_hex(1), 16).unwrap();
@@ -73,6 +76,7 @@ fn dashboard_diagnosis_reports_most_severe_of_several_faults() {
 
     cluster.kill(2);
     browser.run_step("sentence", "^No quorum: 1 of 3 voters reached, 2 needed");
+    browser.run_step("text", "Start the missing members");
     browser.run_step("audit", "no-quorum");
     browser.run_step("open", "keys");
     browser.run_step("text", "may be out of date");
@@ -122,6 +126,7 @@ fn dashboard_identifies_member_with_slow_disk() {
         browser.run_step("audit", "slow-disk");
         browser.run_step("open", "slow");
         browser.run_step("text", "^Put$");
+        browser.run_step("audit", "slow-requests");
     });
     while !reader.is_finished() {
         cluster.put("key", "value");

@@ -4,3 +4,4 @@ mod browser;
 mod calls;
 mod faults;
 mod pages;
+mod secured;

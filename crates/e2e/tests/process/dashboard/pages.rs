@@ -7,6 +7,7 @@ fn dashboard_pages_show_what_the_user_may_read() {
     let Some((mut browser, mut cluster)) = Browser::launch_with_unstarted_cluster(&[]) else {
         return;
     };
+    cluster.add_flags(1, &["--max-txn-ops=200"]);
     cluster.launch_all();
     for step in [
         "fill",
@@ -14,6 +15,8 @@ fn dashboard_pages_show_what_the_user_may_read() {
         "markup",
         "watch",
         "pages",
+        "configuration",
+        "top",
         "otherSite",
         "appearance",
         "permissions",

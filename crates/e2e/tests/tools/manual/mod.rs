@@ -32,6 +32,7 @@ pages! {
     backup_page_works: "backup.md", shell_with_lab;
     concepts_page_works: "concepts.md", shell_with_lab;
     enable_tls_page_works: "enable-tls.md", shell_with_lab;
+    doctor_page_works: "doctor.md", shell_with_lab;
     failures_page_works: "failures.md", shell_with_lab;
     first_cluster_page_works: "first-cluster.md", Shell::new;
     inspect_page_works: "inspect.md", shell_with_lab;

@@ -1,6 +1,7 @@
 //! Routines that operators run with our tools: those written for etcd 3.4 to 3.6, and those that meet a failure.
 
 mod dead_endpoints;
+mod doctor;
 mod failover;
 mod guarded_writes;
 mod help_texts;
@@ -8,6 +9,7 @@ mod init;
 mod inspect;
 mod offline;
 mod outcomes;
+mod slow_stages;
 mod timeouts;
 mod tools;
 mod undo;

@@ -18,7 +18,7 @@ use crate::runbooks::tools::{
 
 /// Every command that contacts a server. `DEAD` stands for the endpoint.
 const ONLINE_COMMANDS: &str = "alarm disarm; alarm list; auth disable; auth enable; auth status; check datascale
-    check perf; compaction 1; defrag; defrag --cluster; del k; du; history k; top
+    check perf; compaction 1; defrag; defrag --cluster; del k; du; history k; top; dashboard; doctor
     downgrade cancel; downgrade enable 3.6
     downgrade validate 3.6; elect e v; elect -l e; endpoint hashkv; endpoint health; endpoint status
     endpoint status --cluster; get k; get k --stream; lease grant 9; lease keep-alive 1; lease keep-alive --once 1

@@ -229,7 +229,7 @@ impl Setup {
         self.files
             .add(settings_path.clone(), FileKind::Public, settings);
         Ok(format!(
-            "Connect as the user {name}:\n  . {}\n  etcdctl endpoint health\n",
+            "Connect as the user {name}:\n  . {}\n  etcdctl endpoint health\n  etcdctl dashboard\n",
             shown(settings_path)
         ))
     }

@@ -1,0 +1,65 @@
+//! Command definitions for `doctor` and `dashboard`, which etcd's tool does not have.
+
+use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
+
+use super::{EtcdctlAction, MAINTENANCE};
+
+pub(super) const DASHBOARD: CommandSpec<EtcdctlAction> = CommandSpec {
+    name: "dashboard",
+    usage: "dashboard",
+    short: "Serves the cluster's dashboard on this machine",
+    long: "\
+Serves the cluster's read-only dashboard on 127.0.0.1 until you press Ctrl-C,
+and prints the address to open. It connects with this tool's certificate and
+user, so the browser needs neither.
+
+The address contains a random token. Anyone on this machine who knows it can
+read what your user can. At least one endpoint must be a Kvorum member.",
+    example: "  etcdctl dashboard
+  etcdctl dashboard --user root --port 8080",
+    group: MAINTENANCE,
+    flags: &[
+        FlagSpec::text("port", "", "port to listen on (default: any free port)")
+            .placeholder(" number"),
+    ],
+    is_extension: true,
+    action: Some(EtcdctlAction::Dashboard),
+    ..CommandSpec::NONE
+};
+
+pub(super) const DOCTOR: CommandSpec<EtcdctlAction> = CommandSpec {
+    name: "doctor",
+    usage: "doctor",
+    short: "Finds what is wrong with the cluster, and says what to do",
+    long: "\
+Examines all members and lists each problem with its remedy. It changes nothing
+and needs no quorum. On etcd, or without the role root, it lists the checks
+that it had to skip.
+
+Exits with 0 if all is well, 1 after a warning, and 2 after a failure or error.
+The output formats are simple and json.
+
+--slow lists slow requests instead, and how long each waited in these stages:
+  QUEUE   to enter the log; on a follower, also the trip through the leader
+  WAL     for this member's disk
+  QUORUM  for the network and the other members' disks
+  APPLY   for this and earlier writes to be applied
+  REPLY   for the read to run and the response to be built",
+    example: "  etcdctl doctor
+  etcdctl doctor --ignore even-voters,learner
+  etcdctl doctor --slow",
+    group: MAINTENANCE,
+    flags: &[
+        FlagSpec::new(
+            "ignore",
+            FlagType::List,
+            "",
+            "leave out these checks, named by the [id] in the output",
+        )
+        .placeholder(" ids"),
+        FlagSpec::switch("slow", "show where slow requests spent their time"),
+    ],
+    is_extension: true,
+    action: Some(EtcdctlAction::Doctor),
+    ..CommandSpec::NONE
+};

@@ -1,0 +1,134 @@
+//! `doctor`: `probe` asks each member for all that it will tell, `facts` combines the answers, and the checks of
+//! `kvorum-findings` judge them.
+
+mod facts;
+mod probe;
+
+use kvorum_cli::{CommandError, ParsedArgs};
+use kvorum_findings::report::SlowReport;
+use kvorum_findings::{CHECKS, Check, Severity, examine};
+use kvorum_proto::list;
+
+use super::load_settings;
+use crate::output::findings::{self, Examination, SkippedChecks};
+use crate::output::slow_requests;
+use crate::settings::GlobalSettings;
+
+const WARNING: u8 = 1;
+const FAILURE: u8 = 2;
+
+pub(super) async fn run_doctor(line: ParsedArgs) -> Result<(), CommandError> {
+    match examine_and_print(line).await.map_err(as_doctor_error)? {
+        Some(Severity::Fail) => Err(CommandError::silent(FAILURE)),
+        Some(Severity::Warn) => Err(CommandError::silent(WARNING)),
+        Some(Severity::Note) | None => Ok(()),
+    }
+}
+
+/// An error must not have the exit code of a mere warning.
+pub(crate) fn as_doctor_error(error: CommandError) -> CommandError {
+    CommandError::verbatim(FAILURE, error.text)
+}
+
+/// Returns the severity of the worst finding.
+async fn examine_and_print(mut line: ParsedArgs) -> Result<Option<Severity>, CommandError> {
+    if !line.arguments.is_empty() {
+        return Err(CommandError::error(
+            "doctor takes no arguments; separate the items of --endpoints and --ignore by commas",
+        ));
+    }
+    let settings = load_settings(&mut line).await?;
+    let is_json = settings.printer.wants_json()?;
+    let checks = select_checks(&line.list_flag("ignore").join(","))?;
+    if line.bool_flag("slow") {
+        return print_slow_requests(&settings, is_json).await.map(|()| None);
+    }
+    let probes = probe::probe_cluster(&settings, "doctor").await?;
+    let cluster = facts::combine(&probes);
+    let mut found = examine(&cluster);
+    found.retain(|finding| checks.iter().any(|check| check.id == finding.id));
+    let passed = checks.iter().filter(|check| {
+        cluster
+            .members
+            .iter()
+            .any(|member| check.covers(&cluster, member))
+            && found.iter().all(|it| it.id != check.id)
+    });
+    let mut skipped: Vec<SkippedChecks> = Vec::new();
+    // A member that is down has a finding of its own.
+    for member in cluster
+        .members
+        .iter()
+        .filter(|it| !it.failure.is_some_and(|it| it.is_confirmed))
+    {
+        let missed = checks.iter().filter(|it| !it.covers(&cluster, member));
+        let checks: Vec<_> = missed.map(|it| it.id).collect();
+        let reason = probe::of_member(&probes, member.id)
+            .map_or("not reached".to_owned(), probe::Probe::obstacle);
+        match skipped
+            .iter_mut()
+            .find(|it| it.checks == checks && it.reason == reason)
+        {
+            Some(same) => same.members.push(member.to_string()),
+            None if checks.is_empty() => {}
+            None => skipped.push(SkippedChecks {
+                members: vec![member.to_string()],
+                reason,
+                checks,
+            }),
+        }
+    }
+    let examination = Examination {
+        passed: passed.map(|it| it.id).collect(),
+        findings: &found,
+        skipped,
+    };
+    findings::print_examination(&examination, is_json);
+    Ok(found.first().map(|it| it.severity))
+}
+
+/// Returns the checks that are not in the list `ignored`. IDs may be pasted with their brackets.
+fn select_checks(ignored: &str) -> Result<Vec<&'static Check>, CommandError> {
+    let ignored = ignored.to_lowercase().replace(['[', ']'], "");
+    let ignored = list::items(&ignored);
+    let ids = Vec::from_iter(CHECKS.iter().map(|check| check.id));
+    if let Some(unknown) = ignored
+        .iter()
+        .find(|id| !id.is_empty() && !ids.contains(id))
+    {
+        let known = findings::wrap("  ", &ids.join(", "));
+        return Err(CommandError::error(format!(
+            "unknown check {unknown:?} in --ignore. The checks are:\n{}",
+            known.trim_end()
+        )));
+    }
+    Ok(CHECKS
+        .iter()
+        .filter(|check| !ignored.contains(&check.id))
+        .collect())
+}
+
+async fn print_slow_requests(settings: &GlobalSettings, is_json: bool) -> Result<(), CommandError> {
+    let probes = probe::probe_cluster(settings, "doctor-slow").await?;
+    let (mut seen, mut unseen) = (Vec::new(), Vec::new());
+    for probe in &probes {
+        let name = probe.member_name(&probes);
+        match probe
+            .report
+            .as_ref()
+            .map(|json| serde_json::from_slice::<SlowReport>(json))
+        {
+            Ok(Ok(report)) => seen.push((name, report)),
+            _ => unseen.push((name, probe.obstacle())),
+        }
+    }
+    if seen.is_empty() {
+        let causes = slow_requests::describe_unseen(&unseen);
+        return Err(CommandError::error(format!(
+            "no member reports its slow requests\n{}",
+            causes.trim_end()
+        )));
+    }
+    slow_requests::print_slow_requests(&seen, &unseen, is_json);
+    Ok(())
+}

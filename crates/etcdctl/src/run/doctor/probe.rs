@@ -1,0 +1,233 @@
+//! Asks each member in every way that might work. Without a quorum, logins fail and a restarted member serves no
+//! gRPC, but its pages still answer.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use kvorum_cli::CommandError;
+use kvorum_client::{Client, Config, Credentials, Error, fetch_page};
+use kvorum_findings::MetricsPage;
+use kvorum_findings::report::{HexMemberId, VersionReport};
+use kvorum_proto::etcdserverpb::{Member, StatusResponse};
+use kvorum_proto::grpc::Code;
+use kvorum_proto::ids::MemberId;
+
+use crate::failure::from_client_error;
+use crate::run::report::{cause_paragraph, error_code, error_text, fetch_report};
+use crate::settings::GlobalSettings;
+
+/// The answers of one endpoint.
+pub(super) struct Probe {
+    pub(super) endpoint: String,
+    /// Whether the user named the endpoint. Advertised URLs need not be reachable from here.
+    pub(super) is_given: bool,
+    /// Empty without an answer.
+    pub(super) metrics: MetricsPage,
+    pub(super) versions: Option<VersionReport>,
+    pub(super) status: Option<StatusResponse>,
+    pub(super) members: Vec<Member>,
+    pub(super) has_users: Option<bool>,
+    pub(super) report: Result<Bytes, Error>,
+}
+
+/// Probes the endpoints, and then the other members that they know. No member answers twice.
+pub(super) async fn probe_cluster(
+    settings: &GlobalSettings,
+    report: &'static str,
+) -> Result<Vec<Probe>, CommandError> {
+    // Rejects an empty list and invalid endpoints.
+    settings.new_client()?;
+    let mut probes = Vec::new();
+    for result in probe_all(settings, settings.endpoints(), report).await {
+        probes.push(result.map_err(from_client_error)?);
+    }
+    if probes.iter().all(|it| it.id().is_none()) {
+        let causes = probes
+            .iter()
+            .map(|it| cause_paragraph(&it.endpoint, &it.obstacle()));
+        return Err(CommandError::error(format!(
+            "no member can be examined{}",
+            String::from_iter(causes)
+        )));
+    }
+    check_same_cluster(&probes)?;
+    let listed = member_list(&probes);
+    let missing = listed
+        .iter()
+        .filter(|it| of_member(&probes, hex_id(it.id)).is_none());
+    let is_new = |url: &&String| probes.iter().all(|probe| !probe.is_at(url));
+    let urls = Vec::from_iter(
+        missing
+            .flat_map(|it| &it.client_ur_ls)
+            .filter(is_new)
+            .cloned(),
+    );
+    let ids = Vec::from_iter(listed.iter().map(|it| hex_id(it.id)));
+    for probe in probe_all(settings, &urls, report)
+        .await
+        .into_iter()
+        .flatten()
+    {
+        // An advertised `localhost` may lead to another cluster.
+        if probe.id().is_none_or(|id| ids.contains(&id)) {
+            probes.push(Probe {
+                is_given: false,
+                ..probe
+            });
+        }
+    }
+    let mut seen = BTreeSet::new();
+    probes.retain(|probe| probe.id().is_none_or(|id| seen.insert(id)));
+    Ok(probes)
+}
+
+fn check_same_cluster(probes: &[Probe]) -> Result<(), CommandError> {
+    let mut clusters = probes.iter().filter_map(|it| {
+        Some((
+            &it.endpoint,
+            it.status.as_ref()?.header.as_ref()?.cluster_id,
+        ))
+    });
+    if let Some((first, id)) = clusters.next()
+        && let Some((other, _)) = clusters.find(|it| it.1 != id)
+    {
+        return Err(CommandError::error(format!(
+            "{first} and {other} belong to different clusters"
+        )));
+    }
+    Ok(())
+}
+
+pub(super) fn hex_id(id: u64) -> HexMemberId {
+    HexMemberId(MemberId(id))
+}
+
+pub(super) fn of_member(probes: &[Probe], id: HexMemberId) -> Option<&Probe> {
+    probes.iter().find(|probe| probe.id() == Some(id))
+}
+
+/// The most recent member list; empty if no member gave one.
+pub(super) fn member_list(probes: &[Probe]) -> &[Member] {
+    let listing = probes.iter().filter(|it| !it.members.is_empty());
+    let newest = listing.max_by_key(|it| it.status.as_ref().map(|it| it.raft_applied_index));
+    newest.map_or(&[], |it| &it.members)
+}
+
+async fn probe_all(
+    settings: &GlobalSettings,
+    endpoints: &[String],
+    report: &'static str,
+) -> Vec<Result<Probe, Error>> {
+    let start =
+        |endpoint: &String| tokio::spawn(probe_endpoint(settings.for_endpoint(endpoint), report));
+    let mut results = Vec::new();
+    for task in Vec::from_iter(endpoints.iter().map(start)) {
+        results.push(task.await.expect("a probe neither panics nor is aborted"));
+    }
+    results
+}
+
+/// Fails only if the endpoint is invalid or the password is wrong.
+async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Result<Probe, Error> {
+    let config = settings.config();
+    let (metrics, versions) = tokio::join!(
+        fetch_page(config, "/metrics"),
+        fetch_page(config, "/version")
+    );
+    let metrics = MetricsPage(metrics.unwrap_or_default());
+    let may_have_leader = metrics.value("etcd_server_has_leader") != Some(0.0);
+    let client = log_in_if_possible(&settings, may_have_leader).await?;
+    let (status, members, report) = tokio::join!(
+        client.unless_unreachable(client.status()),
+        client.unless_unreachable(client.member_list(false)),
+        fetch_report(&client, report, Bytes::new())
+    );
+    let status = status.ok();
+    // This call needs a quorum, and a report has the answer anyway.
+    let has_users = match report.is_err() && status.as_ref().is_some_and(|it| it.leader != 0) {
+        true => client.auth_status().await.ok().map(|it| it.enabled),
+        false => None,
+    };
+    Ok(Probe {
+        endpoint: config.endpoints.concat(),
+        is_given: true,
+        metrics,
+        versions: versions
+            .ok()
+            .and_then(|json| serde_json::from_str(&json).ok()),
+        status,
+        members: members.map(|it| it.members).unwrap_or_default(),
+        has_users,
+        report,
+    })
+}
+
+/// Goes on without the password where it cannot be checked: on a learner, or without a quorum.
+async fn log_in_if_possible(
+    settings: &GlobalSettings,
+    may_have_leader: bool,
+) -> Result<Client, Error> {
+    let config = settings.config();
+    if may_have_leader || !matches!(config.credentials, Some(Credentials::Password { .. })) {
+        let client = Client::new(config)?;
+        match client.unless_unreachable(settings.log_in(&client)).await {
+            Err(error) if error_code(&error) != Code::InvalidArgument => {}
+            result => return result,
+        }
+    }
+    settings
+        .log_in(&Client::new(&Config {
+            credentials: None,
+            ..config.clone()
+        })?)
+        .await
+}
+
+impl Probe {
+    /// The ID of the member that answered, if any did.
+    pub(super) fn id(&self) -> Option<HexMemberId> {
+        let header = self.status.as_ref().and_then(|it| it.header.as_ref());
+        header.map(|it| hex_id(it.member_id)).or_else(|| {
+            let ([id], _) = self
+                .metrics
+                .series("etcd_server_id", ["server_id"])
+                .next()?;
+            id.to_owned().try_into().ok()
+        })
+    }
+
+    /// Whether the endpoint is `url`. Users may leave out the scheme.
+    pub(super) fn is_at(&self, url: &str) -> bool {
+        let endpoint = self.endpoint.trim_end_matches('/');
+        url == endpoint
+            || url
+                .split_once("://")
+                .is_some_and(|(_, address)| address == endpoint)
+    }
+
+    pub(super) fn member_name(&self, probes: &[Self]) -> String {
+        let listed = member_list(probes).iter().find(|it| match self.id() {
+            Some(id) => id == hex_id(it.id),
+            None => it.client_ur_ls.iter().any(|url| self.is_at(url)),
+        });
+        listed.map_or(&self.endpoint, |it| &it.name).clone()
+    }
+
+    /// Why the endpoint gave no usable report.
+    pub(super) fn obstacle(&self) -> String {
+        let Err(error) = &self.report else {
+            return "unreadable report".to_owned();
+        };
+        let has_no_leader = self.metrics.value("etcd_server_has_leader") == Some(0.0);
+        match (error_code(error), &self.versions) {
+            (Code::Unimplemented, Some(versions)) => versions.to_string(),
+            (Code::Unimplemented, None) => "etcd".to_owned(),
+            (Code::Unauthenticated, _) if has_no_leader => "no login without a quorum".to_owned(),
+            (Code::Unauthenticated | Code::PermissionDenied, _) => {
+                "not logged in as root".to_owned()
+            }
+            _ if has_no_leader => "no gRPC without a quorum".to_owned(),
+            _ => error_text(error),
+        }
+    }
+}

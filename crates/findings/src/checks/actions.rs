@@ -1,0 +1,99 @@
+//! Reports on the work that the cluster does by itself: backups, repairs, replacements, joins and recoveries.
+
+use crate::Severity::{Note, Warn};
+use crate::finding::{DAY_SECONDS, text};
+use crate::{ClusterFacts, Finding, MemberFacts, Seconds};
+
+const STALE_BACKUP_SECONDS: f64 = 300.0;
+
+/// An action is reported for a day, so that one at night is seen in the morning.
+fn if_recent(age: Option<f64>) -> Option<Seconds> {
+    age.filter(|age| *age < DAY_SECONDS).map(Seconds)
+}
+
+pub(super) fn stale_backup(cluster: &ClusterFacts) -> Option<Finding> {
+    let backup = cluster
+        .backup()
+        .filter(|it| it.age > STALE_BACKUP_SECONDS)?;
+    let age = Seconds(backup.age);
+    let summary = text!(
+        "The backup has made no progress for {age}.",
+        "备份已有 {age:#}没有进展。"
+    );
+    let remedy = text!(
+        "Check the bucket and its credentials. The log line \"backup request failed\" has the cause.",
+        "请检查存储桶及其凭据。日志行 \"backup request failed\" 给出了原因。"
+    );
+    Some(Finding::new(Warn, summary, remedy))
+}
+
+pub(super) fn recovered(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    let age = if_recent(member.upkeep()?.recovery_age)?;
+    let summary = text!(
+        "{member} recovered the cluster from a lost quorum {age} ago.",
+        "{member} 于 {age:#}前恢复了失去法定人数的集群。"
+    );
+    let remedy = text!(
+        "Remove --kvorum-recover, keep the lost members from starting, and add new ones.",
+        "请移除 --kvorum-recover，确保丢失的成员不再启动，并添加新成员。"
+    );
+    Some(Finding::new(Warn, summary, remedy))
+}
+
+pub(super) fn repaired(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    let upkeep = member.upkeep()?;
+    let summary = match [upkeep.divergence_repair_age, upkeep.damage_repair_age].map(if_recent) {
+        [Some(age), _] => text!(
+            "{member} repaired diverged data from a peer {age} ago.",
+            "{member} 于 {age:#}前从其他成员修复了不一致的数据。"
+        ),
+        [_, Some(age)] => text!(
+            "{member} repaired damaged data from a peer {age} ago.",
+            "{member} 于 {age:#}前从其他成员修复了损坏的数据。"
+        ),
+        _ => return None,
+    };
+    let remedy = text!(
+        "Check its disk and memory. The old files are in member/state.damaged-* in its data directory.",
+        "请检查其磁盘和内存。旧文件位于其数据目录的 member/state.damaged-* 中。"
+    );
+    Some(Finding::new(Warn, summary, remedy))
+}
+
+pub(super) fn replaced(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    let age = if_recent(member.upkeep()?.replacement_age)?;
+    let summary = text!(
+        "{member} lost its data and was replaced {age} ago.",
+        "{member} 丢失了数据，已于 {age:#}前被替换。"
+    );
+    let remedy = text!(
+        "If you did not expect that, check that its data directory is on a persistent volume.",
+        "如果这不在预期之内，请检查其数据目录是否位于持久卷上。"
+    );
+    Some(Finding::new(Warn, summary, remedy))
+}
+
+pub(super) fn joined(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    let upkeep = member.upkeep()?;
+    if upkeep.is_joining {
+        let summary = text!(
+            "{member} is joining the cluster.",
+            "{member} 正在加入集群。"
+        );
+        let remedy = text!(
+            "It gets its vote once it has caught up. If this lasts, read its log.",
+            "追上进度后它将获得投票权。如果持续如此，请查看其日志。"
+        );
+        return Some(Finding::new(Note, summary, remedy));
+    }
+    let age = if_recent(upkeep.join_age)?;
+    let summary = text!(
+        "{member} joined the cluster {age} ago.",
+        "{member} 于 {age:#}前加入了集群。"
+    );
+    let remedy = text!(
+        "Add it to your clients' endpoints and to monitoring.",
+        "请将其加入客户端的端点列表和监控。"
+    );
+    Some(Finding::new(Note, summary, remedy))
+}

@@ -1,0 +1,187 @@
+//! Checks that the members reach each other, and agree on a leader and on the data.
+
+use crate::Severity::{Fail, Warn};
+use crate::facts::UNREACHABLE_SECONDS;
+use crate::finding::text;
+use crate::{ClusterFacts, FailureReason, Finding, MemberFacts, Seconds};
+
+const UNSTABLE_CHANGES: usize = 4;
+const UNSTABLE_SECONDS: f32 = 15.0 * 60.0;
+
+pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
+    let (voters, reached, needed) = (
+        cluster.voters().count(),
+        cluster.reached_voters(),
+        cluster.quorum(),
+    );
+    // A member that is joining knows no voters yet. Without the list, the missing members may be learners.
+    if voters == 0 || reached >= needed || cluster.lacks_member_list && cluster.own.leader.is_some()
+    {
+        return None;
+    }
+    let summary = text!(
+        "No quorum: {reached} of {voters} voters reached, {needed} needed. Writes fail.",
+        "未达法定人数：{voters} 个投票成员中 {reached} 个可达，需要 {needed} 个。写入失败。"
+    );
+    let flag = match cluster.members.iter().any(|it| it.upkeep().is_some()) {
+        true => "--kvorum-recover=plan",
+        false => "--force-new-cluster",
+    };
+    let remedy = text!(
+        "Start the missing members or repair the network, which loses nothing. Only if they are gone for good, \
+         stop a survivor and run it with {flag}.",
+        "请启动缺失的成员或修复网络，这不会丢失数据。仅当它们永久丢失时，才停止一个幸存成员并以 {flag} 运行。"
+    );
+    Some(Finding::new(Fail, summary, remedy))
+}
+
+pub(super) fn electing(cluster: &ClusterFacts) -> Option<Finding> {
+    if cluster.own.leader.is_some() || no_quorum(cluster).is_some() {
+        return None;
+    }
+    let age = Seconds(cluster.own.leader_age.into());
+    let summary = match age.0 > 0.0 {
+        true => text!("Electing for {age}.", "选举已持续 {age:#}。"),
+        false => text!("There is no leader.", "没有领导者。"),
+    };
+    let remedy = text!(
+        "If this lasts, check that a majority is running, that its peer URLs are reachable, and that its disks respond.",
+        "如果持续如此，请检查多数成员是否在运行、对等 URL 是否可达、磁盘是否有响应。"
+    );
+    Some(Finding::new(Fail, summary, remedy))
+}
+
+pub(super) fn corrupt(cluster: &ClusterFacts) -> Vec<Finding> {
+    let members = cluster.corrupt.iter().map(|id| cluster.member(*id));
+    members.map(describe_corruption).collect()
+}
+
+fn describe_corruption(member: Option<&MemberFacts>) -> Finding {
+    let Some(member) = member else {
+        let summary = text!("The members' data differ.", "成员之间的数据不一致。");
+        let remedy = text!(
+            "Compare the hashes, replace any member that differs, and clear the alarm:",
+            "比较哈希值，替换不一致的成员，然后解除告警："
+        );
+        return Finding::new(Fail, summary, remedy)
+            .with_command("endpoint hashkv --cluster")
+            .with_command("alarm disarm");
+    };
+    let summary = text!(
+        "The data of {member} differ from the others'.",
+        "{member} 的数据与其他成员不一致。"
+    );
+    let remedy = text!(
+        "If it does not repair itself, stop it and move its data directory away. Then remove it, add it again and \
+         start it empty:",
+        "如果它没有自动修复，请停止该成员并移走其数据目录，然后将其移除、重新添加并以空目录启动："
+    );
+    let urls = member.peer_urls.join(",");
+    let (name, urls) = (shell_word(&member.name, "NAME"), shell_word(&urls, "URL"));
+    Finding::new(Fail, summary, remedy)
+        .about(member)
+        .with_command(format!("member remove {}", member.id.0))
+        .with_command(format!("member add {name} --peer-urls {urls}"))
+        .with_command("alarm disarm")
+}
+
+/// Returns `word` if it is safe to paste into a shell.
+fn shell_word<'a>(word: &'a str, placeholder: &'a str) -> &'a str {
+    let is_plain = |it: char| it.is_alphanumeric() || "-_.,:/".contains(it);
+    match word.starts_with(char::is_alphanumeric) && word.chars().all(is_plain) {
+        true => word,
+        false => placeholder,
+    }
+}
+
+pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    let failure = member.failure.filter(|it| it.is_confirmed)?;
+    let is_up = |it: &&MemberFacts| !it.failure.is_some_and(|it| it.is_confirmed);
+    let (left, needed) = (cluster.voters().filter(is_up).count(), cluster.quorum());
+    let summary = match !member.is_learner && left == needed && no_quorum(cluster).is_none() {
+        true => text!(
+            "{member} is unreachable. One more loss stops writes.",
+            "{member} 不可达。再失去一个成员将无法写入。"
+        ),
+        false => text!("{member} is unreachable.", "{member} 不可达。"),
+    };
+    let mut remedy = match failure.reason {
+        FailureReason::Refused => text!(
+            "The connection is refused: start the member, or replace it if its disk is lost.",
+            "连接被拒绝：请启动该成员；如果磁盘已丢失，请替换它。"
+        ),
+        FailureReason::TimedOut => text!(
+            "The connection timed out: check the member's host and the network.",
+            "连接超时：请检查该成员的主机和网络。"
+        ),
+        FailureReason::Certificate => text!(
+            "A certificate is rejected: the members' logs say which one to replace.",
+            "证书被拒绝：成员的日志会指出需要替换的证书。"
+        ),
+        FailureReason::UnknownName => text!(
+            "Its host name does not resolve: check DNS and its peer URL.",
+            "无法解析其主机名：请检查 DNS 和对等 URL。"
+        ),
+        FailureReason::BadAnswer | FailureReason::Disconnected => text!(
+            "Check that it is running, and read its log.",
+            "请检查它是否在运行，并查看其日志。"
+        ),
+    };
+    if failure.age >= 1.0 {
+        let (age, english, chinese) = (Seconds(failure.age.into()), remedy.english, remedy.chinese);
+        remedy = text!(
+            "{english} No answer for {age}.",
+            "{chinese}已 {age:#}无响应。"
+        );
+    }
+    let severity = if member.is_learner || left > needed {
+        Warn
+    } else {
+        Fail
+    };
+    Some(Finding::new(severity, summary, remedy))
+}
+
+pub(super) fn isolated(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    let live = member.live.as_ref().filter(|it| it.leader.is_none())?;
+    let has_lasted = member.is_partial || live.leader_age >= UNREACHABLE_SECONDS;
+    (has_lasted && cluster.own.leader.is_some() && member.failure.is_none()).then(|| {
+        let summary = text!(
+            "{member} is running, but cut off from the leader.",
+            "{member} 正在运行，但与领导者失去联系。"
+        );
+        let remedy = text!(
+            "Check the network and the certificates between the peer ports.",
+            "请检查对等端口之间的网络和证书。"
+        );
+        Finding::new(Fail, summary, remedy)
+    })
+}
+
+pub(super) fn silent_endpoints(cluster: &ClusterFacts) -> Vec<Finding> {
+    let describe = |(endpoint, error): &(String, String)| {
+        let summary = text!("Cannot examine {endpoint}.", "无法检查 {endpoint}。");
+        Finding::new(Warn, summary, text!("{error}", "{error}"))
+    };
+    cluster.silent_endpoints.iter().map(describe).collect()
+}
+
+pub(super) fn unstable(cluster: &ClusterFacts) -> Option<Finding> {
+    let counts = cluster.reports().map(|live| {
+        live.changes
+            .iter()
+            .filter(|it| it.age <= UNSTABLE_SECONDS)
+            .count()
+    });
+    let changes = counts.max().filter(|count| *count >= UNSTABLE_CHANGES)?;
+    let period = Seconds(UNSTABLE_SECONDS.into());
+    let summary = text!(
+        "Leadership is unstable: {changes} changes in {period}.",
+        "领导者不稳定：{period:#}内变更 {changes} 次。"
+    );
+    let remedy = text!(
+        "Unless members were restarted, check their disks and CPU, then raise --heartbeat-interval and --election-timeout.",
+        "如果成员没有重启过，请检查磁盘和 CPU，然后调高 --heartbeat-interval 和 --election-timeout。"
+    );
+    Some(Finding::new(Warn, summary, remedy))
+}

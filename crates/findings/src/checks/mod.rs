@@ -1,0 +1,112 @@
+//! The table of checks.
+
+mod actions;
+mod availability;
+mod resources;
+mod setup;
+
+use crate::{ClusterFacts, Finding, MemberFacts};
+use Rule::{Cluster, EachMember, Several};
+
+/// One question about a cluster.
+pub struct Check {
+    /// Stable, because scripts name it in `--ignore`.
+    pub id: &'static str,
+    needs: Needs,
+    rule: Rule,
+}
+
+/// The facts without which a check cannot judge a member.
+enum Needs {
+    Nothing,
+    MemberList,
+    Users,
+    Version,
+    Status,
+    Upkeep,
+    FullReport,
+    Flags,
+}
+
+enum Rule {
+    Cluster(fn(&ClusterFacts) -> Option<Finding>),
+    EachMember(fn(&ClusterFacts, &MemberFacts) -> Option<Finding>),
+    Several(fn(&ClusterFacts) -> Vec<Finding>),
+}
+
+const fn check(id: &'static str, needs: Needs, rule: Rule) -> Check {
+    Check { id, needs, rule }
+}
+
+/// All checks. Findings of the same severity are listed in this order.
+#[rustfmt::skip]
+pub const CHECKS: &[Check] = &[
+    check("no-quorum", Needs::Nothing, Cluster(availability::no_quorum)),
+    check("electing", Needs::Nothing, Cluster(availability::electing)),
+    check("corrupt", Needs::Status, Several(availability::corrupt)),
+    check("no-space", Needs::Status, Cluster(resources::no_space)),
+    check("stalled-disk", Needs::Upkeep, EachMember(resources::stalled_disk)),
+    check("unreachable", Needs::Nothing, EachMember(availability::unreachable)),
+    check("isolated", Needs::Status, EachMember(availability::isolated)),
+    check("endpoint", Needs::Nothing, Several(availability::silent_endpoints)),
+    check("certificate", Needs::Upkeep, EachMember(setup::certificate)),
+    check("unstable", Needs::FullReport, Cluster(availability::unstable)),
+    check("slow-writes", Needs::FullReport, Cluster(resources::slow_writes)),
+    check("low-space", Needs::Status, Cluster(resources::low_space)),
+    check("low-disk", Needs::Upkeep, EachMember(resources::low_disk)),
+    check("low-memory", Needs::Upkeep, EachMember(resources::low_memory)),
+    check("stale-backup", Needs::Upkeep, Cluster(actions::stale_backup)),
+    check("recovered", Needs::Upkeep, EachMember(actions::recovered)),
+    check("repaired", Needs::Upkeep, EachMember(actions::repaired)),
+    check("replaced", Needs::Upkeep, EachMember(actions::replaced)),
+    check("joined", Needs::Upkeep, EachMember(actions::joined)),
+    check("force-new-cluster", Needs::Flags, EachMember(setup::force_new_cluster)),
+    check("no-fsync", Needs::Flags, EachMember(setup::no_fsync)),
+    check("open-peer-port", Needs::Users, Cluster(setup::open_peer_port)),
+    check("no-compaction", Needs::Status, Cluster(resources::no_compaction)),
+    check("even-voters", Needs::MemberList, Cluster(setup::even_voters)),
+    check("learner", Needs::MemberList, EachMember(setup::learner)),
+    check("versions", Needs::Version, Cluster(setup::versions)),
+    check("quotas", Needs::Status, Cluster(setup::quotas)),
+    check("timeouts", Needs::FullReport, Cluster(setup::timeouts)),
+];
+
+/// Runs all checks and returns their findings, most urgent first.
+#[must_use]
+pub fn examine(cluster: &ClusterFacts) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for Check { id, rule, .. } in CHECKS {
+        let found = match rule {
+            Cluster(rule) => Vec::from_iter(rule(cluster)),
+            Several(rule) => rule(cluster),
+            EachMember(rule) => {
+                let members = cluster.members.iter();
+                members
+                    .filter_map(|it| Some(rule(cluster, it)?.about(it)))
+                    .collect()
+            }
+        };
+        findings.extend(found.into_iter().map(|finding| Finding { id, ..finding }));
+    }
+    findings.sort_by_key(|finding| finding.severity);
+    findings
+}
+
+impl Check {
+    /// Whether enough is known about `member` that the absence of a finding means something.
+    #[must_use]
+    pub fn covers(&self, cluster: &ClusterFacts, member: &MemberFacts) -> bool {
+        match self.needs {
+            Needs::Nothing => true,
+            Needs::MemberList => !cluster.lacks_member_list,
+            Needs::Users => cluster
+                .has_users
+                .is_some_and(|has_users| !has_users || setup::is_peer_port_open(member).is_some()),
+            Needs::Version => member.versions.is_some(),
+            Needs::Status => member.live.is_some(),
+            Needs::Upkeep => member.upkeep().is_some(),
+            Needs::FullReport => member.live.is_some() && !member.is_partial,
+            Needs::Flags => member.flags.is_some(),
+        }
+    }
+}

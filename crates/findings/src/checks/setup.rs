@@ -1,0 +1,194 @@
+//! Checks of the configuration, whose mistakes often show only at the next restart or failure.
+
+use std::collections::BTreeMap;
+
+use super::resources::MIB;
+use crate::Severity::{Fail, Warn};
+use crate::finding::{DAY_SECONDS, text};
+use crate::{ClusterFacts, Finding, MemberFacts, Seconds};
+
+const EXPIRY_WARNING_DAYS: f64 = 30.0;
+
+pub(super) fn certificate(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    let days = member
+        .upkeep()?
+        .certificate_days
+        .filter(|it| *it < EXPIRY_WARNING_DAYS)?;
+    let time = Seconds(days.abs() * DAY_SECONDS);
+    let (severity, summary) = match days < 0.0 {
+        true => (
+            Fail,
+            text!(
+                "A certificate of {member} expired {time} ago.",
+                "{member} 的一个证书已于 {time:#}前过期。"
+            ),
+        ),
+        false => (
+            Warn,
+            text!(
+                "A certificate of {member} expires in {time}.",
+                "{member} 的一个证书将在 {time:#}后过期。"
+            ),
+        ),
+    };
+    let remedy = match &member.certificate_file {
+        Some(file) => text!(
+            "Renew {file}. The member needs no restart.",
+            "请更新 {file}，无需重启成员。"
+        ),
+        None => text!(
+            "Renew the file that its log names. The member needs no restart.",
+            "请更新其日志中指出的文件，无需重启成员。"
+        ),
+    };
+    Some(Finding::new(severity, summary, remedy))
+}
+
+pub(super) fn force_new_cluster(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    member.has_flag("force-new-cluster").then(|| {
+        let summary = text!(
+            "{member} runs with --force-new-cluster.",
+            "{member} 带有 --force-new-cluster 参数。"
+        );
+        let remedy = text!(
+            "Remove the flag, or the next restart will split this member from its peers.",
+            "请移除该参数，否则下次重启会使该成员脱离集群。"
+        );
+        Finding::new(Warn, summary, remedy)
+    })
+}
+
+pub(super) fn no_fsync(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    member.has_flag("unsafe-no-fsync").then(|| {
+        let summary = text!(
+            "{member} runs with --unsafe-no-fsync.",
+            "{member} 带有 --unsafe-no-fsync 参数。"
+        );
+        let remedy = text!(
+            "Remove the flag, or a power failure can lose acknowledged writes.",
+            "请移除该参数，否则断电可能丢失已确认的写入。"
+        );
+        Finding::new(Warn, summary, remedy)
+    })
+}
+
+/// Whether callers need no certificate; `None` if that depends on flags that are not known.
+pub(super) fn is_peer_port_open(member: &MemberFacts) -> Option<bool> {
+    let uses = |scheme| member.peer_urls.iter().any(|url| url.starts_with(scheme));
+    if uses("http:") {
+        return Some(true);
+    }
+    member.flags.as_ref()?;
+    let verifies =
+        member.has_flag("peer-trusted-ca-file") || member.has_flag("peer-client-cert-auth");
+    Some(uses("https:") && !verifies)
+}
+
+pub(super) fn open_peer_port(cluster: &ClusterFacts) -> Option<Finding> {
+    let open = cluster
+        .members
+        .iter()
+        .filter(|it| is_peer_port_open(it) == Some(true));
+    let names = Vec::from_iter(open.map(MemberFacts::to_string)).join(", ");
+    (cluster.has_users? && !names.is_empty()).then(|| {
+        let summary = text!(
+            "Clients must log in, but peers need no certificate on {names}.",
+            "客户端必须登录，但 {names} 不要求对等证书。"
+        );
+        let remedy = text!(
+            "Anyone who reaches a peer port can read and change all data. Use https peer URLs and --peer-trusted-ca-file.",
+            "任何能访问对等端口的人都可以读写所有数据。请使用 https 对等 URL 和 --peer-trusted-ca-file。"
+        );
+        Finding::new(Warn, summary, remedy)
+    })
+}
+
+pub(super) fn even_voters(cluster: &ClusterFacts) -> Option<Finding> {
+    let voters = cluster.voters().count();
+    let fewer = voters.checked_sub(1)?;
+    (voters.is_multiple_of(2) && !cluster.lacks_member_list).then(|| {
+        let summary = text!(
+            "{voters} voters tolerate no more failures than {fewer}.",
+            "{voters} 个投票成员的容错能力并不高于 {fewer} 个。"
+        );
+        let remedy = text!("Add or remove a member.", "请添加或移除一个成员。");
+        Finding::new(Warn, summary, remedy)
+    })
+}
+
+pub(super) fn learner(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    let promotes_itself = member.upkeep().is_some_and(|it| it.is_joining);
+    (member.is_learner && !promotes_itself).then(|| {
+        let summary = text!(
+            "{member} is a learner, so it has no vote.",
+            "{member} 是学习者，没有投票权。"
+        );
+        let remedy = text!(
+            "Remove it, or promote it once it has caught up:",
+            "请将其移除，或在其追上进度后提升："
+        );
+        Finding::new(Warn, summary, remedy).with_command(format!("member promote {}", member.id.0))
+    })
+}
+
+pub(super) fn versions(cluster: &ClusterFacts) -> Option<Finding> {
+    // Kvorum beside the etcd release that it matches is no unfinished upgrade.
+    list_if_different(cluster, |it| Some(it.versions.as_ref()?.etcdserver.clone()))
+        .or_else(|| list_if_different(cluster, |it| it.versions.as_ref()?.kvorum.clone()))?;
+    let list = list_if_different(cluster, |it| Some(it.versions.as_ref()?.to_string()))?;
+    let summary = text!("Versions differ: {list}.", "版本不一致：{list}。");
+    let remedy = text!(
+        "Finish the upgrade, one member at a time.",
+        "请逐个成员完成升级。"
+    );
+    Some(Finding::new(Warn, summary, remedy))
+}
+
+pub(super) fn quotas(cluster: &ClusterFacts) -> Option<Finding> {
+    let list = list_if_different(cluster, |member| {
+        let quota = member.live.as_ref()?.space.quota;
+        match quota > 0.0 {
+            true => Some(format!("{:.0} MiB", quota / MIB)),
+            // A partial report may just lack the number.
+            false => (!member.is_partial).then(|| "∞".to_owned()),
+        }
+    })?;
+    let summary = text!("Quotas differ: {list}.", "配额不一致：{list}。");
+    let remedy = text!(
+        "Set the same --quota-backend-bytes everywhere. The smallest can stop all writes.",
+        "请统一 --quota-backend-bytes。最小的配额可能使所有写入停止。"
+    );
+    Some(Finding::new(Warn, summary, remedy))
+}
+
+pub(super) fn timeouts(cluster: &ClusterFacts) -> Option<Finding> {
+    let list = list_if_different(cluster, |member| {
+        let live = member.live.as_ref().filter(|_| !member.is_partial)?;
+        let [heartbeat, election] =
+            [live.heartbeat_interval, live.election_timeout].map(|it| it * 1000.0);
+        Some(format!("{heartbeat:.0}/{election:.0} ms"))
+    })?;
+    let summary = text!("Timeouts differ: {list}.", "超时设置不一致：{list}。");
+    let remedy = text!(
+        "Set the same --heartbeat-interval and --election-timeout everywhere.",
+        "请统一 --heartbeat-interval 和 --election-timeout。"
+    );
+    Some(Finding::new(Warn, summary, remedy))
+}
+
+/// Returns a list like `a (m1, m2), b (m3)`, unless all known values are equal.
+fn list_if_different(
+    cluster: &ClusterFacts,
+    value_of: fn(&MemberFacts) -> Option<String>,
+) -> Option<String> {
+    let mut groups = BTreeMap::<String, Vec<String>>::new();
+    for member in &cluster.members {
+        if let Some(value) = value_of(member) {
+            groups.entry(value).or_default().push(member.to_string());
+        }
+    }
+    let parts = groups
+        .iter()
+        .map(|(value, names)| format!("{value} ({})", names.join(", ")));
+    (groups.len() > 1).then(|| Vec::from_iter(parts).join(", "))
+}

@@ -1,0 +1,201 @@
+//! What is known about a cluster. Any part may be missing.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::report::{HexMemberId, MemberStatusReport, VersionReport};
+use crate::{BackupState, Upkeep};
+
+/// A shorter silence may be a restart or a busy machine.
+pub(crate) const UNREACHABLE_SECONDS: f32 = 5.0;
+
+/// A follower that answers heartbeats within this time counts towards the quorum, even if the observer cannot reach it.
+const RESPONSIVE_SECONDS: f32 = 1.0;
+
+/// The input of the checks.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ClusterFacts {
+    /// The report of the member from whose point of view the cluster is seen.
+    pub own: MemberStatusReport,
+    /// Voters and learners.
+    pub members: Vec<MemberFacts>,
+    /// `members` comes from metrics, so it may be incomplete, and learners may pass for voters.
+    pub lacks_member_list: bool,
+    /// The members with a CORRUPT alarm.
+    pub corrupt: Vec<HexMemberId>,
+    /// The members with a NOSPACE alarm.
+    pub no_space: Vec<HexMemberId>,
+    /// Whether authentication is enabled.
+    pub has_users: Option<bool>,
+    /// The endpoints that gave `etcdctl` no answer, with the errors, unless their member is known to be down.
+    pub silent_endpoints: Vec<(String, String)>,
+}
+
+/// What is known about one member. Displays as its name, or else its ID.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct MemberFacts {
+    /// The member's ID.
+    pub id: HexMemberId,
+    /// Empty if the member has never started, or the user may not know.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub name: String,
+    /// The advertised peer URLs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub peer_urls: Vec<String>,
+    /// The advertised client URLs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub client_urls: Vec<String>,
+    /// Whether it has no vote.
+    pub is_learner: bool,
+    /// Its current state.
+    pub live: Option<MemberStatusReport>,
+    /// `live` was pieced together from etcd's API, which has no ages, latencies or timeouts.
+    pub is_partial: bool,
+    /// Why it does not answer.
+    pub failure: Option<ContactFailure>,
+    /// What it runs.
+    pub versions: Option<VersionReport>,
+    /// The flags that differ from their defaults.
+    pub flags: Option<BTreeMap<String, String>>,
+    /// The certificate file that expires first.
+    pub certificate_file: Option<String>,
+}
+
+/// A member's failure to answer.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ContactFailure {
+    /// The kind of error.
+    pub reason: FailureReason,
+    /// For how many seconds it has failed; 0 if that is unknown.
+    pub age: f32,
+    /// Whether it has lasted, or a second observer has seen it too.
+    pub is_confirmed: bool,
+}
+
+/// Why a member gave no answer. Unlike the text of an error, it reveals no address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum FailureReason {
+    /// Nothing listens on the port.
+    Refused,
+    /// The host or process is silent.
+    TimedOut,
+    /// The TLS handshake failed.
+    Certificate,
+    /// The host name does not resolve.
+    UnknownName,
+    /// The response was not understood.
+    BadAnswer,
+    /// Any other error.
+    #[serde(other)]
+    Disconnected,
+}
+
+impl FailureReason {
+    /// Classifies an error by its text, because neither TLS nor DNS errors have their own `ErrorKind`.
+    #[must_use]
+    pub fn from_error_text(text: &str) -> Option<Self> {
+        let text = text.to_lowercase();
+        let patterns = [
+            ("certificate", Self::Certificate),
+            ("tls:", Self::Certificate),
+            ("lookup", Self::UnknownName),
+            ("refused", Self::Refused),
+            ("no response", Self::TimedOut),
+        ];
+        let found = patterns.into_iter().find(|(part, _)| text.contains(part));
+        found.map(|(_, reason)| reason)
+    }
+}
+
+impl ClusterFacts {
+    /// Backdates failures using link and heartbeat data from before anyone asked, adds followers that only the leader
+    /// cannot reach, and confirms the failures that have lasted.
+    pub fn update_failures_from_raft_heartbeats(&mut self) {
+        let silences = self
+            .leader_report()
+            .map(|live| live.silences.clone())
+            .unwrap_or_default();
+        for member in &mut self.members {
+            let [silence, disconnected] = [&silences, &self.own.disconnected]
+                .map(|ages| ages.get(&member.id).copied().unwrap_or(0.0));
+            if let Some(failure) = &mut member.failure {
+                failure.age = failure.age.max(silence).max(disconnected);
+                failure.is_confirmed |= failure.age >= UNREACHABLE_SECONDS;
+            } else if silence >= UNREACHABLE_SECONDS {
+                member.failure = Some(ContactFailure {
+                    reason: FailureReason::TimedOut,
+                    age: silence,
+                    is_confirmed: true,
+                });
+            }
+        }
+    }
+
+    /// The most recent continuous backup of any member.
+    #[must_use]
+    pub fn backup(&self) -> Option<BackupState> {
+        let backups = self.members.iter().filter_map(|it| it.upkeep()?.backup);
+        // A member that has just started has a low age, but nothing to restore.
+        backups.min_by_key(|it| (it.revision == 0, it.age as u64))
+    }
+
+    /// Looks up a member.
+    #[must_use]
+    pub fn member(&self, id: HexMemberId) -> Option<&MemberFacts> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &MemberFacts> {
+        self.members.iter().filter(|member| !member.is_learner)
+    }
+
+    pub(crate) fn quorum(&self) -> usize {
+        self.voters().count() / 2 + 1
+    }
+
+    pub(crate) fn reached_voters(&self) -> usize {
+        let responds_to_leader = |id| {
+            self.leader_report()
+                .and_then(|live| live.silences.get(&id))
+                .is_some_and(|age| *age < RESPONSIVE_SECONDS)
+        };
+        self.voters()
+            .filter(|it| it.failure.is_none() || responds_to_leader(it.id))
+            .count()
+    }
+
+    pub(crate) fn reports(&self) -> impl Iterator<Item = &MemberStatusReport> {
+        self.members
+            .iter()
+            .filter_map(|member| member.live.as_ref())
+    }
+
+    pub(crate) fn leader_report(&self) -> Option<&MemberStatusReport> {
+        self.member(self.own.leader?)?.live.as_ref()
+    }
+}
+
+impl MemberFacts {
+    pub(crate) fn upkeep(&self) -> Option<&Upkeep> {
+        self.live.as_ref()?.upkeep.as_ref()
+    }
+
+    pub(crate) fn has_flag(&self, name: &str) -> bool {
+        self.flags.as_ref().is_some_and(|it| it.contains_key(name))
+    }
+}
+
+impl fmt::Display for MemberFacts {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.name.as_str() {
+            "" => write!(formatter, "{}", self.id.0),
+            name => formatter.write_str(name),
+        }
+    }
+}

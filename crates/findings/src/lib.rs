@@ -1,0 +1,19 @@
+//! Says what is wrong with a cluster, and what to do about it. `docs/manual/doctor.md` lists the checks.
+//!
+//! The dashboard and `etcdctl doctor` each gather [`ClusterFacts`], as far as they can, and run the same [`CHECKS`] on
+//! them. Nothing here reads a clock or a socket.
+
+mod checks;
+mod facts;
+mod finding;
+mod metrics_page;
+pub mod report;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+
+pub use checks::{CHECKS, Check, examine};
+pub use facts::{ClusterFacts, ContactFailure, FailureReason, MemberFacts};
+pub use finding::{Finding, Seconds, Severity, Text};
+pub use metrics_page::MetricsPage;
+pub use upkeep::{BackupState, Upkeep};

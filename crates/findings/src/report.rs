@@ -1,0 +1,162 @@
+//! The reports that members give about themselves.
+//!
+//! Durations are in seconds, and points in time are ages, so clocks need not agree. Missing fields get their defaults, so
+//! members of different releases understand each other.
+
+#![expect(
+    missing_docs,
+    reason = "most fields are named after the Raft term or flag that they report"
+)]
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use kvorum_proto::ids::MemberId;
+use serde::{Deserialize, Serialize};
+
+use crate::Upkeep;
+
+/// A member ID in hexadecimal; JavaScript would round the number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct HexMemberId(pub MemberId);
+
+impl From<HexMemberId> for String {
+    fn from(id: HexMemberId) -> Self {
+        id.0.to_string()
+    }
+}
+
+impl TryFrom<String> for HexMemberId {
+    type Error = std::num::ParseIntError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        u64::from_str_radix(&text, 16).map(|id| Self(MemberId(id)))
+    }
+}
+
+/// A member's current state. It is shown without a login, so it must not contain names, URLs or keys.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct MemberStatusReport {
+    pub leader: Option<HexMemberId>,
+    /// How long the member has had its current leader, or has been without one.
+    pub leader_age: f32,
+    pub term: u64,
+    pub vote: Option<HexMemberId>,
+    pub changes: Vec<LeaderChangeReport>,
+    pub applied: u64,
+    pub revision: i64,
+    /// The peers without a working link, and for how long.
+    pub disconnected: BTreeMap<HexMemberId, f32>,
+    /// On the leader: how long each follower has left a heartbeat unanswered.
+    pub silences: BTreeMap<HexMemberId, f32>,
+    pub latency: LatencyReport,
+    /// How long the 99th percentile of commit latency has been above the heartbeat interval.
+    pub slow_for: f32,
+    pub is_disk_stalled: bool,
+    pub heartbeat_interval: f32,
+    pub election_timeout: f32,
+    pub requests_per_second: f32,
+    pub keys: u64,
+    pub watchers: u64,
+    pub leases: Option<usize>,
+    pub space: StorageUsageReport,
+    /// `None` from etcd and from Kvorum 0.1.
+    pub upkeep: Option<Upkeep>,
+    /// Whether `--auto-compaction-retention` is set.
+    pub compacts_automatically: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LeaderChangeReport {
+    pub age: f32,
+    pub leader: HexMemberId,
+    pub term: u64,
+}
+
+/// Mean latencies over five seconds; `None` without samples.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LatencyReport {
+    pub commit: Option<f32>,
+    pub followers: Vec<FollowerLatencyReport>,
+    /// Latency of a durable write to this member's WAL.
+    pub disk: Option<f32>,
+    /// Round-trip time of a probe from this member to the leader.
+    pub probe: Option<f32>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FollowerLatencyReport {
+    pub id: HexMemberId,
+    pub append: Option<f32>,
+    pub heartbeat: Option<f32>,
+}
+
+/// Latencies with their ages, oldest first.
+pub type LatencyHistory = Vec<(f32, LatencyReport)>;
+
+/// A member's storage usage. Sizes are in bytes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct StorageUsageReport {
+    pub size: f64,
+    pub in_use: f64,
+    /// The storage quota, or 0 if there is none.
+    pub quota: f64,
+    pub disk_free: f64,
+    /// The time until the quota or the disk is full; `None` without steady growth.
+    pub lasts: Option<f64>,
+    pub compacted: i64,
+    /// Unix time of the last compaction; 0 if there was no compaction since the start.
+    pub compacted_at: f64,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SlowRequest {
+    pub age: f64,
+    pub method: String,
+    pub duration: f32,
+    pub size: usize,
+    pub code: String,
+    /// `None` for methods without stages, and if the times are no longer known.
+    pub stages: Option<StageTimes>,
+    /// The request's first key. Never sent to peers.
+    pub key: Option<Vec<u8>>,
+    /// The client's address. Never sent to peers.
+    pub remote: Option<String>,
+}
+
+/// The time in each of the stages queue, WAL, quorum, apply and reply; `None` for those that were not reached.
+pub type StageTimes = [Option<f32>; 5];
+
+/// The slow requests of one member.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SlowReport {
+    /// `--warning-unary-request-duration`.
+    pub threshold: f32,
+    /// Newest first.
+    pub requests: Vec<SlowRequest>,
+}
+
+/// The response of `/version`, which etcd members also serve.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VersionReport {
+    pub etcdserver: String,
+    pub kvorum: Option<String>,
+}
+
+impl fmt::Display for VersionReport {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.kvorum {
+            Some(version) => write!(formatter, "Kvorum {version}"),
+            None => write!(formatter, "etcd {}", self.etcdserver),
+        }
+    }
+}

@@ -1,0 +1,174 @@
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvorum_proto::ids::MemberId;
+
+use crate::report::{
+    FollowerLatencyReport, HexMemberId, LeaderChangeReport, MemberStatusReport, VersionReport,
+};
+use crate::{
+    CHECKS, ClusterFacts, ContactFailure, FailureReason, MemberFacts, MetricsPage, Upkeep, examine,
+};
+
+const NOW: f64 = 100_000.0;
+
+fn id(index: u64) -> HexMemberId {
+    HexMemberId(MemberId(index + 10))
+}
+
+/// Three members, of which m0 leads.
+fn healthy_cluster() -> ClusterFacts {
+    let mut own = MemberStatusReport {
+        leader: Some(id(0)),
+        leader_age: 60.0,
+        upkeep: Some(Upkeep::default()),
+        ..MemberStatusReport::default()
+    };
+    (own.space.quota, own.space.disk_free) = (1e9, 1e10);
+    let member = |index| MemberFacts {
+        id: id(index),
+        name: format!("m{index}"),
+        peer_urls: vec![format!("https://m{index}:2380")],
+        live: Some(own.clone()),
+        versions: version("3.7.1", Some("1")),
+        ..MemberFacts::default()
+    };
+    ClusterFacts {
+        members: (0..3).map(member).collect(),
+        own,
+        ..ClusterFacts::default()
+    }
+}
+
+fn version(etcd: &str, kvorum: Option<&str>) -> Option<VersionReport> {
+    Some(VersionReport {
+        etcdserver: etcd.to_owned(),
+        kvorum: kvorum.map(str::to_owned),
+    })
+}
+
+fn live(cluster: &mut ClusterFacts, index: usize) -> &mut MemberStatusReport {
+    cluster.members[index].live.get_or_insert_default()
+}
+
+fn silence(cluster: &mut ClusterFacts, index: usize, age: f32) {
+    cluster.members[index].failure = Some(ContactFailure {
+        reason: FailureReason::Refused,
+        age,
+        is_confirmed: false,
+    });
+}
+
+fn flag(cluster: &mut ClusterFacts, name: &str) {
+    cluster.members[1].flags = Some(BTreeMap::from([(name.to_owned(), "true".to_owned())]));
+}
+
+/// `samples` are separated by `;`, and lack the prefix `kvorum_`.
+fn gauges(cluster: &mut ClusterFacts, index: usize, samples: &str) {
+    let page = format!("kvorum_disk_free_bytes 1;{samples}").replace(';', "\nkvorum_");
+    live(cluster, index).upkeep = Upkeep::from_metrics(&MetricsPage(page), NOW);
+}
+
+/// m1 does not answer the leader, and m2 answers slowly.
+fn slow_down(cluster: &mut ClusterFacts, heartbeat: f32) {
+    let leader = live(cluster, 0);
+    (leader.slow_for, leader.latency.disk) = (30.0, Some(0.001));
+    leader.latency.followers = vec![FollowerLatencyReport {
+        id: id(2),
+        append: Some(0.3),
+        heartbeat: Some(heartbeat),
+    }];
+}
+
+/// A change to a healthy cluster, and all that is then found.
+type Case = (fn(&mut ClusterFacts), &'static str);
+
+#[rustfmt::skip]
+const CASES: &[Case] = &[
+    (|_| {}, ""),
+    (|c| silence(c, 2, 4.0), ""),
+    (|c| silence(c, 2, 5.0), "Fail m2 is unreachable. One more loss stops writes."),
+    (|c| _ = live(c, 0).silences.insert(id(1), 5.0), "Fail m1 is unreachable. One more loss stops writes."),
+    (|c| { silence(c, 1, 0.0); silence(c, 2, 9.0); c.own.leader = None; }, "Fail No quorum: 1 of 3 voters reached, 2 needed. Writes fail. Fail m2 is unreachable."),
+    (|c| { silence(c, 1, 0.0); silence(c, 2, 0.0); live(c, 0).silences.insert(id(1), 0.1); }, ""),
+    (|c| c.own.leader = None, "Fail Electing for 60 s."),
+    (|c| live(c, 1).leader = None, "Fail m1 is running, but cut off from the leader."),
+    (|c| c.silent_endpoints.push(("a:1".into(), "refused".into())), "Warn Cannot examine a:1."),
+    (|c| c.corrupt = vec![id(1), id(9)], "Fail The data of m1 differ from the others'. Fail The members' data differ."),
+    (|c| { c.no_space.push(id(0)); live(c, 0).space.size = 1e9; }, "Fail No space: writes are refused."),
+    (|c| live(c, 1).is_disk_stalled = true, "Fail The disk of m1 has stalled."),
+    (|c| live(c, 1).changes = vec![LeaderChangeReport::default(); 3], ""),
+    (|c| live(c, 1).changes = vec![LeaderChangeReport::default(); 4], "Warn Leadership is unstable: 4 changes in 15 min."),
+    (|c| slow_down(c, 0.001), "Warn Slow: writes wait for the disk of m2."),
+    (|c| slow_down(c, 0.29), "Warn Slow: writes wait for the network to m2."),
+    (|c| { slow_down(c, 0.001); live(c, 2).latency.disk = Some(0.001); }, "Warn Slow: writes wait for the network to m2."),
+    (|c| live(c, 1).space.size = 84e7, "Warn Space is running out: 84 % of the quota is used."),
+    (|c| live(c, 1).space.lasts = Some(32_000.0), "Warn Space lasts about 9 hours."),
+    (|c| live(c, 1).space.disk_free = 2e8, "Warn The disk of m1 has 191 MiB left."),
+    (|c| gauges(c, 1, "memory_used_bytes 75;memory_limit_bytes 1e+02"), "Warn m1 uses 75 % of its memory limit."),
+    (|c| gauges(c, 1, "memory_used_bytes 75;memory_limit_bytes 0"), ""),
+    (|c| gauges(c, 1, r#"certificate_expiry_days{file="a"} 31"#), ""),
+    (|c| { gauges(c, 0, r#"certificate_expiry_days{file="a"} 99;certificate_expiry_days{file="b c"} 29"#); gauges(c, 1, "certificate_expiry_days -0.5"); },
+        "Fail A certificate of m1 expired 12 hours ago. Warn A certificate of m0 expires in 29 days."),
+    (|c| { gauges(c, 0, "backup_enabled 1"); gauges(c, 1, "backup_enabled 1;backup_age_seconds 600;backup_revision 5"); },
+        "Warn The backup has made no progress for 10 min."),
+    (|c| { gauges(c, 0, "backup_enabled 1;backup_age_seconds 600"); gauges(c, 1, "backup_enabled 1;backup_revision 5"); }, ""),
+    (|c| gauges(c, 1, "recovery_last_timestamp_seconds 99990"), "Warn m1 recovered the cluster from a lost quorum 10 s ago."),
+    (|c| gauges(c, 1, r#"repair_last_timestamp_seconds{cause="damage"} 99990"#), "Warn m1 repaired damaged data from a peer 10 s ago."),
+    (|c| gauges(c, 1, r#"repair_last_timestamp_seconds{cause="divergence"} 100001"#), "Warn m1 repaired diverged data from a peer 0 s ago."),
+    (|c| gauges(c, 1, r#"repair_last_timestamp_seconds{cause="damage"} 1"#), ""),
+    (|c| gauges(c, 1, r#"admission_timestamp_seconds{kind="replaced"} 99990"#), "Warn m1 lost its data and was replaced 10 s ago."),
+    (|c| gauges(c, 1, r#"admission_timestamp_seconds{kind="joined"} 99990"#), "Note m1 joined the cluster 10 s ago."),
+    (|c| c.members[1].is_learner = true, "Warn 2 voters tolerate no more failures than 1. Warn m1 is a learner, so it has no vote."),
+    (|c| { c.members.pop(); c.members[1].is_learner = true; gauges(c, 1, "admission_pending 1"); }, "Note m1 is joining the cluster."),
+    (|c| flag(c, "force-new-cluster"), "Warn m1 runs with --force-new-cluster."),
+    (|c| flag(c, "unsafe-no-fsync"), "Warn m1 runs with --unsafe-no-fsync."),
+    (|c| { c.has_users = Some(true); flag(c, "peer-auto-tls"); }, "Warn Clients must log in, but peers need no certificate on m1."),
+    (|c| { c.has_users = Some(true); flag(c, "peer-trusted-ca-file"); }, ""),
+    (|c| c.own.revision = 10_001, "Warn The history has 10001 revisions and has never been compacted."),
+    (|c| { c.own.revision = 10_001; live(c, 1).compacts_automatically = true; }, ""),
+    (|c| c.members[1].versions = version("3.7.1", None), ""),
+    (|c| c.members[1].versions = version("3.6.0", None), "Warn Versions differ: Kvorum 1 (m0, m2), etcd 3.6.0 (m1)."),
+    (|c| c.members[1].versions = version("3.7.1", Some("2")), "Warn Versions differ: Kvorum 1 (m0, m2), Kvorum 2 (m1)."),
+    (|c| live(c, 1).space.quota = 0.0, "Warn Quotas differ: 954 MiB (m0, m2), ∞ (m1)."),
+    (|c| live(c, 1).election_timeout = 2.0, "Warn Timeouts differ: 0/0 ms (m0, m2), 0/2000 ms (m1)."),
+];
+
+#[test]
+fn each_check_finds_its_fault_and_nothing_else() {
+    let mut provoked = BTreeSet::new();
+    for (number, (change, expected)) in CASES.iter().enumerate() {
+        let mut cluster = healthy_cluster();
+        change(&mut cluster);
+        cluster.update_failures_from_raft_heartbeats();
+        let findings = examine(&cluster);
+        let texts = findings
+            .iter()
+            .map(|it| format!("{:?} {}", it.severity, it.summary.english));
+        assert_eq!(Vec::from_iter(texts).join(" "), *expected, "case {number}");
+        provoked.extend(findings.iter().map(|it| it.id));
+    }
+    assert_eq!(provoked, CHECKS.iter().map(|it| it.id).collect());
+}
+
+#[test]
+fn manual_lists_every_check() {
+    let manual = include_str!("../../../docs/manual/doctor.md");
+    for check in CHECKS {
+        assert!(
+            manual.contains(&format!("| `{}` |", check.id)),
+            "{}",
+            check.id
+        );
+    }
+}
+
+#[test]
+fn suggested_commands_leave_out_names_with_shell_syntax() {
+    let mut cluster = healthy_cluster();
+    cluster.members[1].name = "a$(b)".to_owned();
+    cluster.corrupt.push(id(1));
+    assert_eq!(
+        examine(&cluster)[0].commands[1],
+        "member add NAME --peer-urls https://m1:2380"
+    );
+}

@@ -1,0 +1,64 @@
+//! A member's certificates, memory, backup and automatic actions, as its metrics show them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::MetricsPage;
+
+/// Numbers only, because anyone on the peer port may read them. Ages are in seconds.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Upkeep {
+    /// Until the first certificate expires; negative afterwards.
+    pub(crate) certificate_days: Option<f64>,
+    /// The used share of the memory limit.
+    pub(crate) memory_share: Option<f64>,
+    pub(crate) backup: Option<BackupState>,
+    pub(crate) damage_repair_age: Option<f64>,
+    pub(crate) divergence_repair_age: Option<f64>,
+    pub(crate) recovery_age: Option<f64>,
+    pub(crate) replacement_age: Option<f64>,
+    pub(crate) join_age: Option<f64>,
+    pub(crate) is_joining: bool,
+}
+
+/// How far a continuous backup has come.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupState {
+    /// Writes older than this many seconds can be restored.
+    pub(crate) age: f64,
+    /// The newest restorable revision; 0 if there is none.
+    pub(crate) revision: i64,
+}
+
+impl Upkeep {
+    /// Returns `None` for the metrics of etcd. `now` is the Unix time in seconds.
+    #[must_use]
+    pub fn from_metrics(page: &MetricsPage, now: f64) -> Option<Self> {
+        page.value("kvorum_disk_free_bytes")?;
+        let positive = |name| page.value(name).filter(|value| *value > 0.0);
+        let age = |name, label, wanted: &str| {
+            let mut times = page.series(name, [label]);
+            let found = times.find(|([value], time)| *value == wanted && *time > 0.0);
+            found.map(|(_, time)| now - time)
+        };
+        let repair = |cause| age("kvorum_repair_last_timestamp_seconds", "cause", cause);
+        let admission = |kind| age("kvorum_admission_timestamp_seconds", "kind", kind);
+        let memory =
+            positive("kvorum_memory_used_bytes").zip(positive("kvorum_memory_limit_bytes"));
+        Some(Self {
+            certificate_days: page.first_expiry().map(|(_, days)| days),
+            memory_share: memory.map(|(used, limit)| used / limit),
+            backup: positive("kvorum_backup_enabled").map(|_| BackupState {
+                age: positive("kvorum_backup_age_seconds").unwrap_or(0.0),
+                revision: positive("kvorum_backup_revision").unwrap_or(0.0) as i64,
+            }),
+            damage_repair_age: repair("damage"),
+            divergence_repair_age: repair("divergence"),
+            recovery_age: positive("kvorum_recovery_last_timestamp_seconds").map(|time| now - time),
+            replacement_age: admission("replaced"),
+            join_age: admission("joined"),
+            is_joining: positive("kvorum_admission_pending").is_some(),
+        })
+    }
+}
