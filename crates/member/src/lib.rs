@@ -20,6 +20,8 @@ mod legacy_v2;
 pub mod official;
 pub mod quota;
 mod read_view;
+pub mod recovery;
+pub mod repair;
 mod request_error;
 pub mod rescue;
 pub mod snapshot_slot;

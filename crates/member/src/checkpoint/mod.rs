@@ -39,5 +39,8 @@ pub use receive::{ReceiveError, import_snapshot, persist_snapshot};
 pub(crate) use machine::Checkpointer;
 #[cfg(test)]
 pub(crate) use open::state_from_checkpoint;
-pub(crate) use open::{check, current_manifest, load_state};
+pub(crate) use open::{
+    align_wal_with_checkpoint, clean_up, current_manifest, load_state, membership_in_manifest,
+    open_read_only,
+};
 pub(crate) use seal::capture_checkpoint;

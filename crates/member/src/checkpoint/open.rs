@@ -11,6 +11,7 @@ use kvorum_storage::wal::RecoveredRaftState;
 use super::body::{self, ManifestBodyError};
 use crate::apply::{Apply, LocalIdentity};
 use crate::backend::import::BackendMetadata;
+use crate::cluster::Membership;
 
 /// Reasons a checkpoint cannot be opened. No files are modified.
 #[derive(Debug, thiserror::Error)]
@@ -162,16 +163,39 @@ pub fn open_preloaded<V: Vfs>(
     })
 }
 
-/// Checks that [`open()`] would succeed, without changing any file.
-pub(crate) fn check<V: Vfs>(
+/// Like [`open()`], without changing any file.
+pub(crate) fn open_read_only<V: Vfs>(
     directory: &CheckpointDir<V>,
-    mut recovered: RecoveredRaftState,
-) -> Result<(), OpenError> {
-    let Some(manifest) = current_manifest(directory, &recovered)? else {
-        return check_wal_is_complete(directory, &recovered);
+    recovered: &mut RecoveredRaftState,
+    local: LocalIdentity,
+) -> Result<Apply, OpenError> {
+    let Some(manifest) = current_manifest(directory, recovered)? else {
+        check_wal_is_complete(directory, recovered)?;
+        return Ok(Apply::new(local));
     };
-    load_checkpoint(directory, &manifest)?;
-    align_wal_with_checkpoint(directory, &manifest, &mut recovered)
+    let apply = load_state(directory, &manifest, local)?;
+    align_wal_with_checkpoint(directory, &manifest, recovered)?;
+    Ok(apply)
+}
+
+/// Makes the changes that a successful [`open_read_only`] has left out.
+pub(crate) fn clean_up<V: Vfs>(
+    directory: &CheckpointDir<V>,
+    recovered: &RecoveredRaftState,
+) -> Result<(), OpenError> {
+    let (manifest, adopted) = select_manifest(directory, recovered)?;
+    if adopted {
+        directory.install_received_manifest()?;
+    }
+    // A killed process may have renamed the manifest without a sync.
+    directory.sync_directory()?;
+    directory.remove_leftover_files(&manifest.map(|it| it.segments).unwrap_or_default())?;
+    Ok(())
+}
+
+/// Needs no segment. Returns `None` if the manifest's body cannot be decoded.
+pub(crate) fn membership_in_manifest(manifest: &Manifest) -> Option<Membership> {
+    Some(body::decode_body(manifest).ok()?.1.cluster.membership)
 }
 
 /// Returns the manifest that [`open()`] would use.
@@ -279,7 +303,7 @@ pub(crate) fn state_from_checkpoint(
 }
 
 /// Checks that the WAL continues the checkpoint, and drops the entries that the checkpoint covers.
-fn align_wal_with_checkpoint<V: Vfs>(
+pub(crate) fn align_wal_with_checkpoint<V: Vfs>(
     directory: &CheckpointDir<V>,
     manifest: &Manifest,
     recovered: &mut RecoveredRaftState,

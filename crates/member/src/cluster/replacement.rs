@@ -67,6 +67,17 @@ impl fmt::Display for ReplacementInstructions {
     }
 }
 
+impl ClusterMember {
+    /// The command that adds a learner with this member's name and peer URLs.
+    pub fn add_as_learner_command(&self) -> String {
+        let (name, urls) = (
+            shell_quote(&self.name),
+            shell_quote(&self.peer_urls.join(",")),
+        );
+        format!("etcdctl member add {name} --learner --peer-urls={urls}")
+    }
+}
+
 fn shell_quote(word: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/,@%+=".contains(&byte);
     if !word.is_empty() && word.bytes().all(is_plain) {

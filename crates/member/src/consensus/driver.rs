@@ -418,6 +418,11 @@ impl Consensus {
         has_peers || has_pending || !self.leadership.alone
     }
 
+    /// The term of the last log entry.
+    pub fn last_entry_term(&self) -> Term {
+        Term(self.node.raft.raft_log.last_term())
+    }
+
     /// Whether this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader

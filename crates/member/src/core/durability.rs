@@ -1,7 +1,7 @@
 //! Schedules checkpoints and segment jobs; see [`crate::checkpoint`].
 
 use kvorum_mvcc::StoreJob;
-use kvorum_proto::ids::{LogIndex, Moment};
+use kvorum_proto::ids::{LogIndex, Moment, Term};
 
 use super::router::INSTALLED_TOKENS;
 use super::{Core, CoreOutput};
@@ -24,6 +24,11 @@ impl Core {
     /// The index from which a restart would replay the log.
     pub fn last_checkpoint(&self) -> LogIndex {
         self.checkpoints.last_durable_index()
+    }
+
+    /// The term of the last log entry, even if a checkpoint has replaced it.
+    pub fn last_entry_term(&self) -> Term {
+        self.consensus.last_entry_term()
     }
 
     /// Requests a checkpoint regardless of the policy.

@@ -103,6 +103,11 @@ impl DivergenceAudit {
         self.verified
     }
 
+    /// Whether this member differs from a peer, and does not know yet who is right.
+    pub fn has_dispute(&self) -> bool {
+        self.dispute.is_some()
+    }
+
     /// Returns the first range of log entries whose digest to request from each peer. An idle cluster has
     /// none.
     pub fn begin_round(

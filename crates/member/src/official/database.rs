@@ -146,7 +146,7 @@ impl<F: kvorum_storage::vfs::VfsFile> EtcdDatabase<F> {
 }
 
 /// The term of an entry of the log; none when the log does not have it.
-pub(super) fn term_at(recovered: &RecoveredRaftState, index: LogIndex) -> Option<Term> {
+pub(crate) fn term_at(recovered: &RecoveredRaftState, index: LogIndex) -> Option<Term> {
     let start = recovered.snapshot.index();
     match index.0.checked_sub(start)?.checked_sub(1) {
         None => Some(Term(recovered.snapshot.term.unwrap_or_default())),

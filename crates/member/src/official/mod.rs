@@ -56,6 +56,7 @@ use crate::apply::LocalIdentity;
 use crate::backend::import::BackendImportError;
 use crate::cluster::Version;
 
+pub(crate) use database::term_at;
 pub use lineage::has_own_state;
 pub use membership::correct_membership_from_snapshot;
 pub use plan::find_start_obstacles;
@@ -73,9 +74,9 @@ pub use v2_data::{V2DataPolicy, load_v2_store_from_snapshot, read_v2_store};
 const SNAP: &str = "snap";
 const DATABASE: &str = "db";
 /// The directory below `member` that holds Kvorum's checkpoint.
-const STATE: &str = "state";
+pub(crate) const STATE: &str = "state";
 /// The identity for a state that is only inspected.
-const OFFLINE_IDENTITY: LocalIdentity = LocalIdentity {
+pub(crate) const OFFLINE_IDENTITY: LocalIdentity = LocalIdentity {
     member: MemberId(0),
     first_request: RequestId(u64::MAX),
 };
@@ -217,7 +218,10 @@ impl ConversionError {
         matches!(self, Self::Disk { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
     }
 
-    fn wrap_io_error(file: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn wrap_io_error(
+        file: &Path,
+        operation: &'static str,
+    ) -> impl FnOnce(io::Error) -> Self {
         let file = file.to_owned();
         move |source| Self::Disk {
             operation,
@@ -241,7 +245,11 @@ impl ConversionError {
 }
 
 /// Creates and syncs a small file, but not its directory entry.
-fn write_file<V: Vfs>(vfs: &V, path: &Path, content: &[u8]) -> Result<(), ConversionError> {
+pub(crate) fn write_file<V: Vfs>(
+    vfs: &V,
+    path: &Path,
+    content: &[u8],
+) -> Result<(), ConversionError> {
     let failed = || ConversionError::wrap_io_error(path, "write");
     let mode = OpenMode::CreateNew {
         mode: kvorum_storage::vfs::FILE_MODE,
@@ -264,29 +272,29 @@ fn read_file<V: Vfs>(vfs: &V, path: &Path) -> Result<Bytes, ConversionError> {
     read().map_err(ConversionError::wrap_io_error(path, "read"))
 }
 
-fn exists<V: Vfs>(vfs: &V, path: &Path) -> Result<bool, ConversionError> {
+pub(crate) fn exists<V: Vfs>(vfs: &V, path: &Path) -> Result<bool, ConversionError> {
     vfs.exists(path)
         .map_err(ConversionError::wrap_io_error(path, "look for"))
 }
 
-fn rename<V: Vfs>(vfs: &V, from: &Path, to: &Path) -> Result<(), ConversionError> {
+pub(crate) fn rename<V: Vfs>(vfs: &V, from: &Path, to: &Path) -> Result<(), ConversionError> {
     vfs.rename(from, to)
         .map_err(ConversionError::wrap_io_error(from, "rename"))
 }
 
-fn sync_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), ConversionError> {
+pub(crate) fn sync_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), ConversionError> {
     let failed = ConversionError::wrap_io_error(directory, "sync");
     vfs.sync_directory(directory).map_err(failed)
 }
 
-fn recreate_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), ConversionError> {
+pub(crate) fn recreate_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), ConversionError> {
     remove_directory(vfs, directory)?;
     vfs.create_directory(directory, kvorum_storage::vfs::DIRECTORY_MODE)
         .map_err(ConversionError::wrap_io_error(directory, "create"))
 }
 
 /// Removes a directory with everything in it, if it is there.
-fn remove_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), ConversionError> {
+pub(crate) fn remove_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), ConversionError> {
     if !exists(vfs, directory)? {
         return Ok(());
     }
@@ -304,7 +312,7 @@ fn remove_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), ConversionE
 }
 
 /// Returns the first unused name of `stem-1`, `stem-2`, and so on.
-fn unused_numbered_name<V: Vfs>(
+pub(crate) fn unused_numbered_name<V: Vfs>(
     vfs: &V,
     directory: &Path,
     stem: &str,
@@ -319,7 +327,7 @@ fn unused_numbered_name<V: Vfs>(
     }
 }
 
-fn sync_wal<V: Vfs>(opened: &mut wal::OpenWal<V>) -> Result<(), ConversionError> {
+pub(crate) fn sync_wal<V: Vfs>(opened: &mut wal::OpenWal<V>) -> Result<(), ConversionError> {
     while let Some(output) = opened.log.take_output() {
         if let wal::WalOutput::Job(job) = output {
             match job.lane() {

@@ -9,7 +9,9 @@ use kvorum_storage::wal::{self, RecoveredRaftState};
 
 use super::database::EtcdDatabase;
 use super::v2_data::{self, V2DataPolicy};
-use super::{ConversionError, DATABASE, SNAP, STATE, exists, lineage, membership, space};
+use super::{
+    ConversionError, DATABASE, OFFLINE_IDENTITY, SNAP, STATE, exists, lineage, membership, space,
+};
 use crate::backend::import::BackendMetadata;
 use crate::checkpoint;
 use crate::consensus::FOUNDING_TERM;
@@ -108,11 +110,11 @@ pub fn find_start_obstacles<V: Vfs>(
         // A running server writes an entry to the WAL first, so the database has to be read first.
         let database = exists(vfs, &member.join(SNAP).join(DATABASE))?
             .then(|| EtcdDatabase::open(vfs, &member.join(SNAP)));
-        let recovered = wal::read(vfs, log)?;
+        let mut recovered = wal::read(vfs, log)?;
         let plan = database.map(|database| plan_takeover(vfs, member, database, &recovered, v2));
         let Some(mut planned) = plan.transpose()?.flatten() else {
             let directory = CheckpointDir::new(vfs.clone(), member.join(STATE));
-            checkpoint::check(&directory, recovered)?;
+            checkpoint::open_read_only(&directory, &mut recovered, OFFLINE_IDENTITY)?;
             return Ok(Vec::new());
         };
         // By now, a running server may have reused the pages of the state that was opened above.

@@ -14,6 +14,15 @@ pub struct SegmentDamage {
     pub fault: SegmentDamageKind,
 }
 
+impl SegmentDamage {
+    /// Whether a message quotes this error, or its form with the file's path.
+    #[must_use]
+    pub fn is_reported_in(message: &str) -> bool {
+        message.contains(".seg: damaged at offset ")
+            || message.contains(".seg: segment is damaged at offset ")
+    }
+}
+
 /// The kind of corruption in a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SegmentDamageKind {

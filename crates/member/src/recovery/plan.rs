@@ -1,0 +1,289 @@
+//! Decides whether a member is the right one to recover from, and explains it to the operator.
+
+use std::fmt;
+
+use kvorum_proto::ids::{ClusterId, LogIndex, MemberId, Term};
+use kvorum_storage::wal::RecoveredRaftState;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{ClusterMember, Membership};
+use crate::core::Core;
+use crate::official::term_at;
+
+/// The last entry of a log. Positions are ordered as in an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LogPosition {
+    /// The entry's term, which may be older than the member's.
+    pub term: u64,
+    /// The entry's index.
+    pub index: u64,
+}
+
+impl LogPosition {
+    pub(super) fn end_of(log: &RecoveredRaftState) -> Self {
+        let start = (log.snapshot.term(), log.snapshot.index());
+        let (term, index) = log
+            .entries
+            .last()
+            .map_or(start, |last| (last.term(), last.index()));
+        Self { term, index }
+    }
+}
+
+impl fmt::Display for LogPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "last entry {}, term {}", self.index, self.term)
+    }
+}
+
+/// Confirms one plan. It names a member and the end of its log, so the recovery itself, or any new leader, voids it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecoveryToken(u32);
+
+impl RecoveryToken {
+    /// The token that is valid for this log.
+    pub fn of(log: &RecoveredRaftState) -> Self {
+        let (ids, last) = (log.metadata, LogPosition::end_of(log));
+        let parts = [ids.cluster.0, ids.node.0, last.term, last.index];
+        Self(crc32c::crc32c(parts.map(u64::to_be_bytes).as_flattened()))
+    }
+}
+
+impl fmt::Display for RecoveryToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The letter keeps YAML from reading it as a number.
+        write!(f, "r{:08x}", self.0)
+    }
+}
+
+/// What a running member tells one that plans a recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerPosition {
+    cluster: u64,
+    member: u64,
+    is_voter: bool,
+    has_leader: bool,
+    /// A follower learns of commits late, so its commit index says little about the writes that it has.
+    last: LogPosition,
+}
+
+impl PeerPosition {
+    /// The position of a running member. `is_reachable` is needed because a learner never campaigns, and so never
+    /// forgets a leader that is gone.
+    pub fn of(core: &Core, cluster: ClusterId, is_reachable: impl Fn(MemberId) -> bool) -> Self {
+        let (status, local) = (core.status(), core.applied_state().local_identity().member);
+        let leader = status.leadership.leader;
+        Self {
+            cluster: cluster.0,
+            member: local.0,
+            is_voter: core.conf_state().voters.contains(&local.0),
+            has_leader: leader == local || is_reachable(leader),
+            last: LogPosition {
+                term: core.last_entry_term().0,
+                index: status.last.0,
+            },
+        }
+    }
+}
+
+/// The result of asking a peer for its position.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PeerAnswer {
+    /// There was no answer, for this reason.
+    Silent(String),
+    /// The peer runs etcd or an older release.
+    Unsupported,
+    /// The peer runs and has told its position.
+    Position(PeerPosition),
+}
+
+/// Reasons not to recover from this member now.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RecoveryObstacle {
+    /// The cluster works.
+    #[error("{0} has a leader, so the cluster needs no recovery")]
+    Leader(String),
+    /// The cluster will work once this member runs.
+    #[error("a quorum is left; start this member without --kvorum-recover")]
+    Quorum,
+    /// Another survivor loses fewer writes.
+    #[error("{0} has a more recent log; start this member again, and make the plan on {0}")]
+    Ahead(String),
+    /// Together with lost members that return, it could be a quorum.
+    #[error("{0} still runs; stop it and move its data directory aside")]
+    Running(String),
+}
+
+/// What a recovery would keep and lose. Its `Display` is the text for the operator.
+#[derive(Debug)]
+pub struct RecoveryPlan<'a> {
+    pub(super) token: RecoveryToken,
+    pub(super) last: LogPosition,
+    /// The part of the log that is kept.
+    pub(super) log: &'a RecoveredRaftState,
+    /// The membership at the commit index, which decides what a quorum is.
+    pub(super) membership: &'a Membership,
+    pub(super) peers: Vec<(&'a ClusterMember, PeerAnswer)>,
+    /// The last revision that is kept.
+    pub revision: i64,
+}
+
+impl RecoveryPlan<'_> {
+    /// The token that confirms this plan.
+    ///
+    /// # Errors
+    /// The cluster needs no recovery, or another member is the better survivor.
+    pub fn token(&self) -> Result<RecoveryToken, RecoveryObstacle> {
+        if let Some((peer, _)) = self.positions().find(|(_, it)| it.has_leader) {
+            return Err(RecoveryObstacle::Leader(label(peer)));
+        }
+        let is_left =
+            |id| id == self.log.metadata.node || self.running().any(|peer| peer.id() == id);
+        let left = self.membership.voters().filter(|voter| is_left(voter.id()));
+        if left.count() > self.membership.voters().count() / 2 {
+            return Err(RecoveryObstacle::Quorum);
+        }
+        let voters = self.positions().filter(|(_, it)| it.is_voter);
+        match voters.max_by_key(|(_, it)| it.last) {
+            Some((peer, best)) if best.last > self.last => {
+                Err(RecoveryObstacle::Ahead(label(peer)))
+            }
+            _ => Ok(self.token),
+        }
+    }
+
+    /// The running peers whose log ends with an entry that is not kept. Besides a learner, that can be a voter whose log
+    /// counts as older: a later leader may have committed its entries (figure 8 of the Raft paper).
+    pub fn peers_with_other_entries(&self) -> impl Iterator<Item = &ClusterMember> {
+        let is_kept = |last: LogPosition| {
+            last.index < self.log.snapshot.index()
+                || term_at(self.log, LogIndex(last.index)) == Some(Term(last.term))
+        };
+        self.positions()
+            .filter(move |(_, it)| !is_kept(it.last))
+            .map(|(peer, _)| peer)
+    }
+
+    pub(super) fn check_ready(&self) -> Result<(), RecoveryObstacle> {
+        self.token()?;
+        self.running()
+            .next()
+            .map_or(Ok(()), |peer| Err(RecoveryObstacle::Running(label(peer))))
+    }
+
+    /// A host may have been given to another cluster, or to a member that this one has not heard of. The latter counts
+    /// if it has a leader, which shows that the cluster lives on.
+    pub(super) fn ignore_strangers(&mut self) {
+        for (peer, answer) in &mut self.peers {
+            if let PeerAnswer::Position(it) = answer
+                && (it.cluster != self.log.metadata.cluster.0
+                    || (it.member != peer.id().0 && !it.has_leader))
+            {
+                *answer = PeerAnswer::Silent("another member has its address".to_owned());
+            }
+        }
+    }
+
+    fn positions(&self) -> impl Iterator<Item = (&ClusterMember, &PeerPosition)> {
+        self.peers.iter().filter_map(|(peer, answer)| match answer {
+            PeerAnswer::Position(position) => Some((*peer, position)),
+            PeerAnswer::Silent(_) | PeerAnswer::Unsupported => None,
+        })
+    }
+
+    fn peers_where(&self, test: fn(&PeerAnswer) -> bool) -> impl Iterator<Item = &ClusterMember> {
+        self.peers
+            .iter()
+            .filter(move |(_, answer)| test(answer))
+            .map(|(peer, _)| *peer)
+    }
+
+    fn running(&self) -> impl Iterator<Item = &ClusterMember> {
+        self.peers_where(|answer| !matches!(answer, PeerAnswer::Silent(_)))
+    }
+
+    fn write_members(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let local = self.log.metadata.node;
+        let own_name = self
+            .membership
+            .member(local)
+            .map_or_else(|| local.to_string(), label);
+        let mut rows = vec![(own_name, "this member", self.last.to_string())];
+        for (peer, answer) in &self.peers {
+            let (role, details) = match answer {
+                PeerAnswer::Silent(reason) => ("no answer", reason.clone()),
+                PeerAnswer::Unsupported => ("running", "etcd or an older Kvorum".to_owned()),
+                PeerAnswer::Position(it) if it.is_voter => ("voter", it.last.to_string()),
+                PeerAnswer::Position(it) => ("learner", it.last.to_string()),
+            };
+            rows.push((label(peer), role, details));
+        }
+        let width = rows
+            .iter()
+            .map(|row| row.0.chars().count())
+            .max()
+            .unwrap_or_default();
+        rows.iter().try_for_each(|(name, role, details)| {
+            writeln!(f, "{name:width$}  {role:11}  {details}")
+        })
+    }
+}
+
+impl fmt::Display for RecoveryPlan<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_members(f)?;
+        let token = match self.token() {
+            Ok(token) => token,
+            Err(obstacle) => return writeln!(f, "Do not recover here: {obstacle}."),
+        };
+        writeln!(
+            f,
+            "Kept: this member's data, up to revision {}.",
+            self.revision
+        )?;
+        let silent = || self.peers_where(|answer| matches!(answer, PeerAnswer::Silent(_)));
+        let unknown = self.peers_where(|answer| *answer == PeerAnswer::Unsupported);
+        if LogPosition::end_of(self.log) != self.last {
+            writeln!(
+                f,
+                "At risk: writes after the removal of this member, which may have been committed."
+            )?;
+        }
+        for (before, names, after) in [
+            ("At risk: writes that reached only", labels(silent()), "."),
+            (
+                "At risk: log entries on",
+                labels(self.peers_with_other_entries()),
+                " that this member lacks.",
+            ),
+            (
+                "At risk: the log on",
+                labels(unknown),
+                " cannot be compared, and may be more recent.",
+            ),
+            (
+                "Power off or wipe",
+                labels(silent()),
+                ". Members that are only cut off go on as a second cluster.",
+            ),
+            ("Stop", labels(self.running()), " and move the data aside."),
+        ] {
+            if !names.is_empty() {
+                writeln!(f, "{before} {names}{after}")?;
+            }
+        }
+        writeln!(f, "Then start this member with --kvorum-recover={token}")
+    }
+}
+
+/// A member has no name until it has started.
+fn label(member: &ClusterMember) -> String {
+    match member.name.as_str() {
+        "" => member.id().to_string(),
+        name => name.to_owned(),
+    }
+}
+
+fn labels<'a>(members: impl Iterator<Item = &'a ClusterMember>) -> String {
+    members.map(label).collect::<Vec<_>>().join(", ")
+}

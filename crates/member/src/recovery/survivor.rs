@@ -1,0 +1,247 @@
+//! Builds and stores the state of the recovered cluster.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use kvorum_mvcc::{CompactError, RecordImportError, Revision};
+use kvorum_proto::ids::{LogIndex, MemberId};
+use kvorum_proto::raftpb::{Entry, HardState};
+use kvorum_proto::walpb;
+use kvorum_storage::checkpoint::CheckpointDir;
+use kvorum_storage::segment::HISTORY_SEGMENT_BYTES;
+use kvorum_storage::vfs::Vfs;
+use kvorum_storage::wal::{AppendTicket, OpenWal, RecoveredRaftState};
+
+use super::plan::{LogPosition, PeerAnswer, RecoveryObstacle, RecoveryPlan, RecoveryToken};
+use crate::apply::{Apply, ApplyEffect, ApplyInput};
+use crate::checkpoint::{self, OpenError, ReceiveError, StateJobExecutor};
+use crate::cluster::{ClusterMember, Membership};
+use crate::official::{ConversionError, OFFLINE_IDENTITY, exists, sync_wal};
+use crate::repair::{Defect, RepairRecords};
+use crate::rescue::{ForceNewClusterError, plan_force_new_cluster};
+
+/// A recovery skips this many revisions, which the lost members may have given to clients.
+pub const REVISION_BUMP: i64 = 1_000_000_000;
+/// And this many terms. A lost leader then cannot overwrite the log, and clients that compare terms see no step back.
+const TERM_BUMP: u64 = 1_000_000;
+
+/// Entries applied, or records compacted, per step.
+const STEP: usize = 1_000;
+/// The file in the state directory that lets a member continue its chain of backups.
+const BACKUP_POSITION: &str = "backup";
+
+/// Reasons a recovery does not take place.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryError {
+    /// The peers' answers speak against it.
+    #[error(transparent)]
+    Obstacle(#[from] RecoveryObstacle),
+    /// The member is no voter.
+    #[error(transparent)]
+    Membership(#[from] ForceNewClusterError),
+    /// The member's data is known to be wrong.
+    #[error(
+        "this member's data diverged from the majority at log index {0}; recover from another \
+         member, or delete member/state/diverged-{0} to accept its data"
+    )]
+    Diverged(LogIndex),
+    /// A log entry cannot be applied.
+    #[error("cannot apply the log: {0}")]
+    Entry(String),
+    /// The revision cannot be raised.
+    #[error(transparent)]
+    Bump(#[from] RecordImportError),
+    /// The history cannot be compacted.
+    #[error(transparent)]
+    Compaction(#[from] CompactError),
+    /// The checkpoint cannot be opened.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The new checkpoint cannot be written.
+    #[error(transparent)]
+    Write(#[from] ReceiveError),
+    /// Another file operation failed.
+    #[error(transparent)]
+    Disk(#[from] ConversionError),
+}
+
+/// A stopped member with its whole log applied, in memory.
+#[derive(Debug)]
+pub struct Survivor {
+    state: Apply,
+    token: RecoveryToken,
+    last: LogPosition,
+    log: RecoveredRaftState,
+    committed_membership: Membership,
+    peers: Vec<ClusterMember>,
+    removals: Vec<Entry>,
+}
+
+impl Survivor {
+    /// Loads the checkpoint in the directory `state` and applies `log`. Changes no file.
+    ///
+    /// # Errors
+    /// The member's data is unfit for a recovery.
+    pub fn load<V: Vfs>(
+        vfs: &V,
+        state: &Path,
+        mut log: RecoveredRaftState,
+    ) -> Result<Self, RecoveryError> {
+        if let Some(Defect::Divergence(index)) = RepairRecords::read(vfs, state)?.defect {
+            return Err(RecoveryError::Diverged(index));
+        }
+        let (token, last, local) = (
+            RecoveryToken::of(&log),
+            LogPosition::end_of(&log),
+            log.metadata.node,
+        );
+        let directory = CheckpointDir::new(vfs.clone(), state.to_owned());
+        let mut state = checkpoint::open_read_only(&directory, &mut log, OFFLINE_IDENTITY)?;
+        state
+            .store_mut()
+            .set_flush_threshold_bytes(HISTORY_SEGMENT_BYTES);
+        let committed = (log.hard_state.commit() - log.snapshot.index()) as usize;
+        log.hard_state.term = Some(log.hard_state.term() + TERM_BUMP);
+        let removals =
+            plan_force_new_cluster(local, &state.cluster().membership, &mut log)?.changes;
+        apply_entries(&mut state, &log.entries[..committed])?;
+        let committed_membership = state.cluster().membership.clone();
+        apply_entries(&mut state, &log.entries[committed..])?;
+
+        let members = committed_membership
+            .members()
+            .chain(state.cluster().membership.members());
+        let mut peers: BTreeMap<_, _> = members
+            .map(|member| (member.id(), member.clone()))
+            .collect();
+        peers.remove(&local);
+        let mut peers: Vec<_> = peers.into_values().collect();
+        peers.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(Self {
+            state,
+            token,
+            last,
+            log,
+            committed_membership,
+            peers,
+            removals,
+        })
+    }
+
+    /// The members to ask for their position. A recovery removes them all.
+    pub fn peers(&self) -> &[ClusterMember] {
+        &self.peers
+    }
+
+    /// The last log entry that a recovery keeps.
+    pub fn last_kept_index(&self) -> LogIndex {
+        self.state.applied_index()
+    }
+
+    /// Weighs the answers of the [`peers`](Self::peers).
+    ///
+    /// # Panics
+    /// If a peer has not been asked.
+    pub fn plan(&self, answers: &BTreeMap<MemberId, PeerAnswer>) -> RecoveryPlan<'_> {
+        let mut plan = RecoveryPlan {
+            token: self.token,
+            last: self.last,
+            log: &self.log,
+            membership: &self.committed_membership,
+            peers: self
+                .peers
+                .iter()
+                .map(|peer| (peer, answers[&peer.id()].clone()))
+                .collect(),
+            revision: self.state.read_view().keys.current_revision(),
+        };
+        plan.ignore_strangers();
+        plan
+    }
+
+    /// Makes this member the only one, and returns the new revision. The caller has checked the operator's token against
+    /// `wal`, which has to be read again afterwards.
+    ///
+    /// # Errors
+    /// A peer answers, or a file operation failed. The recovery has then happened completely or not at all.
+    pub fn recover<V: Vfs>(
+        mut self,
+        vfs: &V,
+        state: &Path,
+        mut wal: OpenWal<V>,
+        answers: &BTreeMap<MemberId, PeerAnswer>,
+    ) -> Result<i64, RecoveryError> {
+        self.plan(answers).check_ready()?;
+        let directory = CheckpointDir::new(vfs.clone(), state.to_owned());
+        checkpoint::clean_up(&directory, &wal.recovered)?;
+        // Backups replay the log, which does not have the revision bump.
+        let backup = state.join(BACKUP_POSITION);
+        if exists(vfs, &backup)? {
+            vfs.remove(&backup)
+                .map_err(ConversionError::wrap_io_error(&backup, "remove"))?;
+        }
+
+        apply_entries(&mut self.state, &self.removals)?;
+        // Even with nobody left to remove, the state must be at an entry that the old log does not have.
+        let (index, term) = (
+            Some(self.state.applied_index().0 + 1),
+            self.log.hard_state.term,
+        );
+        apply_entries(
+            &mut self.state,
+            &[Entry {
+                index,
+                term,
+                ..Entry::default()
+            }],
+        )?;
+        let revision = bump_revision(&mut self.state)?;
+        let is_stored =
+            checkpoint::persist_snapshot(&StateJobExecutor::new(directory), &mut self.state)?;
+        assert!(
+            is_stored,
+            "the recovered state must be ahead of the checkpoint"
+        );
+
+        let record = walpb::Snapshot {
+            index,
+            term,
+            conf_state: Some(self.state.conf_state()),
+        };
+        let hard_state = HardState {
+            term,
+            vote: Some(self.log.metadata.node.0),
+            commit: index,
+        };
+        wal.log
+            .append_received_snapshot(AppendTicket(1), &record, hard_state);
+        sync_wal(&mut wal)?;
+        Ok(revision)
+    }
+}
+
+fn apply_entries(state: &mut Apply, entries: &[Entry]) -> Result<(), RecoveryError> {
+    for batch in entries.chunks(STEP) {
+        state.input(ApplyInput::Committed(batch.to_vec()));
+        while let Some(effect) = state.take_effect() {
+            if let ApplyEffect::Stop(reason) = effect {
+                return Err(RecoveryError::Entry(reason));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The compaction makes every watcher list again, since it may have seen events that are lost.
+fn bump_revision(state: &mut Apply) -> Result<i64, RecoveryError> {
+    let store = state.store_mut();
+    let revision = store.current_revision() + REVISION_BUMP;
+    store.import_record(Revision::start_of(revision), false, &[])?;
+    store.compact(revision)?;
+    while store
+        .compact_step(STEP)
+        .map_err(CompactError::Damaged)?
+        .pending
+    {}
+    Ok(revision)
+}
