@@ -325,6 +325,8 @@ pub struct RunHistory {
     pub watchers: Vec<WatcherHistory>,
     /// Changes as the member published them, with the time of the first publication.
     pub published: BTreeMap<i64, (Moment, Vec<RecordedKeyChange>)>,
+    /// The revision to which a recovery from a lost quorum has jumped.
+    pub recovered_at: Option<i64>,
     /// Time and size of each forward clock jump. Leases may expire that much earlier.
     pub clock_jumps: Vec<(Moment, Duration)>,
     /// Samples of each member's retained history, taken at the end of the run.

@@ -9,8 +9,8 @@ use std::thread;
 use std::time::Duration;
 
 use kvorum_sim::workload::WorkloadKind;
-use kvorum_sim::world::{EventCounts, FAULTS, FaultCoverage, WATCH_STORMS};
-use kvorum_sim::{RunReport, run};
+use kvorum_sim::world::{EventCounts, FAULTS, FaultCoverage, FaultDrill, RunOptions, WATCH_STORMS};
+use kvorum_sim::{RunReport, run, run_with_options};
 
 const LENGTH: Duration = Duration::from_secs(60);
 const SEEDS: u64 = 1_000;
@@ -34,6 +34,8 @@ const MINIMUM_COUNTS: &[(&str, u64)] = &[
     ("bits flipped in the state", 600),
     ("bits flipped", 900),
     ("checkpoints", 80_000),
+    ("checkpoints repaired", 50),
+    ("quorums recovered", 10),
     ("forward clock jumps", 60),
     ("drifting clocks", 4_000),
     ("stopped clocks", 60),
@@ -231,6 +233,24 @@ fn coverage_gaps(sum: &SeedTotals) -> Vec<String> {
         }
     }
     rare
+}
+
+#[test]
+fn repair_and_recovery_drills_pass() {
+    for (drill, event, floor) in [
+        (FaultDrill::Repairs, "checkpoints repaired", 80),
+        (FaultDrill::Recoveries, "quorums recovered", 20),
+    ] {
+        let options = RunOptions {
+            length: LENGTH,
+            drill: Some(drill),
+            ..RunOptions::default()
+        };
+        let mut sum = SeedTotals::default();
+        (0..50).for_each(|seed| sum.add(run_with_options(seed, &options, false)));
+        assert!(sum.failed.is_empty(), "{drill:?}: {:#?}", sum.failed);
+        assert!(sum.counts[event] >= floor, "{:#?}", sum.counts);
+    }
 }
 
 #[test]

@@ -50,6 +50,93 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
+        name: "a repair clears the vote",
+        file: "member/src/repair/staging.rs",
+        drill: Some("repairs"),
+        change: (
+            "(before.term, before.vote)",
+            "(before.term, if BUG { Some(0) } else { before.vote })",
+        ),
+    },
+    Bug {
+        name: "a repair drops the entries after the peer's state",
+        file: "member/src/repair/staging.rs",
+        drill: Some("repairs"),
+        change: (
+            "log_snapshot_record(&mut wal, &manifest, &membership)?;",
+            "log_snapshot_record(&mut wal, &manifest, &membership)?; if BUG { use kvorum_storage::wal as w; let path = member.join(\"wal\"); let old = w::read(vfs, &path).map_err(ConversionError::Log)?; if !old.entries.is_empty() { remove_directory(vfs, &path)?; let options = w::WalOptions { zero_fill_bytes: 0, ..Default::default() }; wal = w::create(vfs, &path, old.metadata, options).map_err(ConversionError::Log)?; wal.log.append_received_snapshot(AppendTicket(1), &old.snapshot, HardState { commit: old.snapshot.index, ..old.hard_state }); sync_wal(&mut wal)?; } }",
+        ),
+    },
+    Bug {
+        name: "a repair takes a state from before the diverged entry",
+        file: "member/src/repair/plan.rs",
+        drill: Some("repairs"),
+        change: (
+            "=> start.max(index.0),",
+            "=> if BUG { start } else { start.max(index.0) },",
+        ),
+    },
+    Bug {
+        name: "a diverged member sends its state for a repair",
+        file: "member/src/repair/offer.rs",
+        drill: Some("repairs"),
+        change: ("if is_disputed ||", "if (is_disputed && !BUG) ||"),
+    },
+    Bug {
+        name: "a WAL that lost its tail is repaired",
+        file: "member/src/repair/plan.rs",
+        drill: Some("repairs"),
+        change: (
+            "if let Some(manifest) = &manifest {",
+            "if let Some(manifest) = &manifest && !BUG {",
+        ),
+    },
+    Bug {
+        name: "a recovery chooses the survivor by commit index",
+        file: "member/src/recovery/plan.rs",
+        drill: Some("recoveries"),
+        change: (
+            "index: status.last.0",
+            "index: if BUG { status.committed.0 } else { status.last.0 }",
+        ),
+    },
+    Bug {
+        name: "a crash during a recovery skips the revision bump",
+        file: "member/src/recovery/survivor.rs",
+        drill: Some("recoveries"),
+        change: (
+            "apply_entries(&mut self.state, &self.removals)?;",
+            "apply_entries(&mut self.state, &self.removals)?; if BUG { let hard_state = Some(HardState { commit: Some(self.state.applied_index().0), ..self.log.hard_state }); wal.log.append(kvorum_storage::wal::WalAppend { ticket: AppendTicket(0), hard_state, entries: self.removals.clone(), must_sync: true }); sync_wal(&mut wal)?; }",
+        ),
+    },
+    Bug {
+        name: "a new member does not get the revision bump of a recovery",
+        file: "member/src/checkpoint/stream/sending.rs",
+        drill: Some("recoveries"),
+        change: (
+            "let (image, segments) = state.keys().export_segments(first);",
+            "let (mut image, segments) = state.keys().export_segments(first); if BUG { image.compact_revision %= 1_000_000_000; }",
+        ),
+    },
+    Bug {
+        name: "a recovery token works twice",
+        file: "member/src/recovery/plan.rs",
+        drill: Some("recoveries"),
+        change: (
+            "last.term, last.index];",
+            "last.term, last.index].map(|part| if BUG { ids.node.0 } else { part });",
+        ),
+    },
+    Bug {
+        name: "a recovery reuses the terms of lost members",
+        file: "member/src/recovery/survivor.rs",
+        drill: Some("recoveries"),
+        change: (
+            "log.hard_state.term() + TERM_BUMP",
+            "log.hard_state.term() + if BUG { 0 } else { TERM_BUMP }",
+        ),
+    },
+    Bug {
         name: "the vote is not persisted",
         file: "member/src/consensus/convert.rs",
         drill: Some("elections"),

@@ -9,10 +9,12 @@ use crate::history::{
     TxnWrite,
 };
 
-/// Revisions are contiguous, starting at 2.
+/// Revisions are contiguous, starting at 2, except across a recovery.
 pub(super) fn check_contiguous_revisions(history: &RunHistory) -> Result<(), String> {
-    for (expected, found) in (2..).zip(history.published.keys()) {
-        if *found != expected {
+    let mut previous = 1;
+    for found in history.published.keys() {
+        let expected = std::mem::replace(&mut previous, *found) + 1;
+        if *found != expected && Some(*found) != history.recovered_at {
             return Err(format!(
                 "gap in revisions: revision {found} became visible to readers, expected {expected}"
             ));

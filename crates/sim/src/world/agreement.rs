@@ -24,6 +24,18 @@ pub(super) struct AgreedState {
     published: BTreeMap<Term, i64>,
 }
 
+impl AgreedState {
+    pub(super) fn entries(&self) -> &[Entry] {
+        &self.entries
+    }
+
+    /// Continues with the log that a recovery has kept. The leaders stay on record, since no term may be used twice.
+    pub(super) fn replace_log(&mut self, entries: Vec<Entry>) {
+        self.entries = entries;
+        self.digests.clear();
+    }
+}
+
 impl Simulation {
     /// Checks that the entries after `from` and up to `to` match those that other members applied.
     pub(super) fn check_applied_entries(

@@ -34,6 +34,11 @@ impl SimClient {
         }
     }
 
+    /// Forgets leases, locks and revisions, like an application that is restarted.
+    pub(super) fn restart_workload(&mut self) {
+        self.workload = self.kind.new_workload();
+    }
+
     pub(super) fn next_request(&mut self, random: &mut SimRng) -> ClientRequest {
         self.workload.next_request(&mut self.values, random)
     }

@@ -40,6 +40,10 @@ pub enum FaultDrill {
     Snapshots,
     /// Single faults with deadlines, instead of random ones; see `liveness`. Some quiet runs have this drill.
     Liveness,
+    /// A short run in which checkpoints are damaged and repaired all the time; see `damage`.
+    Repairs,
+    /// A short run that loses its quorum; see `lost_quorum`.
+    Recoveries,
 }
 
 impl FaultDrill {
@@ -52,6 +56,9 @@ impl FaultDrill {
         FaultDrill::Snapshots,
     ];
 
+    /// The short, dense runs, which only the command line selects.
+    pub const SHORT: &[FaultDrill] = &[FaultDrill::Repairs, FaultDrill::Recoveries];
+
     /// The drill's name on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -62,6 +69,8 @@ impl FaultDrill {
             FaultDrill::Comebacks => "comebacks",
             FaultDrill::Snapshots => "snapshots",
             FaultDrill::Liveness => "liveness",
+            FaultDrill::Repairs => "repairs",
+            FaultDrill::Recoveries => "recoveries",
         }
     }
 }
@@ -117,6 +126,7 @@ impl Simulation {
             Some(FaultDrill::Links) => self.lag_link_or_isolate_leader(),
             Some(FaultDrill::Membership) => self.race_learner_removal_and_promotion(),
             Some(FaultDrill::Snapshots) => self.stall_member_across_membership_changes(),
+            Some(FaultDrill::Repairs | FaultDrill::Recoveries) => {}
             Some(FaultDrill::Comebacks) => self.advance_comeback_drill(),
             Some(FaultDrill::Elections | FaultDrill::Liveness) | None => {}
         }

@@ -410,6 +410,9 @@ impl Simulation {
         if node.disk.is_crashed() {
             node.disk.restart();
         }
+        if !self.repair_before_start(node_index) {
+            return;
+        }
         self.boots += 1;
         self.count_event("starts");
         if self.nodes[node_index].clock.is_drifting() {

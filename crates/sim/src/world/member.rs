@@ -310,6 +310,10 @@ impl Simulation {
 
     /// Records a revision's changes, or compares them with those already recorded.
     fn record_published_revision(&mut self, revision: i64, changes: Vec<RecordedKeyChange>) {
+        // As after a restore, the bump is a record without a key.
+        if self.history.recovered_at == Some(revision) {
+            return;
+        }
         self.check_no_denied_puts_published(&changes);
         match self.history.published.get(&revision) {
             // A compacted revision retains only some of its records.

@@ -13,11 +13,13 @@ mod agreement;
 mod backup;
 mod client;
 mod comeback;
+mod damage;
 mod digests;
 mod drill;
 mod fault_injection;
 mod faults;
 mod liveness;
+mod lost_quorum;
 mod member;
 mod network;
 mod node;
@@ -50,6 +52,7 @@ use crate::random::SimRng;
 use crate::workload::WorkloadKind;
 use agreement::AgreedState;
 use client::SimClient;
+use damage::DamageState;
 use digests::DigestChecker;
 use drill::DrillState;
 pub use drill::FaultDrill;
@@ -84,6 +87,7 @@ pub struct Simulation {
     /// Lagging links: when the lag ends, and the extra delay.
     lags: BTreeMap<(NodeIndex, NodeIndex), (Moment, Duration)>,
     drill_state: DrillState,
+    damage: DamageState,
     /// Snapshot transfers in progress.
     transfers: BTreeMap<TransferId, SnapshotTransfer>,
     transfers_begun: TransferId,
@@ -166,6 +170,8 @@ enum SimEvent {
         message: watch::EncodedWatchResponse,
     },
     InjectFault,
+    /// Damages a member's checkpoint.
+    Damage,
     /// A member has finished applying a batch, and may take the next.
     ApplyDone,
     /// Injects the next fault of a scripted fault sequence.
@@ -331,6 +337,7 @@ impl Simulation {
             cuts: BTreeMap::new(),
             lags: BTreeMap::new(),
             drill_state: DrillState::new(root.derive_rng("drill")),
+            damage: DamageState::new(root.derive_rng("damage")),
             transfers: BTreeMap::new(),
             transfers_begun: 0,
             agreed: AgreedState::default(),
@@ -373,6 +380,10 @@ impl Simulation {
         let end = self.now + self.config.length;
         if self.is_drill_active(FaultDrill::Liveness) {
             self.run_liveness_drill(end);
+        }
+        if self.config.loses_quorum {
+            self.run_until(self.now + self.config.length * 2 / 5);
+            self.lose_quorum_and_recover();
         }
         self.run_until(end);
         self.recover_and_verify();
@@ -471,6 +482,7 @@ impl Simulation {
             self.schedule(Duration::ZERO, SimEvent::Administer);
         }
         self.schedule_drill_step();
+        self.schedule_damage();
         if self.config.quota_bytes.is_some() {
             self.schedule_quota_recovery();
         }
@@ -627,6 +639,7 @@ impl Simulation {
                 self.deliver_watch_message(client, &message);
             }
             SimEvent::InjectFault => self.inject_random_fault(),
+            SimEvent::Damage => self.damage_random_member(),
             SimEvent::ApplyDone => {}
             SimEvent::Drill => self.run_drill_step(),
             SimEvent::Isolate { node_index, length } => self.isolate_member(node_index, length),

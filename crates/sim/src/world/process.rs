@@ -33,7 +33,7 @@ pub const LOG_DIRECTORY: &str = "/wal";
 /// Path of the manifest and segments.
 pub const STATE_DIRECTORY: &str = "/state";
 
-const CLUSTER: ClusterId = ClusterId(0xc1);
+pub(super) const CLUSTER: ClusterId = ClusterId(0xc1);
 /// The number of request IDs reserved for each process start.
 const REQUESTS_PER_BOOT: u64 = 1 << 24;
 

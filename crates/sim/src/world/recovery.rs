@@ -139,7 +139,7 @@ impl Simulation {
     }
 
     /// Returns the members that were launched and are neither removed nor wiped, running or not.
-    fn current_members(&self) -> Vec<NodeIndex> {
+    pub(super) fn current_members(&self) -> Vec<NodeIndex> {
         (0..self.nodes.len())
             .filter(|node_index| {
                 self.nodes[*node_index].is_launched && !self.nodes[*node_index].is_gone

@@ -101,6 +101,10 @@ pub struct RunConfig {
     pub length: Duration,
     /// A scripted fault sequence, in addition to the random faults.
     pub drill: Option<FaultDrill>,
+    /// The time between two damaged checkpoints, in milliseconds, if there are any.
+    pub damage_gap_millis: Option<(u64, u64)>,
+    /// Whether the quorum is lost for good during the run.
+    pub loses_quorum: bool,
     /// False in a [`SingleFaultTrial`], which specifies its own fault.
     pub has_random_faults: bool,
     /// Sequence numbers of faults to skip.
@@ -156,6 +160,12 @@ impl RunConfig {
     /// Generates a random configuration and applies `options`.
     #[must_use]
     pub fn generate(random: &mut SimRng, options: &RunOptions) -> Self {
+        if options
+            .drill
+            .is_some_and(|drill| FaultDrill::SHORT.contains(&drill))
+        {
+            return Self::for_short_drill(random, options);
+        }
         let config = Self::with_random_faults(random, options);
         let is_drawn = config.intensity == FaultIntensity::Quiet
             && config.members >= 3
@@ -185,6 +195,38 @@ impl RunConfig {
             transfer_time_per_byte: Duration::from_micros(1),
             think_micros: (50_000, 400_000),
             ..Self::with_random_faults(random, &quiet)
+        }
+    }
+
+    fn for_short_drill(random: &mut SimRng, options: &RunOptions) -> Self {
+        let loses_quorum = options.drill == Some(FaultDrill::Recoveries);
+        let sizes: &[u32] = if loses_quorum {
+            &[2, 3, 4, 5, 5]
+        } else {
+            &[2, 3, 3, 3, 5]
+        };
+        let options = RunOptions {
+            length: options
+                .length
+                .min(Duration::from_secs(if loses_quorum { 8 } else { 6 })),
+            intensity: options.intensity.or(Some(FaultIntensity::Rough)),
+            members: options.members.or(Some(*random.pick(sizes))),
+            ..options.clone()
+        };
+        let mut config = Self::with_random_faults(random, &options);
+        config.state.policy.entries_min = *random.pick(&[3, 30]);
+        Self {
+            has_operator: (config.has_operator || loses_quorum) && !options.no_operator,
+            think_micros: (1_000, 150_000),
+            fault_gap_millis: (500, 3_000),
+            down_millis: (1, 300),
+            damage_gap_millis: Some(if loses_quorum {
+                (1_000, 6_000)
+            } else {
+                (100, 700)
+            }),
+            loses_quorum,
+            ..config
         }
     }
 
@@ -250,6 +292,7 @@ impl RunConfig {
         let is_membership = matches!(drill, Some(FaultDrill::Membership | FaultDrill::Snapshots));
         let clients = (random.between(2, 6) as u32).saturating_sub(options.removed_clients);
         let workloads = pick_workloads(&mut random.derive_rng("workloads"), clients.max(1));
+        let mut losses = random.derive_rng("losses");
         let mut quota = random.derive_rng("quota");
         let quota_bytes = quota
             .chance(1, 6)
@@ -303,6 +346,8 @@ impl RunConfig {
             checks_invariants: random.chance(1, 8),
             length: options.length,
             drill,
+            damage_gap_millis: (is_drilled && losses.chance(1, 4)).then_some((2_000, 15_000)),
+            loses_quorum: is_drilled && losses.chance(1, 12),
             has_random_faults: true,
             skipped_faults: options.skipped_faults.clone(),
         }
@@ -363,6 +408,8 @@ impl RunConfig {
             checks_invariants: false,
             length: Duration::from_millis(1_200),
             drill: None,
+            damage_gap_millis: None,
+            loses_quorum: false,
             has_random_faults: false,
             skipped_faults: BTreeSet::new(),
         }

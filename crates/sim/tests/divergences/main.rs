@@ -1,6 +1,7 @@
 //! Injects divergence and checks that digests identify the entry and the member. Every simulation run checks
 //! for false alarms (`world::digests`).
 
+mod cures;
 mod faults;
 mod replicas;
 
@@ -92,6 +93,14 @@ fn every_divergence_is_detected_at_the_right_entry() {
                 cluster
                     .members_reporting(&DisputeOutcome::NoMajority)
                     .is_empty(),
+                "{name}, seed {seed}"
+            );
+            let healthy = &cluster.members[(faulty + 1) % voters];
+            let repaired =
+                cures::repaired_state(&cluster.members[faulty], index, healthy).expect(name);
+            assert_eq!(
+                repaired.digest(),
+                healthy.apply.digest(),
                 "{name}, seed {seed}"
             );
         }

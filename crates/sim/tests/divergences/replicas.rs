@@ -88,7 +88,7 @@ impl Replica {
         }
     }
 
-    fn build_entry(&self, index: u64, step: &EntryContent) -> Entry {
+    pub(crate) fn build_entry(&self, index: u64, step: &EntryContent) -> Entry {
         // Members take turns in proposing, and only the proposer computes the reply.
         let id = ((1 + index % 3) << 48) + self.request_id_offset + index;
         let (kind, data) = match step {
