@@ -79,6 +79,20 @@ groups:
           severity: info
         annotations:
           summary: "{{ $labels.instance }} added itself to the cluster."
+      - alert: KvorumMemberRepaired
+        expr: time() - kvorum_repair_last_timestamp_seconds < 3600
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has repaired its data from a peer after {{ $labels.cause }}."
+      - alert: KvorumQuorumRecovered
+        expr: time() - (kvorum_recovery_last_timestamp_seconds > 0) < 3600
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster was recovered from {{ $labels.instance }}, and may have lost writes."
       - alert: KvorumLowSpace
         expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
         for: 5m

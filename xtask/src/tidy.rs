@@ -23,8 +23,9 @@ const MARKERS: &[&str] = &[
 
 /// The attribute that permits `unsafe`, and the only files that may use it.
 const UNSAFE_ALLOWED: &str = concat!("allow(unsafe", "_code)");
-const UNSAFE_FILES: [&str; 3] = [
+const UNSAFE_FILES: [&str; 4] = [
     "crates/server/src/allocator.rs",
+    "crates/server/src/damage.rs",
     "crates/storage/src/vfs/map.rs",
     "crates/transport/src/send_ring.rs",
 ];

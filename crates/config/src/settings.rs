@@ -189,6 +189,10 @@ pub struct Config {
     pub kvorum_backup_keep: GoDuration,
     /// A file of age public keys; empty for an unencrypted backup.
     pub kvorum_backup_recipients: OsString,
+    /// Empty, `plan`, or the token that confirms a recovery plan.
+    pub kvorum_recover: String,
+    /// Replace a defective checkpoint with the state of a peer.
+    pub kvorum_repair: bool,
     /// Pause between scrubs; zero disables scrubbing.
     pub kvorum_scrub_pause: GoDuration,
     /// How long a WAL write may take before the member steps aside; zero for no limit.
@@ -355,6 +359,12 @@ impl V2ProxyConfig {
 }
 
 impl Config {
+    /// Whether to print a recovery plan instead of starting.
+    #[must_use]
+    pub fn plans_recovery(&self) -> bool {
+        self.kvorum_recover == "plan"
+    }
+
     /// Whether the process becomes a v2 proxy if v2 discovery finds the cluster full.
     #[must_use]
     pub fn falls_back_to_proxy(&self) -> bool {

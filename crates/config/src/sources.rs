@@ -107,6 +107,7 @@ fn read_environment(
 
 fn replace_config_from_file(config: &mut Config) -> SettingsReadOutcome {
     let path = std::mem::take(&mut config.config_file);
+    let recover = std::mem::take(&mut config.kvorum_recover);
     // A configuration file replaces all command-line flags, so start again from the defaults.
     *config = Config::defaults();
     config.config_file.clone_from(&path);
@@ -120,6 +121,10 @@ fn replace_config_from_file(config: &mut Config) -> SettingsReadOutcome {
             };
         }
     };
+    // A recovery is a one-time command, which nobody should have to write into the file.
+    if !recover.is_empty() {
+        config.kvorum_recover = recover;
+    }
     let line = LogLine::info(
         "loaded server configuration, other configuration command line flags and environment \
          variables will be ignored if provided",

@@ -58,6 +58,7 @@ pub(super) fn validate_config(config: &Config, lines: &mut Vec<LogLine>) -> Vec<
     check_urls(config, &mut found);
     check_bootstrap_and_discovery_flags(config, &mut found);
     check_raft_timing(config, &mut found);
+    check_recovery(config, &mut found);
     if !config.listen_client_urls.is_empty() && config.advertise_client_urls.is_empty() {
         found.add(
             InvalidConfig::ADVERTISE_MISSING,
@@ -90,6 +91,27 @@ impl Problems {
         if let Err(error) = result {
             self.add(error.to_string(), remedy);
         }
+    }
+}
+
+fn check_recovery(config: &Config, found: &mut Problems) {
+    let value = &config.kvorum_recover;
+    if value.is_empty() {
+        return;
+    }
+    let is_hex =
+        |digits: &str| digits.len() == 8 && digits.bytes().all(|it| it.is_ascii_hexdigit());
+    if !config.plans_recovery() && !value.strip_prefix(['r', 'R']).is_some_and(is_hex) {
+        found.add(
+            format!("--kvorum-recover must be plan or a token such as r5c1e09ab, not {value:?}"),
+            "run with --kvorum-recover=plan, and copy the token from its last line",
+        );
+    }
+    if config.force_new_cluster {
+        found.add(
+            "--kvorum-recover cannot be combined with --force-new-cluster",
+            "remove --force-new-cluster",
+        );
     }
 }
 

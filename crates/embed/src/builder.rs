@@ -100,6 +100,9 @@ impl Builder {
         if config.v2_proxy.is_enabled() {
             return refuse("an embedded server cannot be a proxy");
         }
+        if config.plans_recovery() {
+            return refuse("only the etcd binary prints a recovery plan");
+        }
         if !config.config_file.is_empty() && self.arguments.len() > 1 {
             return refuse("config-file cannot be combined with other settings");
         }

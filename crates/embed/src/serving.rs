@@ -13,6 +13,7 @@ use kvorum_metrics::Metrics;
 use kvorum_runtime::admission::Admission;
 use kvorum_runtime::cluster::{leader_transfer, versions};
 use kvorum_runtime::disk::data_directory::{self, DataDirectory};
+use kvorum_runtime::disk::defects::DefectRecorder;
 use kvorum_runtime::disk::disk_space::{self, DiskSpaceMonitor};
 use kvorum_runtime::{RunningMember, StopReason, bootstrap};
 use kvorum_threads::ThreadGroup;
@@ -79,9 +80,11 @@ impl Owner {
 pub(crate) fn run_member(config: Config, owner: &Owner) {
     // At this level, no filter that lets an event through hides the name.
     let threads = ThreadGroup::new(tracing::error_span!("member", name = config.name));
+    let defects = DefectRecorder::new(&config);
     let (mut directory, mut downgrade) = (None, None);
     let outcome = threads.run(|| {
         let data = config.data_dir.as_ref();
+        bootstrap::check_data_for_recovery(&config)?;
         data_directory::detect_and_log_kind(data)?;
         let directory = directory.insert(match owner.host {
             Host::Binary => DataDirectory::open(data)?,
@@ -91,6 +94,11 @@ pub(crate) fn run_member(config: Config, owner: &Owner) {
         (reason, downgrade) = open_and_serve(config, directory, &threads, owner)?;
         anyhow::Ok(reason)
     });
+    if let Some(panic) = threads.failure() {
+        defects.record_if_damage(&panic);
+    } else if let Some(Ok(StopReason::Fatal(reason))) = &outcome {
+        defects.record_if_damage(reason);
+    }
     // A panic is the cause of whatever else went wrong.
     let outcome = match threads.failure() {
         Some(panic) => Err(anyhow!(panic)),
@@ -162,6 +170,7 @@ fn open_and_serve(
     let mut running =
         bootstrap_and_start_member(&config, directory, &mut admission, &metrics, networking)?;
     peers.block_on(probes.shutdown());
+    DefectRecorder::new(&config).apply_records(&running.member)?;
     disk_space::spawn_monitor_thread(running.member.clone(), disk);
     let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect();
     let _ = owner.opened.send(Ok(OpenedMember {

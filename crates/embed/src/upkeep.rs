@@ -4,6 +4,8 @@ use kvorum_config::{Config, FeatureGate};
 use kvorum_runtime::MemberHandle;
 use kvorum_runtime::cluster::corruption::{self, DataInconsistencyError};
 use kvorum_runtime::cluster::{auto_compaction, leader_transfer, promotion, versions};
+use kvorum_runtime::disk::defects::DefectRecorder;
+use kvorum_runtime::peer_port::PeerPortGuard;
 use tokio::sync::oneshot;
 use tracing::info;
 
@@ -53,8 +55,14 @@ fn spawn_version_and_corruption_monitors(config: &Config, member: &MemberHandle)
             interval,
         ));
     }
-    if config.kvorum_digest {
-        tokio::spawn(corruption::compare_digests_until_stopped(member.clone()));
+    if config.kvorum_repair && config.peer_tls.trusted_ca_file.is_empty() {
+        tokio::spawn(PeerPortGuard::new(config).warn_if_repairs_are_refused(member.clone()));
+    }
+    if config.kvorum_digest || member.has_diverged() {
+        tokio::spawn(corruption::compare_digests_until_stopped(
+            member.clone(),
+            DefectRecorder::new(config),
+        ));
     }
 }
 

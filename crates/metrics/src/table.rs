@@ -195,6 +195,8 @@ metrics! {
     overload_refused: Counter => "kvorum_overload_refused_total", "Requests refused for lack of memory.";
     overload_stalled: Counter => "kvorum_overload_stalled_calls_total", "Calls ended because their client stopped reading or sending while memory was short.";
     overload_waiting: Gauge["pool"] => "kvorum_overload_waiting", "Requests that wait for memory or a thread.";
+    recovery_last: Gauge => "kvorum_recovery_last_timestamp_seconds", "Unix time at which the cluster was recovered from this member after a lost quorum; 0 if never.";
+    repair_last: Gauge["cause"] => "kvorum_repair_last_timestamp_seconds", "Unix time at which this member last replaced its checkpoint with the data of a peer, after damage or divergence.";
     scrub_bytes: Counter => "kvorum_scrub_bytes_total", "Bytes of checkpoint files checked for corruption.";
     scrub_damages: Counter => "kvorum_scrub_damages_total", "Corrupt files found; a corrupt segment stops the member.";
     scrub_last: Gauge => "kvorum_scrub_last_round_timestamp_seconds", "Unix time at which the last scrub completed; 0 before the first.";

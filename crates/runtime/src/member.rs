@@ -66,6 +66,8 @@ struct MemberHandleInner {
     /// Whether the disk has no space for more data.
     is_disk_low: AtomicBool,
     diverged: AtomicBool,
+    has_dispute: AtomicBool,
+    state_sender: Arc<Semaphore>,
     memory: MemoryMonitor,
     hash_threads: Arc<Semaphore>,
     range_histograms: measure::RangeHistograms,
@@ -96,6 +98,8 @@ impl MemberHandle {
             request_ids,
             is_disk_low: AtomicBool::new(false),
             diverged: AtomicBool::new(false),
+            has_dispute: AtomicBool::new(false),
+            state_sender: Arc::new(Semaphore::new(1)),
             memory,
             hash_threads: Arc::new(Semaphore::new(background::CONCURRENT_HASHES_MAX)),
             range_histograms: measure::RangeHistograms::default(),

@@ -8,6 +8,7 @@ mod access;
 mod admission;
 mod comparisons;
 mod leases;
+mod state;
 
 use std::convert::identity;
 use std::sync::Arc;
@@ -47,6 +48,8 @@ pub const ROUTES: &[&str] = &[
     "/downgrade/enabled",
     "/kvorum/join",
     "/kvorum/snapshot",
+    "/kvorum/state",
+    "/kvorum/position",
     "/kvorum/digest",
     "/kvorum/entry/*",
     "/kvorum/entry-id/*",
@@ -109,6 +112,15 @@ impl HttpHandler for PeerPortHandler {
                 let reply = self.common.handle(request);
                 Box::pin(async move { reply.await.into() })
             }
+            crate::peer::state::PATH => {
+                let (member, guard) = (self.member.clone(), self.guard);
+                let latency = self.links.local_context().latency.clone();
+                Box::pin(async move {
+                    let response =
+                        state::handle_state_request(&member, guard, latency, &request).await;
+                    response.unwrap_or_else(Into::into)
+                })
+            }
             path if raft_requests::is_raft_path(path) => {
                 if path.starts_with("/raft/stream/") {
                     request.half_close.cancel_at_end_of_input();
@@ -146,6 +158,7 @@ async fn handle_non_raft_request(
         ),
         digests::PATH => comparisons::handle_digest_request(member, request).await,
         "/leases" => leases::handle_keep_alive(member, request, body).await,
+        crate::peer::position::PATH => state::handle_position_request(member, request).await,
         "/leases/internal" => leases::handle_time_to_live(member, request, body).await,
         "/downgrade/enabled" if request.method == "GET" => {
             handle_downgrade_enabled_request(member).await

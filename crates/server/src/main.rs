@@ -1,12 +1,14 @@
 //! The `etcd` binary: everything that concerns the whole process. `kvorum_embed` runs the member.
 
 mod allocator;
+mod damage;
 mod downgrade;
 mod huge_pages;
 mod limits;
 mod member;
 mod preflight;
 mod proxies;
+mod recovery_plan;
 mod run;
 mod signals;
 mod systemd;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use crate::huge_pages::DeferredHugePages;
 use crate::member::{ExitReason, run_member_and_flush_logs};
-use crate::{downgrade, limits, preflight, proxies, signals};
+use crate::{damage, downgrade, limits, preflight, proxies, recovery_plan, signals};
 use kvorum_config::{self as config, STATUS_FAILED};
 use kvorum_logging::format_error_chain;
 use kvorum_logging::{self as log, LogLine};
@@ -34,6 +34,9 @@ pub(crate) fn run(arguments: &[OsString], variables: &[(OsString, OsString)]) ->
         Ok(parsed) => parsed,
         Err(exit) => return ExitCode::from(exit.write_output()),
     };
+    if parsed.config.plans_recovery() {
+        return recovery_plan::print_plan(&parsed.config);
+    }
     for line in &parsed.early_lines {
         line.write();
     }
@@ -82,6 +85,7 @@ fn run_member_or_v2_proxy(
              member's data"
         );
     }
+    damage::record_damage_before_exit(config)?;
     run_member_and_flush_logs(config, deferred_huge_pages)
         .or_else(|error| proxies::fall_back_to_v2_proxy(config, error).map(ExitReason::Signal))
 }

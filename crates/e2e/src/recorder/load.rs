@@ -277,6 +277,12 @@ impl RecordingWorkload {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("workload thread panicked")
     }
+
+    /// Stops the workers and watchers without waiting for a history, which needs a quorum.
+    pub fn abandon(self) {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        self.shared.final_revision.store(1, Ordering::Relaxed);
+    }
 }
 
 async fn run_workload(

@@ -9,8 +9,11 @@ mod discovery_v2;
 mod member_lists;
 mod new_member;
 mod peer_urls;
+mod recovery;
+mod repair;
 mod restart;
 mod settings;
+mod wal_lock;
 
 use std::collections::BTreeMap;
 
@@ -36,6 +39,8 @@ pub use new_member::NewMemberError;
 pub(crate) use new_member::check_version_compatibility;
 use new_member::{BootstrapMode, BootstrapPlan};
 pub(crate) use peer_urls::{configured_peer_urls, own_peer_urls, with_srv_members};
+pub use recovery::{RecoveryFailure, RecoveryReport, check_data_for_recovery, plan_recovery};
+pub use repair::RepairFailure;
 pub(crate) use settings::admission_files;
 pub use settings::{checkpoint_policy, election_timeout, request_timeout};
 use settings::{configured_vfs, consensus_config, new_lease_deadlines, wal_options};
@@ -101,6 +106,20 @@ pub enum MemberStartError {
     /// The member's checkpoint cannot be opened.
     #[error(transparent)]
     State(#[from] OpenError),
+    /// The checkpoint cannot be opened, and no peer has replaced it.
+    #[error("{damage}; cannot repair it from a peer")]
+    Unrepaired {
+        /// Why it cannot be opened.
+        damage: String,
+        /// Why it was not repaired.
+        source: Box<RepairFailure>,
+    },
+    /// The repair of a recorded defect failed.
+    #[error("cannot repair member/state from a peer")]
+    Repair(#[from] RepairFailure),
+    /// `--kvorum-recover` failed.
+    #[error("cannot recover the cluster from this member")]
+    Recovery(#[from] RecoveryFailure),
     /// `--force-new-cluster` failed.
     #[error(transparent)]
     Rescue(#[from] ForceNewClusterError),
@@ -148,7 +167,7 @@ pub fn bootstrap_member(
     directory: &DataDirectory,
     runtime: &Handle,
     dialer: &Dialer,
-    first_request: impl FnOnce(MemberId) -> RequestId,
+    first_request: impl FnMut(MemberId) -> RequestId,
 ) -> Result<BootstrappedMember, MemberStartError> {
     official::clean_up_interrupted_conversion(&configured_vfs(config), directory.member_path())?;
     if is_initialized(config)? {

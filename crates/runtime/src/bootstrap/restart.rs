@@ -2,23 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 
 use kvorum_config::Config;
 use kvorum_member::apply::{Apply, LocalIdentity};
 use kvorum_member::core::Core;
 use kvorum_member::official::{self, TakeoverOutcome};
-use kvorum_member::{checkpoint, rescue};
+use kvorum_member::{checkpoint, repair, rescue};
 use kvorum_proto::ids::{MemberId, RequestId};
 use kvorum_proto::raftpb::Entry;
-use kvorum_storage::vfs::OsVfs;
-use kvorum_storage::wal::{self, WalError, WalMetadata};
+use kvorum_storage::wal::{self, WalMetadata};
 use tokio::runtime::Handle;
 use tracing::{info, warn};
 
-use super::settings::{
-    configured_vfs, consensus_config, new_lease_deadlines, v2_data_policy, wal_options,
-};
+use super::recovery::recover_if_confirmed;
+use super::repair::Repairer;
+use super::settings::{configured_vfs, consensus_config, new_lease_deadlines, v2_data_policy};
+use super::wal_lock::open_wal_waiting_for_lock;
 use super::{
     BootstrappedMember, MemberStartError, build_initial_core, checkpoint_directory, new_member,
     require_peer_confirmation_on_first_start, tolerate_full_disk,
@@ -27,11 +26,30 @@ use crate::MemberIdentity;
 use crate::disk::data_directory::{DataDirectory, has_official_backend};
 use crate::peer::Dialer;
 
-/// Retry interval while another process holds the WAL lock.
-const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-const LOCK_RETRIES_PER_WARNING: u32 = 100;
-
 pub(super) fn restart_from_wal(
+    config: &Config,
+    directory: &DataDirectory,
+    runtime: &Handle,
+    dialer: &Dialer,
+    mut first_request: impl FnMut(MemberId) -> RequestId,
+) -> Result<BootstrappedMember, MemberStartError> {
+    let repairer = Repairer {
+        config,
+        runtime,
+        dialer,
+    };
+    repairer.repair_recorded_defect()?;
+    recover_if_confirmed(config, directory, runtime, dialer)?;
+    match open_member(config, directory, runtime, dialer, &mut first_request) {
+        Err(MemberStartError::State(damage)) if repair::is_repairable(&damage) => {
+            repairer.repair_unopenable(damage)?;
+            open_member(config, directory, runtime, dialer, first_request)
+        }
+        opened => opened,
+    }
+}
+
+fn open_member(
     config: &Config,
     directory: &DataDirectory,
     runtime: &Handle,
@@ -46,16 +64,7 @@ pub(super) fn restart_from_wal(
         (log.join(), prepared)
     });
     let mut opened = opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-    if let Some(repair) = &opened.repair {
-        warn!(
-            file = %repair.file.display(),
-            offset = repair.offset,
-            bytes_cut = repair.bytes_cut,
-            copy = %repair.copy.display(),
-            "repaired the write-ahead log: truncated an incomplete last write that was never \
-             acknowledged"
-        );
-    }
+
     let recovered = wal::RecoveredRaftState {
         entries: std::mem::take(&mut opened.recovered.entries),
         ..opened.recovered.clone()
@@ -217,30 +226,4 @@ fn log_takeover(outcome: TakeoverOutcome, kept: &Path) {
              write-ahead log hold every write"
         ),
     }
-}
-
-/// Opens the WAL. Like etcd, waits and logs warnings while another process holds the lock.
-fn open_wal_waiting_for_lock(config: &Config) -> Result<wal::OpenWal<OsVfs>, MemberStartError> {
-    let directory = config.wal_directory();
-    let mut tries: u32 = 0;
-    loop {
-        match wal::open(&configured_vfs(config), &directory, wal_options(config)) {
-            Err(WalError::Locked { file }) => {
-                if tries.is_multiple_of(LOCK_RETRIES_PER_WARNING) {
-                    warn_wal_locked(&file);
-                }
-                tries += 1;
-                // There is no notification when the WAL lock is released, so poll.
-                std::thread::sleep(LOCK_RETRY_INTERVAL);
-            }
-            other => return Ok(other?),
-        }
-    }
-}
-
-fn warn_wal_locked(file: &Path) {
-    warn!(
-        file = %file.display(),
-        "the write-ahead log is locked by another process; waiting for it to exit"
-    );
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod checkpoint_threads;
 pub mod data_directory;
+pub mod defects;
 pub mod disk_space;
 pub(crate) mod scrub;
 pub(crate) mod wal_threads;

@@ -9,7 +9,8 @@ use kvorum_member::auth::Principal;
 use kvorum_member::core::Core;
 use kvorum_mvcc::{HashKv, View};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
-use tokio::sync::oneshot;
+use kvorum_proto::ids::LogIndex;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::sleep;
 
 use super::MemberHandle;
@@ -83,14 +84,29 @@ impl MemberHandle {
         hash
     }
 
-    /// Whether the majority has outvoted this member's state. It then serves no data until the process ends.
+    /// Whether the majority has outvoted this member's state. It then serves no data until it is repaired.
     #[must_use]
     pub fn has_diverged(&self) -> bool {
         self.0.diverged.load(Ordering::Relaxed)
     }
 
+    /// Whether this member has diverged, or may have.
+    pub(crate) fn is_disputed(&self) -> bool {
+        self.0.has_dispute.load(Ordering::Relaxed) || self.has_diverged()
+    }
+
+    pub(crate) fn set_dispute(&self, has_dispute: bool) {
+        self.0.has_dispute.store(has_dispute, Ordering::Relaxed);
+    }
+
+    /// A member repairs one peer at a time.
+    pub(crate) fn try_begin_sending_state(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.0.state_sender).try_acquire_owned().ok()
+    }
+
     /// Stops serving data. Watch streams end, so that their clients resume on another member.
-    pub(crate) fn mark_diverged(&self) {
+    pub(crate) fn mark_diverged(&self, index: LogIndex) {
+        self.metrics().diverged_index.set(index.0 as f64);
         self.0.diverged.store(true, Ordering::Relaxed);
         self.watch_handle().stop();
     }

@@ -68,20 +68,21 @@ impl PeerPortGuard {
         member: &MemberHandle,
         request: &HttpRequest,
     ) -> Result<LogIndex, HttpResponse> {
-        let users = member.query_core(|core| {
-            let view = core.applied_state().read_view();
-            UserState {
-                applied: view.applied,
-                has_users: has_users(
-                    view.cluster.auth.status().enabled,
-                    &view.keys,
-                    view.unimported_v2().map(|store| store.pairs()),
-                ),
-                is_replaying: core.replay_progress().is_some(),
-            }
-        });
-        self.last_readable_entry(request.peer.certificate_name.is_some(), users.await)
+        let users = query_users(member).await;
+        self.last_readable_entry(request.peer.certificate_name.is_some(), users)
             .ok_or_else(|| http_responses::error(403, REFUSAL))
+    }
+
+    /// For a member that verifies no peer certificates: warns if it would therefore refuse to repair its peers.
+    pub async fn warn_if_repairs_are_refused(self, member: MemberHandle) {
+        member.wait_for_replay().await;
+        let users = query_users(&member).await;
+        let has_peers = member.read_view().cluster.membership.members().count() > 1;
+        if has_peers && users.is_some() && self.last_readable_entry(false, users).is_none() {
+            tracing::warn!(
+                "peers cannot repair themselves from this member: its client port is protected, and --peer-trusted-ca-file is not set"
+            );
+        }
     }
 
     /// `users` is `None` if the member is stopping.
@@ -98,6 +99,22 @@ impl PeerPortGuard {
         // A later entry may follow one that enables authentication.
         is_open.then_some(users.applied)
     }
+}
+
+async fn query_users(member: &MemberHandle) -> Option<UserState> {
+    let users = member.query_core(|core| {
+        let view = core.applied_state().read_view();
+        UserState {
+            applied: view.applied,
+            has_users: has_users(
+                view.cluster.auth.status().enabled,
+                &view.keys,
+                view.unimported_v2().map(|store| store.pairs()),
+            ),
+            is_replaying: core.replay_progress().is_some(),
+        }
+    });
+    users.await
 }
 
 /// v2 users count even before they are in force, because their entries hold password hashes.

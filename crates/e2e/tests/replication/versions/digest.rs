@@ -19,6 +19,7 @@ fn start_with_latent_corruption(third: ServerUnderTest) -> Option<TestCluster> {
     let mut cluster = TestCluster::start(&[Kvorum, Kvorum, third], &[])?;
     cluster.put("k", GENUINE);
     stop_and_corrupt_value(&mut cluster, 0);
+    cluster.add_flags(0, &["--kvorum-repair=false"]);
     cluster.restart(0);
     cluster.move_leader_to(0);
     let applied = applied_index(&cluster);
@@ -102,6 +103,24 @@ fn etcd_member_hashkv_decides_which_kvorum_member_diverged() {
     if let Some(cluster) = start_with_latent_corruption(Official371) {
         trigger_and_verify_divergence(&cluster);
     }
+}
+
+#[test]
+fn diverged_member_serves_again_only_after_a_repair() {
+    let Some(mut cluster) = start_with_latent_corruption(Kvorum) else {
+        return;
+    };
+    trigger_and_verify_divergence(&cluster);
+    cluster.restart(0);
+    assert_etcdctl_fails_with(
+        &cluster,
+        0,
+        &["get", "k", "--consistency=s"],
+        "this member has diverged",
+    );
+    cluster.add_flags(0, &["--kvorum-repair=true"]);
+    cluster.restart(0);
+    assert!(cluster.etcdctl_ok_on(0, &["get", "k"]).contains(GENUINE));
 }
 
 #[test]

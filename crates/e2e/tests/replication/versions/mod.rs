@@ -19,7 +19,7 @@ use serde_json::Value;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The value that the corruption tests modify.
-const GENUINE: &str = "genuine-value";
+pub(crate) const GENUINE: &str = "genuine-value";
 
 /// Converts a stopped Kvorum member's data directory to etcd's format.
 fn migrate_to_official_format(cluster: &TestCluster, member: usize, version: &str) {
@@ -31,7 +31,7 @@ fn migrate_to_official_format(cluster: &TestCluster, member: usize, version: &st
 
 /// Corrupts [`GENUINE`] on disk. Our own files have checksums, so this edits an etcd database file, which
 /// Kvorum takes over at its next start.
-fn stop_and_corrupt_value(cluster: &mut TestCluster, member: usize) {
+pub(crate) fn stop_and_corrupt_value(cluster: &mut TestCluster, member: usize) {
     // The member's log must say that the value is committed, and the commit index is written with later entries.
     for _ in 0..2 {
         cluster.etcdctl_ok_on(member, &["put", "later", "v"]);
@@ -53,7 +53,7 @@ fn stop_and_corrupt_value(cluster: &mut TestCluster, member: usize) {
 }
 
 /// The IDs of the members that have an alarm.
-fn members_with_alarms(cluster: &TestCluster) -> Vec<String> {
+pub(crate) fn members_with_alarms(cluster: &TestCluster) -> Vec<String> {
     let listed: Value = cluster.poll_until("list of alarms", || {
         serde_json::from_str(&cluster.etcdctl(&["alarm", "list", "-w", "json"]).stdout).ok()
     });

@@ -9,13 +9,14 @@ use kvorum_member::divergence::{
     DigestHistory, DisputeOutcome, DisputedEntry, DivergenceAudit, EntrySpan, VoteResult,
 };
 use kvorum_proto::ids::MemberId;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 use tracing::{error, warn};
 
 use super::alarm::{self, WHOLE_CLUSTER};
 use super::hash_comparison::{HashComparison, HashTarget};
 use crate::cluster::leader_transfer;
+use crate::disk::defects::DefectRecorder;
 use crate::peer::digests::DigestClient;
 use crate::{MemberHandle, MonotonicClock};
 
@@ -24,8 +25,12 @@ const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a diverged leader waits for one peer to take over leadership before it tries the next.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Compares digests with the peers until the member stops. If the member has diverged, takes it out of service.
-pub async fn compare_digests_until_stopped(member: MemberHandle) {
+/// Compares digests with the peers until the member stops. If the member has diverged, stops it for a repair, or else
+/// takes it out of service.
+pub async fn compare_digests_until_stopped(member: MemberHandle, defects: DefectRecorder) {
+    if member.has_diverged() {
+        return quarantine_diverged_member(&member).await;
+    }
     let auditor = DigestAuditor {
         audit: Arc::new(Mutex::new(DivergenceAudit::new(member.identity().member))),
         member: member.clone(),
@@ -34,10 +39,14 @@ pub async fn compare_digests_until_stopped(member: MemberHandle) {
         error!(
             index = dispute.index.0,
             digests = format_digests(&dispute),
-            "this member's state has diverged from the majority at a log entry, and it no longer serves data; remove the \
-             member, add it again with an empty data directory, and disarm the alarm"
+            "this member's state has diverged from the majority at a log entry, and it no longer serves data"
         );
-        member.metrics().diverged_index.set(dispute.index.0 as f64);
+        member.mark_diverged(dispute.index);
+        let recorded = spawn_blocking(move || defects.record_divergence(dispute.index));
+        if recorded.await.unwrap_or(false) {
+            let reason = "this member has diverged; start it again to repair it from a peer";
+            return member.stop_on_disk_failure(reason.to_owned());
+        }
         quarantine_diverged_member(&member).await;
     }
 }
@@ -85,15 +94,17 @@ impl DigestAuditor {
         &self,
         step: impl FnOnce(&mut DivergenceAudit, &DigestHistory, &Membership) -> T + Send + 'static,
     ) -> Option<T> {
-        let audit = Arc::clone(&self.audit);
+        let (audit, member) = (Arc::clone(&self.audit), self.member.clone());
         let stepped = self.member.query_core(move |core| {
             let mut audit = audit.lock().unwrap_or_else(PoisonError::into_inner);
             let apply = core.applied_state();
-            step(
+            let result = step(
                 &mut audit,
                 apply.digest_history(),
                 &apply.cluster().membership,
-            )
+            );
+            member.set_dispute(audit.has_dispute());
+            result
         });
         stepped.await
     }
@@ -194,10 +205,9 @@ impl DigestAuditor {
 }
 
 /// Stops a diverged member from serving clients and from leading, since a leader could spread its state
-/// through snapshots. The alarm is raised only once, so an operator can disarm it to let the healthy majority
+/// through snapshots. The alarm is raised once per start, so an operator can disarm it to let the healthy majority
 /// write again.
 async fn quarantine_diverged_member(member: &MemberHandle) {
-    member.mark_diverged();
     let local = member.identity().member;
     let mut is_raised = false;
     while !member.is_stopping() {

@@ -42,14 +42,18 @@ pub(crate) fn enable_tls(cluster: &mut TestCluster) {
     cluster.enable_client_tls(flags.into());
     cluster.enable_peer_tls();
     for member in 0..cluster.size() {
-        for flag in [
-            "trusted-ca-file=ca.pem",
-            "cert-file=member.pem",
-            "key-file=member.key",
-            "client-cert-auth",
-        ] {
-            cluster.add_flags(member, &[&format!("--{flag}"), &format!("--peer-{flag}")]);
-        }
+        require_certificates(cluster, member);
+    }
+}
+
+pub(crate) fn require_certificates(cluster: &mut TestCluster, member: usize) {
+    for flag in [
+        "trusted-ca-file=ca.pem",
+        "cert-file=member.pem",
+        "key-file=member.key",
+        "client-cert-auth",
+    ] {
+        cluster.add_flags(member, &[&format!("--{flag}"), &format!("--peer-{flag}")]);
     }
 }
 

@@ -1,0 +1,54 @@
+//! Opens and locks the WAL at startup.
+
+use std::path::Path;
+use std::time::Duration;
+
+use kvorum_config::Config;
+use kvorum_storage::vfs::OsVfs;
+use kvorum_storage::wal::{self, WalError};
+use tracing::warn;
+
+use super::settings::{configured_vfs, wal_options};
+
+/// Retry interval while another process holds the WAL lock.
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const LOCK_RETRIES_PER_WARNING: u32 = 100;
+
+/// Opens the WAL. Like etcd, waits and logs warnings while another process holds the lock.
+pub(super) fn open_wal_waiting_for_lock(config: &Config) -> Result<wal::OpenWal<OsVfs>, WalError> {
+    let directory = config.wal_directory();
+    let mut tries: u32 = 0;
+    loop {
+        match wal::open(&configured_vfs(config), &directory, wal_options(config)) {
+            Err(WalError::Locked { file }) => {
+                if tries.is_multiple_of(LOCK_RETRIES_PER_WARNING) {
+                    warn_wal_locked(&file);
+                }
+                tries += 1;
+                // There is no notification when the WAL lock is released, so poll.
+                std::thread::sleep(LOCK_RETRY_INTERVAL);
+            }
+            other => return other.inspect(warn_if_tail_was_torn),
+        }
+    }
+}
+
+fn warn_wal_locked(file: &Path) {
+    warn!(
+        file = %file.display(),
+        "the write-ahead log is locked by another process; waiting for it to exit"
+    );
+}
+
+fn warn_if_tail_was_torn(opened: &wal::OpenWal<OsVfs>) {
+    if let Some(repair) = &opened.repair {
+        warn!(
+            file = %repair.file.display(),
+            offset = repair.offset,
+            bytes_cut = repair.bytes_cut,
+            copy = %repair.copy.display(),
+            "repaired the write-ahead log: truncated an incomplete last write that was never \
+             acknowledged"
+        );
+    }
+}

@@ -1,0 +1,112 @@
+//! Records the defects that a running member finds in its checkpoint, for the repair at its next start.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use kvorum_config::Config;
+use kvorum_logging::format_error_chain;
+use kvorum_member::official::ConversionError;
+use kvorum_member::repair::{DAMAGE_MARKER, Defect, RepairError, RepairRecords};
+use kvorum_proto::ids::LogIndex;
+use kvorum_storage::segment::SegmentDamage;
+use kvorum_storage::vfs::OsVfs;
+use tracing::{error, warn};
+
+use crate::MemberHandle;
+
+/// The time of this empty file is that of the last recovery from a lost quorum.
+const RECOVERY_RECORD: &str = "recovered";
+
+/// The records of defects and repairs in a member's state directory.
+#[derive(Clone, Debug)]
+pub struct DefectRecorder {
+    state: PathBuf,
+    is_repair_enabled: bool,
+}
+
+impl DefectRecorder {
+    /// The recorder of a member with these flags.
+    #[must_use]
+    pub fn new(config: &Config) -> Self {
+        Self {
+            state: config.member_directory().join("state"),
+            is_repair_enabled: config.kvorum_repair,
+        }
+    }
+
+    /// The file whose existence records damage.
+    #[must_use]
+    pub fn damage_marker(&self) -> PathBuf {
+        self.state.join(DAMAGE_MARKER)
+    }
+
+    /// Records damage if that is why the member stops. Any thread can run into it, and only the text of the fatal error
+    /// or panic passes through one place.
+    pub fn record_if_damage(&self, reason: &str) {
+        if SegmentDamage::is_reported_in(reason)
+            && let Err(error) = Defect::Damage.record(&OsVfs::default(), &self.state)
+        {
+            warn!(
+                error = format_error_chain(&error),
+                "cannot record the damage for a repair"
+            );
+        }
+    }
+
+    /// Reports past repairs and recoveries in the metrics, and keeps a member that has diverged from serving. Must run before its
+    /// ports are served.
+    ///
+    /// # Errors
+    /// The state directory cannot be listed.
+    pub fn apply_records(&self, member: &MemberHandle) -> Result<(), ConversionError> {
+        let records = RepairRecords::read(&OsVfs::default(), &self.state)?;
+        for (at, defect) in records.repairs {
+            member
+                .metrics()
+                .repair_last
+                .with_labels(&[defect.cause()])
+                .set(at as f64);
+        }
+        if let Ok(file) = fs::metadata(self.state.join(RECOVERY_RECORD)) {
+            member.metrics().recovery_last.set(file.mtime() as f64);
+        }
+        if let Some(Defect::Divergence(index)) = records.defect {
+            error!(
+                index = index.0,
+                "this member has diverged and was not repaired, so it serves no data"
+            );
+            member.mark_diverged(index);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn record_recovery(&self) {
+        // Only a metric depends on it.
+        let _ = fs::write(self.state.join(RECOVERY_RECORD), "");
+    }
+
+    /// Records a divergence, and returns whether the next start will try to repair it.
+    pub(crate) fn record_divergence(&self, index: LogIndex) -> bool {
+        let (vfs, defect) = (OsVfs::default(), Defect::Divergence(index));
+        let record = || -> Result<(), RepairError> {
+            defect.record(&vfs, &self.state)?;
+            RepairRecords::read(&vfs, &self.state)?.check_limits(defect, unix_seconds())
+        };
+        let recorded = record().inspect_err(|error| {
+            warn!(
+                error = format_error_chain(error),
+                "cannot repair the divergence"
+            );
+        });
+        recorded.is_ok() && self.is_repair_enabled
+    }
+}
+
+pub(crate) fn unix_seconds() -> u64 {
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs()
+}

@@ -1,0 +1,175 @@
+//! Transfers a member's state to a peer that repairs itself. Request and offer are JSON in a header, and the response's
+//! body is a snapshot stream.
+
+use std::io;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvorum_member::backend::BackendExport;
+use kvorum_member::checkpoint::stream::{SendStep, SnapshotStreamEncoder};
+use kvorum_member::repair::{StateOffer, StateRequest};
+use kvorum_transport::{
+    BodyChunkSource, HttpBody, HttpConnection, OutgoingHttpBody, OutgoingRequest,
+};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::time::timeout;
+use tracing::warn;
+
+use super::Dialer;
+use super::dialing::DIAL_TIMEOUT;
+use super::throttle::SnapshotThrottle;
+use crate::{WalLatency, lower_priority};
+
+pub(crate) const PATH: &str = "/kvorum/state";
+pub(crate) const HEADER: &str = "x-kvorum-repair";
+
+/// The member is sending its state to another peer.
+pub(crate) const STATUS_BUSY: u16 = 429;
+/// The member is behind, or its state is disputed.
+pub(crate) const STATUS_NOT_YET: u16 = 503;
+
+/// For how long a peer is asked again: if it is down, until it has settled a dispute, and until it is free.
+const PATIENCE_UNREACHABLE: Duration = Duration::from_secs(5);
+const PATIENCE_NOT_YET: Duration = Duration::from_secs(30);
+const PATIENCE_BUSY: Duration = Duration::from_secs(600);
+
+const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long either side may stall. The sender verifies a whole segment before it sends any of it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const BUFFERED_CHUNKS_MAX: usize = 8;
+const REFUSAL_BYTES_MAX: usize = 4096;
+
+/// Why a peer has not sent its state.
+pub(crate) struct FetchError {
+    pub(crate) reason: String,
+    /// Asking again is worthwhile until the repair is this old.
+    pub(crate) patience: Duration,
+}
+
+impl From<io::Error> for FetchError {
+    fn from(error: io::Error) -> Self {
+        Self {
+            reason: error.to_string(),
+            patience: PATIENCE_UNREACHABLE,
+        }
+    }
+}
+
+pub(crate) struct StateDownload {
+    pub(crate) offer: StateOffer,
+    body: HttpBody,
+    _connection: HttpConnection,
+}
+
+impl StateDownload {
+    pub(crate) async fn open(
+        dialer: &Dialer,
+        url: &str,
+        request: &StateRequest,
+    ) -> Result<Self, FetchError> {
+        let opened = timeout(OFFER_TIMEOUT, Self::request_offer(dialer, url, request)).await;
+        opened.map_err(io::Error::from)?
+    }
+
+    /// Also returns `None` if the transfer breaks off, which the decoder then reports.
+    pub(crate) async fn next_chunk(&mut self) -> Option<Bytes> {
+        timeout(IDLE_TIMEOUT, self.body.next_chunk())
+            .await
+            .ok()?
+            .ok()?
+    }
+
+    async fn request_offer(
+        dialer: &Dialer,
+        url: &str,
+        request: &StateRequest,
+    ) -> Result<Self, FetchError> {
+        let mut connection = dialer.dial(url, DIAL_TIMEOUT).await?;
+        let request = OutgoingRequest {
+            method: "GET",
+            path: PATH.to_owned(),
+            headers: vec![(HEADER, serde_json::json!(request).to_string())],
+            body: OutgoingHttpBody::Whole(Bytes::new()),
+        };
+        let response = connection.send(request).await?;
+        let offer = response
+            .header(HEADER)
+            .and_then(|text| serde_json::from_str(text).ok());
+        let (status, body) = (response.status, response.body);
+        if let (200, Some(offer)) = (status, offer) {
+            return Ok(Self {
+                offer,
+                body,
+                _connection: connection,
+            });
+        }
+        let text = body
+            .read_to_end(REFUSAL_BYTES_MAX)
+            .await
+            .unwrap_or_default();
+        let reason = match status {
+            404 => "it runs etcd or an older Kvorum".to_owned(),
+            _ => format!(
+                "it answers {status}, {:?}",
+                String::from_utf8_lossy(&text).trim()
+            ),
+        };
+        let patience = match status {
+            STATUS_BUSY => PATIENCE_BUSY,
+            STATUS_NOT_YET => PATIENCE_NOT_YET,
+            // A member that replays its log does not know yet whether it has users.
+            403 => PATIENCE_UNREACHABLE,
+            _ => Duration::ZERO,
+        };
+        Err(FetchError { reason, patience })
+    }
+}
+
+struct StateBody(mpsc::Receiver<Bytes>);
+
+impl BodyChunkSource for StateBody {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        self.0.poll_recv(cx)
+    }
+}
+
+/// Encodes `state` on a low-priority thread, which holds `permit` until it is done.
+pub(crate) fn stream_state(
+    state: BackendExport,
+    latency: WalLatency,
+    permit: OwnedSemaphorePermit,
+) -> io::Result<OutgoingHttpBody> {
+    let (chunks, body) = mpsc::channel(BUFFERED_CHUNKS_MAX);
+    kvorum_threads::spawn("snapshot", move || {
+        lower_priority();
+        // Damage does not stop this member here: with the receiver down, the quorum may need it.
+        if let Err(error) = encode_state(&state, SnapshotThrottle::new(latency), &chunks) {
+            warn!(%error, "cannot send this member's state to a peer");
+        }
+        drop(permit);
+    })?;
+    Ok(OutgoingHttpBody::Chunked(Box::new(StateBody(body))))
+}
+
+fn encode_state(
+    state: &BackendExport,
+    mut throttle: SnapshotThrottle,
+    chunks: &mpsc::Sender<Bytes>,
+) -> io::Result<()> {
+    let timer = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()?;
+    let mut encoder = SnapshotStreamEncoder::new(state);
+    loop {
+        match encoder.step().map_err(io::Error::other)? {
+            SendStep::Read(_) => {}
+            SendStep::Bytes(bytes) => {
+                kvorum_threads::sleep(throttle.delay_before_sending(bytes.len() as u64));
+                let sent = timer.block_on(chunks.send_timeout(bytes, IDLE_TIMEOUT));
+                sent.map_err(|_| io::Error::other("the peer has stopped reading"))?;
+            }
+            SendStep::End => return Ok(()),
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! `etcd --kvorum-recover=plan`: prints what a recovery from this member would keep, and the token that confirms it.
+
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use kvorum_config::{Config, EarlyExit, STATUS_FAILED, STATUS_OK};
+use kvorum_embed::binary::PeerTlsAndDialer;
+use kvorum_logging::format_error_chain;
+use kvorum_runtime::bootstrap::{self, RecoveryReport};
+use kvorum_runtime::disk::data_directory::DataDirectory;
+
+/// Succeeds if the plan has a token.
+pub(crate) fn print_plan(config: &Config) -> ExitCode {
+    match make_plan(config) {
+        Ok(RecoveryReport { text, has_token }) => {
+            let status = if has_token { STATUS_OK } else { STATUS_FAILED };
+            ExitCode::from(
+                EarlyExit {
+                    status,
+                    ..EarlyExit::success(text)
+                }
+                .write_output(),
+            )
+        }
+        Err(error) => {
+            eprintln!("Error: {}", format_error_chain(&*error));
+            ExitCode::from(STATUS_FAILED)
+        }
+    }
+}
+
+fn make_plan(config: &Config) -> anyhow::Result<RecoveryReport> {
+    bootstrap::check_data_for_recovery(config)?;
+    let directory = DataDirectory::open_unless_locked(config.data_dir.as_ref())
+        .context("a plan needs the data directory of a stopped member")?;
+    let dialer = PeerTlsAndDialer::from_config(config, true)?.dialer;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    Ok(runtime.block_on(bootstrap::plan_recovery(config, &directory, &dialer))?)
+}
