@@ -210,6 +210,24 @@ impl LocalCluster {
         self.members[index].stop_gracefully()
     }
 
+    /// Makes the recovery plan of a stopped member, and passes its token to later starts.
+    pub(crate) fn plan_and_confirm_recovery(&mut self, index: usize) -> Result<()> {
+        let mut command = Command::new(&self.setup.binary);
+        command
+            .args(["--kvorum-recover=plan", "--data-dir"])
+            .arg(self.data_directory(index));
+        let output = command.output()?;
+        ensure!(
+            output.status.success(),
+            "the recovery plan has no token: {output:?}"
+        );
+        let plan = String::from_utf8(output.stdout)?;
+        self.setup
+            .flags
+            .extend(plan.split_whitespace().last().map(str::to_owned));
+        Ok(())
+    }
+
     /// Restarts a stopped member and returns the time until its first linearizable read.
     pub(crate) fn restart_and_time_first_read(&mut self, index: usize) -> Result<Duration> {
         let cluster = self.initial_cluster();

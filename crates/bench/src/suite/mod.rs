@@ -12,6 +12,7 @@ mod insight;
 pub(crate) mod lease;
 mod matrix;
 mod overload;
+mod repair;
 mod single_member;
 mod store;
 mod v2;
@@ -40,6 +41,8 @@ pub(crate) enum Suite {
     Store,
     /// Three members: puts, reads, fail-over, a new member
     Cluster,
+    /// Three members, Kvorum only: a repair from a peer and a recovery from a lost quorum
+    Repair,
     /// One member: connections × value sizes × shares of reads
     Matrix,
     /// One member: puts, ranges and lists through the JSON gateway
@@ -298,6 +301,7 @@ pub(crate) fn scenario_groups(suite: Suite, size: SuiteSize) -> Vec<ScenarioGrou
         Suite::Store => store::scenario_groups(size),
         Suite::Cluster => cluster::scenario_groups(size),
         Suite::Insight => insight::scenario_groups(size),
+        Suite::Repair => repair::scenario_groups(size),
         Suite::Matrix => matrix::scenario_groups(size),
         Suite::Overload => overload::scenario_groups(),
         Suite::V2 => v2::scenario_groups(size),
