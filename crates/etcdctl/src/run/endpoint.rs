@@ -11,6 +11,7 @@ use kvorum_proto::ids::MemberId;
 use tokio::task::JoinSet;
 
 use super::load_settings;
+use super::member_name::resolve_member;
 use crate::failure::{
     client_error_with_code, connection_failure, from_client_error, log_timeout_details,
 };
@@ -290,9 +291,10 @@ pub(super) async fn move_leader(mut line: ParsedArgs) -> Result<(), CommandError
             "move-leader command needs 1 argument",
         ));
     };
-    let target = MemberId(go::parse_uint(target, 16).map_err(CommandError::bad_arguments)?);
+    let target = target.clone();
     let settings = load_settings(&mut line).await?;
     let (client, leader) = connect_to_leader(&settings).await?;
+    let target = resolve_member(&client, &target).await?;
     let response = client
         .move_leader(target)
         .await
@@ -303,7 +305,9 @@ pub(super) async fn move_leader(mut line: ParsedArgs) -> Result<(), CommandError
 }
 
 /// Asks all endpoints at once whether they lead, so that a member that is down does not hide the leader.
-async fn connect_to_leader(settings: &GlobalSettings) -> Result<(Client, MemberId), CommandError> {
+pub(super) async fn connect_to_leader(
+    settings: &GlobalSettings,
+) -> Result<(Client, MemberId), CommandError> {
     let mut statuses = JoinSet::new();
     for endpoint in settings.endpoints() {
         let settings = settings.for_endpoint(endpoint);

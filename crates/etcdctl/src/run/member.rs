@@ -2,9 +2,11 @@
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/member_command.go`.
 
-use kvorum_proto::ids::MemberId;
+use kvorum_client::Error;
 use kvorum_proto::list;
 
+use super::endpoint::connect_to_leader;
+use super::member_name::resolve_member;
 use super::{is_serializable, load_settings};
 use crate::failure::from_client_error;
 use crate::output::{OutputFormat, PrintableReply};
@@ -12,14 +14,11 @@ use kvorum_cli::CommandError;
 use kvorum_cli::ParsedArgs;
 use kvorum_cli::{go, input, print_text};
 
-fn member_id_argument(line: &ParsedArgs) -> Result<MemberId, CommandError> {
+fn member_argument(line: &ParsedArgs) -> Result<Vec<u8>, CommandError> {
     let [member] = line.arguments.as_slice() else {
         return Err(CommandError::bad_arguments("member ID is not provided"));
     };
-    let bad = |error| {
-        CommandError::bad_arguments(format!("bad member ID arg ({error}), expecting ID in Hex"))
-    };
-    go::parse_uint(member, 16).map(MemberId).map_err(bad)
+    Ok(member.clone())
 }
 
 fn peer_urls_flag(line: &ParsedArgs) -> Result<Vec<String>, CommandError> {
@@ -99,11 +98,11 @@ pub(super) async fn add(mut line: ParsedArgs) -> Result<(), CommandError> {
 }
 
 pub(super) async fn remove(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let member = member_id_argument(&line)?;
+    let argument = member_argument(&line)?;
     let settings = load_settings(&mut line).await?;
-    let response = settings
-        .connect_with_timeout()
-        .await?
+    let client = settings.connect_with_timeout().await?;
+    let member = resolve_member(&client, &argument).await?;
+    let response = client
         .member_remove(member)
         .await
         .map_err(from_client_error)?;
@@ -113,12 +112,12 @@ pub(super) async fn remove(mut line: ParsedArgs) -> Result<(), CommandError> {
 }
 
 pub(super) async fn update(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let member = member_id_argument(&line)?;
+    let argument = member_argument(&line)?;
     let urls = peer_urls_flag(&line)?;
     let settings = load_settings(&mut line).await?;
-    let response = settings
-        .connect_with_timeout()
-        .await?
+    let client = settings.connect_with_timeout().await?;
+    let member = resolve_member(&client, &argument).await?;
+    let response = client
         .member_update(member, urls)
         .await
         .map_err(from_client_error)?;
@@ -128,14 +127,21 @@ pub(super) async fn update(mut line: ParsedArgs) -> Result<(), CommandError> {
 }
 
 pub(super) async fn promote(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let member = member_id_argument(&line)?;
+    let argument = member_argument(&line)?;
     let settings = load_settings(&mut line).await?;
-    let response = settings
-        .connect_with_timeout()
-        .await?
-        .member_promote(member)
-        .await
-        .map_err(from_client_error)?;
+    let client = settings.connect_with_timeout().await?;
+    let member = resolve_member(&client, &argument).await?;
+    let response = match client.member_promote(member).await {
+        // A follower can forward a token to the leader, but not a client certificate.
+        Err(Error::Status(status)) if status.message == "etcdserver: not leader" => {
+            match connect_to_leader(&settings).await {
+                Ok((leader, _)) => leader.member_promote(member).await,
+                Err(_) => Err(Error::Status(status)),
+            }
+        }
+        outcome => outcome,
+    };
+    let response = response.map_err(from_client_error)?;
     settings
         .printer
         .print(&PrintableReply::MemberPromoted(member, response))

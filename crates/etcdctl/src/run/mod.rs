@@ -12,6 +12,7 @@ mod insight;
 mod keys;
 mod lease;
 mod member;
+mod member_name;
 mod mirror;
 mod report;
 mod revisions;

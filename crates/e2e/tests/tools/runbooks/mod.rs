@@ -7,6 +7,7 @@ mod guarded_writes;
 mod help_texts;
 mod init;
 mod inspect;
+mod member_names;
 mod offline;
 mod outcomes;
 mod slow_stages;
