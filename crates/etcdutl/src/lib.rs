@@ -13,6 +13,7 @@
 //! - `log`: progress logging.
 
 mod commands;
+mod empty_database;
 mod files;
 mod log;
 mod members;
@@ -22,6 +23,7 @@ mod run;
 use kvorum_cli::{CommandError, completion, line, print_text, process};
 
 pub use commands::RESTORE_FLAGS;
+pub use empty_database::empty_database;
 pub use run::{
     defragment_directory, run_backup, run_etcdctl_snapshot_status, run_migrate_v2_keys,
     run_snapshot_restore,

@@ -12,9 +12,12 @@ mod insight;
 mod keys;
 mod maintenance;
 mod revisions;
+mod statefulset;
 mod utility;
 
 use kvorum_cli::{CommandSpec, FlagSpec, FlagType, ToolSpec};
+
+pub(crate) use statefulset::StatefulSetStep;
 
 const KEYS: &str = "Key-value commands";
 const MAINTENANCE: &str = "Cluster maintenance commands";
@@ -74,6 +77,7 @@ pub(crate) enum EtcdctlAction {
     SnapshotRestore,
     SnapshotSave,
     SnapshotStatus,
+    StatefulSet(StatefulSetStep),
     Top,
     Txn,
     Undo,
@@ -137,6 +141,7 @@ pub(crate) static TOOL: ToolSpec<EtcdctlAction> = ToolSpec {
             keys::PUT,
             authentication::ROLE,
             maintenance::SNAPSHOT,
+            statefulset::STATEFULSET,
             insight::TOP,
             keys::TXN,
             revisions::UNDO,

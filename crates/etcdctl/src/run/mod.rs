@@ -18,6 +18,7 @@ mod report;
 mod revisions;
 mod session;
 mod snapshot;
+mod statefulset;
 mod txn;
 mod watch;
 
@@ -107,6 +108,7 @@ pub(crate) async fn dispatch_command(
         EtcdctlAction::SnapshotRestore => kvorum_etcdutl::run_snapshot_restore(&line),
         EtcdctlAction::SnapshotStatus => kvorum_etcdutl::run_etcdctl_snapshot_status(&line),
         EtcdctlAction::Migrate => kvorum_etcdutl::run_migrate_v2_keys(&line),
+        EtcdctlAction::StatefulSet(step) => statefulset::run_step(step, line).await,
         EtcdctlAction::MakeMirror => mirror::make_mirror(line).await,
         EtcdctlAction::CheckPerf => check::check_perf(line).await,
         EtcdctlAction::CheckDatascale => check::check_datascale(line).await,

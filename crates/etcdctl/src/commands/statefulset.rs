@@ -1,0 +1,71 @@
+//! Command definitions for `statefulset`. Help omits it, because only the Helm chart runs it.
+
+use kvorum_cli::{CommandSpec, FlagSpec};
+
+use super::{EtcdctlAction, leaf_command};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StatefulSetStep {
+    Bootstrap,
+    Prepare,
+    Shrink,
+}
+
+const REPLICAS: FlagSpec = FlagSpec::int("replicas", "0", "Number of pods");
+
+pub(super) const STATEFULSET: CommandSpec<EtcdctlAction> = CommandSpec {
+    name: "statefulset",
+    usage: "statefulset <subcommand>",
+    short: "Steps that the Helm chart runs in its pods",
+    is_hidden: true,
+    is_extension: true,
+    persistent: &[
+        FlagSpec::text(
+            "cluster-domain",
+            "cluster.local",
+            "DNS domain of Kubernetes",
+        ),
+        FlagSpec::text("namespace", "default", "Namespace of the release"),
+        FlagSpec::text("release", "kvorum", "Name of the Helm release"),
+    ],
+    children: &[
+        CommandSpec {
+            flags: &[REPLICAS],
+            ..leaf_command(
+                "bootstrap",
+                "bootstrap",
+                "Lets the first pod create a cluster if all pods are empty",
+                EtcdctlAction::StatefulSet(StatefulSetStep::Bootstrap),
+            )
+        },
+        CommandSpec {
+            flags: &[
+                FlagSpec::bytes("data-dir", "", "Data directory of the member"),
+                FlagSpec::text("initial-advertise-peer-urls", "", "Peer URL of the member"),
+                FlagSpec::text(
+                    "initial-cluster-token",
+                    "etcd-cluster",
+                    "Token of a new cluster",
+                ),
+                FlagSpec::text("name", "", "Name of the pod"),
+                FlagSpec::bytes("wal-dir", "", "WAL directory, if it is separate"),
+            ],
+            ..leaf_command(
+                "prepare",
+                "prepare [-- <arguments of etcdutl backup export>]",
+                "Waits until this pod has data or a cluster to join",
+                EtcdctlAction::StatefulSet(StatefulSetStep::Prepare),
+            )
+        },
+        CommandSpec {
+            flags: &[REPLICAS],
+            ..leaf_command(
+                "shrink",
+                "shrink",
+                "Removes the members of the pods beyond --replicas",
+                EtcdctlAction::StatefulSet(StatefulSetStep::Shrink),
+            )
+        },
+    ],
+    ..CommandSpec::NONE
+};

@@ -1,0 +1,100 @@
+//! The permission to create a cluster.
+//!
+//! Empty pods cannot tell a new installation from lost volumes behind a partition. So they ask a Job, which ends for
+//! good once a server runs. Tools may create that Job again, so it also requires *every* pod to report that it is
+//! empty. A pod with data never does.
+//!
+//! A report is one TCP connection: the pod sends a line with its name, and gets [`PERMISSION`] or a reason to wait.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use kvorum_cli::{CommandError, print_stderr};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+
+use super::pods::{Pods, REQUEST_TIMEOUT};
+use super::progress::Progress;
+
+const PORT: u16 = 2382;
+const PERMISSION: &str = "create the cluster";
+const LINE_BYTES_MAX: u64 = 1024;
+/// A pod that stops reporting may have come back with another volume.
+const REPORT_LIFETIME: Duration = Duration::from_secs(15);
+
+/// Reports the pod `name` as empty. Succeeds if it may create the cluster, and returns the reason otherwise.
+pub(super) async fn request_permission(pods: &Pods, name: &str) -> Result<(), String> {
+    let exchange = async {
+        let mut job = TcpStream::connect((pods.service_host("bootstrap"), PORT)).await?;
+        job.write_all(format!("{name}\n").as_bytes()).await?;
+        read_line(&mut job).await
+    };
+    // The Job may probe the pods before it answers.
+    match timeout(3 * REQUEST_TIMEOUT, exchange).await {
+        Ok(Ok(answer)) if answer == PERMISSION => Ok(()),
+        Ok(Ok(reason)) if !reason.is_empty() => Err(reason),
+        _ => Err(
+            "this volume is empty, and neither a member nor the bootstrap Job answers".to_owned(),
+        ),
+    }
+}
+
+pub(super) async fn serve_until_formed(pods: &Pods, replicas: usize) -> Result<(), CommandError> {
+    let formed = async {
+        let mut progress = Progress::default();
+        while !pods.any_server_answers().await {
+            let reason = "no member runs yet; see the log of a pod's container \"prepare\"";
+            progress.pause(reason.to_owned()).await;
+        }
+    };
+    tokio::select! {
+        () = formed => {}
+        served = answer_reports(pods, replicas) => {
+            served.map_err(|error| CommandError::error(format!("cannot serve port {PORT}: {error}")))?;
+        }
+    }
+    print_stderr("The cluster has formed.");
+    Ok(())
+}
+
+/// Returns only if it finds a running server, or the port fails.
+async fn answer_reports(pods: &Pods, replicas: usize) -> io::Result<()> {
+    let addresses: [SocketAddr; 2] = [
+        (Ipv6Addr::UNSPECIFIED, PORT).into(),
+        (Ipv4Addr::UNSPECIFIED, PORT).into(),
+    ];
+    let listener = TcpListener::bind(addresses.as_slice()).await?;
+    let mut reports: Vec<Option<Instant>> = vec![None; replicas];
+    loop {
+        let (mut pod, _) = listener.accept().await?;
+        let Ok(Ok(name)) = timeout(REQUEST_TIMEOUT, read_line(&mut pod)).await else {
+            continue;
+        };
+        let ordinal = pods.ordinal_of_name(&name);
+        if let Some(report) = ordinal.and_then(|ordinal| reports.get_mut(ordinal)) {
+            *report = Some(Instant::now());
+        }
+        let missing = reports
+            .iter()
+            .position(|report| report.is_none_or(|time| time.elapsed() > REPORT_LIFETIME));
+        let answer = match missing {
+            Some(missing) => format!("{} has not reported an empty volume", pods.name(missing)),
+            None if ordinal != Some(0) => format!("{} is creating the cluster", pods.name(0)),
+            // `kubectl scale` may have added pods beyond `replicas`.
+            None if pods.any_server_answers().await => return Ok(()),
+            None => PERMISSION.to_owned(),
+        };
+        // A pod that misses the answer asks again.
+        let _ = pod.write_all(format!("{answer}\n").as_bytes()).await;
+    }
+}
+
+async fn read_line(socket: &mut TcpStream) -> io::Result<String> {
+    let mut line = String::new();
+    BufReader::new(socket.take(LINE_BYTES_MAX))
+        .read_line(&mut line)
+        .await?;
+    Ok(line.trim_end().to_owned())
+}

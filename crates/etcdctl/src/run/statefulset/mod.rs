@@ -1,0 +1,47 @@
+//! `statefulset`: the steps that the Helm chart runs. They need neither a shell nor access to the Kubernetes API.
+//!
+//! The chart's servers only ever join. The cluster is created once, by the init container of pod 0 ([`prepare`]) with
+//! the permission of a Job ([`bootstrap`]). Before an upgrade deletes pods, [`shrink`] removes their members.
+
+mod bootstrap;
+mod pods;
+mod prepare;
+mod progress;
+mod shrink;
+
+use kvorum_cli::{CommandError, ParsedArgs};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::pods::Pods;
+use crate::commands::StatefulSetStep;
+
+pub(super) async fn run_step(step: StatefulSetStep, line: ParsedArgs) -> Result<(), CommandError> {
+    // The first process of a container ignores signals that it does not handle.
+    let mut terminate = signal(SignalKind::terminate())
+        .map_err(|error| CommandError::error(format!("cannot handle SIGTERM: {error}")))?;
+    let pods = Pods::from_flags(&line);
+    let work = async {
+        match step {
+            StatefulSetStep::Bootstrap => {
+                bootstrap::serve_until_formed(&pods, replicas_flag(&line)?).await
+            }
+            StatefulSetStep::Prepare => prepare::wait_for_data_or_cluster(&pods, &line).await,
+            StatefulSetStep::Shrink => {
+                shrink::shrink_cluster(&pods, replicas_flag(&line)?, line).await
+            }
+        }
+    };
+    tokio::select! {
+        outcome = work => outcome,
+        _ = terminate.recv() => Err(CommandError::error("stopped by SIGTERM")),
+    }
+}
+
+fn replicas_flag(line: &ParsedArgs) -> Result<usize, CommandError> {
+    match u8::try_from(line.int_flag("replicas")) {
+        Ok(replicas @ 1..) => Ok(replicas.into()),
+        _ => Err(CommandError::bad_arguments(
+            "--replicas must be between 1 and 255",
+        )),
+    }
+}

@@ -1,0 +1,94 @@
+//! Finds the pods of a release by the DNS names and ports that `deploy/helm` gives them.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use kvorum_cli::ParsedArgs;
+use kvorum_client::{Config, fetch_page};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const METRICS_PORT: u16 = 2381;
+
+/// Whether a pod runs a server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ServerState {
+    Running,
+    Absent,
+    Unknown,
+}
+
+pub(super) struct Pods {
+    release: String,
+    namespace: String,
+    cluster_domain: String,
+}
+
+impl Pods {
+    pub(super) fn from_flags(line: &ParsedArgs) -> Self {
+        Self {
+            release: line.string_flag("release"),
+            namespace: line.string_flag("namespace"),
+            cluster_domain: line.string_flag("cluster-domain"),
+        }
+    }
+
+    pub(super) fn name(&self, ordinal: usize) -> String {
+        format!("{}-{ordinal}", self.release)
+    }
+
+    pub(super) fn service_host(&self, role: &str) -> String {
+        format!(
+            "{}-{role}.{}.svc.{}",
+            self.release, self.namespace, self.cluster_domain
+        )
+    }
+
+    pub(super) fn ordinal_of_name(&self, name: &str) -> Option<usize> {
+        name.strip_prefix(&self.release)?
+            .strip_prefix('-')?
+            .parse()
+            .ok()
+    }
+
+    /// Returns `None` for a member outside this release.
+    pub(super) fn ordinal_of_url(&self, url: &str) -> Option<usize> {
+        let (host, _port) = url.split_once("://")?.1.rsplit_once(':')?;
+        let (name, service) = host.split_once('.')?;
+        self.ordinal_of_name(name)
+            .filter(|_| service == self.service_host("headless"))
+    }
+
+    /// Whether any pod runs a server. That proves that the cluster has formed, because a server starts only if it has
+    /// data or has seen another one.
+    pub(super) async fn any_server_answers(&self) -> bool {
+        let addresses = lookup_host((self.service_host("headless"), METRICS_PORT)).await;
+        let mut probes = JoinSet::new();
+        for address in addresses.into_iter().flatten() {
+            let mut config = Config::new(vec![format!("http://{address}")]);
+            config.dial_timeout = REQUEST_TIMEOUT;
+            probes.spawn(async move { fetch_page(&config, "/livez").await.is_ok() });
+        }
+        probes.join_all().await.contains(&true)
+    }
+
+    pub(super) async fn server_state(&self, ordinal: usize) -> ServerState {
+        let host = format!("{}.{}", self.name(ordinal), self.service_host("headless"));
+        let addresses = lookup_host((host, METRICS_PORT)).await;
+        let Some(address) = addresses.into_iter().flatten().next() else {
+            // A name that always exists tells a missing pod from a DNS outage.
+            let control = format!("kubernetes.default.svc.{}", self.cluster_domain);
+            return match lookup_host((control, 0)).await {
+                Ok(_) => ServerState::Absent,
+                Err(_) => ServerState::Unknown,
+            };
+        };
+        match timeout(REQUEST_TIMEOUT, TcpStream::connect(address)).await {
+            Ok(Ok(_)) => ServerState::Running,
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => ServerState::Absent,
+            _ => ServerState::Unknown,
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! The init container: holds an empty pod back until there is a cluster, or creates one with a single member.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::process::Stdio;
+
+use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
+use tokio::process::Command;
+
+use super::bootstrap::request_permission;
+use super::pods::Pods;
+use super::progress::Progress;
+
+/// All that an interrupted `snapshot restore` leaves in the data directory.
+const UNFINISHED_RESTORE: &str = "member.new";
+
+pub(super) async fn wait_for_data_or_cluster(
+    pods: &Pods,
+    line: &ParsedArgs,
+) -> Result<(), CommandError> {
+    let data = line.path_flag("data-dir");
+    if data.as_os_str().is_empty() {
+        return Err(CommandError::bad_arguments("--data-dir is required"));
+    }
+    // On the same volume, because a backup can be large. An interrupted attempt leaves it behind.
+    let scratch = data.with_extension("bootstrap");
+    remove_scratch(&scratch)?;
+    if was_used(&data).map_err(|error| file_error("read", &data, &error))? {
+        return Ok(());
+    }
+    let mut progress = Progress::default();
+    while !pods.any_server_answers().await {
+        match request_permission(pods, &line.string_flag("name")).await {
+            Ok(()) => {
+                return create_cluster(line, &scratch)
+                    .await
+                    .and(remove_scratch(&scratch));
+            }
+            Err(reason) => progress.pause(reason).await,
+        }
+    }
+    print_stderr("Found a cluster to join.");
+    Ok(())
+}
+
+/// Any file counts, such as data that a member has set aside: it shows that there was a cluster.
+fn was_used(data: &Path) -> io::Result<bool> {
+    if !data.try_exists()? {
+        return Ok(false);
+    }
+    let entries = fs::read_dir(data)?.collect::<io::Result<Vec<_>>>()?;
+    Ok(entries
+        .iter()
+        .any(|entry| entry.file_name() != UNFINISHED_RESTORE))
+}
+
+async fn create_cluster(line: &ParsedArgs, scratch: &Path) -> Result<(), CommandError> {
+    fs::create_dir_all(scratch).map_err(|error| file_error("create", scratch, &error))?;
+    let snapshot = scratch.join("snapshot.db");
+    let mut restore = Command::new("etcdutl");
+    restore.args(["snapshot", "restore"]).arg(&snapshot);
+    if line.arguments.is_empty() {
+        fs::write(&snapshot, kvorum_etcdutl::empty_database())
+            .map_err(|error| file_error("write", &snapshot, &error))?;
+        restore.arg("--skip-hash-check");
+    } else {
+        let bump = export_backup(&line.arguments, &snapshot).await?;
+        restore.args(["--mark-compacted", "--bump-revision", &bump.to_string()]);
+    }
+    for flag in ["data-dir", "wal-dir"] {
+        let mut argument = OsString::from(format!("--{flag}="));
+        argument.push(line.path_flag(flag));
+        restore.arg(argument);
+    }
+    let name = line.string_flag("name");
+    let url = line.string_flag("initial-advertise-peer-urls");
+    let token = line.string_flag("initial-cluster-token");
+    restore.args([
+        format!("--name={name}"),
+        format!("--initial-advertise-peer-urls={url}"),
+        format!("--initial-cluster={name}={url}"),
+        format!("--initial-cluster-token={token}"),
+    ]);
+    run_etcdutl(&mut restore).await?;
+    print_stderr("Created the cluster.");
+    Ok(())
+}
+
+/// Returns the revision bump that the export recommends, which depends on all chains of the backup.
+async fn export_backup(arguments: &[Vec<u8>], snapshot: &Path) -> Result<u64, CommandError> {
+    let mut export = Command::new("etcdutl");
+    export.args(["backup", "export", "--output"]).arg(snapshot);
+    export.args(arguments.iter().map(|word| input::bytes_to_path(word)));
+    let report = run_etcdutl(&mut export).await?;
+    print_stderr(report.trim_end());
+    let mut words = report
+        .split([' ', '=', '\n'])
+        .skip_while(|word| *word != "--bump-revision");
+    let bump = words.nth(1).and_then(|number| number.parse().ok());
+    bump.ok_or_else(|| CommandError::error("etcdutl backup export printed no --bump-revision"))
+}
+
+/// Returns the standard output. Errors go straight to the container's log.
+async fn run_etcdutl(command: &mut Command) -> Result<String, CommandError> {
+    let failed = |error| CommandError::error(format!("cannot run etcdutl: {error}"));
+    let child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn();
+    let output = child
+        .map_err(failed)?
+        .wait_with_output()
+        .await
+        .map_err(failed)?;
+    if !output.status.success() {
+        let text = format!(
+            "cannot create the cluster: etcdutl ended with {}",
+            output.status
+        );
+        return Err(CommandError::error(text));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+fn remove_scratch(scratch: &Path) -> Result<(), CommandError> {
+    match fs::remove_dir_all(scratch) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(file_error("remove", scratch, &error))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn file_error(verb: &str, path: &Path, error: &io::Error) -> CommandError {
+    CommandError::error(format!(
+        "cannot {verb} {}: {error}",
+        input::display_path(path)
+    ))
+}

@@ -1,0 +1,162 @@
+//! The hook before an upgrade: removes the members whose pods are about to be deleted.
+//!
+//! It runs before every upgrade, including the one that fixes a broken cluster. So it needs the cluster only if a
+//! surplus pod may be running a server. Deleting other pods cannot cost the quorum.
+
+use std::time::{Duration, Instant};
+
+use kvorum_cli::{CommandError, ParsedArgs, print_stderr};
+use kvorum_client::{Client, Code, Error};
+use kvorum_proto::etcdserverpb::Member;
+use kvorum_proto::ids::MemberId;
+
+use super::pods::{Pods, ServerState};
+use super::progress::Progress;
+use crate::settings::GlobalSettings;
+
+/// Members refuse changes for some seconds after an election or a restart.
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(120);
+/// How many ordinals beyond `--replicas` are checked for a server. The member list has no such limit.
+const PROBED_PODS_MAX: usize = 8;
+/// The gRPC code for a missing user name or a wrong password.
+const INVALID_ARGUMENT: Code = Code(3);
+
+/// Why the surplus pods cannot be deleted yet.
+enum Obstacle {
+    Temporary(String),
+    Permanent(String),
+}
+
+impl From<Error> for Obstacle {
+    fn from(error: Error) -> Self {
+        match error.status().map(|status| status.code) {
+            Some(Code::PERMISSION_DENIED | INVALID_ARGUMENT) => Self::Permanent(format!(
+                "{error}; check auth.rootPasswordSecret or auth.rootCertificateSecret"
+            )),
+            _ => Self::Temporary(match error {
+                Error::DeadlineExceeded {
+                    reason: Some(reason),
+                    ..
+                } => reason,
+                _ => error.to_string(),
+            }),
+        }
+    }
+}
+
+impl From<&CommandError> for Obstacle {
+    fn from(error: &CommandError) -> Self {
+        Self::Permanent(error.message().to_owned())
+    }
+}
+
+pub(super) async fn shrink_cluster(
+    pods: &Pods,
+    replicas: usize,
+    mut line: ParsedArgs,
+) -> Result<(), CommandError> {
+    let settings = GlobalSettings::from_flags_and_env(&mut line, false).await;
+    let (start, mut progress) = (Instant::now(), Progress::default());
+    loop {
+        match try_shrink(pods, replicas, settings.as_ref()).await {
+            Ok(()) => return Ok(()),
+            Err(Obstacle::Temporary(reason)) if start.elapsed() < SHRINK_TIMEOUT => {
+                progress.pause(reason).await;
+            }
+            Err(Obstacle::Temporary(reason) | Obstacle::Permanent(reason)) => {
+                return Err(CommandError::error(format!(
+                    "cannot shrink to {replicas}: {reason}"
+                )));
+            }
+        }
+    }
+}
+
+async fn try_shrink(
+    pods: &Pods,
+    replicas: usize,
+    settings: Result<&GlobalSettings, &CommandError>,
+) -> Result<(), Obstacle> {
+    let mut servers = Vec::new();
+    for ordinal in replicas..replicas + PROBED_PODS_MAX {
+        servers.push(pods.server_state(ordinal).await);
+    }
+    let listing = async {
+        let client = connect(settings?).await?;
+        let members = client.member_list(true).await?.members;
+        Ok::<_, Obstacle>((client, members))
+    };
+    let (client, members) = match listing.await {
+        Err(Obstacle::Temporary(reason) | Obstacle::Permanent(reason))
+            if servers.iter().all(|state| *state == ServerState::Absent) =>
+        {
+            print_stderr(&format!(
+                "No surplus pod runs a server. Skipped the member list: {reason}"
+            ));
+            return Ok(());
+        }
+        listed => listed?,
+    };
+    let (surplus, kept): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| {
+        let mut ordinals = member
+            .peer_ur_ls
+            .iter()
+            .filter_map(|url| pods.ordinal_of_url(url));
+        ordinals.any(|ordinal| ordinal >= replicas)
+    });
+    if !surplus.is_empty() {
+        hand_over_leadership(settings?, &client, &surplus, &kept).await?;
+        remove_members(&client, &surplus).await?;
+    }
+    // A removed member exits. A server that keeps running is about to join, and has to be removed then.
+    match servers
+        .iter()
+        .position(|state| *state == ServerState::Running)
+    {
+        Some(offset) => Err(Obstacle::Temporary(format!(
+            "{} still runs a server",
+            pods.name(replicas + offset)
+        ))),
+        None => Ok(()),
+    }
+}
+
+async fn connect(settings: &GlobalSettings) -> Result<Client, Obstacle> {
+    let client = settings
+        .new_client()
+        .map_err(|error| Obstacle::from(&error))?;
+    Ok(settings.log_in(&client).await?)
+}
+
+/// Spares the clients an election. The successor is the member that answers, so it is known to be up.
+async fn hand_over_leadership(
+    settings: &GlobalSettings,
+    client: &Client,
+    surplus: &[Member],
+    kept: &[Member],
+) -> Result<(), Obstacle> {
+    let status = client.status().await?;
+    let answering = status.header.map(|header| header.member_id);
+    let successor = kept
+        .iter()
+        .find(|member| Some(member.id) == answering && !member.is_learner)
+        .ok_or_else(|| Obstacle::Temporary("no remaining voter answers".to_owned()))?;
+    if let Some(leader) = surplus.iter().find(|member| member.id == status.leader) {
+        let leader = connect(&settings.for_endpoints(leader.client_ur_ls.clone())).await?;
+        leader.move_leader(MemberId(successor.id)).await?;
+        print_stderr(&format!("Moved the leadership to {}.", successor.name));
+    }
+    Ok(())
+}
+
+/// Continues after a refusal: the cluster may have to drop a dead member before it can spare a live one.
+async fn remove_members(client: &Client, surplus: &[Member]) -> Result<(), Error> {
+    let mut outcome = Ok(());
+    for member in surplus {
+        match client.member_remove(MemberId(member.id)).await {
+            Ok(_) => print_stderr(&format!("Removed member {:x} {}.", member.id, member.name)),
+            Err(error) => outcome = Err(error),
+        }
+    }
+    outcome
+}
