@@ -25,8 +25,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-v2-store",
         ],
     ),
-    ("kvorum-backup", &[]),
-    ("kvorum-backup-store", &["kvorum-backup"]),
+    (
+        "kvorum-backup",
+        &["kvorum-proto", "kvorum-storage", "kvorum-member"],
+    ),
+    ("kvorum-backup-store", &["kvorum-proto", "kvorum-backup"]),
     ("kvorum-logging", &[]),
     ("kvorum-metrics", &["kvorum-proto", "kvorum-logging"]),
     (
@@ -154,6 +157,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "kvorum-embed",
         &[
             "kvorum-insight",
+            "kvorum-backup",
+            "kvorum-backup-store",
             "kvorum-net",
             "kvorum-auth",
             "kvorum-api",
@@ -193,6 +198,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-sim",
         &[
+            "kvorum-backup",
             "kvorum-proto",
             "kvorum-storage",
             "kvorum-mvcc",
@@ -232,6 +238,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-etcdutl",
         &[
+            "kvorum-backup",
             "kvorum-backup-store",
             "kvorum-cli",
             "kvorum-net",
@@ -250,6 +257,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-fuzz",
         &[
+            "kvorum-backup",
             "kvorum-auth",
             "kvorum-cli",
             "kvorum-client",
@@ -271,6 +279,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
 /// The external crates that each pure crate may depend on.
 const ALLOWED_EXTERNAL: &[(&str, &[&str])] = &[
     ("kvorum-go", &["percent-encoding"]),
+    (
+        "kvorum-backup",
+        &["bytes", "chrono", "crc32c", "prost", "thiserror", "tracing"],
+    ),
     ("kvorum-proto", &["percent-encoding", "bytes", "prost"]),
     (
         "kvorum-v2-store",

@@ -6,6 +6,7 @@
 //! [`Fuzzer`] mutates valid inputs at random, which needs no special build. It repairs checksums half of the time,
 //! to reach the code behind them. The script `guided` runs the same targets with coverage feedback.
 
+mod backup;
 mod json;
 mod network;
 mod random;

@@ -10,7 +10,7 @@ use kvorum_storage::checkpoint::Manifest;
 use kvorum_storage::segment::{MergedKeyTables, Segment, SegmentDamage, SegmentScrubber};
 use kvorum_transport::fuzzing;
 
-use crate::{json, network, seeds, text, tls, wal};
+use crate::{backup, json, network, seeds, text, tls, wal};
 
 /// A parser of files or network input that can be fuzzed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +21,8 @@ pub enum FuzzTarget {
     Manifest,
     /// Fuzzes the parser of etcd's database file.
     Bolt,
+    /// Fuzzes the names and log objects of a backup.
+    Backup,
     /// Fuzzes an HTTP/1 connection.
     Http1,
     /// Fuzzes an HTTP/2 connection.
@@ -63,10 +65,11 @@ pub enum FuzzTarget {
 
 impl FuzzTarget {
     /// All fuzz targets.
-    pub const ALL: [FuzzTarget; 22] = [
+    pub const ALL: [FuzzTarget; 23] = [
         FuzzTarget::Segment,
         FuzzTarget::Manifest,
         FuzzTarget::Bolt,
+        FuzzTarget::Backup,
         FuzzTarget::Http1,
         FuzzTarget::Http2,
         FuzzTarget::Hpack,
@@ -105,6 +108,7 @@ impl FuzzTarget {
             FuzzTarget::Segment => fuzz_segment(bytes),
             FuzzTarget::Manifest => fuzz_manifest(bytes),
             FuzzTarget::Bolt => fuzz_bolt(bytes),
+            FuzzTarget::Backup => backup::fuzz_log_object(bytes),
             FuzzTarget::Http1 => fuzzing::fuzz_http1(bytes),
             FuzzTarget::Http2 => fuzzing::fuzz_http2(bytes),
             FuzzTarget::Hpack => fuzzing::fuzz_header_block(bytes),
@@ -141,6 +145,7 @@ impl FuzzTarget {
             FuzzTarget::Segment => seeds::segment_seeds(),
             FuzzTarget::Manifest => seeds::manifest_seeds(),
             FuzzTarget::Bolt => seeds::database_seeds(),
+            FuzzTarget::Backup => backup::seed_inputs(),
             FuzzTarget::Http1 => network::http1_seeds(),
             FuzzTarget::Http2 => network::http2_seeds(),
             FuzzTarget::Hpack => network::hpack_seeds(),

@@ -1,0 +1,143 @@
+//! Blocking access to a backup for tools. Downloads run ahead in the background.
+
+use std::io::{self, Read};
+
+use bytes::{Buf as _, Bytes};
+use futures_util::{StreamExt as _, stream};
+use kvorum_backup::{Catalog, ObjectName, ObjectSource};
+use object_store::ObjectStoreExt as _;
+use tokio::runtime::Runtime;
+
+use crate::bucket::Bucket;
+use crate::codec;
+use crate::keys::Identities;
+use crate::s3::describe_error;
+
+/// A base is fetched in ranges, each with its own timeout and retries.
+const RANGE_BYTES: u64 = 8 << 20;
+const CONCURRENT_RANGES: usize = 4;
+const CONCURRENT_LOGS: usize = 32;
+/// More than a log object with the largest possible request. It bounds what a damaged object can unpack to.
+const LOG_BYTES_MAX: u64 = 3 << 30;
+
+/// How much of a download has been consumed, and its total. Each download begins with 0.
+#[derive(Clone, Copy, Debug)]
+pub enum ReadProgress {
+    /// Stored bytes of a base.
+    Base(u64, u64),
+    /// Log objects.
+    Log(u64, u64),
+}
+
+/// Lists and reads a backup.
+pub struct BackupReader<'a> {
+    runtime: Runtime,
+    bucket: Bucket,
+    identities: Identities,
+    report: &'a dyn Fn(ReadProgress),
+}
+
+impl<'a> BackupReader<'a> {
+    /// Creates a reader that tells `report` how far it has come.
+    ///
+    /// # Errors
+    /// Threads cannot be started.
+    pub fn new(
+        bucket: Bucket,
+        identities: Identities,
+        report: &'a dyn Fn(ReadProgress),
+    ) -> io::Result<Self> {
+        Ok(Self {
+            runtime: Runtime::new()?,
+            bucket,
+            identities,
+            report,
+        })
+    }
+
+    /// Lists all chains of all clusters.
+    ///
+    /// # Errors
+    /// A request failed.
+    pub fn list(&self) -> io::Result<Catalog> {
+        self.runtime.block_on(self.bucket.list_all())
+    }
+
+    fn fetch_ahead(
+        &self,
+        requests: impl Iterator<Item = impl Future<Output = io::Result<Bytes>> + Send + 'static>,
+        concurrency: usize,
+    ) -> impl Iterator<Item = io::Result<Bytes>> {
+        let mut results = stream::iter(requests)
+            .map(tokio::spawn)
+            .buffered(concurrency);
+        std::iter::from_fn(move || self.runtime.block_on(results.next())).map(|joined| joined?)
+    }
+}
+
+impl ObjectSource for BackupReader<'_> {
+    fn open_base(&self, name: ObjectName) -> io::Result<impl Read> {
+        let path = self.bucket.path(&name.to_string());
+        let size = self
+            .runtime
+            .block_on(self.bucket.store.head(&path))
+            .map_err(describe_error)?
+            .size;
+        let offsets = (0..size).step_by(RANGE_BYTES as usize);
+        let requests = offsets.clone().map(move |offset| {
+            let (store, path) = (self.bucket.store.clone(), path.clone());
+            let range = offset..size.min(offset + RANGE_BYTES);
+            async move { store.get_range(&path, range).await.map_err(describe_error) }
+        });
+        let progress = offsets.map(move |offset| (self.report)(ReadProgress::Base(offset, size)));
+        let chunks = progress
+            .zip(self.fetch_ahead(requests, CONCURRENT_RANGES))
+            .map(|((), chunk)| chunk);
+        codec::decode(
+            ChunkReader {
+                chunks,
+                current: Bytes::new(),
+            },
+            &self.identities,
+        )
+    }
+
+    fn read_logs(&self, names: &[ObjectName]) -> impl Iterator<Item = io::Result<Bytes>> {
+        let requests = names
+            .iter()
+            .map(|name| read_log(self.bucket.clone(), *name, self.identities.clone()));
+        let progress = (0..).map(|done| (self.report)(ReadProgress::Log(done, names.len() as u64)));
+        progress
+            .zip(self.fetch_ahead(requests, CONCURRENT_LOGS))
+            .map(|((), content)| content)
+    }
+}
+
+async fn read_log(bucket: Bucket, name: ObjectName, identities: Identities) -> io::Result<Bytes> {
+    let response = bucket.store.get(&bucket.path(&name.to_string())).await;
+    let stored = response
+        .map_err(describe_error)?
+        .bytes()
+        .await
+        .map_err(describe_error)?;
+    let mut content = Vec::new();
+    let read = codec::decode(&stored[..], &identities)?
+        .take(LOG_BYTES_MAX)
+        .read_to_end(&mut content);
+    read.map_err(|error| io::Error::other(format!("it is damaged: {error}")))?;
+    Ok(content.into())
+}
+
+struct ChunkReader<I> {
+    chunks: I,
+    current: Bytes,
+}
+
+impl<I: Iterator<Item = io::Result<Bytes>>> Read for ChunkReader<I> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.current.is_empty() {
+            self.current = self.chunks.next().transpose()?.unwrap_or_default();
+        }
+        (&mut self.current).reader().read(buffer)
+    }
+}

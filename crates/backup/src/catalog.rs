@@ -1,0 +1,84 @@
+//! What a backup can restore, judging by the names of its objects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::name::{ChainId, LogRange, Object, Position};
+
+/// The chains of a backup.
+pub type Catalog = BTreeMap<ChainId, Chain>;
+
+/// The objects of one chain. Log objects overlap if a member has shipped entries again after a restart.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Chain {
+    /// The bases, oldest first.
+    pub bases: BTreeSet<Position>,
+    /// The log objects, ordered by their last entry.
+    pub logs: BTreeSet<LogRange>,
+}
+
+/// A part of a chain in which every entry can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// The oldest state, which is a base.
+    pub from: Position,
+    /// The newest state.
+    pub to: Position,
+}
+
+impl Extend<Object> for Chain {
+    fn extend<I: IntoIterator<Item = Object>>(&mut self, objects: I) {
+        for object in objects {
+            match object {
+                Object::Base(position) => self.bases.insert(position),
+                Object::Log(range) => self.logs.insert(range),
+            };
+        }
+    }
+}
+
+impl Chain {
+    /// The parts that can be restored, oldest first. Entries are missing between them.
+    pub fn spans(&self) -> Vec<Span> {
+        let mut spans: Vec<Span> = Vec::new();
+        for &from in &self.bases {
+            match spans.last_mut() {
+                Some(span) if from.index <= span.to.index => span.to = span.to.max(from),
+                _ => spans.push(Span {
+                    from,
+                    to: self.last_object_from(from).end(),
+                }),
+            }
+        }
+        spans
+    }
+
+    /// The object with the newest state that can be restored.
+    pub fn tip(&self) -> Option<Object> {
+        Some(self.last_object_from(*self.bases.last()?))
+    }
+
+    /// The end of each object, in no particular order.
+    pub fn positions(&self) -> impl Iterator<Item = Position> {
+        let logs = self.logs.iter().map(|log| log.last);
+        self.bases.iter().copied().chain(logs)
+    }
+
+    /// The log objects that continue `base` without a hole.
+    pub(crate) fn log_after(&self, base: Position) -> impl Iterator<Item = LogRange> {
+        let mut next = base.index;
+        next.0 += 1;
+        self.logs.iter().copied().filter(move |log| {
+            let continues = log.contains(next);
+            if continues {
+                next.0 = log.last.index.0 + 1;
+            }
+            continues
+        })
+    }
+
+    pub(crate) fn last_object_from(&self, base: Position) -> Object {
+        self.log_after(base)
+            .last()
+            .map_or(Object::Base(base), Object::Log)
+    }
+}

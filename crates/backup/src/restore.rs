@@ -1,0 +1,226 @@
+//! Rebuilds a state from a base and the log after it, and verifies the result of every entry.
+
+use std::error::Error;
+use std::io::Read as _;
+
+use bytes::Bytes;
+use kvorum_member::apply::{Apply, LocalIdentity};
+use kvorum_member::checkpoint::StateJobExecutor;
+use kvorum_member::checkpoint::stream::SnapshotStreamDecoder;
+use kvorum_member::official::{ConversionError, OfflineReplay};
+use kvorum_proto::ids::{MemberId, RequestId};
+use kvorum_storage::checkpoint::CheckpointDir;
+use kvorum_storage::vfs::Vfs;
+
+use crate::catalog::Catalog;
+use crate::format::{Record, decode_log, read_header};
+use crate::name::{ChainId, Object, ObjectName, Position};
+use crate::plan::{Route, Stop, Target, Unreachable, plan};
+use crate::source::ObjectSource;
+
+const READ_BYTES: usize = 256 << 10;
+/// Entries per call to apply. Small batches stay in the CPU's cache.
+const BATCH_ENTRIES: usize = 512;
+
+/// No client waits for the replies of a replay.
+const NO_MEMBER: LocalIdentity = LocalIdentity {
+    member: MemberId(0),
+    first_request: RequestId(u64::MAX),
+};
+
+type Cause = Box<dyn Error>;
+
+/// A state from a backup.
+#[derive(Debug)]
+pub struct Restored {
+    /// The state. Its values are in the scratch directory.
+    pub state: Apply,
+    /// The chain that it came from.
+    pub chain: ChainId,
+    /// The base that the replay started from.
+    pub base: Position,
+    /// The last entry applied.
+    pub position: Position,
+    /// A message for each unusable object that another base or chain made up for.
+    pub failures: Vec<String>,
+}
+
+/// Why a target cannot be restored.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The listed objects do not lead to the target.
+    #[error(transparent)]
+    Unreachable(#[from] Unreachable),
+    /// Every route has an unusable object. There is a message for each.
+    #[error("{}", .0.join("\n"))]
+    Objects(Vec<String>),
+}
+
+/// Restores `target` into the empty directory `scratch`. The chains must share a history; see
+/// [`find_fork`](crate::find_fork).
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn restore<V: Vfs>(
+    catalog: &Catalog,
+    target: Target,
+    source: &impl ObjectSource,
+    scratch: &CheckpointDir<V>,
+) -> Result<Restored, RestoreError> {
+    let (routes, stop) = plan(catalog, target)?;
+    let (mut unusable, mut failures) = (Vec::new(), Vec::new());
+    for route @ Route { chain, base, .. } in routes {
+        let logs = needed_logs(catalog, route, stop);
+        if logs.iter().any(|name| unusable.contains(name)) {
+            continue;
+        }
+        let name = chain.name(Object::Base(base));
+        let mut replay = match load_base(name, source, scratch) {
+            Ok(state) => Replay {
+                state: OfflineReplay::new(state, scratch.clone()),
+                position: base,
+                sum: None,
+                stop,
+            },
+            Err(cause) => {
+                failures.push(describe_failure(name, &*cause));
+                continue;
+            }
+        };
+        let replayed = logs
+            .iter()
+            .zip(source.read_logs(&logs))
+            .try_for_each(|(name, content)| {
+                let content = content.map_err(Cause::from);
+                content
+                    .and_then(|it| replay.apply_object(name, &it))
+                    .map_err(|cause| (*name, cause))
+            });
+        let position = replay.position;
+        let Err((name, cause)) = replayed else {
+            let state = replay.state.into_state();
+            return Ok(Restored {
+                state,
+                chain,
+                base,
+                position,
+                failures,
+            });
+        };
+        let failure = describe_failure(name, &*cause);
+        failures.push(format!("{failure}; the last state before it is {position}"));
+        unusable.push(name);
+    }
+    Err(RestoreError::Objects(failures))
+}
+
+fn describe_failure(name: ObjectName, cause: &dyn Error) -> String {
+    format!("cannot restore from {name}: {}", error_with_causes(cause))
+}
+
+/// The text of an error, followed by those of its causes that it does not already quote.
+pub fn error_with_causes(error: &dyn Error) -> String {
+    let causes = std::iter::successors(error.source(), |&cause| cause.source());
+    causes.fold(error.to_string(), |text, cause| {
+        match text.contains(&cause.to_string()) {
+            true => text,
+            false => format!("{text}: {cause}"),
+        }
+    })
+}
+
+fn needed_logs(catalog: &Catalog, route: Route, stop: Stop) -> Vec<ObjectName> {
+    let mut position = route.base;
+    let logs = catalog[&route.chain].log_after(route.base);
+    logs.take_while(|log| !stop.is_reached(std::mem::replace(&mut position, log.last)))
+        .map(|log| route.chain.name(Object::Log(log)))
+        .collect()
+}
+
+fn load_base<V: Vfs>(
+    name: ObjectName,
+    source: &impl ObjectSource,
+    scratch: &CheckpointDir<V>,
+) -> Result<Apply, Cause> {
+    // An earlier route may have failed halfway.
+    scratch.remove_leftover_files(&[])?;
+    let mut content = source.open_base(name)?;
+    read_header(&name, &mut content)?;
+    let executor = StateJobExecutor::new(scratch.clone());
+    let mut decoder = SnapshotStreamDecoder::begin(&executor, name.object.end().index)?
+        .ok_or("the scratch directory is not empty")?;
+    let mut buffer = vec![0; READ_BYTES];
+    loop {
+        match content.read(&mut buffer)? {
+            0 => return Ok(decoder.finish(NO_MEMBER)?),
+            count => decoder.push_bytes(&buffer[..count])?,
+        }
+    }
+}
+
+struct Replay<V> {
+    state: OfflineReplay<V>,
+    /// The last verified entry.
+    position: Position,
+    /// The sum of that entry, unless it is in the base.
+    sum: Option<u32>,
+    stop: Stop,
+}
+
+impl<V: Vfs> Replay<V> {
+    fn apply_object(&mut self, name: &ObjectName, content: &Bytes) -> Result<(), Cause> {
+        let log = decode_log(name, content)?;
+        let repeated = log
+            .records
+            .partition_point(|it| it.position().index <= self.position.index);
+        let (old, new) = log.records.split_at(repeated);
+        if old
+            .last()
+            .zip(self.sum)
+            .is_some_and(|(record, sum)| record.sum() != sum)
+        {
+            let index = self.position.index;
+            return Err(
+                format!("its log entry {index} differs from that of the previous object").into(),
+            );
+        }
+        let mut previous = self.position;
+        let wanted = new.iter().map(Record::position).take_while(|&next| {
+            !self.stop.is_reached(std::mem::replace(&mut previous, next))
+                && !self.stop.excludes(next)
+        });
+        for batch in new[..wanted.count()].chunks(BATCH_ENTRIES) {
+            self.apply_and_verify(batch, log.has_current_digests)?;
+        }
+        Ok(())
+    }
+
+    fn apply_and_verify(
+        &mut self,
+        records: &[Record],
+        compares_digests: bool,
+    ) -> Result<(), Cause> {
+        let entries = records.iter().map(|record| record.applied.entry.clone());
+        let results = self
+            .state
+            .apply_entries(entries.collect())
+            .map_err(|error| match error {
+                ConversionError::Entry { reason, .. } => Cause::from(reason),
+                error => error.into(),
+            })?;
+        for (record, result) in records.iter().zip(results) {
+            if result.revision != record.applied.revision
+                || (compares_digests && result.checksums != record.applied.checksums)
+            {
+                let index = result.entry.index();
+                return Err(format!(
+                    "log entry {index} has a different result than it had on the member"
+                )
+                .into());
+            }
+            self.position = record.position();
+        }
+        self.sum = records.last().map(Record::sum);
+        Ok(())
+    }
+}
