@@ -135,6 +135,27 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.file }} on {{ $labels.instance }} has expired."
+      - alert: KvorumBackupStale
+        expr: kvorum_backup_age_seconds > 300
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The backup of {{ $labels.instance }} is over 5 minutes behind."
+      - alert: KvorumBackupBaseOld
+        expr: kvorum_backup_base_age_seconds > 2 * 86400
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has not uploaded a base for two days."
+      - alert: KvorumBackupGap
+        expr: increase(kvorum_backup_gaps_total[1h]) > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} could not continue its backup chain."
       - alert: KvorumLowMemory
         expr: kvorum_memory_used_bytes / (kvorum_memory_limit_bytes > 0) > 0.7
         for: 5m

@@ -14,6 +14,7 @@
 //! A member that fails or panics stops, and [`Server::stopped`] says why. To notice panics, the first server adds
 //! a panic hook that also calls the previous one. A hook that you set later must do the same.
 
+mod backup;
 mod builder;
 mod error;
 mod free_ports;
@@ -34,6 +35,7 @@ pub use server::Server;
 /// What only the `etcd` binary needs. It may change in any release.
 #[doc(hidden)]
 pub mod binary {
+    pub use crate::backup::BackupSettings;
     pub use crate::limits::{OpenFileLimitTooLow, client_connections_max};
     pub use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, certificate_problems};
     pub use crate::server::{Opened, downgrade_target};

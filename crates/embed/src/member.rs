@@ -22,6 +22,7 @@ use kvorum_runtime::{
 use kvorum_transport::{HttpHandler, TransportServer};
 use tokio::runtime::Handle;
 
+use crate::backup::{Backup, BackupSettings};
 use crate::ports;
 
 /// The two runtimes, and the way to the peers.
@@ -43,7 +44,8 @@ pub(crate) fn bootstrap_and_start_member(
         dialer,
         serve_peer_ports,
     }: Networking<'_>,
-) -> anyhow::Result<RunningMember> {
+) -> anyhow::Result<(RunningMember, Option<Backup>)> {
+    let backup = BackupSettings::from_config(config)?;
     let authenticator = Arc::new(Authenticator::open(config, Arc::clone(metrics))?);
     clients.spawn(Arc::clone(&authenticator).reload_jwt_keys_periodically());
     let insight = Arc::new(Insight {
@@ -66,6 +68,7 @@ pub(crate) fn bootstrap_and_start_member(
     let election_timeout = bootstrap::election_timeout(config);
     let identity = bootstrapped.identity;
     let request_ids = request_ids.unwrap_or_else(|| RequestIdSource::new(identity.member));
+    let backup = backup.map(|settings| Backup::new(settings, &bootstrapped));
     let options = MemberStartOptions {
         settings: CoreSettings {
             tick: Duration::from_millis(config.heartbeat_interval_ms),
@@ -111,13 +114,17 @@ pub(crate) fn bootstrap_and_start_member(
             outbox_bytes_max: kvorum_runtime::peer::OUTBOX_BYTES_MAX,
             runtime: peers,
         },
-        entry_sink: None,
+        entry_sink: backup.as_ref().map(Backup::entry_sink),
         workers: clients.metrics().num_workers(),
         scrub_pause: config.kvorum_scrub_pause.to_duration(),
         metrics: Arc::clone(metrics),
     };
     ports::set_static_info_metrics(config, identity, metrics);
-    Ok(RunningMember::start(bootstrapped, request_ids, options)?)
+    let running = RunningMember::start(bootstrapped, request_ids, options)?;
+    let backup = backup
+        .map(|backup| backup.start(&running.member))
+        .transpose()?;
+    Ok((running, backup))
 }
 
 fn open_audit_log(config: &Config, metrics: &Arc<Metrics>) -> anyhow::Result<Option<AuditLog>> {

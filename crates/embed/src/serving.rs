@@ -167,7 +167,7 @@ fn open_and_serve(
     };
     let probes = bound.serve_metrics_ports_during_start(&metrics);
     let mut admission = Admission::open(&config)?;
-    let mut running =
+    let (mut running, backup) =
         bootstrap_and_start_member(&config, directory, &mut admission, &metrics, networking)?;
     peers.block_on(probes.shutdown());
     DefectRecorder::new(&config).apply_records(&running.member)?;
@@ -198,7 +198,9 @@ fn open_and_serve(
         }
     });
     let member = running.member.clone();
-    let reason = admission.after_stop(&member, running.stop());
+    let reason = running.stop();
+    drop(backup);
+    let reason = admission.after_stop(&member, reason);
     info!("closed etcd server");
     if let Some(tracer) = tracer {
         clients.block_on(tracer.finish());

@@ -16,7 +16,7 @@ use kvorum_auth::Authenticator;
 use kvorum_config::{
     self as config, CheckedConfig, Config, EarlyExit, Problem, STATUS_FAILED, STATUS_OK, Url,
 };
-use kvorum_embed::binary::{certificate_problems, client_connections_max};
+use kvorum_embed::binary::{BackupSettings, certificate_problems, client_connections_max};
 use kvorum_logging::format_error_chain;
 use kvorum_metrics::Metrics;
 use kvorum_runtime::bootstrap;
@@ -66,6 +66,7 @@ fn check_member(checked: CheckedConfig) -> Report {
         problems.extend(founding_members_problem(&config, invalid));
         problems.extend(auth_token_problem(&config));
         problems.extend(tracing_problem(&config));
+        problems.extend(backup_problem(&config));
         problems.extend(v2_emulation_problem(&config));
         problems.extend(open_file_limit_problem());
     }
@@ -188,6 +189,14 @@ fn auth_token_problem(config: &Config) -> Option<Problem> {
     Some(Problem::new(
         format!("--auth-token: {}", format_error_chain(&error)),
         "set it to simple, or to jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE with keys that the member's user can read",
+    ))
+}
+
+fn backup_problem(config: &Config) -> Option<Problem> {
+    let error = BackupSettings::from_config(config).err()?;
+    Some(Problem::new(
+        format_error_chain(&*error),
+        "correct the setting, or remove the --kvorum-backup-* flags",
     ))
 }
 

@@ -60,7 +60,7 @@ impl SingleMemberFixture {
             networking,
         );
         Self {
-            running: running.expect("start member"),
+            running: running.expect("start member").0,
             runtime,
             _folder: folder,
         }

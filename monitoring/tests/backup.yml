@@ -1,0 +1,28 @@
+rule_files:
+  - ../alerts.yml
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'kvorum_backup_age_seconds{instance="healthy"}', values: 5+0x30 }
+      - { series: 'kvorum_backup_age_seconds{instance="m1"}', values: 5+60x30 }
+      - { series: 'kvorum_backup_base_age_seconds{instance="healthy"}', values: 86400+60x30 }
+      - { series: 'kvorum_backup_base_age_seconds{instance="m1"}', values: 172800+60x30 }
+      - { series: 'kvorum_backup_gaps_total{instance="healthy"}', values: 1+0x30 }
+      - { series: 'kvorum_backup_gaps_total{instance="m1"}', values: 0+0x10 1+0x20 }
+    alert_rule_test:
+      - { alertname: KvorumBackupStale, eval_time: 4m, exp_alerts: [] }
+      - alertname: KvorumBackupStale
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: m1 }
+            exp_annotations: { summary: The backup of m1 is over 5 minutes behind. }
+      - alertname: KvorumBackupBaseOld
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: m1 }
+            exp_annotations: { summary: m1 has not uploaded a base for two days. }
+      - alertname: KvorumBackupGap
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: m1 }
+            exp_annotations: { summary: m1 could not continue its backup chain. }
