@@ -7,7 +7,7 @@ use crate::go;
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 /// Width of the bar between its brackets, in characters.
-const WIDTH: u64 = 40;
+const WIDTH: usize = 40;
 
 /// The unit that a progress bar counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +22,8 @@ pub enum ProgressUnit {
 #[derive(Debug)]
 pub struct ProgressBar {
     is_shown: bool,
+    /// The name of the step and a space, or nothing.
+    label: String,
     unit: ProgressUnit,
     done: u64,
     /// The total amount of work, or 0 if unknown.
@@ -35,12 +37,21 @@ impl ProgressBar {
     pub fn new(unit: ProgressUnit, total: u64) -> Self {
         Self {
             is_shown: std::io::stderr().is_terminal(),
+            label: String::new(),
             unit,
             done: 0,
             total,
             started: Instant::now(),
             last_drawn: None,
         }
+    }
+
+    /// Shows a bar for one of several steps.
+    pub fn start(label: &str, unit: ProgressUnit, total: u64) -> Self {
+        let mut bar = Self::new(unit, total);
+        bar.label = format!("{label} ");
+        bar.set_position(0);
+        bar
     }
 
     /// Updates the progress bar's position and redraws it if due.
@@ -53,9 +64,11 @@ impl ProgressBar {
         if self.is_shown && is_due {
             self.last_drawn = Some(now);
             let seconds = (now - self.started).as_secs_f64();
-            let line = render_bar(self.unit, self.done, self.total, seconds);
+            // The label takes its space from the bar, so that the line does not wrap.
+            let width = WIDTH.saturating_sub(self.label.len() * 3 / 2);
+            let line = render_bar(self.unit, self.done, self.total, seconds, width);
             // A closed terminal must not fail the operation.
-            let _ = write!(std::io::stderr(), "\r\x1b[K{line}");
+            let _ = write!(std::io::stderr(), "\r\x1b[K{}{line}", self.label);
         }
     }
 }
@@ -68,7 +81,7 @@ impl Drop for ProgressBar {
     }
 }
 
-fn render_bar(unit: ProgressUnit, done: u64, total: u64, seconds: f64) -> String {
+fn render_bar(unit: ProgressUnit, done: u64, total: u64, seconds: f64, width: usize) -> String {
     let amount = |amount: u64| match unit {
         ProgressUnit::Bytes => go::humanize_bytes(amount),
         ProgressUnit::Items(_) => amount.to_string(),
@@ -87,11 +100,11 @@ fn render_bar(unit: ProgressUnit, done: u64, total: u64, seconds: f64) -> String
         return format!("{}{name}, {rate}/s", amount(done));
     }
     let share = done.min(total) as f64 / total as f64;
-    let full = (share * WIDTH as f64) as usize;
+    let full = (share * width as f64) as usize;
     let bar = "=".repeat(full);
     format!(
         "[{bar:<0$}] {1:3.0}% {2} of {3}{name}, {rate}/s",
-        WIDTH as usize,
+        width,
         share * 100.0,
         amount(done),
         amount(total)
@@ -104,14 +117,14 @@ mod tests {
 
     #[test]
     fn progress_bar_shows_percentage_amount_and_rate() {
-        let half = render_bar(ProgressUnit::Bytes, 50_000, 100_000, 1.0);
+        let half = render_bar(ProgressUnit::Bytes, 50_000, 100_000, 1.0, WIDTH);
         let bar = format!("[{}{}]", "=".repeat(20), " ".repeat(20));
         assert_eq!(half, format!("{bar}  50% 50 kB of 100 kB, 50 kB/s"));
         assert_eq!(
-            render_bar(ProgressUnit::Items("keys"), 7, 0, 0.0),
+            render_bar(ProgressUnit::Items("keys"), 7, 0, 0.0, WIDTH),
             "7 keys, 0/s"
         );
         // Progress is capped at 100%.
-        assert!(render_bar(ProgressUnit::Items("keys"), 9, 3, 1.0).contains("100%"));
+        assert!(render_bar(ProgressUnit::Items("keys"), 9, 3, 1.0, WIDTH).contains("100%"));
     }
 }

@@ -9,6 +9,9 @@ use kvorum_cli::{CommandSpec, FlagSpec, FlagType, ParsedArgs, ToolSpec};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EtcdutlAction {
     Backup,
+    BackupExport,
+    BackupList,
+    BackupVerify,
     CheckV2store,
     Completion,
     Defrag,
@@ -29,15 +32,7 @@ pub(crate) static TOOL: ToolSpec<EtcdutlAction> = ToolSpec {
         short: "An administrative command line tool for etcd3.",
         persistent: GLOBAL_FLAGS,
         children: &[
-            CommandSpec {
-                name: "backup",
-                usage: "backup",
-                short: "Backs up a data directory of etcd 3.4 or 3.5",
-                flags: BACKUP_FLAGS,
-                is_hidden: true,
-                action: Some(EtcdutlAction::Backup),
-                ..CommandSpec::NONE
-            },
+            BACKUP,
             CommandSpec {
                 name: "check",
                 usage: "check <subcommand>",
@@ -148,6 +143,71 @@ pub(crate) static TOOL: ToolSpec<EtcdutlAction> = ToolSpec {
     lists_global_flags: true,
     repeats_errors: true,
 };
+
+const BACKUP: CommandSpec<EtcdutlAction> = CommandSpec {
+    name: "backup",
+    usage: "backup <subcommand>",
+    short: "Lists, verifies and exports a continuous backup",
+    long: "\
+Reads the backup that members write to their --kvorum-backup-url. The URL is
+s3://bucket/prefix or a folder. S3 settings come from AWS_ACCESS_KEY_ID,
+AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
+
+Without a subcommand, the flags below copy a data directory of etcd 3.4 or 3.5.",
+    flags: BACKUP_FLAGS,
+    children: &[
+        CommandSpec {
+            name: "export",
+            usage: "export <url> --output <filename>",
+            short: "Writes the newest or an earlier state as a snapshot",
+            example: "  etcdutl backup export s3://backups/prod --output latest.db
+  etcdutl backup export s3://backups/prod --to-time '10m ago' --output before.db",
+            flags: &[
+                CHAIN,
+                IDENTITY,
+                FlagSpec::bytes("output", "", "snapshot file to write")
+                    .short('o')
+                    .placeholder(" path"),
+                TO_REVISION,
+                TO_TIME,
+            ],
+            is_extension: true,
+            action: Some(EtcdutlAction::BackupExport),
+            ..CommandSpec::NONE
+        },
+        CommandSpec {
+            name: "list",
+            usage: "list <url>",
+            short: "Shows the times and revisions that can be restored",
+            is_extension: true,
+            action: Some(EtcdutlAction::BackupList),
+            ..CommandSpec::NONE
+        },
+        CommandSpec {
+            name: "verify",
+            usage: "verify <url>",
+            short: "Rehearses an export in $TMPDIR, and fails on any unusable object",
+            flags: &[CHAIN, IDENTITY, TO_REVISION, TO_TIME],
+            is_extension: true,
+            action: Some(EtcdutlAction::BackupVerify),
+            ..CommandSpec::NONE
+        },
+    ],
+    is_extension: true,
+    action: Some(EtcdutlAction::Backup),
+    ..CommandSpec::NONE
+};
+
+const CHAIN: FlagSpec = FlagSpec::text("chain", "", "use only the chain whose ID begins with this");
+const IDENTITY: FlagSpec = FlagSpec::bytes("identity", "", "file of age private keys")
+    .short('i')
+    .placeholder(" path");
+const TO_REVISION: FlagSpec = FlagSpec::int("to-revision", "0", "stop at this revision");
+const TO_TIME: FlagSpec = FlagSpec::text(
+    "to-time",
+    "",
+    "stop at this time: '2027-01-10 11:58' (local), '11:58:30Z' or '10m ago'",
+);
 
 const INIT: CommandSpec<EtcdutlAction> = CommandSpec {
     name: "init",

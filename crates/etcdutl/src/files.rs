@@ -11,6 +11,8 @@ use kvorum_member::official;
 use kvorum_storage::bolt::{BoltReadError, BoltReader, Patch, rewrite};
 use kvorum_storage::vfs::{BufferedFileWriter, FILE_MODE, OpenMode, OsFile, OsVfs, Vfs as _};
 
+use crate::progress::show_growth;
+
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) fn etcd_database_path(data_directory: &Path) -> PathBuf {
@@ -103,10 +105,12 @@ pub(crate) fn replace_with_patched_copy(
     if unfinished.exists() {
         vfs.remove(&unfinished).map_err(failed)?;
     }
-    write_patched_copy(&unfinished, path, file, patch)
+    let directory = path.parent().unwrap_or(Path::new("."));
+    let write = || write_patched_copy(&unfinished, path, file, patch);
+    show_growth("Writing the database", directory, write)
         .and_then(|()| {
             vfs.rename(&unfinished, path)
-                .and_then(|()| vfs.sync_directory(path.parent().unwrap_or(Path::new("."))))
+                .and_then(|()| vfs.sync_directory(directory))
                 .map_err(|error| io_error("rename", &unfinished, &error))
         })
         .inspect_err(|_| {

@@ -10,7 +10,7 @@
 //! - `members`: parses the initial cluster for a restore.
 //! - `files`: database file access.
 //! - `output`: output formats.
-//! - `log`: progress logging.
+//! - `log`, `progress`: log lines and progress bars.
 
 mod commands;
 mod empty_database;
@@ -18,6 +18,7 @@ mod files;
 mod log;
 mod members;
 mod output;
+mod progress;
 mod run;
 
 use kvorum_cli::{CommandError, completion, line, print_text, process};

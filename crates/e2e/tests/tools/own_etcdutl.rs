@@ -107,7 +107,12 @@ fn normalize_line(line: &str) -> Option<String> {
             None
         }
         // Our extra flags in the help for `migrate`, and our extra command.
-        _ if line.contains("Kvorum only") || line.starts_with("  init ") => None,
+        _ if line.contains("Kvorum only")
+            || line.starts_with("  init ")
+            || line.starts_with("  backup ") =>
+        {
+            None
+        }
         _ => Some(format!("{line}\n")),
     }
 }

@@ -2,6 +2,7 @@
 
 mod backup;
 mod completion;
+mod continuous_backup;
 mod defrag;
 mod hash;
 mod init;
@@ -36,9 +37,24 @@ pub(crate) fn dispatch_command(
     resolved: &ResolvedCommand<EtcdutlAction>,
 ) -> Result<(), CommandError> {
     match action {
+        EtcdutlAction::Backup
+            if !line.is_flag_set("data-dir") && !line.is_flag_set("backup-dir") =>
+        {
+            Err(usage_error(resolved, "expected list, verify or export"))
+        }
         EtcdutlAction::Backup => {
             require_flags(line, resolved, &["backup-dir", "data-dir"])?;
             run_backup(line).map_err(|error| CommandError::error(error.to_string()))
+        }
+        EtcdutlAction::BackupExport => {
+            require_flags(line, resolved, &["output"])?;
+            continuous_backup::run_export(backup_url(line, resolved)?, line)
+        }
+        EtcdutlAction::BackupList => {
+            continuous_backup::run_list(single_argument(line, resolved)?, line)
+        }
+        EtcdutlAction::BackupVerify => {
+            continuous_backup::run_verify(backup_url(line, resolved)?, line)
         }
         EtcdutlAction::CheckV2store => {
             require_flags(line, resolved, &["data-dir"])?;
@@ -96,6 +112,17 @@ fn print_help(line: &ParsedArgs) -> Result<(), CommandError> {
     };
     print_text(&usage::render_help(&TOOL, &path));
     Ok(())
+}
+
+fn backup_url<'a>(
+    line: &'a ParsedArgs,
+    resolved: &ResolvedCommand<EtcdutlAction>,
+) -> Result<&'a [u8], CommandError> {
+    if line.arguments.len() > 1 && line.is_flag_set("to-time") {
+        let text = "too many arguments; a time with spaces needs quotes: --to-time '10m ago'";
+        return Err(CommandError::bad_arguments(text));
+    }
+    single_argument(line, resolved)
 }
 
 fn single_argument<'a>(

@@ -8,6 +8,7 @@ use std::io::Read as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
+use kvorum_cli::progress::{ProgressBar, ProgressUnit};
 use kvorum_cli::{CommandError, ParsedArgs, input};
 use kvorum_member::backend::import::{BackendImportError, KeyBucketReader};
 use kvorum_member::cluster::ClusterMember;
@@ -20,6 +21,7 @@ use sha2::{Digest as _, Sha256};
 use crate::files;
 use crate::log::{self, LogFieldValue};
 use crate::members::{self, PeerUrlsByName};
+use crate::progress::show_growth;
 
 const LOG_CALLER: &str = "restore.rs";
 /// Size of a snapshot's trailing checksum.
@@ -92,7 +94,8 @@ pub(super) fn run_restore(line: &ParsedArgs) -> Result<(), CommandError> {
         let newest = newest_revision(&reader).map_err(|error| files::file_error(path, &error))?;
         log_revision_bump(newest, founding.bump_revision);
     }
-    official::restore_member(&vfs, path, reader, &founding, site)
+    let restore = || official::restore_member(&vfs, path, reader, &founding, site);
+    show_growth("Writing the data directory", data, restore)
         .map_err(|error| files::error_with_causes(&error))?;
     log_added_members(&founding.members);
     log_with_restore_paths("restored snapshot", path, &log, data, line);
@@ -119,9 +122,16 @@ fn log_with_restore_paths(message: &str, path: &Path, log: &Path, data: &Path, l
 /// Store revision of the last change; 0 without one.
 fn newest_revision<S: ReadAt>(file: &BoltReader<S>) -> Result<i64, BackendImportError> {
     let mut changes = KeyBucketReader::new(file)?;
-    let mut newest = 0;
+    let (mut newest, mut count) = (0, 0);
+    let mut bar = ProgressBar::start(
+        "Finding the newest revision",
+        ProgressUnit::Items("records"),
+        0,
+    );
     while let Some(change) = changes.next()? {
         newest = change.revision.main;
+        count += 1;
+        bar.set_position(count);
     }
     Ok(newest)
 }
@@ -202,6 +212,7 @@ fn verify_snapshot_checksum(path: &Path, is_skipped: bool) -> Result<(), Command
     let mut left = length - SHA256_BYTES;
     let mut hash = Sha256::new();
     let mut buffer = vec![0; READ_BUFFER_BYTES];
+    let mut bar = ProgressBar::start("Checking the snapshot", ProgressUnit::Bytes, length);
     while left > 0 {
         let wanted =
             usize::try_from(left).map_or(READ_BUFFER_BYTES, |left| left.min(READ_BUFFER_BYTES));
@@ -214,6 +225,7 @@ fn verify_snapshot_checksum(path: &Path, is_skipped: bool) -> Result<(), Command
         }
         hash.update(&buffer[..count]);
         left -= count as u64;
+        bar.set_position(length - left);
     }
     let mut expected = [0; SHA256_BYTES as usize];
     file.read_exact(&mut expected).map_err(failed)?;

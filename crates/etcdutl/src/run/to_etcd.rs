@@ -10,6 +10,7 @@ use kvorum_storage::vfs::OsVfs;
 
 use crate::files;
 use crate::log::{self, LogFieldValue};
+use crate::progress::show_growth;
 
 /// The oldest etcd release whose data format we can write.
 const OLDEST: Version = Version {
@@ -42,7 +43,8 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
         return Err(files::file_error(&log, &text));
     }
     let _lock = lock_member_directory(&member)?;
-    let converted = official::migrate_to_etcd(&OsVfs::default(), &member, &log, version)
+    let migrate = || official::migrate_to_etcd(&OsVfs::default(), &member, &log, version);
+    let converted = show_growth("Writing the database", &member, migrate)
         .map_err(|error| files::error_with_causes(&error))?;
     let (version, database) = (
         version.major_minor_string(),

@@ -1,0 +1,103 @@
+//! `backup list`: a row for each span that can be restored, and a warning for everything else.
+
+use kvorum_backup::{Catalog, ChainId, Span};
+use kvorum_backup_store::Identities;
+use kvorum_cli::frame::render_table;
+use kvorum_cli::json::{self, ObjectBuilder};
+use kvorum_cli::{CommandError, ParsedArgs, failure, print_stderr, print_text};
+
+use super::open::open_and_list;
+use crate::output::WriteOutFormat;
+
+const HEADER: [&str; 6] = ["CHAIN", "CLUSTER", "MEMBER", "FROM", "TO", "REVISIONS"];
+
+pub(crate) fn run_list(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
+    let render: fn(&Catalog) -> String = match WriteOutFormat::from_flag(line)? {
+        WriteOutFormat::Simple => render_columns,
+        WriteOutFormat::Table => |catalog| render_table(&HEADER, &rows(catalog)),
+        WriteOutFormat::Json => |catalog| json::array(spans(catalog).map(span_to_json)) + "\n",
+        WriteOutFormat::Fields | WriteOutFormat::Protobuf => {
+            let text = "backup list supports the formats simple, table and json";
+            return Err(CommandError::new(failure::BAD_FEATURE, text));
+        }
+    };
+    let (_, catalog) = open_and_list(url, Identities::default(), &drop)?;
+    print_text(&render(&catalog));
+    warn_about_gaps(&catalog);
+    Ok(())
+}
+
+pub(super) fn render_columns(catalog: &Catalog) -> String {
+    let rows = std::iter::once(HEADER.map(String::from).to_vec()).chain(rows(catalog));
+    let render = |row: Vec<String>| {
+        let cells = row.iter().zip([18, 18, 18, 26, 26, 0]);
+        cells
+            .map(|(cell, width)| format!("{cell:width$}"))
+            .collect::<String>()
+            + "\n"
+    };
+    rows.map(render).collect()
+}
+
+pub(super) fn warn_about_gaps(catalog: &Catalog) {
+    for (id, chain) in catalog {
+        let newest = chain.positions().max().unwrap_or_default();
+        match chain.tip().map(|tip| tip.end()) {
+            None => print_stderr(&format!(
+                "Warning: chain {id} has no base, so its log up to {newest} cannot be restored."
+            )),
+            Some(tip) if tip.index < newest.index => print_stderr(&format!(
+                "Warning: the object with log entry {} is missing from {}.",
+                tip.index.0 + 1,
+                id.log_folder()
+            )),
+            Some(_) => {}
+        }
+    }
+    let mut spans: Vec<_> = spans(catalog)
+        .map(|(_, span)| (span.from.revision, span.to.revision))
+        .collect();
+    spans.sort_unstable();
+    let mut next = None;
+    for (from, to) in spans {
+        if let Some(first) = next.filter(|first| *first < from) {
+            print_stderr(&format!(
+                "Warning: no chain can restore revisions {first}-{}.",
+                from - 1
+            ));
+        }
+        next = next.max(Some(to.saturating_add(1)));
+    }
+}
+
+fn spans(catalog: &Catalog) -> impl Iterator<Item = (ChainId, Span)> {
+    catalog
+        .iter()
+        .flat_map(|(id, chain)| chain.spans().into_iter().map(|span| (*id, span)))
+}
+
+fn rows(catalog: &Catalog) -> Vec<Vec<String>> {
+    let row = |(id, Span { from, to }): (ChainId, Span)| {
+        vec![
+            id.to_string(),
+            id.cluster.to_string(),
+            id.member.to_string(),
+            from.time.to_string(),
+            to.time.to_string(),
+            format!("{}-{}", from.revision, to.revision),
+        ]
+    };
+    spans(catalog).map(row).collect()
+}
+
+fn span_to_json((id, Span { from, to }): (ChainId, Span)) -> String {
+    ObjectBuilder::new()
+        .string_field("chain", &id.to_string())
+        .string_field("cluster", &id.cluster.to_string())
+        .string_field("member", &id.member.to_string())
+        .string_field("fromTime", &from.time.to_string())
+        .string_field("toTime", &to.time.to_string())
+        .raw_field("fromRevision", from.revision)
+        .raw_field("toRevision", to.revision)
+        .finish()
+}

@@ -1,0 +1,36 @@
+//! Opens the backup at a URL.
+
+use kvorum_backup::Catalog;
+use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, ReadProgress};
+use kvorum_cli::{CommandError, input};
+
+use crate::files;
+
+/// Returns a reader, and the chains, of which there is at least one.
+pub(super) fn open_and_list<'a>(
+    url: &[u8],
+    identities: Identities,
+    report: &'a dyn Fn(ReadProgress),
+) -> Result<(BackupReader<'a>, Catalog), CommandError> {
+    let url = input::require_utf8("the backup's URL", url)?;
+    let invalid = |error| CommandError::bad_arguments(format!("invalid backup URL: {error}"));
+    let mut location = match url.contains("://") {
+        true => url.parse().map_err(invalid)?,
+        false => Location::Folder(url.as_str().into()),
+    };
+    if let Location::Folder(path) = &mut location {
+        *path = path
+            .canonicalize()
+            .map_err(|error| files::io_error("open", path, &error))?;
+    }
+    let failed = |error| CommandError::error(format!("cannot list {url}: {error}"));
+    let bucket = Bucket::new(&location).map_err(failed)?;
+    let reader = BackupReader::new(bucket, identities, report).map_err(failed)?;
+    let catalog = reader.list().map_err(failed)?;
+    if catalog.is_empty() {
+        let text =
+            format!("there is no backup at {url}; use the URL of the members' --kvorum-backup-url");
+        return Err(CommandError::error(text));
+    }
+    Ok((reader, catalog))
+}
