@@ -25,7 +25,9 @@ const PARALLEL_JOBS: usize = 2;
 /// The property that the simulator reports as violated after a panic.
 const PANIC: &str = "the simulation must not panic";
 /// The simulator and its dependencies.
-const CRATES: &[&str] = &["proto", "storage", "mvcc", "v2-store", "member", "sim"];
+const CRATES: &[&str] = &[
+    "proto", "storage", "mvcc", "v2-store", "member", "backup", "sim",
+];
 /// Code added to the copied source tree to enable one planted bug through `PLANTED`.
 const SWITCH: &str = r#"
 /// Whether the given bug is enabled.

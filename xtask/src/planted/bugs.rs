@@ -32,6 +32,78 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
+        name: "a backup gets uncommitted entries",
+        file: "member/src/core/steps.rs",
+        drill: None,
+        change: (
+            "WalInput::Append(append) => self.log.append(append),",
+            "WalInput::Append(append) => { if BUG { let revision = self.apply.read_view().keys.current_revision(); self.outputs.push_back(CoreOutput::Notice(ApplyEffect::Entries(append.entries.iter().map(|entry| apply::AppliedEntry { entry: entry.clone(), revision, checksums: Default::default() }).collect()))); } self.log.append(append) }",
+        ),
+    },
+    Bug {
+        name: "a backup chain continues after a snapshot",
+        file: "backup/src/shipper.rs",
+        drill: Some("snapshots"),
+        change: (
+            "fn end_chain(&mut self, reason: &str) {",
+            "fn end_chain(&mut self, reason: &str) { if BUG && reason == SNAPSHOT_INSTALLED { return; }",
+        ),
+    },
+    Bug {
+        name: "a backup chain is resumed after a recovery",
+        file: "backup/src/shipper.rs",
+        drill: Some("recoveries"),
+        change: (
+            "let end = tip.end();",
+            "let end = tip.end(); if BUG && checkpoint.revision - end.revision > 1_000_000 { (self.phase, self.base, self.shipped) = (Phase::Shipping, Some(base), end); return; }",
+        ),
+    },
+    Bug {
+        name: "a backup skips a failed upload",
+        file: "backup/src/shipper.rs",
+        drill: None,
+        change: (
+            "self.logs.finish(now, stored.is_some());",
+            "self.logs.finish(now, stored.is_some()); if BUG && let Some((range, _)) = self.queue.next_object(|_| false) { self.queue.remove_through(range.last.index); }",
+        ),
+    },
+    Bug {
+        name: "an overlap in a backup is applied twice",
+        file: "backup/src/restore.rs",
+        drill: None,
+        change: (
+            "log.records.split_at(repeated);",
+            "log.records.split_at(if BUG && self.sum.is_some() { 0 } else { repeated });",
+        ),
+    },
+    Bug {
+        name: "backup retention deletes the base before the period",
+        file: "backup/src/retention.rs",
+        drill: None,
+        change: (
+            "bases.pop()?.index;",
+            "if BUG { bases.last()?.index } else { bases.pop()?.index };",
+        ),
+    },
+    Bug {
+        name: "an empty cluster deletes older backup chains",
+        file: "backup/src/retention.rs",
+        drill: None,
+        change: (
+            "self.shipped_for >= self.keep",
+            "(BUG || self.shipped_for >= self.keep)",
+        ),
+    },
+    Bug {
+        name: "a backup's age stays low in a partition",
+        file: "backup/src/shipper.rs",
+        drill: None,
+        change: (
+            "self.reads.finish(now, read.is_some());",
+            "let read = if BUG { read.or(self.newest_read.map(|_| (self.applied, 0))) } else { read }; self.reads.finish(now, read.is_some());",
+        ),
+    },
+    Bug {
         name: "a leader counts its own copy before it is synced",
         file: "member/src/consensus/driver/ready.rs",
         drill: None,

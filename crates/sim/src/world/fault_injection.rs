@@ -445,6 +445,7 @@ impl Simulation {
                     self.count_event("starts that adopt a received snapshot");
                 }
                 self.nodes[node_index].process = Some(process);
+                self.start_shipper(node_index);
                 self.schedule_tick(self.boots);
                 if self.scheduler_rng.chance(1, 2) {
                     self.send_to_core(self.boots, CoreInput::AdvanceElection);

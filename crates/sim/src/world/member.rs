@@ -14,6 +14,7 @@ use kvorum_storage::wal::WalDiskOp;
 use super::network::SLOWDOWN_FACTOR;
 use super::node::NodeIndex;
 use super::process::{DiskJob, DiskJobOutput, MemberProcess, SimProposalWaiter};
+use super::shipping::is_shipper_token;
 use super::transfer::IncomingSnapshot;
 use super::{MemberTask, SimEvent, Simulation, wire};
 use crate::history::{ClientResponse, RecordedKeyChange, RefusalReason};
@@ -59,6 +60,7 @@ impl Simulation {
             let clock = self.nodes[node_index].clock;
             let next = clock.to_simulation_time(clock.to_local_time(self.now) + TICK);
             self.schedule_at(next, SimEvent::Tick { boot });
+            self.poll_shipper(node_index);
         }
     }
 
@@ -133,8 +135,14 @@ impl Simulation {
                 CoreOutput::RepliesLost => self.abandon_proposals_before_snapshot(node_index),
                 CoreOutput::ReadReady(tokens) => {
                     for token in tokens {
-                        self.on_read_index_ready(node_index, token.0);
+                        match is_shipper_token(token) {
+                            true => self.finish_shipper_read(node_index, token, true),
+                            false => self.on_read_index_ready(node_index, token.0),
+                        }
                     }
+                }
+                CoreOutput::ReadRefused { token, .. } if is_shipper_token(token) => {
+                    self.finish_shipper_read(node_index, token, false);
                 }
                 CoreOutput::ReadRefused { token, error } => {
                     self.respond_by_token(node_index, token.0, Err(wire::refusal_reason(&error)));
@@ -149,6 +157,9 @@ impl Simulation {
                     if leadership.settled {
                         self.check_leader_completeness(node_index, leadership.term);
                     }
+                }
+                CoreOutput::Notice(ApplyEffect::Entries(entries)) => {
+                    self.ship_entries(node_index, &entries);
                 }
                 CoreOutput::Notice(ApplyEffect::CompactionFinished { .. }) => {
                     self.count_event("compactions finished");

@@ -29,6 +29,7 @@ mod quota;
 mod recovery;
 mod rights;
 mod run_config;
+mod shipping;
 mod traffic;
 mod transfer;
 mod users;
@@ -64,6 +65,7 @@ use process::{DiskJobOutput, MemberProcess, OperationId};
 pub use process::{LOG_DIRECTORY, STATE_DIRECTORY};
 use quota::QuotaRecoveryStep;
 pub use run_config::{FaultIntensity, RunConfig, RunOptions, SingleFaultTrial};
+use shipping::{Backups, BucketEvent};
 use transfer::{SnapshotTransfer, TransferId};
 use users::AuthAdministrator;
 use watcher::WatchClient;
@@ -91,6 +93,7 @@ pub struct Simulation {
     /// Snapshot transfers in progress.
     transfers: BTreeMap<TransferId, SnapshotTransfer>,
     transfers_begun: TransferId,
+    backups: Backups,
     agreed: AgreedState,
     digests: DigestChecker,
     operator: OperatorState,
@@ -169,6 +172,7 @@ enum SimEvent {
         client: usize,
         message: watch::EncodedWatchResponse,
     },
+    Bucket(Box<BucketEvent>),
     InjectFault,
     /// Damages a member's checkpoint.
     Damage,
@@ -340,6 +344,7 @@ impl Simulation {
             damage: DamageState::new(root.derive_rng("damage")),
             transfers: BTreeMap::new(),
             transfers_begun: 0,
+            backups: Backups::new(root.derive_rng("bucket"), &config),
             agreed: AgreedState::default(),
             digests: DigestChecker::default(),
             operator: OperatorState::default(),
@@ -638,6 +643,7 @@ impl Simulation {
             SimEvent::WatchMessageArrives { client, message } => {
                 self.deliver_watch_message(client, &message);
             }
+            SimEvent::Bucket(event) => self.handle_bucket_event(*event),
             SimEvent::InjectFault => self.inject_random_fault(),
             SimEvent::Damage => self.damage_random_member(),
             SimEvent::ApplyDone => {}

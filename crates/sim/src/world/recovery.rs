@@ -68,6 +68,7 @@ impl Simulation {
             return;
         };
         self.history.final_revision = Some(before.0);
+        self.check_final_backups();
         for node_index in self.current_members() {
             // Single-fault trials always end with a power loss, which is stricter than a kill.
             if self.config.has_random_faults && self.scheduler_rng.chance(1, 2) {

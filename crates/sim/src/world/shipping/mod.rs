@@ -1,0 +1,309 @@
+//! Continuous backup. In some runs, every member ships to one bucket whose calls are late, fail, or succeed and
+//! report a failure.
+//!
+//! A member keeps its bookmark through everything, also a recovery, so the shipper's own checks must end the chain.
+
+mod bucket;
+mod checks;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kvorum_backup::{
+    Action, Bookmark, ChainId, Now, Outcome, Policy, Position, Shipper, WallTime, format,
+};
+use kvorum_member::apply::AppliedEntry;
+use kvorum_member::consensus::ReadToken;
+use kvorum_member::core::CoreInput;
+use kvorum_proto::ids::Moment;
+
+use super::node::NodeIndex;
+use super::process::CLUSTER;
+use super::{FaultDrill, RunConfig, SimEvent, Simulation};
+use crate::random::SimRng;
+use bucket::{BucketCall, SimBucket, encode_base};
+
+/// Read tokens from here on belong to shippers. The core gives the top bits a meaning.
+const FIRST_TOKEN: u64 = 1 << 40;
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// The wall clock at the start of a run.
+const START_MILLIS: u64 = 1_000_000;
+
+pub(super) struct Backups {
+    is_enabled: bool,
+    random: SimRng,
+    policy: Policy,
+    /// Bucket calls with a fault, per hundred.
+    fault_percent: u64,
+    bucket: SimBucket,
+    members: BTreeMap<NodeIndex, ShippingMember>,
+    bookmarks: BTreeMap<NodeIndex, Bookmark>,
+    /// The recovery that each chain follows, which identifies its history.
+    histories: BTreeMap<ChainId, Option<i64>>,
+    next_token: u64,
+    next_restore: Moment,
+}
+
+struct ShippingMember {
+    boot: u64,
+    shipper: Shipper,
+    /// The pending read index and its deadline.
+    read: Option<(ReadToken, Moment)>,
+    outage_until: Moment,
+}
+
+pub(super) enum BucketEvent {
+    /// A call takes effect, even if its process has ended or has given up on it.
+    Call {
+        call: BucketCall,
+        reply_to: Option<u64>,
+    },
+    Reply {
+        boot: u64,
+        outcome: Outcome,
+    },
+}
+
+impl Backups {
+    pub(super) fn new(mut random: SimRng, config: &RunConfig) -> Self {
+        let interval = Duration::from_millis(*random.pick(&[50, 500]));
+        let policy = Policy {
+            object_bytes: *random.pick(&[2 << 10, 64 << 10]),
+            queue_bytes_max: *random.pick(&[16 << 10, 16 << 20]),
+            base_log_bytes: 256 << 10,
+            confirm_interval: Duration::from_secs(1),
+            ..Policy::new(interval, Duration::from_secs(*random.pick(&[0, 12, 30])))
+        };
+        Self {
+            is_enabled: config.has_random_faults
+                && config.drill != Some(FaultDrill::Liveness)
+                && random.chance(1, 5),
+            fault_percent: *random.pick(&[2, 10, 30]),
+            random,
+            policy,
+            bucket: SimBucket::with_ancient_chain(),
+            members: BTreeMap::new(),
+            bookmarks: BTreeMap::new(),
+            histories: BTreeMap::new(),
+            next_token: FIRST_TOKEN,
+            next_restore: Moment::default(),
+        }
+    }
+}
+
+pub(super) fn is_shipper_token(token: ReadToken) -> bool {
+    token.0 >= FIRST_TOKEN
+}
+
+fn on_both_clocks(moment: Moment) -> Now {
+    Now {
+        moment,
+        wall: WallTime(START_MILLIS + moment.0.as_millis() as u64),
+    }
+}
+
+impl Simulation {
+    pub(super) fn start_shipper(&mut self, node_index: NodeIndex) {
+        let (node, backups) = (&mut self.nodes[node_index], &mut self.backups);
+        let Some(process) = node.process.as_mut().filter(|_| backups.is_enabled) else {
+            return;
+        };
+        process.core.record_applied_entries();
+        let (checkpoint, bookmark) = (
+            Position::of_view(&process.view),
+            backups.bookmarks.get(&node_index).copied(),
+        );
+        let shipper = Shipper::new(
+            backups.policy,
+            (CLUSTER, node.id),
+            checkpoint,
+            bookmark,
+            backups.random.next_u64(),
+        );
+        backups.members.insert(
+            node_index,
+            ShippingMember {
+                boot: process.boot,
+                shipper,
+                read: None,
+                outage_until: self.now,
+            },
+        );
+    }
+
+    pub(super) fn ship_entries(&mut self, node_index: NodeIndex, entries: &[AppliedEntry]) {
+        if let Some(member) = self.backups.members.get_mut(&node_index) {
+            member.shipper.push(entries, on_both_clocks(self.now));
+        }
+    }
+
+    pub(super) fn finish_shipper_read(
+        &mut self,
+        node_index: NodeIndex,
+        token: ReadToken,
+        is_confirmed: bool,
+    ) {
+        if let Some(member) = self.backups.members.get_mut(&node_index)
+            && member.read.take_if(|read| read.0 == token).is_some()
+            && let Some(process) = &self.nodes[node_index].process
+        {
+            let read = is_confirmed
+                .then(|| (process.view.applied, process.view.keys.sizes().in_use_bytes));
+            member.shipper.finish(Outcome::Confirmed(read), self.now);
+            self.check_backup_status(node_index);
+        }
+    }
+
+    pub(super) fn poll_shipper(&mut self, node_index: NodeIndex) {
+        let Some(member) = self.backups.members.get(&node_index) else {
+            return;
+        };
+        if let Some((token, _)) = member.read.filter(|read| read.1 <= self.now) {
+            self.finish_shipper_read(node_index, token, false);
+        }
+        let now = on_both_clocks(self.now);
+        while let Some(action) = self.shipping_member(node_index).shipper.poll(now) {
+            self.start_backup_action(node_index, action);
+        }
+        self.restore_random_point_if_due();
+    }
+
+    pub(super) fn handle_bucket_event(&mut self, event: BucketEvent) {
+        match event {
+            BucketEvent::Call { call, reply_to } => {
+                let outcome = self.execute_bucket_call(call);
+                if let Some(boot) = reply_to {
+                    self.schedule_bucket_event(30, BucketEvent::Reply { boot, outcome });
+                }
+            }
+            BucketEvent::Reply { boot, outcome } => {
+                if let Some(node_index) = self.node_index_by_boot(boot) {
+                    let now = self.now;
+                    self.log
+                        .write_line(now, || format!("member {node_index}: backup {outcome:?}"));
+                    self.shipping_member(node_index)
+                        .shipper
+                        .finish(outcome, now);
+                    self.check_backup_status(node_index);
+                    self.poll_shipper(node_index);
+                }
+            }
+        }
+    }
+
+    fn shipping_member(&mut self, node_index: NodeIndex) -> &mut ShippingMember {
+        self.backups
+            .members
+            .get_mut(&node_index)
+            .expect("the member has a shipper")
+    }
+
+    fn start_backup_action(&mut self, node_index: NodeIndex, action: Action) {
+        let (now, backups) = (self.now, &mut self.backups);
+        let (Some(process), Some(member)) = (
+            &mut self.nodes[node_index].process,
+            backups.members.get_mut(&node_index),
+        ) else {
+            return;
+        };
+        let (call, failure) = match action {
+            Action::Confirm => {
+                backups.next_token += 1;
+                let token = ReadToken(backups.next_token);
+                member.read = Some((token, now + READ_TIMEOUT));
+                return process.core.input(CoreInput::Read(token));
+            }
+            Action::List(chain) => (BucketCall::List(chain), Outcome::ListingFailed),
+            Action::PutLog(name, records) => (
+                BucketCall::Put(name, format::encode_log(&name, records).concat().into()),
+                Outcome::Log(None),
+            ),
+            Action::PutBase => {
+                let state = process.core.applied_state();
+                let name = member
+                    .shipper
+                    .name_base(Position::of_view(&state.read_view()), on_both_clocks(now));
+                let Some(call) =
+                    name.and_then(|name| Some(BucketCall::Put(name, encode_base(name, state)?)))
+                else {
+                    return member.shipper.finish(Outcome::Base(None), now);
+                };
+                (call, Outcome::Base(None))
+            }
+            Action::Sweep(sweep, bookmark) => {
+                backups.bookmarks.insert(node_index, bookmark);
+                (BucketCall::Sweep(sweep), Outcome::Swept { broken: None })
+            }
+        };
+        if let BucketCall::Put(name, content) = &call {
+            self.check_shipped_object(name, content);
+        }
+        self.send_bucket_call(node_index, call, failure);
+    }
+
+    fn send_bucket_call(&mut self, node_index: NodeIndex, call: BucketCall, outcome: Outcome) {
+        let ShippingMember {
+            boot, outage_until, ..
+        } = *self.shipping_member(node_index);
+        let (failure, reply_to) = (BucketEvent::Reply { boot, outcome }, Some(boot));
+        if outage_until > self.now {
+            return self.schedule_bucket_event(1_000, failure);
+        }
+        if self.is_recovering || !self.backups.random.chance(self.backups.fault_percent, 100) {
+            return self.schedule_bucket_event(30, BucketEvent::Call { call, reply_to });
+        }
+        match self.backups.random.below(10) {
+            0..3 => {
+                self.count_event("bucket calls delayed");
+                return self.schedule_bucket_event(3_000, BucketEvent::Call { call, reply_to });
+            }
+            3..6 => {
+                self.count_event("bucket calls that succeed unnoticed");
+                self.schedule_bucket_event(
+                    5_000,
+                    BucketEvent::Call {
+                        call,
+                        reply_to: None,
+                    },
+                );
+            }
+            6..9 => self.count_event("bucket calls failed"),
+            _ => {
+                self.count_event("bucket outages");
+                let until = self.now + Duration::from_millis(self.backups.random.below(15_000));
+                self.shipping_member(node_index).outage_until = until;
+            }
+        }
+        self.schedule_bucket_event(100, failure);
+    }
+
+    fn execute_bucket_call(&mut self, call: BucketCall) -> Outcome {
+        let bucket = &mut self.backups.bucket;
+        match call {
+            BucketCall::Put(name, content) => bucket.put(name, content),
+            BucketCall::List(id) => Outcome::listed(&bucket.chain(id)),
+            BucketCall::Sweep(sweep) if !sweep.is_intact(&bucket.chain(sweep.chain)) => {
+                Outcome::Swept {
+                    broken: Some(sweep.chain),
+                }
+            }
+            BucketCall::Sweep(sweep) => {
+                for (id, before) in bucket.catalog.clone() {
+                    if let Some(expired) = sweep.expired(id, &before) {
+                        // Some sweeps are interrupted.
+                        let objects_max =
+                            *self.backups.random.pick(&[1, 5, usize::MAX, usize::MAX]);
+                        self.backups.bucket.delete(id, &expired, objects_max);
+                        self.check_retention(sweep.chain, id, &before);
+                    }
+                }
+                Outcome::Swept { broken: None }
+            }
+        }
+    }
+
+    fn schedule_bucket_event(&mut self, millis_max: u64, event: BucketEvent) {
+        let delay = Duration::from_millis(self.backups.random.between(1, millis_max));
+        self.schedule(delay, SimEvent::Bucket(Box::new(event)));
+    }
+}
