@@ -12,8 +12,8 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::installer::{
-    apt_install, apt_install_if_command_missing, build_cached, create_venv, pip_command,
-    unpack_debian_packages,
+    apt_install, apt_install_if_command_missing, build_cached, conda_install, create_venv,
+    pip_command, unpack_debian_packages,
 };
 use crate::process::{output, run};
 use crate::root;
@@ -41,7 +41,7 @@ struct ThirdPartyProgram {
     build: fn(&Path) -> Result<()>,
 }
 
-const PEERS: [ThirdPartyProgram; 18] = [
+const PEERS: [ThirdPartyProgram; 20] = [
     ThirdPartyProgram {
         name: "etcd-3.7.1",
         sources: &["go/go.mod", "go/go.sum"],
@@ -89,6 +89,16 @@ const PEERS: [ThirdPartyProgram; 18] = [
         name: "browser",
         sources: &["../../dashboard/web/package-lock.json"],
         build: install_browser,
+    },
+    ThirdPartyProgram {
+        name: "seaweedfs",
+        sources: &[],
+        build: fetch_seaweedfs,
+    },
+    ThirdPartyProgram {
+        name: "age",
+        sources: &[],
+        build: |directory| unpack_debian_packages(directory, &["age", "zstd"]).map(drop),
     },
     ThirdPartyProgram {
         name: "promtool",
@@ -418,6 +428,14 @@ fn install_browser(directory: &Path) -> Result<()> {
     Ok(std::os::unix::fs::symlink(
         chromium.trim(),
         directory.join("chromium"),
+    )?)
+}
+
+fn fetch_seaweedfs(directory: &Path) -> Result<()> {
+    conda_install(&directory.join("environment"), &["seaweedfs=4.18"])?;
+    Ok(std::os::unix::fs::symlink(
+        "environment/bin/weed",
+        directory.join("weed"),
     )?)
 }
 

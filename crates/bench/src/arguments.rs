@@ -276,6 +276,7 @@ impl LoadArguments {
             slice_seconds: self.slice_seconds,
             is_json: false,
             is_v2: false,
+            has_distinct_values: false,
         })
     }
 

@@ -89,6 +89,17 @@ impl MessageTemplate {
         self.bytes.len()
     }
 
+    /// Overwrites the last `count` bytes with random text of 64 different characters, like base64.
+    pub(crate) fn randomize_end(&mut self, count: usize, rng: &mut XorshiftRng) {
+        let start = self.bytes.len() - count;
+        for chunk in self.bytes[start..].as_chunks_mut().0 {
+            *chunk = rng
+                .next_below(u64::MAX)
+                .to_le_bytes()
+                .map(|byte| b'0' + byte % 64);
+        }
+    }
+
     pub(crate) fn with_key_number(&mut self, number: u64) -> &[u8] {
         for start in &self.digits_at {
             let mut rest = number;

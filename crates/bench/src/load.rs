@@ -91,6 +91,9 @@ pub(crate) struct LoadConfig {
     /// With `is_json`: use the v2 API instead of the gateway.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_v2: bool,
+    /// Give each put its own value.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_distinct_values: bool,
 }
 
 /// One thread's share of a load.
@@ -121,6 +124,7 @@ impl LoadConfig {
             slice_seconds: None,
             is_json: false,
             is_v2: false,
+            has_distinct_values: false,
         }
     }
 
@@ -242,6 +246,9 @@ impl LoadConfig {
             ..
         } = *self;
         Ok(match self.kind {
+            LoadKind::Put if self.has_distinct_values => {
+                Box::new(PutWorkload::random_keys(keys, seed).with_distinct_values(keys, seed))
+            }
             LoadKind::Put | LoadKind::Watch | LoadKind::PutWatched => {
                 Box::new(PutWorkload::random_keys(keys, seed))
             }
@@ -283,15 +290,31 @@ impl LoadConfig {
 
 /// Makes `puts` puts, cycling through the keys in order.
 pub(crate) fn preload_keys(keys: KeySpace, puts: u64, target: &TargetServers) -> Result<()> {
+    preload(keys, puts, target, |put, _| put)
+}
+
+/// Puts each key once, with its own value.
+pub(crate) fn preload_distinct_values(keys: KeySpace, target: &TargetServers) -> Result<()> {
+    preload(keys, keys.count, target, |put, seed| {
+        put.with_distinct_values(keys, seed)
+    })
+}
+
+fn preload(
+    keys: KeySpace,
+    puts: u64,
+    target: &TargetServers,
+    adapt: impl Fn(PutWorkload, u64) -> PutWorkload,
+) -> Result<()> {
     let connections = FILL_CONNECTIONS.min(puts);
     let request_bytes = keys.key_bytes + keys.value_bytes;
     let in_flight = (FILL_BYTES_MAX / request_bytes).clamp(1, FILL_IN_FLIGHT_MAX);
     let put_count = Arc::new(AtomicU64::new(0));
     let mut workloads: Vec<(&ServerEndpoint, Box<dyn BenchWorkload>)> = Vec::new();
-    for _ in 0..connections {
+    for seed in 1..=connections {
         // Use one member, so that the write order is nearly the same in every run.
         let put = PutWorkload::sequential_keys(keys, Arc::clone(&put_count));
-        workloads.push((target.first_endpoint()?, Box::new(put)));
+        workloads.push((target.first_endpoint()?, Box::new(adapt(put, seed))));
     }
     let driver = LoadDriver::open(workloads, in_flight, RequestPacing::Closed)?;
     driver.run(StopCondition::Count(puts), &AtomicU64::new(0))?;

@@ -48,7 +48,8 @@ pub(crate) struct LocalClusterConfig {
 
 /// A cluster of local processes. Dropping it kills the members and removes their data.
 pub(crate) struct LocalCluster {
-    setup: LocalClusterConfig,
+    /// Changes take effect when a member restarts.
+    pub(crate) setup: LocalClusterConfig,
     folder: PathBuf,
     members: Vec<ServerProcess>,
     proxy: Option<ServerProcess>,

@@ -4,6 +4,7 @@
 //! condition), figures (single values) and time series. [`crate::compare`] starts the servers and alternates
 //! between them.
 
+mod backup;
 mod churn;
 mod cluster;
 mod failover;
@@ -53,6 +54,8 @@ pub(crate) enum Suite {
     Insight,
     /// Three members with limited memory: heavy clients and a hung disk; CPU for many users and lock waiters
     Overload,
+    /// One Kvorum member with a continuous backup: loss, CPU, latency, export
+    Backup,
 }
 
 /// Scales the duration and data volume of scenarios.
@@ -304,6 +307,7 @@ pub(crate) fn scenario_groups(suite: Suite, size: SuiteSize) -> Vec<ScenarioGrou
         Suite::Repair => repair::scenario_groups(size),
         Suite::Matrix => matrix::scenario_groups(size),
         Suite::Overload => overload::scenario_groups(),
+        Suite::Backup => backup::scenario_groups(),
         Suite::V2 => v2::scenario_groups(size),
         Suite::Gateway => gateway::scenario_groups(size),
     }

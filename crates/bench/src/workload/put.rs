@@ -12,11 +12,13 @@ use crate::api;
 use crate::fields::{ProtobufFields, header_revision};
 use crate::keys::{KeySpace, MessageTemplate, XorshiftRng};
 
-/// Puts the same value under varying keys.
+/// Puts varying keys, by default with the same value.
 pub(crate) struct PutWorkload {
     template: MessageTemplate,
     keys: u64,
     order: KeyOrder,
+    /// The source and the length of distinct values.
+    values: Option<(XorshiftRng, usize)>,
 }
 
 enum KeyOrder {
@@ -47,11 +49,17 @@ impl PutWorkload {
         Self::new(keys, KeyOrder::Growing { rng, new, step })
     }
 
+    pub(crate) fn with_distinct_values(mut self, keys: KeySpace, seed: u64) -> Self {
+        self.values = Some((XorshiftRng::new(seed), keys.value_bytes));
+        self
+    }
+
     fn new(keys: KeySpace, order: KeyOrder) -> Self {
         Self {
             template: MessageTemplate::new(first_key_put_request(keys).encode_to_vec(), keys),
             keys: keys.count,
             order,
+            values: None,
         }
     }
 }
@@ -86,6 +94,9 @@ impl BenchWorkload for PutWorkload {
                 }
             }
         };
+        if let Some((rng, value_bytes)) = &mut self.values {
+            self.template.randomize_end(*value_bytes, rng);
+        }
         EncodedRequest {
             path: 0,
             number,
