@@ -1,5 +1,6 @@
 //! Data directories and snapshots: crashes, damage, full disks, and exchange with official etcd.
 
+mod backup;
 mod bolt_files;
 mod damage;
 mod disks;

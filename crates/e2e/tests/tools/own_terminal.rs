@@ -115,6 +115,60 @@ fn error_hints_appear_only_on_terminal() {
     );
 }
 
+#[test]
+fn etcdutl_shows_progress_only_on_terminal() {
+    let archive = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/testdata/release-0.2.0/backup.tar.xz"
+    );
+    let folders = [create_temp_dir(), create_temp_dir()];
+    for (line, steps) in [
+        (
+            r#"tar -xf "$1"; "$0" backup export 'back up' -i key.txt -o out.db"#,
+            &[
+                "Loading the base [",
+                "Replaying the log [",
+                "Writing the snapshot [",
+            ][..],
+        ),
+        (
+            r#""$0" snapshot restore out.db --data-dir d"#,
+            &["Checking the snapshot [", "Writing the data directory"],
+        ),
+        (
+            r#""$0" migrate --data-dir d --to-etcd 3.7"#,
+            &["Writing the database"],
+        ),
+        (
+            r#""$0" migrate --data-dir d --target-version 3.6 --force"#,
+            &["Writing the database"],
+        ),
+    ] {
+        let [shown, mut piped] = folders.each_ref().map(|folder| {
+            let mut command = Command::new("sh");
+            command
+                .current_dir(folder)
+                .args(["-c", line])
+                .arg(peers::kvorum_etcdutl_binary())
+                .arg(archive);
+            command
+        });
+        let (code, output) = run_on_terminal(shown, "");
+        assert!(
+            code == Some(0) && steps.iter().all(|step| output.contains(step)),
+            "{output}"
+        );
+        let piped = run_to_completion(&mut piped, "", TIMEOUT);
+        assert!(
+            piped.code == Some(0) && !piped.stderr.contains('\r'),
+            "{piped:?}"
+        );
+    }
+    for folder in folders {
+        std::fs::remove_dir_all(folder).expect("the folder is removable");
+    }
+}
+
 /// Hints are chosen by the TLS library's error texts, which change between its releases.
 #[test]
 fn tls_errors_get_specific_hints() {

@@ -31,6 +31,7 @@ macro_rules! pages {
 pages! {
     backup_page_works: "backup.md", shell_with_lab;
     concepts_page_works: "concepts.md", shell_with_lab;
+    continuous_backup_page_works: "continuous-backup.md", shell_with_age_and_official_etcd;
     enable_tls_page_works: "enable-tls.md", shell_with_lab;
     doctor_page_works: "doctor.md", shell_with_lab;
     failures_page_works: "failures.md", shell_with_lab;
@@ -93,6 +94,11 @@ fn shell_with_official_etcd() -> Option<Shell> {
 fn shell_with_previous_release() -> Option<Shell> {
     let previous = ServerUnderTest::PreviousRelease.etcd_binary()?;
     Some(shell_with_lab()?.with_variable("PREVIOUS", previous))
+}
+
+fn shell_with_age_and_official_etcd() -> Option<Shell> {
+    let keygen = third_party_file("age", "unpacked/usr/bin/age-keygen")?;
+    Some(shell_with_official_etcd()?.with_program("age-keygen", &keygen))
 }
 
 fn shell_with_promtool() -> Option<Shell> {
