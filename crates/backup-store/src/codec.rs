@@ -4,10 +4,13 @@ use std::io::{self, Read, Write};
 
 use age::DecryptError;
 use age::stream::StreamWriter;
+use kvorum_backup::Object;
 
 use crate::keys::{Identities, Recipients};
 
-const COMPRESSION_LEVEL: i32 = 1;
+const BASE_COMPRESSION_LEVEL: i32 = 1;
+/// Every put pays for the log. A negative level still finds repetitions, but skips the costly Huffman coding.
+const LOG_COMPRESSION_LEVEL: i32 = -1;
 const AGE_MAGIC: [u8; 4] = *b"age-";
 
 /// Turns the content of an object into its stored bytes.
@@ -36,12 +39,16 @@ impl<W: Write> ObjectEncoder<W> {
     ///
     /// # Errors
     /// Those of `output`, as for the other methods.
-    pub fn new(output: W, recipients: &Recipients) -> io::Result<Self> {
+    pub fn new(object: Object, output: W, recipients: &Recipients) -> io::Result<Self> {
         let envelope = match recipients.encryptor()? {
             Some(encryptor) => Envelope::Encrypted(encryptor.wrap_output(output)?),
             None => Envelope::Plain(output),
         };
-        zstd::Encoder::new(envelope, COMPRESSION_LEVEL).map(Self)
+        let level = match object {
+            Object::Base(_) => BASE_COMPRESSION_LEVEL,
+            Object::Log(_) => LOG_COMPRESSION_LEVEL,
+        };
+        zstd::Encoder::new(envelope, level).map(Self)
     }
 
     /// Appends content.

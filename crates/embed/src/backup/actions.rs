@@ -58,7 +58,11 @@ pub(super) async fn run_action(action: Action, shared: Arc<SharedBackup>, member
 }
 
 async fn put_log(settings: &BackupSettings, name: ObjectName, records: Bytes) -> io::Result<()> {
-    let mut encoder = ObjectEncoder::new(Vec::with_capacity(records.len()), &settings.recipients)?;
+    let mut encoder = ObjectEncoder::new(
+        name.object,
+        Vec::with_capacity(records.len()),
+        &settings.recipients,
+    )?;
     for part in format::encode_log(&name, records) {
         encoder.append(&part)?;
     }

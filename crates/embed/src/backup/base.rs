@@ -86,7 +86,7 @@ fn encode_base(
             Ok(())
         },
     };
-    let mut object = ObjectEncoder::new(output, &shared.settings.recipients)?;
+    let mut object = ObjectEncoder::new(name.object, output, &shared.settings.recipients)?;
     object.append(&format::encode_header(&name))?;
     let mut stream = SnapshotStreamEncoder::new(state);
     loop {
