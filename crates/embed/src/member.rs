@@ -129,6 +129,9 @@ pub(crate) fn bootstrap_and_start_member(
 
 fn open_audit_log(config: &Config, metrics: &Arc<Metrics>) -> anyhow::Result<Option<AuditLog>> {
     if config.kvorum_audit_log.is_empty() {
+        if !config.kvorum_audit_exclude.is_empty() {
+            tracing::warn!("--kvorum-audit-exclude has no effect without --kvorum-audit-log");
+        }
         return Ok(None);
     }
     let path = Path::new(&config.kvorum_audit_log);

@@ -65,6 +65,7 @@ fn check_member(checked: CheckedConfig) -> Report {
     if is_member {
         problems.extend(founding_members_problem(&config, invalid));
         problems.extend(auth_token_problem(&config));
+        problems.extend(audit_log_problem(&config));
         problems.extend(tracing_problem(&config));
         problems.extend(backup_problem(&config));
         problems.extend(v2_emulation_problem(&config));
@@ -134,6 +135,24 @@ fn log_output_problems(config: &Config) -> Vec<Problem> {
         ))
     };
     outputs.iter().filter_map(problem).collect()
+}
+
+fn audit_log_problem(config: &Config) -> Option<Problem> {
+    if config.kvorum_audit_log.is_empty() {
+        return None;
+    }
+    if let Err(error) = kvorum_logging::check_rotation(&config.log.rotation_json) {
+        return Some(Problem::new(
+            format!("cannot rotate the audit log: {error}"),
+            "write --log-rotation-config-json like its default in etcd --help",
+        ));
+    }
+    let path = Path::new(&config.kvorum_audit_log);
+    let error = check_log_file(path, true).err()?;
+    Some(Problem::new(
+        format!("cannot write the audit log to {}: {error}", path.display()),
+        "set --kvorum-audit-log to a file that the member's user may write",
+    ))
 }
 
 /// Checks that a log file could be opened or created. With rotation, its directories are created too.

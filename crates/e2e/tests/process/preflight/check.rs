@@ -64,7 +64,7 @@ fn check_reports_flags_variables_certificates_and_directory_at_once() {
     let flags = "--name a --snapshot-cuont 5 --max-wals=many --pre-vote false --election-timeout=100
          --log-level=loud --cipher-suites=NONE --auth-token=jwt,sign-method=RS256,pub-key=missing.pub
          --log-outputs=missing/etcd.log --listen-metrics-urls=http://localhost:2380
-         --enable-v2 --experimental-enable-v2v3=/v2
+         --enable-v2 --experimental-enable-v2v3=/v2 --kvorum-audit-log=file/audit.log
          --listen-client-urls=https://localhost:2379 --advertise-client-urls=https://localhost:2379
          --cert-file=missing.pem --key-file=missing.pem --data-dir=file --max-txn-ops=1";
     let mut command = check_command(&scratch.0, flags);
@@ -85,6 +85,7 @@ fn check_reports_flags_variables_certificates_and_directory_at_once() {
         "unexpected TLS cipher suite",
         "missing.pub",
         "missing/etcd.log",
+        "file/audit.log",
         "both listen on localhost:2380",
         "--experimental-enable-v2v3",
         "unset ETCD_NAME",
