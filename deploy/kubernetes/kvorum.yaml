@@ -15,6 +15,22 @@ spec:
       app.kubernetes.io/instance: "kvorum"
 
 ---
+# Source: kvorum/templates/bootstrap.yaml
+apiVersion: v1
+kind: Service
+metadata:
+  name: kvorum-bootstrap
+  labels:
+    app.kubernetes.io/name: kvorum-bootstrap
+    app.kubernetes.io/instance: "kvorum"
+spec:
+  selector:
+    app.kubernetes.io/name: kvorum-bootstrap
+    app.kubernetes.io/instance: "kvorum"
+  ports:
+    - { name: bootstrap, port: 2382 }
+
+---
 # Source: kvorum/templates/services.yaml
 apiVersion: v1
 kind: Service
@@ -59,6 +75,8 @@ metadata:
   labels:
     app.kubernetes.io/name: kvorum
     app.kubernetes.io/instance: "kvorum"
+  annotations:
+    kvorum/bootstrap: kvorum-bootstrap-32ff4350
 spec:
   serviceName: kvorum-headless
   replicas: 3
@@ -100,24 +118,65 @@ spec:
                   matchLabels:
                     app.kubernetes.io/name: kvorum
                     app.kubernetes.io/instance: "kvorum"
+      initContainers:
+        - name: prepare
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.2.0
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          command: [/usr/local/bin/etcdctl, statefulset, prepare]
+          args:
+            - --release=kvorum
+            - --namespace=$(POD_NAMESPACE)
+            - --cluster-domain=cluster.local
+            - --name=$(POD_NAME)
+            # A subdirectory, because the volume's root may contain lost+found.
+            - --data-dir=/var/lib/etcd/data
+            - --initial-advertise-peer-urls=https://$(POD_NAME).kvorum-headless.$(POD_NAMESPACE).svc.cluster.local:2380
+            - --initial-cluster-token=kvorum.$(POD_NAMESPACE)
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: { fieldPath: metadata.name }
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef: { fieldPath: metadata.namespace }
+          resources:
+            requests:
+              cpu: 100m
+              memory: 256Mi
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/etcd }
+            - { name: tmp, mountPath: /tmp }
       containers:
         - name: etcd
           image: localhost/kvorum/etcd:v3.7.1-kvorum0.2.0
           imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
           command: [/usr/local/bin/etcd]
           args:
             - --name=$(POD_NAME)
             # A subdirectory, because the volume's root may contain lost+found.
             - --data-dir=/var/lib/etcd/data
+            - --initial-advertise-peer-urls=https://$(POD_NAME).kvorum-headless.$(POD_NAMESPACE).svc.cluster.local:2380
+            - --initial-cluster-token=kvorum.$(POD_NAMESPACE)
             - --listen-client-urls=https://0.0.0.0:2379
             - --listen-peer-urls=https://0.0.0.0:2380
             # Plain HTTP for the probes: the kubelet has no client certificate.
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --advertise-client-urls=https://$(POD_NAME).kvorum-headless.$(POD_NAMESPACE).svc.cluster.local:2379
-            - --initial-advertise-peer-urls=https://$(POD_NAME).kvorum-headless.$(POD_NAMESPACE).svc.cluster.local:2380
-            - --initial-cluster=kvorum-0=https://kvorum-0.kvorum-headless.$(POD_NAMESPACE).svc.cluster.local:2380,kvorum-1=https://kvorum-1.kvorum-headless.$(POD_NAMESPACE).svc.cluster.local:2380,kvorum-2=https://kvorum-2.kvorum-headless.$(POD_NAMESPACE).svc.cluster.local:2380
-            - --initial-cluster-state=new
-            - --initial-cluster-token=kvorum.$(POD_NAMESPACE)
+            # The same at any size, so that resizing restarts no pod. One of them has to answer.
+            - --kvorum-join=https://kvorum-0.kvorum-headless.$(POD_NAMESPACE).svc.cluster.local:2380,https://kvorum-1.kvorum-headless.$(POD_NAMESPACE).svc.cluster.local:2380,https://kvorum-2.kvorum-headless.$(POD_NAMESPACE).svc.cluster.local:2380
+            - --kvorum-replace-lost=true
+            # A removed member stays out when its container restarts, and joins again in a new pod.
+            - --kvorum-rejoin-key=$(POD_UID)
             - --cert-file=/etc/kvorum/client/tls.crt
             - --key-file=/etc/kvorum/client/tls.key
             - --trusted-ca-file=/etc/kvorum/client/ca.crt
@@ -133,12 +192,16 @@ spec:
             - name: POD_NAMESPACE
               valueFrom:
                 fieldRef: { fieldPath: metadata.namespace }
+            - name: POD_UID
+              valueFrom:
+                fieldRef: { fieldPath: metadata.uid }
           ports:
             - { name: client, containerPort: 2379 }
             - { name: peer, containerPort: 2380 }
             - { name: metrics, containerPort: 2381 }
+          # Not /readyz: a restart does not help a member that waits for a quorum or is catching up.
           startupProbe:
-            httpGet: { path: /readyz, port: 2381 }
+            httpGet: { path: /livez, port: 2381 }
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 120
@@ -154,15 +217,13 @@ spec:
             requests:
               cpu: 100m
               memory: 256Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/etcd }
+            - { name: tmp, mountPath: /tmp }
             - { name: client-tls, mountPath: /etc/kvorum/client, readOnly: true }
             - { name: peer-tls, mountPath: /etc/kvorum/peer, readOnly: true }
       volumes:
+        - { name: tmp, emptyDir: {} }
         - name: client-tls
           secret:
             secretName: kvorum-client-tls
@@ -177,3 +238,56 @@ spec:
         resources:
           requests:
             storage: 8Gi
+
+---
+# Source: kvorum/templates/bootstrap.yaml
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: kvorum-bootstrap-32ff4350
+  labels:
+    app.kubernetes.io/name: kvorum-bootstrap
+    app.kubernetes.io/instance: "kvorum"
+spec:
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: kvorum-bootstrap
+        app.kubernetes.io/instance: "kvorum"
+    spec:
+      restartPolicy: OnFailure
+      automountServiceAccountToken: false
+      # A service named "etcd" would otherwise inject ETCD_* variables.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      containers:
+        - name: bootstrap
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.2.0
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          command: [/usr/local/bin/etcdctl, statefulset, bootstrap]
+          args:
+            - --release=kvorum
+            - --namespace=$(POD_NAMESPACE)
+            - --cluster-domain=cluster.local
+            - --replicas=3
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: { fieldPath: metadata.name }
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef: { fieldPath: metadata.namespace }
+          resources:
+            requests: { cpu: 10m, memory: 32Mi }
+            limits: { cpu: 500m, memory: 128Mi }

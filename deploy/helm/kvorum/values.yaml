@@ -6,9 +6,12 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The chart does not change membership. Run `etcdctl member add` or `member remove` before changing this.
+# The number of members. 0 stops the cluster and keeps its members.
 replicas: 3
-# Set to "existing" before a pod with an empty volume joins a running cluster.
+# "automatic": the members follow the pods. "manual": you run `etcdctl member add` and `member remove`.
+# Defaults to automatic, unless image.tag names Kvorum 0.1.
+membership: ""
+# "existing" never creates a cluster. With manual membership, set it before an empty pod joins.
 initialClusterState: new
 clusterDomain: cluster.local
 
@@ -18,11 +21,70 @@ tls:
   # Both certificates must cover *.RELEASE-headless.NAMESPACE.svc.cluster.local.
   clientSecret: ""
   peerSecret: ""
+  # Let Helm create both Secrets, each with a CA of its own. They last ten years, and upgrades keep them.
+  generate: false
+  certManager:
+    # Let cert-manager create and renew both Secrets.
+    enabled: false
+    # Such as { kind: ClusterIssuer, name: internal }. Each defaults to a new CA.
+    clientIssuerRef: {}
+    # Anyone with a certificate of this issuer can read and change all data.
+    peerIssuerRef: {}
+  # Additional names for the client port's certificate, if Helm or cert-manager creates it.
+  extraDnsNames: []
+
+# Once you have enabled users, shrinking needs one of these Secrets.
+auth:
+  rootPasswordSecret: ""
+  rootPasswordKey: password
+  # Has tls.crt and tls.key, for a user with the role root.
+  rootCertificateSecret: ""
 
 storage:
   size: 8Gi
   # Defaults to the cluster's default storage class.
   className: ""
+
+# Continuous backup. Each member ships its own copy.
+backup:
+  # s3://BUCKET/PREFIX, or file:///backup with a volume. Empty disables backups.
+  url: ""
+  # A Secret with variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL.
+  credentialsSecret: ""
+  # Mounted at /backup, such as { persistentVolumeClaim: { claimName: backups } }.
+  volume: {}
+  # Public age keys. Without any, backups are not encrypted.
+  recipients: []
+  # Durations, such as 5s and 720h. Empty leaves the server's defaults.
+  interval: ""
+  keep: ""
+
+# Create the cluster from a continuous backup. Has no effect once the cluster has formed.
+restore:
+  # These three are as under "backup".
+  url: ""
+  credentialsSecret: ""
+  volume: {}
+  # A Secret with the private age key as "identity".
+  identitySecret: ""
+  # Set at most one of these two. The default is the newest state.
+  toTime: ""
+  toRevision: ""
+  # Needed if the backup holds several histories; see `etcdutl backup list`.
+  chain: ""
+
+# For the Prometheus Operator.
+podMonitor:
+  enabled: false
+  labels: {}
+  interval: ""
+
+# Closes the peer port to all but the members.
+networkPolicy:
+  enabled: false
+  # Who may reach the client port and the metrics port, as "from" lists. Both default to the release's namespace.
+  clientsFrom: []
+  metricsFrom: []
 
 # Additional server flags, such as --auto-compaction-retention=1h.
 extraArgs: []
@@ -32,5 +94,9 @@ resources:
     cpu: 100m
     memory: 256Mi
 podAnnotations: {}
+# An existing service account, for example one whose web identity may write to the bucket.
+serviceAccountName: ""
+# Let members share a node, as on kind or minikube. Losing that node can then cost the quorum.
+singleNode: false
 nodeSelector: {}
 tolerations: []

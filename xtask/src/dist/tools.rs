@@ -14,6 +14,7 @@ use crate::{peers, root};
 
 /// Commands that the package tests run, with their Debian packages.
 const TEST_COMMANDS: &[(&str, &str)] = &[
+    ("age-keygen", "age"),
     ("curl", "curl"),
     ("ip", "iproute2"),
     ("jq", "jq"),
@@ -71,6 +72,15 @@ pub(crate) fn install_for_tests() -> Result<()> {
         bootstrap_debian,
     )?;
     Ok(())
+}
+
+/// `cargo xtask package-tools --kubernetes`: installs the control plane that the full tier runs the chart on.
+pub(crate) fn install_kubernetes() -> Result<()> {
+    let packages = ["kubernetes-server=1.34.3", "kubernetes-client=1.34.3"];
+    install_cached("kubernetes", &packages, |directory, packages| {
+        conda_install(&directory.join("prefix"), packages)
+    })
+    .map(drop)
 }
 
 /// Prefers conda-forge's binary, because compiling Helm takes minutes.

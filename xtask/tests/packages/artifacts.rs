@@ -41,6 +41,13 @@ fn build_once_per_run() -> Result<PathBuf> {
     Ok(directory)
 }
 
+/// Installs the Kubernetes control plane, which only the full tier needs.
+pub(crate) fn install_kubernetes(artifacts: &Path) -> Result<()> {
+    let lock = File::create(artifacts.with_extension("lock"))?;
+    lock.lock()?;
+    run(Command::new(artifacts.join("bin/xtask")).args(["package-tools", "--kubernetes"]))
+}
+
 fn build_artifacts(directory: &Path) -> Result<()> {
     if directory.exists() {
         fs::remove_dir_all(directory)?;

@@ -3,6 +3,7 @@
 //! The tests are the shell transcripts in `transcripts/`. They need root on Debian and are skipped elsewhere.
 
 mod artifacts;
+mod control_plane;
 mod sandbox;
 mod transcript;
 
@@ -103,6 +104,11 @@ fn image_merge_combines_architectures_and_rejects_mismatches() -> Result<()> {
 #[test]
 fn kubernetes_manifests_match_helm_chart_and_start_tls_cluster() -> Result<()> {
     run_and_verify_transcript(System::Host, include_str!("transcripts/manifests.txt"))
+}
+
+#[test]
+fn bootstrap_requires_all_pods_to_be_empty() -> Result<()> {
+    run_and_verify_transcript(System::Host, include_str!("transcripts/bootstrap.txt"))
 }
 
 #[test]

@@ -18,3 +18,35 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- if $index }},{{ end }}{{ $pod }}={{ include "kvorum.scheme" $ }}://{{ $pod }}.{{ include "kvorum.domain" $ }}:2380
 {{- end }}
 {{- end }}
+
+{{/* Takes the context and the Job's role. The name differs, so that the members' selectors do not match. */}}
+{{- define "kvorum.jobLabels" -}}
+app.kubernetes.io/name: kvorum-{{ last . }}
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+{{- end }}
+
+{{/* Takes the context, a number of pods and a port. */}}
+{{- define "kvorum.podUrls" -}}
+{{- $root := first . }}
+{{- range $index := until (int (index . 1)) }}
+{{- if $index }},{{ end }}{{ include "kvorum.scheme" $root }}://{{ $root.Release.Name }}-{{ $index }}.{{ include "kvorum.domain" $root }}:{{ last $ }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the context, and "client" or "peer". */}}
+{{- define "kvorum.tlsSecret" -}}
+{{ get (first .).Values.tls (print (last .) "Secret") | default (printf "%s-%s-tls" (first .).Release.Name (last .)) }}
+{{- end }}
+
+{{/* Takes the context, and "client" or "peer". Returns a JSON list. */}}
+{{- define "kvorum.dnsNames" -}}
+{{- $release := (first .).Release }}
+{{- $values := (first .).Values }}
+{{- $names := list (printf "*.%s-headless.%s.svc.%s" $release.Name $release.Namespace $values.clusterDomain) }}
+{{- if eq (last .) "client" }}
+{{- $service := print $release.Name "." $release.Namespace }}
+{{- $serviceNames := list $release.Name $service (print $service ".svc") (print $service ".svc." $values.clusterDomain) }}
+{{- $names = concat $names $serviceNames (list "localhost") ($values.tls.extraDnsNames | default list) }}
+{{- end }}
+{{- toJson $names }}
+{{- end }}

@@ -1,3 +1,8 @@
+{{- include "kvorum.checkValues" . }}
+{{- $automatic := include "kvorum.isAutomatic" . }}
+{{- /* `helm upgrade --reuse-values` omits the defaults of values that the previous chart did not have. */}}
+{{- $backup := .Values.backup | default dict }}
+{{- $restore := .Values.restore | default dict }}
 {{- $scheme := include "kvorum.scheme" . }}
 {{- $domain := include "kvorum.domain" . -}}
 apiVersion: apps/v1
@@ -5,6 +10,10 @@ kind: StatefulSet
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "kvorum.labels" . | nindent 4 }}
+  {{- if $automatic }}
+  annotations:
+    kvorum/bootstrap: {{ include "kvorum.bootstrapState" . }}
+  {{- end }}
 spec:
   serviceName: {{ .Release.Name }}-headless
   replicas: {{ .Values.replicas }}
@@ -15,59 +24,60 @@ spec:
   template:
     metadata:
       labels: {{- include "kvorum.labels" . | nindent 8 }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
+      {{- if or .Values.podAnnotations $backup.recipients }}
+      annotations:
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- with $backup.recipients }}
+        # Mounted as a file. Unlike a ConfigMap, it restarts the members when it changes.
+        kvorum/backup-recipients: {{ join "\n" . | quote }}
+        {{- end }}
       {{- end }}
     spec:
-      automountServiceAccountToken: false
-      # A service named "etcd" would otherwise inject ETCD_* variables.
-      enableServiceLinks: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
+      {{- include "kvorum.podSettings" . | nindent 6 }}
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
       {{- end }}
       affinity:
         podAntiAffinity:
+          {{- if not .Values.singleNode }}
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {{- include "kvorum.labels" . | nindent 18 }}
+          {{- end }}
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
                 topologyKey: topology.kubernetes.io/zone
                 labelSelector:
                   matchLabels: {{- include "kvorum.labels" . | nindent 20 }}
+      {{- if $automatic }}
+      initContainers:
+        - {{ include "kvorum.prepareContainer" . | indent 10 | trim }}
+      {{- end }}
       containers:
         - name: etcd
-          image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "kvorum.containerSettings" . | nindent 10 }}
           command: [/usr/local/bin/etcd]
           args:
-            - --name=$(POD_NAME)
-            # A subdirectory, because the volume's root may contain lost+found.
-            - --data-dir=/var/lib/etcd/data
+            {{- include "kvorum.identityFlags" . | nindent 12 }}
             - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
             - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
             # Plain HTTP for the probes: the kubelet has no client certificate.
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --advertise-client-urls={{ $scheme }}://$(POD_NAME).{{ $domain }}:2379
-            - --initial-advertise-peer-urls={{ $scheme }}://$(POD_NAME).{{ $domain }}:2380
+            {{- if $automatic }}
+            # The same at any size, so that resizing restarts no pod. One of them has to answer.
+            - --kvorum-join={{ include "kvorum.podUrls" (list . 3 2380) }}
+            - --kvorum-replace-lost=true
+            # A removed member stays out when its container restarts, and joins again in a new pod.
+            - --kvorum-rejoin-key=$(POD_UID)
+            {{- else }}
             - --initial-cluster={{ include "kvorum.initialCluster" . }}
             - --initial-cluster-state={{ .Values.initialClusterState }}
-            - --initial-cluster-token={{ .Release.Name }}.$(POD_NAMESPACE)
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - --cert-file=/etc/kvorum/client/tls.crt
             - --key-file=/etc/kvorum/client/tls.key
@@ -78,22 +88,35 @@ spec:
             - --peer-trusted-ca-file=/etc/kvorum/peer/ca.crt
             - --peer-client-cert-auth=true
             {{- end }}
+            {{- if $backup.url }}
+            {{- range $name := list "url" "interval" "keep" }}
+            {{- with get $backup $name | toString }}
+            - {{ printf "--kvorum-backup-%s=%s" $name . | quote }}
+            {{- end }}
+            {{- end }}
+            {{- if $backup.recipients }}
+            - --kvorum-backup-recipients=/etc/kvorum/backup/recipients
+            {{- end }}
+            {{- end }}
             {{- range .Values.extraArgs }}
             - {{ quote . }}
             {{- end }}
           env:
-            - name: POD_NAME
+            {{- include "kvorum.podVariables" . | nindent 12 }}
+            - name: POD_UID
               valueFrom:
-                fieldRef: { fieldPath: metadata.name }
-            - name: POD_NAMESPACE
-              valueFrom:
-                fieldRef: { fieldPath: metadata.namespace }
+                fieldRef: { fieldPath: metadata.uid }
+          {{- with $backup.credentialsSecret }}
+          envFrom:
+            - secretRef: { name: {{ quote . }} }
+          {{- end }}
           ports:
             - { name: client, containerPort: 2379 }
             - { name: peer, containerPort: 2380 }
             - { name: metrics, containerPort: 2381 }
+          # Not /readyz: a restart does not help a member that waits for a quorum or is catching up.
           startupProbe:
-            httpGet: { path: /readyz, port: 2381 }
+            httpGet: { path: /livez, port: 2381 }
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 120
@@ -106,23 +129,48 @@ spec:
             timeoutSeconds: 10
             failureThreshold: 6
           resources: {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/etcd }
-      {{- if .Values.tls.enabled }}
+            - { name: tmp, mountPath: /tmp }
+            {{- if .Values.tls.enabled }}
             - { name: client-tls, mountPath: /etc/kvorum/client, readOnly: true }
             - { name: peer-tls, mountPath: /etc/kvorum/peer, readOnly: true }
+            {{- end }}
+            {{- if $backup.volume }}
+            - { name: backup, mountPath: /backup }
+            {{- end }}
+            {{- if $backup.recipients }}
+            - { name: backup-recipients, mountPath: /etc/kvorum/backup, readOnly: true }
+            {{- end }}
       volumes:
-        - name: client-tls
+        - { name: tmp, emptyDir: {} }
+        {{- if .Values.tls.enabled }}
+        {{- range $role := list "client" "peer" }}
+        - name: {{ $role }}-tls
           secret:
-            secretName: {{ .Values.tls.clientSecret | default (printf "%s-client-tls" .Release.Name) }}
-        - name: peer-tls
-          secret:
-            secretName: {{ .Values.tls.peerSecret | default (printf "%s-peer-tls" .Release.Name) }}
-      {{- end }}
+            secretName: {{ include "kvorum.tlsSecret" (list $ $role) }}
+        {{- end }}
+        {{- end }}
+        {{- with $backup.volume }}
+        - name: backup
+          {{- toYaml . | nindent 10 }}
+        {{- end }}
+        {{- if $backup.recipients }}
+        - name: backup-recipients
+          downwardAPI:
+            items:
+              - path: recipients
+                fieldRef: { fieldPath: "metadata.annotations['kvorum/backup-recipients']" }
+        {{- end }}
+        {{- if and $restore.volume (eq (include "kvorum.restoreVolume" .) "restore") }}
+        - name: restore
+          {{- toYaml $restore.volume | nindent 10 }}
+        {{- end }}
+        {{- with $restore.identitySecret }}
+        # Optional, so that the private key can be deleted after the restore.
+        - name: restore-identity
+          secret: { secretName: {{ quote . }}, optional: true }
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,0 +1,41 @@
+{{/* Empty for manual membership. Kvorum 0.1 cannot join by itself. */}}
+{{- define "kvorum.isAutomatic" -}}
+{{- $default := toString .Values.image.tag | contains "kvorum0.1." | ternary "manual" "automatic" }}
+{{- if eq (.Values.membership | default $default) "automatic" }}true{{ end }}
+{{- end }}
+
+{{/* Rejects combinations of values. values.schema.json checks each by itself. */}}
+{{- define "kvorum.checkValues" -}}
+{{- $automatic := include "kvorum.isAutomatic" . }}
+{{- $tls := .Values.tls }}
+{{- $restore := .Values.restore | default dict }}
+{{- if and $tls.generate ($tls.certManager).enabled }}
+{{- fail "set only one of tls.generate and tls.certManager.enabled" }}
+{{- end }}
+{{- if and (or $tls.generate ($tls.certManager).enabled (.Values.auth).rootCertificateSecret) (not $tls.enabled) }}
+{{- fail "tls.generate, tls.certManager and auth.rootCertificateSecret need tls.enabled=true" }}
+{{- end }}
+{{- if and $restore.toTime $restore.toRevision }}
+{{- fail "set only one of restore.toTime and restore.toRevision" }}
+{{- end }}
+{{- if and (values $restore | compact) (not $restore.url) }}
+{{- fail "restore.url is not set, but other restore values are" }}
+{{- end }}
+{{- if and $restore.url (not $automatic) }}
+{{- fail "restore.url needs membership=automatic" }}
+{{- end }}
+{{- range $name := list "backup" "restore" }}
+{{- $location := get $.Values $name | default dict }}
+{{- $url := $location.url | default "" }}
+{{- if and (hasPrefix "file:" $url) (not (and $location.volume (regexMatch "^file:///backup(/|$)" $url))) }}
+{{- fail (printf "a file URL in %s.url must start with file:///backup, and needs %s.volume" $name $name) }}
+{{- end }}
+{{- end }}
+{{- /* New pods would wait for a leader that admits them, and the rollout would wait for the new pods. */}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $wasManual := not (dig "metadata" "annotations" "kvorum/bootstrap" "" .) }}
+{{- if and $automatic $wasManual .spec.replicas (gt (int $.Values.replicas) (int .spec.replicas)) }}
+{{- fail (printf "the running members do not admit new ones yet: upgrade with replicas=%v first, then grow" .spec.replicas) }}
+{{- end }}
+{{- end }}
+{{- end }}

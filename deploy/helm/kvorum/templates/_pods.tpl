@@ -1,0 +1,114 @@
+{{/* Settings that the members and the Jobs share. */}}
+{{- define "kvorum.podSettings" -}}
+automountServiceAccountToken: false
+# A service named "etcd" would otherwise inject ETCD_* variables.
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{- define "kvorum.containerSettings" -}}
+image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+{{- end }}
+
+{{- define "kvorum.podVariables" -}}
+- name: POD_NAME
+  valueFrom:
+    fieldRef: { fieldPath: metadata.name }
+- name: POD_NAMESPACE
+  valueFrom:
+    fieldRef: { fieldPath: metadata.namespace }
+{{- end }}
+
+{{/* Has limits too, because a ResourceQuota may require them. */}}
+{{- define "kvorum.jobResources" -}}
+requests: { cpu: 10m, memory: 32Mi }
+limits: { cpu: 500m, memory: 128Mi }
+{{- end }}
+
+{{/* Tells `etcdctl statefulset` how to find the pods. */}}
+{{- define "kvorum.statefulSetFlags" -}}
+- --release={{ .Release.Name }}
+- --namespace=$(POD_NAMESPACE)
+- --cluster-domain={{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* Holds an empty pod back until there is a cluster to join. If the bootstrap Job agrees, pod 0 creates one. */}}
+{{- define "kvorum.prepareContainer" -}}
+{{- $restore := .Values.restore | default dict -}}
+name: prepare
+{{ include "kvorum.containerSettings" . }}
+command: [/usr/local/bin/etcdctl, statefulset, prepare]
+args:
+  {{- include "kvorum.statefulSetFlags" . | nindent 2 }}
+  {{- include "kvorum.identityFlags" . | nindent 2 }}
+  {{- range .Values.extraArgs }}
+  {{- if regexMatch "^--(data-dir|wal-dir|initial-cluster-token)=" . }}
+  - {{ quote . }}
+  {{- end }}
+  {{- end }}
+  {{- if $restore.url }}
+  - --
+  - {{ quote $restore.url }}
+  {{- with $restore.toTime }}
+  - {{ print "--to-time=" . | quote }}
+  {{- end }}
+  {{- with $restore.toRevision }}
+  - --to-revision={{ int64 . }}
+  {{- end }}
+  {{- with $restore.chain }}
+  - {{ print "--chain=" . | quote }}
+  {{- end }}
+  {{- if $restore.identitySecret }}
+  - --identity=/etc/kvorum/restore/identity
+  {{- end }}
+  {{- end }}
+env: {{- include "kvorum.podVariables" . | nindent 2 }}
+{{- with $restore.credentialsSecret }}
+envFrom:
+  - secretRef: { name: {{ quote . }}, optional: true }
+{{- end }}
+resources: {{- toYaml .Values.resources | nindent 2 }}
+volumeMounts:
+  - { name: data, mountPath: /var/lib/etcd }
+  - { name: tmp, mountPath: /tmp }
+  {{- if $restore.volume }}
+  - { name: {{ include "kvorum.restoreVolume" . }}, mountPath: /backup, readOnly: true }
+  {{- end }}
+  {{- if $restore.identitySecret }}
+  - { name: restore-identity, mountPath: /etc/kvorum/restore, readOnly: true }
+  {{- end }}
+{{- end }}
+
+{{- define "kvorum.identityFlags" -}}
+- --name=$(POD_NAME)
+# A subdirectory, because the volume's root may contain lost+found.
+- --data-dir=/var/lib/etcd/data
+- --initial-advertise-peer-urls={{ include "kvorum.scheme" . }}://$(POD_NAME).{{ include "kvorum.domain" . }}:2380
+- --initial-cluster-token={{ .Release.Name }}.$(POD_NAMESPACE)
+{{- end }}
+
+{{/* A pod that lists one claim twice does not start. */}}
+{{- define "kvorum.restoreVolume" -}}
+{{ deepEqual .Values.restore.volume (.Values.backup).volume | ternary "backup" "restore" }}
+{{- end }}

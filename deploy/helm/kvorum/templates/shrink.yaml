@@ -1,0 +1,62 @@
+{{- /*
+Removes surplus members while their pods still run: afterwards the rest might have no quorum to do so. It is part of
+every revision, because a rollback runs the hooks of the revision that it returns to.
+*/}}
+{{- if and (include "kvorum.isAutomatic" .) .Values.replicas }}
+{{- $auth := .Values.auth | default dict }}
+{{- $clientSecret := include "kvorum.tlsSecret" (list . "client") -}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ .Release.Name }}-shrink
+  labels: {{- include "kvorum.jobLabels" (list . "shrink") | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  # Below Helm's default timeout, so that a late pod does not remove members after Helm gave up.
+  activeDeadlineSeconds: 280
+  ttlSecondsAfterFinished: 3600
+  template:
+    metadata:
+      labels: {{- include "kvorum.jobLabels" (list . "shrink") | nindent 8 }}
+    spec:
+      restartPolicy: Never
+      {{- include "kvorum.podSettings" . | nindent 6 }}
+      containers:
+        - name: shrink
+          {{- include "kvorum.containerSettings" . | nindent 10 }}
+          command: [/usr/local/bin/etcdctl, statefulset, shrink]
+          args:
+            {{- include "kvorum.statefulSetFlags" . | nindent 12 }}
+            - --replicas={{ .Values.replicas }}
+            - --endpoints={{ include "kvorum.podUrls" (list . .Values.replicas 2379) }}
+            - --dial-timeout=5s
+            {{- if .Values.tls.enabled }}
+            - --cacert=/etc/kvorum/client/ca.crt
+            - --cert=/etc/kvorum/root/tls.crt
+            - --key=/etc/kvorum/root/tls.key
+            {{- end }}
+          env:
+            {{- include "kvorum.podVariables" . | nindent 12 }}
+            {{- with $auth.rootPasswordSecret }}
+            - { name: ETCDCTL_USER, value: root }
+            - name: ETCDCTL_PASSWORD
+              valueFrom:
+                secretKeyRef: { name: {{ quote . }}, key: {{ $auth.rootPasswordKey | default "password" | quote }} }
+            {{- end }}
+          resources: {{- include "kvorum.jobResources" . | nindent 12 }}
+      {{- if .Values.tls.enabled }}
+          volumeMounts:
+            - { name: client-tls, mountPath: /etc/kvorum/client, readOnly: true }
+            - { name: root-tls, mountPath: /etc/kvorum/root, readOnly: true }
+      # Optional, because this upgrade may be the one that creates them.
+      volumes:
+        - name: client-tls
+          secret: { secretName: {{ $clientSecret }}, optional: true }
+        - name: root-tls
+          secret: { secretName: {{ $auth.rootCertificateSecret | default $clientSecret }}, optional: true }
+      {{- end }}
+{{- end }}

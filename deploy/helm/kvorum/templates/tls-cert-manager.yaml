@@ -1,0 +1,54 @@
+{{- if (.Values.tls.certManager).enabled }}
+{{- range $role := list "client" "peer" }}
+{{- $name := print $.Release.Name "-" $role }}
+{{- $issuer := get $.Values.tls.certManager (print $role "IssuerRef") }}
+{{- if not $issuer }}
+{{- $issuer = dict "kind" "Issuer" "name" (print $name "-ca") }}
+---
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: {{ $name }}-self-signed
+  labels: {{- include "kvorum.labels" $ | nindent 4 }}
+spec:
+  selfSigned: {}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ $name }}-ca
+  labels: {{- include "kvorum.labels" $ | nindent 4 }}
+spec:
+  isCA: true
+  commonName: {{ $name }}-ca
+  secretName: {{ $name }}-ca
+  duration: 87600h
+  # With a new key, a renewed CA would not verify the certificates in use.
+  privateKey: { algorithm: ECDSA, rotationPolicy: Never }
+  issuerRef: { kind: Issuer, name: {{ $name }}-self-signed }
+---
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: {{ $name }}-ca
+  labels: {{- include "kvorum.labels" $ | nindent 4 }}
+spec:
+  ca: { secretName: {{ $name }}-ca }
+{{- end }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ $name }}
+  labels: {{- include "kvorum.labels" $ | nindent 4 }}
+spec:
+  secretName: {{ include "kvorum.tlsSecret" (list $ $role) }}
+  dnsNames: {{ include "kvorum.dnsNames" (list $ $role) }}
+  {{- if eq $role "client" }}
+  ipAddresses: [127.0.0.1]
+  {{- end }}
+  usages: [digital signature, server auth, client auth]
+  privateKey: { algorithm: ECDSA }
+  issuerRef: {{- toYaml $issuer | nindent 4 }}
+{{- end }}
+{{- end }}
