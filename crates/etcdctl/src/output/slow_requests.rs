@@ -1,5 +1,6 @@
 //! The output of `doctor --slow`.
 
+use kvorum_cli::json::base64;
 use kvorum_cli::print_text;
 use kvorum_findings::Seconds;
 use kvorum_findings::report::{SlowReport, SlowRequest};
@@ -90,11 +91,12 @@ fn format_row(
 }
 
 fn to_json(member: &str, request: &SlowRequest) -> Value {
+    let key = request.key.as_deref().map(base64);
     json!({
         "member": member,
         "age_seconds": request.age,
         "method": request.method,
-        "key": request.key.as_deref().map(escape),
+        "key": key.as_deref().map(|quoted| quoted.trim_matches('"')),
         "remote": request.remote,
         "code": request.code,
         "total_seconds": request.duration,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::{LIMIT, RawGrpcConnection, block_on};
 use kvorum_e2e::http;
@@ -53,7 +55,7 @@ fn wait_for_stage<T>(
         let newest = json["requests"]
             .as_array()?
             .iter()
-            .find(|it| it["key"] == key)?;
+            .find(|it| it["key"] == STANDARD.encode(key))?;
         eprintln!("{newest}");
         let (total, stages) = (
             newest["total_seconds"].as_f64()?,
