@@ -97,7 +97,11 @@ export const STEPS: Record<string, (session: Session, argument: string) => unkno
 
   async configuration(session) {
     await session.open("configuration");
-    await session.see("--max-txn-ops");
+    // The page asks once, and a busy member may not answer in time.
+    do {
+      await session.page.reload();
+      await session.see("--election-timeout");
+    } while (await session.page.getByText("No report from").count());
     const cards = session.page.locator("main .card");
     assert.deepEqual(await cards.first().locator("td:first-child").allInnerTexts(), ["--max-txn-ops"]);
     assert.match(await cards.last().innerText(), /--data-dir/);
