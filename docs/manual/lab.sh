@@ -30,6 +30,15 @@ start() {
   pids[$1]=$!
 }
 
+# configure VARIABLE=VALUE: changes a setting of all members, from their next start on.
+configure() {
+  if [ "$scheme" = https ]; then
+    sed -i -e "\$a $1" -e "/^${1%%=*}=/d" kvorum-tls/members/*/kvorum.env
+  else
+    export "${1?}"
+  fi
+}
+
 # stop N...: sends SIGTERM to each member and waits until it has exited.
 stop() {
   local n
