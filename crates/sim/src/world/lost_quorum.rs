@@ -95,6 +95,8 @@ impl Simulation {
             self.step(end);
         }
         self.partition(&[node_index], self.now + Duration::from_secs(1));
+        // The other survivors get this entry too, and are then cut off at a later one.
+        self.run_until(self.now + Duration::from_millis(2));
     }
 
     fn take_down(&mut self, node_index: NodeIndex) {
