@@ -104,6 +104,72 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
+        name: "a successor reuses the old ID",
+        file: "member/src/admission/applicant.rs",
+        drill: Some("joins"),
+        change: (
+            "self.votes = Some(votes);",
+            "self.votes = Some(votes); if BUG && let Some(old) = predecessor { self.request.member = old.clone(); }",
+        ),
+    },
+    Bug {
+        name: "a member with another history is replaced",
+        file: "member/src/admission/applicant.rs",
+        drill: Some("joins"),
+        change: (
+            "OtherHistory { .. }), _) => false,",
+            "OtherHistory { .. }), _) => BUG,",
+        ),
+    },
+    Bug {
+        name: "a removed member returns",
+        file: "member/src/admission/applicant.rs",
+        drill: Some("joins"),
+        change: (
+            "None if self.votes.is_none()",
+            "None if !BUG && self.votes.is_none()",
+        ),
+    },
+    Bug {
+        name: "a learner comes back as a voter",
+        file: "member/src/admission/applicant.rs",
+        drill: Some("joins"),
+        change: ("|old| !old.is_learner", "|old| BUG || !old.is_learner"),
+    },
+    Bug {
+        name: "a restarted applicant forgets that it voted",
+        file: "member/src/admission/applicant.rs",
+        drill: Some("joins"),
+        change: (
+            "self.votes == Some(true)",
+            "(!BUG && self.votes == Some(true))",
+        ),
+    },
+    Bug {
+        name: "a voter is removed without a free learner slot",
+        file: "member/src/admission/leader.rs",
+        drill: Some("joins"),
+        change: ("|old| old.is_learner", "|old| BUG || old.is_learner"),
+    },
+    Bug {
+        name: "the leader does not call the applicant back",
+        file: "member/src/admission/leader.rs",
+        drill: Some("joins"),
+        change: (
+            "= &self.callback_error {",
+            "= &self.callback_error && !BUG {",
+        ),
+    },
+    Bug {
+        name: "a successor keeps the old WAL",
+        file: "member/src/admission/files.rs",
+        drill: Some("joins"),
+        change: (
+            "return name.ends_with(\".wal\");",
+            "return !BUG && name.ends_with(\".wal\");",
+        ),
+    },
+    Bug {
         name: "a leader counts its own copy before it is synced",
         file: "member/src/consensus/driver/ready.rs",
         drill: None,

@@ -38,6 +38,8 @@ pub enum FaultDrill {
     Comebacks,
     /// A member with unapplied entries receives a snapshot and loses power while recording it in the WAL.
     Snapshots,
+    /// A short run in which members lose their data, and add or replace themselves; see `joins`.
+    Joins,
     /// Single faults with deadlines, instead of random ones; see `liveness`. Some quiet runs have this drill.
     Liveness,
     /// A short run in which checkpoints are damaged and repaired all the time; see `damage`.
@@ -57,7 +59,11 @@ impl FaultDrill {
     ];
 
     /// The short, dense runs, which only the command line selects.
-    pub const SHORT: &[FaultDrill] = &[FaultDrill::Repairs, FaultDrill::Recoveries];
+    pub const SHORT: &[FaultDrill] = &[
+        FaultDrill::Joins,
+        FaultDrill::Repairs,
+        FaultDrill::Recoveries,
+    ];
 
     /// The drill's name on the command line.
     #[must_use]
@@ -67,6 +73,7 @@ impl FaultDrill {
             FaultDrill::Links => "links",
             FaultDrill::Membership => "membership",
             FaultDrill::Comebacks => "comebacks",
+            FaultDrill::Joins => "joins",
             FaultDrill::Snapshots => "snapshots",
             FaultDrill::Liveness => "liveness",
             FaultDrill::Repairs => "repairs",
@@ -126,7 +133,7 @@ impl Simulation {
             Some(FaultDrill::Links) => self.lag_link_or_isolate_leader(),
             Some(FaultDrill::Membership) => self.race_learner_removal_and_promotion(),
             Some(FaultDrill::Snapshots) => self.stall_member_across_membership_changes(),
-            Some(FaultDrill::Repairs | FaultDrill::Recoveries) => {}
+            Some(FaultDrill::Joins | FaultDrill::Repairs | FaultDrill::Recoveries) => {}
             Some(FaultDrill::Comebacks) => self.advance_comeback_drill(),
             Some(FaultDrill::Elections | FaultDrill::Liveness) | None => {}
         }

@@ -18,6 +18,7 @@ mod digests;
 mod drill;
 mod fault_injection;
 mod faults;
+mod joins;
 mod liveness;
 mod lost_quorum;
 mod member;
@@ -58,6 +59,7 @@ use digests::DigestChecker;
 use drill::DrillState;
 pub use drill::FaultDrill;
 pub use faults::{FAULTS, FaultCoverage, WATCH_STORMS};
+use joins::JoinState;
 pub use node::DRIFT_MAX_PPM;
 use node::{NodeIndex, SimNode};
 use operator::OperatorState;
@@ -97,6 +99,7 @@ pub struct Simulation {
     agreed: AgreedState,
     digests: DigestChecker,
     operator: OperatorState,
+    joins: JoinState,
     users: AuthAdministrator,
     disturbances: u64,
     boots: u64,
@@ -212,6 +215,7 @@ enum SimEvent {
         node_index: NodeIndex,
     },
     StepOperator,
+    StepJoins,
     /// An administrator changes users or permissions.
     Administer,
     StepQuotaRecovery,
@@ -348,6 +352,7 @@ impl Simulation {
             agreed: AgreedState::default(),
             digests: DigestChecker::default(),
             operator: OperatorState::default(),
+            joins: JoinState::new(root.derive_rng("joins")),
             users: AuthAdministrator::new(root.derive_rng("users")),
             disturbances: 0,
             boots: 0,
@@ -480,6 +485,7 @@ impl Simulation {
             self.nodes[node_index].is_launched = true;
             self.schedule(Duration::ZERO, SimEvent::Start { node_index });
         }
+        self.start_joins();
         if self.config.has_operator {
             self.schedule_operator_step();
         }
@@ -675,6 +681,7 @@ impl Simulation {
                 });
             }
             SimEvent::StepOperator => self.run_operator_step(),
+            SimEvent::StepJoins => self.step_joins(),
             SimEvent::Administer => self.propose_auth_changes(),
             SimEvent::StepQuotaRecovery => self.run_quota_recovery_step(),
             SimEvent::LosePower { node_index } => self.cut_power(node_index),

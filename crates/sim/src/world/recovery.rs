@@ -62,6 +62,7 @@ impl Simulation {
             }
         }
         self.await_leader_and_record_time();
+        self.await_joins();
         self.await_successful_write();
         self.run_until(self.now + SETTLE_TIME);
         let Some(before) = self.check_convergence() else {

@@ -200,6 +200,7 @@ impl RunConfig {
 
     fn for_short_drill(random: &mut SimRng, options: &RunOptions) -> Self {
         let loses_quorum = options.drill == Some(FaultDrill::Recoveries);
+        let has_joins = options.drill == Some(FaultDrill::Joins);
         let sizes: &[u32] = if loses_quorum {
             &[2, 3, 4, 5, 5]
         } else {
@@ -216,11 +217,13 @@ impl RunConfig {
         let mut config = Self::with_random_faults(random, &options);
         config.state.policy.entries_min = *random.pick(&[3, 30]);
         Self {
-            has_operator: (config.has_operator || loses_quorum) && !options.no_operator,
+            has_operator: (config.has_operator || loses_quorum)
+                && !options.no_operator
+                && !has_joins,
             think_micros: (1_000, 150_000),
             fault_gap_millis: (500, 3_000),
             down_millis: (1, 300),
-            damage_gap_millis: Some(if loses_quorum {
+            damage_gap_millis: Some(if loses_quorum || has_joins {
                 (1_000, 6_000)
             } else {
                 (100, 700)
