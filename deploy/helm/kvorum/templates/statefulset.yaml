@@ -90,7 +90,7 @@ spec:
             {{- end }}
             {{- if $backup.url }}
             {{- range $name := list "url" "interval" "keep" }}
-            {{- with get $backup $name | toString }}
+            {{- with get $backup $name | toString | trimSuffix "<nil>" }}
             - {{ printf "--kvorum-backup-%s=%s" $name . | quote }}
             {{- end }}
             {{- end }}
