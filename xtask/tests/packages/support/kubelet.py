@@ -36,7 +36,7 @@ def call_api(path: str, method: str = "GET", body: Json | None = None) -> Json:
         with urllib.request.urlopen(request) as response:
             return dict(json.load(response))
     except urllib.error.HTTPError as error:
-        if error.code in (404, 409):
+        if error.code in (404, 409) or b"metadata.uid" in error.read():
             return {}
         raise
 
@@ -81,6 +81,8 @@ class Pod(threading.Thread):
         super().__init__(name=manifest["metadata"]["name"])
         self.metadata: Json = manifest["metadata"]
         self.spec: Json = manifest["spec"]
+        # Without the UID, a late call would change the next pod with this name.
+        self.identity = {"name": self.name, "uid": self.metadata["uid"]}
         self.link = f"pod{number}"
         self.address = f"10.88.1.{number}"
         self.deleted = threading.Event()
@@ -89,7 +91,7 @@ class Pod(threading.Thread):
         self.ready = False
 
     def run(self) -> None:
-        binding = {"metadata": {"name": self.name}, "target": {"name": "node"}}
+        binding = {"metadata": self.identity, "target": {"name": "node"}}
         call_api(f"pods/{self.name}/binding", "POST", binding)
         volumes = self.wait_for_volumes()
         self.create_network()
@@ -213,7 +215,8 @@ class Pod(threading.Thread):
             self.phase, self.ready = phase, ready
             now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
             conditions = [{"type": "Ready", "status": str(ready), "lastTransitionTime": now}]
-            call_api(f"pods/{self.name}/status", "PATCH", {"status": {"phase": phase, "conditions": conditions}})
+            patch = {"metadata": self.identity, "status": {"phase": phase, "conditions": conditions}}
+            call_api(f"pods/{self.name}/status", "PATCH", patch)
 
 
 def publish_names(pods: list[Pod]) -> None:
@@ -235,6 +238,9 @@ def main() -> None:
     while True:
         listed = {manifest["metadata"]["uid"]: manifest for manifest in call_api("pods")["items"]}
         for uid in listed.keys() - pods.keys():
+            # The previous pod with this name may still hold the volume and the network namespace.
+            if any(pod.is_alive() and pod.name == listed[uid]["metadata"]["name"] for pod in pods.values()):
+                continue
             pods[uid] = Pod(listed[uid], len(pods) + 1)
             pods[uid].start()
         for uid, pod in pods.items():
