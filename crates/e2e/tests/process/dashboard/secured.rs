@@ -88,6 +88,13 @@ fn dashboard_works_with_tls_and_users() {
         return;
     };
     let files = TestCertificates::new(cluster.folder());
+    cluster.add_flags(
+        1,
+        &[&format!(
+            "--kvorum-backup-url=file://{}",
+            files.path("backup")
+        )],
+    );
     let tls = launch_secured(&mut cluster, &files);
 
     // The certificate's name is no user, so the page must offer a login.
@@ -96,6 +103,7 @@ fn dashboard_works_with_tls_and_users() {
     browser.run_step("use", &cluster.endpoint(0));
     browser.run_step("open", "overview");
     browser.run_step("text", "^Log in$");
+    browser.run_step("text", r"^\d+ s old$");
     browser.run_step("logInAsRoot", "keys");
     browser.run_step("text", "^secret$");
 
