@@ -23,8 +23,8 @@ const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
 const OWN_FLAGS: [&str; 19] = [
-    "kvorum-audit-exclude",
     "kvorum-audit-log",
+    "kvorum-audit-exclude",
     "kvorum-backup-url",
     "kvorum-backup-interval",
     "kvorum-backup-keep",
