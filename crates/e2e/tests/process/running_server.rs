@@ -127,6 +127,11 @@ fn wait_for_http_status_and_body(cluster: &TestCluster, port: u16, path: &str) -
 }
 
 fn check_probes_without_quorum(cluster: &TestCluster, port: u16) {
+    // Our metrics port answers even before the data is loaded.
+    cluster.poll_until("the end of the start", || {
+        let page = http::get(port, "/health").ok()?;
+        (!page.body.contains("the member is starting")).then_some(())
+    });
     assert_eq!(
         wait_for_http_status_and_body(cluster, port, "/livez"),
         (200, "ok\n".to_owned())
