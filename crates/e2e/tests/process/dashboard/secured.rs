@@ -41,7 +41,7 @@ fn assert_fails_with(command: &mut Command, text: &str) {
     );
 }
 
-/// Starts the members with certificates, and the users root and ann. Returns the TLS flags of a client.
+/// Starts the members with certificates, a backup, and the users root and ann. Returns the TLS flags of a client.
 fn launch_secured(cluster: &mut TestCluster, files: &TestCertificates) -> [String; 3] {
     let flag = |name: &str, file| format!("--{name}={}", files.path(file));
     let client = [
@@ -64,6 +64,8 @@ fn launch_secured(cluster: &mut TestCluster, files: &TestCertificates) -> [Strin
             );
         }
     }
+    let backup = format!("--kvorum-backup-url=file://{}", files.path("backup"));
+    cluster.add_flags(1, &[&backup]);
     cluster.launch_all();
     let setup = "put /app/colour blue; put /secret 1; user add root:pass; user add ann:pass; role add app; \
         role grant-permission app read /app/ --prefix; user grant-role ann app; auth enable";
@@ -88,13 +90,6 @@ fn dashboard_works_with_tls_and_users() {
         return;
     };
     let files = TestCertificates::new(cluster.folder());
-    cluster.add_flags(
-        1,
-        &[&format!(
-            "--kvorum-backup-url=file://{}",
-            files.path("backup")
-        )],
-    );
     let tls = launch_secured(&mut cluster, &files);
 
     // The certificate's name is no user, so the page must offer a login.
