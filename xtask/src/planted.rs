@@ -26,7 +26,7 @@ const PARALLEL_JOBS: usize = 2;
 const PANIC: &str = "the simulation must not panic";
 /// The simulator and its dependencies.
 const CRATES: &[&str] = &[
-    "proto", "storage", "mvcc", "v2-store", "member", "backup", "sim",
+    "go", "proto", "storage", "mvcc", "v2-store", "member", "backup", "sim",
 ];
 /// Code added to the copied source tree to enable one planted bug through `PLANTED`.
 const SWITCH: &str = r#"
