@@ -106,25 +106,25 @@ fn lagging_follower_catches_up_from_snapshot(subject: ServerUnderTest) {
 }
 
 /// Starts a snapshot transfer as member `from`, then stalls with the connection open.
-fn start_stalled_snapshot(cluster: &TestCluster, from: usize, to: usize, term: u64) -> TcpStream {
-    let standing = |member_index| {
-        cluster
-            .endpoint_status(member_index)
-            .expect("the member reports its status")
-    };
-    let (sender, receiver) = (standing(from), standing(to));
+fn start_stalled_snapshot(
+    cluster: &TestCluster,
+    from: usize,
+    (to, to_id): (usize, u64),
+    term: u64,
+) -> TcpStream {
+    let sender = cluster.endpoint_status(from).expect("a status");
     let port = cluster.peer_port(to);
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the peer port is open");
     let head = format!(
         "POST /raft/snapshot HTTP/1.1\r\nHost: x\r\nX-Server-From: {:x}\r\nX-Server-Version: 3.7.1\r\n\
          X-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: {}\r\nContent-Length: 1000000\r\n\r\n",
         sender.member,
-        cluster_and_member_id(cluster, to).0
+        cluster_and_member_id(cluster, from).0
     );
     stream
         .write_all(head.as_bytes())
         .expect("the request is sent");
-    let message = encode_raft_frame(SNAPSHOT, term, sender.member, receiver.member);
+    let message = encode_raft_frame(SNAPSHOT, term, sender.member, to_id);
     stream.write_all(&message).expect("the request is sent");
     let labels = format!("{{From=\"{:x}\"}}", sender.member);
     cluster.poll_until("snapshot transfer", || {
@@ -149,7 +149,8 @@ fn received_snapshot_count(cluster: &TestCluster, member: usize) -> f64 {
 // quorum. Not run on official members, which receive several snapshots at once.
 #[test]
 fn stalled_snapshot_transfer_does_not_block_the_next() {
-    let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &SHORT_LOG)
+    let Some(mut cluster) =
+        TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &SHORT_LOG_STABLE_LEADER)
     else {
         return;
     };
@@ -159,16 +160,21 @@ fn stalled_snapshot_transfer_does_not_block_the_next() {
     for (round, term) in [1, 1_000].into_iter().enumerate() {
         let leader = cluster.wait_for_leader();
         let (other, behind) = ((leader + 1) % 3, (leader + 2) % 3);
-        network.isolate(&[behind]);
-        // Drop in-flight messages too, so that the follower cannot catch up from entries.
-        network.reset_all_connections();
+        let id = cluster.endpoint_status(behind).expect("a status").member;
+        // A partition would only delay the appends in the leader's queue, and they can spare the snapshot.
+        cluster.kill(behind);
         write_past_log_retention(&cluster, leader, round);
-        let before = received_snapshot_count(&cluster, behind);
-        let silent = start_stalled_snapshot(&cluster, other, behind, term);
+        network.isolate(&[behind]);
+        cluster.launch(behind);
+        cluster.poll_until("the member's ports", || {
+            http::get(cluster.client_port(behind), "/metrics").ok()
+        });
+        let silent = start_stalled_snapshot(&cluster, other, (behind, id), term);
         network.heal();
         cluster.poll_until("snapshot of the leader", || {
-            (received_snapshot_count(&cluster, behind) > before).then_some(())
+            (received_snapshot_count(&cluster, behind) > 0.0).then_some(())
         });
+        cluster.wait_ready(behind);
         cluster.wait_for_equal_hashes();
         drop(silent);
     }
