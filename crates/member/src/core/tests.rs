@@ -483,6 +483,20 @@ fn wal_flush_persists_the_commit_index() {
     );
 }
 
+// The previous membership may have no quorum left to commit the change again.
+#[test]
+fn applied_membership_change_is_still_committed_after_a_power_failure() {
+    let mut fixture = CoreFixture::single_leader();
+    let learner = cluster::ClusterMember::new(MemberId(9), vec!["http://m9".to_owned()], true);
+    let change =
+        cluster::MembershipChange::Add(learner).to_wire(0, &fixture.view.cluster.membership);
+    fixture.core.input(CoreInput::ProposeConfChange(change));
+    fixture.run_until_idle();
+    assert_eq!(fixture.core.status().applied, LogIndex(3));
+    let replay = fixture.crash_and_restart(1).core.replay_progress();
+    assert_eq!(replay.map(|replay| replay.end), Some(LogIndex(3)));
+}
+
 #[test]
 fn lease_expiry_deletes_attached_keys() {
     let mut fixture = CoreFixture::single_leader();
