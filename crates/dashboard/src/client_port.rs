@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_insight::AuditedCall;
 use kvorum_runtime::MemberHandle;
 use kvorum_transport::{
     CallContext, Code, InProcessCaller, Metadata, ReadinessGate, Status, browser, gzip,
@@ -138,12 +139,15 @@ impl DashboardRouter {
             let token = request
                 .header("authorization")
                 .map(|token| ("token", token));
-            let viewer = self.identify_viewer(CallContext {
+            let context = CallContext {
                 metadata: Metadata::from_pairs(token.as_slice()),
                 deadline: None,
                 peer: Arc::clone(&request.peer),
-            })?;
-            self.dispatch_api_call(name, &body, viewer).await
+            };
+            self.run_as_caller(context, |viewer| {
+                self.dispatch_api_call(name, &body, viewer)
+            })
+            .await
         };
         match timeout(CALL_TIMEOUT, call).await {
             Ok(Ok(reply)) => http_responses::ok("application/json", reply.to_string()),
@@ -152,11 +156,33 @@ impl DashboardRouter {
         }
     }
 
-    pub(crate) fn identify_viewer(
+    /// Identifies the caller, runs `call`, and writes a denial to the audit log.
+    pub(crate) async fn run_as_caller<F: Future<Output = Result<Value, Status>>>(
         &self,
         context: CallContext,
-    ) -> Result<DashboardUserContext, Status> {
-        DashboardUserContext::new(&self.member, &self.caller, &self.gate, context)
+        call: impl FnOnce(DashboardUserContext) -> F,
+    ) -> Result<Value, Status> {
+        let address = context.peer.ip();
+        let (user, result) =
+            match DashboardUserContext::new(&self.member, &self.caller, &self.gate, context) {
+                Ok(viewer) => (viewer.name().to_owned(), call(viewer).await),
+                Err(status) => (String::new(), Err(status)),
+            };
+        if let (Some(audit), Err(status)) = (&self.member.insight().audit, &result)
+            && matches!(
+                status.code(),
+                Code::PermissionDenied | Code::Unauthenticated
+            )
+        {
+            audit.record_call(&AuditedCall {
+                method: "Report",
+                user: &user,
+                address,
+                key: &[],
+                error: status.message(),
+            });
+        }
+        result
     }
 
     pub(crate) async fn dispatch_api_call(

@@ -12,9 +12,10 @@ use kvorum_transport::{
     StreamSink, Turn,
 };
 use prost::Message;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::client_port::{self, DashboardRouter, invalid_argument};
+use crate::viewer::DashboardUserContext;
 
 const REPORT: &str = "/kvorumpb.Insight/Report";
 
@@ -73,13 +74,23 @@ async fn report(
     message: Bytes,
 ) -> Result<Bytes, Status> {
     let request = ReportRequest::decode(message).map_err(invalid_argument)?;
-    let viewer = site.identify_viewer(CallContext {
+    let context = CallContext {
         metadata: call.metadata,
         deadline: call.deadline,
         peer: call.peer,
-    })?;
+    };
+    let reply = site.run_as_caller(context, |viewer| answer(site, is_off, request, viewer));
+    Ok(reply.await?.to_string().into())
+}
+
+async fn answer(
+    site: &DashboardRouter,
+    is_off: bool,
+    request: ReportRequest,
+    viewer: DashboardUserContext,
+) -> Result<Value, Status> {
     viewer.check_access(|it| it.check_identified())?;
-    let reply = match request.name.as_str() {
+    Ok(match request.name.as_str() {
         "doctor" => {
             viewer.check_access(|it| it.check_root())?;
             json!(site.health.all_facts().await)
@@ -98,6 +109,5 @@ async fn report(
             Some((kind, content)) => json!({ "type": kind, "content": content }),
             None => site.dispatch_api_call(name, &request.query, viewer).await?,
         },
-    };
-    Ok(reply.to_string().into())
+    })
 }

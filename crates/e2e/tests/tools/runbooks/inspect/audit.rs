@@ -84,6 +84,8 @@ fn audit_log_names_callers_but_no_secrets() {
         &mut etcdctl(endpoint, "--user=hunter2:ann get k"),
         "authentication failed",
     );
+    let doctor = etcdctl(endpoint, &format!("{ANN} doctor --slow")).output();
+    assert!(!doctor.expect("etcdctl runs").status.success());
     let mut token = String::new();
     audited.with_client(async |client| {
         let login = AuthenticateRequest {
@@ -109,6 +111,7 @@ fn audit_log_names_callers_but_no_secrets() {
         json!({ "op": "denied", "method": "Watch", "key": "/x" }),
         json!({ "op": "denied", "method": "Defragment" }),
         json!({ "op": "denied", "method": "UserDelete" }),
+        json!({ "op": "denied", "method": "Report", "user": "ann", "remote": here }),
         json!({ "op": "denied", "method": "Authenticate", "user": "(unknown)" }),
     ] {
         assert!(only_line_with(&lines, &fields)["ts"].is_string());
