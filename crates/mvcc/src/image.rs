@@ -160,14 +160,14 @@ impl Store {
             lingering_tombstone_bytes: rows.lingering_tombstone_bytes,
             ..Store::default()
         };
+        let ids = segments.iter().map(Segment::id);
+        store.segments.live = ids.zip(rows.live).collect();
         for kept in &image.segment_hashes {
-            if image.segments.contains(&kept.segment) {
+            if store.segments.live.contains_key(&kept.segment) {
                 let section = SegmentHash::new(kept.hash, kept.bytes);
                 store.segments.cache_hash(kept.segment, section);
             }
         }
-        let ids = segments.iter().map(Segment::id);
-        store.segments.live = ids.zip(rows.live).collect();
         store.segments.next_id = image.next_segment.0;
         store.view = View {
             index,

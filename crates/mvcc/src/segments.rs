@@ -275,15 +275,68 @@ fn find_adjacent_merge_candidates<'a, 'b>(
 /// Limits a group to [`MERGE_BYTES_MAX`]. Also drops leading segments that are larger than all the rest, so
 /// that a large segment is not rewritten for each small one after it.
 fn trim_merge_group<'a, 'b>(mut group: &'a [MergeCandidate<'b>]) -> &'a [MergeCandidate<'b>] {
-    let bytes = |group: &[MergeCandidate<'_>]| group.iter().map(|c| c.needed_bytes).sum::<u64>();
-    while let [first, rest @ ..] = group {
-        if rest.is_empty() || first.needed_bytes <= bytes(rest) {
-            break;
-        }
+    // A running total, because a compaction can put all segments into one group, and writes wait for this.
+    let mut bytes: u64 = group.iter().map(|candidate| candidate.needed_bytes).sum();
+    while let [first, rest @ ..] = group
+        && !rest.is_empty()
+        && first.needed_bytes > bytes - first.needed_bytes
+    {
+        bytes -= first.needed_bytes;
         group = rest;
     }
-    while group.len() > 1 && bytes(group) > MERGE_BYTES_MAX {
-        group = &group[..group.len() - 1];
+    while let [rest @ .., last] = group
+        && !rest.is_empty()
+        && bytes > MERGE_BYTES_MAX
+    {
+        bytes -= last.needed_bytes;
+        group = rest;
     }
     group
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_storage::segment::{Segment, SegmentBuilder, SegmentEntry, SegmentId};
+
+    use super::{MergeCandidate, trim_merge_group};
+    use crate::Revision;
+
+    /// Trims a group of segments with these sizes in MiB.
+    fn trim(sizes: &[u64]) -> Vec<u64> {
+        let mut builder = SegmentBuilder::new(SegmentId(1));
+        builder.push(&SegmentEntry {
+            revision: Revision::start_of(2).into(),
+            key: b"k",
+            create_revision: 2,
+            version: 1,
+            lease: 0,
+            stored_bytes: 3,
+            frees_bytes: 0,
+            encoded: b"\x0a\x01k",
+        });
+        let segment = &Segment::open(SegmentId(1), builder.finish()).unwrap();
+        let candidate = |size: &u64| MergeCandidate {
+            segment,
+            needed_bytes: size << 20,
+        };
+        let group: Vec<_> = sizes.iter().map(candidate).collect();
+        let trimmed = trim_merge_group(&group).iter();
+        trimmed.map(|it| it.needed_bytes >> 20).collect()
+    }
+
+    #[test]
+    fn merge_group_loses_large_leading_segments_and_its_excess() {
+        assert_eq!(trim(&[0, 0]), [0, 0]);
+        assert_eq!(trim(&[3, 1, 2]), [3, 1, 2]);
+        assert_eq!(trim(&[9, 4, 1, 2]), [1, 2]);
+        assert_eq!(trim(&[4, 2, 1]), [1]);
+        assert_eq!(trim(&[99, 30, 34, 0, 1]), [30, 34, 0]);
+        assert_eq!(trim(&[70, 80]), [70]);
+    }
+
+    /// Guards against summing the group again for each segment that is dropped, which would time out here.
+    #[test]
+    fn huge_merge_group_is_trimmed_in_linear_time() {
+        assert_eq!(trim(&vec![4; 4_000_000]), [4; 16]);
+    }
 }

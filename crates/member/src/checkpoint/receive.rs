@@ -1,5 +1,6 @@
 //! Stores a received snapshot next to the current checkpoint.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use kvorum_mvcc::{RecordImportError, Store};
@@ -214,7 +215,8 @@ pub fn persist_snapshot<V: Vfs>(
             state.on_segment_written(id, segment);
         }
     }
-    let listed = |id: &SegmentId| files.iter().find(|file| file.id == *id).copied();
+    let files: BTreeMap<_, _> = files.into_iter().map(|file| (file.id, file)).collect();
+    let listed = |id: &SegmentId| files.get(id).copied();
     let manifest = Manifest {
         index: sealed.index,
         term: sealed.term,

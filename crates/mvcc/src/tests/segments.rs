@@ -5,7 +5,7 @@ use kvorum_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use kvorum_proto::ids::LeaseId;
 use kvorum_storage::segment::{Segment, SegmentId};
 
-use super::disk::FakeSegmentDisk;
+use super::disk::{FakeSegmentDisk, encode_segment, open_segment};
 use crate::range::RangeError;
 use crate::watch::{
     MessagesAndBytes, StreamId, WatchHub, WatchHubConfig, WatchHubInput, WatchHubOutput,
@@ -417,7 +417,7 @@ fn compaction_does_not_reread_unaffected_segments() {
     };
     let mut corrupt = BytesMut::from(disk.files[&id].clone());
     corrupt[100] ^= 1;
-    let corrupt = super::disk::open_segment(id, corrupt.freeze());
+    let corrupt = open_segment(id, corrupt.freeze());
     store.view.log.replace_runs(&[id], Some(corrupt));
     let newest = store.current_revision();
     compact(&mut store, newest);
@@ -436,7 +436,7 @@ fn restore_rejects_segments_that_do_not_match_checkpoint() {
     let mut disk = FakeSegmentDisk::default();
     let mut store = store_with_written_segments(&mut disk);
     let image = store.checkpoint_image();
-    let open = |id: &SegmentId| super::disk::open_segment(*id, disk.files[id].clone());
+    let open = |id: &SegmentId| open_segment(*id, disk.files[id].clone());
     let all: Vec<Segment> = image.segments.iter().map(open).collect();
     let refused = |segments: &[usize]| {
         let segments = segments.iter().map(|number| all[*number].clone());
@@ -599,4 +599,38 @@ fn cached_segment_hashes_survive_restart() {
         }
     });
     assert_eq!(finished[0], finished[1]);
+}
+
+#[test]
+fn as_many_segments_as_in_80_gb_are_restored_exported_and_merged() {
+    const SEGMENTS: usize = 10_000;
+    let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
+    store.set_flush_threshold_bytes(1);
+    (0..SEGMENTS).for_each(|key| put(&mut store, key, 0));
+    disk.run_all_jobs(&mut store);
+    // The second compaction caches the hashes of the segments below the first.
+    let newest = store.current_revision();
+    compact(&mut store, newest - 1);
+    compact(&mut store, newest);
+    write_checkpoint(&mut disk, &mut store);
+    let image = store.checkpoint_image();
+    assert_eq!(image.segments.len(), SEGMENTS);
+    assert_eq!(image.segment_hashes.len(), SEGMENTS - 1);
+    let read_all = |store: &Store| store.view().range(&all_keys_request()).expect("readable");
+    let all = read_all(&store);
+
+    let mut store = disk.crash_and_restore();
+    assert_eq!(store.checkpoint_image(), image);
+
+    let (exported, encoders) = store.view().export_segments(SegmentId(1 << 24));
+    let segments = encoders
+        .into_iter()
+        .map(|it| open_segment(it.id(), encode_segment(it).expect("not empty")));
+    let received = Store::restore(&exported, segments.collect()).expect("export is valid");
+    assert_eq!(read_all(&received), all);
+
+    assert!(store.try_start_merge());
+    disk.run_all_jobs(&mut store);
+    assert_eq!(store.segment_counts().segments, 1);
+    assert_eq!(read_all(&store), all);
 }

@@ -1,5 +1,6 @@
 //! File operations on manifests and segments.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -161,10 +162,10 @@ impl<V: Vfs> CheckpointDir<V> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             listed => listed.map_err(|error| disk_error(&self.path, "listing", error))?,
         };
+        let listed: BTreeSet<SegmentId> = listed.iter().map(|file| file.id).collect();
         let mut removed = Vec::new();
         for name in names {
-            let unlisted = SegmentId::from_file_name(&name)
-                .is_some_and(|id| listed.iter().all(|listed| listed.id != id));
+            let unlisted = SegmentId::from_file_name(&name).is_some_and(|id| !listed.contains(&id));
             let temporary = [
                 NEXT_MANIFEST_NAME,
                 RECEIVED_MANIFEST_NAME,

@@ -13,14 +13,18 @@ use super::read::Segment;
 const CHECKSUM_AT: usize = 32;
 
 impl Segment {
-    /// Returns the file under a new ID in three parts: new header, shared body and new end. Reads the tables.
+    /// Returns the file under a new ID in three parts: new header, shared body and new end.
+    ///
+    /// Reads nothing, because a snapshot renumbers all segments before it sends its first byte.
     #[must_use]
     pub fn file_parts_with_id(&self, id: SegmentId) -> [Bytes; 3] {
         let file = self.bytes();
         let header = encode_header(id);
         let checksum_at = file.len() - TRAILER_BYTES + CHECKSUM_AT;
-        let tables = &file[self.revision_table_offset()..checksum_at];
-        let checksum = crc32c::crc32c_append(crc32c::crc32c(&header), tables);
+        // A CRC is linear: it changes by the difference between the headers, shifted past the tables.
+        let difference = crc32c::crc32c(&header) ^ crc32c::crc32c(&encode_header(self.id()));
+        let table_bytes = checksum_at - self.revision_table_offset();
+        let checksum = crc32c::crc32c_combine(difference, self.checksum(), table_bytes);
         let end = [&checksum.to_le_bytes()[..], &END_MAGIC].concat();
         [
             Bytes::copy_from_slice(&header),
@@ -58,5 +62,16 @@ mod tests {
         let segment = Segment::open(old, sample_file(old)).expect("segment is valid");
         assert_eq!(segment.file_parts_with_id(new).concat(), sample_file(new));
         assert_eq!(segment.file_parts_with_id(old).concat(), sample_file(old));
+    }
+
+    /// Guards against reading gigabytes of tables, page by page, before a large snapshot starts.
+    #[test]
+    fn renumbering_does_not_read_the_file() {
+        let (old, new) = (SegmentId(3), SegmentId(1 << 40));
+        let mut segment = Segment::open(old, sample_file(old)).expect("segment is valid");
+        segment.replace_bytes(vec![0; segment.bytes().len()].into());
+        let [header, _, end] = segment.file_parts_with_id(new);
+        assert!(sample_file(new).starts_with(&header));
+        assert!(sample_file(new).ends_with(&end));
     }
 }
