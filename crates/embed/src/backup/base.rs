@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvorum_backup::{ObjectName, Position, format};
@@ -21,6 +21,8 @@ use super::shared::SharedBackup;
 const PART_BYTES_MIN: u64 = 5 << 20;
 /// S3 allows 10,000 parts. Segments also hold compacted records, so a base can be larger than the store.
 const PARTS_PLANNED_MAX: u64 = 2_500;
+/// The limit while clients write. At full speed, a base would fill a gigabit link that Raft needs too.
+const BUSY_BYTES_PER_SECOND: f64 = 25e6;
 
 /// A part, or `None` after the last one. A channel that merely closes must not complete the upload.
 type NextPart = io::Result<Option<Bytes>>;
@@ -81,8 +83,7 @@ fn encode_base(
             parts
                 .blocking_send(Ok(Some(part)))
                 .map_err(|_| io::ErrorKind::BrokenPipe)?;
-            // Waiting for the bucket is not work that calls for a pause.
-            pace.replace(YieldToWrites::new(member.shared_metrics()));
+            pace.borrow_mut().restart_step();
             Ok(())
         },
     };
@@ -98,12 +99,13 @@ fn encode_base(
         if parts.is_closed() || member.has_diverged() || (member.is_stopping() && is_flushed()) {
             return Err(io::Error::other("the member has stopped shipping"));
         }
-        match stream.step().map_err(io::Error::other)? {
-            SendStep::Read(_) => {}
-            SendStep::Bytes(bytes) => object.append(&bytes)?,
+        let bytes = match stream.step().map_err(io::Error::other)? {
+            SendStep::Read(_) => 0,
+            SendStep::Bytes(bytes) => object.append(&bytes).map(|()| bytes.len())?,
             SendStep::End => return object.finish()?.send_part(),
-        }
-        pace.borrow_mut().sleep_if_writes_active();
+        };
+        let pause = Duration::from_secs_f64(bytes as f64 / BUSY_BYTES_PER_SECOND);
+        pace.borrow_mut().sleep_at_least_if_writes_active(pause);
     }
 }
 

@@ -36,13 +36,23 @@ impl YieldToWrites {
 
     /// Call after each step of background work. Returns whether it slept.
     pub fn sleep_if_writes_active(&mut self) -> bool {
+        self.sleep_at_least_if_writes_active(Duration::ZERO)
+    }
+
+    /// Like [`Self::sleep_if_writes_active`], for work that also has a rate limit.
+    pub fn sleep_at_least_if_writes_active(&mut self, minimum: Duration) -> bool {
         let now = Instant::now();
         let delay = self.compute_sleep_duration(self.metrics.proposals_applied.value(), now);
         if !delay.is_zero() {
-            std::thread::sleep(delay);
+            std::thread::sleep(delay.max(minimum));
         }
-        self.step_started_at = Instant::now();
+        self.restart_step();
         !delay.is_zero()
+    }
+
+    /// Call after a wait, which is not work that calls for a pause.
+    pub fn restart_step(&mut self) {
+        self.step_started_at = Instant::now();
     }
 
     fn compute_sleep_duration(&mut self, applied: f64, now: Instant) -> Duration {
