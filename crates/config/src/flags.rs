@@ -546,6 +546,8 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
             Bool(|c| &mut c.kvorum_promote_learners),
             "false", Works,
             "When this member is the leader, automatically promote learners that have caught up."),
+        flag("kvorum-serve-as-learner", Bool(|c| &mut c.kvorum_serve_as_learner), "false", Works,
+            "As a learner, be a read replica: serve all clients, and never be promoted automatically."),
         flag("kvorum-recover", Text(|c| &mut c.kvorum_recover), "", Works,
             "Recover from a lost quorum: 'plan' shows what this member would keep and prints a token; the token makes it the only member. Also works beside --config-file."),
         flag("kvorum-repair", Bool(|c| &mut c.kvorum_repair), "true", Works,

@@ -181,6 +181,8 @@ pub struct Config {
     pub kvorum_rejoin_key: String,
     /// Promote learners that have caught up, while this member leads.
     pub kvorum_promote_learners: bool,
+    /// As a learner, be a read replica.
+    pub kvorum_serve_as_learner: bool,
     /// The location of the continuous backup; empty for none.
     pub kvorum_backup_url: String,
     /// How long applied entries are collected for one upload.

@@ -22,7 +22,7 @@ use tempfile::TempDir;
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 19] = [
+const OWN_FLAGS: [&str; 20] = [
     "kvorum-audit-log",
     "kvorum-audit-exclude",
     "kvorum-backup-url",
@@ -39,6 +39,7 @@ const OWN_FLAGS: [&str; 19] = [
     "kvorum-replace-lost",
     "kvorum-rejoin-key",
     "kvorum-promote-learners",
+    "kvorum-serve-as-learner",
     "kvorum-recover",
     "kvorum-repair",
     "kvorum-scrub-pause",

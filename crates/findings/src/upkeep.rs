@@ -19,6 +19,9 @@ pub struct Upkeep {
     pub(crate) replacement_age: Option<f64>,
     pub(crate) join_age: Option<f64>,
     pub(crate) is_joining: bool,
+    /// `None` unless the member is a read replica.
+    pub(crate) replica_serves: Option<bool>,
+    pub(crate) known_replicas: usize,
 }
 
 /// How far a continuous backup has come.
@@ -59,6 +62,9 @@ impl Upkeep {
             replacement_age: admission("replaced"),
             join_age: admission("joined"),
             is_joining: positive("kvorum_admission_pending").is_some(),
+            replica_serves: positive("kvorum_is_replica")
+                .map(|_| positive("kvorum_replica_serving").is_some()),
+            known_replicas: positive("kvorum_known_replicas").unwrap_or(0.0) as usize,
         })
     }
 }

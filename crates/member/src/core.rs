@@ -58,7 +58,7 @@ mod unapplied_revokes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use kvorum_proto::ids::{LogIndex, Moment};
+use kvorum_proto::ids::{LogIndex, MemberId, Moment};
 use kvorum_proto::raftpb;
 use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, SegmentId};
 use kvorum_storage::wal::{self, AppendTicket, JobId};
@@ -545,6 +545,11 @@ impl Core {
     /// Replication progress by ascending member ID; empty unless this member is the leader.
     pub fn replication_progress(&self) -> Vec<PeerProgress> {
         self.consensus.replication_progress()
+    }
+
+    /// The learners that this member knows to be read replicas.
+    pub fn known_replicas(&self) -> BTreeSet<MemberId> {
+        self.consensus.known_replicas()
     }
 
     /// The voters and learners, each list ascending.

@@ -161,6 +161,9 @@ metrics! {
     snap_db_save: Histogram in exponential_buckets(0.1, 2.0, 10) => "etcd_snap_db_save_total_duration_seconds", "Time to save a received snapshot.";
     snap_fsync: Histogram in BUCKETS_FROM_1_MS => "etcd_snap_fsync_duration_seconds", "Time to sync a raft snapshot file.";
     admission_changes: Counter["change"] => "kvorum_admission_changes_total", "Members that this leader removed, added or promoted at the request of a joining member.";
+    is_replica: Gauge => "kvorum_is_replica", "1 if this member is a read replica.";
+    replica_serving: Gauge => "kvorum_replica_serving", "1 while this member accepts clients as a read replica.";
+    known_replicas: Gauge => "kvorum_known_replicas", "Learners that this member knows to be read replicas.";
     admission_pending: Gauge => "kvorum_admission_pending", "1 while this member waits to be added or promoted.";
     admission_time: Gauge["kind"] => "kvorum_admission_timestamp_seconds", "Unix time at which this process joined the cluster or replaced a member.";
     append_round_trip: Histogram["To"] in BUCKETS_FROM_100_US => "kvorum_append_round_trip_seconds", "Time from sending entries to a follower until it acknowledges them; sampled on the leader.";

@@ -73,7 +73,7 @@ pub trait HealthSource: Send + Sync + 'static {
     /// Whether a leader is known.
     fn has_leader(&self) -> bool;
 
-    /// Whether this member is a learner.
+    /// Whether this member is a learner that does not serve as a read replica.
     fn is_learner(&self) -> bool;
 
     /// Reads one key and reports the result to `done`. The member's request timeout applies.

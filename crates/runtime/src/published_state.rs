@@ -12,7 +12,7 @@ use arc_swap::ArcSwap;
 use kvorum_auth::Authenticator;
 use kvorum_insight::Insight;
 use kvorum_member::apply::{ApplyResponse, ReadView};
-use kvorum_member::consensus::{DataDirMismatch, DiskCondition, Leadership};
+use kvorum_member::consensus::{DataDirMismatch, DiskCondition, Leadership, ReplicaState};
 use kvorum_mvcc::View;
 use kvorum_proto::etcdserverpb::ResponseHeader;
 use kvorum_proto::ids::MemberId;
@@ -42,6 +42,7 @@ pub struct PublishedState {
     leader: AtomicU64,
     /// Whether linearizable reads need no read index; see [`Leadership::alone`].
     is_sole_voter: AtomicBool,
+    replica_state: ArcSwap<ReplicaState>,
     data_dir_mismatch: OnceLock<DataDirMismatch>,
     latency: LeaderLatency,
     disk_condition: ArcSwap<DiskCondition>,
@@ -70,6 +71,7 @@ impl PublishedState {
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
             is_sole_voter: AtomicBool::new(false),
+            replica_state: ArcSwap::default(),
             data_dir_mismatch: OnceLock::new(),
             latency: LeaderLatency::default(),
             disk_condition: ArcSwap::default(),
@@ -190,6 +192,18 @@ impl PublishedState {
         self.is_learner.load(Ordering::Relaxed)
     }
 
+    /// Whether this member serves as a read replica.
+    #[must_use]
+    pub fn replica_state(&self) -> ReplicaState {
+        **self.replica_state.load()
+    }
+
+    /// Whether this member refuses most calls, as every learner does unless it serves as a read replica.
+    #[must_use]
+    pub fn is_restricted_learner(&self) -> bool {
+        self.is_learner() && self.replica_state() != ReplicaState::Serving
+    }
+
     /// The leader that this member knows of; 0 for none.
     #[must_use]
     pub fn leader(&self) -> MemberId {
@@ -250,10 +264,19 @@ impl PublishedState {
         self.view.store(view);
     }
 
+    /// Ends the watch streams of clients for as long as this member cannot follow the log.
+    pub(super) fn refuse_watches_while_cut_off(&self) {
+        self.watch.set_refuses_clients(
+            self.disk_condition() == DiskCondition::Bypassed
+                || self.replica_state() == ReplicaState::Suspended,
+        );
+    }
+
     /// Publishes the current Raft term and leader.
     pub(super) fn set_leadership(&self, leadership: &Leadership) {
         self.term.store(leadership.term.0, Ordering::Relaxed);
         self.leader.store(leadership.leader.0, Ordering::Relaxed);
+        self.replica_state.store(Arc::new(leadership.replica));
         // A thread that reads `true` also sees the view that was published before.
         self.is_sole_voter.store(leadership.alone, Ordering::SeqCst);
     }

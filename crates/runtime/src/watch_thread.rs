@@ -130,7 +130,7 @@ impl WatchHandle {
         stream
     }
 
-    /// While set, the streams of clients are ended, so that they resume on a member whose disk works.
+    /// While set, the streams of clients are ended, so that they resume on another member.
     pub(super) fn set_refuses_clients(&self, refuses: bool) {
         self.send(WatchCommand::RefuseClients(refuses));
     }

@@ -325,6 +325,9 @@ pub struct RunHistory {
     pub watchers: Vec<WatcherHistory>,
     /// Changes as the member published them, with the time of the first publication.
     pub published: BTreeMap<i64, (Moment, Vec<RecordedKeyChange>)>,
+    /// The revisions that a replica published first while it refused clients, each with the time at which a member
+    /// with clients had it.
+    pub withheld: BTreeMap<i64, Option<Moment>>,
     /// The revision to which a recovery from a lost quorum has jumped.
     pub recovered_at: Option<i64>,
     /// Time and size of each forward clock jump. Leases may expire that much earlier.

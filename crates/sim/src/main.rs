@@ -14,7 +14,7 @@ use kvorum_sim::{PANIC, RunReport, run_with_options};
 
 const USAGE: &str =
     "usage: sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N]
-           [--drill elections|links|membership|comebacks|snapshots|liveness|joins|repairs|recoveries] [--find N] [--pairs] [--verbose]
+           [--drill elections|links|membership|comebacks|snapshots|liveness|joins|repairs|recoveries|replicas] [--find N] [--pairs] [--verbose]
        sim --replay SEED [--around LINE] [--steps] [--seconds N] [--mix ...] [--members N] ...
        sim --shrink SEED [--seconds N] [--mix ...] [--members N] ...
 

@@ -28,7 +28,7 @@ pub(super) const BUGS: &[Bug] = &[
         drill: None,
         change: (
             "self.roles.insert(name, Arc::new(role));",
-            "self.roles.insert(name, Arc::new(if BUG { Role::default() } else { role }));",
+            "self.roles.insert(name, Arc::new(if BUG { Default::default() } else { role }));",
         ),
     },
     Bug {
@@ -632,6 +632,21 @@ pub(super) const BUGS: &[Bug] = &[
         change: (
             "self.marking_done = true;",
             "self.marking_done = true;\n                if BUG && let Some(last) = self.kept.last_mut() {\n                    *last = 0;\n                }",
+        ),
+    },
+    Bug {
+        name: "a sole voter with a read replica skips the read index",
+        file: "member/src/consensus/driver.rs",
+        drill: Some("replicas"),
+        change: ("&& !has_replicas", "&& (BUG || !has_replicas)"),
+    },
+    Bug {
+        name: "a read replica follows a leader that has not confirmed it",
+        file: "member/src/consensus/driver/replica_notices.rs",
+        drill: Some("replicas"),
+        change: (
+            "== ReplicaState::Unconfirmed",
+            "== ReplicaState::Unconfirmed || BUG",
         ),
     },
     Bug {

@@ -34,6 +34,7 @@ use tokio::sync::Semaphore;
 
 use deferred_stream::DeferredStream;
 use kvorum_config::Config;
+use kvorum_member::consensus::ReplicaState;
 use kvorum_metrics::{Counter, Metrics};
 use kvorum_runtime::errors::{error_message, to_grpc_status, txn_nesting_status};
 use kvorum_runtime::{MemberHandle, bootstrap};
@@ -289,9 +290,9 @@ impl GrpcApi {
         look_up().increment();
     }
 
-    /// A learner serves only Status, Snapshot, Top, Report and serializable ranges.
+    /// A learner serves only Status, Snapshot, Top, Report and serializable ranges, unless it serves as a read replica.
     fn check_allowed_on_learner(&self, rpc: Rpc, message: Option<&Bytes>) -> Result<(), Status> {
-        if !self.member.is_learner() {
+        if !self.member.is_restricted_learner() {
             return Ok(());
         }
         let allowed = match (rpc, message) {
@@ -302,9 +303,11 @@ impl GrpcApi {
         if allowed {
             return Ok(());
         }
-        Err(to_grpc_status(
-            kvorum_member::apply::RequestError::NotSupportedForLearner,
-        ))
+        Err(to_grpc_status(match self.member.replica_state() {
+            // This status moves clients to another member. After the learner's, `clientv3` would give up its watches.
+            ReplicaState::Suspended => kvorum_member::apply::RequestError::DiskStalled,
+            _ => kvorum_member::apply::RequestError::NotSupportedForLearner,
+        }))
     }
 
     /// Computes the response in a task, which is canceled if the caller goes away.

@@ -5,4 +5,5 @@ mod faults;
 mod joining;
 mod lag;
 mod lost_disks;
+mod replicas;
 mod versions;

@@ -116,7 +116,15 @@ pub(super) fn even_voters(cluster: &ClusterFacts) -> Option<Finding> {
     })
 }
 
-pub(super) fn learner(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+pub(super) fn learner(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    match member.upkeep().map(|it| it.replica_serves) {
+        Some(Some(serves)) => {
+            return (member.is_learner && !serves).then(|| unconfirmed_replica(member));
+        }
+        // A replica that is down cannot speak for itself.
+        None if are_all_learners_replicas(cluster) => return None,
+        _ => {}
+    }
     let promotes_itself = member.upkeep().is_some_and(|it| it.is_joining);
     (member.is_learner && !promotes_itself).then(|| {
         let summary = text!(
@@ -129,6 +137,24 @@ pub(super) fn learner(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding>
         );
         Finding::new(Warn, summary, remedy).with_command(format!("member promote {}", member.id.0))
     })
+}
+
+fn are_all_learners_replicas(cluster: &ClusterFacts) -> bool {
+    let learners = cluster.members.len() - cluster.voters().count();
+    let mut upkeeps = cluster.members.iter().filter_map(MemberFacts::upkeep);
+    upkeeps.any(|it| it.known_replicas == learners)
+}
+
+fn unconfirmed_replica(member: &MemberFacts) -> Finding {
+    let summary = text!(
+        "The read replica {member} refuses clients: the leader has not confirmed it.",
+        "只读副本 {member} 拒绝客户端请求：领导者尚未确认该副本。"
+    );
+    let remedy = text!(
+        "Upgrade all voters to a release that supports read replicas.",
+        "请将所有投票成员升级到支持只读副本的版本。"
+    );
+    Finding::new(Warn, summary, remedy)
 }
 
 pub(super) fn versions(cluster: &ClusterFacts) -> Option<Finding> {

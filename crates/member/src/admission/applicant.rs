@@ -16,6 +16,8 @@ pub struct JoinFlags {
     pub replaces_lost: bool,
     /// `--kvorum-rejoin-key` differs from the key under which the data directory last served.
     pub has_new_key: bool,
+    /// `--kvorum-serve-as-learner`.
+    pub serves_as_learner: bool,
 }
 
 /// Where the data of a running member comes from.
@@ -51,6 +53,10 @@ impl JoinFlags {
             (StopCause::Removed, DataOrigin::Founding) if self.replaces_lost => true,
             (StopCause::Removed, _) => self.joins && self.has_new_key,
         }
+    }
+
+    fn joins_as_voter(self) -> bool {
+        self.joins && !self.serves_as_learner
     }
 }
 
@@ -147,7 +153,7 @@ impl Applicant {
             return None;
         }
         self.request.member = prepared.clone();
-        Some(self.record(cluster.0, members.clone(), self.flags.joins))
+        Some(self.record(cluster.0, members.clone(), self.flags.joins_as_voter()))
     }
 
     fn on_offer(&mut self, cluster: u64, members: Vec<ClusterMember>) -> ApplicantAction {
@@ -167,7 +173,7 @@ impl Applicant {
             _ => {}
         }
         let has_voted = predecessor.is_some_and(|old| !old.is_learner);
-        let votes = flags.joins || has_voted || self.votes == Some(true);
+        let votes = flags.joins_as_voter() || has_voted || self.votes == Some(true);
         let replaces = predecessor.map(|old| old.id().0);
         self.votes = Some(votes);
         self.request.cluster = Some(cluster);

@@ -50,6 +50,8 @@ pub struct LeaderView<'a> {
     pub membership: &'a Membership,
     /// Each member's replication progress.
     pub progress: &'a [PeerProgress],
+    /// The read replicas, which take no learner slot.
+    pub replicas: &'a BTreeSet<MemberId>,
     /// The link to each peer.
     pub contacts: BTreeMap<MemberId, Contact>,
     /// Why the leader did not reach the applicant at the peer URLs that it claims.
@@ -184,7 +186,7 @@ impl LeaderView<'_> {
         let frees_slot = predecessor.is_some_and(|old| old.is_learner);
         let slot = self
             .membership
-            .check_learner_limit(self.policy.learners_max);
+            .check_learner_limit_without(self.replicas, self.policy.learners_max);
         if slot.is_err() && !frees_slot {
             return Err("the cluster has as many learners as --max-learners allows".to_owned());
         }

@@ -21,6 +21,7 @@ struct Case {
     policy: AdmissionPolicy,
     members: Vec<ClusterMember>,
     contacts: [Contact; 2],
+    replicas: BTreeSet<MemberId>,
     request: JoinRequest,
 }
 
@@ -38,6 +39,7 @@ impl Case {
                 Contact::Connected(SETTLE_TIME),
                 Contact::Silent(SETTLE_TIME),
             ],
+            replicas: BTreeSet::new(),
             request: JoinRequest {
                 member: member(9, "c"),
                 cluster: Some(7),
@@ -75,6 +77,7 @@ fn check(expected: &str, change: impl FnOnce(&mut Case)) {
         leader: MemberId(1),
         membership: &membership,
         progress: &progress,
+        replicas: &case.replicas,
         contacts: case.members[1..]
             .iter()
             .map(ClusterMember::id)
@@ -121,6 +124,17 @@ fn leader_removes_only_the_named_silent_predecessor() {
 }
 
 #[test]
+fn silent_replica_does_not_block_a_replacement() {
+    for (replica, expected) in [(None, "--max-learners"), (Some(MemberId(4)), REMOVAL)] {
+        check(expected, |it| {
+            it.members.push(member(4, "d"));
+            it.members[3].is_learner = true;
+            it.replicas.extend(replica);
+        });
+    }
+}
+
+#[test]
 fn leader_promotes_only_steady_published_learners() {
     check("Promote(", |it| _ = it.ask_for_promotion());
     check("not caught up", |it| {
@@ -158,6 +172,7 @@ fn restored_data_is_never_given_up() {
         joins: true,
         replaces_lost: true,
         has_new_key: true,
+        serves_as_learner: false,
     };
     for cause in [
         StopCause::Mismatch(DataDirMismatch::Lost),

@@ -87,8 +87,22 @@ impl Membership {
     /// # Errors
     /// `TooManyLearners` if there are already `learners_max`.
     pub fn check_learner_limit(&self, learners_max: usize) -> Result<(), RequestError> {
-        let learners = self.members().filter(|member| member.is_learner).count();
-        if learners < learners_max {
+        self.check_learner_limit_without(&BTreeSet::new(), learners_max)
+    }
+
+    /// Like [`Membership::check_learner_limit`], but does not count `replicas`.
+    ///
+    /// # Errors
+    /// `TooManyLearners` if there are already `learners_max` others.
+    pub fn check_learner_limit_without(
+        &self,
+        replicas: &BTreeSet<MemberId>,
+        learners_max: usize,
+    ) -> Result<(), RequestError> {
+        let learners = self
+            .members()
+            .filter(|it| it.is_learner && !replicas.contains(&it.id()));
+        if learners.count() < learners_max {
             Ok(())
         } else {
             Err(RequestError::TooManyLearners)

@@ -2,6 +2,7 @@
 
 mod inputs;
 mod ready;
+mod replica_notices;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,6 +22,7 @@ use super::memory::MemoryLog;
 use super::pending_appends::PendingAppends;
 use super::reads::PendingReads;
 use super::refusals::Proposer;
+use super::replicas::LeaderSupport;
 use super::retention::LogRetention;
 use super::submitted::SubmittedProposals;
 use super::{
@@ -50,6 +52,11 @@ pub struct Consensus {
     /// The member that was last asked to take over because of the disk.
     last_successor: Option<MemberId>,
     reads: PendingReads,
+    leader_support: LeaderSupport,
+    /// The members that have called themselves read replicas. Some may have been promoted or removed since.
+    announced_replicas: BTreeSet<MemberId>,
+    /// The last term in which this member, as the leader, confirmed a read replica.
+    term_with_replicas: Option<Term>,
     gates: PendingAppends,
     flow: CommitQueue,
     /// The last committed index queued for apply.
@@ -235,6 +242,9 @@ impl Consensus {
             retention: LogRetention::default(),
             disk: DiskHealth::new(&config),
             last_successor: None,
+            leader_support: LeaderSupport::default(),
+            announced_replicas: BTreeSet::new(),
+            term_with_replicas: None,
             config,
             node,
             now: 0,
@@ -542,6 +552,7 @@ impl Consensus {
     fn current_leadership(&self) -> Leadership {
         let raft = &self.node.raft;
         let settled = raft.state == StateRole::Leader && raft.apply_to_current_term();
+        let has_replicas = self.term_with_replicas == Some(Term(raft.term));
         Leadership {
             term: Term(raft.term),
             leader: MemberId(raft.leader_id),
@@ -552,12 +563,19 @@ impl Consensus {
                 StateRole::Leader => RaftRole::Leader,
             },
             settled,
-            alone: settled && self.is_only_voter(),
+            alone: settled && self.is_only_voter() && !has_replicas,
+            replica: self.replica_state(),
         }
     }
 
     fn is_only_voter(&self) -> bool {
         self.node.raft.promotable() && self.node.raft.prs().is_singleton()
+    }
+
+    /// A sole voter leads before its term is durable. After a crash it would lead that term again, with other entries.
+    fn may_repeat_term(&self) -> bool {
+        let (term, log) = (self.node.raft.term, &self.node.raft.raft_log);
+        self.is_only_voter() && log.term(log.persisted).ok() != Some(term)
     }
 
     fn is_quorum(&self, members: [u64; 2]) -> bool {

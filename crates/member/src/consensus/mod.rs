@@ -52,6 +52,7 @@ mod pending_appends;
 mod raft_logger;
 mod reads;
 mod refusals;
+mod replicas;
 mod retention;
 mod submitted;
 #[cfg(test)]
@@ -67,6 +68,7 @@ pub use convert::ConvertError;
 pub use disk_health::DiskCondition;
 pub use driver::Consensus;
 pub(crate) use first_start::FOUNDING_TERM;
+pub use replicas::ReplicaState;
 
 /// Proposals are rejected while more than this many committed, locally durable entries wait for apply.
 /// Source: etcd 3.7.1 `server/etcdserver/v3_server.go`, `maxGapBetweenApplyAndCommitIndex`, which also counts
@@ -150,6 +152,8 @@ pub struct RaftConfig {
     pub request_timeout_ticks: u64,
     /// Acknowledged writes may be lost on power failure (`--unsafe-no-fsync`).
     pub unsafe_disk: bool,
+    /// As a learner, this member is a read replica (`--kvorum-serve-as-learner`).
+    pub serves_as_learner: bool,
 }
 
 impl RaftConfig {
@@ -172,6 +176,7 @@ impl RaftConfig {
             message_bytes_max: MESSAGE_BYTES_MAX,
             request_timeout_ticks: 70,
             unsafe_disk: false,
+            serves_as_learner: false,
         }
     }
 }
@@ -420,7 +425,10 @@ pub struct Leadership {
     ///
     /// Cleared when a change that adds a voter is applied, before any message is sent to that voter. Reads
     /// that started earlier remain valid: they are concurrent with anything the larger cluster commits.
+    /// Likewise cleared before a read replica is confirmed, for the rest of the term.
     pub alone: bool,
+    /// Whether this member serves as a read replica.
+    pub replica: ReplicaState,
 }
 
 /// The leader's view of a member's replication progress.

@@ -8,6 +8,7 @@ mod member;
 mod overload;
 mod random_disks;
 mod render;
+mod replicas;
 mod scripts;
 
 use kvorum_proto::{raftpb, walpb};

@@ -77,6 +77,7 @@ impl<'a> Admission<'a> {
         let flags = JoinFlags {
             joins: !config.kvorum_join.is_empty() && !is_rescue,
             replaces_lost: config.kvorum_replace_lost && !is_rescue,
+            serves_as_learner: config.kvorum_serve_as_learner,
             has_new_key: files
                 .is_new_key(&config.kvorum_rejoin_key)
                 .map_err(failed)?,

@@ -79,6 +79,7 @@ pub(super) fn consensus_config(config: &Config, member: MemberId) -> consensus::
         disk_timeout_ticks: (config.kvorum_disk_timeout.to_duration().as_micros() as u64)
             .div_ceil(1_000 * config.heartbeat_interval_ms.max(1)),
         unsafe_disk: config.unsafe_no_fsync,
+        serves_as_learner: config.kvorum_serve_as_learner,
         request_timeout_ticks: request_timeout(config).as_millis() as u64
             / config.heartbeat_interval_ms.max(1),
         catch_up_bytes_max: memory.catch_up_bytes_max(),

@@ -7,4 +7,5 @@ pub mod leader_transfer;
 pub mod lease_forwarding;
 pub mod promotion;
 pub mod reconfigure;
+pub(crate) mod replicas;
 pub mod versions;

@@ -18,6 +18,7 @@ use tracing::{info, warn};
 
 use crate::MemberHandle;
 use crate::cluster::leader_calls::call_leader;
+use crate::cluster::replicas::uncounted_replicas;
 use crate::peer::rpc;
 use kvorum_config::Url;
 
@@ -75,7 +76,8 @@ pub async fn add_member(
     let id = unused_member_id(membership, &sorted, seconds);
     let added = ClusterMember::new(id, sorted, is_learner);
     if is_learner {
-        membership.check_learner_limit(member.settings().learners_max)?;
+        let replicas = uncounted_replicas(member).await;
+        membership.check_learner_limit_without(&replicas, member.settings().learners_max)?;
     }
     check_add_keeps_quorum(member, membership, is_learner)?;
     match member

@@ -489,6 +489,7 @@ impl CoreThread {
         let now = self.clock.now();
         if self.next_file_metrics_at <= now {
             self.next_file_metrics_at = now + FILE_METRICS_INTERVAL;
+            measure::update_replica_gauges(metrics, &self.core);
             measure::update_segment_and_checkpoint_gauges(
                 metrics,
                 &self.core,

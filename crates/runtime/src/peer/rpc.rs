@@ -217,6 +217,7 @@ pub(crate) struct PeerVersions {
     pub(crate) server: Version,
     /// `None` until the cluster version has been decided.
     pub(crate) cluster: Option<Version>,
+    pub(crate) is_kvorum: bool,
 }
 
 /// Fetches the server and cluster versions from the peer at `url`.
@@ -247,6 +248,7 @@ pub(crate) async fn fetch_versions(
     Ok(PeerVersions {
         server: server?,
         cluster: version("etcdcluster"),
+        is_kvorum: fields.get("kvorum").is_some(),
     })
 }
 

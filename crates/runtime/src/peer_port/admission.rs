@@ -13,6 +13,7 @@ use tracing::{info, warn};
 use super::access::PeerPortGuard;
 use crate::MemberHandle;
 use crate::cluster::reconfigure;
+use crate::cluster::replicas::uncounted_replicas;
 use crate::peer::admission::call_back;
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -88,6 +89,7 @@ impl JoinHandler {
         if self.policy.is_enabled && join.step != JoinStep::Promote {
             callback_error = call_back(&member.dialer(), &join.member).await.err();
         }
+        let replicas = uncounted_replicas(member).await;
         let _deciding = self.deciding.lock().await;
         // At most two changes: a removal and an addition.
         loop {
@@ -100,6 +102,7 @@ impl JoinHandler {
                 leader: member.identity().member,
                 membership: &cluster.membership,
                 progress: &progress,
+                replicas: &replicas,
                 contacts: member.peer_links().ok_or(RequestError::Stopped)?.contacts(),
                 callback_error: callback_error.clone(),
             };

@@ -6,6 +6,7 @@ use std::time::Duration;
 use kvorum_member::alarm::Alarms;
 use kvorum_member::apply::{ApplyEffect, ApplyResponse, ClusterState, RequestError};
 use kvorum_member::cluster::Membership;
+use kvorum_member::consensus::ReplicaState;
 use kvorum_member::core::Core;
 use kvorum_member::lease;
 use kvorum_mvcc::watch::{WatchHubStats, WatchResponseKind};
@@ -75,6 +76,19 @@ pub(crate) fn update_segment_and_checkpoint_gauges(
     metrics
         .checkpoint_index
         .set(core.last_checkpoint().0 as f64);
+}
+
+pub(crate) fn update_replica_gauges(metrics: &Metrics, core: &Core) {
+    let state = core.status().leadership.replica;
+    metrics
+        .is_replica
+        .set(f64::from(state != ReplicaState::Off));
+    metrics
+        .replica_serving
+        .set(f64::from(state == ReplicaState::Serving));
+    metrics
+        .known_replicas
+        .set(core.known_replicas().len() as f64);
 }
 
 pub(crate) fn update_write_and_lease_counters(

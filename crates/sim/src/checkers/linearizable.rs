@@ -18,7 +18,14 @@ pub(super) fn check_real_time_order(history: &RunHistory) -> Result<(), String> 
         .iter()
         .map(|(revision, (at, _))| (*at, *revision))
         .collect();
-    let newest_at = |limit: Moment, inclusive: bool| {
+    let shown: Vec<(Moment, i64)> = published
+        .iter()
+        .filter_map(|&(at, revision)| {
+            let shown_at = history.withheld.get(&revision).map_or(Some(at), |it| *it);
+            Some((shown_at?, revision))
+        })
+        .collect();
+    let newest_at = |published: &[(Moment, i64)], limit: Moment, inclusive: bool| {
         let known = published.partition_point(|(at, _)| *at < limit || (inclusive && *at == limit));
         known.checked_sub(1).map_or(1, |last| published[last].1)
     };
@@ -29,7 +36,7 @@ pub(super) fn check_real_time_order(history: &RunHistory) -> Result<(), String> 
         let (Some(revision), Some(returned)) = (reply.revision(), operation.returned) else {
             continue;
         };
-        let before = newest_at(operation.invoked, false);
+        let before = newest_at(&shown, operation.invoked, false);
         let may_be_stale = matches!(
             operation.request,
             ClientRequest::Range {
@@ -43,7 +50,7 @@ pub(super) fn check_real_time_order(history: &RunHistory) -> Result<(), String> 
                  request: {operation:?}"
             ));
         }
-        let after = newest_at(returned, true);
+        let after = newest_at(&published, returned, true);
         if revision > after {
             return Err(format!(
                 "response revision {revision} is ahead of the newest revision visible on any \

@@ -46,6 +46,8 @@ pub enum FaultDrill {
     Repairs,
     /// A short run that loses its quorum; see `lost_quorum`.
     Recoveries,
+    /// A short run in which learners serve clients; see `replicas`.
+    Replicas,
 }
 
 impl FaultDrill {
@@ -63,6 +65,7 @@ impl FaultDrill {
         FaultDrill::Joins,
         FaultDrill::Repairs,
         FaultDrill::Recoveries,
+        FaultDrill::Replicas,
     ];
 
     /// The drill's name on the command line.
@@ -78,6 +81,7 @@ impl FaultDrill {
             FaultDrill::Liveness => "liveness",
             FaultDrill::Repairs => "repairs",
             FaultDrill::Recoveries => "recoveries",
+            FaultDrill::Replicas => "replicas",
         }
     }
 }
@@ -111,6 +115,7 @@ impl Simulation {
         let pause = match self.config.drill {
             None | Some(FaultDrill::Elections | FaultDrill::Liveness) => return,
             Some(FaultDrill::Comebacks) => comeback::POLL_INTERVAL,
+            Some(FaultDrill::Replicas) => self.drill_state.random_millis(200, 800),
             Some(_) => self.drill_state.random_millis(300, 3_000),
         };
         self.schedule(pause, SimEvent::Drill);
@@ -135,6 +140,7 @@ impl Simulation {
             Some(FaultDrill::Snapshots) => self.stall_member_across_membership_changes(),
             Some(FaultDrill::Joins | FaultDrill::Repairs | FaultDrill::Recoveries) => {}
             Some(FaultDrill::Comebacks) => self.advance_comeback_drill(),
+            Some(FaultDrill::Replicas) => self.run_replicas_drill_step(),
             Some(FaultDrill::Elections | FaultDrill::Liveness) | None => {}
         }
     }

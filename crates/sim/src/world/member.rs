@@ -306,6 +306,7 @@ impl Simulation {
         self.charge_apply_time(node_index, applied.0, applied.1);
         self.check_auth_status(node_index);
         self.check_digests(node_index, applied.0, applied.1);
+        self.track_withheld_revisions(node_index);
         match history {
             Ok(history) => {
                 for batch in &history.batches {

@@ -28,6 +28,7 @@ mod operator;
 mod process;
 mod quota;
 mod recovery;
+mod replicas;
 mod rights;
 mod run_config;
 mod shipping;

@@ -109,6 +109,9 @@ impl Simulation {
     }
 
     pub(super) fn deliver_peer_message(&mut self, to: NodeIndex, message: Box<Message>) {
+        if self.is_notice_to_old_release(to, &message) {
+            return;
+        }
         let from = MemberId(message.from());
         let Some(process) = &mut self.nodes[to].process else {
             return;

@@ -105,7 +105,9 @@ const CHANGE_SEQUENCES: &[(&str, &str, &str)] = &[
 impl Simulation {
     pub(super) fn schedule_operator_step(&mut self) {
         let (low, high) = match self.config.drill {
-            Some(FaultDrill::Membership | FaultDrill::Snapshots) => (200, 1_500),
+            Some(FaultDrill::Membership | FaultDrill::Snapshots | FaultDrill::Replicas) => {
+                (200, 1_500)
+            }
             _ => (300, 4_000),
         };
         let delay = Duration::from_millis(self.fault_rng.between(low, high));
@@ -135,7 +137,9 @@ impl Simulation {
                 }
             }
         }
-        if self.is_recovering {
+        let keeps_sole_voter =
+            self.is_drill_active(FaultDrill::Replicas) && self.founders.len() == 1;
+        if self.is_recovering || keeps_sole_voter {
             return;
         }
         if self.operator.needs_replacement {

@@ -23,6 +23,7 @@ use kvorum_storage::wal::{
     self, BackgroundExecutor, JobId, WalError, WalExecutor, WalJobLane, WalMetadata, WalOptions,
 };
 
+use super::drill::FaultDrill;
 use super::run_config::RunConfig;
 use super::transfer::{IncomingSnapshot, received_database_path};
 use super::wire::ELECTION_TIMEOUT;
@@ -211,6 +212,7 @@ impl MemberProcess {
         config.unapplied_bytes_max = start.mix.unapplied_bytes_max;
         config.apply_credit_bytes = start.mix.apply_credit_bytes;
         config.message_bytes_max = start.mix.append_bytes_max;
+        config.serves_as_learner = start.joins && start.mix.drill == Some(FaultDrill::Replicas);
         // Term 0 means the first WAL write never finished, so it is safe to start afresh.
         let core = match (recovered.hard_state.term(), start.joins) {
             (0, true) => Core::join(config, log, apply, lease),

@@ -160,6 +160,9 @@ impl RunConfig {
     /// Generates a random configuration and applies `options`.
     #[must_use]
     pub fn generate(random: &mut SimRng, options: &RunOptions) -> Self {
+        if options.drill == Some(FaultDrill::Replicas) && !options.no_drill {
+            return Self::for_replicas_drill(random, options);
+        }
         if options
             .drill
             .is_some_and(|drill| FaultDrill::SHORT.contains(&drill))
@@ -195,6 +198,25 @@ impl RunConfig {
             transfer_time_per_byte: Duration::from_micros(1),
             think_micros: (50_000, 400_000),
             ..Self::with_random_faults(random, &quiet)
+        }
+    }
+
+    fn for_replicas_drill(random: &mut SimRng, options: &RunOptions) -> Self {
+        let options = RunOptions {
+            length: options.length.min(Duration::from_secs(20)),
+            members: options.members.or(Some(*random.pick(&[1, 1, 1, 2, 3]))),
+            ..options.clone()
+        };
+        Self {
+            drill: options.drill,
+            // The operator starts the members that the drill adds.
+            has_operator: true,
+            think_micros: (1_000, 100_000),
+            fault_gap_millis: (1_000, 6_000),
+            down_millis: (1, 300),
+            damage_gap_millis: None,
+            loses_quorum: false,
+            ..Self::with_random_faults(random, &options)
         }
     }
 

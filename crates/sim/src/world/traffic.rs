@@ -44,7 +44,8 @@ impl Simulation {
         if self.is_recovering || !known.runs_workload || known.pending_operation.is_some() {
             return;
         }
-        let Some(boot) = self.boot_if_serving(self.clients[client].member) else {
+        let Some(boot) = self.admit_client(self.clients[client].member, "requests to replicas")
+        else {
             self.clients[client].member = self.random_member();
             return self.schedule(RETRY, SimEvent::SendRequest { client });
         };
@@ -350,7 +351,7 @@ impl Simulation {
         let pause = Duration::from_millis(self.traffic_rng.between(50, 1_500));
         self.schedule(pause, SimEvent::StepWatchClient { client });
         let member = self.random_member();
-        let Some(boot) = self.boot_if_serving(member) else {
+        let Some(boot) = self.admit_client(member, "watch clients at replicas") else {
             return;
         };
         match &self.watch_clients[client].stream {

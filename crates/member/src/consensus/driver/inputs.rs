@@ -26,6 +26,7 @@ impl Consensus {
         }
         self.advance_fast_election();
         self.check_disk();
+        self.announce_replica_if_due();
         self.abandon_proposals_of_former_leaders();
         self.track_followers();
         self.trim_log();
@@ -192,6 +193,9 @@ impl Consensus {
         };
         if message.to != self.config.member.0 {
             tracing::warn!(%from, "raft message from peer refused: it is for another member");
+            return;
+        }
+        if !self.enforce_replica_rules(&message) {
             return;
         }
         let is_append = message.msg_type == MessageType::MsgAppend;
@@ -475,6 +479,11 @@ impl Consensus {
         let index = LogIndex(metadata.map_or(0, raftpb::SnapshotMetadata::index));
         if self.installing.iter().any(|(_, other)| *other == index) {
             return;
+        }
+        if !self.screen_leader(from, Term(message.term())) {
+            return self
+                .outputs
+                .push_back(ConsensusOutput::SnapshotRefused(index));
         }
         let is_wanted = self.bootstrap_ticket.is_none()
             && self.is_peer_history_verified(from)

@@ -143,6 +143,10 @@ impl Consensus {
         }
         for message in ready.take_messages() {
             progress = true;
+            if message.msg_type == MessageType::MsgAppend && self.may_repeat_term() {
+                // The learner gets these entries after its next heartbeat.
+                continue;
+            }
             let is_snapshot = message.msg_type == MessageType::MsgSnapshot;
             let message = convert::message_to_wire(message);
             let output = if is_snapshot {
@@ -228,7 +232,8 @@ impl Consensus {
                 must_sync,
             }));
         }
-        let messages = ready.take_persisted_messages();
+        let mut messages = ready.take_persisted_messages();
+        self.mark_responses_of_replica(&mut messages);
         let progress = progress || !messages.is_empty();
         let (gated, sendable): (Vec<_>, Vec<_>) =
             messages.into_iter().partition(requires_durable_state);

@@ -179,6 +179,8 @@ impl CoreThread {
 
     fn on_leadership_change(&mut self, leadership: Leadership) {
         self.published.set_leadership(&leadership);
+        self.published.refuse_watches_while_cut_off();
+        measure::update_replica_gauges(self.published.metrics(), &self.core);
         self.has_no_peers = leadership.alone;
         measure::update_leader_gauges(
             self.published.metrics(),

@@ -25,11 +25,8 @@ impl CoreThread {
             info!("disk works again: the stalled WAL write has finished");
             metrics.disk_stalled.set(0.0);
         }
-        let is_bypassed = condition == DiskCondition::Bypassed;
-        self.published
-            .watch_handle()
-            .set_refuses_clients(is_bypassed);
-        if is_bypassed {
+        self.published.refuse_watches_while_cut_off();
+        if condition == DiskCondition::Bypassed {
             warn!(
                 "refusing client requests until the disk works again; the other members are serving"
             );

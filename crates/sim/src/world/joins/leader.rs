@@ -81,6 +81,7 @@ impl Simulation {
             leader: self.nodes[leader].id,
             membership: &process.view.cluster.membership,
             progress: &process.core.replication_progress(),
+            replicas: &process.core.known_replicas(),
             contacts: contacts.collect(),
             callback_error: host.is_impostor.then(|| "another machine".to_owned()),
         };

@@ -35,6 +35,7 @@ impl Simulation {
             joins: random.chance(1, 2),
             replaces_lost: true,
             has_new_key: random.chance(1, 2),
+            serves_as_learner: false,
         };
         let learner = members
             .iter()
