@@ -212,10 +212,14 @@ pub(crate) fn read_metric(endpoint: &ServerEndpoint, name: &str) -> Result<Optio
 }
 
 /// Adds a member and returns its ID.
-pub(crate) fn member_add(endpoint: &ServerEndpoint, peer_url: &str) -> Result<u64> {
+pub(crate) fn member_add(
+    endpoint: &ServerEndpoint,
+    peer_url: &str,
+    is_learner: bool,
+) -> Result<u64> {
     let request = MemberAddRequest {
         peer_ur_ls: vec![peer_url.to_owned()],
-        ..MemberAddRequest::default()
+        is_learner,
     };
     let path = "/etcdserverpb.Cluster/MemberAdd";
     let response: MemberAddResponse = call_unary(endpoint, path, &request, CALL_TIMEOUT)?;

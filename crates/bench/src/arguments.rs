@@ -435,6 +435,9 @@ pub(crate) struct ComparisonOptions {
     /// Overload suite: the release that stands in for official etcd in the v2 loads
     #[arg(long, default_value = "target/peers/etcd-3.4.23/etcd")]
     v2_etcd: PathBuf,
+    /// Clientv3 suite: directory of the Go programs that `cargo xtask peers` builds
+    #[arg(long, default_value = "target/peers/client-go")]
+    go_programs: PathBuf,
     /// Extra flag for all servers; can be repeated
     #[arg(long = "server-flag", allow_hyphen_values = true)]
     flags: Vec<String>,
@@ -504,6 +507,7 @@ impl ComparisonOptions {
             rounds: self.rounds.unwrap_or(size.default_rounds()),
             times,
             overload: self.overload_settings()?,
+            go_programs: self.go_programs.clone(),
             flags: self.flags.clone(),
             directory: self.directory.clone().unwrap_or_else(std::env::temp_dir),
             name: name.to_owned(),

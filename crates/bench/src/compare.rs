@@ -30,6 +30,8 @@ pub(crate) struct ComparisonPlan {
     pub(crate) rounds: usize,
     pub(crate) times: RunDurations,
     pub(crate) overload: OverloadSettings,
+    /// The directory of the Go programs `load` and `slowdisk`.
+    pub(crate) go_programs: PathBuf,
     /// Parent of the data directories.
     pub(crate) directory: PathBuf,
     /// Base name of the output files.
@@ -174,7 +176,7 @@ impl<'a> GroupRunner<'a> {
         let mut binary = &self.plan.sides[index].0;
         if self.fixture.needs_v2 {
             flags.push("--enable-v2".to_owned());
-            if !servers::version_output(binary)?.concat().contains("Kvorum") {
+            if !servers::is_kvorum(binary)? {
                 binary = &self.plan.overload.v2_etcd;
             }
         }
@@ -190,6 +192,8 @@ impl<'a> GroupRunner<'a> {
             flags,
             memory_bytes: self.fixture.memory_bytes,
             has_tls: self.fixture.has_tls,
+            delays: self.fixture.delays,
+            go_programs: self.plan.go_programs.clone(),
         })?;
         if let Some(keys) = self.fixture.keys {
             let target = servers.target_all_members();

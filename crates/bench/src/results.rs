@@ -156,6 +156,9 @@ impl BenchmarkResults {
             }
             all.turns.extend(part.turns);
         }
+        // Reports lead with the results of real clients.
+        all.scenarios
+            .sort_by_key(|scenario| !scenario.name.starts_with("clientv3-"));
         Ok(all)
     }
 

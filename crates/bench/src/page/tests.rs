@@ -83,6 +83,14 @@ fn benchmark_results_merge_only_if_setup_matches() {
     assert!(BenchmarkResults::merge(Vec::new()).is_err());
 }
 
+#[test]
+fn joined_report_starts_with_clientv3_scenarios() {
+    let mut later = sample_results();
+    later.scenarios[1].name = "clientv3-put".to_owned();
+    let joined = BenchmarkResults::merge(vec![sample_results(), later]).unwrap();
+    assert_eq!(joined.scenarios[0].name, "clientv3-put");
+}
+
 /// Sample results with two scenarios, two servers and two rounds; server B's second round failed.
 fn sample_results() -> BenchmarkResults {
     let scenario = |name: &str, load| ScenarioInfo {

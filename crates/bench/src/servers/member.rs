@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::LocalClusterConfig;
 use super::limit::MemoryCgroup;
 use super::port::ReservedPort;
+use super::slow_link::SlowLink;
 use crate::api;
 use crate::endpoint::ServerEndpoint;
 
@@ -29,6 +30,8 @@ pub(super) struct ServerProcess {
     pub(super) client: ServerEndpoint,
     _client_port: ReservedPort,
     peer_port: ReservedPort,
+    /// If set, peers connect to this instead of the peer port.
+    slow_link: Option<SlowLink>,
     process: Option<Child>,
 }
 
@@ -44,12 +47,19 @@ impl ServerProcess {
             client: ServerEndpoint::parse(&client_port.address.to_string(), tls)?,
             _client_port: client_port,
             peer_port: ReservedPort::new().context("cannot reserve a peer port")?,
+            slow_link: None,
             process: None,
         })
     }
 
+    pub(super) fn delay_peer_traffic(&mut self, delay: Duration) -> Result<()> {
+        self.slow_link = Some(SlowLink::start(self.peer_port.address, delay)?);
+        Ok(())
+    }
+
     pub(super) fn peer_url(&self) -> String {
-        self.url(self.peer_port.address)
+        let link = self.slow_link.as_ref();
+        self.url(link.map_or(self.peer_port.address, |link| link.address))
     }
 
     fn url(&self, address: SocketAddr) -> String {
@@ -90,12 +100,18 @@ impl ServerProcess {
             .arg(format!("--data-dir={}", self.data_directory().display()))
             .arg(format!("--listen-client-urls={client_url}"))
             .arg(format!("--advertise-client-urls={client_url}"))
-            .arg(format!("--listen-peer-urls={}", self.peer_url()))
+            .arg(format!(
+                "--listen-peer-urls={}",
+                self.url(self.peer_port.address)
+            ))
             .arg(format!("--initial-advertise-peer-urls={}", self.peer_url()))
             .arg(format!("--initial-cluster={cluster}"))
             .arg(format!("--initial-cluster-state={state}"))
             .arg("--log-level=error")
             .args(&setup.flags);
+        if let Some(delays) = setup.delays {
+            command = delays.with_slow_disk(&setup.go_programs, &command);
+        }
         self.spawn_with_log(command, setup)
     }
 
@@ -126,7 +142,7 @@ impl ServerProcess {
             .stderr(log);
         let process = command.spawn();
         let process =
-            process.with_context(|| format!("cannot start server {}", setup.binary.display()))?;
+            process.with_context(|| format!("cannot start {}", command.get_program().display()))?;
         self.process = Some(process);
         Ok(())
     }

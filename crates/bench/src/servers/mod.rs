@@ -1,9 +1,11 @@
 //! Starts local clusters on free ports and in temporary directories.
 
 mod certificates;
+mod delays;
 mod limit;
 mod member;
 mod port;
+mod slow_link;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +17,9 @@ use anyhow::{Context, Result, bail, ensure};
 use kvorum_client::Tls;
 
 use crate::api;
+use crate::endpoint::ServerEndpoint;
 use crate::target::TargetServers;
+pub(crate) use delays::Delays;
 use limit::MemoryCgroup;
 use member::START_TIMEOUT;
 use member::ServerProcess;
@@ -44,6 +48,10 @@ pub(crate) struct LocalClusterConfig {
     pub(crate) memory_bytes: Option<u64>,
     /// Whether clients and peers need TLS and a certificate.
     pub(crate) has_tls: bool,
+    /// Added to syncs and to messages between members.
+    pub(crate) delays: Option<Delays>,
+    /// The directory of the Go programs `load` and `slowdisk`.
+    pub(crate) go_programs: PathBuf,
 }
 
 /// A cluster of local processes. Dropping it kills the members and removes their data.
@@ -107,13 +115,24 @@ impl LocalCluster {
         self.setup.flags.push(flag);
     }
 
+    /// The flags that name the CA, certificate and key, which clients share with the members. Empty without TLS.
+    pub(crate) fn certificate_flags(&self) -> impl Iterator<Item = &String> {
+        let names = ["--trusted-ca-file=", "--cert-file=", "--key-file="];
+        let flags = self.setup.flags.iter();
+        flags.filter(move |flag| names.iter().any(|name| flag.starts_with(name)))
+    }
+
     fn new_member(&mut self) -> Result<ServerProcess> {
         self.members_created += 1;
-        ServerProcess::new(
+        let mut member = ServerProcess::new(
             &self.folder,
             &format!("m{}", self.members_created),
             self.tls.as_ref(),
-        )
+        )?;
+        if let Some(delays) = self.setup.delays {
+            member.delay_peer_traffic(delays.link)?;
+        }
+        Ok(member)
     }
 
     fn initial_cluster(&self) -> String {
@@ -239,18 +258,37 @@ impl LocalCluster {
         Ok(started.elapsed())
     }
 
-    /// Adds and starts a member. Returns its index and the time it took to catch up.
-    pub(crate) fn add_member_and_time_catch_up(&mut self) -> Result<(usize, Duration)> {
-        let leader = self.members[self.wait_for_leader()?].client.clone();
+    /// Adds a member without starting it, and returns its index.
+    fn register_member(&mut self, leader: &ServerEndpoint, is_learner: bool) -> Result<usize> {
         let member = self.new_member()?;
         let first_attempt = Instant::now();
         // A cluster rejects new members until the existing ones have been connected for a few seconds.
-        while let Err(error) = api::member_add(&leader, &member.peer_url()) {
+        while let Err(error) = api::member_add(leader, &member.peer_url(), is_learner) {
             ensure!(first_attempt.elapsed() < JOIN_TIMEOUT, error);
             std::thread::sleep(JOIN_POLL);
         }
         self.members.push(member);
-        let index = self.members.len() - 1;
+        Ok(self.members.len() - 1)
+    }
+
+    /// Adds and starts a learner, and waits for a linearizable read from it. The flags must make it a read replica.
+    pub(crate) fn add_replica(&mut self) -> Result<()> {
+        let leader = self.members[self.wait_for_leader()?].client.clone();
+        let index = self.register_member(&leader, true)?;
+        // The new member compares its flags with the membership of any peer, so all must have applied the change.
+        for peer in &mut self.members[..index] {
+            peer.wait_until_serving(false, CATCH_UP_TIMEOUT)?;
+        }
+        let cluster = self.initial_cluster();
+        let member = &mut self.members[index];
+        member.spawn(&self.setup, &cluster, "existing", self.group.as_ref())?;
+        member.wait_until_serving(false, CATCH_UP_TIMEOUT)
+    }
+
+    /// Adds and starts a member. Returns its index and the time it took to catch up.
+    pub(crate) fn add_member_and_time_catch_up(&mut self) -> Result<(usize, Duration)> {
+        let leader = self.members[self.wait_for_leader()?].client.clone();
+        let index = self.register_member(&leader, false)?;
         let cluster = self.initial_cluster();
         let started = Instant::now();
         let committed = api::status(&leader, START_TIMEOUT)?.raft_index;
@@ -292,6 +330,10 @@ impl Drop for LocalCluster {
         self.group = None;
         let _ = fs::remove_dir_all(&self.folder);
     }
+}
+
+pub(crate) fn is_kvorum(binary: &Path) -> Result<bool> {
+    Ok(version_output(binary)?.concat().contains("Kvorum"))
 }
 
 /// Returns the lines printed by `binary --version`.

@@ -6,6 +6,7 @@
 
 mod backup;
 mod churn;
+mod clientv3;
 mod cluster;
 mod failover;
 mod gateway;
@@ -14,6 +15,7 @@ pub(crate) mod lease;
 mod matrix;
 mod overload;
 mod repair;
+mod scale;
 mod single_member;
 mod store;
 mod v2;
@@ -29,13 +31,15 @@ use crate::keys::KeySpace;
 use crate::load::{self, LoadConfig, LoadKind};
 use crate::measure::{self, RunDurations, RunResult};
 use crate::results::{RoundOutcome, ScenarioMetricInfo};
-use crate::servers::LocalCluster;
+use crate::servers::{Delays, LocalCluster};
 use crate::target::TargetServers;
 pub(crate) use overload::OverloadSettings;
 
 /// A named set of scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Suite {
+    /// Three members and Go's client: puts, gets, a load like that of Kubernetes, read replicas
+    Clientv3,
     /// One member: every request type
     Lone,
     /// One member with a large store: lists, memory, restart, snapshots, compaction, churn
@@ -56,6 +60,8 @@ pub(crate) enum Suite {
     Overload,
     /// One Kvorum member with a continuous backup: loss, CPU, latency, export
     Backup,
+    /// A store that grows to 50 million keys: memory, latency, restart, a new member
+    Scale,
 }
 
 /// Scales the duration and data volume of scenarios.
@@ -112,6 +118,8 @@ pub(crate) struct ScenarioClusterSpec {
     pub(crate) memory_bytes: Option<u64>,
     /// Whether clients and peers need TLS and a certificate.
     pub(crate) has_tls: bool,
+    /// Added to syncs and to messages between members.
+    pub(crate) delays: Option<Delays>,
     /// Whether the scenario enforces the memory limit of [`OverloadSettings`], which the servers are then told.
     pub(crate) has_memory_watchdog: bool,
     /// Whether to enable the v2 API, and to replace official etcd with a release that has it.
@@ -300,6 +308,7 @@ fn fixed_rate_puts(keys: KeySpace, per_second: f64) -> LoadConfig {
 
 pub(crate) fn scenario_groups(suite: Suite, size: SuiteSize) -> Vec<ScenarioGroup> {
     match suite {
+        Suite::Clientv3 => clientv3::scenario_groups(size),
         Suite::Lone => single_member::scenario_groups(size),
         Suite::Store => store::scenario_groups(size),
         Suite::Cluster => cluster::scenario_groups(size),
@@ -308,6 +317,7 @@ pub(crate) fn scenario_groups(suite: Suite, size: SuiteSize) -> Vec<ScenarioGrou
         Suite::Matrix => matrix::scenario_groups(size),
         Suite::Overload => overload::scenario_groups(),
         Suite::Backup => backup::scenario_groups(),
+        Suite::Scale => scale::scenario_groups(size),
         Suite::V2 => v2::scenario_groups(size),
         Suite::Gateway => gateway::scenario_groups(size),
     }
@@ -387,7 +397,7 @@ mod tests {
             unknown
                 .unwrap_err()
                 .to_string()
-                .starts_with("unknown benchmark scenario pot; available: put")
+                .starts_with("unknown benchmark scenario pot; available: clientv3-")
         );
     }
 }

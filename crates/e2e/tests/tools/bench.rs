@@ -262,6 +262,8 @@ fn smoke_test_scenarios(a: ServerUnderTest, b: Option<ServerUnderTest>, scenario
             scenarios,
         ])
         .args(["--note", "Only a test."])
+        // The default path of the Go programs is relative to the workspace.
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
         .arg("--a")
         .arg(a)
         .arg("--b")
@@ -356,6 +358,45 @@ fn bench_compare_command_runs_tls_cluster_lease_and_watch_cache_scenarios() {
         Some(ServerUnderTest::Official371),
         "cluster-tls-put-all,cluster-tls-put-sequential,leases-memory,watch-cache",
     );
+}
+
+#[test]
+fn bench_compare_command_runs_clientv3_scenarios() {
+    if peers::third_party_file("client-go", "load").is_some() {
+        smoke_test_scenarios(
+            ServerUnderTest::Kvorum,
+            Some(ServerUnderTest::Official371),
+            "clientv3-put-steady,clientv3-get-steady,clientv3-put,clientv3-get,clientv3-kubernetes,clientv3-kubernetes-cloud,replica-watchers",
+        );
+    }
+}
+
+#[test]
+fn clientv3_generator_fails_on_unexpected_responses() {
+    let Some(program) = peers::third_party_file("client-go", "load") else {
+        return;
+    };
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
+        return;
+    };
+    // The first run leaves keys that the others do not expect.
+    for (load, prefix, code, expected_error) in [
+        ("get", "/pods/other", 0, ""),
+        ("get", "/pods/other", 1, "compare-and-put failed"),
+        ("kubernetes", "/", 1, "a page has 10 of 10 pods"),
+    ] {
+        let mut command = Command::new(&program);
+        command
+            .args(["--load", load, "--prefix", prefix, "--keys=5", "--rate=100"])
+            .args(["--endpoints", &server.endpoint()]);
+        let outcome = run_to_completion(&mut command, "0 50000000\n", TIMEOUT);
+        assert_eq!(outcome.code, Some(code), "{}", outcome.stderr);
+        assert!(
+            outcome.stderr.contains(expected_error),
+            "{}",
+            outcome.stderr
+        );
+    }
 }
 
 /// Runs overload scenarios at a small scale, and returns each round's scenario and figures.

@@ -1,0 +1,58 @@
+//! Delays of disk and network. They are injected from outside, so that they are the same for every server.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use super::slow_link;
+
+/// The Go program that delays syncs.
+const SLOW_DISK: &str = "slowdisk";
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Delays {
+    /// For each durable write.
+    pub(crate) sync: Duration,
+    /// From one member to another, in each direction.
+    pub(crate) link: Duration,
+}
+
+impl Delays {
+    /// The least time for a write through the leader: the append, a follower's sync, and its acknowledgement.
+    /// The leader syncs meanwhile.
+    pub(crate) fn required_through_leader(self) -> Duration {
+        self.sync + 2 * self.link
+    }
+
+    /// A follower also has to forward the proposal, and to hear of the commit.
+    pub(crate) fn required_through_follower(self) -> Duration {
+        self.required_through_leader() + 2 * self.link
+    }
+
+    /// Measures what these delays come to without load, including the real disk and late timers.
+    pub(crate) fn measure(self, go_programs: &Path, directory: &Path) -> Result<Self> {
+        let mut probe = Command::new(go_programs.join(SLOW_DISK));
+        probe.arg("probe").arg(directory.join("sync-probe"));
+        let output = self.with_slow_disk(go_programs, &probe).output()?;
+        ensure!(
+            output.status.success(),
+            "cannot time a delayed sync: {output:?}"
+        );
+        Ok(Self {
+            sync: Duration::from_nanos(String::from_utf8(output.stdout)?.trim().parse()?),
+            link: slow_link::measure_transit_time(self.link)?,
+        })
+    }
+
+    /// Wraps the program and arguments of `command`. The program keeps the wrapper's process ID.
+    pub(super) fn with_slow_disk(self, go_programs: &Path, command: &Command) -> Command {
+        let mut wrapper = Command::new(go_programs.join(SLOW_DISK));
+        wrapper
+            .args(["run", &format!("{}ns", self.sync.as_nanos())])
+            .arg(command.get_program())
+            .args(command.get_args());
+        wrapper
+    }
+}
