@@ -132,10 +132,7 @@ fn open_and_serve(
     let security = PeerTlsAndDialer::from_config(&config, has_restarted)?;
     let client_security = ClientPortTlsConfigs::from_config(&config)?;
     let connections_max = limits::client_connections_max()?;
-    let clients = threads
-        .runtime_builder(config.worker_threads())
-        .on_thread_unpark(kvorum_transport::on_worker_unpark)
-        .build()?;
+    let clients = threads.runtime_builder(config.worker_threads()).build()?;
     let peers = threads.runtime_builder(1).thread_name("peer").build()?;
     let _context = clients.enter();
     let metrics = Arc::new(Metrics::new(config.metrics == "extensive"));

@@ -27,7 +27,6 @@ use bytes::Bytes;
 use tokio::io::ReadBuf;
 use tokio::time::Sleep;
 
-use super::batched_tcp::begin_turn_and_decide_batching;
 use super::budget::{Charge, ReadOutcome};
 use super::completion::{Completion, CompletionQueue, PageEvent, ReplyFn};
 use super::frames::{ErrorCode, PREFACE, complete_frame};
@@ -881,8 +880,6 @@ impl Future for Http2ServerConnection {
         let this = &mut *self;
         (this.slice, this.must_yield) = (TimeSlice::default(), false);
         this.completions.drain_and_clear_waker(&mut this.batch);
-        this.socket
-            .set_write_batching(begin_turn_and_decide_batching(!this.batch.is_empty()));
         loop {
             let turn = self.poll_turn(cx);
             let could_read = self.http2.outbox.has_capacity();

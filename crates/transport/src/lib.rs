@@ -26,7 +26,6 @@
 
 pub mod arena;
 mod base64;
-mod batched_tcp;
 mod body;
 pub mod browser;
 mod budget;
@@ -59,7 +58,6 @@ mod pings;
 mod rejections;
 mod reply;
 mod routes;
-mod send_ring;
 mod server;
 mod service;
 mod sniff;
@@ -81,7 +79,6 @@ pub mod websocket;
 pub use kvorum_metrics::{GrpcMethod, MethodKind};
 pub use kvorum_proto::grpc::Code;
 
-pub use batched_tcp::on_worker_unpark;
 pub use body::{REPLY_BYTES_MAX, ReplyBody};
 pub use budget::{
     BudgetLimits, ClientBudget, ClientKey, HTTP_RESPONSE_BUFFER_BYTES, HeavyRead, MemoryMeter,

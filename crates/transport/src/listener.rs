@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
-use super::batched_tcp::BatchedTcpStream;
 use super::socket::AcceptedSocket;
 use super::tcp::{enable_tcp_keepalive, limit_unsent_bytes};
 use super::{HttpHandler, ListenerConfig, PortRole, Service, SocketAddress};
@@ -104,10 +103,7 @@ impl Listener {
                 if self.config.port_role == PortRole::Client {
                     limit_unsent_bytes(&stream);
                 }
-                Ok((
-                    AcceptedSocket::Tcp(BatchedTcpStream::new(stream)),
-                    address.to_string(),
-                ))
+                Ok((AcceptedSocket::Tcp(stream), address.to_string()))
             }
             ListeningSocket::Unix(listener, _) => {
                 let (stream, _) = listener.accept().await?;

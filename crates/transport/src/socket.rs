@@ -7,14 +7,13 @@ use std::task::{Context, Poll};
 use bytes::{Buf, Bytes};
 use kvorum_net::handshake::ServerStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::UnixStream;
+use tokio::net::{TcpStream, UnixStream};
 
-use crate::batched_tcp::BatchedTcpStream;
 use crate::tls::PeriodicRevocationCheck;
 
 /// An accepted connection.
 pub(super) enum AcceptedSocket {
-    Tcp(BatchedTcpStream),
+    Tcp(TcpStream),
     Unix(UnixStream),
     /// TLS over TCP or a Unix socket.
     Tls(Box<TlsSocket>),
@@ -42,21 +41,6 @@ impl TlsSocket {
 }
 
 impl AcceptedSocket {
-    /// Sets whether small writes share a system call with other connections. Only TCP supports this.
-    pub(super) fn set_write_batching(&mut self, is_batching: bool) {
-        match self {
-            Self::Tcp(stream) => stream.is_batching = is_batching,
-            Self::Unix(_) => {}
-            Self::Tls(tls) => tls
-                .stream
-                .get_mut()
-                .0
-                .stream
-                .socket
-                .set_write_batching(is_batching),
-        }
-    }
-
     pub(super) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -83,11 +67,10 @@ impl AcceptedSocket {
         }
     }
 
-    /// Sends the part of a TLS record or batched write that did not fit the socket buffer.
+    /// Sends the part of a TLS record that did not fit the socket buffer.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Self::Tcp(stream) => Pin::new(stream).poll_flush(cx),
-            Self::Unix(_) => Poll::Ready(Ok(())),
+            Self::Tcp(_) | Self::Unix(_) => Poll::Ready(Ok(())),
             Self::Tls(tls) => Pin::new(&mut tls.stream).poll_flush(cx),
         }
     }
