@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use kvorum_member::apply::AppliedEntry;
 use kvorum_proto::ids::{LogIndex, Moment};
 
@@ -91,6 +91,23 @@ impl LogQueue {
             .pop_front_if(|(range, _)| range.last.index <= index)
         {
             self.bytes -= records.len();
+        }
+    }
+
+    /// Changes the times in the sealed objects, up to the first object whose first time stays.
+    pub(crate) fn restamp_sealed(&mut self, stamp: impl Fn(WallTime) -> WallTime) {
+        for (range, records) in &mut self.sealed {
+            // A record begins with its time. Usually that stays, and nothing has to be decoded.
+            let first = WallTime(records.clone().get_u64_le());
+            if stamp(first) == first {
+                return;
+            }
+            let mut changed = Vec::with_capacity(records.len());
+            for record in decode_records(records.clone()).expect("push encoded these records") {
+                encode_record(&record.applied, stamp(record.time), &mut changed);
+            }
+            range.last.time = stamp(range.last.time);
+            *records = changed.into();
         }
     }
 

@@ -12,6 +12,7 @@
 //! - Log objects are uploaded one at a time, in order. So a hole after the newest base always means a lost object.
 //! - A retry has the same name and content, so an upload that succeeds late does no harm.
 //! - The queue and the running uploads belong to one chain.
+//! - Stamps never decrease, unless the clock steps back by more than `CLOCK_STEP_MAX`.
 
 mod lane;
 mod messages;
@@ -22,7 +23,7 @@ use kvorum_member::apply::AppliedEntry;
 use kvorum_proto::ids::{ClusterId, LogIndex, MemberId, Moment};
 use tracing::{info, warn};
 
-use crate::name::{ChainId, Object, ObjectName, Position};
+use crate::name::{ChainId, Object, ObjectName, Position, WallTime};
 use crate::queue::LogQueue;
 use crate::retention::Sweep;
 use lane::Lane;
@@ -30,6 +31,8 @@ use lane::Lane;
 pub use messages::{Action, BackupStatus, Bookmark, Now, Outcome, Policy};
 
 const SNAPSHOT_INSTALLED: &str = "the member has installed a snapshot";
+/// After a larger step back, stamps follow the clock. Otherwise a clock that was once years ahead would freeze them.
+const CLOCK_STEP_MAX: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -60,6 +63,8 @@ pub struct Shipper {
     next_random: u64,
     queue: LogQueue,
     applied: LogIndex,
+    /// The time of the newest entry or base.
+    last_stamp: WallTime,
     /// The chain's newest stored base.
     base: Option<Position>,
     /// The end of the chain's stored log.
@@ -108,6 +113,7 @@ impl Shipper {
             next_random: random,
             queue: LogQueue::default(),
             applied: checkpoint.index,
+            last_stamp: WallTime::default(),
             base: None,
             shipped: Position::default(),
             log_bytes_since_base: 0,
@@ -134,6 +140,7 @@ impl Shipper {
 
     /// Takes the entries that the member has just applied.
     pub fn push(&mut self, entries: &[AppliedEntry], now: Now) {
+        self.last_stamp = stamp_after(self.last_stamp, now.wall);
         for entry in entries {
             if entry.entry.index() != self.applied.0 + 1 {
                 self.end_chain(SNAPSHOT_INSTALLED);
@@ -142,8 +149,11 @@ impl Shipper {
             }
             self.applied = LogIndex(entry.entry.index());
             if self.phase != Phase::Ended {
-                self.queue
-                    .push(entry, (now.moment, now.wall), self.policy.object_bytes);
+                self.queue.push(
+                    entry,
+                    (now.moment, self.last_stamp),
+                    self.policy.object_bytes,
+                );
                 self.log_bytes_since_base += entry.entry.data().len() as u64;
             }
         }
@@ -152,8 +162,9 @@ impl Shipper {
     /// Names the base of an [`Action::PutBase`]. No entry may be applied between the capture and this call. Returns
     /// `None` if the base is no longer wanted, which is then reported as a failed upload.
     pub fn name_base(&mut self, captured: Position, now: Now) -> Option<ObjectName> {
+        self.last_stamp = stamp_after(self.last_stamp, now.wall);
         let base = Position {
-            time: now.wall,
+            time: self.last_stamp,
             ..captured
         };
         self.notice_applied_index(base.index);
@@ -276,8 +287,9 @@ impl Shipper {
             (Phase::Ended, _) => self.queue.bytes() == 0 && self.newest_read.is_some(),
             (_, None) => true,
             (_, Some(base)) => {
+                let stamp = stamp_after(self.last_stamp, now.wall);
                 // A base from the future, taken while the clock was wrong, must not put off the next one.
-                Duration::from_millis(now.wall.0.abs_diff(base.time.0)) >= self.policy.base_interval
+                Duration::from_millis(stamp.0.abs_diff(base.time.0)) >= self.policy.base_interval
                     || self.log_bytes_since_base > self.policy.base_log_bytes.max(self.store_bytes)
             }
         };
@@ -344,6 +356,10 @@ impl Shipper {
             return self.end_chain("the member has a different history");
         }
         self.queue.remove_through(end.index);
+        // The queued entries were stamped before the tip was known.
+        self.queue
+            .restamp_sealed(|time| stamp_after(end.time, time));
+        self.last_stamp = self.last_stamp.max(end.time);
         (self.phase, self.base, self.shipped) = (Phase::Shipping, Some(base), end);
         self.update_status();
         info!(chain = %self.chain, revision = end.revision, "resumed the backup chain");
@@ -380,5 +396,13 @@ impl Shipper {
         if let Some(read) = self.newest_read.filter(is_covered).or(oldest) {
             self.status.covered = Some(read.asked.moment);
         }
+    }
+}
+
+/// Holds the stamp while the clock is behind it. An earlier stamp would put a write into restores to times before it.
+fn stamp_after(previous: WallTime, clock: WallTime) -> WallTime {
+    match previous.since(clock) <= CLOCK_STEP_MAX {
+        true => previous.max(clock),
+        false => clock,
     }
 }

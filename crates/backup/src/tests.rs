@@ -10,7 +10,7 @@ use kvorum_member::divergence::EntryChecksums;
 use kvorum_proto::ids::{LogIndex, Moment, Term};
 use kvorum_proto::raftpb::Entry;
 
-use crate::format::{FormatError, decode_log, encode_log};
+use crate::format::{FormatError, decode_log, decode_records, encode_log};
 use crate::plan::plan;
 use crate::queue::LogQueue;
 use crate::{
@@ -221,4 +221,64 @@ fn chain_resumes_only_where_the_log_meets_it() {
             other => panic!("{history} from {checkpoint} to {applied}: {other:?}"),
         }
     }
+}
+
+fn clock_at(seconds: u64) -> Now {
+    Now {
+        moment: Moment::default(),
+        wall: WallTime(seconds * 1_000),
+    }
+}
+
+/// A shipper at entry `index` that waits for its first read index and, with a bookmark, for the listing.
+fn start_shipper(index: u64, bookmark: Option<Bookmark>) -> Shipper {
+    let (id, policy) = (chain(1), Policy::new(Duration::ZERO, Duration::ZERO));
+    let mut shipper = Shipper::new(policy, (id.cluster, id.member), at(index), bookmark, 2);
+    while shipper.poll(Now::default()).is_some() {}
+    shipper
+}
+
+/// Uploads the next log object, and returns its stamps in seconds.
+fn ship_stamps(shipper: &mut Shipper) -> Vec<u64> {
+    let Some(Action::PutLog(name, records)) = shipper.poll(Now::default()) else {
+        panic!("no log object is due");
+    };
+    shipper.finish(Outcome::Log(Some(name)), Moment::default());
+    let records = decode_records(records).unwrap();
+    assert_eq!(name.object.end(), records.last().unwrap().position());
+    records.iter().map(|it| it.time.0 / 1_000).collect()
+}
+
+/// A write with an earlier stamp than its predecessor would be part of restores to times before it.
+#[test]
+fn stamps_hold_while_the_clock_is_behind() {
+    let mut shipper = start_shipper(10, None);
+    shipper.finish(
+        Outcome::Confirmed(Some((LogIndex(10), 0))),
+        Moment::default(),
+    );
+    shipper.name_base(at(10), clock_at(9_000)).unwrap();
+    for (index, seconds) in [(11, 8_000), (12, 9_001), (13, 8_001)] {
+        shipper.push(&[entry(index, "a")], clock_at(seconds));
+    }
+    let base = shipper.name_base(at(13), clock_at(8_002)).unwrap();
+    assert_eq!(base.object.end().time, clock_at(9_001).wall);
+    // A step of over an hour is taken for a correction.
+    shipper.push(&[entry(14, "a")], clock_at(100));
+    assert_eq!(ship_stamps(&mut shipper), [9_000, 9_001, 9_001, 100]);
+}
+
+#[test]
+fn resumed_chain_stamps_nothing_before_its_tip() {
+    let bookmark = Bookmark {
+        chain: chain(1),
+        shipped_for: Duration::ZERO,
+    };
+    let mut shipper = start_shipper(20, Some(bookmark));
+    shipper.push(&[entry(21, "a")], clock_at(5));
+    let backup = Backup::default().with(chain(1), "a", &[10], &[(11, 20)]);
+    shipper.finish(Outcome::listed(&backup.0[&chain(1)]), Moment::default());
+    assert_eq!(ship_stamps(&mut shipper), [20]);
+    shipper.push(&[entry(22, "a")], clock_at(6));
+    assert_eq!(ship_stamps(&mut shipper), [20]);
 }
