@@ -33,6 +33,8 @@ pub use messages::{Action, BackupStatus, Bookmark, Now, Outcome, Policy};
 const SNAPSHOT_INSTALLED: &str = "the member has installed a snapshot";
 /// After a larger step back, stamps follow the clock. Otherwise a clock that was once years ahead would freeze them.
 const CLOCK_STEP_MAX: Duration = Duration::from_hours(1);
+/// The longest pause between two bases. Until its base is complete, a new chain restores nothing.
+const BASE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -253,7 +255,7 @@ impl Shipper {
             Outcome::Base(stored) => {
                 // A slow bucket must not get one base after another.
                 let took = self.bases.finish(now, stored.is_some());
-                self.bases.pause_until(now + took);
+                self.bases.pause_until(now + took.min(BASE_PAUSE_MAX));
                 if let Some(name) = stored {
                     (self.base, self.log_bytes_since_base) = (Some(name.object.end()), 0);
                 }

@@ -282,3 +282,19 @@ fn resumed_chain_stamps_nothing_before_its_tip() {
     shipper.push(&[entry(22, "a")], clock_at(6));
     assert_eq!(ship_stamps(&mut shipper), [20]);
 }
+
+/// The pause used to be as long as the upload, however long that left the member without a backup.
+#[test]
+fn slow_failed_base_is_retried_after_a_minute() {
+    let after = |seconds| Now {
+        moment: Moment(Duration::from_secs(seconds)),
+        ..Now::default()
+    };
+    let mut shipper = start_shipper(10, None);
+    shipper.finish(Outcome::Confirmed(Some((LogIndex(10), 0))), after(0).moment);
+    assert!(matches!(shipper.poll(after(0)), Some(Action::PutBase)));
+    shipper.finish(Outcome::Base(None), after(3_600).moment);
+    assert!(matches!(shipper.poll(after(3_659)), Some(Action::Confirm)));
+    assert!(shipper.poll(after(3_659)).is_none());
+    assert!(matches!(shipper.poll(after(3_660)), Some(Action::PutBase)));
+}
