@@ -3,6 +3,8 @@
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use bytes::Bytes;
@@ -17,6 +19,9 @@ use crate::s3::{self, describe_error};
 
 /// Parts of one base that are uploaded at a time.
 const CONCURRENT_PARTS: usize = 2;
+/// The time for a log object's upload, plus a second per MB. All later objects wait for it, so a stalled request is
+/// given up long before the client's 30 s.
+const PUT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// A backup's place in a bucket or folder. Clones share their connections.
 #[derive(Clone)]
@@ -24,6 +29,8 @@ pub struct Bucket {
     pub(crate) store: Arc<dyn ObjectStore>,
     prefix: Path,
     pub(crate) folder: Option<PathBuf>,
+    /// How long the last `put` to S3 took, successful or not.
+    last_put_millis: Arc<AtomicU64>,
 }
 
 impl Bucket {
@@ -37,26 +44,41 @@ impl Bucket {
                 store: Arc::new(s3::create_client(bucket)?),
                 prefix: prefix.clone(),
                 folder: None,
+                last_put_millis: Arc::default(),
             },
             Location::Folder(folder) => Self {
                 store: Arc::new(LocalFileSystem::new().with_fsync(true)),
                 prefix: Path::from_absolute_path(folder).map_err(io::Error::other)?,
                 folder: Some(folder.clone()),
+                last_put_millis: Arc::default(),
             },
         })
     }
 
-    /// Stores an object.
+    /// Stores a log object.
     ///
     /// # Errors
-    /// The request failed. The object may be stored all the same.
+    /// The request failed or timed out. The object may be stored all the same.
     pub async fn put(&self, name: ObjectName, stored: Bytes) -> io::Result<()> {
         self.create_private_folder(name.chain).await?;
-        let put = self
-            .store
-            .put(&self.path(&name.to_string()), stored.into())
-            .await;
-        put.map(drop).map_err(describe_error)
+        let previous = Duration::from_millis(self.last_put_millis.load(Ordering::Relaxed));
+        let limit = put_timeout(stored.len(), previous);
+        let path = self.path(&name.to_string());
+        let put = self.store.put(&path, stored.into());
+        // A write to a file cannot be canceled, so each retry would block one more thread.
+        if self.folder.is_some() {
+            return put.await.map(drop).map_err(describe_error);
+        }
+        let started = Instant::now();
+        let result = tokio::time::timeout(limit, put).await;
+        self.last_put_millis
+            .store(started.elapsed().as_millis() as u64, Ordering::Relaxed);
+        match result {
+            Ok(put) => put.map(drop).map_err(describe_error),
+            Err(_) => Err(io::Error::other(format!(
+                "the bucket did not store {name} within {limit:.1?}"
+            ))),
+        }
     }
 
     /// Stores a base, which becomes visible only when it is complete. All parts but the last need the same size.
@@ -174,5 +196,30 @@ impl Bucket {
         let path = folder.join(relative);
         let result = tokio::task::spawn_blocking(|| work(path)).await?;
         result.map_err(|error| io::Error::other(format!("{}: {error}", folder.display())))
+    }
+}
+
+/// Allows twice the time of the previous upload. So the limit doubles after a timeout, and stays up on a slow link.
+fn put_timeout(bytes: usize, previous: Duration) -> Duration {
+    (PUT_TIMEOUT_MIN + Duration::from_micros(bytes as u64)).max(previous * 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn put_timeout_grows_with_the_size_and_the_previous_upload() {
+        for (bytes, previous, seconds) in [
+            (0, 0, 2),
+            (8_000_000, 1, 10),
+            (0, 2, 4),
+            (8_000_000, 10, 20),
+        ] {
+            assert_eq!(
+                put_timeout(bytes, Duration::from_secs(previous)),
+                Duration::from_secs(seconds)
+            );
+        }
     }
 }

@@ -183,6 +183,7 @@ fn hung_bucket_costs_a_gap_but_no_write() {
     s3.signal(Signal::STOP);
     site.put_random_megabytes(70);
     site.expect_log_line("uploads have fallen too far behind");
+    site.expect_log_line("the bucket did not store");
     site.wait_for("the age to grow", || site.metric("age_seconds") > 11.0);
     assert_eq!(
         [site.metric("revision"), site.metric("gaps_total")],
