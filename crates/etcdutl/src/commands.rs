@@ -187,7 +187,7 @@ Without a subcommand, the flags below copy a data directory of etcd 3.4 or 3.5."
             name: "verify",
             usage: "verify <url>",
             short: "Rehearses an export in $TMPDIR, and fails on any unusable object",
-            flags: &[CHAIN, IDENTITY, TO_REVISION, TO_TIME],
+            flags: &[CHAIN, IDENTITY, MAX_AGE, TO_REVISION, TO_TIME],
             is_extension: true,
             action: Some(EtcdutlAction::BackupVerify),
             ..CommandSpec::NONE
@@ -202,6 +202,12 @@ const CHAIN: FlagSpec = FlagSpec::text("chain", "", "use only the chain whose ID
 const IDENTITY: FlagSpec = FlagSpec::bytes("identity", "", "file of age private keys")
     .short('i')
     .placeholder(" path");
+const MAX_AGE: FlagSpec = FlagSpec::new(
+    "max-age",
+    FlagType::Duration,
+    "0s",
+    "fail if the newest state is older; an idle cluster adds one every 24h",
+);
 const TO_REVISION: FlagSpec = FlagSpec::int("to-revision", "0", "stop at this revision");
 const TO_TIME: FlagSpec = FlagSpec::text(
     "to-time",

@@ -241,6 +241,8 @@ fn backup_of_release_0_2_stays_readable() {
             .success()
     );
     site.assert_restores("verify -i key.txt --to-time 2026-12-28T10:06:47Z", 6);
+    site.assert_restores("verify -i key.txt --max-age 1000000h", 9);
+    site.assert_fails("verify -i key.txt --max-age 1h", &["more than 1h0m0s ago"]);
     site.assert_restores("export -i key.txt -o out.db", 9);
     let mut server =
         SingleMemberServer::new_unstarted(Kvorum, &["--enable-v2"]).expect("Kvorum is built");

@@ -5,12 +5,13 @@ use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use chrono::Local;
 use kvorum_backup::{Catalog, Chain, Restored, Target, WallTime, find_fork, restore};
 use kvorum_backup_store::{Identities, ReadProgress};
 use kvorum_cli::progress::{ProgressBar, ProgressUnit};
-use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr, print_text};
+use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr, print_text};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs, SyncMode};
 use tempfile::TempDir;
@@ -21,6 +22,8 @@ use crate::files;
 
 /// The advised revision is this far above the backup's newest, because clients may have seen later ones.
 const REVISION_MARGIN: i64 = 1_000_000_000;
+/// Even an idle member uploads a base every 24 h, so a backup of twice that age has stopped.
+const STALE_AGE: Duration = Duration::from_hours(48);
 
 pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
     let output = line.path_flag("output");
@@ -35,7 +38,7 @@ pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandErr
         ));
     };
     let scratch = create_scratch_directory(folder)?;
-    let (restored, newest_revision) = restore_target(url, line, scratch.path())?;
+    let (restored, newest_revision, _) = restore_target(url, line, scratch.path())?;
     snapshot_file::save(&restored.state, &scratch.path().join("snapshot"), &path)
         .map_err(|error| files::io_error("write", &output, &error))?;
     print_summary(&restored);
@@ -49,17 +52,33 @@ pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandErr
 
 pub(crate) fn run_verify(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
     let scratch = create_scratch_directory(&std::env::temp_dir())?;
-    let (restored, _) = restore_target(url, line, scratch.path())?;
+    let (restored, _, newest_time) = restore_target(url, line, scratch.path())?;
     // Records of the base are verified when they are read.
     snapshot_file::write("Checking the snapshot", &restored.state, io::sink())
         .map_err(|error| CommandError::error(format!("chain {}: {error}", restored.chain)))?;
     print_summary(&restored);
+    let now = WallTime(Local::now().timestamp_millis().max(0) as u64);
+    if line.is_flag_set("max-age") {
+        check_age(newest_time, now, line.duration_flag("max-age")).map_err(CommandError::error)?;
+    } else if let Err(problem) = check_age(newest_time, now, STALE_AGE) {
+        print_stderr(&format!("Warning: {problem}."));
+    }
     if !restored.failures.is_empty() {
         return Err(CommandError::error(
             "the backup can be restored, but has unusable objects",
         ));
     }
     Ok(())
+}
+
+fn check_age(newest: WallTime, now: WallTime, age_max: Duration) -> Result<(), String> {
+    if now.since(newest) <= age_max {
+        return Ok(());
+    }
+    let age_max = go::format_duration(age_max);
+    Err(format!(
+        "the backup's newest state is from {newest}, more than {age_max} ago; check that a member still uploads"
+    ))
 }
 
 fn create_scratch_directory(parent: &Path) -> Result<TempDir, CommandError> {
@@ -71,12 +90,13 @@ fn create_scratch_directory(parent: &Path) -> Result<TempDir, CommandError> {
         .map_err(|error| files::io_error("create a scratch directory in", parent, &error))
 }
 
-/// Returns the state that the flags ask for, and the newest revision in any chain.
+/// Returns the state that the flags ask for, the newest revision in any chain, and the newest time that the selected
+/// chains can restore.
 fn restore_target(
     url: &[u8],
     line: &ParsedArgs,
     scratch: &Path,
-) -> Result<(Restored, i64), CommandError> {
+) -> Result<(Restored, i64, WallTime), CommandError> {
     let target = parse_target(line)?;
     let keys = line.path_flag("identity");
     let identities = match keys.as_os_str().is_empty() {
@@ -111,7 +131,16 @@ fn restore_target(
             "Warning: the backup ends before --to-time. Either the cluster was idle, or later writes are missing.",
         );
     }
-    Ok((restored, newest_revision.unwrap_or_default()))
+    let newest_time = catalog
+        .values()
+        .filter_map(Chain::tip)
+        .map(|tip| tip.end().time)
+        .max();
+    Ok((
+        restored,
+        newest_revision.unwrap_or_default(),
+        newest_time.unwrap_or_default(),
+    ))
 }
 
 fn parse_target(line: &ParsedArgs) -> Result<Target, CommandError> {
@@ -191,4 +220,25 @@ fn print_summary(
     print_text(&format!(
         "Verified {position}: a base and {entries} log {noun} of chain {chain}.\n"
     ));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_is_stale_after_two_days() {
+        let hour = |count: u64| WallTime(count * 3_600_000);
+        for (newest, now, is_stale) in [
+            (1, 26, false),
+            (1, 49, false),
+            (1, 50, true),
+            (99, 1, false),
+        ] {
+            assert_eq!(
+                check_age(hour(newest), hour(now), STALE_AGE).is_err(),
+                is_stale
+            );
+        }
+    }
 }
