@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kvorum_proto::ids::LogIndex;
+
 use crate::name::{ChainId, LogRange, Object, Position};
 
 /// The chains of a backup.
@@ -50,6 +52,15 @@ impl Chain {
             }
         }
         spans
+    }
+
+    /// The first entry of each hole in the log, oldest first. A log that has not yet reached a base has no hole.
+    pub fn holes(&self) -> Vec<LogIndex> {
+        let log_end = self.logs.last().map(|log| log.last.index);
+        let ends = self.spans().into_iter().map(|span| span.to.index);
+        ends.filter(|end| Some(*end) < log_end)
+            .map(|end| LogIndex(end.0 + 1))
+            .collect()
     }
 
     /// The object with the newest state that can be restored.

@@ -164,6 +164,19 @@ fn plans_use_only_bases_that_reach_the_target() {
 }
 
 #[test]
+fn holes_are_found_before_and_after_the_newest_base() {
+    let holes = |logs: &[(u64, u64)]| {
+        Backup::default().with(chain(1), "a", &[10, 30], logs).0[&chain(1)].holes()
+    };
+    assert!(holes(&[(11, 20), (21, 40)]).is_empty());
+    assert!(holes(&[(11, 20)]).is_empty());
+    assert_eq!(
+        holes(&[(11, 15), (21, 40), (51, 60)]),
+        [LogIndex(16), LogIndex(41)]
+    );
+}
+
+#[test]
 fn chains_of_different_histories_are_told_apart() {
     let first = || Backup::default().with(chain(1), "a", &[10], &[(11, 30)]);
     let is_fork = |backup: Backup| find_fork(&backup.0, &backup).is_some();

@@ -41,17 +41,18 @@ pub(super) fn render_columns(catalog: &Catalog) -> String {
 
 pub(super) fn warn_about_gaps(catalog: &Catalog) {
     for (id, chain) in catalog {
-        let newest = chain.positions().max().unwrap_or_default();
-        match chain.tip().map(|tip| tip.end()) {
-            None => print_stderr(&format!(
+        if chain.bases.is_empty() {
+            let newest = chain.positions().max().unwrap_or_default();
+            print_stderr(&format!(
                 "Warning: chain {id} has no base, so its log up to {newest} cannot be restored."
-            )),
-            Some(tip) if tip.index < newest.index => print_stderr(&format!(
+            ));
+        }
+        for index in chain.holes() {
+            print_stderr(&format!(
                 "Warning: the object with log entry {} is missing from {}.",
-                tip.index.0 + 1,
+                index.0,
                 id.log_folder()
-            )),
-            Some(_) => {}
+            ));
         }
     }
     let mut spans: Vec<_> = spans(catalog)
