@@ -1,12 +1,15 @@
 //! Blocking access to a backup for tools. Downloads run ahead in the background.
 
 use std::io::{self, Read};
+use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use futures_util::{StreamExt as _, stream};
 use kvorum_backup::{Catalog, ObjectName, ObjectSource};
-use object_store::ObjectStoreExt as _;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt as _};
 use tokio::runtime::Runtime;
+use tokio::sync::Semaphore;
 
 use crate::bucket::Bucket;
 use crate::codec;
@@ -17,6 +20,8 @@ use crate::s3::describe_error;
 const RANGE_BYTES: u64 = 8 << 20;
 const CONCURRENT_RANGES: usize = 4;
 const CONCURRENT_LOGS: usize = 32;
+/// Log bytes that are downloaded at a time, as for a base. They share the link, and each request has only 30 s.
+const DOWNLOAD_BYTES_MAX: u64 = RANGE_BYTES * CONCURRENT_RANGES as u64;
 /// More than a log object with the largest possible request. It bounds what a damaged object can unpack to.
 const LOG_BYTES_MAX: u64 = 3 << 30;
 
@@ -103,9 +108,15 @@ impl ObjectSource for BackupReader<'_> {
     }
 
     fn read_logs(&self, names: &[ObjectName]) -> impl Iterator<Item = io::Result<Bytes>> {
-        let requests = names
-            .iter()
-            .map(|name| read_log(self.bucket.clone(), *name, self.identities.clone()));
+        let budget = Arc::new(Semaphore::new(DOWNLOAD_BYTES_MAX as usize));
+        let requests = names.iter().map(move |name| {
+            read_log(
+                self.bucket.clone(),
+                *name,
+                self.identities.clone(),
+                Arc::clone(&budget),
+            )
+        });
         let progress = (0..).map(|done| (self.report)(ReadProgress::Log(done, names.len() as u64)));
         progress
             .zip(self.fetch_ahead(requests, CONCURRENT_LOGS))
@@ -113,13 +124,32 @@ impl ObjectSource for BackupReader<'_> {
     }
 }
 
-async fn read_log(bucket: Bucket, name: ObjectName, identities: Identities) -> io::Result<Bytes> {
-    let response = bucket.store.get(&bucket.path(&name.to_string())).await;
-    let stored = response
-        .map_err(describe_error)?
-        .bytes()
-        .await
-        .map_err(describe_error)?;
+/// Downloads an object once `budget` has a permit for each of its bytes.
+async fn download(
+    store: &Arc<dyn ObjectStore>,
+    path: &Path,
+    budget: &Semaphore,
+) -> io::Result<Bytes> {
+    let response = store.get(path).await.map_err(describe_error)?;
+    let bytes = response.meta.size.min(DOWNLOAD_BYTES_MAX) as u32;
+    if let Ok(_permit) = budget.try_acquire_many(bytes) {
+        return response.bytes().await.map_err(describe_error);
+    }
+    // The request's timeout would run during the wait.
+    drop(response);
+    let _permit = budget.acquire_many(bytes).await.map_err(io::Error::other)?;
+    let response = store.get(path).await.map_err(describe_error)?;
+    response.bytes().await.map_err(describe_error)
+}
+
+async fn read_log(
+    bucket: Bucket,
+    name: ObjectName,
+    identities: Identities,
+    budget: Arc<Semaphore>,
+) -> io::Result<Bytes> {
+    let path = bucket.path(&name.to_string());
+    let stored = download(&bucket.store, &path, &budget).await?;
     let mut content = Vec::new();
     let read = codec::decode(&stored[..], &identities)?
         .take(LOG_BYTES_MAX)
@@ -139,5 +169,28 @@ impl<I: Iterator<Item = io::Result<Bytes>>> Read for ChunkReader<I> {
             self.current = self.chunks.next().transpose()?.unwrap_or_default();
         }
         (&mut self.current).reader().read(buffer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    /// Dozens of large downloads at once made each other time out on a slow link.
+    #[tokio::test]
+    async fn download_waits_until_its_size_fits_the_budget() {
+        let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
+        let (path, budget) = (Path::from("log"), Semaphore::new(15));
+        let content = Bytes::from_static(b"0123456789");
+        store.put(&path, content.clone().into()).await.unwrap();
+        let other = budget.try_acquire_many(10).unwrap();
+        let mut waiting = Box::pin(download(&store, &path, &budget));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        drop(other);
+        assert_eq!(waiting.await.unwrap(), content);
+        assert_eq!(budget.available_permits(), 15);
     }
 }
