@@ -52,6 +52,10 @@ fn parse_calendar_time<Z: TimeZone>(
         .find_map(|format| NaiveTime::parse_and_remainder(rest, format).ok())
     {
         Some(found) => found,
+        // `2027-01-10-11:58` is meant as a time, not as midnight at that offset.
+        None if date.is_some() && rest.contains(|it: char| it.is_ascii_digit()) => {
+            return Err(format!("{rest:?} is not a time of day; {EXPECTED}"));
+        }
         None if date.is_some() => (NaiveTime::MIN, rest),
         None => return Err(EXPECTED.into()),
     };
@@ -88,10 +92,20 @@ fn parse_zone(zone: &str) -> Option<FixedOffset> {
     if matches!(offset, "" | "Z") {
         return FixedOffset::east_opt(0);
     }
-    let offset = offset
-        .trim_end_matches(|it: char| it.is_ascii_alphabetic())
-        .trim()
-        .replace(':', "");
+    let (offset, name) = offset.split_at(
+        offset
+            .trim_end_matches(|it: char| it.is_ascii_alphabetic())
+            .len(),
+    );
+    let (hours, minutes) = offset.trim().split_once(':').unzip();
+    // `1:30 +01:00 PM` must not lose its PM, nor `+1:2` become `+12`.
+    if matches!(name, "AM" | "PM")
+        || hours.is_some_and(|it| it.len() < 2)
+        || minutes.is_some_and(|it| it.len() != 2)
+    {
+        return None;
+    }
+    let offset = offset.trim().replace(':', "");
     match offset.split_at_checked(1)? {
         (sign, hours) if matches!(hours.len(), 1 | 2) => {
             format!("{sign}{hours:0>2}00").parse().ok()
@@ -144,6 +158,7 @@ mod tests {
             ("2027-01-10 01:58:00 -0800 PST", "10 09:58:00"),
             ("2027-01-10 11:58 GMT+2", "10 09:58:00"),
             ("2027-01-10", "09 23:00:00"),
+            ("2027-01-10 UTC", "10 00:00:00"),
             ("11:58", "10 10:58:00"),
             ("1:30 pm", "10 12:30:00"),
             ("10m ago", "10 13:50:00"),
@@ -167,6 +182,13 @@ mod tests {
             ("99999999999999999999 days ago", "expected a time"),
             ("2027-01-10 25:00", "not a time of day"),
             ("2027-01-10 11:58:61", "not a time of day"),
+            ("2027-01-10-11:58", "not a time of day"),
+            ("2027-01-10-1158", "not a time of day"),
+            ("2027-01-10-11", "not a time of day"),
+            ("2027-01-10 UTC-11:58", "not a time of day"),
+            ("2027-01-10 1:30 +01:00 pm", "or an offset"),
+            ("2027-01-10 11:58 +1:2", "or an offset"),
+            ("2027-01-10 11:58 +:12", "or an offset"),
             ("2027-01-10 11:58 CST", "\"CST\""),
             ("2027-01-10 14:30Z", "in the future"),
         ] {
