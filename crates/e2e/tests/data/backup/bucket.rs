@@ -135,6 +135,62 @@ fn official_etcd_restores_any_revision_after_total_loss() {
 }
 
 #[test]
+fn kill_under_load_leaves_a_prefix_of_the_history() {
+    const SHIPPED_PUTS: i64 = 500;
+    let Some((_s3, mut site)) = start_single_member() else {
+        return;
+    };
+    let endpoint = site.cluster.endpoint(0);
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    // Put N creates revision N + 2.
+    let writer = std::thread::spawn(move || {
+        let mut acknowledged = 0_i64;
+        block_on(async {
+            let client = connect(&endpoint);
+            let write = async {
+                while let Ok(response) = client
+                    .put(format!("k{acknowledged:08}"), acknowledged.to_string())
+                    .await
+                {
+                    assert_eq!(
+                        response.header.unwrap_or_default().revision,
+                        acknowledged + 2
+                    );
+                    acknowledged += 1;
+                }
+            };
+            tokio::select! {
+                () = write => {}
+                _ = stopped => {}
+            }
+        });
+        acknowledged
+    });
+    site.wait_until_shipped(SHIPPED_PUTS + 1);
+    site.cluster.kill(0);
+    drop(stop);
+    let acknowledged = writer.join().expect("the writer does not panic");
+    site.cluster.wipe_data(0);
+
+    let output = site.backup("export -o out.db");
+    assert_eq!(output.code, Some(0), "{output:?}");
+    let server = restore_with_official_etcd(&site, &[]);
+    let response = block_on(async { connect(&server.endpoint()).get("k").prefix().await });
+    let restored = response.expect("get").kvs;
+    // The last put may have been shipped without being acknowledged.
+    let count = restored.len() as i64;
+    assert!(
+        (SHIPPED_PUTS..=acknowledged + 1).contains(&count),
+        "{count} of {acknowledged}"
+    );
+    for (number, pair) in (0_i64..).zip(restored) {
+        assert_eq!(String::from_utf8_lossy(&pair.key), format!("k{number:08}"));
+        assert_eq!(String::from_utf8_lossy(&pair.value), number.to_string());
+        assert_eq!(pair.mod_revision, number + 2);
+    }
+}
+
+#[test]
 fn log_of_a_thousand_objects_resumes_and_expires() {
     let Some((_s3, mut site)) = start_single_member() else {
         return;
