@@ -149,6 +149,13 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has not uploaded a base for two days."
+      - alert: KvorumBackupFailing
+        expr: increase(kvorum_backup_failures_total[5m]) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Backup requests of {{ $labels.instance }} have been failing for 30 minutes."
       - alert: KvorumBackupGap
         expr: increase(kvorum_backup_gaps_total[1h]) > 0
         for: 0s

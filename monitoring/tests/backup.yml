@@ -26,3 +26,15 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: m1 }
             exp_annotations: { summary: m1 could not continue its backup chain. }
+  - interval: 1m
+    input_series:
+      - { series: 'kvorum_backup_failures_total{instance="hiccup"}', values: 0+0x10 3+0x30 }
+      # Restarts reset the counter and the age, but not this alert.
+      - { series: 'kvorum_backup_failures_total{instance="m1"}', values: 0+6x12 _ 0+6x12 _ 0+6x12 }
+    alert_rule_test:
+      - { alertname: KvorumBackupFailing, eval_time: 20m, exp_alerts: [] }
+      - alertname: KvorumBackupFailing
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: m1 }
+            exp_annotations: { summary: Backup requests of m1 have been failing for 30 minutes. }
