@@ -170,11 +170,12 @@ impl HttpConnection {
     /// Sends a request and waits for the response headers. The previous response body must be fully read.
     ///
     /// # Errors
-    /// The connection failed or the response is not valid HTTP.
+    /// The connection failed or the response is not valid HTTP. TLS errors have the kind
+    /// [`io::ErrorKind::InvalidData`], as in the handshake.
     pub async fn send(&mut self, request: OutgoingRequest) -> io::Result<IncomingResponse> {
         // An alert about our certificate arrives after the handshake, and `hyper` reports only a closed connection.
         let failed = |error| match self.tls_failure.problem() {
-            Some(problem) => io::Error::other(problem.clone()),
+            Some(problem) => io::Error::new(io::ErrorKind::InvalidData, problem.clone()),
             None => io::Error::other(error),
         };
         self.sender.ready().await.map_err(failed)?;

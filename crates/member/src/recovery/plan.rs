@@ -91,6 +91,8 @@ impl PeerPosition {
 pub enum PeerAnswer {
     /// There was no answer, for this reason.
     Silent(String),
+    /// The peer runs, but TLS with it failed for this reason.
+    TlsFailure(String),
     /// The peer runs etcd or an older release.
     Unsupported,
     /// The peer runs and has told its position.
@@ -103,6 +105,11 @@ pub enum RecoveryObstacle {
     /// The cluster works.
     #[error("{0} has a leader, so the cluster needs no recovery")]
     Leader(String),
+    /// The cluster may work, and only this member's certificate be wrong.
+    #[error(
+        "{0} runs and may have a leader, but TLS with it fails; fix the peer certificates or stop it, and make a new plan"
+    )]
+    TlsFailure(String),
     /// The cluster will work once this member runs.
     #[error("a quorum is left; start this member without --kvorum-recover")]
     Quorum,
@@ -136,6 +143,10 @@ impl RecoveryPlan<'_> {
     pub fn token(&self) -> Result<RecoveryToken, RecoveryObstacle> {
         if let Some((peer, _)) = self.positions().find(|(_, it)| it.has_leader) {
             return Err(RecoveryObstacle::Leader(label(peer)));
+        }
+        let mut unchecked = self.peers_where(|answer| matches!(answer, PeerAnswer::TlsFailure(_)));
+        if let Some(peer) = unchecked.next() {
+            return Err(RecoveryObstacle::TlsFailure(label(peer)));
         }
         let is_left =
             |id| id == self.log.metadata.node || self.running().any(|peer| peer.id() == id);
@@ -187,7 +198,7 @@ impl RecoveryPlan<'_> {
     fn positions(&self) -> impl Iterator<Item = (&ClusterMember, &PeerPosition)> {
         self.peers.iter().filter_map(|(peer, answer)| match answer {
             PeerAnswer::Position(position) => Some((*peer, position)),
-            PeerAnswer::Silent(_) | PeerAnswer::Unsupported => None,
+            PeerAnswer::Silent(_) | PeerAnswer::TlsFailure(_) | PeerAnswer::Unsupported => None,
         })
     }
 
@@ -212,6 +223,7 @@ impl RecoveryPlan<'_> {
         for (peer, answer) in &self.peers {
             let (role, details) = match answer {
                 PeerAnswer::Silent(reason) => ("no answer", reason.clone()),
+                PeerAnswer::TlsFailure(reason) => ("running", reason.clone()),
                 PeerAnswer::Unsupported => ("running", "etcd or an older Kvorum".to_owned()),
                 PeerAnswer::Position(it) if it.is_voter => ("voter", it.last.to_string()),
                 PeerAnswer::Position(it) => ("learner", it.last.to_string()),

@@ -1,5 +1,6 @@
 //! Asks a peer where its log ends, to plan a recovery.
 
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Tries a peer's URLs until one answers.
 pub(crate) async fn fetch_position(dialer: &Dialer, urls: &[String]) -> PeerAnswer {
-    let mut reasons = Vec::new();
+    let (mut reasons, mut has_tls_failed) = (Vec::new(), false);
     for url in urls {
         let request = OutgoingRequest {
             method: "GET",
@@ -32,7 +33,13 @@ pub(crate) async fn fetch_position(dialer: &Dialer, urls: &[String]) -> PeerAnsw
             Ok(response) => rpc::unexpected_status_error(&response),
             Err(error) => error,
         };
+        // The kind of a rejected certificate or a TLS alert. A reset or EOF may come from a proxy.
+        has_tls_failed |= error.kind() == io::ErrorKind::InvalidData;
         reasons.push(error.to_string());
     }
-    PeerAnswer::Silent(reasons.join("; "))
+    if has_tls_failed {
+        PeerAnswer::TlsFailure(reasons.join("; "))
+    } else {
+        PeerAnswer::Silent(reasons.join("; "))
+    }
 }

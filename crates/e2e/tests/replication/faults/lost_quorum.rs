@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
+use kvorum_e2e::certificates::TestCa;
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::folder::fingerprint_directory;
 use kvorum_e2e::http;
@@ -188,4 +189,29 @@ fn plan_has_a_token_only_without_a_quorum() {
     assert_eq!(cluster.etcdctl_ok(&["get", "k"]), "k\nv\n");
     let page = http::get(cluster.client_port(0), "/metrics").expect("a page");
     assert!(http::parse_metric_samples(&page.body)["kvorum_recovery_last_timestamp_seconds"] > 0.0);
+}
+
+/// Guards against taking a healthy majority for lost because of this member's certificates.
+#[test]
+fn plan_has_no_token_if_tls_with_a_peer_fails() {
+    let Some(mut cluster) = start_secured(&[Kvorum; 3]) else {
+        return;
+    };
+    cluster.wait_for_equal_hashes();
+    TestCa::new(cluster.folder(), "other-ca").issue_certificate("other", "member", &["127.0.0.1"]);
+    // First the peers reject this member, then it rejects them.
+    for flags in [
+        &["--peer-cert-file=other.pem", "--peer-key-file=other.key"][..],
+        &["--peer-trusted-ca-file=other-ca.pem"][..],
+    ] {
+        cluster.add_flags(0, flags);
+        let (code, plan) = plan_on(&mut cluster, 0);
+        assert!(
+            code == Some(1) && plan.contains("TLS with it fails"),
+            "{plan}"
+        );
+    }
+    cluster.kill(1);
+    cluster.kill(2);
+    assert_eq!(plan_on(&mut cluster, 0).0, Some(0));
 }
