@@ -118,7 +118,10 @@ impl<'a> Admission<'a> {
             runtime, dialer, ..
         } = *context;
         let obstacle = match self.recorded_obstacle() {
-            Some(obstacle) => obstacle,
+            Some(obstacle) => {
+                bootstrap::refuse_recovery_during_admission(self.config)?;
+                obstacle
+            }
             None => match bootstrap::bootstrap_member(
                 self.config,
                 directory,

@@ -39,6 +39,7 @@ pub use new_member::NewMemberError;
 pub(crate) use new_member::check_version_compatibility;
 use new_member::{BootstrapMode, BootstrapPlan};
 pub(crate) use peer_urls::{configured_peer_urls, own_peer_urls, with_srv_members};
+pub(crate) use recovery::refuse_recovery_during_admission;
 pub use recovery::{RecoveryFailure, RecoveryReport, check_data_for_recovery, plan_recovery};
 pub use repair::RepairFailure;
 pub(crate) use settings::admission_files;

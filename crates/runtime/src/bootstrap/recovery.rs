@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kvorum_config::Config;
 use kvorum_member::recovery::{PeerAnswer, RecoveryError, RecoveryToken, Survivor};
 use kvorum_proto::ids::MemberId;
-use kvorum_storage::wal;
+use kvorum_storage::wal::{self, RecoveredRaftState};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -30,6 +30,13 @@ pub enum RecoveryFailure {
         "the data directory is in etcd's format; start Kvorum on it once, which needs no quorum, and stop it again"
     )]
     EtcdFormat,
+    /// The member has given up its ID, and its data may be outdated.
+    #[error(
+        "this member is waiting to join under a new ID, so its data may be outdated; recover from \
+         another member, or accept this data by starting with the token but without --kvorum-join \
+         and --kvorum-replace-lost"
+    )]
+    AdmissionPending,
     /// The member's data or its peers speak against it.
     #[error(transparent)]
     Refused(#[from] RecoveryError),
@@ -91,14 +98,8 @@ pub(super) fn recover_if_confirmed(
         return Ok(());
     }
     let wal = open_wal_waiting_for_lock(config)?;
-    if !RecoveryToken::of(&wal.recovered)
-        .to_string()
-        .eq_ignore_ascii_case(&config.kvorum_recover)
-    {
-        warn!(
-            "ignoring --kvorum-recover: the token has been used, is for another member, or the log \
-             has grown since the plan; remove the flag or make a new plan"
-        );
+    if !is_token_valid(config, &wal.recovered) {
+        warn_of_stale_token();
         return Ok(());
     }
     info!("recovering the cluster from this member");
@@ -122,6 +123,34 @@ pub(super) fn recover_if_confirmed(
         );
     }
     Ok(())
+}
+
+/// Fails if `--kvorum-recover` is the valid token. The admission would wait for a quorum that the operator knows to be
+/// lost. A stale token must not disturb it.
+pub(crate) fn refuse_recovery_during_admission(config: &Config) -> Result<(), MemberStartError> {
+    if config.kvorum_recover.is_empty() {
+        return Ok(());
+    }
+    // A corrupt WAL may be the reason for the admission.
+    let log = wal::read(&configured_vfs(config), &config.wal_directory());
+    if log.is_ok_and(|log| is_token_valid(config, &log)) {
+        return Err(RecoveryFailure::AdmissionPending.into());
+    }
+    warn_of_stale_token();
+    Ok(())
+}
+
+fn is_token_valid(config: &Config, log: &RecoveredRaftState) -> bool {
+    RecoveryToken::of(log)
+        .to_string()
+        .eq_ignore_ascii_case(&config.kvorum_recover)
+}
+
+fn warn_of_stale_token() {
+    warn!(
+        "ignoring --kvorum-recover: the token has been used, is for another member, or the log \
+         has grown since the plan; remove the flag or make a new plan"
+    );
 }
 
 async fn ask_peers(survivor: &Survivor, dialer: &Dialer) -> BTreeMap<MemberId, PeerAnswer> {

@@ -215,3 +215,40 @@ fn plan_has_no_token_if_tls_with_a_peer_fails() {
     cluster.kill(2);
     assert_eq!(plan_on(&mut cluster, 0).0, Some(0));
 }
+
+/// Guards against ignoring the token and waiting forever for the lost quorum.
+#[test]
+fn token_names_the_remedy_during_an_unfinished_replacement() {
+    let Some(mut cluster) = TestCluster::start(&[Kvorum; 2], &[]) else {
+        return;
+    };
+    cluster.put("k", "v");
+    cluster.wait_for_equal_hashes();
+    cluster.kill(1);
+    let (_, plan) = plan_on(&mut cluster, 0);
+    let record = cluster.data_directory(0).join("member/admission");
+    for stage in [
+        r#"{"stopped":{"reason":"outdated"}}"#,
+        r#"{"accepted":{"votes":true,"archive":1}}"#,
+    ] {
+        let text = format!(r#"{{"cluster":1,"members":[],"stage":{stage}}}"#);
+        fs::write(&record, text).expect("a writable directory");
+        cluster.add_flags(0, &["--kvorum-replace-lost", "--kvorum-recover=r01234567"]);
+        cluster.launch(0);
+        for line in ["ignoring --kvorum-recover", "asking to join the cluster"] {
+            assert!(cluster.wait_for_log_line(0, line, TIMEOUT), "{line}");
+        }
+        cluster.kill(0);
+
+        cluster.add_flags(0, &[last_word(&plan)]);
+        let (code, output) = run_to_exit(&mut cluster, 0);
+        assert!(
+            code == Some(1) && output.contains("with the token but without --kvorum-join"),
+            "{output}"
+        );
+        assert!(record.exists());
+    }
+    cluster.add_flags(0, &["--kvorum-replace-lost=false"]);
+    cluster.restart(0);
+    assert_eq!(cluster.etcdctl_ok(&["get", "k"]), "k\nv\n");
+}
