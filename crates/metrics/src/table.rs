@@ -165,7 +165,7 @@ metrics! {
     replica_serving: Gauge => "kvorum_replica_serving", "1 while this member accepts clients as a read replica.";
     known_replicas: Gauge => "kvorum_known_replicas", "Learners that this member knows to be read replicas.";
     admission_pending: Gauge => "kvorum_admission_pending", "1 while this member waits to be added or promoted.";
-    admission_time: Gauge["kind"] => "kvorum_admission_timestamp_seconds", "Unix time at which this process joined the cluster or replaced a member.";
+    admission_time: Gauge["kind"] => "kvorum_admission_timestamp_seconds", "Unix time at which this member joined the cluster or replaced a member.";
     append_round_trip: Histogram["To"] in BUCKETS_FROM_100_US => "kvorum_append_round_trip_seconds", "Time from sending entries to a follower until it acknowledges them; sampled on the leader.";
     password_hashes: Counter => "kvorum_auth_password_hashes_total", "Passwords hashed or checked with bcrypt; cached logins do not count.";
     backup_age: Gauge => "kvorum_backup_age_seconds", "Writes that were acknowledged longer ago than this can be restored. Counts from the start until that is known.";

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use kvorum_config::Config;
 use kvorum_member::admission::{
@@ -18,6 +18,7 @@ use tracing::info;
 use super::wait_log::WaitLog;
 use super::{Admission, Obstacle, RETRY_DELAY, StartContext, file_error};
 use crate::bootstrap::{self, MemberStartError, NewMemberError};
+use crate::disk::defects::{JOIN_RECORD, REPLACEMENT_RECORD};
 use crate::peer::admission::{ApplicantPort, ask_leader};
 use crate::peer::{Dialer, rpc};
 
@@ -27,12 +28,12 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 type MemberLists = BTreeMap<String, (ClusterId, Vec<ClusterMember>)>;
 
 impl Admission<'_> {
-    /// Returns the new member ID and the record to enter with.
+    /// Returns the new member ID, the record to enter with, and the kind of admission for the metric.
     pub(super) async fn apply(
         &self,
         obstacle: Obstacle,
         context: &StartContext<'_>,
-    ) -> Result<(MemberId, AdmissionRecord), MemberStartError> {
+    ) -> Result<(MemberId, AdmissionRecord, &'static str), MemberStartError> {
         let config = &bootstrap::with_srv_members(self.config).await?;
         let mut own =
             ClusterMember::new(random_member_id(), bootstrap::own_peer_urls(config), true);
@@ -59,19 +60,11 @@ impl Admission<'_> {
 
         let request = applicant.request();
         let kind = match request.step {
-            JoinStep::Enter { replaces: Some(_) } => "replaced",
-            _ => "joined",
+            JoinStep::Enter { replaces: Some(_) } => REPLACEMENT_RECORD,
+            _ => JOIN_RECORD,
         };
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
-        context
-            .metrics
-            .admission_time
-            .with_labels(&[kind])
-            .set(now.as_secs_f64());
         info!("local-member-id" = %request.member.id(), kind, "the cluster has added this member");
-        Ok((request.member.id(), record))
+        Ok((request.member.id(), record, kind))
     }
 
     async fn ask_until_added(

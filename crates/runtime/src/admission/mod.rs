@@ -27,6 +27,7 @@ use tracing::{info, warn};
 
 use crate::bootstrap::{self, BootstrappedMember, MemberStartError, NewMemberError};
 use crate::disk::data_directory::DataDirectory;
+use crate::disk::defects::DefectRecorder;
 use crate::peer::Dialer;
 use crate::peer::admission::ask_leader;
 use crate::{MemberHandle, MemberIdentity, StopReason};
@@ -133,9 +134,10 @@ impl<'a> Admission<'a> {
                 Err(error) => self.obstacle_from(error, directory)?,
             },
         };
-        let (member, mut record) = runtime.block_on(self.apply(obstacle, context))?;
+        let (member, mut record, kind) = runtime.block_on(self.apply(obstacle, context))?;
         let failed = |source| file_error(self.config, source);
         let archives = self.files.enter(&mut record).map_err(failed)?;
+        DefectRecorder::new(self.config).record_admission(kind);
         if !archives.is_empty() {
             warn!(directories = ?archives, "moved the old data aside; delete it once the cluster is healthy");
         }

@@ -1,7 +1,7 @@
 //! Records the defects that a running member finds in its checkpoint, for the repair at its next start.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,13 +11,16 @@ use kvorum_member::official::ConversionError;
 use kvorum_member::repair::{DAMAGE_MARKER, Defect, RepairError, RepairRecords};
 use kvorum_proto::ids::LogIndex;
 use kvorum_storage::segment::SegmentDamage;
-use kvorum_storage::vfs::OsVfs;
+use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs};
 use tracing::{error, warn};
 
 use crate::MemberHandle;
 
 /// The time of this empty file is that of the last recovery from a lost quorum.
 const RECOVERY_RECORD: &str = "recovered";
+/// Likewise for this member's admission. The names are also the values of the metric's label.
+pub(crate) const JOIN_RECORD: &str = "joined";
+pub(crate) const REPLACEMENT_RECORD: &str = "replaced";
 
 /// The records of defects and repairs in a member's state directory.
 #[derive(Clone, Debug)]
@@ -55,8 +58,8 @@ impl DefectRecorder {
         }
     }
 
-    /// Reports past repairs and recoveries in the metrics, and keeps a member that has diverged from serving. Must run before its
-    /// ports are served.
+    /// Reports past repairs, recoveries and admissions in the metrics, and keeps a member that has diverged from serving.
+    /// Must run before its ports are served.
     ///
     /// # Errors
     /// The state directory cannot be listed.
@@ -72,6 +75,15 @@ impl DefectRecorder {
         if let Ok(file) = fs::metadata(self.state.join(RECOVERY_RECORD)) {
             member.metrics().recovery_last.set(file.mtime() as f64);
         }
+        for kind in [JOIN_RECORD, REPLACEMENT_RECORD] {
+            if let Ok(file) = fs::metadata(self.state.join(kind)) {
+                member
+                    .metrics()
+                    .admission_time
+                    .with_labels(&[kind])
+                    .set(file.mtime() as f64);
+            }
+        }
         if let Some(Defect::Divergence(index)) = records.defect {
             error!(
                 index = index.0,
@@ -85,6 +97,15 @@ impl DefectRecorder {
     pub(crate) fn record_recovery(&self) {
         // Only a metric depends on it.
         let _ = fs::write(self.state.join(RECOVERY_RECORD), "");
+    }
+
+    /// `kind` is [`JOIN_RECORD`] or [`REPLACEMENT_RECORD`].
+    pub(crate) fn record_admission(&self, kind: &str) {
+        // Only a metric depends on it. On an empty disk, the directory does not exist yet.
+        let _ = fs::DirBuilder::new()
+            .mode(DIRECTORY_MODE)
+            .create(&self.state);
+        let _ = fs::write(self.state.join(kind), "");
     }
 
     /// Records a divergence, and returns whether the next start will try to repair it.

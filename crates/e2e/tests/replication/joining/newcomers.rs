@@ -76,6 +76,12 @@ fn newcomers_join_and_removed_ones_need_another_key() {
     supervise_until_joined(&mut cluster, 2);
     expect_voters(&cluster, 3);
     cluster.wait_for_equal_hashes();
+
+    // The alert and the dashboard need this time after a restart too.
+    let name = r#"kvorum_admission_timestamp_seconds{kind="joined"}"#;
+    let joined_at = metric(cluster.client_port(1), name);
+    cluster.restart(1);
+    assert_eq!(metric(cluster.client_port(1), name), joined_at);
 }
 
 #[test]
