@@ -84,10 +84,13 @@ fn wiped_leader_and_newcomer_become_voters_in_time() {
     });
 }
 
-#[test]
-fn corrupt_wal_is_replaced_despite_kills_between_steps() {
-    run_under_load(Kvorum, |cluster| {
+fn replace_with_applicant_kills(other: ServerUnderTest) {
+    run_under_load(other, |cluster| {
         cluster.kill(2);
+        if other != Kvorum {
+            // Otherwise it exits if member 1 leads.
+            cluster.add_flags(2, &["--kvorum-join", &cluster.peer_url(1)]);
+        }
         let (directory, name) = (
             cluster.data_directory(2).join("separate"),
             "0000000000000000-0000000000000000.wal",
@@ -99,13 +102,7 @@ fn corrupt_wal_is_replaced_despite_kills_between_steps() {
             let from = cluster.log_lines(2).len();
             cluster.launch(2);
             // A late kill lets the member get past the next step as well.
-            cluster.poll_until(step, || {
-                let lines = cluster.log_lines(2).split_off(from);
-                lines
-                    .iter()
-                    .any(|it| it.contains(step) || it.contains(STEPS[4]))
-                    .then_some(())
-            });
+            wait_for_step(cluster, 2, from, &[step, STEPS[4]]);
             cluster.kill(2);
         }
         cluster.launch(2);
@@ -117,29 +114,82 @@ fn corrupt_wal_is_replaced_despite_kills_between_steps() {
     });
 }
 
-#[test]
-fn join_survives_leader_kills_between_steps() {
-    run_under_load(Kvorum, |cluster| {
-        cluster.launch(3);
-        for step in [STEPS[1], STEPS[2], STEPS[4], FINISHED] {
-            let leads = |it: &usize| {
-                cluster
+fn replace_with_leader_kills(other: ServerUnderTest) {
+    run_under_load(other, |cluster| {
+        let old_id = cluster.member_id_hex(2);
+        cluster.kill(2);
+        cluster.wipe_data(2);
+        // Otherwise it exits if member 1 leads and runs another release.
+        cluster.add_flags(2, &["--kvorum-join", &cluster.peer_url(1)]);
+        admit_with_leader_kills(cluster, 2);
+        assert_ne!(cluster.member_id_hex(2), old_id);
+    });
+}
+
+fn join_with_leader_kills(other: ServerUnderTest) {
+    run_under_load(other, |cluster| admit_with_leader_kills(cluster, 3));
+}
+
+/// Launches `applicant`, and restarts the leader after each step.
+fn admit_with_leader_kills(cluster: &mut TestCluster, applicant: usize) {
+    let from = cluster.log_lines(applicant).len();
+    cluster.launch(applicant);
+    for step in [STEPS[1], STEPS[2], STEPS[4], FINISHED] {
+        let admits = |it: &usize| {
+            cluster.server_under_test(*it) == Kvorum
+                && cluster
                     .endpoint_status(*it)
                     .is_some_and(|it| it.leader == it.member)
-            };
-            // There may be an election, or the newcomer may have won one.
-            let leader = (0..3).find(leads).unwrap_or_default();
-            expect_line(cluster, 3, step);
-            cluster.restart(leader);
+        };
+        // There may be an election, the applicant may have won one, or member 0 is about to take over from member 1.
+        let leader = (0..applicant).find(admits).unwrap_or_default();
+        wait_for_step(cluster, applicant, from, &[step]);
+        cluster.restart(leader);
+    }
+}
+
+/// Waits for one of `texts` in the member's log, starting at line `from`.
+fn wait_for_step(cluster: &TestCluster, member: usize, from: usize, texts: &[&str]) {
+    cluster.poll_until(texts[0], || {
+        let lines = cluster.log_lines(member).split_off(from);
+        let is_logged = lines
+            .iter()
+            .any(|line| texts.iter().any(|&text| line.contains(text)));
+        if !is_logged {
+            take_leadership_from_other_release(cluster);
         }
+        is_logged.then_some(())
     });
 }
 
 fn wait_until_voter(cluster: &TestCluster, member: usize) {
     cluster.wait_ready(member);
     cluster.poll_until("the promotion", || {
+        take_leadership_from_other_release(cluster);
         cluster.endpoint_status(member).filter(|it| !it.is_learner)
     });
+}
+
+/// Other releases admit nobody. The command fails unless member 1 leads.
+fn take_leadership_from_other_release(cluster: &TestCluster) {
+    if cluster.server_under_test(1) != Kvorum {
+        let _ = cluster.etcdctl_on(1, &["move-leader", &cluster.member_id_hex(0)]);
+    }
+}
+
+#[test]
+fn corrupt_wal_is_replaced_despite_kills_between_steps() {
+    replace_with_applicant_kills(Kvorum);
+}
+
+#[test]
+fn replacement_survives_leader_kills_between_steps() {
+    replace_with_leader_kills(Kvorum);
+}
+
+#[test]
+fn join_survives_leader_kills_between_steps() {
+    join_with_leader_kills(Kvorum);
 }
 
 /// Waits for a log line of `member`, and returns the leadership to `leader` if an election intervenes.
@@ -176,4 +226,41 @@ fn members_get_in_beside_official_etcd() {
 #[test]
 fn members_get_in_beside_previous_release() {
     replace_and_join_beside(ServerUnderTest::PreviousRelease);
+}
+
+/// Only the full tier runs these.
+mod mixed_kills {
+    use kvorum_e2e::peers::ServerUnderTest::{Official371, PreviousRelease};
+
+    use super::{join_with_leader_kills, replace_with_applicant_kills, replace_with_leader_kills};
+
+    #[test]
+    fn replacement_survives_applicant_kills_beside_etcd() {
+        replace_with_applicant_kills(Official371);
+    }
+
+    #[test]
+    fn replacement_survives_applicant_kills_beside_previous_release() {
+        replace_with_applicant_kills(PreviousRelease);
+    }
+
+    #[test]
+    fn replacement_survives_leader_kills_beside_etcd() {
+        replace_with_leader_kills(Official371);
+    }
+
+    #[test]
+    fn replacement_survives_leader_kills_beside_previous_release() {
+        replace_with_leader_kills(PreviousRelease);
+    }
+
+    #[test]
+    fn join_survives_leader_kills_beside_etcd() {
+        join_with_leader_kills(Official371);
+    }
+
+    #[test]
+    fn join_survives_leader_kills_beside_previous_release() {
+        join_with_leader_kills(PreviousRelease);
+    }
 }
