@@ -250,12 +250,37 @@ impl LocalCluster {
 
     /// Restarts a stopped member and returns the time until its first linearizable read.
     pub(crate) fn restart_and_time_first_read(&mut self, index: usize) -> Result<Duration> {
+        self.start_and_time_first_read(index, "existing")
+    }
+
+    /// Starts a wiped founder with its original flags, and returns the time until it is a voter again.
+    pub(crate) fn restart_and_time_replacement(&mut self, index: usize) -> Result<Duration> {
+        // A learner refuses linearizable reads.
+        let took = self.start_and_time_first_read(index, "new")?;
+        let status = api::status(&self.members[index].client, START_TIMEOUT)?;
+        ensure!(!status.is_learner, "the replaced member is still a learner");
+        Ok(took)
+    }
+
+    fn start_and_time_first_read(&mut self, index: usize, state: &str) -> Result<Duration> {
         let cluster = self.initial_cluster();
         let started = Instant::now();
         let member = &mut self.members[index];
-        member.spawn(&self.setup, &cluster, "existing", self.group.as_ref())?;
+        member.spawn(&self.setup, &cluster, state, self.group.as_ref())?;
         member.wait_until_serving(false, START_TIMEOUT)?;
         Ok(started.elapsed())
+    }
+
+    /// Waits until a member has applied everything that is committed.
+    pub(crate) fn wait_until_current(&mut self, index: usize) -> Result<()> {
+        self.members[index].wait_until_serving(false, CATCH_UP_TIMEOUT)
+    }
+
+    /// Kills a member and deletes its data.
+    pub(crate) fn wipe(&mut self, index: usize) -> Result<()> {
+        self.kill(index)?;
+        let data = self.data_directory(index);
+        fs::remove_dir_all(&data).with_context(|| format!("cannot delete {}", data.display()))
     }
 
     /// Adds a member without starting it, and returns its index.

@@ -46,7 +46,7 @@ pub(crate) enum Suite {
     Store,
     /// Three members: puts, reads, fail-over, a new member
     Cluster,
-    /// Three members, Kvorum only: a repair from a peer and a recovery from a lost quorum
+    /// Three members, Kvorum only: a replacement, a repair from a peer and a recovery from a lost quorum
     Repair,
     /// One member: connections × value sizes × shares of reads
     Matrix,
