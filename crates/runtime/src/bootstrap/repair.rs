@@ -8,6 +8,7 @@ use kvorum_config::Config;
 use kvorum_logging::format_error_chain;
 use kvorum_member::checkpoint::stream::SnapshotStreamError;
 use kvorum_member::checkpoint::{OpenError, ReceiveError};
+use kvorum_member::official::ConversionError;
 use kvorum_member::repair::{
     self, DAMAGE_MARKER, Defect, IncomingState, RepairError, RepairPlan, RepairRecords,
 };
@@ -187,9 +188,7 @@ impl Repairer<'_> {
                 info!(url, "received a peer's state");
                 Ok(Ok(()))
             }
-            Err(RepairError::Receive(error)) if error.is_out_of_space() => {
-                Err(RepairFailure::NoSpace(offer.bytes))
-            }
+            Err(error) if is_out_of_space(&error) => Err(RepairFailure::NoSpace(offer.bytes)),
             Err(
                 error @ (RepairError::Disk(_)
                 | RepairError::Receive(
@@ -209,5 +208,16 @@ impl Repairer<'_> {
             urls.extend(configured_peer_urls(self.config));
         }
         urls
+    }
+}
+
+/// Besides a segment, the disk may refuse the directory, the format file or the manifest.
+fn is_out_of_space(error: &RepairError) -> bool {
+    match error {
+        RepairError::Disk(ConversionError::State(error))
+        | RepairError::Receive(ReceiveError::State(error)) => error.is_disk_full(),
+        RepairError::Disk(error) => error.is_disk_full(),
+        RepairError::Receive(error) => error.is_out_of_space(),
+        _ => false,
     }
 }

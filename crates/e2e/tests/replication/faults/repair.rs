@@ -6,9 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::http;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371, PreviousRelease};
 use kvorum_e2e::recorder::{RecordingWorkload, find_violations};
+use kvorum_e2e::small_disk::SmallDisk;
 
 use crate::faults::soak::clients;
 use crate::versions::{GENUINE, members_with_alarms, stop_and_corrupt_value};
@@ -271,6 +273,62 @@ fn three_repairs_a_day_need_only_one_peer() {
     }
     assert_start_fails(&mut cluster, "repaired 3 times within a day");
     assert!(state_path(&cluster, "../state.damaged-1/manifest").exists());
+}
+
+#[test]
+fn repair_waits_for_space_for_a_second_copy() {
+    /// More than the reserve, which is an eighth of the disk and released at startup.
+    const DATA_MEBIBYTES: u64 = 48;
+    let Some(mut cluster) = TestCluster::new_unstarted(&[Kvorum; 2], &[]) else {
+        return;
+    };
+    let test = "repair_waits_for_space_for_a_second_copy";
+    let Some(disk) = SmallDisk::mount_for_member(&mut cluster, VICTIM, 256 << 20, test) else {
+        return;
+    };
+    let log = cluster.folder().join("log").display().to_string();
+    cluster.add_flags(VICTIM, &["--wal-dir", &log]);
+    cluster.launch_all();
+    block_on(async {
+        let open = RawGrpcConnection::open(cluster.client_port(VICTIM)).await;
+        let connection = open.expect("the server accepts connections");
+        for number in 0..DATA_MEBIBYTES {
+            let key = format!("key{number}");
+            let put = connection.put_value_of_size(&key, 1 << 20).await;
+            put.expect("acknowledged");
+        }
+    });
+    cluster.put(KEY, GENUINE);
+    let member = disk.data_directory().join("member");
+    cluster.poll_until("a checkpoint", || {
+        cluster.etcdctl_on(VICTIM, &["defrag"]);
+        member.join("state/manifest").exists().then_some(())
+    });
+    cluster.wait_for_equal_hashes();
+    cluster.kill(VICTIM);
+    fs::write(member.join("state/damaged"), "").expect("a writable directory");
+    disk.add_ballast(disk.free_bytes() - (4 << 20));
+
+    let (code, output) = run_to_exit(&mut cluster, VICTIM);
+    let needed_megabytes = output
+        .split_once("second copy of the data, which needs about ")
+        .and_then(|(_, rest)| rest.split_once(" MB")?.0.parse::<u64>().ok());
+    assert!(
+        code == Some(1)
+            && needed_megabytes
+                .is_some_and(|it| (DATA_MEBIBYTES..2 * DATA_MEBIBYTES).contains(&it)),
+        "{output}"
+    );
+    assert!(member.join("state/manifest").exists() && !member.join("state.repair").exists());
+
+    disk.remove_ballast();
+    cluster.restart(VICTIM);
+    assert!(member.join("state.damaged-1/manifest").exists());
+    assert!(
+        cluster
+            .etcdctl_ok_on(VICTIM, &["get", KEY])
+            .contains(GENUINE)
+    );
 }
 
 fn check_without_sender(cluster: &mut TestCluster, reason: &str) {
