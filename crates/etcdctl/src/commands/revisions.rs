@@ -46,7 +46,8 @@ pub(super) const UNDO: CommandSpec<EtcdctlAction> = CommandSpec {
     short: "Reverts keys to an earlier revision",
     long: "\
 Reverts keys by writing their old values as a new revision. Use `history` to
-find the revision, or --from-endpoints if it has been compacted.
+find the revision, or --from-endpoints if it has been compacted. --to is then a
+revision of the backup, and --confirm requires it.
 
 Without --confirm, it only prints a plan of the keys that it would restore (+),
 change (~), delete (-) or skip (!). It skips keys with leases, such as locks,

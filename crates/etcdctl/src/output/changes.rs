@@ -135,6 +135,8 @@ impl ChangePrinter {
 pub(crate) struct UndoPrinter {
     list: ChangePrinter,
     counts: BTreeMap<UndoAction, usize>,
+    /// The revision that was read from `--from-endpoints`.
+    pub(crate) backup_revision: Option<i64>,
 }
 
 impl UndoPrinter {
@@ -142,6 +144,7 @@ impl UndoPrinter {
         Ok(Self {
             list: ChangePrinter::new(printer)?,
             counts: BTreeMap::new(),
+            backup_revision: None,
         })
     }
 
@@ -170,12 +173,16 @@ impl UndoPrinter {
             return self.finish_undo(plan, base_revision, None);
         }
         self.print_summary(plan, ["Would restore", "change", "delete", "Skips"]);
+        let flags = match self.backup_revision {
+            Some(revision) => format!("--to {revision} --confirm {base_revision}"),
+            None => format!("--confirm {base_revision}"),
+        };
         match plan.transactions() {
             0 => {}
-            1 => print_text(&format!("To apply, add --confirm {base_revision}\n")),
+            1 => print_text(&format!("To apply, add {flags}\n")),
             count => print_text(&format!(
                 "This takes {count} transactions, so it is not atomic.\n\
-                 To apply, add --batches --confirm {base_revision}\n"
+                 To apply, add --batches {flags}\n"
             )),
         }
     }
@@ -184,6 +191,7 @@ impl UndoPrinter {
     pub(crate) fn finish_undo(&self, plan: &UndoPlan, base_revision: i64, revision: Option<i64>) {
         if self.list.is_json {
             let summary = ObjectBuilder::new()
+                .number_field("to", self.backup_revision.unwrap_or_default())
                 .raw_field("confirm", base_revision)
                 .raw_field("transactions", plan.transactions())
                 .raw_field("written", plan.keys_written())

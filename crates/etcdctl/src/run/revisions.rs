@@ -86,6 +86,10 @@ impl UndoArguments {
         let new_revision = revision("revision")?;
         let old_revision = match (revision("to")?, new_revision, &backup) {
             (Some(to), None, _) => to,
+            // A backup changes too: its leases expire, which would turn a skipped key into a deleted one.
+            (None, None, Some(_)) if line.is_flag_set("confirm") => {
+                return refuse("with --from-endpoints, --confirm needs the --to of the plan");
+            }
             (None, None, Some(_)) => CURRENT,
             (None, None, None) => return refuse("undo needs --to, --revision or --from-endpoints"),
             (None, Some(1), None) => {
@@ -129,6 +133,7 @@ pub(super) async fn undo(mut line: ParsedArgs) -> Result<(), CommandError> {
     }
     let mut printer = UndoPrinter::new(settings.printer)?;
     let (old, new, base) = open_undo_ranges(&settings, &arguments).await?;
+    printer.backup_revision = arguments.backup.is_some().then(|| old.revision());
     let base_revision = base.revision();
     let report = |key: &[u8], action| printer.print_key(key, action);
     let plan = UndoPlan::prepare(old, new, base, arguments.options, report).await;

@@ -112,6 +112,30 @@ fn diff_compares_values_of_another_cluster() {
     );
 }
 
+/// Guards against deleting a key that the plan skipped, once its lease has ended on the backup.
+#[test]
+fn undo_from_a_backup_applies_the_previewed_plan() {
+    let (server, backup) = (start_kvorum(&[]), start_kvorum(&[]));
+    let lease = json_of(&backup, "lease grant 3600", 0)["ID"]
+        .as_i64()
+        .expect("an ID");
+    run_all(&backup, &format!("put a old; put b old --lease {lease:x}"));
+    run_all(&server, "put b live");
+    let undo = format!("undo --all --from-endpoints {}", backup.endpoint());
+    let preview = stdout_of(&server, &undo, 0);
+    assert!(preview.contains("! b (leased)\n"), "{preview}");
+    assert!(preview.ends_with("add --to 3 --confirm 2\n"), "{preview}");
+    assert_eq!(json_of(&server, &undo, 0)["to"], 3);
+
+    run_all(&backup, &format!("lease revoke {lease:x}"));
+    assert_fails_with(
+        &mut etcdctl(&server.endpoint(), &format!("{undo} --confirm 2")),
+        "needs the --to",
+    );
+    run_all(&server, &format!("{undo} --to 3 --confirm 2"));
+    assert_eq!(stdout_of(&server, "get a z", 0), "a\nold\nb\nlive\n");
+}
+
 #[test]
 fn diff_and_undo_escape_control_characters() {
     let server = start_kvorum(&[]);
