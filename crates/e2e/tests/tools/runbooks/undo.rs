@@ -186,15 +186,20 @@ fn added_commands_keep_abbreviations_and_fit_80_columns() {
     assert!(succeed(&mut command(&ctl, "u list --help")).contains("etcdctl user list"));
     assert!(succeed(&mut command(&ctl, "t --help")).contains("etcdctl txn"));
     assert!(succeed(&mut command(&ctl, "h put")).contains("etcdctl put"));
-    for (tool, name) in [
-        (&ctl, "diff"),
-        (&ctl, "undo"),
-        (&ctl, "du"),
-        (&ctl, "history"),
-        (&ctl, "top"),
-        (&utl, "init"),
+    assert_eq!(
+        succeed(&mut command(&ctl, "do --help")),
+        succeed(&mut command(&ctl, "downgrade --help"))
+    );
+    for (tool, start, name) in [
+        (&ctl, "da", "dashboard"),
+        (&ctl, "di", "diff"),
+        (&ctl, "doc", "doctor"),
+        (&ctl, "un", "undo"),
+        (&ctl, "du", "du"),
+        (&ctl, "hi", "history"),
+        (&ctl, "to", "top"),
+        (&utl, "in", "init"),
     ] {
-        let start = &name[..2];
         assert!(succeed(&mut command(tool, &format!("__complete {start}"))).starts_with(name));
         let help = succeed(&mut command(tool, &format!("{start} --help")));
         // The rest is etcd's text.
