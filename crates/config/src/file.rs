@@ -314,7 +314,12 @@ fn set_flag_from_yaml(
                 _ => expect_string_list(key, node)?,
             };
         }
-        FlagValueType::Paths(field) => *field(config) = expect_string_list(key, node)?,
+        FlagValueType::Paths(field) => {
+            let mut names: BTreeSet<OsString> = expect_string_list(key, node)?;
+            // As in the flag. An empty prefix would exclude every write from the audit log.
+            names.retain(|name| !name.is_empty());
+            *field(config) = names;
+        }
         FlagValueType::Ignored => {}
     }
     Ok(())

@@ -30,7 +30,7 @@ pub(super) enum FlagValueType {
     Text(fn(&mut Config) -> &mut String),
     /// The path of a file or directory: any bytes.
     Path(fn(&mut Config) -> &mut OsString),
-    /// Comma-separated unique paths or names such as `stderr`; a list in a configuration file.
+    /// Comma-separated unique paths or names such as `stderr`; a list in a configuration file. Empty items are dropped.
     Paths(fn(&mut Config) -> &mut BTreeSet<OsString>),
     /// One of a fixed set of strings.
     Choice(&'static [&'static str], fn(&mut Config) -> &mut String),

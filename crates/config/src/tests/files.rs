@@ -48,6 +48,14 @@ fn flags_and_variables_are_ignored_when_a_config_file_is_given() {
     assert_eq!(by_variable.config.name, "filed");
 }
 
+/// Guards against an empty prefix, which excludes every write from the audit log.
+#[test]
+fn empty_audit_prefix_in_a_file_is_dropped() {
+    let config = parse_valid_file("kvorum-audit-exclude: ['', /noisy/]");
+    let prefixes: Vec<_> = config.kvorum_audit_exclude.iter().collect();
+    assert_eq!(prefixes, ["/noisy/"]);
+}
+
 #[test]
 fn file_supports_nested_keys_lists_and_nanosecond_durations() {
     let config = parse_valid_file(
