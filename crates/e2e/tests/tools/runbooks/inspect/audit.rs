@@ -5,10 +5,11 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use kvorum_client::{CompareResult, FluentClient, compare_version};
-use kvorum_e2e::grpc::block_on;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on, frame};
 use kvorum_e2e::http;
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
-use kvorum_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use kvorum_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, PutRequest};
+use prost::Message as _;
 use serde_json::{Value, json};
 
 use super::{ADD_USERS, ANN, FAST, ROOT, items, run_all};
@@ -32,6 +33,27 @@ impl Audited {
     fn with_client(&self, calls: impl AsyncFnOnce(FluentClient) -> Result<()>) {
         block_on(async { calls(FluentClient::new([self.server.endpoint()])?).await })
             .expect("the calls succeed");
+    }
+
+    /// Returns the gRPC code.
+    fn put_with_token(&self, key: &'static str, token: &str) -> u32 {
+        let put = PutRequest {
+            key: key.into(),
+            ..PutRequest::default()
+        };
+        let result = block_on(async {
+            let connection = RawGrpcConnection::open(self.server.port()).await?;
+            let mut call = connection
+                .start_call("etcdserverpb.KV/Put", &[("token", token)])
+                .await?;
+            call.send_raw(frame(&put.encode_to_vec()), true)?;
+            call.next_bytes().await
+        });
+        match result {
+            Ok(_) => 0,
+            Err(RawGrpcError::Status { code, .. }) => code,
+            Err(error) => panic!("{error}"),
+        }
     }
 
     /// Returns the complete lines. A kill may cut one.
@@ -98,6 +120,15 @@ fn audit_log_names_callers_but_no_secrets() {
             .token;
         Ok(())
     });
+    // A simple token starts with 16 letters. The copy keeps the part that is searched for below.
+    let altered = format!("{}0{}", &token[..15], &token[16..]);
+    for (key, sent, code) in [
+        ("/app/t", &token, 0),
+        ("/y", &token, 7),
+        ("/app/u", &altered, 16),
+    ] {
+        assert_eq!(audited.put_with_token(key, sent), code, "{key}");
+    }
     let (lines, here) = (audited.stop(), "127.0.0.1");
     for fields in [
         json!({ "op": "put", "user": "ann", "remote": here, "revision": 2, "put": ["/app/k"] }),
@@ -107,6 +138,9 @@ fn audit_log_names_callers_but_no_secrets() {
         json!({ "op": "call", "method": "Authenticate", "user": "root" }),
         json!({ "op": "call", "method": "Snapshot", "user": "root", "remote": here }),
         json!({ "op": "denied", "method": "Put", "user": "ann", "key": "/x" }),
+        json!({ "op": "put", "user": "ann", "put": ["/app/t"] }),
+        json!({ "op": "denied", "method": "Put", "user": "ann", "key": "/y" }),
+        json!({ "op": "denied", "method": "Put", "key": "/app/u" }),
         json!({ "op": "denied", "method": "Range", "key": "/x" }),
         json!({ "op": "denied", "method": "Watch", "key": "/x" }),
         json!({ "op": "denied", "method": "Defragment" }),
