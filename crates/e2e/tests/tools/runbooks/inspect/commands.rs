@@ -1,9 +1,14 @@
 //! Who sees what in `du`, `history` and `top`, and what they say about mistakes.
 
 use std::ffi::OsStr;
+use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::http;
+use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use kvorum_e2e::server::create_temp_dir;
 use serde_json::{Value, json};
 
 use super::{ADD_USERS, ANN, FAST, ROOT, decode, items, json_of, mixed_cluster, run_all};
@@ -23,7 +28,24 @@ fn send_http(port: u16, start: &str, body: &str) -> Value {
 
 #[test]
 fn du_and_history_show_only_readable_keys() {
-    let server = start_kvorum(&FAST);
+    assert_only_readable_keys_are_shown(&FAST);
+}
+
+#[test]
+fn du_and_history_show_only_readable_keys_with_a_jwt() {
+    let folder = create_temp_dir();
+    let key = folder.join("jwt.key");
+    fs::write(&key, "k".repeat(32)).expect("a file");
+    let jwt = format!(
+        "--auth-token=jwt,sign-method=HS256,priv-key={}",
+        key.display()
+    );
+    assert_only_readable_keys_are_shown(&[FAST[0], FAST[1], &jwt]);
+    fs::remove_dir_all(folder).expect("the folder exists");
+}
+
+fn assert_only_readable_keys_are_shown(flags: &[&str]) {
+    let server = start_kvorum(flags);
     let endpoint = &server.endpoint();
     run_all(
         endpoint,
@@ -55,6 +77,38 @@ fn du_and_history_show_only_readable_keys() {
         assert_eq!(
             (&change["revision"], change["author"].is_object()),
             (&json!(2), sees_author)
+        );
+    }
+}
+
+#[test]
+fn du_and_history_refuse_a_write_only_user() {
+    let server = start_kvorum(&FAST);
+    let endpoint = &server.endpoint();
+    let add_users = ADD_USERS.replace("readwrite", "write");
+    run_all(endpoint, &format!("{add_users}; {ANN} put /app/a 1"));
+    for words in ["du", "du /app/", "history /app/a", "history --prefix /app/"] {
+        assert_fails_with(
+            &mut etcdctl(endpoint, &format!("{ANN} {words}")),
+            "permission denied",
+        );
+    }
+}
+
+#[test]
+fn learner_refuses_usage_and_history() {
+    let mut cluster = TestCluster::start(&[Kvorum], &FAST).expect("Kvorum is built");
+    let learner = cluster.add_member(Kvorum, true).expect("Kvorum is built");
+    cluster.restart(learner);
+    for method in ["kvorumpb.Insight/Usage", "kvorumpb.Insight/History"] {
+        let result = block_on(async {
+            let connection = RawGrpcConnection::open(cluster.client_port(learner)).await?;
+            connection.call_bytes(method, &[]).await
+        });
+        let error = result.expect_err(method).to_string();
+        assert!(
+            error.ends_with("not supported for learner"),
+            "{method}: {error}"
         );
     }
 }
