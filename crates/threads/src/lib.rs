@@ -2,7 +2,7 @@
 //!
 //! A thread belongs to the [`ThreadGroup`] of the thread that called [`spawn`], as a task belongs to the runtime that
 //! spawned it. The group's owner learns of the first panic, and joins all threads in the end. So each thread must end
-//! by itself once its channels close or [`is_stopping`] is true.
+//! by itself once its channels close or [`is_stopping`] is true. The exception is [`spawn_detached`].
 //!
 //! A panic hook marks the group as failed. Unlike `catch_unwind`, it also sees the panics that tokio catches, and it
 //! runs before the stack unwinds: whoever finds a poisoned lock belongs to a member that is already stopping.
@@ -168,6 +168,22 @@ pub fn spawn<T: Send + 'static>(
     Ok(JoinHandle(result))
 }
 
+/// Like [`spawn`], for work that may block forever: a panic fails the group, but the group never waits for the thread.
+///
+/// The thread may outlive its member, so it must not use the data directory or the ports.
+///
+/// # Errors
+/// The operating system refuses another thread.
+pub fn spawn_detached(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let group = ThreadGroup::current();
+    let builder = thread::Builder::new().name(name.to_owned());
+    let thread = builder.spawn(move || match group {
+        Some(group) => _ = group.run(work),
+        None => work(),
+    });
+    thread.map(drop)
+}
+
 /// Whether a thread or task of the caller's group has panicked.
 #[must_use]
 pub fn has_failed() -> bool {
@@ -214,4 +230,42 @@ fn chain_panic_hook() {
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Nothing that can panic runs under these locks.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use tracing::Span;
+
+    use super::{ThreadGroup, spawn_detached};
+
+    fn group_with_detached(work: impl FnOnce() + Send + 'static) -> ThreadGroup {
+        let group = ThreadGroup::new(Span::none());
+        let spawned = group.run(|| spawn_detached("audit", work));
+        spawned.expect("no panic").expect("a thread");
+        group
+    }
+
+    /// Guards against a member that keeps serving after its audit writer has died.
+    #[test]
+    fn panic_in_a_detached_thread_fails_the_group() {
+        let (sender, unwound) = mpsc::channel::<()>();
+        let group = group_with_detached(move || {
+            let _dropped_after_the_hook = sender;
+            panic!("broken");
+        });
+        assert!(unwound.recv().is_err());
+        let failure = group.failure().expect("a failure");
+        assert!(failure.starts_with("thread 'audit' panicked"), "{failure}");
+    }
+
+    #[test]
+    fn group_stops_while_a_detached_thread_is_blocked() {
+        let (release, blocked) = mpsc::channel::<()>();
+        let group = group_with_detached(move || _ = blocked.recv_timeout(Duration::from_secs(60)));
+        group.stop_and_join();
+        assert!(release.send(()).is_ok(), "the group waited for the thread");
+    }
 }
