@@ -60,6 +60,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-metrics",
             "kvorum-mvcc",
             "kvorum-proto",
+            "kvorum-threads",
         ],
     ),
     ("kvorum-gateway", &["kvorum-transport"]),

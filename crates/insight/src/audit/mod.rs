@@ -84,9 +84,9 @@ impl AuditLog {
         });
         let writer = Arc::clone(&shared);
         // Like those of the log, this thread is not joined: a file that blocks must not keep the member from stopping.
-        std::thread::Builder::new()
-            .name("audit".to_owned())
-            .spawn(move || writer.write_until_closed(&mut file, is_cut))?;
+        kvorum_threads::spawn_detached("audit", move || {
+            writer.write_until_closed(&mut file, is_cut);
+        })?;
         Ok(Self(shared))
     }
 
