@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, TxnRequest};
 use kvorum_transport::{Call, GrpcMethod, ReplySink, RequestStream, Service, StreamSink, Turn};
@@ -50,9 +51,21 @@ impl GrpcProxyService {
 }
 
 fn is_small_range(range: &RangeRequest) -> bool {
-    range.range_end.is_empty()
-        || range.count_only
-        || (1..=PIPELINED_KEYS_MAX).contains(&range.limit)
+    let has_small_reply = range.count_only || (1..=PIPELINED_KEYS_MAX).contains(&range.limit);
+    range.range_end.is_empty() || (has_small_reply && !is_sorted_or_filtered(range))
+}
+
+/// Whether the member may have to visit every key of the range, whatever the limit.
+fn is_sorted_or_filtered(range: &RangeRequest) -> bool {
+    let filters = [
+        range.min_mod_revision,
+        range.max_mod_revision,
+        range.min_create_revision,
+        range.max_create_revision,
+    ];
+    range.sort_target != i32::from(SortTarget::Key)
+        || range.sort_order == i32::from(SortOrder::Descend)
+        || filters != [0; 4]
 }
 
 fn is_small_delete(delete: &DeleteRangeRequest) -> bool {
@@ -60,10 +73,9 @@ fn is_small_delete(delete: &DeleteRangeRequest) -> bool {
 }
 
 fn is_small_txn(txn: &TxnRequest) -> bool {
-    txn.success
-        .iter()
-        .chain(&txn.failure)
-        .all(|op| match &op.request {
+    let mut operations = txn.success.iter().chain(&txn.failure);
+    txn.compare.iter().all(|it| it.range_end.is_empty())
+        && operations.all(|op| match &op.request {
             Some(Request::RequestRange(range)) => is_small_range(range),
             Some(Request::RequestDeleteRange(delete)) => is_small_delete(delete),
             Some(Request::RequestTxn(nested)) => is_small_txn(nested),
@@ -136,5 +148,75 @@ impl Service for GrpcProxyService {
                 streams::relay_stream(upstream, requests, replies).await
             },
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+    use kvorum_proto::etcdserverpb::request_op::Request;
+    use kvorum_proto::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest};
+
+    use super::{is_small_range, is_small_txn};
+
+    type Edit = fn(&mut RangeRequest);
+
+    fn txn_with(request: Request) -> TxnRequest {
+        TxnRequest {
+            failure: vec![RequestOp {
+                request: Some(request),
+            }],
+            ..TxnRequest::default()
+        }
+    }
+
+    /// Guards against a scan with a small limit, which delays the calls of all other clients.
+    #[test]
+    fn only_ranges_that_stop_at_a_small_limit_are_pipelined() {
+        let cases: [(Edit, bool); 12] = [
+            (|_| {}, true),
+            (|it| it.limit = 0, false),
+            (|it| it.limit = 101, false),
+            (|it| (it.limit, it.count_only) = (0, true), true),
+            (|it| it.sort_order = SortOrder::Ascend.into(), true),
+            (|it| it.sort_order = SortOrder::Descend.into(), false),
+            (|it| it.sort_target = SortTarget::Mod.into(), false),
+            (|it| it.min_mod_revision = 1, false),
+            (|it| it.max_mod_revision = 1, false),
+            (|it| it.min_create_revision = 1, false),
+            (|it| it.max_create_revision = 1, false),
+            (
+                |it| (it.range_end, it.min_mod_revision) = ("".into(), 1),
+                true,
+            ),
+        ];
+        for (edit, is_small) in cases {
+            let mut range = RangeRequest {
+                key: "a".into(),
+                range_end: "z".into(),
+                limit: 100,
+                ..RangeRequest::default()
+            };
+            edit(&mut range);
+            assert_eq!(is_small_range(&range), is_small, "{range:?}");
+            let txn = txn_with(Request::RequestRange(range));
+            assert_eq!(is_small_txn(&txn), is_small, "{txn:?}");
+        }
+    }
+
+    #[test]
+    fn txn_that_compares_a_range_is_not_pipelined() {
+        for (range_end, is_small) in [("", true), ("z", false)] {
+            let txn = TxnRequest {
+                compare: vec![Compare {
+                    key: "a".into(),
+                    range_end: range_end.into(),
+                    ..Compare::default()
+                }],
+                ..TxnRequest::default()
+            };
+            assert_eq!(is_small_txn(&txn), is_small, "{txn:?}");
+            assert_eq!(is_small_txn(&txn_with(Request::RequestTxn(txn))), is_small);
+        }
     }
 }
