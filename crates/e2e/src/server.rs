@@ -24,6 +24,7 @@ pub struct SingleMemberServer {
     binary: PathBuf,
     folder: PathBuf,
     flags: Vec<String>,
+    variables: Vec<(String, String)>,
     scheme: &'static str,
     port: u16,
     process: Option<BackgroundProcess>,
@@ -66,6 +67,7 @@ impl SingleMemberServer {
             binary,
             folder,
             flags,
+            variables: Vec::new(),
             scheme: "http",
             port,
             process: None,
@@ -90,6 +92,11 @@ impl SingleMemberServer {
     /// Returns the command that starts this server with client port `port`.
     pub fn launch_command(&self, port: u16) -> Command {
         self.build_launch_command(port, &self.data_directory())
+    }
+
+    /// Sets an environment variable for later launches.
+    pub fn set_variable(&mut self, name: &str, value: &str) {
+        self.variables.push((name.to_owned(), value.to_owned()));
     }
 
     /// Returns the command that starts this server with another data directory.
@@ -118,7 +125,7 @@ impl SingleMemberServer {
         if self.subject == ServerUnderTest::Official3423 {
             command.args(["--logger", "zap"]);
         }
-        command.args(&self.flags);
+        command.args(&self.flags).envs(self.variables.clone());
         command
     }
 

@@ -112,6 +112,22 @@ fn txn_with_oversized_reply_is_still_applied() {
 #[test]
 fn keep_alive_is_answered_during_a_long_apply() {
     let server = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+    renew_during_a_long_apply(&server);
+}
+
+/// A second worker could answer while the first is stuck in the apply.
+#[test]
+fn keep_alive_is_answered_during_a_long_apply_with_one_worker() {
+    let mut server =
+        SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+    server.set_variable("GOMAXPROCS", "1");
+    server.launch();
+    server.wait_ready();
+    assert!(server.log_lines().concat().contains(r#""max-cpu-set":1,"#));
+    renew_during_a_long_apply(&server);
+}
+
+fn renew_during_a_long_apply(server: &SingleMemberServer) {
     let exists = pb::Compare {
         key: "k".into(),
         range_end: "l".into(),
@@ -128,7 +144,7 @@ fn keep_alive_is_answered_during_a_long_apply() {
     }
     let scans = txn([Request::RequestTxn(scans), put_op("done".into())]);
     block_on(async {
-        let connection = connect_and_fill(&server).await;
+        let connection = connect_and_fill(server).await;
         grant_lease(&connection, 1).await;
         let status = async || -> pb::StatusResponse {
             let call = connection.call("etcdserverpb.Maintenance/Status", &pb::StatusRequest {});
