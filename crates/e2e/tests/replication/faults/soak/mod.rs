@@ -194,7 +194,12 @@ impl Soak {
                 self.network.heal();
             }
             Fault::HungDisk => {
-                let _disk = HungDisk::of_process(self.cluster.pid(victim));
+                let disk = HungDisk::of_process(self.cluster.pid(victim));
+                // The short soak has recorded a skip.
+                assert!(
+                    disk.is_some() || !self.is_long,
+                    "cannot hang the disk of member {victim}: strace did not attach"
+                );
                 self.sustain(load, seconds);
             }
             Fault::LeaderMove => {
