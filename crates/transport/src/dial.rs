@@ -46,6 +46,23 @@ impl IncomingResponse {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
+
+    /// Parses the first value of a header. Returns `None` only if the header is absent.
+    ///
+    /// # Errors
+    /// The value is not text, or `parse` rejects it.
+    pub fn parse_header<T>(
+        &self,
+        name: &str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> io::Result<Option<T>> {
+        let Some(value) = self.headers.get(name) else {
+            return Ok(None);
+        };
+        let invalid = || io::Error::other(format!("response has an invalid {name} header"));
+        let parsed = value.to_str().ok().and_then(parse);
+        parsed.map(Some).ok_or_else(invalid)
+    }
 }
 
 /// Returns host and port in the resolver's format. An IPv6 address may include a zone.

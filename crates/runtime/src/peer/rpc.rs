@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::Dialer;
 use super::dialing::DIAL_TIMEOUT;
-use kvorum_transport::{IncomingResponse, OutgoingHttpBody, OutgoingRequest};
+use kvorum_transport::{OutgoingHttpBody, OutgoingRequest};
 
 /// Size limit of a peer's response: large enough for a member list or all keys of a lease.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -65,9 +65,10 @@ pub(super) async fn send_peer_request(
     let exchange = async {
         let mut connection = dialer.dial(url, time_limit.min(DIAL_TIMEOUT)).await?;
         let response = connection.send(request).await?;
-        let (status, cluster) = (response.status, parse_cluster_id_header(&response));
-        let founding_revision = response.header(FOUNDING_REVISION_HEADER);
-        let founding_revision = founding_revision.and_then(|it| it.parse().ok());
+        let status = response.status;
+        let cluster = response.parse_header("x-etcd-cluster-id", parse_cluster_id)?;
+        let founding_revision =
+            response.parse_header(FOUNDING_REVISION_HEADER, |it| it.parse::<i64>().ok())?;
         let body = response.body.read_to_end(RESPONSE_BYTES_MAX).await;
         Ok(PeerHttpResponse {
             status,
@@ -80,8 +81,7 @@ pub(super) async fn send_peer_request(
     timeout(time_limit, exchange).await.map_err(timed_out)?
 }
 
-fn parse_cluster_id_header(response: &IncomingResponse) -> Option<ClusterId> {
-    let id = response.header("x-etcd-cluster-id")?;
+fn parse_cluster_id(id: &str) -> Option<ClusterId> {
     u64::from_str_radix(id, 16).ok().map(ClusterId)
 }
 
@@ -344,5 +344,45 @@ pub(crate) async fn forward_promotion(
         412 if text.contains("in sync with leader") => Some(Err(RequestError::LearnerNotReady)),
         412 => Some(Err(RequestError::MemberNotLearner)),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::{Dialer, FOUNDING_REVISION_HEADER, fetch_members};
+
+    /// Guards against skipping the comparison of initial data, as is done for a peer without a founding revision.
+    #[tokio::test]
+    async fn unparseable_response_header_is_an_error() {
+        for (cluster, revision, invalid) in [
+            ("ab", "7", None),
+            ("xy", "7", Some("x-etcd-cluster-id")),
+            ("ab", "seven", Some(FOUNDING_REVISION_HEADER)),
+            ("ab", "7\u{e9}", Some(FOUNDING_REVISION_HEADER)),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+            let url = format!("http://{}", listener.local_addr().expect("an address"));
+            let response = format!(
+                "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: {cluster}\r\n\
+                 {FOUNDING_REVISION_HEADER}: {revision}\r\nContent-Length: 2\r\n\r\n[]"
+            );
+            // The task's result keeps the stream open: closing it with the request unread would reset it.
+            let _open = tokio::spawn(async move {
+                let (mut stream, _) = listener.accept().await.expect("a connection");
+                stream.read_u8().await.expect("a request");
+                stream.write_all(response.as_bytes()).await.expect("sent");
+                stream
+            });
+            let result = fetch_members(&Dialer::default(), &url, Duration::from_secs(60)).await;
+            assert_eq!(
+                result.err().map(|error| error.to_string()),
+                invalid.map(|name| format!("response has an invalid {name} header"))
+            );
+        }
     }
 }
