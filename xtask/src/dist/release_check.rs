@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
@@ -11,28 +11,38 @@ use super::binaries::{BINARIES, PACKAGES};
 use crate::process::{output, run_verbose};
 use crate::root;
 
-/// Runs `cargo install --git` (the last commit) and `--path` (the working tree) from outside the checkout.
+/// The test in `crates/e2e/tests/tools` that runs the README's commands.
+const README_TEST: &str = "manual::first_session_in_the_readme_works";
+
+/// Runs `cargo install --git` (the last commit) and `--path` (the working tree) from outside the checkout, and
+/// the README's first session on the programs from `--git`.
 pub(crate) fn check_cargo_install(cargo_flags: &[&str]) -> Result<()> {
     let url = format!("file://{}", root().display());
     let server = root().join("crates/server").display().to_string();
-    check_install(
+    let prefix = check_install(
         "git",
         &[cargo_flags, &["--git", &url], &PACKAGES].concat(),
         &BINARIES,
     )?;
+    check_first_session(&prefix.path().join("bin"))?;
     check_install(
         "path",
         &[cargo_flags, &["--path", &server]].concat(),
         &["etcd"],
-    )
+    )?;
+    Ok(())
 }
 
+/// Installs into a temporary prefix, and returns it.
+///
 /// Each `source` gets its own build directory, because cargo would reuse crates that the other one built.
-fn check_install(source: &str, arguments: &[&str], binaries: &[&str]) -> Result<()> {
+fn check_install(source: &str, arguments: &[&str], binaries: &[&str]) -> Result<TempDir> {
     let prefix = TempDir::new()?;
     run_verbose(
         Command::new(env!("CARGO"))
             .current_dir("/")
+            // As in docs/manual/install.md: `--git` does not read `.cargo/config.toml`.
+            .env("AWS_LC_SYS_NO_JITTER_ENTROPY", "1")
             .env(
                 "CARGO_TARGET_DIR",
                 root().join("target/install-check").join(source),
@@ -56,6 +66,36 @@ fn check_install(source: &str, arguments: &[&str], binaries: &[&str]) -> Result<
         );
         print!("{version}");
     }
+    Ok(prefix)
+}
+
+/// Runs the README's first session on the programs in `directory`.
+fn check_first_session(directory: &Path) -> Result<()> {
+    let skips = root().join("target/skips.log");
+    let read_skips = || fs::read_to_string(&skips).unwrap_or_default();
+    let earlier_skips = read_skips();
+    let test = Command::new(env!("CARGO"))
+        .current_dir(root())
+        .env("KVORUM_ETCD", directory.join("etcd"))
+        .env("KVORUM_ETCDCTL", directory.join("etcdctl"))
+        .env("KVORUM_ETCDUTL", directory.join("etcdutl"))
+        .args(["test", "--workspace", "--test", "tools"])
+        .args(["--", "--exact", README_TEST])
+        .stderr(Stdio::inherit())
+        .output()
+        .context("cannot start cargo")?;
+    let report = String::from_utf8_lossy(&test.stdout);
+    print!("{report}");
+    // Cargo also succeeds if no test has this name, or if the test skips itself.
+    ensure!(
+        test.status.success() && report.contains(" 1 passed;"),
+        "{README_TEST} did not pass on the installed programs"
+    );
+    ensure!(
+        read_skips() == earlier_skips,
+        "{README_TEST} was skipped; {} has the reason",
+        skips.display()
+    );
     Ok(())
 }
 
