@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::connection::{ConnectionOptions, EndpointConnection};
 use crate::endpoint::Endpoint;
 
+/// Delay before an endpoint is dialed again. It doubles with each failure, up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// How long calls wait for a connection attempt before they also try the next endpoint.

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 /// Notes that are closer together are merged.
 const RESOLUTION: Duration = Duration::from_millis(1);
 
-/// Enough for at least four seconds under any load.
+/// Enough for at least four seconds under any load. A call whose notes were dropped has no stages.
 const NOTES_MAX: usize = 8192;
 
 /// The time in queue, WAL, quorum, apply and reply; `None` for a stage that the call did not pass or reach.

@@ -10,7 +10,9 @@ use tokio::sync::Mutex;
 
 use crate::upstream::{ForwardedHeaders, RANGE, UpstreamCluster, decode};
 
+/// Maximum number of cached ranges. Further ones are served but not cached.
 const CACHE_ENTRIES_MAX: usize = 2048;
+/// The same limit for the total size of their requests and responses.
 const CACHE_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]

@@ -9,6 +9,7 @@ use tokio::io::ReadBuf;
 use super::frames::{PREFACE, SETTINGS};
 use super::socket::AcceptedSocket;
 
+/// Size of each read while the protocol is unknown.
 const SNIFF_BYTES: usize = 1024;
 
 /// Offset of the type field in an HTTP/2 frame header.

@@ -15,7 +15,9 @@ use kvorum_runtime::telemetry::latency::{LatencySummary, LatencyWindow};
 
 pub(super) const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_SAMPLE: usize = 5;
+/// One hour of samples. The oldest are dropped.
 const HISTORY_SAMPLES_MAX: usize = 720;
+/// A sample grows with the number of followers, so a very large cluster keeps less than an hour.
 const HISTORY_BYTES_MAX: usize = 256 << 10;
 
 /// Samples needed to forecast storage growth: ten minutes' worth.

@@ -1,6 +1,7 @@
 // Recognizes the format of a value and renders it as text.
 import { type Bytes, hex, show, utf8, visible } from "./bytes";
 
+/** Deeper JSON is not indented further, and deeper protobuf is shown as bytes. */
 const DEPTH_MAX = 16;
 
 type Field = [number: bigint, value: bigint | Bytes];

@@ -30,6 +30,7 @@ use kvorum_metrics::Metrics;
 
 /// Rate limit of checkpoint writes while the WAL is busy and no other checkpoint job is waiting.
 const CHECKPOINT_BYTES_PER_SECOND: u64 = 128 << 20;
+/// Maximum rate of segment merges. The throttle lowers it if WAL writes slow down.
 const MERGE_BYTES_PER_SECOND_MAX: u64 = 128 << 20;
 /// Minimum bytes charged to the I/O throttle per merge step, even if it only scanned rows.
 const MERGE_STEP_BYTES_MIN: usize = 16 << 10;

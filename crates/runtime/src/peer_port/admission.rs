@@ -16,6 +16,7 @@ use crate::cluster::reconfigure;
 use crate::cluster::replicas::uncounted_replicas;
 use crate::peer::admission::call_back;
 
+/// Maximum size of a request to join. A larger one gets status 400.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 
 /// The handler of `/kvorum/join`.
