@@ -10,6 +10,7 @@
 //! - `next_deadline` is never later than the deadline of any call.
 //! - `abandoned_calls` counts canceled or expired calls that the service is still processing.
 
+mod bandwidth_probes;
 mod heavy_reads;
 mod large_requests;
 mod slow_calls;
@@ -133,6 +134,7 @@ pub(super) struct Http2ServerConnection {
     timer: Option<Pin<Box<Sleep>>>,
     keepalive: KeepalivePinger,
     pings: PingRateLimiter,
+    probes: bandwidth_probes::ProbeDelay,
     /// Data has arrived since `keepalive` was last polled.
     received_data: bool,
     /// A fatal GOAWAY is queued; nothing may follow it.
@@ -176,6 +178,7 @@ impl Http2ServerConnection {
             timer: None,
             keepalive: KeepalivePinger::new(settings),
             pings: PingRateLimiter::new(settings.keepalive_min_time),
+            probes: bandwidth_probes::ProbeDelay::default(),
             received_data: false,
             has_failed: false,
             has_used_gzip: false,
@@ -282,7 +285,10 @@ impl Http2ServerConnection {
                 ended,
             } => self.handle_data(turn, stream, data, ended),
             Http2Event::Reset(mut call) => self.cancel_call(&mut call),
-            Http2Event::Ping => {
+            Http2Event::Ping { is_probe } => {
+                if is_probe && self.probes.on_probe(self.now) {
+                    self.http2.answer_bandwidth_probe();
+                }
                 if self.http2.outbox.take_wrote_response_flag() {
                     self.pings.reset_strikes();
                 }
@@ -758,6 +764,10 @@ impl Http2ServerConnection {
                     }
                 });
             }
+            let unwritten_bytes = self.http2.outbox.unwritten_bytes();
+            if !self.has_failed && self.probes.take_due_answer(cx, unwritten_bytes) {
+                self.http2.answer_bandwidth_probe();
+            }
             let outbox = &self.http2.outbox;
             if outbox.unwritten_bytes() == 0 {
                 if has_backlog && !slice.is_over() {
@@ -770,7 +780,10 @@ impl Http2ServerConnection {
             }
             match outbox.with_unwritten(|slices| self.socket.poll_write_vectored(cx, slices)) {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(Ok(bytes)) if bytes > 0 => self.http2.outbox.mark_written(bytes),
+                Poll::Ready(Ok(bytes)) if bytes > 0 => {
+                    self.http2.outbox.mark_written(bytes);
+                    self.probes.on_written(bytes);
+                }
                 Poll::Ready(_) => return Poll::Ready(()),
             }
         }

@@ -76,6 +76,10 @@ const SHUTDOWN_PING: [u8; 8] = *b"shutdown";
 /// Payload of keepalive pings.
 const KEEPALIVE_PING: [u8; 8] = [0; 8];
 
+/// Payload of the pings with which Go clients estimate bandwidth.
+/// Source: grpc-go `internal/transport/bdp_estimator.go`, `bdpPing`.
+const BANDWIDTH_PROBE: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
+
 #[derive(Debug)]
 pub(super) enum Http2Event<'a, C> {
     /// A new request. Accept it with [`Http2Session::accept_stream`] or answer it with [`Http2Session::reject_request`].
@@ -93,8 +97,8 @@ pub(super) enum Http2Event<'a, C> {
     },
     /// The stream was reset, by the client or because of a client error.
     Reset(C),
-    /// A ping from the client, already acknowledged.
-    Ping,
+    /// A ping from the client. It is already acknowledged, unless it is a bandwidth probe.
+    Ping { is_probe: bool },
 }
 
 /// A fatal protocol error, reported to the client in a GOAWAY frame.
@@ -275,6 +279,10 @@ impl<C> Http2Session<C> {
 
     pub(super) fn send_keepalive_ping(&mut self) {
         self.outbox.write_ping(false, KEEPALIVE_PING);
+    }
+
+    pub(super) fn answer_bandwidth_probe(&mut self) {
+        self.outbox.write_ping(true, BANDWIDTH_PROBE);
     }
 
     /// Asks the client to open no more streams.

@@ -8,9 +8,9 @@ use super::super::frames::{
 use super::super::head::{self, ParsedHeaders};
 use super::super::routes::GrpcRouteTable;
 use super::{
-    BLOCK_BYTES_MAX, CachedHeaders, ConnectionError, EMPTY_FRAMES_MAX, ERROR_HEADERS_BYTES,
-    ERROR_RESETS_MAX, HEADER_CACHE_ENTRIES, Http2Event, Http2Session, PartialHeaderBlock,
-    SHUTDOWN_PING, ShutdownPhase, WINDOW_MAX,
+    BANDWIDTH_PROBE, BLOCK_BYTES_MAX, CachedHeaders, ConnectionError, EMPTY_FRAMES_MAX,
+    ERROR_HEADERS_BYTES, ERROR_RESETS_MAX, HEADER_CACHE_ENTRIES, Http2Event, Http2Session,
+    PartialHeaderBlock, SHUTDOWN_PING, ShutdownPhase, WINDOW_MAX,
 };
 
 /// Size of the optional priority fields in a HEADERS frame.
@@ -408,8 +408,11 @@ impl<C> Http2Session<C> {
             return Err(PROTOCOL);
         }
         if !header.has_flag(ACK) {
-            self.outbox.write_ping(true, payload);
-            return Ok(Some(Http2Event::Ping));
+            let is_probe = payload == BANDWIDTH_PROBE;
+            if !is_probe {
+                self.outbox.write_ping(true, payload);
+            }
+            return Ok(Some(Http2Event::Ping { is_probe }));
         }
         if payload == SHUTDOWN_PING && self.shutdown == ShutdownPhase::Announced {
             // All streams that the client opened before it saw the first GOAWAY have arrived.

@@ -103,7 +103,7 @@ impl Http2Fixture {
                     format!("data {stream} {} {ended}", data.len())
                 }
                 Http2Event::Reset(()) => "reset".to_owned(),
-                Http2Event::Ping => "ping".to_owned(),
+                Http2Event::Ping { .. } => "ping".to_owned(),
             });
             self.http2.check_invariants();
         }

@@ -105,6 +105,23 @@ fn broken_frames_close_their_connection() {
 }
 
 #[test]
+fn repeated_bandwidth_probe_is_answered_after_a_later_ping() {
+    let probe = |flags| frame(6, flags, 0, &[2, 4, 16, 16, 9, 14, 7, 7]);
+    let expected = [probe(1), frame(6, 1, 0, &PING[9..]), probe(1)].concat();
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
+        let mut socket = server.connect_tcp().await;
+        let pings = [&probe(0), &probe(0), PING].concat();
+        let sent = preface_then_repeated(&pings, 1);
+        socket.write_all(&sent).await.unwrap();
+        let mut received = Vec::new();
+        while !received.ends_with(&expected) {
+            assert_ne!(socket.read_buf(&mut received).await.unwrap(), 0);
+        }
+    });
+}
+
+#[test]
 fn client_that_pings_too_often_is_disconnected() {
     block_on_with_timeout(async {
         let server = start_server(|_| {});
