@@ -17,23 +17,24 @@ use crate::endpoint::ServerEndpoint;
 use crate::http2::GrpcConnection;
 use crate::keys::{self, KeySpace};
 use crate::load::{LoadConfig, LoadKind};
+use crate::measure::RunResult;
 use crate::results::RoundOutcome;
+use crate::servers::LocalCluster;
 
 /// Time for the load to connect, during which `top` already counts.
 const TOP_MARGIN: Duration = Duration::from_secs(1);
 
+type MeasureWithFeature = fn(&mut ScenarioContext<'_>, &LoadConfig) -> Result<RunResult>;
+
 pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
     let puts = scale_load_to_suite_size(LoadConfig::new(LoadKind::Put), size);
-    let with_puts =
-        |name,
-         description,
-         run: fn(&mut ScenarioContext<'_>, &LoadConfig) -> Result<RoundOutcome>| {
-            let load = puts.clone();
-            ScenarioSpec {
-                load: Some(puts.clone()),
-                ..ScenarioSpec::new(name, description, move |context| run(context, &load))
-            }
-        };
+    let with_puts = |name, description, run: MeasureWithFeature| {
+        let load = puts.clone();
+        ScenarioSpec::new(name, description, move |context| {
+            compare_with_plain_puts(context, &load, run)
+        })
+        .with_figure("cost", "CPU per put, relative to plain puts", "×")
+    };
     let keys = KeySpace::with_short_keys(size.pick(200, 1_000_000, 1_000_000), 256);
     let timed = |name, description, read: fn(&ServerEndpoint, KeySpace) -> Result<()>| {
         let run = move |context: &mut ScenarioContext<'_>| {
@@ -78,11 +79,22 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
     ]
 }
 
-fn during_top(
-    context: &ScenarioContext<'_>,
+/// Each run starts on an empty member, right after the other, because the machine's speed drifts by more than the cost.
+fn compare_with_plain_puts(
+    context: &mut ScenarioContext<'_>,
     load: &LoadConfig,
-    by: Grouping,
+    measure_with_feature: MeasureWithFeature,
 ) -> Result<RoundOutcome> {
+    let other = LocalCluster::start(context.servers.setup.clone())?;
+    let plain = context.measure_load(load, &other.target_all_members())?;
+    drop(other);
+    let run = measure_with_feature(context, load)?;
+    let cpu = |run: &RunResult| run.server.map_or(f64::NAN, |server| server.cpu_us);
+    let cost = cpu(&run) / cpu(&plain);
+    Ok(RoundOutcome::from_run(run).with_figure("cost", cost))
+}
+
+fn during_top(context: &ScenarioContext<'_>, load: &LoadConfig, by: Grouping) -> Result<RunResult> {
     let target = context.servers.target_all_members();
     let (endpoint, duration) = (
         target.first_endpoint()?,
@@ -112,11 +124,11 @@ fn during_top(
             "top counted only {counted} of {} puts",
             run.operations
         );
-        Ok(RoundOutcome::from_run(run))
+        Ok(run)
     })
 }
 
-fn with_audit_log(context: &mut ScenarioContext<'_>, load: &LoadConfig) -> Result<RoundOutcome> {
+fn with_audit_log(context: &mut ScenarioContext<'_>, load: &LoadConfig) -> Result<RunResult> {
     let path = context.servers.directory().join("audit.log");
     context.servers.stop_gracefully(0)?;
     context
@@ -128,7 +140,7 @@ fn with_audit_log(context: &mut ScenarioContext<'_>, load: &LoadConfig) -> Resul
         !std::fs::read_to_string(path)?.contains("\"gap\""),
         "the audit log lost lines"
     );
-    Ok(RoundOutcome::from_run(run))
+    Ok(run)
 }
 
 /// Each key is a row of its own, which is the slowest case.
