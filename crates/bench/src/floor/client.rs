@@ -29,7 +29,12 @@ pub(super) fn send_requests(
     let mut missing_events = 0;
     let (mut ready, mut buffer) = (Vec::new(), vec![0; BUFFER_BYTES]);
     let mut tally = RunStats::default();
+    let mut due = Instant::now();
     while Instant::now() < window.until {
+        if !load.interval.is_zero() {
+            due += load.interval;
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
+        }
         for (index, mut socket) in sockets[..load.connections].iter().enumerate() {
             let requests = load.in_flight - pending[index].len();
             if requests == 0 || missing_events > 0 {

@@ -48,6 +48,8 @@ pub(crate) enum Floor {
     Durable,
     /// Sequential puts, written durably by three processes and acknowledged by a majority
     Replicated,
+    /// The same for 500 puts of 2 KB per second
+    ReplicatedSteady,
     /// One durable write, then an event to each of 1,000 connections; counts events
     FanOut,
 }
@@ -60,6 +62,8 @@ struct FloorLoad {
     response_bytes: usize,
     is_durable: bool,
     followers: usize,
+    /// The time between requests; zero for a closed loop.
+    interval: Duration,
     /// Additional connections, each of which receives one event per request.
     watchers: usize,
 }
@@ -72,11 +76,12 @@ impl Floor {
 
     fn load(self) -> FloorLoad {
         let (connections, in_flight) = match self {
-            Self::Replicated | Self::FanOut => (1, 1),
+            Self::Replicated | Self::ReplicatedSteady | Self::FanOut => (1, 1),
             _ => (100, 10),
         };
         let (request_bytes, response_bytes) = match self {
             Self::EchoRange => (RANGE_REQUEST_BYTES, RANGE_RESPONSE_BYTES),
+            Self::ReplicatedSteady => (PUT_REQUEST_BYTES - 256 + 2048, PUT_RESPONSE_BYTES),
             _ => (PUT_REQUEST_BYTES, PUT_RESPONSE_BYTES),
         };
         FloorLoad {
@@ -85,7 +90,14 @@ impl Floor {
             request_bytes,
             response_bytes,
             is_durable: !matches!(self, Self::EchoRange | Self::EchoPut),
-            followers: if self == Self::Replicated { 2 } else { 0 },
+            followers: match self {
+                Self::Replicated | Self::ReplicatedSteady => 2,
+                _ => 0,
+            },
+            interval: match self {
+                Self::ReplicatedSteady => Duration::from_millis(2),
+                _ => Duration::ZERO,
+            },
             watchers: if self == Self::FanOut { 1000 } else { 0 },
         }
     }

@@ -476,7 +476,14 @@ fn bench_floor_command_reports_every_floor_and_removes_its_files() {
         .arg(&folder);
     let outcome = run_to_completion(&mut command, "", TIMEOUT);
     assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
-    for name in ["echo-range", "echo-put", "durable", "replicated", "fan-out"] {
+    for name in [
+        "echo-range",
+        "echo-put",
+        "durable",
+        "replicated",
+        "replicated-steady",
+        "fan-out",
+    ] {
         assert!(outcome.stdout.contains(&format!("| {name} |")), "{name}");
     }
     fs::remove_dir(&folder).expect("the directory is empty");
