@@ -98,7 +98,7 @@ impl InProcessCaller {
         let mut call_metrics = CallMetricsGuard::new(&self.0.metrics, index);
         self.0.metrics.record_message_received(index, message.len());
         let mut reply = PendingReply {
-            completions: Arc::new(CompletionQueue::new(peer.ip())),
+            completions: Arc::new(CompletionQueue::new(peer.ip(), None)),
             batch: VecDeque::new(),
             observers: Vec::new(),
         };

@@ -8,12 +8,13 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use super::wake_relay::WakeRelay;
 use super::{HttpResponse, ReadOutcome, ReplyBody, Status};
 
 /// Deferred wake-ups of connection tasks are flushed at this count, which is enough to keep the workers busy.
@@ -24,6 +25,8 @@ const DEFERRED_WAKEUPS_MAX: usize = 64;
 struct DeferredWakeups {
     is_deferring: bool,
     wakers: Vec<Waker>,
+    /// The relay for the first waker.
+    relay: Option<Arc<WakeRelay>>,
 }
 
 thread_local! {
@@ -41,8 +44,13 @@ pub fn with_deferred_wakeups(send_replies: impl FnOnce()) {
 /// Wakes the connection tasks whose wake-ups were deferred. Call this before slow work.
 pub fn flush_wakeups() {
     // Wake outside the borrow: a waker may run arbitrary code.
-    let mut wakers = DEFERRED.with_borrow_mut(|deferred| std::mem::take(&mut deferred.wakers));
-    wakers.drain(..).for_each(Waker::wake);
+    let (mut wakers, relay) =
+        DEFERRED.with_borrow_mut(|it| (std::mem::take(&mut it.wakers), it.relay.take()));
+    match relay.filter(|_| wakers.len() == 1) {
+        Some(relay) => wakers.drain(..).for_each(|waker| relay.wake(waker)),
+        // Several tasks can use several workers.
+        None => wakers.drain(..).for_each(Waker::wake),
+    }
     DEFERRED.with_borrow_mut(|deferred| {
         // Reuse the waker list's allocation, unless a waker has started a new list.
         if deferred.wakers.capacity() == 0 {
@@ -51,10 +59,13 @@ pub fn flush_wakeups() {
     });
 }
 
-fn wake_or_defer(waker: Waker) {
+fn wake_or_defer(waker: Waker, relay: Option<&Arc<WakeRelay>>) {
     let queued = DEFERRED.with_borrow_mut(|deferred| {
         if !deferred.is_deferring {
             return Err(waker);
+        }
+        if deferred.wakers.is_empty() {
+            deferred.relay = relay.cloned();
         }
         deferred.wakers.push(waker);
         Ok(deferred.wakers.len())
@@ -122,6 +133,7 @@ pub(super) enum PageEvent {
 pub(super) struct CompletionQueue {
     state: Mutex<CompletionQueueState>,
     pub(super) client_ip: Option<IpAddr>,
+    relay: Option<Arc<WakeRelay>>,
 }
 
 #[derive(Default)]
@@ -132,10 +144,11 @@ struct CompletionQueueState {
 }
 
 impl CompletionQueue {
-    pub(super) fn new(client_ip: Option<IpAddr>) -> Self {
+    pub(super) fn new(client_ip: Option<IpAddr>, relay: Option<Arc<WakeRelay>>) -> Self {
         Self {
             state: Mutex::default(),
             client_ip,
+            relay,
         }
     }
 
@@ -154,7 +167,7 @@ impl CompletionQueue {
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
-            wake_or_defer(waker);
+            wake_or_defer(waker, self.relay.as_ref());
         }
     }
 

@@ -44,6 +44,7 @@ use super::stream::StreamState;
 use super::stream_call::{Http2StreamingCall, StreamCallProgress, StreamingCallParams};
 use super::time_slice::{TimeSlice, yield_to_other_tasks};
 use super::unary::{UnaryAwaitingReply, UnaryReceivingRequest};
+use super::wake_relay::WakeRelay;
 use super::{Call, Code, GRPC_OVERHEAD_BYTES, MethodKind, RemoteClient, ReplyBody};
 use super::{HttpHandler, HttpResponse};
 use super::{ReplySink, Service, Status, StreamSink, TransportSettings, Turn};
@@ -77,6 +78,7 @@ pub(super) struct GrpcContext {
     pub(super) routes: GrpcRouteTable,
     pub(super) settings: TransportSettings,
     pub(super) metrics: Arc<GrpcMetrics>,
+    pub(super) relay: Option<Arc<WakeRelay>>,
 }
 
 pub(super) enum CallState {
@@ -160,7 +162,7 @@ impl Http2ServerConnection {
                 settings.budget.limits.waiting_request_bytes / WAITING_REQUESTS_MIN,
             ),
             socket,
-            completions: Arc::new(CompletionQueue::new(peer.ip())),
+            completions: Arc::new(CompletionQueue::new(peer.ip(), shared.relay.clone())),
             peer,
             pages: pages.map(HttpRequestTaskSpawner::new),
             batch: VecDeque::new(),

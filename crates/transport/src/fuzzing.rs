@@ -40,6 +40,7 @@ static SHARED: LazyLock<Arc<GrpcContext>> = LazyLock::new(|| {
         routes: GrpcRouteTable::new(&FuzzEchoService),
         metrics: metrics.get_or_init_grpc(FuzzEchoService.methods()),
         settings: TransportSettings::new(metrics),
+        relay: None,
     })
 });
 

@@ -74,6 +74,7 @@ mod time_slice;
 mod tls;
 mod turn;
 mod unary;
+mod wake_relay;
 pub mod websocket;
 
 pub use kvorum_metrics::{GrpcMethod, MethodKind};

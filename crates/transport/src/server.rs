@@ -18,6 +18,7 @@ use super::routes::GrpcRouteTable;
 use super::sniff::DetectedProtocol;
 use super::socket::{AcceptedSocket, RewoundSocket};
 use super::stopping::wait_for_stop_signal;
+use super::wake_relay::WakeRelay;
 use super::{
     HttpHandler, Listener, ReadinessGate, RemoteClient, Service, TransportSettings, http1,
 };
@@ -80,6 +81,8 @@ impl TransportServer {
                     settings: settings.clone(),
                     metrics: settings.metrics.get_or_init_grpc(service.methods()),
                     service,
+                    // Without a relay, wake-ups only cost more.
+                    relay: WakeRelay::start().ok(),
                 })
             };
             let service = listener.config.service.as_ref();

@@ -26,6 +26,7 @@ fn echo_connection(socket: UnixStream) -> Http2ServerConnection {
         metrics: metrics.get_or_init_grpc(service.methods()),
         settings: TransportSettings::new(metrics),
         service: Arc::new(service),
+        relay: None,
     };
     let client = RemoteClient {
         address: "@".to_owned(),
