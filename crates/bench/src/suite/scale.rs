@@ -58,6 +58,8 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
     vec![ScenarioGroup {
         fixture: fixture
             .with_large_quota()
+            // Without it, the leader lets no member add itself.
+            .with_flag("--kvorum-replace-lost")
             .with_flag(&format!("--max-txn-ops={}", pods::TXN_OPERATIONS))
             // With entries this large, the default would leave over a gigabyte of WAL to replay.
             .with_flag("--snapshot-count=100")
