@@ -21,10 +21,9 @@ const DISK_BYTES: u64 = 1 << 30;
 /// Enough large puts to exceed what Kvorum applies without writing segments: five runs of 8 MiB.
 const LARGE_PUTS: usize = 800;
 const LARGE_BYTES: usize = 64 << 10;
-/// Enough small puts to exceed the limit of 5,000 committed but unapplied entries.
-const SMALL_PUTS: usize = 6_000;
-/// Limit on the additional puts that are sent until one is rejected.
-const LATE_PUTS_MAX: u32 = 3_000;
+/// Small puts are sent at 1,000 per second until one is rejected, which takes 5,000 committed but unapplied entries.
+const SMALL_PUTS_PER_INTERVAL: usize = 20;
+const SMALL_PUTS_MAX: usize = 100_000;
 const PUT_INTERVAL: Duration = Duration::from_millis(20);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -115,13 +114,12 @@ fn writes_are_rejected_while_apply_lags(subject: ServerUnderTest) {
             });
         };
         (0..LARGE_PUTS).for_each(|_| start(LARGE_BYTES));
-        (0..SMALL_PUTS).for_each(|_| start(1));
-        // Only puts that arrive after the backlog has been committed are rejected.
-        let mut late = 0;
+        // Small puts can overtake the large ones and be applied, so no fixed number of them is sure to form a backlog.
+        let mut small_puts = 0;
         while timeout(PUT_INTERVAL, rejection.notified()).await.is_err() {
-            start(1);
-            late += 1;
-            assert!(late < LATE_PUTS_MAX, "no put was rejected");
+            (0..SMALL_PUTS_PER_INTERVAL).for_each(|_| start(1));
+            small_puts += SMALL_PUTS_PER_INTERVAL;
+            assert!(small_puts < SMALL_PUTS_MAX, "no put was rejected");
         }
         // Test reads only on Kvorum: official etcd's reads block on its frozen database.
         if subject == ServerUnderTest::Kvorum {
