@@ -64,6 +64,27 @@ fn dashboard_rejects_unlisted_hosts_and_cross_origin_requests() {
 }
 
 #[test]
+fn other_sites_cannot_frame_or_read_the_dashboard() {
+    let server = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).unwrap();
+    for target in ["GET /dashboard/", "POST /dashboard/api/keys"] {
+        let response = send_http_request(server.port(), target, DASHBOARD_HEADERS, "{}");
+        let (head, _) = response.split_once("\r\n\r\n").expect("a whole response");
+        for expected in [
+            "content-type: ",
+            "content-security-policy: default-src 'none';",
+            "frame-ancestors 'none'",
+            "x-frame-options: deny",
+            "x-content-type-options: nosniff",
+            "cross-origin-resource-policy: same-origin",
+            "cache-control: no-store",
+        ] {
+            let count = head.to_lowercase().matches(expected).count();
+            assert_eq!(count, 1, "{expected} in the response to {target}:\n{head}");
+        }
+    }
+}
+
+#[test]
 fn dashboard_counts_keys_per_folder_exactly_among_a_million() {
     let server =
         SingleMemberServer::start(ServerUnderTest::Kvorum, &["--max-txn-ops=4000"]).unwrap();
