@@ -1,5 +1,6 @@
 //! Installs third-party tools with apt, pip, cargo and micromamba.
 
+use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,6 +11,18 @@ use crate::process::{is_on_path, output, run, run_verbose};
 
 /// File that records the inputs a directory was built from.
 const STAMP: &str = ".stamp";
+
+/// System packages are missing, and this user cannot install them.
+#[derive(Debug)]
+pub(crate) struct CannotInstall(pub(crate) String);
+
+impl fmt::Display for CannotInstall {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for CannotInstall {}
 
 /// Empties `directory` and calls `build` on it, unless it was already built from the same `inputs`. Returns whether it was rebuilt.
 pub(crate) fn build_cached(
@@ -37,18 +50,15 @@ pub(crate) fn apt_install_if_command_missing(command: &str, packages: &[&str]) -
     }
 }
 
-/// Installs Debian packages non-interactively. Requires root.
+/// Installs Debian packages non-interactively. Without root or apt, the error is a [`CannotInstall`].
 pub(crate) fn apt_install(packages: &[&str]) -> Result<()> {
-    let names = packages.join(" ");
-    ensure!(
-        is_on_path("apt-get"),
-        "cannot install missing packages {names}: apt-get not found"
-    );
+    let refusal = |reason| {
+        let names = packages.join(" ");
+        CannotInstall(format!("cannot install missing packages {names}: {reason}"))
+    };
+    ensure!(is_on_path("apt-get"), refusal("apt-get not found"));
     let user = output(Command::new("id").arg("-u"))?;
-    ensure!(
-        user.trim() == "0",
-        "cannot install missing packages {names}: not running as root"
-    );
+    ensure!(user.trim() == "0", refusal("not running as root"));
     let mut install = Command::new("apt-get");
     install.env("DEBIAN_FRONTEND", "noninteractive");
     install

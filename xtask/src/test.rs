@@ -35,7 +35,10 @@ pub(crate) fn run(tier: Tier, only: &[&str]) -> Result<()> {
     for stage in stages {
         println!("== {} ==", stage.name);
         let started = Instant::now();
-        results.add(stage.run(tier));
+        match stage.run(tier) {
+            Ok(outcome) => results.add(outcome),
+            Err(missing) => skips::record(stage.name, &missing.to_string())?,
+        }
         times.push(format!("{} {} s", stage.name, started.elapsed().as_secs()));
     }
     println!("time: {}", times.join(", "));

@@ -1,7 +1,8 @@
 //! Tests that were skipped for lack of a program or privilege, and which of them `skips.toml` allows in CI.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, OpenOptions};
+use std::io::Write as _;
 
 use anyhow::{Context, Result};
 
@@ -18,6 +19,12 @@ pub(super) struct Skip {
 pub(super) fn clear_log() -> Result<()> {
     fs::create_dir_all(root().join("target"))?;
     fs::write(root().join(LOG), "").with_context(|| format!("cannot write {LOG}"))
+}
+
+pub(super) fn record(name: &str, reason: &str) -> Result<()> {
+    let log = OpenOptions::new().append(true).open(root().join(LOG));
+    log.and_then(|mut log| writeln!(log, "{name}: {reason}"))
+        .with_context(|| format!("cannot write {LOG}"))
 }
 
 /// Returns each distinct skip once.

@@ -6,6 +6,7 @@ use anyhow::Result;
 
 use super::Tier;
 use super::nextest::{self, TestResults};
+use crate::installer::CannotInstall;
 use crate::process::run_verbose;
 use crate::{dashboard, developer_tools, docs, lint, peers, previous_release, root, sim, tidy};
 
@@ -78,8 +79,8 @@ const fn check(name: &'static str, tiers: &'static [Tier], run: fn() -> Result<(
 }
 
 impl Stage {
-    /// An error counts as one failure, so that the later stages still run.
-    pub(super) fn run(&self, tier: Tier) -> TestResults {
+    /// A failed command counts as one failure, so that the later stages still run. An error means that the stage was skipped.
+    pub(super) fn run(&self, tier: Tier) -> Result<TestResults, CannotInstall> {
         let outcome = match self.action {
             Action::Check(run) => run().map(|()| TestResults {
                 passed: vec![self.name.to_owned()],
@@ -90,9 +91,12 @@ impl Stage {
                 build_everything().and_then(|()| nextest::run(Tier::Full, filter))
             }
         };
-        outcome.unwrap_or_else(|error| TestResults {
-            passed: Vec::new(),
-            failed: vec![format!("{}: {error:#}", self.name)],
+        outcome.or_else(|error| match error.downcast() {
+            Ok(missing) => Err(missing),
+            Err(error) => Ok(TestResults {
+                passed: Vec::new(),
+                failed: vec![format!("{}: {error:#}", self.name)],
+            }),
         })
     }
 }
@@ -125,12 +129,23 @@ fn check_licences_and_bans() -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Tier, check, run_cargo};
+    use anyhow::Context as _;
+
+    use super::{CannotInstall, Tier, check, run_cargo};
 
     #[test]
     fn failing_command_counts_as_one_failure_of_its_stage() {
-        let results = check("broken", &[], || run_cargo("--no-such-flag")).run(Tier::Check);
+        let stage = check("broken", &[], || run_cargo("--no-such-flag"));
+        let results = stage.run(Tier::Check).unwrap();
         assert_eq!((results.passed.len(), results.failed.len()), (0, 1));
         assert!(results.failed[0].starts_with("broken: "), "{results:?}");
+    }
+
+    #[test]
+    fn stage_is_skipped_if_its_packages_cannot_be_installed() {
+        let stage = check("unequipped", &[], || {
+            Err(CannotInstall("no root".into())).context("cannot set up")
+        });
+        assert_eq!(stage.run(Tier::Check).unwrap_err().0, "no root");
     }
 }
