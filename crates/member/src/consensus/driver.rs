@@ -553,6 +553,8 @@ impl Consensus {
         let raft = &self.node.raft;
         let settled = raft.state == StateRole::Leader && raft.apply_to_current_term();
         let has_replicas = self.term_with_replicas == Some(Term(raft.term));
+        // A learner may apply its promotion and later writes first, and would then show them to clients.
+        let may_be_promoting = raft.has_pending_conf() && raft.prs().iter().nth(1).is_some();
         Leadership {
             term: Term(raft.term),
             leader: MemberId(raft.leader_id),
@@ -563,7 +565,7 @@ impl Consensus {
                 StateRole::Leader => RaftRole::Leader,
             },
             settled,
-            alone: settled && self.is_only_voter() && !has_replicas,
+            alone: settled && self.is_only_voter() && !has_replicas && !may_be_promoting,
             replica: self.replica_state(),
         }
     }

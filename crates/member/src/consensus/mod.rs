@@ -425,7 +425,8 @@ pub struct Leadership {
     ///
     /// Cleared when a change that adds a voter is applied, before any message is sent to that voter. Reads
     /// that started earlier remain valid: they are concurrent with anything the larger cluster commits.
-    /// Likewise cleared before a read replica is confirmed, for the rest of the term.
+    /// Likewise cleared before a read replica is confirmed, for the rest of the term, and while a membership change
+    /// that may promote a learner is in the log but not yet applied.
     pub alone: bool,
     /// Whether this member serves as a read replica.
     pub replica: ReplicaState,
