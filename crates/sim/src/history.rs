@@ -325,7 +325,7 @@ pub struct RunHistory {
     pub watchers: Vec<WatcherHistory>,
     /// Changes as the member published them, with the time of the first publication.
     pub published: BTreeMap<i64, (Moment, Vec<RecordedKeyChange>)>,
-    /// The revisions that a replica published first while it refused clients, each with the time at which a member
+    /// The revisions that a learner published first without serving as a replica, each with the time at which a member
     /// with clients had it.
     pub withheld: BTreeMap<i64, Option<Moment>>,
     /// The revision to which a recovery from a lost quorum has jumped.

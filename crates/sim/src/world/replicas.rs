@@ -46,14 +46,21 @@ impl Simulation {
             && message.term() == 0
     }
 
-    /// Call with a new view, before its revisions are recorded. Like any learner, an unconfirmed replica may be ahead
-    /// of a sole voter, but it shows that to serializable reads only.
+    /// Call with a new view, before its revisions are recorded. A learner that does not serve as a replica may be
+    /// ahead of a sole voter, but a real one shows that to serializable reads only.
     pub(super) fn track_withheld_revisions(&mut self, node_index: NodeIndex) {
         let Some(process) = &self.nodes[node_index].process else {
             return;
         };
         let (history, current) = (&mut self.history, process.published);
-        if process.core.status().leadership.replica == ReplicaState::Unconfirmed {
+        let own_id = process.core.applied_state().local_identity().member;
+        let listed = process.view.cluster.membership.member(own_id);
+        let is_withholding = match process.core.status().leadership.replica {
+            ReplicaState::Off => listed.is_some_and(|member| member.is_learner),
+            ReplicaState::Unconfirmed => true,
+            ReplicaState::Serving | ReplicaState::Suspended => false,
+        };
+        if is_withholding {
             let newest = history.published.keys().next_back().unwrap_or(&1);
             history
                 .withheld
