@@ -3,6 +3,8 @@
 //! Keys are prefix-compressed against their predecessor, which shrinks a typical table to a quarter. The
 //! table is only read sequentially.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint};
 
@@ -104,14 +106,14 @@ impl KeyTableCursor {
     ///
     /// # Errors
     ///
-    /// [`SegmentDamage`] if the row is malformed.
+    /// [`SegmentDamage`] if the row is malformed or out of order.
     pub fn advance(&mut self) -> Result<Option<KeyTableRow>, SegmentDamage> {
-        self.row = None;
+        let previous = self.row.take().map(|row| row.revision);
         if self.rest.is_empty() {
             return Ok(None);
         }
         let mut rest: &[u8] = &self.rest;
-        let Some(row) = decode_row(&mut rest, &mut self.key, self.first_main) else {
+        let Some(row) = decode_row(&mut rest, &mut self.key, previous, self.first_main) else {
             return Err(SegmentDamage {
                 segment: self.segment,
                 offset: self.end - self.rest.len() as u64,
@@ -138,18 +140,29 @@ impl KeyTableCursor {
 }
 
 /// Decodes a prefix-compressed key table row. `key` holds the previous row's key and is updated in place.
-fn decode_row(rest: &mut &[u8], key: &mut Vec<u8>, first_main: i64) -> Option<KeyTableRow> {
+/// `previous` is that row's revision.
+fn decode_row(
+    rest: &mut &[u8],
+    key: &mut Vec<u8>,
+    previous: Option<ChangeRevision>,
+    first_main: i64,
+) -> Option<KeyTableRow> {
     let shared = usize::try_from(read_varint(rest)?).ok()?;
     let suffix_len = usize::try_from(read_varint(rest)?).ok()?;
     if shared > key.len() {
         return None;
     }
     let (suffix, remainder) = rest.split_at_checked(suffix_len)?;
+    let key_order = suffix.cmp(&key[shared..]);
     key.truncate(shared);
     key.extend_from_slice(suffix);
     *rest = remainder;
     let main = first_main.checked_add_unsigned(read_varint(rest)?)?;
     let sub = i64::from(u32::try_from(read_varint(rest)?).ok()?);
+    let revision = ChangeRevision { main, sub };
+    if key_order.then(Some(revision).cmp(&previous)) != Ordering::Greater {
+        return None;
+    }
     let version = i64::try_from(read_varint(rest)?).ok()?;
     let (create_revision, lease) = match version {
         0 => (0, 0),
@@ -159,7 +172,7 @@ fn decode_row(rest: &mut &[u8], key: &mut Vec<u8>, first_main: i64) -> Option<Ke
         ),
     };
     Some(KeyTableRow {
-        revision: ChangeRevision { main, sub },
+        revision,
         create_revision,
         version,
         lease,
@@ -169,4 +182,38 @@ fn decode_row(rest: &mut &[u8], key: &mut Vec<u8>, first_main: i64) -> Option<Ke
 
 fn read_varint(rest: &mut &[u8]) -> Option<u64> {
     decode_varint(rest).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_readable(rows: [(&str, i64); 2]) -> bool {
+        let mut writer = KeyTableWriter::new(1);
+        for (key, main) in rows {
+            let row = KeyTableRow {
+                revision: ChangeRevision { main, sub: 0 },
+                create_revision: 1,
+                version: 1,
+                lease: 0,
+                stored_bytes: 9,
+            };
+            writer.push(key.as_bytes(), &row);
+        }
+        let table = Bytes::from(writer.finish());
+        let mut cursor = KeyTableCursor::new(SegmentId(1), 1, table.len() as u64, table);
+        cursor.advance().and_then(|_| cursor.advance()).is_ok()
+    }
+
+    /// Guards against a panic in the index, which is loaded from these rows and asserts their order.
+    #[test]
+    fn key_table_rows_out_of_order_are_damage() {
+        assert!(is_readable([("", 2), ("a", 1)]));
+        assert!(is_readable([("a", 2), ("a", 3)]));
+        assert!(is_readable([("a", 3), ("ab", 2)]));
+        assert!(!is_readable([("a", 2), ("a", 2)]));
+        assert!(!is_readable([("a", 3), ("a", 2)]));
+        assert!(!is_readable([("ab", 2), ("a", 3)]));
+        assert!(!is_readable([("b", 2), ("a", 3)]));
+    }
 }
