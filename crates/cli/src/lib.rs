@@ -6,6 +6,7 @@
 //! - [`mod@line`]: command line parsing, compatible with cobra and pflag.
 //! - [`usage`]: help texts.
 //! - [`input`]: arguments, environment variables and paths as bytes.
+//! - [`words`], [`time`]: commands on stdin, and times in arguments.
 //! - [`completion`]: shell completion.
 //! - [`failure`]: exit codes and error output.
 //! - [`process`]: SIGPIPE and SIGXFSZ handling.
@@ -26,7 +27,9 @@ pub mod line;
 mod print;
 pub mod process;
 pub mod progress;
+pub mod time;
 pub mod usage;
+pub mod words;
 
 pub use command::{CommandSpec, FlagSpec, FlagType, ToolSpec};
 pub use failure::{CommandError, print_stderr};

@@ -10,7 +10,6 @@ use kvorum_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kvorum_proto::mvccpb::Event;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::txn::split_quoted_words;
 use super::{format_exit_status, spawn_user_command};
 use crate::commands::TOOL;
 use crate::failure::connection_failure;
@@ -19,6 +18,7 @@ use crate::settings::GlobalSettings;
 use kvorum_cli::CommandError;
 use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::{BAD_ARGS, ERROR, INTERRUPTED, INVALID_INPUT};
+use kvorum_cli::words::split_quoted_words;
 use kvorum_cli::{go, input, print_stderr, print_text};
 
 const BAD_COUNT: &str = "bad number of arguments";

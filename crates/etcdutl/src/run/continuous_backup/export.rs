@@ -11,13 +11,13 @@ use chrono::Local;
 use kvorum_backup::{Catalog, Chain, Restored, Target, WallTime, find_fork, restore};
 use kvorum_backup_store::{Identities, ReadProgress};
 use kvorum_cli::progress::{ProgressBar, ProgressUnit};
-use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr, print_text};
+use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr, print_text, time};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs, SyncMode};
 use tempfile::TempDir;
 
 use super::open::open_and_list;
-use super::{list, snapshot_file, time};
+use super::{list, snapshot_file};
 use crate::files;
 
 /// The advised revision is this far above the backup's newest, because clients may have seen later ones.

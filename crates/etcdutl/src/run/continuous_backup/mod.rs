@@ -7,7 +7,6 @@ mod export;
 mod list;
 mod open;
 mod snapshot_file;
-mod time;
 
 pub(super) use export::{run_export, run_verify};
 pub(super) use list::run_list;

@@ -5,8 +5,11 @@ use chrono::{DateTime, FixedOffset, NaiveDate, NaiveTime, TimeDelta, TimeZone};
 const EXPECTED: &str =
     r#"expected a time such as "2027-01-10 11:58", "2027-01-10T11:58:30Z", "11:58" or "10m ago""#;
 
-/// Without a zone, the time is in the zone of `now`. Without a date, it is today.
-pub(super) fn parse_time<Z: TimeZone>(
+/// Parses a time. Without a zone, it is in the zone of `now`. Without a date, it is today.
+///
+/// # Errors
+/// The time is malformed, ambiguous or later than `now`.
+pub fn parse_time<Z: TimeZone>(
     text: &str,
     now: &DateTime<Z>,
 ) -> Result<DateTime<FixedOffset>, String> {
