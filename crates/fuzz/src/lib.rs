@@ -7,6 +7,7 @@
 //! to reach the code behind them. The script `guided` runs the same targets with coverage feedback.
 
 mod backup;
+mod checkpoint;
 mod json;
 mod network;
 mod random;

@@ -2,12 +2,17 @@
 
 use bytes::Bytes;
 use kvorum_proto::ids::{LogIndex, Term};
+use kvorum_proto::mvccpb::KeyValue;
+use kvorum_storage::bolt::schema::{self, RevisionKey};
 use kvorum_storage::bolt::{BoltWriter, LayoutPlanner};
 use kvorum_storage::checkpoint::{ListedSegment, Manifest};
 use kvorum_storage::segment::{ChangeRevision, Segment, SegmentBuilder, SegmentEntry, SegmentId};
+use prost::Message as _;
 
 /// The ID of every segment in the fuzzer's seed corpus.
 pub(crate) const SEGMENT: SegmentId = SegmentId(3);
+/// The last applied entry of [`member_database`].
+pub(crate) const APPLIED: LogIndex = LogIndex(9);
 
 /// Builds a segment with `changes` puts and deletes.
 fn build_segment(changes: i64) -> Bytes {
@@ -82,16 +87,83 @@ fn build_database(pairs: u64) -> Option<Vec<u8>> {
         (key, vec![number as u8; 300])
     });
     let few: BucketPairs = vec![(b"a".to_vec(), b"1".to_vec()), (b"b".to_vec(), Vec::new())];
-    let buckets: [(&[u8], BucketPairs); 2] = [(b"key", many.collect()), (b"meta", few)];
+    write_database(&[(schema::KEY, many.collect()), (schema::META, few)])
+}
+
+/// Builds a database that a member can import, with a pair in each of etcd's buckets.
+pub(crate) fn member_database() -> Option<Vec<u8>> {
+    let pair = |key: &[u8], value: &[u8]| (key.to_vec(), value.to_vec());
+    let number = schema::encode_number;
+    let alarm = pair(b"\x08\x01\x10\x01", b"");
+    let auth = vec![
+        pair(schema::auth::ENABLED, schema::auth::ON),
+        pair(schema::auth::REVISION, &number(4)),
+    ];
+    let role = pair(b"r", b"\x0a\x01r\x12\x08\x08\x02\x12\x01a\x1a\x01c");
+    let user = pair(b"u", b"\x0a\x01u\x12\x01p\x1a\x01r");
+    let cluster = vec![
+        pair(schema::cluster::CLUSTER_VERSION, b"3.7.0"),
+        pair(
+            schema::cluster::DOWNGRADE,
+            br#"{"target-version":"3.6.0","enabled":true}"#,
+        ),
+    ];
+    let changes = vec![
+        key_record(2, "a", 1),
+        key_record(3, "a", 2),
+        key_record(4, "b", 1),
+        key_record(5, "b", 0),
+    ];
+    let lease = pair(&number(7), b"\x08\x07\x10\x3c");
+    let member = pair(b"1", br#"{"id":1,"peerURLs":["http://a:2380"],"name":"a"}"#);
+    let meta = vec![
+        pair(schema::meta::CONSISTENT_INDEX, &number(APPLIED.0)),
+        pair(schema::meta::TERM, &number(2)),
+    ];
+    write_database(&[
+        (schema::ALARM, vec![alarm]),
+        (schema::AUTH, auth),
+        (schema::AUTH_ROLES, vec![role]),
+        (schema::AUTH_USERS, vec![user]),
+        (schema::CLUSTER, cluster),
+        (schema::KEY, changes),
+        (schema::LEASE, vec![lease]),
+        (schema::MEMBERS, vec![member]),
+        (schema::MEMBERS_REMOVED, vec![pair(b"2", schema::REMOVED)]),
+        (schema::META, meta),
+    ])
+}
+
+/// Builds a pair of the `key` bucket: a put with lease 7, or a tombstone for version 0.
+fn key_record(main: i64, key: &'static str, version: i64) -> (Vec<u8>, Vec<u8>) {
+    let revision = RevisionKey {
+        main,
+        sub: 0,
+        tombstone: version == 0,
+    };
+    let mut record = KeyValue {
+        key: key.into(),
+        ..KeyValue::default()
+    };
+    if !revision.tombstone {
+        record.create_revision = main + 1 - version;
+        record.mod_revision = main;
+        record.version = version;
+        record.lease = 7;
+    }
+    (revision.encode(), record.encode_to_vec())
+}
+
+fn write_database(buckets: &[(&[u8], BucketPairs)]) -> Option<Vec<u8>> {
     let mut sizer = LayoutPlanner::new();
-    for (name, pairs) in &buckets {
+    for (name, pairs) in buckets {
         sizer.begin_bucket(name).ok()?;
         for (key, value) in pairs {
             sizer.add_pair(key.len(), value.len()).ok()?;
         }
     }
     let mut writer = BoltWriter::new(Vec::new(), sizer.finish().ok()?).ok()?;
-    for (name, pairs) in &buckets {
+    for (name, pairs) in buckets {
         writer.begin_bucket(name).ok()?;
         for (key, value) in pairs {
             writer.add_pair(key, value).ok()?;
@@ -101,5 +173,6 @@ fn build_database(pairs: u64) -> Option<Vec<u8>> {
 }
 
 pub(crate) fn database_seeds() -> Vec<Vec<u8>> {
-    [1, 40].into_iter().filter_map(build_database).collect()
+    let files = [build_database(1), build_database(40), member_database()];
+    files.into_iter().flatten().collect()
 }

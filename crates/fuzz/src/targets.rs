@@ -2,14 +2,17 @@
 
 use std::cell::Cell;
 use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
+use kvorum_member::backend::import::{BackendImportError, BackendMetadata, KeyBucketReader};
 use kvorum_net::{dns, handshake};
 use kvorum_storage::bolt::{BoltReadError, BoltReader, ReadAt};
 use kvorum_storage::checkpoint::Manifest;
 use kvorum_storage::segment::{MergedKeyTables, Segment, SegmentDamage, SegmentScrubber};
 use kvorum_transport::fuzzing;
 
+use crate::checkpoint::{self, CHUNK_HEADER_BYTES};
 use crate::{backup, json, network, seeds, text, tls, wal};
 
 /// A parser of files or network input that can be fuzzed.
@@ -19,6 +22,8 @@ pub enum FuzzTarget {
     Segment,
     /// Fuzzes the checkpoint manifest parser.
     Manifest,
+    /// Fuzzes manifest bodies, snapshot streams, repair markers, and etcd's `.snap` files.
+    Checkpoint,
     /// Fuzzes the parser of etcd's database file.
     Bolt,
     /// Fuzzes the names and log objects of a backup.
@@ -65,9 +70,10 @@ pub enum FuzzTarget {
 
 impl FuzzTarget {
     /// All fuzz targets.
-    pub const ALL: [FuzzTarget; 23] = [
+    pub const ALL: [FuzzTarget; 24] = [
         FuzzTarget::Segment,
         FuzzTarget::Manifest,
+        FuzzTarget::Checkpoint,
         FuzzTarget::Bolt,
         FuzzTarget::Backup,
         FuzzTarget::Http1,
@@ -107,6 +113,7 @@ impl FuzzTarget {
         match self {
             FuzzTarget::Segment => fuzz_segment(bytes),
             FuzzTarget::Manifest => fuzz_manifest(bytes),
+            FuzzTarget::Checkpoint => checkpoint::fuzz_saved_state(bytes),
             FuzzTarget::Bolt => fuzz_bolt(bytes),
             FuzzTarget::Backup => backup::fuzz_log_object(bytes),
             FuzzTarget::Http1 => fuzzing::fuzz_http1(bytes),
@@ -144,6 +151,7 @@ impl FuzzTarget {
         match self {
             FuzzTarget::Segment => seeds::segment_seeds(),
             FuzzTarget::Manifest => seeds::manifest_seeds(),
+            FuzzTarget::Checkpoint => checkpoint::seed_inputs(),
             FuzzTarget::Bolt => seeds::database_seeds(),
             FuzzTarget::Backup => backup::seed_inputs(),
             FuzzTarget::Http1 => network::http1_seeds(),
@@ -173,6 +181,7 @@ impl FuzzTarget {
         let sealed = match self {
             FuzzTarget::Segment => repair_segment_checksum(file),
             FuzzTarget::Manifest => repair_manifest_checksums(file),
+            FuzzTarget::Checkpoint => checkpoint::stream_in(file).and_then(repair_stream_checksums),
             FuzzTarget::Bolt => repair_bolt_checksums(file),
             FuzzTarget::X509 => tls::repair_signature(file),
             _ => None,
@@ -303,7 +312,20 @@ fn fuzz_bolt(bytes: &[u8]) -> bool {
         }
         Ok::<(), BoltReadError>(())
     };
-    walk().is_ok()
+    let is_readable = walk().is_ok();
+    if is_readable {
+        let _ = import_database(bytes);
+    }
+    is_readable
+}
+
+/// Decodes the pairs in etcd's buckets, as a takeover does.
+fn import_database(bytes: &[u8]) -> Result<(), BackendImportError> {
+    let reader = BoltReader::open(bytes)?;
+    BackendMetadata::read(&reader)?;
+    let mut records = KeyBucketReader::new(&reader)?;
+    while records.next()?.is_some() {}
+    Ok(())
 }
 
 fn read_u64_at(file: &[u8], at: usize) -> Option<u64> {
@@ -336,6 +358,47 @@ fn repair_manifest_checksums(file: &mut [u8]) -> Option<()> {
     let checksum = crc32c::crc32c(&file[head + 4..end]).to_le_bytes();
     file[end..].copy_from_slice(&checksum);
     Some(())
+}
+
+/// Recomputes the checksums of a snapshot stream's files, then those of its chunks; see `docs/formats/stream.md`.
+fn repair_stream_checksums(stream: &mut [u8]) -> Option<()> {
+    const HEADER_BYTES: usize = 12;
+    const SEGMENT_END: u8 = 2;
+    const MANIFEST_END: u8 = 4;
+    let mut checksum = crc32c::crc32c(stream.get(..HEADER_BYTES)?);
+    let first = chunk_payload_at(stream, HEADER_BYTES);
+    let payloads: Vec<_> =
+        std::iter::successors(first, |last| chunk_payload_at(stream, last.end)).collect();
+    // The position in the stream of each byte of the current file, which may span several chunks.
+    let mut positions: Vec<usize> = Vec::new();
+    for payload in &payloads {
+        positions.extend(payload.clone());
+        let repair: fn(&mut [u8]) -> Option<()> = match stream[payload.start - CHUNK_HEADER_BYTES] {
+            SEGMENT_END => repair_segment_checksum,
+            MANIFEST_END => repair_manifest_checksums,
+            _ => continue,
+        };
+        let mut file: Vec<u8> = positions.iter().map(|at| stream[*at]).collect();
+        let _ = repair(&mut file);
+        for (at, byte) in positions.drain(..).zip(file) {
+            stream[at] = byte;
+        }
+    }
+    for Range { start, end } in payloads {
+        let kind_and_length = &stream[start - CHUNK_HEADER_BYTES..start - 4];
+        checksum = crc32c::crc32c_append(checksum, kind_and_length);
+        checksum = crc32c::crc32c_append(checksum, &stream[start..end]);
+        stream[start - 4..start].copy_from_slice(&checksum.to_le_bytes());
+    }
+    Some(())
+}
+
+/// Locates the payload of the chunk that starts at `at`. Returns `None` if the chunk is incomplete.
+fn chunk_payload_at(stream: &[u8], at: usize) -> Option<Range<usize>> {
+    let length = u32::from_le_bytes(stream.get(at + 1..at + 5)?.try_into().ok()?);
+    let start = at + CHUNK_HEADER_BYTES;
+    let end = start.checked_add(length as usize)?;
+    (end <= stream.len()).then_some(start..end)
 }
 
 /// Recomputes the FNV-1a checksums of both bolt meta pages; see `docs/formats/bolt.md`.

@@ -22,6 +22,7 @@
 
 mod body;
 mod executor;
+pub mod fuzzing;
 mod machine;
 mod open;
 mod receive;

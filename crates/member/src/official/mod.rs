@@ -30,6 +30,7 @@
 
 mod checkpoint_writer;
 mod database;
+pub mod fuzzing;
 mod lineage;
 mod membership;
 mod plan;

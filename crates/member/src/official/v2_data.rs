@@ -78,7 +78,9 @@ pub(super) fn rebuild_v2_store(
     Ok(None)
 }
 
-fn decode_snap_file(file: Bytes) -> Result<(Arc<LegacyStore>, Membership), SnapFileError> {
+pub(super) fn decode_snap_file(
+    file: Bytes,
+) -> Result<(Arc<LegacyStore>, Membership), SnapFileError> {
     let snapshot = snap::decode_snapshot(file)?;
     if snapshot.data().is_empty() {
         return Ok(Default::default());

@@ -13,6 +13,7 @@
 //!
 //! Defects and past repairs are recorded inside the state directory, so the same rename updates them.
 
+pub mod fuzzing;
 mod offer;
 mod plan;
 mod records;

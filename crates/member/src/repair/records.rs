@@ -115,7 +115,7 @@ impl RepairRecords {
             .collect()
     }
 
-    fn from_names(names: &[String]) -> Self {
+    pub(super) fn from_names(names: &[String]) -> Self {
         let parse_repair = |name: &String| {
             let (at, marker) = name.strip_prefix(REPAIR_PREFIX)?.split_once('-')?;
             Some((at.parse().ok()?, Defect::from_marker_name(marker)?))
