@@ -41,11 +41,13 @@ pub(crate) fn http1_seeds() -> Vec<Vec<u8>> {
     requests.map(Vec::from).into()
 }
 
+/// Encodes an HTTP/2 frame.
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let length = (payload.len() as u32).to_be_bytes();
+    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
 pub(crate) fn http2_seeds() -> Vec<Vec<u8>> {
-    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
-        let length = (payload.len() as u32).to_be_bytes();
-        [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
-    };
     let data = |flags, stream, payload: &[u8]| frame(0, flags, stream, payload);
     let headers = |flags, stream, block: &[u8]| frame(1, flags, stream, block);
     let priority = |stream| frame(2, 0, stream, &[0; 5]);
@@ -79,6 +81,40 @@ pub(crate) fn http2_seeds() -> Vec<Vec<u8>> {
         window_update(0),
     ];
     vec![calls.concat(), pages.concat()]
+}
+
+/// A member's responses to the proxy's calls on streams 1, 3 and 5.
+pub(crate) fn proxy_seeds() -> Vec<Vec<u8>> {
+    const OK: &[u8] = b"\x00\x0bgrpc-status\x010";
+    const FAILED: &[u8] = b"\x00\x0bgrpc-status\x0214\x00\x0cgrpc-message\x05a%20b";
+    let (data, headers, reset, settings, ping, go_away) = (0, 1, 3, 4, 6, 7);
+    let (window_update, continuation) = (8, 9);
+    let (end_stream, end_headers, padded, priority) = (1, 4, 8, 0x20);
+    let message = framed_grpc_message(0, b"hello");
+    let answered = [
+        frame(settings, 0, 0, &[0, 3, 0, 0, 0, 100, 0, 4, 0, 1, 0, 0]),
+        frame(headers, end_headers, 1, b"\x88"),
+        frame(data, 0, 1, &message[..3]),
+        frame(data, 0, 3, &message),
+        frame(data, 0, 1, &message[3..]),
+        frame(headers, end_stream | end_headers, 1, OK),
+        frame(headers, end_stream | end_headers, 3, OK),
+        frame(ping, 0, 0, &[0; 8]),
+        frame(reset, 0, 5, &[0, 0, 0, 7]),
+    ];
+    let failed = [
+        frame(window_update, 0, 0, &[0, 0, 0, 9]),
+        frame(
+            headers,
+            end_stream | priority,
+            1,
+            &[&[0; 5][..], &FAILED[..9]].concat(),
+        ),
+        frame(continuation, end_headers, 1, &FAILED[9..]),
+        frame(data, padded, 3, b"\x01\0\0\0\x10\0\0"),
+        frame(go_away, 0, 0, &[0, 0, 0, 3, 0, 0, 0, 0]),
+    ];
+    vec![answered.concat(), failed.concat()]
 }
 
 pub(crate) fn hpack_seeds() -> Vec<Vec<u8>> {

@@ -38,6 +38,8 @@ pub enum FuzzTarget {
     Grpc,
     /// Fuzzes the decoder of Raft messages from a peer.
     Peer,
+    /// Fuzzes the responses of a member to the gRPC proxy.
+    Proxy,
     /// Fuzzes the JSON gateway's request parser.
     Json,
     /// Fuzzes the reader of the write-ahead log.
@@ -70,7 +72,7 @@ pub enum FuzzTarget {
 
 impl FuzzTarget {
     /// All fuzz targets.
-    pub const ALL: [FuzzTarget; 24] = [
+    pub const ALL: [FuzzTarget; 25] = [
         FuzzTarget::Segment,
         FuzzTarget::Manifest,
         FuzzTarget::Checkpoint,
@@ -81,6 +83,7 @@ impl FuzzTarget {
         FuzzTarget::Hpack,
         FuzzTarget::Grpc,
         FuzzTarget::Peer,
+        FuzzTarget::Proxy,
         FuzzTarget::Json,
         FuzzTarget::Wal,
         FuzzTarget::Dns,
@@ -121,6 +124,7 @@ impl FuzzTarget {
             FuzzTarget::Hpack => fuzzing::fuzz_header_block(bytes),
             FuzzTarget::Grpc => network::fuzz_grpc_call(bytes),
             FuzzTarget::Peer => kvorum_runtime::peer::fuzzing::fuzz_stream_decoder(bytes),
+            FuzzTarget::Proxy => kvorum_proxy::fuzz_member_responses(bytes),
             FuzzTarget::Json => json::fuzz_json_request(bytes),
             FuzzTarget::Wal => wal::fuzz_wal(bytes),
             FuzzTarget::Dns => dns::fuzzing::fuzz_response(bytes),
@@ -159,6 +163,7 @@ impl FuzzTarget {
             FuzzTarget::Hpack => network::hpack_seeds(),
             FuzzTarget::Grpc => network::grpc_seeds(),
             FuzzTarget::Peer => network::peer_stream_seeds(),
+            FuzzTarget::Proxy => network::proxy_seeds(),
             FuzzTarget::Json => json::seed_inputs(),
             FuzzTarget::Wal => wal::seed_inputs(),
             FuzzTarget::Dns => network::dns_seeds(),

@@ -22,3 +22,4 @@ pub mod v2;
 mod watch;
 
 pub use pages::ROUTES as GRPC_PROXY_ROUTES;
+pub use pipeline::fuzzing::fuzz_member_responses;

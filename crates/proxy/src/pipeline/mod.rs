@@ -6,6 +6,7 @@
 //! A call that no pipeline can take goes to the [`Forwarder`]. So does one that a failed member cannot have executed.
 
 mod connection;
+pub(crate) mod fuzzing;
 mod headers;
 mod session;
 
