@@ -1,4 +1,6 @@
-//! Valid network input for the fuzzer to damage, and the target for gRPC requests.
+//! Valid network input for the fuzzer to damage, and the targets that combine parsers of several crates.
+
+use std::sync::Arc;
 
 use kvorum_member::check;
 use kvorum_proto::etcdserverpb::request_op::Request;
@@ -6,7 +8,8 @@ use kvorum_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use kvorum_proto::raftpb::{Entry, Message, MessageType};
-use kvorum_transport::{fuzzing, gzip};
+use kvorum_runtime::peer::fuzzing as peer;
+use kvorum_transport::{HalfClosePolicy, HttpRequest, browser, fuzzing, gzip, http_responses};
 use prost::Message as _;
 
 /// HPACK header blocks. The first adds its content type to the dynamic table, and the second refers to it.
@@ -32,11 +35,43 @@ pub(crate) fn fuzz_grpc_call(bytes: &[u8]) -> bool {
     is_accepted
 }
 
+pub(crate) fn fuzz_peer_input(bytes: &[u8]) -> bool {
+    peer::fuzz_stream_decoder(bytes) | peer::fuzz_route_texts(bytes)
+}
+
+/// Sends `bytes` to an HTTP/1 connection, and passes all lines that look like headers to the handlers' parsers.
+pub(crate) fn fuzz_http1_requests(bytes: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(bytes);
+    let headers = text.lines().filter_map(|line| line.split_once(':'));
+    let request = HttpRequest {
+        method: "POST".to_owned(),
+        path: "/".to_owned(),
+        query: String::new(),
+        headers: headers
+            .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
+            .collect(),
+        is_secure: false,
+        peer: Arc::default(),
+        half_close: HalfClosePolicy::default(),
+    };
+    let _ = browser::is_local(&request);
+    let _ = browser::is_same_origin(&request);
+    let _ = gzip::compress_if_accepted(&request, http_responses::ok_text(String::new()));
+    kvorum_gateway::fuzzing::fuzz_headers(&request);
+    kvorum_v2::fuzzing::fuzz_credentials(&request);
+    kvorum_traces::fuzzing::fuzz_traceparent(request.header("traceparent").unwrap_or_default());
+    fuzzing::fuzz_http1(bytes)
+}
+
 pub(crate) fn http1_seeds() -> Vec<Vec<u8>> {
     let requests = [
         "GET /health?serializable=true HTTP/1.1\r\nHost: [::1]:2379\r\n\r\nHEAD /metrics HTTP/1.0\r\n\r\n",
         "POST /raft HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\nhello",
         "PUT http://a/b HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n2;x=y\r\nab\r\n0\r\nA: b\r\n\r\n",
+        "GET /v3 HTTP/1.1\r\nHost: localhost:1\r\nOrigin: http://localhost:1\r\nX-Kvorum-Dashboard: 1\r\n\
+         Accept-Encoding: br, gzip;q=0\r\nAuthorization: Basic YTpi\r\nCookie: a=b; token=\"t\"\r\n\
+         Sec-WebSocket-Protocol: Bearer, t\r\nGrpc-Timeout: 5S\r\nGrpc-Metadata-A-Bin: AAE\r\n\
+         Traceparent: 00-0123456789abcdef0123456789abcdef-0123456789abcdef-01\r\n\r\n",
     ];
     requests.map(Vec::from).into()
 }
@@ -162,7 +197,7 @@ fn framed_grpc_message(flag: u8, bytes: &[u8]) -> Vec<u8> {
     [&[flag][..], &(bytes.len() as u32).to_be_bytes(), bytes].concat()
 }
 
-pub(crate) fn peer_stream_seeds() -> Vec<Vec<u8>> {
+pub(crate) fn peer_seeds() -> Vec<Vec<u8>> {
     let append = |index| Message {
         r#type: Some(MessageType::MsgApp as i32),
         from: Some(1),
@@ -178,7 +213,15 @@ pub(crate) fn peer_stream_seeds() -> Vec<Vec<u8>> {
         }],
         ..Message::default()
     };
-    kvorum_runtime::peer::fuzzing::encode_valid_raft_streams(&[append(4), append(5), append(6)])
+    let mut seeds = peer::encode_valid_raft_streams(&[append(4), append(5), append(6)]);
+    let texts = [
+        "scheme=1&from=4&to=9",
+        r#"{"from":4,"to":9,"log":1,"state":4294967295}"#,
+        r#"{"header":{"revision":9},"hash":7,"compact_revision":-1}"#,
+        "3.7.1-rc.0+build",
+    ];
+    seeds.extend(texts.map(Vec::from));
+    seeds
 }
 
 /// Responses with an SRV and a PTR record, whose names point to the question.

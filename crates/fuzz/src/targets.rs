@@ -28,7 +28,7 @@ pub enum FuzzTarget {
     Bolt,
     /// Fuzzes the names and log objects of a backup.
     Backup,
-    /// Fuzzes an HTTP/1 connection.
+    /// Fuzzes an HTTP/1 connection, and the header values that the handlers parse.
     Http1,
     /// Fuzzes an HTTP/2 connection.
     Http2,
@@ -36,7 +36,7 @@ pub enum FuzzTarget {
     Hpack,
     /// Fuzzes the messages of a gRPC call.
     Grpc,
-    /// Fuzzes the decoder of Raft messages from a peer.
+    /// Fuzzes the Raft messages from a peer, and the texts of the other peer routes.
     Peer,
     /// Fuzzes the responses of a member to the gRPC proxy.
     Proxy,
@@ -64,7 +64,7 @@ pub enum FuzzTarget {
     Url,
     /// Fuzzes Go's numbers, durations, quoting and escaping.
     Go,
-    /// Fuzzes the command lines of the tools.
+    /// Fuzzes the command lines of the tools, and the other texts that they parse.
     Cli,
     /// Fuzzes the paths and forms of v2 requests.
     V2,
@@ -119,11 +119,11 @@ impl FuzzTarget {
             FuzzTarget::Checkpoint => checkpoint::fuzz_saved_state(bytes),
             FuzzTarget::Bolt => fuzz_bolt(bytes),
             FuzzTarget::Backup => backup::fuzz_log_object(bytes),
-            FuzzTarget::Http1 => fuzzing::fuzz_http1(bytes),
+            FuzzTarget::Http1 => network::fuzz_http1_requests(bytes),
             FuzzTarget::Http2 => fuzzing::fuzz_http2(bytes),
             FuzzTarget::Hpack => fuzzing::fuzz_header_block(bytes),
             FuzzTarget::Grpc => network::fuzz_grpc_call(bytes),
-            FuzzTarget::Peer => kvorum_runtime::peer::fuzzing::fuzz_stream_decoder(bytes),
+            FuzzTarget::Peer => network::fuzz_peer_input(bytes),
             FuzzTarget::Proxy => kvorum_proxy::fuzz_member_responses(bytes),
             FuzzTarget::Json => json::fuzz_json_request(bytes),
             FuzzTarget::Wal => wal::fuzz_wal(bytes),
@@ -162,7 +162,7 @@ impl FuzzTarget {
             FuzzTarget::Http2 => network::http2_seeds(),
             FuzzTarget::Hpack => network::hpack_seeds(),
             FuzzTarget::Grpc => network::grpc_seeds(),
-            FuzzTarget::Peer => network::peer_stream_seeds(),
+            FuzzTarget::Peer => network::peer_seeds(),
             FuzzTarget::Proxy => network::proxy_seeds(),
             FuzzTarget::Json => json::seed_inputs(),
             FuzzTarget::Wal => wal::seed_inputs(),

@@ -1,7 +1,11 @@
 //! Targets and seeds for text: settings, command lines, tokens and v2 requests.
 
+use chrono::DateTime;
+use kvorum_cli::time::parse_time;
+use kvorum_cli::words::{split_comparison, split_quoted_words};
 use kvorum_cli::{FlagSpec, FlagType, ParsedArgs};
 use kvorum_client::Endpoint;
+use kvorum_findings::MetricsPage;
 use kvorum_go::{self as go, GoDuration, url};
 use kvorum_proto::address::Url;
 
@@ -43,6 +47,9 @@ pub(crate) const GO_VALUES: &[&str] = &[
 pub(crate) const COMMAND_LINES: &[&str] = &[
     "key\n-bi5\n--text\nvalue\n--list=a,\"b,c\"\n--\n--rest",
     "--bool=false\n--int=-0x10\n--uint\n7\n--duration=1m\n--bytes=value",
+    "put \"a \\x41\\\"\" 'b c' d\n\"key\") != \"1f\"",
+    "2027-01-10T11:58:30.25Z\n2027/1/9 1:30 pm GMT+2\n01:58:00 -0800 PST\n1.5 days 1h ago\n@86401\nnow",
+    "kvorum_certificate_expiry_days{use=\"a\",file=\"b c\"} 1.5e1",
 ];
 
 pub(crate) const RESOLVER_FILES: &[&str] = &[
@@ -112,7 +119,8 @@ pub(crate) fn fuzz_go_values(bytes: &[u8]) -> bool {
         || go::scan_quoted(bytes).is_some()
 }
 
-/// Parses one argument of a tool per line.
+/// Parses one argument of a tool per line. Each line is also read as a command on stdin and as a time, and all of
+/// them as a page of metrics.
 pub(crate) fn fuzz_command_line(bytes: &[u8]) -> bool {
     static KNOWN: [FlagSpec; 7] = [
         FlagSpec::new("bool", FlagType::Bool, "false", "").short('b'),
@@ -127,5 +135,33 @@ pub(crate) fn fuzz_command_line(bytes: &[u8]) -> bool {
         .split(|byte| *byte == b'\n')
         .map(<[u8]>::to_vec)
         .collect();
+    for line in &words {
+        check_stdin_line(line);
+        check_time(&String::from_utf8_lossy(line));
+    }
+    let _ = MetricsPage(String::from_utf8_lossy(bytes).into_owned()).first_expiry();
     ParsedArgs::parse(KNOWN.iter().collect(), &words).is_ok()
+}
+
+/// Any bytes must pass unchanged through a command or a comparison once they are quoted.
+fn check_stdin_line(line: &[u8]) {
+    let _ = split_quoted_words(line);
+    let _ = split_comparison(line);
+    let quoted = go::quote(line);
+    assert_eq!(
+        split_quoted_words(format!("put {quoted}").as_bytes()),
+        Ok(vec![b"put".to_vec(), line.to_vec()])
+    );
+    let comparison = format!("{quoted}) = {quoted}");
+    assert_eq!(
+        split_comparison(comparison.as_bytes()),
+        (Some(line.to_vec()), &b"="[..], Some(line.to_vec()))
+    );
+}
+
+fn check_time(text: &str) {
+    let now = DateTime::parse_from_rfc3339("2027-01-10T15:00:00+01:00").expect("a valid time");
+    if let Ok(time) = parse_time(text, &now) {
+        assert!(time <= now, "{text:?} is in the future");
+    }
 }

@@ -9,6 +9,7 @@
 //!
 //! Source of the behaviour: etcd v3.7.1 with grpc-gateway v2.29.0. `docs/gateway.md` is the manual.
 
+pub mod fuzzing;
 mod gateway;
 mod headers;
 pub mod json;

@@ -12,6 +12,7 @@
 //! Source: etcd v3.7.1 `server/embed/config_tracing.go`.
 
 mod exporter;
+pub mod fuzzing;
 mod operation;
 mod otlp;
 mod sampling;

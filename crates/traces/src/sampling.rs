@@ -40,7 +40,7 @@ pub(crate) fn context_if_sampled(
 }
 
 /// Returns the trace id, parent id and sampled flag of a valid `traceparent`.
-fn parse_traceparent(header: &str) -> Option<(u128, u64, bool)> {
+pub(crate) fn parse_traceparent(header: &str) -> Option<(u128, u64, bool)> {
     let mut fields = header.split('-');
     let mut hex = |digits: usize| {
         let field = fields.next().filter(|field| field.len() == digits)?;

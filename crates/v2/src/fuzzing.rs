@@ -1,4 +1,4 @@
-//! The entry point for the fuzzer.
+//! The entry points for the fuzzer.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use kvorum_mvcc::Store;
 use kvorum_transport::{HalfClosePolicy, HttpRequest};
 use kvorum_v2_store::{KeyChange, V2Write, V2WriteBatch, path};
 
+use crate::auth::basic_credentials;
 use crate::form::{KeyRequest, unescape_path};
 
 /// Runs lines of the form `METHOD KEY QUERY BODY` as one batch, and returns whether a write succeeded.
@@ -36,6 +37,19 @@ pub fn fuzz_key_requests(bytes: &[u8]) -> bool {
         }
     }
     !changed.is_empty()
+}
+
+/// Parses the user name and password in a request's headers.
+///
+/// # Panics
+/// If the name includes the separator.
+pub fn fuzz_credentials(request: &HttpRequest) {
+    if let Some((name, _)) = basic_credentials(request) {
+        assert!(
+            !name.contains(':'),
+            "a user name must end at the first colon"
+        );
+    }
 }
 
 fn parse_request(line: &[u8]) -> Option<V2Write> {

@@ -47,6 +47,7 @@ mod disk_health;
 mod driver;
 mod fast_election;
 mod first_start;
+pub mod fuzzing;
 mod memory;
 mod pending_appends;
 mod raft_logger;

@@ -99,7 +99,7 @@ pub(crate) fn encode_digest_json(SpanDigest { span, sums }: SpanDigest) -> Strin
     json!({"from": from, "to": to, "log": sums.log, "state": sums.state}).to_string()
 }
 
-fn decode_digest_json(body: &[u8]) -> Option<SpanDigest> {
+pub(super) fn decode_digest_json(body: &[u8]) -> Option<SpanDigest> {
     let fields: Value = serde_json::from_slice(body).ok()?;
     let index = |name: &str| fields[name].as_u64().map(LogIndex);
     let sum = |name: &str| u32::try_from(fields[name].as_u64()?).ok();

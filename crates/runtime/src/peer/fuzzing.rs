@@ -1,8 +1,11 @@
-//! The entry point for fuzzing peer streams.
+//! The entry points for fuzzing peer streams and the texts of the other peer routes.
 
+use kvorum_member::cluster::{Version, parse_downgrade_target};
+use kvorum_member::consensus::fuzzing::fuzz_message;
 use kvorum_proto::raftpb;
 
 use super::wire::{Frame, RaftStreamDecoder, RaftStreamEncoder, StreamKind, WireError};
+use super::{digests, hashes};
 
 /// Encodes `messages` and a link heartbeat as a valid Raft stream of each kind.
 #[must_use]
@@ -27,9 +30,34 @@ pub fn fuzz_stream_decoder(bytes: &[u8]) -> bool {
     for kind in StreamKind::ALL {
         let whole = decode_in_chunks(kind, bytes, usize::MAX);
         assert_eq!(whole, decode_in_chunks(kind, bytes, 5));
-        has_message |= whole.0.iter().any(|frame| *frame != Frame::Heartbeat);
+        for frame in &whole.0 {
+            if let Frame::Message(message) = frame {
+                fuzz_message(message);
+                has_message = true;
+            }
+        }
     }
     has_message
+}
+
+/// Reads any bytes as a digest query, a digest, a hash response and a version. Returns whether one was accepted.
+///
+/// # Panics
+/// If a digest or a version does not survive a round trip.
+pub fn fuzz_route_texts(bytes: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(bytes);
+    let digest = digests::decode_digest_json(bytes);
+    if let Some(digest) = digest {
+        let json = digests::encode_digest_json(digest);
+        assert_eq!(digests::decode_digest_json(json.as_bytes()), Some(digest));
+    }
+    if let Ok(version) = text.parse::<Version>() {
+        assert_eq!(version.to_string().parse::<Version>(), Ok(version));
+    }
+    digest.is_some()
+        || digests::parse_digest_query(&text).is_some()
+        || hashes::decode_hash_response(bytes, 0).is_some()
+        || parse_downgrade_target(&text).is_ok()
 }
 
 fn decode_in_chunks(

@@ -73,7 +73,7 @@ pub(crate) async fn fetch_hash_kv(
 
 /// Decodes a peer's hash response. etcd omits fields that are 0, and does not report the hashed revision
 /// before 3.6.
-fn decode_hash_response(body: &[u8], requested_revision: i64) -> Option<PeerHash> {
+pub(super) fn decode_hash_response(body: &[u8], requested_revision: i64) -> Option<PeerHash> {
     let fields: Value = serde_json::from_slice(body).ok()?;
     let number = |name: &str| fields.get(name).map_or(Some(0), Value::as_i64);
     let current_revision = fields["header"]["revision"].as_i64()?;

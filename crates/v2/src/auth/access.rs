@@ -175,7 +175,7 @@ fn credentials(request: &HttpRequest) -> CallCredentials<'_> {
     }
 }
 
-fn basic_credentials(request: &HttpRequest) -> Option<(String, Vec<u8>)> {
+pub(crate) fn basic_credentials(request: &HttpRequest) -> Option<(String, Vec<u8>)> {
     let header = request.header("authorization")?.split_once(' ');
     let (_, encoded) = header.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
     let decoded = BASE64_STANDARD.decode(encoded.trim()).ok()?;

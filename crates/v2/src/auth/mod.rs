@@ -19,7 +19,7 @@ use crate::responses::{
     require_method,
 };
 use crate::state::V2State;
-pub(crate) use access::{KeyAccess, require_root};
+pub(crate) use access::{KeyAccess, basic_credentials, require_root};
 use records::{AuthRecord as _, GUEST, ROOT, V2Role, V2User};
 
 /// Handles a v2 auth request. `path` holds the URL segments after `/v2/auth`.
