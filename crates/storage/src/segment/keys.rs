@@ -4,6 +4,7 @@
 //! table is only read sequentially.
 
 use std::cmp::Ordering;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint};
@@ -82,7 +83,8 @@ pub fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
 #[derive(Clone, Debug)]
 pub struct KeyTableCursor {
     segment: SegmentId,
-    first_main: i64,
+    /// From the segment's first change to its last.
+    revisions: RangeInclusive<ChangeRevision>,
     /// Offset in the segment file at which the key table ends.
     end: u64,
     rest: Bytes,
@@ -91,10 +93,15 @@ pub struct KeyTableCursor {
 }
 
 impl KeyTableCursor {
-    pub(super) fn new(segment: SegmentId, first_main: i64, end: u64, table: Bytes) -> Self {
+    pub(super) fn new(
+        segment: SegmentId,
+        revisions: RangeInclusive<ChangeRevision>,
+        end: u64,
+        table: Bytes,
+    ) -> Self {
         KeyTableCursor {
             segment,
-            first_main,
+            revisions,
             end,
             rest: table,
             key: Vec::new(),
@@ -106,14 +113,20 @@ impl KeyTableCursor {
     ///
     /// # Errors
     ///
-    /// [`SegmentDamage`] if the row is malformed or out of order.
+    /// [`SegmentDamage`] if the row is malformed, out of order, or outside the segment's revisions.
     pub fn advance(&mut self) -> Result<Option<KeyTableRow>, SegmentDamage> {
         let previous = self.row.take().map(|row| row.revision);
         if self.rest.is_empty() {
             return Ok(None);
         }
         let mut rest: &[u8] = &self.rest;
-        let Some(row) = decode_row(&mut rest, &mut self.key, previous, self.first_main) else {
+        let row = decode_row(
+            &mut rest,
+            &mut self.key,
+            previous,
+            self.revisions.start().main,
+        );
+        let Some(row) = row.filter(|row| self.revisions.contains(&row.revision)) else {
             return Err(SegmentDamage {
                 segment: self.segment,
                 offset: self.end - self.rest.len() as u64,
@@ -201,7 +214,8 @@ mod tests {
             writer.push(key.as_bytes(), &row);
         }
         let table = Bytes::from(writer.finish());
-        let mut cursor = KeyTableCursor::new(SegmentId(1), 1, table.len() as u64, table);
+        let [first, last] = [1, 3].map(|main| ChangeRevision { main, sub: 0 });
+        let mut cursor = KeyTableCursor::new(SegmentId(1), first..=last, table.len() as u64, table);
         cursor.advance().and_then(|_| cursor.advance()).is_ok()
     }
 
@@ -215,5 +229,12 @@ mod tests {
         assert!(!is_readable([("a", 3), ("a", 2)]));
         assert!(!is_readable([("ab", 2), ("a", 3)]));
         assert!(!is_readable([("b", 2), ("a", 3)]));
+    }
+
+    /// The index would point into another segment, or at a revision that the store has not reached.
+    #[test]
+    fn key_table_row_after_the_last_change_is_damage() {
+        assert!(is_readable([("a", 1), ("b", 3)]));
+        assert!(!is_readable([("a", 1), ("b", 4)]));
     }
 }

@@ -439,7 +439,7 @@ impl Segment {
     pub fn key_table(&self) -> KeyTableCursor {
         let end = self.bytes().len() - TRAILER_BYTES;
         let table = self.bytes().slice(self.keys_offset..end);
-        KeyTableCursor::new(self.id, self.first.main, end as u64, table)
+        KeyTableCursor::new(self.id, self.first..=self.last, end as u64, table)
     }
 
     /// Verifies the checksum of the header, tables and trailer.
