@@ -170,3 +170,23 @@ fn encode_body_pair(bucket: u8, key: &[u8], value: &[u8]) -> Vec<u8> {
     let length = |bytes: &[u8]| (bytes.len() as u32).to_le_bytes();
     [&[bucket][..], &length(key), key, &length(value), value].concat()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::FuzzTarget;
+
+    #[test]
+    fn stream_with_the_state_of_another_index_is_rejected() {
+        const KEY: &[u8] = b"consistent_index";
+        let is_accepted = |index: u64| {
+            let mut input = [vec![STREAM], encode_stream().concat()].concat();
+            let key_at = input.windows(KEY.len()).position(|it| it == KEY).unwrap();
+            let value_at = key_at + KEY.len() + size_of::<u32>();
+            input[value_at..][..8].copy_from_slice(&index.to_be_bytes());
+            FuzzTarget::Checkpoint.run_with_repair(&input)
+        };
+        assert!(is_accepted(APPLIED.0));
+        assert!(!is_accepted(APPLIED.0 + 1));
+    }
+}

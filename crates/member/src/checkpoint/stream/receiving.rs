@@ -302,6 +302,11 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
                 CheckpointDecodeError::Body(error) => SnapshotStreamError::Body(error),
                 CheckpointDecodeError::Store(error) => SnapshotStreamError::History(error),
             })?;
+        // The manifest's body has its own copy of the index, and the state takes that one.
+        let found = state.applied_index();
+        if found != named {
+            return Err(ReceiveError::IndexMismatch { found, named });
+        }
         self.executor.directory().sync_directory()?;
         Ok(state)
     }
