@@ -75,8 +75,8 @@ pub(super) struct ClientSession<C> {
     is_draining: bool,
     /// A buffer for encoding request headers, reused for every request.
     request_block: Vec<u8>,
-    /// Trailers that wait for a CONTINUATION frame.
-    partial_trailers: Option<BytesMut>,
+    /// Trailers that wait for a CONTINUATION frame, and their stream.
+    partial_trailers: Option<(u32, BytesMut)>,
     /// The trailers of the latest successful call, which need no parsing when they repeat.
     ok_trailers: Option<Vec<u8>>,
 }
@@ -232,7 +232,11 @@ impl<C> ClientSession<C> {
                 self.receive_trailers(stream, payload, has(END_HEADERS));
             }
             CONTINUATION => {
-                if let Some(mut block) = self.partial_trailers.take() {
+                if let Some((begun, mut block)) = self.partial_trailers.take() {
+                    ensure!(
+                        stream == begun,
+                        "the member continued the HTTP/2 trailers of stream {begun} on stream {stream}"
+                    );
                     block.unsplit(payload);
                     ensure!(
                         block.len() <= TRAILER_BYTES_MAX,
@@ -325,7 +329,7 @@ impl<C> ClientSession<C> {
 
     fn receive_trailers(&mut self, stream: u32, block: BytesMut, is_complete: bool) {
         if !is_complete {
-            self.partial_trailers = Some(block);
+            self.partial_trailers = Some((stream, block));
             return;
         }
         if self.ok_trailers.as_deref() != Some(&block) {
@@ -370,5 +374,40 @@ fn write_frame(output: &mut BytesMut, kind: u8, flags: u8, stream: u32, payload_
     output.extend_from_slice(&[l0, l1, l2, kind, flags, s0, s1, s2, s3]);
     for part in payload_parts {
         output.extend_from_slice(part);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trailers_cannot_continue_on_another_stream() {
+        let finished_calls = |continued_stream| {
+            let mut session = ClientSession::new(100);
+            for _ in 0..2 {
+                let stream = session.write_request(b"request", |_| {});
+                session.register_open_call(stream, ());
+            }
+            let mut input = BytesMut::new();
+            write_frame(
+                &mut input,
+                HEADERS,
+                END_STREAM,
+                1,
+                &[b"\x00\x0bgrpc-status"],
+            );
+            write_frame(
+                &mut input,
+                CONTINUATION,
+                END_HEADERS,
+                continued_stream,
+                &[b"\x015"],
+            );
+            let received = session.receive_frames(&mut input);
+            received.ok().map(|()| session.finished.len())
+        };
+        assert_eq!(finished_calls(1), Some(1));
+        assert_eq!(finished_calls(3), None);
     }
 }
