@@ -11,7 +11,12 @@ use serde_json::{Deserializer, Value};
 struct SampleRequest {
     path: &'static str,
     body: &'static str,
-    is_message: fn(&[u8]) -> bool,
+    normalize: fn(&[u8]) -> Option<Vec<u8>>,
+}
+
+/// Encodes a message again, because the gateway writes fields in the order of the JSON text.
+fn normalize<M: Message + Default>(bytes: &[u8]) -> Option<Vec<u8>> {
+    M::decode(bytes).ok().map(|message| message.encode_to_vec())
 }
 
 const SAMPLES: [SampleRequest; 3] = [
@@ -19,18 +24,18 @@ const SAMPLES: [SampleRequest; 3] = [
         path: "/v3/kv/txn",
         body: r#"{"compare":[{"key":"Zm9v","target":"MOD","modRevision":0}],"failure":null,
             "success":[{"request_txn":{"success":[{"requestPut":{"key":"-_8","lease":"-12"}}]}}]}"#,
-        is_message: |bytes| TxnRequest::decode(bytes).is_ok(),
+        normalize: normalize::<TxnRequest>,
     },
     SampleRequest {
         path: "/v3/watch",
         body: r#"{"create_request":{"key":"YQ==","filters":["NOPUT",1],"start_revision":1.20e2,
             "prev_kv":true,"other":[{"a":false},"}"]}} {"progress_request":{}}"#,
-        is_message: |bytes| WatchRequest::decode(bytes).is_ok(),
+        normalize: normalize::<WatchRequest>,
     },
     SampleRequest {
         path: "/v3/cluster/member/update",
         body: r#"{"ID":18446744073709551615,"peerURLs":["","ä\"\\\n\u00e4\ud83d\ude00<"]}"#,
-        is_message: |bytes| MemberUpdateRequest::decode(bytes).is_ok(),
+        normalize: normalize::<MemberUpdateRequest>,
     },
 ];
 
@@ -61,10 +66,7 @@ pub(crate) fn fuzz_json_request(input: &[u8]) -> bool {
             return false;
         }
     };
-    assert!(
-        (sample.is_message)(&bytes),
-        "accepted JSON must convert to valid protobuf"
-    );
+    let request = (sample.normalize)(&bytes).expect("accepted JSON must convert to valid protobuf");
     let first = objects.first().map_or(&[][..], Vec::as_slice);
     assert_eq!(
         decode(message, first).as_ref(),
@@ -75,8 +77,8 @@ pub(crate) fn fuzz_json_request(input: &[u8]) -> bool {
     encode(message, &bytes, &mut text).expect("a decoded request must encode back to JSON");
     serde_json::from_slice::<Value>(&text).expect("the gateway's encoder must write valid JSON");
     assert_eq!(
-        decode(message, &text),
-        Ok(bytes),
+        decode(message, &text).map(|again| (sample.normalize)(&again)),
+        Ok(Some(request)),
         "the request must survive a JSON round trip"
     );
     true
@@ -90,4 +92,14 @@ fn split_json_objects(body: &[u8]) -> Vec<Vec<u8>> {
         objects.extend(std::iter::from_fn(|| splitter.next_object()).map(Vec::from));
     }
     objects
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_out_of_order_survive_a_round_trip() {
+        assert!(fuzz_json_request(b"\0{\"failure\":[{}],\"success\":[{}]}"));
+    }
 }
