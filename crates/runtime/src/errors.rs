@@ -42,7 +42,7 @@ pub fn txn_nesting_status(error: &prost::DecodeError) -> Option<Status> {
 /// # Panics
 ///
 /// Always. A panic on any of its threads stops a member.
-pub fn exit_on_damage(damage: SegmentDamage) -> ! {
+pub fn stop_on_damage(damage: SegmentDamage) -> ! {
     panic!("the key-value store cannot be read: {damage}")
 }
 
@@ -73,7 +73,7 @@ fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {
             "etcdserver: mvcc: required revision is a future revision",
         ),
         // Stored data is corrupt, which is fatal.
-        E::Damaged(damage) => exit_on_damage(damage),
+        E::Damaged(damage) => stop_on_damage(damage),
         E::NoSpace => (
             ResourceExhausted,
             "etcdserver: mvcc: database space exceeded",

@@ -9,7 +9,7 @@ use kvorum_mvcc::View;
 use kvorum_mvcc::range::{LIGHT_READ_COST_MAX, LazyRangeReply, RangeError};
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::{RangeRequest, TxnRequest};
-use kvorum_runtime::errors::exit_on_damage;
+use kvorum_runtime::errors::stop_on_damage;
 use kvorum_runtime::{MemberHandle, record_request_duration};
 use kvorum_transport::{
     Call, HeavyRead, REPLY_BYTES_MAX, ReadOutcome, ReplyBody, ReplySink, Status, Turn,
@@ -197,12 +197,12 @@ fn encode_range_result(
     };
     if !found.pair_count_if_read().is_some_and(is_small) {
         let chunks = found.into_chunks(header);
-        let chunks = chunks.map(|chunk| chunk.unwrap_or_else(|damage| exit_on_damage(damage)));
+        let chunks = chunks.map(|chunk| chunk.unwrap_or_else(|damage| stop_on_damage(damage)));
         return Ok(ReplyBody::from_lazy_chunks(length, chunks));
     }
     let found = found
         .read_all()
-        .unwrap_or_else(|damage| exit_on_damage(damage));
+        .unwrap_or_else(|damage| stop_on_damage(damage));
     Ok(ReplyBody::encode_in_arena(length, |out| {
         found.encode_into(header, out);
     }))

@@ -4,7 +4,7 @@ use kvorum_member::apply::ApplyResponse;
 use kvorum_transport::{REPLY_BYTES_MAX, ReplyBody, Status};
 
 use super::PublishedState;
-use crate::errors::exit_on_damage;
+use crate::errors::stop_on_damage;
 
 /// Larger responses are encoded while they are sent.
 const EAGER_ENCODE_BYTES_MAX: usize = 1 << 20;
@@ -25,11 +25,11 @@ impl PublishedState {
             }));
         }
         let encoded = response.encode_lazily(&header);
-        let (length, chunks) = encoded.unwrap_or_else(|damage| exit_on_damage(damage));
+        let (length, chunks) = encoded.unwrap_or_else(|damage| stop_on_damage(damage));
         if length > REPLY_BYTES_MAX {
             return Err(ReplyBody::too_large_error(length));
         }
-        let chunks = chunks.map(|chunk| chunk.unwrap_or_else(|damage| exit_on_damage(damage)));
+        let chunks = chunks.map(|chunk| chunk.unwrap_or_else(|damage| stop_on_damage(damage)));
         Ok(ReplyBody::from_lazy_chunks(length, chunks))
     }
 }
