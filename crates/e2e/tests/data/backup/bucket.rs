@@ -270,6 +270,19 @@ fn hung_bucket_costs_a_gap_but_no_write() {
 }
 
 #[test]
+fn base_and_log_upload_with_a_cheaper_checksum() {
+    let Some(s3) = S3Server::start() else { return };
+    let Some(mut site) = Site::new(&[Kvorum], Some(&s3)) else {
+        return;
+    };
+    site.cluster
+        .set_variable(0, "AWS_CHECKSUM_ALGORITHM", "crc64nvme");
+    site.cluster.set_variable(0, "AWS_UNSIGNED_PAYLOAD", "true");
+    site.launch(&[]);
+    site.assert_restores("verify", site.put_and_ship("value"));
+}
+
+#[test]
 fn wrong_s3_settings_are_named_while_writes_continue() {
     let Some((_s3, mut site)) = start_single_member() else {
         return;
@@ -282,6 +295,11 @@ fn wrong_s3_settings_are_named_while_writes_continue() {
             "AWS_SECRET_ACCESS_KEY is wrong",
         ),
         ("AWS_ACCESS_KEY_ID", "wrong", "AWS_ACCESS_KEY_ID is unknown"),
+        (
+            "AWS_CHECKSUM_ALGORITHM",
+            "md4",
+            "not a valid checksum algorithm",
+        ),
         ("AWS_ENDPOINT_URL", &closed, "Connection refused"),
         (
             "AWS_ENDPOINT_URL",
