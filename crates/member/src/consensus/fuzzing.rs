@@ -8,7 +8,7 @@ use super::{reads, refusals};
 /// Validates a decoded message and parses its context.
 ///
 /// # Panics
-/// If an accepted message changes on its way through etcd's types and back.
+/// If an accepted message does not survive a round trip through etcd's types.
 pub fn fuzz_message(message: &raftpb::Message) {
     let _ = snapshot_message_from_wire(message);
     let Ok(accepted) = message_from_wire(message.clone()) else {
