@@ -7,6 +7,8 @@
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use crate::peers::record_skip;
+
 const UNUSED_MAC: &str = "02:00:00:00:00:01";
 /// Last octet of the test process's address on the bridge.
 const OWN: usize = 254;
@@ -21,7 +23,7 @@ pub struct NamespaceHosts {
 }
 
 impl NamespaceHosts {
-    /// Creates up to 99 hosts. Returns `None` if network namespaces are unsupported or not permitted.
+    /// Creates up to 99 hosts. Records a skip and returns `None` if network namespaces are unsupported or not permitted.
     pub fn new(size: usize) -> Option<Self> {
         // The kernel deletes interfaces asynchronously, so never reuse a name.
         static COUNT: AtomicU32 = AtomicU32::new(0);
@@ -33,7 +35,11 @@ impl NamespaceHosts {
             net: format!("10.{}.{}", 64 + number / 250 % 64, number % 250),
             size,
         };
-        hosts.create_bridge_and_namespaces().then_some(hosts)
+        if !hosts.create_bridge_and_namespaces() {
+            record_skip("namespace_hosts", "needs network namespaces and a bridge");
+            return None;
+        }
+        Some(hosts)
     }
 
     fn create_bridge_and_namespaces(&self) -> bool {
@@ -175,7 +181,6 @@ mod tests {
     #[test]
     fn packet_loss_blocks_connections_until_healed() {
         let Some(hosts) = NamespaceHosts::new(1) else {
-            eprintln!("skipped: network namespaces are unavailable");
             return;
         };
         let listener = TcpListener::bind((format!("{}.{OWN}", hosts.net), 0))

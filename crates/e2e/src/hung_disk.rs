@@ -17,10 +17,11 @@ pub struct HungDisk {
 
 impl HungDisk {
     /// Hangs all later disk writes of process `pid`. Records a skip and returns `None` if it cannot be traced.
-    ///
-    /// # Panics
-    /// If strace is not installed.
     pub fn of_process(pid: u32) -> Option<Self> {
+        if let Err(error) = Command::new("strace").arg("-V").output() {
+            record_skip("strace", &format!("cannot start it: {error}"));
+            return None;
+        }
         let strace = BackgroundProcess::spawn(
             Command::new("strace")
                 .args(["-f", "-o/dev/null", &format!("-p{pid}")])

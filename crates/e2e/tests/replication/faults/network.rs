@@ -62,9 +62,6 @@ fn cluster_tolerates_packet_loss_between_hosts() {
         let started =
             ClusterUnderLoad::start_in_network_namespaces("lost packets", subject, 3, &FEW_ENTRIES);
         let Some(trial) = started else {
-            eprintln!(
-                "network namespaces are unavailable; partitions are tested only through the TCP proxy"
-            );
             return;
         };
         let hosts = trial.hosts();
