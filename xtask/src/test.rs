@@ -3,6 +3,7 @@
 //! The output ends with the time of each stage, the skipped tests, the failures, and `N passed, N failed`. Each test
 //! function counts as one, and so does a stage without test functions.
 
+mod arm64;
 mod nextest;
 mod skips;
 mod stages;

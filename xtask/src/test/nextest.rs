@@ -32,8 +32,12 @@ pub(super) fn built_binary(name: &str) -> Result<PathBuf> {
 }
 
 /// Runs the tests of a tier that match a filter. The report, with the time of each test, stays in
-/// `target/nextest/PROFILE/junit.xml`.
-pub(super) fn run(tier: Tier, filter: &str) -> Result<TestResults> {
+/// `target/nextest/PROFILE/junit.xml`. `substitutes` are programs that the tests run instead of the built binaries of the same name.
+pub(super) fn run(
+    tier: Tier,
+    filter: &str,
+    substitutes: &[(&str, PathBuf)],
+) -> Result<TestResults> {
     let profile = match tier {
         Tier::Check => "check",
         Tier::Test => "test",
@@ -46,9 +50,12 @@ pub(super) fn run(tier: Tier, filter: &str) -> Result<TestResults> {
     let mut command = developer_tools::NEXTEST.command()?;
     command.args(["nextest", "run", "--workspace", "--profile", profile]);
     command.args(["--filterset", filter]);
+    let variable = |name: &str| format!("KVORUM_{}", name.to_uppercase());
     for name in BINARIES {
-        let variable = format!("KVORUM_{}", name.to_uppercase());
-        command.env(variable, built_binary(name)?);
+        command.env(variable(name), built_binary(name)?);
+    }
+    for (name, program) in substitutes {
+        command.env(variable(name), program);
     }
     let status = command.stdin(Stdio::null()).status()?;
     let report = std::fs::read_to_string(&report)

@@ -4,8 +4,8 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use super::Tier;
 use super::nextest::{self, TestResults};
+use super::{Tier, arm64};
 use crate::installer::CannotInstall;
 use crate::process::run_verbose;
 use crate::{dashboard, developer_tools, docs, lint, peers, previous_release, root, sim, tidy};
@@ -23,10 +23,16 @@ enum Action {
     Tests,
     /// Runs the test functions that match this nextest filter, whatever their tier.
     FilteredTests(&'static str),
+    /// Like `FilteredTests`, with the server and the tools built for arm64 and emulated.
+    Arm64Tests(&'static str),
 }
 
 const ALL_TIERS: &[Tier] = &[Tier::Check, Tier::Test, Tier::Full];
 const TEST_AND_FULL: &[Tier] = &[Tier::Test, Tier::Full];
+
+/// Covers what may differ between processors: checksums, hashes, cryptography, file formats and system calls.
+const ARM64_TESTS: &str = "package(kvorum-e2e) and not test(/::official$/) and not test(previous_release) \
+    and test(/^(services|watch|released_data|official_data|snapshot|client_tls|own_etcdutl)::/)";
 
 pub(super) const STAGES: &[Stage] = &[
     check("format", ALL_TIERS, || run_cargo("fmt --all --check")),
@@ -55,6 +61,11 @@ pub(super) const STAGES: &[Stage] = &[
         name: "packages",
         tiers: &[],
         action: Action::FilteredTests("binary_id(xtask::packages)"),
+    },
+    Stage {
+        name: "arm64",
+        tiers: &[Tier::Full],
+        action: Action::Arm64Tests(ARM64_TESTS),
     },
     // The other tiers have 1,000 seeds among their tests.
     check("seeds", &[Tier::Check], || {
@@ -86,10 +97,13 @@ impl Stage {
                 passed: vec![self.name.to_owned()],
                 failed: Vec::new(),
             }),
-            Action::Tests => build_everything().and_then(|()| nextest::run(tier, "all()")),
+            Action::Tests => build_everything().and_then(|()| nextest::run(tier, "all()", &[])),
             Action::FilteredTests(filter) => {
-                build_everything().and_then(|()| nextest::run(Tier::Full, filter))
+                build_everything().and_then(|()| nextest::run(Tier::Full, filter, &[]))
             }
+            Action::Arm64Tests(filter) => build_everything()
+                .and_then(|()| arm64::build_emulated_programs())
+                .and_then(|programs| nextest::run(Tier::Full, filter, &programs)),
         };
         outcome.or_else(|error| match error.downcast() {
             Ok(missing) => Err(missing),

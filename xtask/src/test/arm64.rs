@@ -1,0 +1,63 @@
+//! Cross-builds the programs for arm64, so that end-to-end tests can run them under `qemu-user`.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use crate::installer::{CannotInstall, apt_install_if_command_missing};
+use crate::process::{is_on_path, run, run_verbose};
+use crate::root;
+
+const TARGET: &str = "aarch64-unknown-linux-gnu";
+const COMPILER: &str = "aarch64-linux-gnu-gcc";
+const EMULATOR: &str = "qemu-aarch64";
+/// Where Debian puts the dynamic loader and the C library of the target.
+const SYSTEM_ROOT: &str = "/usr/aarch64-linux-gnu";
+
+/// Builds the server and the tools. Returns the name of each, with a script that starts it in the emulator.
+pub(super) fn build_emulated_programs() -> Result<Vec<(&'static str, PathBuf)>> {
+    install_toolchain()?;
+    run_verbose(
+        Command::new(env!("CARGO"))
+            .current_dir(root())
+            .env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", COMPILER)
+            .args(["build", "--locked", "--quiet", "--profile=quick"])
+            .args(["--target-dir=target", "--target", TARGET])
+            .args(["server", "etcdctl", "etcdutl"].map(|name| format!("--package=kvorum-{name}"))),
+    )?;
+    let scripts = root().join("target").join(TARGET).join("emulated");
+    fs::create_dir_all(&scripts)?;
+    let write_script = |name| {
+        let path = scripts.join(name);
+        // With `exec`, the tests' signals reach the program.
+        let command =
+            format!(r#"exec {EMULATOR} -L {SYSTEM_ROOT} "${{0%/*}}/../quick/{name}" "$@""#);
+        fs::write(&path, format!("#!/bin/sh\n{command}\n"))?;
+        fs::set_permissions(&path, Permissions::from_mode(0o755))?;
+        Ok((name, path))
+    };
+    ["etcd", "etcdctl", "etcdutl"]
+        .into_iter()
+        .map(write_script)
+        .collect()
+}
+
+fn install_toolchain() -> Result<()> {
+    apt_install_if_command_missing(EMULATOR, &["qemu-user"])?;
+    apt_install_if_command_missing(
+        COMPILER,
+        &["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"],
+    )?;
+    ensure!(
+        is_on_path("rustup"),
+        CannotInstall(format!(
+            "cannot install Rust's standard library for {TARGET}: rustup not found"
+        ))
+    );
+    run(Command::new("rustup")
+        .current_dir(root())
+        .args(["target", "add", TARGET]))
+}
