@@ -14,10 +14,17 @@ use super::methods::{RPCS, Rpc};
 
 #[inline]
 pub(super) fn count(member: &MemberHandle, call: &Call, key: &[u8], counts: Counts) {
-    let traffic = &member.insight().traffic;
-    if traffic.is_recording() {
-        traffic.count(|name| push_client_name(member, call, name), key, counts);
+    if member.insight().traffic.is_recording() {
+        record(member, call, key, counts);
     }
+}
+
+/// Kept out of line, so that the check in [`count`] is small enough to be inlined.
+#[cold]
+#[inline(never)]
+fn record(member: &MemberHandle, call: &Call, key: &[u8], counts: Counts) {
+    let client = |name: &mut Vec<u8>| push_client_name(member, call, name);
+    member.insight().traffic.count(client, key, counts);
 }
 
 /// Counts the size of the reply once it is sent. That takes the reply off the fast path.
