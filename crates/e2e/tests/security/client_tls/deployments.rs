@@ -68,7 +68,8 @@ fn start_like_kubeadm(cluster: &mut TestCluster, member: usize) -> u16 {
         "ready to serve client requests",
         "serving client traffic securely",
     ] {
-        assert!(cluster.wait_for_log_line(member, line, TIMEOUT), "{line}");
+        let is_logged = cluster.wait_for_log_line(member, line, TIMEOUT);
+        assert!(is_logged, "{line}: {:#?}", cluster.log_lines(member));
     }
     metrics
 }
