@@ -31,18 +31,22 @@ pub(super) fn built_binary(name: &str) -> Result<PathBuf> {
     Ok(std::env::current_exe()?.with_file_name(name))
 }
 
-/// Runs the tests of a tier that match a filter. The report, with the time of each test, stays in
-/// `target/nextest/PROFILE/junit.xml`. `substitutes` are programs that the tests run instead of the built binaries of the same name.
-pub(super) fn run(
-    tier: Tier,
-    filter: &str,
-    substitutes: &[(&str, PathBuf)],
-) -> Result<TestResults> {
-    let profile = match tier {
+/// The profile in `.config/nextest.toml` that selects the tests of a tier.
+pub(super) fn profile(tier: Tier) -> &'static str {
+    match tier {
         Tier::Check => "check",
         Tier::Test => "test",
         Tier::Full => "full",
-    };
+    }
+}
+
+/// Runs the tests of a profile that match a filter, with `substitutes` in place of the built binaries of the same
+/// name. The report, with the time of each test, stays in `target/nextest/PROFILE/junit.xml`.
+pub(super) fn run(
+    profile: &str,
+    filter: &str,
+    substitutes: &[(&str, PathBuf)],
+) -> Result<TestResults> {
     let report = root().join(format!("target/nextest/{profile}/junit.xml"));
     if report.exists() {
         std::fs::remove_file(&report)?;

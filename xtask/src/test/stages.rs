@@ -23,16 +23,12 @@ enum Action {
     Tests,
     /// Runs the test functions that match this nextest filter, whatever their tier.
     FilteredTests(&'static str),
-    /// Like `FilteredTests`, with the server and the tools built for arm64 and emulated.
-    Arm64Tests(&'static str),
+    /// Runs the tests of the profile `arm64` on an emulated server and tools.
+    Arm64Tests,
 }
 
 const ALL_TIERS: &[Tier] = &[Tier::Check, Tier::Test, Tier::Full];
 const TEST_AND_FULL: &[Tier] = &[Tier::Test, Tier::Full];
-
-/// Covers what may differ between processors: checksums, hashes, cryptography, file formats and system calls.
-const ARM64_TESTS: &str = "package(kvorum-e2e) and not test(/::official$/) and not test(previous_release) \
-    and test(/^(services|watch|released_data|official_data|snapshot|client_tls|own_etcdutl)::/)";
 
 pub(super) const STAGES: &[Stage] = &[
     check("format", ALL_TIERS, || run_cargo("fmt --all --check")),
@@ -65,7 +61,7 @@ pub(super) const STAGES: &[Stage] = &[
     Stage {
         name: "arm64",
         tiers: &[Tier::Full],
-        action: Action::Arm64Tests(ARM64_TESTS),
+        action: Action::Arm64Tests,
     },
     // The other tiers have 1,000 seeds among their tests.
     check("seeds", &[Tier::Check], || {
@@ -97,13 +93,15 @@ impl Stage {
                 passed: vec![self.name.to_owned()],
                 failed: Vec::new(),
             }),
-            Action::Tests => build_everything().and_then(|()| nextest::run(tier, "all()", &[])),
-            Action::FilteredTests(filter) => {
-                build_everything().and_then(|()| nextest::run(Tier::Full, filter, &[]))
+            Action::Tests => {
+                build_everything().and_then(|()| nextest::run(nextest::profile(tier), "all()", &[]))
             }
-            Action::Arm64Tests(filter) => build_everything()
+            Action::FilteredTests(filter) => {
+                build_everything().and_then(|()| nextest::run("full", filter, &[]))
+            }
+            Action::Arm64Tests => build_everything()
                 .and_then(|()| arm64::build_emulated_programs())
-                .and_then(|programs| nextest::run(Tier::Full, filter, &programs)),
+                .and_then(|programs| nextest::run("arm64", "all()", &programs)),
         };
         outcome.or_else(|error| match error.downcast() {
             Ok(missing) => Err(missing),
