@@ -3,7 +3,9 @@
 //! A run builds a [`world`] from a seed, drives it in virtual time, and passes the recorded history to the
 //! [`checkers`].
 
+pub mod batch;
 pub mod checkers;
+pub mod coverage;
 pub mod disk;
 pub mod event_log;
 pub mod history;

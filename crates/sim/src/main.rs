@@ -1,20 +1,21 @@
 //! The `sim` command: runs, replays and shrinks seeds. `cargo xtask sim` parses its output.
 
 use std::io::Write as _;
+use std::num::NonZeroUsize;
+use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use kvorum_sim::batch::{Totals, run_in_parallel};
 use kvorum_sim::checkers::Violation;
 use kvorum_sim::shrink::shrink;
-use kvorum_sim::workload::WorkloadKind;
-use kvorum_sim::world::{
-    EventCounts, FAULTS, FaultCoverage, FaultDrill, FaultIntensity, RunOptions, WATCH_STORMS,
-};
-use kvorum_sim::{PANIC, RunReport, run_with_options};
+use kvorum_sim::world::{FAULTS, FaultDrill, FaultIntensity, RunOptions};
+use kvorum_sim::{PANIC, RunReport, coverage, run_with_options};
 
 const USAGE: &str =
     "usage: sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N]
-           [--drill elections|links|membership|comebacks|snapshots|liveness|joins|repairs|recoveries|replicas] [--find N] [--pairs] [--verbose]
+           [--drill elections|links|membership|comebacks|snapshots|liveness|joins|repairs|recoveries|replicas]
+           [--find N] [--jobs N] [--pairs] [--coverage] [--verbose]
        sim --replay SEED [--around LINE] [--steps] [--seconds N] [--mix ...] [--members N] ...
        sim --shrink SEED [--seconds N] [--mix ...] [--members N] ...
 
@@ -22,7 +23,9 @@ const USAGE: &str =
   --seconds  virtual time per run, not counting recovery (default: 60)
   --drill    scripted fault sequence to use
   --find     stop after N seeds fail a checker (panics do not count)
-  --pairs    print fault counts per workload";
+  --jobs     number of seeds to run at once (default: one per core)
+  --pairs    print fault counts per workload
+  --coverage fail if a fault or workload is rarer than it should be in a thousand seeds";
 /// Lines of the event log shown before the end of a failed run.
 const LINES_SHOWN: usize = 400;
 /// Printed lines are truncated to this length.
@@ -58,56 +61,53 @@ fn main() -> ExitCode {
 }
 
 fn run_seeds(options: &CliOptions) -> bool {
-    let (mut ran, mut failed, mut found) = (0, 0, 0);
-    let (mut counts, mut pairs) = (EventCounts::new(), FaultCoverage::new());
-    for seed in options.seeds.iter().flat_map(|(from, to)| *from..*to) {
-        ran += 1;
-        let report = run_with_options(seed, &options.run_options, options.verbose);
-        for (name, times) in &report.counts {
-            *counts.entry(name).or_default() += times;
-        }
-        for (pair, times) in &report.fault_coverage {
-            *pairs.entry(*pair).or_default() += times;
-        }
-        for (kind, requests) in &report.requests_by_workload {
-            *counts.entry(kind).or_default() += requests;
-        }
+    let (mut totals, mut found) = (Totals::default(), 0);
+    let seeds = options.seeds.iter().flat_map(|(from, to)| *from..*to);
+    let run = |seed| run_with_options(seed, &options.run_options, options.verbose);
+    run_in_parallel(seeds, options.jobs, run, |report| {
+        totals.add(&report);
         let from = report.lines.len().saturating_sub(LINES_SHOWN);
         let lines = report.lines[from..].iter();
         lines.for_each(|line| print_line(&abbreviate_line(line)));
         show_violations(&report);
-        failed += u64::from(!report.violations.is_empty());
         let is_from_checker = |it: &Violation| it.property != PANIC;
         found += u64::from(report.violations.iter().any(is_from_checker));
         if found >= options.failures_max {
-            break;
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         }
+    });
+    show_totals(&totals, options.pairs);
+    let mut gaps = Vec::new();
+    if options.coverage {
+        gaps = coverage::gaps(&totals);
     }
-    for (name, times) in &counts {
+    for gap in &gaps {
+        print_line(&format!("too rare: {gap}"));
+    }
+    let failed = totals.failed.len();
+    print_line(&format!("{} seeds, {failed} failed", totals.seeds));
+    failed == 0 && gaps.is_empty()
+}
+
+fn show_totals(totals: &Totals, with_pairs: bool) {
+    for (name, times) in totals.counts.iter().chain(&totals.requests) {
         print_line(&format!("{times:>12} {name}"));
     }
-    if options.pairs {
-        for ((fault, kind), times) in &pairs {
+    if with_pairs {
+        for ((fault, kind), times) in &totals.pairs {
             print_line(&format!("{times:>12} {fault} / {kind}"));
         }
     }
-    print_line(&format!("{:>12} pairs of fault and workload", pairs.len()));
+    let pairs = totals.pairs.len();
+    print_line(&format!("{pairs:>12} pairs of fault and workload"));
     for fault in FAULTS {
-        let never = |kind: &&str| !pairs.contains_key(&(*fault, *kind));
-        let kinds = WorkloadKind::ALL
-            .map(WorkloadKind::name)
-            .into_iter()
-            .chain([WATCH_STORMS]);
-        let missing: Vec<&str> = kinds.filter(never).collect();
+        let missing = coverage::workloads_never_hit(totals, fault).join(", ");
         if !missing.is_empty() {
-            print_line(&format!(
-                "       never {fault} during {}",
-                missing.join(", ")
-            ));
+            print_line(&format!("       never {fault} during {missing}"));
         }
     }
-    print_line(&format!("{ran} seeds, {failed} failed"));
-    failed == 0
 }
 
 /// Prints the event log around the given line, or else the first violation, or else the end. State machine
@@ -178,6 +178,9 @@ struct CliOptions {
     failures_max: u64,
     /// Whether to print fault counts per workload.
     pairs: bool,
+    /// Whether to fail if something occurs too rarely.
+    coverage: bool,
+    jobs: NonZeroUsize,
 }
 
 enum CliMode {
@@ -203,6 +206,8 @@ impl CliOptions {
             verbose: false,
             failures_max: u64::MAX,
             pairs: false,
+            coverage: false,
+            jobs: std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN),
         };
         let (mut around, mut steps) = (None, false);
         let mut remaining = arguments.iter().map(String::as_str);
@@ -211,6 +216,7 @@ impl CliOptions {
                 "--help" | "-h" => return Ok(None),
                 "--verbose" => options.verbose = true,
                 "--pairs" => options.pairs = true,
+                "--coverage" => options.coverage = true,
                 "--steps" => steps = true,
                 _ => {
                     let value = remaining.next().ok_or(flag)?;
@@ -233,6 +239,7 @@ impl CliOptions {
         let number = || value.parse::<u64>().ok();
         let parsed = match flag {
             "--find" => number().map(|finds| self.failures_max = finds),
+            "--jobs" => value.parse().ok().map(|jobs| self.jobs = jobs),
             "--seconds" => number().map(|it| self.run_options.length = Duration::from_secs(it)),
             "--mix" => parse_fault_intensity(value).map(|it| self.run_options.intensity = Some(it)),
             "--drill" => {
