@@ -48,10 +48,10 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   links DIR           check the links in an unpacked package or a site
   lint                run ruff and mypy on the Python code, gofmt and go vet on the Go code, actionlint on the workflow
   peers               fetch and build the third-party programs for the end-to-end tests into target/peers
-  sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N] [--find N] [--pairs] [--verbose]
+  sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N] [--find N] [--jobs N] [--pairs] [--verbose]
                       simulate one cluster per seed; --verbose shows the event log of each run
-  sim --minutes N [--jobs N] [--from SEED] ...
-                      run new seeds for N minutes (default: 2 parallel jobs)
+  sim --minutes N [--from SEED] ...
+                      run new seeds for N minutes
   sim --replay SEED [--around LINE] [--steps] ...
                       print a seed's event log around its failure, or around LINE
   sim --shrink SEED ...

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::thread;
 
 use anyhow::{Context, Result, ensure};
 
@@ -20,8 +19,6 @@ mod bugs;
 const SEEDS_MAX: u64 = 300;
 /// Number of seeds that must pass with all bugs disabled.
 const BASELINE_SEEDS: u64 = 5;
-/// One job per core of a CI machine.
-const PARALLEL_JOBS: usize = 2;
 /// The property that the simulator reports as violated after a panic.
 const PANIC: &str = "the simulation must not panic";
 /// The simulator and its dependencies.
@@ -65,22 +62,10 @@ pub(crate) fn run(name: &str) -> Result<()> {
     );
     println!("| bug | seeds to first detection | to second detection | violated property |");
     println!("|---|---|---|---|");
-    let selected = (1..).zip(bugs::BUGS);
-    let selected: Vec<_> = selected
-        .filter(|(_, bug)| bug.name.contains(name))
-        .collect();
     let mut missed = 0;
-    for batch in selected.chunks(PARALLEL_JOBS) {
-        let rows: Vec<Result<_>> = thread::scope(|scope| {
-            let spawn = |(number, bug)| scope.spawn(move || detect_bug(bug, number));
-            let threads: Vec<_> = batch.iter().copied().map(spawn).collect();
-            let joined = threads
-                .into_iter()
-                .map(|it| it.join().expect("bug detection thread panicked"));
-            joined.collect()
-        });
-        for row in rows {
-            let (row, is_found) = row?;
+    for (number, bug) in (1..).zip(bugs::BUGS) {
+        if bug.name.contains(name) {
+            let (row, is_found) = detect_bug(bug, number)?;
             println!("{row}");
             missed += usize::from(!is_found);
         }
@@ -231,7 +216,8 @@ fn remove_stale_files(tree: &Path, directory: &Path, files: &Files) -> Result<()
 
 fn build_simulator(tree: &Path) -> Result<()> {
     let output = Command::new(env!("CARGO"))
-        .args(["build", "--quiet", "--offline", "--package=kvorum-sim"])
+        .args(["build", "--quiet", "--offline", "--profile=sim"])
+        .arg("--package=kvorum-sim")
         .env("CARGO_TARGET_DIR", target_directory())
         .env("RUSTFLAGS", "-Awarnings")
         .current_dir(tree)
@@ -251,7 +237,7 @@ fn target_directory() -> PathBuf {
 
 /// Returns the failing seeds (counted from 1) with the first property each violated. Stops after two checker failures.
 fn first_failing_seeds(bug: u32, seeds: u64, drill: Option<&str>) -> Result<Vec<(u64, String)>> {
-    let output = Command::new(target_directory().join("debug/sim"))
+    let output = Command::new(target_directory().join("sim/sim"))
         .args(["--find", "2", "--seeds", &format!("0..{seeds}")])
         .args(drill.iter().flat_map(|drill| ["--drill", drill]))
         .env("PLANTED", bug.to_string())

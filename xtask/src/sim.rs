@@ -9,10 +9,8 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::{planted, root};
 
-/// One job per core of a CI machine.
-const DEFAULT_JOBS: u64 = 2;
 /// Seeds per simulator invocation. The time limit is checked between invocations.
-const SEEDS_PER_BATCH: u64 = 20;
+const SEEDS_PER_BATCH: u64 = 100;
 /// Separators in the simulator's output: `FAULT / WORKLOAD` and `never FAULT during WORKLOADS`.
 const PAIR_SEPARATOR: &str = " / ";
 const DURING: &str = " during ";
@@ -28,10 +26,7 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
         let now = now.context("the system clock is before 1970")?.as_secs();
         // By default, every run uses new seeds.
         let from = take_numeric_option(&mut arguments, "--from")?.unwrap_or(now * 1_000);
-        let jobs = take_numeric_option(&mut arguments, "--jobs")?
-            .unwrap_or(DEFAULT_JOBS)
-            .max(1);
-        return run_new_seeds_for(Duration::from_secs(60 * minutes), from, jobs, &arguments);
+        return run_new_seeds_for(Duration::from_secs(60 * minutes), from, &arguments);
     }
     build_simulator()?;
     let failed =
@@ -54,23 +49,16 @@ fn take_numeric_option(arguments: &mut Vec<&str>, option: &str) -> Result<Option
 }
 
 /// Runs new seeds until the time is up. Prints failures immediately and coverage at the end.
-fn run_new_seeds_for(duration: Duration, first: u64, jobs: u64, arguments: &[&str]) -> Result<()> {
+fn run_new_seeds_for(duration: Duration, first: u64, arguments: &[&str]) -> Result<()> {
     build_simulator()?;
     let started = Instant::now();
     let (mut next, mut failed) = (first, 0);
     let mut coverage = Coverage::default();
     while started.elapsed() < duration {
-        let mut running = Vec::new();
-        for _ in 0..jobs {
-            let seeds = format!("{next}..{}", next + SEEDS_PER_BATCH);
-            next += SEEDS_PER_BATCH;
-            running.push(spawn_simulator(
-                &[&["--seeds", &seeds, "--pairs"], arguments].concat(),
-            )?);
-        }
-        for child in running {
-            failed += print_and_count_failed_seeds(child, |line| coverage.parse_line(line))?;
-        }
+        let seeds = format!("{next}..{}", next + SEEDS_PER_BATCH);
+        next += SEEDS_PER_BATCH;
+        let child = spawn_simulator(&[&["--seeds", &seeds, "--pairs"], arguments].concat())?;
+        failed += print_and_count_failed_seeds(child, |line| coverage.parse_line(line))?;
         let minutes = started.elapsed().as_secs() / 60;
         println!(
             "{} seeds starting at {first}, {failed} failed, {minutes} minutes",
@@ -148,10 +136,9 @@ impl Coverage {
     }
 }
 
-/// Builds the simulator with the release profile, which runs three times as fast.
 fn build_simulator() -> Result<()> {
     let status = Command::new(env!("CARGO"))
-        .args(["build", "--quiet", "--release", "--package=kvorum-sim"])
+        .args(["build", "--quiet", "--profile=sim", "--package=kvorum-sim"])
         .current_dir(root())
         .status()
         .context("cannot start cargo to build the simulator")?;
@@ -160,7 +147,7 @@ fn build_simulator() -> Result<()> {
 }
 
 fn spawn_simulator(arguments: &[&str]) -> Result<Child> {
-    Command::new(root().join("target/release/sim"))
+    Command::new(root().join("target/sim/sim"))
         .args(arguments)
         .stdout(Stdio::piped())
         .spawn()

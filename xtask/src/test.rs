@@ -8,6 +8,7 @@ mod nextest;
 mod skips;
 mod stages;
 
+use std::thread;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
@@ -31,18 +32,7 @@ pub(crate) enum Tier {
 pub(crate) fn run(tier: Tier, only: &[&str]) -> Result<()> {
     let stages = select_stages(tier, only)?;
     skips::clear_log()?;
-    let mut results = TestResults::default();
-    let mut times = Vec::new();
-    for stage in stages {
-        println!("== {} ==", stage.name);
-        let started = Instant::now();
-        match stage.run(tier) {
-            Ok(outcome) => results.add(outcome),
-            Err(missing) => skips::record(stage.name, &missing.to_string())?,
-        }
-        times.push(format!("{} {} s", stage.name, started.elapsed().as_secs()));
-    }
-    println!("time: {}", times.join(", "));
+    let mut results = run_stages(tier, &stages)?;
 
     let skips = skips::read_log()?;
     let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
@@ -68,6 +58,33 @@ pub(crate) fn run(tier: Tier, only: &[&str]) -> Result<()> {
         std::process::exit(1);
     }
     Ok(())
+}
+
+/// Runs the stages in order and prints their times. A background stage starts at once, and its time is only the wait
+/// for it when its turn comes.
+fn run_stages(tier: Tier, stages: &[&Stage]) -> Result<TestResults> {
+    thread::scope(|scope| {
+        let threads: Vec<_> = (stages.iter())
+            .map(|stage| (stage.runs_in_background()).then(|| scope.spawn(move || stage.run(tier))))
+            .collect();
+        let mut results = TestResults::default();
+        let mut times = Vec::new();
+        for (stage, thread) in stages.iter().zip(threads) {
+            println!("== {} ==", stage.name);
+            let started = Instant::now();
+            let outcome = match thread {
+                Some(thread) => thread.join().expect("a background stage panicked"),
+                None => stage.run(tier),
+            };
+            match outcome {
+                Ok(outcome) => results.add(outcome),
+                Err(missing) => skips::record(stage.name, &missing.to_string())?,
+            }
+            times.push(format!("{} {} s", stage.name, started.elapsed().as_secs()));
+        }
+        println!("time: {}", times.join(", "));
+        Ok(results)
+    })
 }
 
 fn select_stages(tier: Tier, only: &[&str]) -> Result<Vec<&'static Stage>> {

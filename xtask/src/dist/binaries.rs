@@ -12,8 +12,8 @@ use super::tools;
 use crate::process::{output, run, run_verbose};
 use crate::root;
 
-pub(super) const BINARIES: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
-pub(super) const PACKAGES: [&str; 3] = ["kvorum-server", "kvorum-etcdctl", "kvorum-etcdutl"];
+pub(crate) const BINARIES: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
+pub(crate) const PACKAGES: [&str; 3] = ["kvorum-server", "kvorum-etcdctl", "kvorum-etcdutl"];
 
 /// Builds release binaries that embed their dependency list but no local paths. Returns their directory.
 pub(super) fn build(target: &str, binaries: &[&str], rust_flags: &[String]) -> Result<PathBuf> {

@@ -4,7 +4,7 @@
 //! them. The output is reproducible: timestamps come from the commit, owners are root, and entries are sorted.
 
 mod archive;
-mod binaries;
+pub(crate) mod binaries;
 mod checksums;
 mod files;
 mod image;

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
+use crate::dist::binaries::{BINARIES, PACKAGES};
 use crate::installer::{CannotInstall, apt_install_if_command_missing};
 use crate::process::{is_on_path, run, run_verbose};
 use crate::root;
@@ -26,7 +27,7 @@ pub(super) fn build_emulated_programs() -> Result<Vec<(&'static str, PathBuf)>> 
             .env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", COMPILER)
             .args(["build", "--locked", "--quiet", "--profile=quick"])
             .args(["--target-dir=target", "--target", TARGET])
-            .args(["server", "etcdctl", "etcdutl"].map(|name| format!("--package=kvorum-{name}"))),
+            .args(PACKAGES.map(|package| format!("--package={package}"))),
     )?;
     let scripts = root().join("target").join(TARGET).join("emulated");
     fs::create_dir_all(&scripts)?;
@@ -39,10 +40,7 @@ pub(super) fn build_emulated_programs() -> Result<Vec<(&'static str, PathBuf)>> 
         fs::set_permissions(&path, Permissions::from_mode(0o755))?;
         Ok((name, path))
     };
-    ["etcd", "etcdctl", "etcdutl"]
-        .into_iter()
-        .map(write_script)
-        .collect()
+    BINARIES.into_iter().map(write_script).collect()
 }
 
 fn install_toolchain() -> Result<()> {

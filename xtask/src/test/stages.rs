@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, bail};
 
 use super::nextest::{self, TestResults};
 use super::{Tier, arm64};
@@ -25,6 +25,8 @@ enum Action {
     FilteredTests(&'static str),
     /// Runs the tests of the profile `arm64` on an emulated server and tools.
     Arm64Tests,
+    /// Runs a cargo command beside all other stages, whenever they leave a core idle.
+    Background(&'static str),
 }
 
 const ALL_TIERS: &[Tier] = &[Tier::Check, Tier::Test, Tier::Full];
@@ -63,16 +65,24 @@ pub(super) const STAGES: &[Stage] = &[
         tiers: &[Tier::Full],
         action: Action::Arm64Tests,
     },
-    // The other tiers have 1,000 seeds among their tests.
     check("seeds", &[Tier::Check], || {
         run_verbose(Command::new(nextest::built_binary("sim")?).args(["--seeds", "0..100"]))
     }),
+    // The simulator only computes, in virtual time, so waiting for a core cannot fail it.
+    Stage {
+        name: "thousand-seeds",
+        tiers: TEST_AND_FULL,
+        action: Action::Background(
+            "run --quiet --profile=sim --package=kvorum-sim -- --seeds 0..1000 --coverage",
+        ),
+    },
     check("planted-bugs", &[Tier::Full], || sim::run(&["--planted"])),
     check("new-seeds", &[Tier::Full], || {
         sim::run(&["--minutes", "30"])
     }),
     check("fuzzing", &[Tier::Full], || {
-        run_cargo("run --quiet --release --package kvorum-fuzz -- all")
+        build_everything()?;
+        run_verbose(Command::new(nextest::built_binary("fuzz")?).arg("all"))
     }),
 ];
 
@@ -86,13 +96,19 @@ const fn check(name: &'static str, tiers: &'static [Tier], run: fn() -> Result<(
 }
 
 impl Stage {
+    pub(super) fn runs_in_background(&self) -> bool {
+        matches!(self.action, Action::Background(_))
+    }
+
     /// A failed command counts as one failure, so that the later stages still run. An error means that the stage was skipped.
     pub(super) fn run(&self, tier: Tier) -> Result<TestResults, CannotInstall> {
+        let passed = |()| TestResults {
+            passed: vec![self.name.to_owned()],
+            failed: Vec::new(),
+        };
         let outcome = match self.action {
-            Action::Check(run) => run().map(|()| TestResults {
-                passed: vec![self.name.to_owned()],
-                failed: Vec::new(),
-            }),
+            Action::Check(run) => run().map(passed),
+            Action::Background(arguments) => run_cargo_while_idle(arguments).map(passed),
             Action::Tests => {
                 build_everything().and_then(|()| nextest::run(nextest::profile(tier), "all()", &[]))
             }
@@ -123,6 +139,22 @@ fn run_cargo(arguments: &str) -> Result<()> {
     run_verbose(&mut cargo(arguments))
 }
 
+/// Prints the output only after a failure, and in one piece, because other stages are printing too.
+fn run_cargo_while_idle(arguments: &str) -> Result<()> {
+    let output = Command::new("chrt")
+        .args(["--idle", "0", env!("CARGO")])
+        .args(arguments.split(' '))
+        .current_dir(root())
+        .output()
+        .context("cannot start chrt")?;
+    if !output.status.success() {
+        let text = [output.stderr, output.stdout].concat();
+        println!("{}", String::from_utf8_lossy(&text));
+        bail!("cargo {arguments} failed: {}", output.status);
+    }
+    Ok(())
+}
+
 /// Features are resolved per selection of packages, so selecting fewer would rebuild most of the workspace.
 fn build_everything() -> Result<()> {
     run_cargo("build --workspace --all-targets --quiet")
@@ -143,14 +175,21 @@ fn check_licences_and_bans() -> Result<()> {
 mod tests {
     use anyhow::Context as _;
 
-    use super::{CannotInstall, Tier, check, run_cargo};
+    use super::{Action, CannotInstall, Stage, Tier, check, run_cargo};
 
     #[test]
     fn failing_command_counts_as_one_failure_of_its_stage() {
-        let stage = check("broken", &[], || run_cargo("--no-such-flag"));
-        let results = stage.run(Tier::Check).unwrap();
-        assert_eq!((results.passed.len(), results.failed.len()), (0, 1));
-        assert!(results.failed[0].starts_with("broken: "), "{results:?}");
+        let in_background = Stage {
+            name: "broken",
+            tiers: &[],
+            action: Action::Background("--no-such-flag"),
+        };
+        let in_foreground = check("broken", &[], || run_cargo("--no-such-flag"));
+        for stage in [in_foreground, in_background] {
+            let results = stage.run(Tier::Check).unwrap();
+            assert_eq!((results.passed.len(), results.failed.len()), (0, 1));
+            assert!(results.failed[0].starts_with("broken: "), "{results:?}");
+        }
     }
 
     #[test]
