@@ -104,7 +104,7 @@ impl WorkloadKind {
             WorkloadKind::Elections => Box::new(elections::ElectionWorkload::default()),
             WorkloadKind::Leases => Box::new(leases::LeaseWorkload::default()),
             WorkloadKind::Kubernetes => Box::new(kubernetes::KubernetesWorkload::default()),
-            WorkloadKind::BigValues => Box::new(big_values::BigValueWorkload),
+            WorkloadKind::BigValues => Box::new(big_values::BigValueWorkload::default()),
             WorkloadKind::HotKeys => Box::new(hot_keys::HotKeyWorkload::default()),
         }
     }
