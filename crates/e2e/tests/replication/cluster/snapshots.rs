@@ -35,6 +35,12 @@ const SHORT_LOG_STABLE_LEADER: [&str; 3] = [SHORT_LOG[0], SHORT_LOG[1], "--elect
 
 /// Writes more entries than the in-memory raft log retains.
 fn write_past_log_retention(cluster: &TestCluster, leader: usize, round: usize) {
+    // etcd does not shorten its log until 30 s after sending a snapshot, and only then logs that it is sent.
+    cluster.poll_until("the end of earlier snapshot transfers", || {
+        let log = cluster.log_lines(leader);
+        let count = |text| log.iter().filter(|line| line.contains(text)).count();
+        (count("sending merged snapshot") == count("sent merged snapshot")).then_some(())
+    });
     for number in 0..60 {
         cluster.etcdctl_ok_on(leader, &["put", &format!("r{round}n{number}"), "v"]);
     }
