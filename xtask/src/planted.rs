@@ -237,7 +237,10 @@ fn target_directory() -> PathBuf {
 
 /// Returns the failing seeds (counted from 1) with the first property each violated. Stops after two checker failures.
 fn first_failing_seeds(bug: u32, seeds: u64, drill: Option<&str>) -> Result<Vec<(u64, String)>> {
-    let output = Command::new(target_directory().join("sim/sim"))
+    // A bug that makes the simulator loop forever counts as undetected.
+    let output = Command::new("timeout")
+        .args(["--foreground", "30m"])
+        .arg(target_directory().join("sim/sim"))
         .args(["--find", "2", "--seeds", &format!("0..{seeds}")])
         .args(drill.iter().flat_map(|drill| ["--drill", drill]))
         .env("PLANTED", bug.to_string())

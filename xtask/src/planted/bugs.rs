@@ -696,9 +696,12 @@ pub(super) const BUGS: &[Bug] = &[
     },
     Bug {
         name: "a key stays attached to its previous lease",
-        file: "member/src/lease/grants.rs",
+        file: "member/src/apply/writer.rs",
         drill: None,
-        change: ("if previous != new", "if !BUG && previous != new"),
+        change: (
+            "move_key(key, previous, lease)",
+            "move_key(key, if BUG { lease } else { previous }, lease)",
+        ),
     },
     Bug {
         name: "a digest depends on the order of an unordered map",
