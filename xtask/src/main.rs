@@ -49,7 +49,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   lint                run ruff and mypy on the Python code, gofmt and go vet on the Go code, actionlint on the workflow
   peers               fetch and build the third-party programs for the end-to-end tests into target/peers
   sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N] [--find N] [--jobs N] [--pairs] [--verbose]
-                      simulate one cluster per seed; --verbose shows the event log of each run
+      [--coverage]    simulate one cluster per seed; --verbose shows the event log of each run
   sim --minutes N [--from SEED] ...
                       run new seeds for N minutes
   sim --replay SEED [--around LINE] [--steps] ...

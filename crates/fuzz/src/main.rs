@@ -10,7 +10,7 @@ use kvorum_fuzz::{FuzzTarget, Fuzzer};
 
 const DEFAULT_INPUT_COUNT: u64 = 1_000_000;
 const INPUTS_PER_PROGRESS_LINE: u64 = 100_000;
-/// `fuzz all` limits time instead of inputs, because some targets are a thousand times slower than others.
+/// `fuzz all` limits time instead of inputs, because some targets are hundreds of times slower than others.
 const TIME_PER_TARGET: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
