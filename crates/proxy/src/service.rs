@@ -140,7 +140,7 @@ impl Service for GrpcProxyService {
                         watches,
                         caller,
                         dedicated_client,
-                        replies,
+                        replies: replies.into(),
                     };
                     return Arc::new(stream).handle_requests(requests).await;
                 }

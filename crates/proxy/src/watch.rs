@@ -44,7 +44,39 @@ pub(crate) struct ClientWatchStream {
     pub(crate) watches: Arc<SharedWatches>,
     pub(crate) caller: ForwardedHeaders,
     pub(crate) dedicated_client: Client,
-    pub(crate) replies: ReplySender,
+    /// Locked for all fragments of a response. Go's client discards another watcher's events between them, and the
+    /// fragments so far if that watcher is created or canceled.
+    pub(crate) replies: Mutex<ReplySender>,
+}
+
+/// The tasks that forward events to one client stream.
+#[derive(Default)]
+struct WatcherTasks {
+    /// By watch ID, until the task has ended. A message asks the watcher for progress; dropping the sender cancels it.
+    controls: HashMap<i64, Option<mpsc::Sender<()>>>,
+    /// Each task returns its watch ID.
+    tasks: JoinSet<Result<i64, Status>>,
+}
+
+impl WatcherTasks {
+    /// Waits for a task to end and frees its watch ID. Returns `None` if there is no task. Cancel safe.
+    async fn remove_next_ended(&mut self) -> Option<Result<(), Status>> {
+        let ended = self.tasks.join_next().await?;
+        let ended = ended.unwrap_or_else(|_| Err(Status::canceled()));
+        Some(ended.map(|id| drop(self.controls.remove(&id))))
+    }
+
+    /// Waits until a canceled watcher with this ID has sent its last response. The client would take a later one for
+    /// the end of the new watcher that reuses the ID.
+    async fn wait_if_ending(&mut self, id: i64) -> Result<(), Status> {
+        while let Some(control) = self.controls.get(&id)
+            && control.as_ref().is_none_or(mpsc::Sender::is_closed)
+            && let Some(ended) = self.remove_next_ended().await
+        {
+            ended?;
+        }
+        Ok(())
+    }
 }
 
 impl ClientWatchStream {
@@ -52,16 +84,13 @@ impl ClientWatchStream {
         self: Arc<Self>,
         mut requests: RequestReceiver,
     ) -> Result<(), Status> {
-        // A message asks a watcher for progress; dropping the sender cancels it.
-        let mut watchers = HashMap::<i64, mpsc::Sender<()>>::new();
-        let mut tasks = JoinSet::<Result<(), Status>>::new();
+        let mut watchers = WatcherTasks::default();
         let mut next_id = 0;
         loop {
             let (message, _credit) = tokio::select! {
                 Some(request) = requests.recv() => request,
-                Some(ended) = tasks.join_next() => {
-                    ended.map_err(|_| Status::canceled())??;
-                    watchers.retain(|_, watcher| !watcher.is_closed());
+                Some(ended) = watchers.remove_next_ended() => {
+                    ended?;
                     continue;
                 }
                 else => return Ok(()),
@@ -70,13 +99,14 @@ impl ClientWatchStream {
                 Some(RequestUnion::CreateRequest(mut request)) => {
                     let mut id = std::mem::take(&mut request.watch_id);
                     if id == 0 {
-                        while watchers.contains_key(&next_id) {
+                        while watchers.controls.contains_key(&next_id) {
                             next_id += 1;
                         }
                         id = next_id;
                         next_id += 1;
                     }
-                    if watchers.contains_key(&id) {
+                    watchers.wait_if_ending(id).await?;
+                    if watchers.controls.contains_key(&id) {
                         let cancel_reason =
                             "mvcc: duplicate watch ID provided on the WatchStream".into();
                         self.send_to_client(
@@ -99,15 +129,18 @@ impl ClientWatchStream {
                     let header = created.header.unwrap_or_default();
                     self.send_to_client(id, created).await;
                     let (watcher, control) = mpsc::channel(1);
-                    watchers.insert(id, watcher);
+                    watchers.controls.insert(id, Some(watcher));
                     request.watch_id = id;
-                    tasks.spawn(Arc::clone(&self).forward_events(request, header, source, control));
+                    let task = Arc::clone(&self).forward_events(request, header, source, control);
+                    watchers.tasks.spawn(async move { task.await.map(|()| id) });
                 }
                 Some(RequestUnion::CancelRequest(request)) => {
-                    drop(watchers.remove(&request.watch_id));
+                    if let Some(control) = watchers.controls.get_mut(&request.watch_id) {
+                        *control = None;
+                    }
                 }
                 Some(RequestUnion::ProgressRequest(_)) => {
-                    for watcher in watchers.values() {
+                    for watcher in watchers.controls.values().flatten() {
                         let _ = watcher.try_send(());
                     }
                 }
@@ -117,11 +150,22 @@ impl ClientWatchStream {
     }
 
     async fn send_to_client(&self, watch_id: i64, response: WatchResponse) {
-        let response = WatchResponse {
-            watch_id,
-            ..response
-        };
-        self.replies.send(response.encode_to_vec().into()).await;
+        self.send_without_interruption(watch_id, [response]).await;
+    }
+
+    async fn send_without_interruption(
+        &self,
+        watch_id: i64,
+        messages: impl IntoIterator<Item = WatchResponse>,
+    ) {
+        let replies = self.replies.lock().await;
+        for message in messages {
+            let message = WatchResponse {
+                watch_id,
+                ..message
+            };
+            replies.send(message.encode_to_vec().into()).await;
+        }
     }
 
     async fn create_watch(
@@ -243,6 +287,9 @@ impl ClientWatchStream {
                 call
             }
         };
+        // Fragments are held back until the last one has arrived. Waiting for it with the client's stream locked could
+        // deadlock: the unread events of the other watchers can fill the window of the upstream connection.
+        let mut fragments = Vec::new();
         loop {
             let response: WatchResponse = tokio::select! {
                 signal = control.recv() => if signal.is_some() {
@@ -253,10 +300,15 @@ impl ClientWatchStream {
                 },
                 message = receive_response(&mut call) => decode(message?)?,
             };
-            let is_last = response.canceled;
-            self.send_to_client(id, response).await;
-            if is_last {
+            if response.canceled {
+                self.send_to_client(id, response).await;
                 return Ok(());
+            }
+            let is_complete = !response.fragment;
+            fragments.push(response);
+            if is_complete {
+                self.send_without_interruption(id, fragments.drain(..))
+                    .await;
             }
         }
     }

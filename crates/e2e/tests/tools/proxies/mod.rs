@@ -2,6 +2,7 @@
 
 mod flags;
 mod forwarding;
+mod fragments;
 pub(crate) mod harness;
 mod sharing;
 mod tls;
