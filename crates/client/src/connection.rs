@@ -16,17 +16,16 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use h2::client::{Connection as H2Connection, ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Request};
-use kvorum_net::TcpKeepalive;
+use kvorum_net::dial::Socket;
 use kvorum_proto::grpc::decode_status_message;
 use prost::Message;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
-use tokio::time::timeout;
+use tokio::time::Instant;
 
-use crate::endpoint::{DialAddress, Endpoint};
+use crate::dial::within_dial_timeout;
+use crate::endpoint::Endpoint;
 use crate::error::{Code, Error, Status};
 use crate::liveness::{Liveness, ObservedSocket, WaitStart, wait_for_server_settings};
-use crate::tls::{Tls, TlsOptions};
+use crate::tls::Tls;
 
 /// Size of a gRPC frame header: compression flag and message length.
 const FRAME_HEADER_BYTES: usize = 5;
@@ -66,68 +65,20 @@ impl EndpointConnection {
         endpoint: &Arc<Endpoint>,
         limits: &Arc<ConnectionOptions>,
     ) -> Result<Self, String> {
-        let mut is_accepted = false;
+        let (started, limit) = (Instant::now(), limits.dial_timeout);
         let opened = async {
-            match endpoint.address() {
-                DialAddress::Tcp(host, port) => {
-                    let socket = TcpStream::connect((host.as_str(), *port)).await?;
-                    is_accepted = true;
-                    socket.set_nodelay(true)?;
-                    TcpKeepalive::TO_SERVER.enable(&socket)?;
-                    Self::handshake_with_optional_tls(socket, endpoint, limits).await
-                }
-                DialAddress::Unix(path) => {
-                    let socket = UnixStream::connect(path).await?;
-                    is_accepted = true;
-                    Self::handshake_with_optional_tls(socket, endpoint, limits).await
-                }
-            }
+            let socket = endpoint.dial(limits.tls.as_ref(), limit).await?;
+            let handshake = Self::http2_handshake(socket, endpoint, limits);
+            within_dial_timeout(started, limit, handshake).await
         };
-        let outcome = timeout(limits.dial_timeout, opened).await;
-        match outcome {
-            Ok(Ok(connection)) => Ok(connection),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) if is_accepted => Err(format!(
-                "the server accepted the connection but sent no response within {:?}",
-                limits.dial_timeout
-            )),
-            Err(_) => Err(format!(
-                "connection timed out after {:?} while dialing",
-                limits.dial_timeout
-            )),
-        }
+        opened.await.map_err(|error| error.to_string())
     }
 
-    async fn handshake_with_optional_tls<S>(
-        socket: S,
+    async fn http2_handshake(
+        socket: Socket,
         endpoint: &Arc<Endpoint>,
         limits: &Arc<ConnectionOptions>,
-    ) -> io::Result<Self>
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
-        if !endpoint.uses_tls(limits.tls.is_some()) {
-            return Self::http2_handshake(socket, endpoint, limits).await;
-        }
-        let tls = match &limits.tls {
-            Some(tls) => tls.clone(),
-            None => Tls::new(&TlsOptions::default()).map_err(io::Error::other)?,
-        };
-        let handshake = tls.connect(socket, endpoint.tls_server_name(), "h2");
-        let failed = |error| io::Error::other(format!("authentication handshake failed: {error}"));
-        let secured = handshake.await.map_err(failed)?;
-        // Some servers select no ALPN protocol but still speak HTTP/2.
-        Self::http2_handshake(secured, endpoint, limits).await
-    }
-
-    async fn http2_handshake<S>(
-        socket: S,
-        endpoint: &Arc<Endpoint>,
-        limits: &Arc<ConnectionOptions>,
-    ) -> io::Result<Self>
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
+    ) -> io::Result<Self> {
         let liveness = Arc::<Liveness>::default();
         let socket = ObservedSocket {
             socket,
@@ -246,13 +197,11 @@ impl EndpointConnection {
 }
 
 /// Drives the connection's I/O until it closes or a ping times out.
-async fn drive_connection<S>(
-    mut connection: H2Connection<S, Bytes>,
+async fn drive_connection(
+    mut connection: H2Connection<ObservedSocket, Bytes>,
     limits: Arc<ConnectionOptions>,
     liveness: Arc<Liveness>,
-) where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+) {
     let pings = connection.ping_pong();
     let pings = pings.expect("a new connection still has its ping handle");
     // Ignore the connection's error here: the calls that use the connection report it.

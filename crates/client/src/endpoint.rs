@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use kvorum_net::dial::Destination;
 use kvorum_proto::address::Authority;
 use kvorum_proto::list;
 
@@ -15,7 +16,7 @@ const DEFAULT_PORT: u16 = 2379;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     text: String,
-    address: DialAddress,
+    destination: Destination,
     /// Value of the `:authority` pseudo header.
     authority: String,
     security: TlsRequirement,
@@ -32,28 +33,21 @@ pub(crate) enum TlsRequirement {
     Optional,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum DialAddress {
-    /// Host, in the form that the system resolver accepts, and port.
-    Tcp(String, u16),
-    /// Path of a unix socket.
-    Unix(String),
-}
-
 impl Endpoint {
     /// Returns host and port, or `None` for a unix socket.
     pub fn host_and_port(&self) -> Option<(&str, u16)> {
-        match &self.address {
-            DialAddress::Tcp(host, port) => Some((host, *port)),
-            DialAddress::Unix(_) => None,
+        match &self.destination {
+            Destination::Tcp(host, port) => Some((host, *port)),
+            Destination::Unix(_) => None,
         }
     }
 
-    pub(crate) fn address(&self) -> &DialAddress {
-        &self.address
+    pub(crate) fn destination(&self) -> &Destination {
+        &self.destination
     }
 
-    pub(crate) fn uses_tls(&self, has_tls_config: bool) -> bool {
+    /// Whether connections use TLS. Without a scheme that decides, they do if the client has a TLS configuration.
+    pub fn uses_tls(&self, has_tls_config: bool) -> bool {
         match self.security {
             TlsRequirement::Required => true,
             TlsRequirement::Plain => false,
@@ -61,17 +55,8 @@ impl Endpoint {
         }
     }
 
-    /// The name to verify in the server's certificate: the host, or the socket's file name.
-    pub(crate) fn tls_server_name(&self) -> &str {
-        match &self.address {
-            // An IPv6 zone only has meaning on this machine.
-            DialAddress::Tcp(host, _) => host.split('%').next().unwrap_or(host),
-            DialAddress::Unix(path) => path.rsplit('/').next().unwrap_or(path),
-        }
-    }
-
     /// Value of the `:authority` pseudo header.
-    pub(crate) fn authority(&self) -> &str {
+    pub fn authority(&self) -> &str {
         &self.authority
     }
 }
@@ -103,13 +88,14 @@ impl FromStr for Endpoint {
                 ));
             }
         };
+        let new = |destination: Destination| Self {
+            text: text.to_owned(),
+            authority: destination.authority(),
+            destination,
+            security,
+        };
         if scheme.starts_with("unix") {
-            return Ok(Self {
-                text: text.to_owned(),
-                address: DialAddress::Unix(rest.to_owned()),
-                authority: "localhost".to_owned(),
-                security,
-            });
+            return Ok(new(Destination::Unix(rest.to_owned())));
         }
         let authority = rest.split('/').next().unwrap_or_default();
         // Like official clients, ignore the URL's userinfo.
@@ -117,7 +103,8 @@ impl FromStr for Endpoint {
         let authority = named.map_or(authority, |(_, authority)| authority);
         let authority = Authority::parse(authority).map_err(|reason| refuse(&reason))?;
         let host = authority.host.resolvable();
-        if host.is_empty() {
+        // `:2379` means this machine.
+        if host.is_empty() && authority.port.is_none() {
             return Err(refuse("the endpoint has no host"));
         }
         let port = match authority.port.as_deref() {
@@ -126,12 +113,7 @@ impl FromStr for Endpoint {
                 .parse()
                 .map_err(|_| refuse("the endpoint has no port after the colon"))?,
         };
-        Ok(Self {
-            text: text.to_owned(),
-            authority: format_authority(host, port),
-            address: DialAddress::Tcp(host.to_owned(), port),
-            security,
-        })
+        Ok(new(Destination::Tcp(host.to_owned(), port)))
     }
 }
 
@@ -151,27 +133,19 @@ fn split_scheme(text: &str) -> (&str, &str) {
         .unwrap_or(("", text))
 }
 
-/// Formats `host:port` without the IPv6 zone.
-fn format_authority(host: &str, port: u16) -> String {
-    let host = host.split('%').next().unwrap_or(host);
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn all_endpoint_forms_parse() {
-        let tcp = |host: &str, port| DialAddress::Tcp(host.to_owned(), port);
-        let unix = |text: &str| DialAddress::Unix(text.to_owned());
+        let tcp = |host: &str, port| Destination::Tcp(host.to_owned(), port);
+        let unix = |text: &str| Destination::Unix(text.to_owned());
         for (text, address) in [
             ("127.0.0.1:2379", tcp("127.0.0.1", 2379)),
             ("node", tcp("node", 2379)),
+            (":7", tcp("", 7)),
+            ("http://:7", tcp("", 7)),
             ("http://node:1", tcp("node", 1)),
             ("http://node:1/path", tcp("node", 1)),
             ("HTTP://node:1/", tcp("node", 1)),
@@ -189,7 +163,7 @@ mod tests {
             ("https://node:1", tcp("node", 1)),
         ] {
             let endpoint: Endpoint = text.parse().expect(text);
-            assert_eq!(*endpoint.address(), address);
+            assert_eq!(*endpoint.destination(), address);
             assert_eq!(endpoint.to_string(), text);
         }
     }
@@ -223,11 +197,18 @@ mod tests {
             ("node", "node:2379", "node"),
             ("[::1]", "[::1]:2379", "::1"),
             ("[fe80::1%eth0]:7", "[fe80::1]:7", "fe80::1"),
+            (":7", "localhost:7", "localhost"),
             ("unix:///a/b.sock", "localhost", "b.sock"),
+            ("unixs://10.0.0.1:7", "localhost", "10.0.0.1"),
+            ("unixs:node:7", "localhost", "node"),
+            ("unixs:///a/node:7", "localhost", "node"),
         ] {
             let endpoint: Endpoint = text.parse().expect(text);
             assert_eq!(
-                (endpoint.authority(), endpoint.tls_server_name()),
+                (
+                    endpoint.authority(),
+                    endpoint.destination().tls_server_name()
+                ),
                 (authority, host)
             );
         }
@@ -239,7 +220,6 @@ mod tests {
             ("", "no host"),
             ("http://", "no host"),
             ("https://", "no host"),
-            ("http://:2379", "no host"),
             ("ftp://a", "unknown scheme"),
             ("a:", "no port"),
             ("a:b", "invalid port"),

@@ -19,6 +19,7 @@
 //! - Every future may be dropped at any time.
 //!
 //! The client supports TCP and unix sockets, plaintext and [`Tls`], and authentication with [`Credentials`].
+//! Like etcd's own client, it honours `HTTPS_PROXY` and `NO_PROXY`.
 //!
 //! # Why not tonic
 //!
@@ -32,6 +33,7 @@ pub mod chain;
 mod client;
 mod connection;
 mod deprecated;
+mod dial;
 mod diff;
 mod discovery;
 mod endpoint;
@@ -79,7 +81,7 @@ pub use kvorum_proto::mvccpb::event::EventType;
 pub use lease::LeaseKeeper;
 pub use mirror::Mirror;
 pub use namespace::{Namespace, NamespaceWatcher};
-pub use page::fetch_page;
+pub use page::{fetch_page, fetch_page_directly};
 pub use recipes::{Election, ElectionObserver, Mutex, Session};
 pub use relay::RelayedCall;
 pub use snapshot::Snapshot;

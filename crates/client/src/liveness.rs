@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use h2::client::Connection as H2Connection;
 use h2::{Ping, PingPong};
+use kvorum_net::dial::Socket;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -92,12 +93,9 @@ impl Liveness {
 
 /// Drives a new connection until the server's settings have arrived. The connection must have been built with
 /// an initial limit of zero streams, which those settings replace.
-pub(crate) async fn wait_for_server_settings<S>(
-    connection: &mut H2Connection<S, bytes::Bytes>,
-) -> io::Result<()>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+pub(crate) async fn wait_for_server_settings(
+    connection: &mut H2Connection<ObservedSocket, bytes::Bytes>,
+) -> io::Result<()> {
     std::future::poll_fn(|context| match Pin::new(&mut *connection).poll(context) {
         Poll::Pending if connection.max_concurrent_send_streams() > 0 => Poll::Ready(Ok(())),
         Poll::Pending => Poll::Pending,
@@ -117,12 +115,12 @@ where
 }
 
 /// A socket that counts its reads in a [`Liveness`].
-pub(crate) struct ObservedSocket<S> {
-    pub(crate) socket: S,
+pub(crate) struct ObservedSocket {
+    pub(crate) socket: Socket,
     pub(crate) liveness: Arc<Liveness>,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for ObservedSocket<S> {
+impl AsyncRead for ObservedSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -136,7 +134,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ObservedSocket<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for ObservedSocket<S> {
+impl AsyncWrite for ObservedSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

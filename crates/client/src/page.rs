@@ -2,101 +2,104 @@
 
 use std::io;
 
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixStream};
-use tokio::time::timeout;
+use bytes::Bytes;
+use http::header::HOST;
+use http::{Request, StatusCode};
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::client::conn::http1::handshake;
+use hyper_util::rt::TokioIo;
+use kvorum_net::dial::{DialOptions, ProxiedProtocol, Socket, proxy_from_environment};
+use tokio::time::Instant;
 
 use crate::client::Config;
-use crate::endpoint::{DialAddress, Endpoint};
+use crate::dial::{open_socket, within_dial_timeout};
+use crate::endpoint::Endpoint;
 use crate::error::Error;
-use crate::tls::{Tls, TlsOptions};
 
-const PAGE_BYTES_MAX: u64 = 64 << 20;
+const PAGE_BYTES_MAX: usize = 64 << 20;
 
-/// Fetches `path` from the first endpoint within the dial timeout.
+#[derive(Clone, Copy, PartialEq)]
+enum ProxyVariables {
+    Honoured,
+    Ignored,
+}
+
+/// Fetches `path` from the first endpoint within the dial timeout. The request goes through the proxy in `HTTP_PROXY`
+/// or, with TLS, in `HTTPS_PROXY`, unless `NO_PROXY` exempts the host.
 ///
 /// # Errors
 /// [`Error::NoEndpoints`], [`Error::BadEndpoint`], and [`Error::Page`] if there is no such page.
 pub async fn fetch_page(config: &Config, path: &str) -> Result<String, Error> {
+    fetch(config, path, ProxyVariables::Honoured).await
+}
+
+/// Like [`fetch_page`], but never through a proxy.
+///
+/// # Errors
+/// See [`fetch_page`].
+pub async fn fetch_page_directly(config: &Config, path: &str) -> Result<String, Error> {
+    fetch(config, path, ProxyVariables::Ignored).await
+}
+
+async fn fetch(config: &Config, path: &str, variables: ProxyVariables) -> Result<String, Error> {
     let first = config.endpoints.first().ok_or(Error::NoEndpoints)?;
     let endpoint: Endpoint = first.parse()?;
-    let failed = |reason: String| Error::Page {
+    let page = connect_and_get(config, &endpoint, path, variables).await;
+    page.map_err(|error| Error::Page {
         url: format!("{endpoint}{path}"),
-        reason,
-    };
-    match timeout(
-        config.dial_timeout,
-        connect_and_get(config, &endpoint, path),
-    )
-    .await
-    {
-        Ok(Ok(page)) => Ok(page),
-        Ok(Err(error)) => Err(failed(error.to_string())),
-        Err(_) => Err(failed(format!(
-            "no HTTP response within {:?}",
-            config.dial_timeout
-        ))),
-    }
+        reason: error.to_string(),
+    })
 }
 
-async fn connect_and_get(config: &Config, endpoint: &Endpoint, path: &str) -> io::Result<String> {
-    match endpoint.address() {
-        DialAddress::Tcp(host, port) => {
-            let socket = TcpStream::connect((host.as_str(), *port)).await?;
-            get_with_optional_tls(config, endpoint, path, socket).await
-        }
-        DialAddress::Unix(socket) => {
-            let socket = UnixStream::connect(socket).await?;
-            get_with_optional_tls(config, endpoint, path, socket).await
-        }
-    }
-}
-
-async fn get_with_optional_tls<S>(
+async fn connect_and_get(
     config: &Config,
     endpoint: &Endpoint,
     path: &str,
-    socket: S,
-) -> io::Result<String>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    if !endpoint.uses_tls(config.tls.is_some()) {
-        return http_get(endpoint, path, socket).await;
+    variables: ProxyVariables,
+) -> io::Result<String> {
+    let started = Instant::now();
+    let mut options = DialOptions::new(config.dial_timeout);
+    if variables == ProxyVariables::Honoured {
+        let protocol = match endpoint.uses_tls(config.tls.is_some()) {
+            true => ProxiedProtocol::Https,
+            false => ProxiedProtocol::Http,
+        };
+        options.proxy = proxy_from_environment(endpoint.destination(), protocol)?;
     }
-    let tls = match &config.tls {
-        Some(tls) => tls.clone(),
-        None => Tls::new(&TlsOptions::default()).map_err(io::Error::other)?,
-    };
-    let secured = tls.connect(socket, endpoint.tls_server_name(), "http/1.1");
-    http_get(endpoint, path, secured.await?).await
+    let request = Request::get(path).header(HOST, endpoint.authority());
+    let mut request = request.body(Empty::new()).map_err(io::Error::other)?;
+    if let Some(proxy) = &options.proxy {
+        proxy.address_request(&mut request)?;
+    }
+    let socket = open_socket(endpoint, config.tls.as_ref(), &options, "http/1.1").await?;
+    within_dial_timeout(started, config.dial_timeout, send(socket, request)).await
 }
 
-async fn http_get<S>(endpoint: &Endpoint, path: &str, mut socket: S) -> io::Result<String>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    // In HTTP/1.0 the response ends when the connection closes.
-    let host = endpoint.authority();
-    let request = format!("GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n");
-    socket.write_all(request.as_bytes()).await?;
-    let mut response = Vec::new();
-    // Some servers close the connection without a TLS `close_notify`.
-    match socket.take(PAGE_BYTES_MAX).read_to_end(&mut response).await {
-        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
-        _ => {}
-    }
-    let response = String::from_utf8_lossy(&response);
-    let Some((head, body)) = response.split_once("\r\n\r\n") else {
-        return Err(io::Error::other(
-            "malformed HTTP response: no end of headers",
-        ));
+async fn send(socket: Socket, request: Request<Empty<Bytes>>) -> io::Result<String> {
+    let opened = handshake(TokioIo::new(socket)).await;
+    let (mut sender, connection) = opened.map_err(innermost_cause)?;
+    // The connection ends when this block drops the sender.
+    let exchange = async move {
+        let response = sender.send_request(request).await;
+        let (head, body) = response.map_err(innermost_cause)?.into_parts();
+        if head.status != StatusCode::OK {
+            let text = format!("unexpected HTTP status {}", head.status);
+            return Err(io::Error::other(text));
+        }
+        let body = Limited::new(body, PAGE_BYTES_MAX).collect().await;
+        let body = body.map_err(io::Error::other)?.to_bytes();
+        Ok(String::from_utf8_lossy(&body).into_owned())
     };
-    let status = head.lines().next().unwrap_or_default();
-    if status.split(' ').nth(1) != Some("200") {
-        return Err(io::Error::other(format!(
-            "unexpected HTTP status {status:?}"
-        )));
+    match tokio::join!(exchange, connection) {
+        // The request may only report that it was canceled.
+        (Err(_), Err(error)) => Err(innermost_cause(error)),
+        (page, _) => page,
     }
-    Ok(body.to_owned())
+}
+
+/// `hyper` calls a TLS alert a "connection error", and has the alert only as its source.
+fn innermost_cause(error: hyper::Error) -> io::Error {
+    let error: &dyn std::error::Error = &error;
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    io::Error::other(causes.last().unwrap_or(error).to_string())
 }

@@ -26,6 +26,10 @@ pub struct NameServer {
     pub services: Vec<(String, Vec<u16>)>,
     /// CNAME records: alias and SRV name.
     pub aliases: Vec<(String, String)>,
+    /// Names besides `localhost` that resolve to 127.0.0.1.
+    pub local_hosts: Vec<String>,
+    /// Whether `resolv.conf` first lists a server that never answers.
+    pub follows_silent_server: bool,
     /// Whether SRV responses over UDP are truncated, forcing a retry over TCP.
     pub truncates_udp: bool,
     /// Lines to put before the `nameserver` line in `resolv.conf`.
@@ -69,7 +73,14 @@ impl NameServer {
             return None;
         };
         let file = folder.join("resolv.conf");
-        let text = format!("{}nameserver {address}\n", self.configuration);
+        let mut text = self.configuration.to_owned();
+        if self.follows_silent_server {
+            let (silent, udp, _) = bind_dns_port(&address).expect("no free address for DNS");
+            text += &format!("nameserver {silent}\n");
+            // A closed port would refuse the queries at once.
+            std::mem::forget(udp);
+        }
+        text += &format!("nameserver {address}\n");
         fs::write(&file, text).expect("failed to write resolv.conf");
         let this = Arc::new(self);
         let by_tcp = Arc::clone(&this);
@@ -106,7 +117,7 @@ impl NameServer {
         }
     }
 
-    /// Handles SRV queries and A queries for `localhost`. A truncated response has no records.
+    /// Handles SRV queries and A queries for local hosts. A truncated response has no records.
     fn build_response(&self, query: &[u8], truncate: bool) -> Option<Vec<u8>> {
         let (name, kind, end) = parse_query(query)?;
         let alias = self.aliases.iter().find(|(alias, _)| *alias == name);
@@ -130,7 +141,7 @@ impl NameServer {
             entry.extend(encode_dns_name("localhost"));
             entries.push(entry);
         }
-        let is_local = name == "localhost";
+        let is_local = name == "localhost" || self.local_hosts.contains(&name);
         if is_local && kind == A {
             entries.push(vec![0xc0, 12, 0, A, 0, 1, 0, 0, 0, 60, 0, 4, 127, 0, 0, 1]);
         }

@@ -63,12 +63,20 @@ fn stderr_is_terminal() -> bool {
 }
 
 /// Hints for the user, keyed by a substring of the connection error.
-const CONNECTION_ERROR_HINTS: [(&str, &str); 11] = [
+const CONNECTION_ERROR_HINTS: [(&str, &str); 13] = [
+    (
+        "proxyconnect",
+        "Check the proxy in HTTPS_PROXY, or add the endpoint's host to NO_PROXY.",
+    ),
     (
         "refused",
         "Check that the server is running and that --endpoints is correct.",
     ),
     ("lookup", "Cannot resolve the host name: check --endpoints."),
+    (
+        "i/o timeout",
+        "The host does not respond: check --endpoints, the network and firewalls.",
+    ),
     (
         "signed by unknown authority",
         "The server's certificate is not trusted: specify its CA with --cacert.",

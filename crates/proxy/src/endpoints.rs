@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use kvorum_cli::ParsedArgs;
 use kvorum_client::{Config, Endpoint, SrvPreference, Tls, TlsOptions};
-use tokio::net::lookup_host;
+use kvorum_net::dns::look_up_host;
 use tracing::{info, warn};
 
 use crate::upstream::{OWN_CALL_TIMEOUT, UpstreamCluster};
@@ -133,10 +133,10 @@ async fn sync_endpoints(cluster: &UpstreamCluster, listen_address: SocketAddr) -
 
 pub(crate) async fn is_own_url(url: &str, listen_addresses: &[SocketAddr]) -> bool {
     if let Ok(endpoint) = url.parse::<Endpoint>()
-        && let Some(target) = endpoint.host_and_port()
-        && let Ok(mut targets) = lookup_host(target).await
+        && let Some((host, port)) = endpoint.host_and_port()
+        && let Ok(targets) = look_up_host(host, port, Duration::MAX).await
     {
-        return targets.any(|target| {
+        return targets.into_iter().any(|target| {
             listen_addresses
                 .iter()
                 .any(|own| points_to_own_listener(target, *own))

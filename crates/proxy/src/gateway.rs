@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use kvorum_cli::ParsedArgs;
 use kvorum_client::{SrvPreference, TlsOptions};
-use kvorum_transport::{PortRole, enable_tcp_keepalive};
-use tokio::net::{TcpListener, TcpStream, lookup_host};
+use kvorum_net::TcpKeepalive;
+use kvorum_net::dial::{DialOptions, Socket, dial_addresses};
+use kvorum_net::dns::look_up_host;
+use tokio::net::TcpStream;
 use tokio::sync::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::endpoints;
@@ -39,8 +41,7 @@ struct TcpGateway {
 /// The listen address or an endpoint cannot be used.
 pub async fn start(line: &ParsedArgs) -> Result<()> {
     let address = endpoints::listen_address_flag(line);
-    let listener = TcpListener::bind(&address)
-        .await
+    let listener = kvorum_net::listen(&address, false)
         .with_context(|| format!("cannot listen on {address}"))?;
     let own = listener.local_addr()?;
     let mut targets = Vec::new();
@@ -98,11 +99,9 @@ impl TcpGateway {
                 Ok(mut member) => {
                     // Forwarding errors are ignored: client and member notice a failure when their connection
                     // closes.
-                    for socket in [&client, &member] {
-                        let _ = socket
-                            .set_nodelay(true)
-                            .and(enable_tcp_keepalive(socket, PortRole::Client));
-                    }
+                    let _ = client
+                        .set_nodelay(true)
+                        .and(TcpKeepalive::FROM_CLIENT.enable(&client));
                     let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
                     return;
                 }
@@ -111,13 +110,12 @@ impl TcpGateway {
         }
     }
 
-    async fn dial(&self, target: &UpstreamEndpoint) -> Result<TcpStream> {
+    async fn dial(&self, target: &UpstreamEndpoint) -> Result<Socket> {
+        let found = look_up_host(&target.host, target.port, Duration::MAX).await;
+        let mut addresses = found.map_err(anyhow::Error::msg)?;
         // DNS may have changed to point at the gateway itself.
-        let found = lookup_host((target.host.as_str(), target.port)).await?;
-        let others: Vec<_> = found
-            .filter(|it| !endpoints::points_to_own_listener(*it, self.listen_address))
-            .collect();
-        Ok(timeout(DIAL_TIMEOUT, TcpStream::connect(&others[..])).await??)
+        addresses.retain(|it| !endpoints::points_to_own_listener(*it, self.listen_address));
+        Ok(dial_addresses(&addresses, &DialOptions::new(DIAL_TIMEOUT)).await?)
     }
 }
 

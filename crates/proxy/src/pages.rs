@@ -101,7 +101,10 @@ async fn fetch_member_metrics(config: &kvorum_client::Config) -> HttpResponse {
                 endpoints: vec![endpoint.clone()],
                 ..config.clone()
             };
-            fetches.spawn(async move { kvorum_client::fetch_page(&single, "/metrics").await });
+            // As in etcd, the proxy variables apply only to gRPC calls.
+            fetches.spawn(
+                async move { kvorum_client::fetch_page_directly(&single, "/metrics").await },
+            );
         }
         match tokio::time::timeout(METRICS_HEAD_START, fetches.join_next()).await {
             Ok(Some(Ok(Ok(page)))) => return http_responses::ok(CONTENT_TYPE, page),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{ClientBudget, HttpHandler, ReadinessGate, Service, TlsServer};
 use kvorum_metrics::Metrics;
 
-/// An address to listen on or connect to.
+/// An address to listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SocketAddress {
     /// `host:port`; port 0 picks a free port. A wildcard host listens on IPv6 and IPv4.

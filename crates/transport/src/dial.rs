@@ -7,15 +7,20 @@ use std::time::Duration;
 use http::header::HOST;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
+use kvorum_net::TcpKeepalive;
+use kvorum_net::dial::{
+    Destination, DialOptions, ForwardProxy, ProxiedProtocol, Socket, dial, proxy_from_environment,
+};
 use kvorum_net::handshake::ReadFailure;
-use kvorum_proto::address::Authority;
-use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
+use kvorum_proto::address::Url;
 use tokio::task::AbortHandle;
-use tokio::time::timeout;
 
 use super::http_body::HyperBodyAdapter;
-use super::tcp::enable_tcp_keepalive;
-use super::{HttpBody, OutgoingHttpBody, PortRole, SocketAddress, TlsClient};
+use super::{HttpBody, OutgoingHttpBody, TlsClient};
+
+/// How long resolvers wait for a name server before they ask the next one. Some requests, such as those of a joining
+/// member, are made only once, so this time does not count towards the dial timeout.
+const LOOKUP_ALLOWANCE: Duration = Duration::from_secs(5);
 
 /// A request to send. `Host` and `Content-Length` (or chunked encoding) are added automatically.
 #[derive(Debug)]
@@ -65,113 +70,92 @@ impl IncomingResponse {
     }
 }
 
-/// Returns host and port in the resolver's format. An IPv6 address may include a zone.
-fn split_host_port(address: &str) -> io::Result<(String, u16)> {
-    let invalid = |reason| io::Error::new(io::ErrorKind::InvalidInput, reason);
-    let authority = Authority::parse(address).map_err(invalid)?;
-    let port = authority.port.and_then(|port| port.parse().ok());
-    let port = port.ok_or_else(|| invalid(format!("address {address} has no valid port")))?;
-    Ok((authority.host.resolvable().to_owned(), port))
+/// Opens HTTP/1 connections. The default dials directly and trusts the system's CAs.
+#[derive(Debug, Default)]
+pub struct HttpDialer {
+    /// Used if the URL's scheme asks for TLS.
+    pub tls: TlsClient,
+    /// The local address of TCP connections. With `None`, the system chooses it.
+    pub source: Option<IpAddr>,
+    /// Whether `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` apply.
+    pub honours_proxy_variables: bool,
 }
 
-async fn connect_tcp(to: (&str, u16), source: Option<IpAddr>) -> io::Result<TcpStream> {
-    let Some(source) = source else {
-        return TcpStream::connect(to).await;
-    };
-    let mut failure = io::Error::other(format!(
-        "destination has no IP address of the same family as source address {source}"
-    ));
-    for address in lookup_host(to).await? {
-        let socket = match (source, address.ip()) {
-            (IpAddr::V4(_), IpAddr::V4(_)) => TcpSocket::new_v4()?,
-            (IpAddr::V6(_), IpAddr::V6(_)) => TcpSocket::new_v6()?,
-            _ => continue,
+impl HttpDialer {
+    /// Connects within `limit`. A slow name lookup gets extra time, and the TLS handshake has its own timeout.
+    ///
+    /// # Errors
+    /// The lookup, the connection, the proxy or the handshake fails or times out.
+    pub async fn dial(&self, url: &Url, limit: Duration) -> io::Result<HttpConnection> {
+        let destination = destination_of(url);
+        let proxy = match (self.honours_proxy_variables, url.is_tls()) {
+            (false, _) => None,
+            (true, false) => proxy_from_environment(&destination, ProxiedProtocol::Http)?,
+            (true, true) => proxy_from_environment(&destination, ProxiedProtocol::Https)?,
         };
-        let bound = socket.bind((source, 0).into());
-        bound.map_err(|error| {
-            io::Error::new(
-                error.kind(),
-                format!("cannot bind to source address {source}: {error}"),
-            )
-        })?;
-        match socket.connect(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => failure = error,
+        let options = DialOptions {
+            timeout: limit,
+            lookup_allowance: LOOKUP_ALLOWANCE,
+            source: self.source,
+            keepalive: TcpKeepalive::BETWEEN_PEERS,
+            proxy,
+        };
+        let mut socket = dial(&destination, &options).await?;
+        let mut tls_failure = ReadFailure::default();
+        if url.is_tls() {
+            let secured = self.tls.connect(socket, tls_server_name(&destination));
+            let secured = secured.await.map_err(|error| {
+                let text = format!("TLS handshake with {}: {error}", url.address());
+                io::Error::new(error.kind(), text)
+            })?;
+            tls_failure = secured.filter.clone();
+            socket = Box::new(secured);
         }
+        HttpConnection::start(socket, destination.authority(), options.proxy, tls_failure).await
     }
-    Err(failure)
+}
+
+fn destination_of(url: &Url) -> Destination {
+    if url.is_unix() {
+        return Destination::Unix(url.address());
+    }
+    // An empty port is port 0, which refuses connections.
+    Destination::Tcp(url.host().to_owned(), url.port().parse().unwrap_or(0))
+}
+
+fn tls_server_name(destination: &Destination) -> &str {
+    match destination {
+        // Go's HTTP client takes the name from the URL's host, which a path does not have.
+        Destination::Unix(path) if path.contains('/') => "localhost",
+        _ => destination.tls_server_name(),
+    }
 }
 
 /// An outgoing HTTP/1 connection, closed on drop.
 #[derive(Debug)]
 pub struct HttpConnection {
     host: String,
+    proxy: Option<ForwardProxy>,
     sender: SendRequest<HyperBodyAdapter>,
     driver: AbortHandle,
     tls_failure: ReadFailure,
 }
 
 impl HttpConnection {
-    /// Connects within `limit`; the TLS handshake has its own timeout. `source` is the local address to bind,
-    /// `host` the value of the `Host` header, and `tls` includes the name that the server's certificate must
-    /// match.
-    ///
-    /// # Errors
-    /// Name resolution, connecting or the handshake fails or times out.
-    pub async fn open(
-        address: &SocketAddress,
-        source: Option<IpAddr>,
-        host: &str,
-        limit: Duration,
-        tls: Option<(&TlsClient, &str)>,
-    ) -> io::Result<Self> {
-        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "connect timed out");
-        match address {
-            SocketAddress::Tcp(address) => {
-                let (name, port) = split_host_port(address)?;
-                let stream = timeout(limit, connect_tcp((name.as_str(), port), source))
-                    .await
-                    .map_err(timed_out)??;
-                stream.set_nodelay(true)?;
-                enable_tcp_keepalive(&stream, PortRole::Peer)?;
-                Self::handshake_with_optional_tls(stream, host, tls).await
-            }
-            SocketAddress::Unix(path) => {
-                let stream = timeout(limit, UnixStream::connect(path))
-                    .await
-                    .map_err(timed_out)??;
-                Self::handshake_with_optional_tls(stream, host, tls).await
-            }
-        }
-    }
-
-    async fn handshake_with_optional_tls(
-        stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
-        host: &str,
-        tls: Option<(&TlsClient, &str)>,
-    ) -> io::Result<Self> {
-        match tls {
-            Some((tls, name)) => {
-                let stream = tls.connect(stream, name).await?;
-                let failure = stream.filter.clone();
-                Self::from_stream(stream, host, failure).await
-            }
-            None => Self::from_stream(stream, host, ReadFailure::default()).await,
-        }
-    }
-
-    async fn from_stream(
-        stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
-        host: &str,
+    async fn start(
+        socket: Socket,
+        host: String,
+        proxy: Option<ForwardProxy>,
         tls_failure: ReadFailure,
     ) -> io::Result<Self> {
-        let (sender, connection) = handshake(TokioIo::new(stream))
+        let (sender, connection) = handshake(TokioIo::new(socket))
             .await
             .map_err(io::Error::other)?;
         // Connection errors surface through the requests.
         let driver = tokio::spawn(async move { drop(connection.await) }).abort_handle();
         Ok(Self {
-            host: host.to_owned(),
+            host,
+            proxy,
             sender,
             driver,
             tls_failure,
@@ -203,9 +187,12 @@ impl HttpConnection {
         for (name, value) in request.headers {
             builder = builder.header(name, value);
         }
-        let request = builder
+        let mut request = builder
             .body(HyperBodyAdapter::new(request.body))
             .map_err(io::Error::other)?;
+        if let Some(proxy) = &self.proxy {
+            proxy.address_request(&mut request)?;
+        }
         let response = self.sender.send_request(request).await.map_err(failed)?;
         let (head, body) = response.into_parts();
         Ok(IncomingResponse {

@@ -90,7 +90,7 @@ pub use config::{
     GRPC_OVERHEAD_BYTES, ListenerConfig, PortRole, RESERVED_DESCRIPTORS, SocketAddress,
     TransportSettings,
 };
-pub use dial::{HttpConnection, IncomingResponse, OutgoingRequest};
+pub use dial::{HttpConnection, HttpDialer, IncomingResponse, OutgoingRequest};
 pub use flusher::ConnectionFlusher;
 pub use gate::ReadinessGate;
 pub use http_body::{BodyChunkSource, HttpBody, OutgoingHttpBody, ReadBodyError, WebSocketSession};
@@ -109,7 +109,6 @@ pub use stream::{
     RequestPermit, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, STREAM_REQUESTS_MAX,
     SendCapacity, StreamReplyReceiver, StreamSink,
 };
-pub use tcp::enable_tcp_keepalive;
 pub use time_slice::YieldingChunks;
 pub use tls::{
     AllowedCertNames, CertKeyFiles, CertificateExpiryTracker, TlsClient, TlsError, TlsServer,

@@ -1,18 +1,14 @@
 //! Listening sockets.
 
 use std::io;
-use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tokio::net::{TcpListener, TcpSocket, UnixListener};
+use tokio::net::{TcpListener, UnixListener};
 
 use super::socket::AcceptedSocket;
 use super::tcp::{enable_tcp_keepalive, limit_unsent_bytes};
 use super::{HttpHandler, ListenerConfig, PortRole, Service, SocketAddress};
-
-/// Length of the listen backlog. The kernel caps it at `net.core.somaxconn`, the value that Go uses.
-const BACKLOG: u32 = 4096;
 
 /// A bound socket. Connections wait in its backlog until a [`TransportServer`](super::TransportServer)
 /// accepts them. Clones share the socket.
@@ -45,7 +41,7 @@ impl Listener {
     pub fn bind(config: ListenerConfig) -> io::Result<Self> {
         let bound = match &config.address {
             SocketAddress::Tcp(address) => {
-                let listener = bind_tcp(address, config.reuse_port)?;
+                let listener = kvorum_net::listen(address, config.reuse_port)?;
                 enable_tcp_keepalive(&listener, config.port_role)?;
                 ListeningSocket::Tcp(listener)
             }
@@ -120,51 +116,6 @@ impl std::fmt::Debug for Listener {
             .field("address", &self.local_address())
             .finish_non_exhaustive()
     }
-}
-
-/// Resolves `address` and listens on it. As in Go, a wildcard gets a dual-stack socket; otherwise IPv4 is
-/// preferred.
-fn bind_tcp(address: &str, reuse_port: bool) -> io::Result<TcpListener> {
-    // In Go, an empty host means the wildcard address.
-    let full = if address.starts_with(':') {
-        format!("0.0.0.0{address}")
-    } else {
-        address.to_owned()
-    };
-    let resolved: Vec<SocketAddr> = full.to_socket_addrs()?.collect();
-    let chosen = resolved
-        .iter()
-        .find(|found| found.is_ipv4())
-        .or(resolved.first());
-    let chosen = *chosen.ok_or_else(|| {
-        io::Error::new(
-            io::ErrorKind::NotFound,
-            "listen host does not resolve to an IP address",
-        )
-    })?;
-    if chosen.ip().is_unspecified() {
-        let both = SocketAddr::from((Ipv6Addr::UNSPECIFIED, chosen.port()));
-        match bind_and_listen(both, reuse_port) {
-            Err(error) if error.kind() != io::ErrorKind::AddrInUse && chosen.is_ipv4() => {}
-            other => return other,
-        }
-    }
-    bind_and_listen(chosen, reuse_port)
-}
-
-fn bind_and_listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() {
-        TcpSocket::new_v4()?
-    } else {
-        TcpSocket::new_v6()?
-    };
-    // Always set `SO_REUSEADDR`, as Go does: a restart must not wait for old connections to time out.
-    socket.set_reuseaddr(true)?;
-    if reuse_port {
-        socket.set_reuseport(true)?;
-    }
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
 }
 
 fn remove_stale_socket_file(path: &Path) -> io::Result<()> {

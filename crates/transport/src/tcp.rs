@@ -12,7 +12,7 @@ use super::PortRole;
 ///
 /// # Errors
 /// If the socket is not a TCP socket.
-pub fn enable_tcp_keepalive(socket: impl AsFd, side: PortRole) -> io::Result<()> {
+pub(super) fn enable_tcp_keepalive(socket: impl AsFd, side: PortRole) -> io::Result<()> {
     match side {
         PortRole::Client => TcpKeepalive::FROM_CLIENT.enable(socket),
         PortRole::Peer => TcpKeepalive::BETWEEN_PEERS.enable(socket),

@@ -1,6 +1,7 @@
 //! The client library, the command line tools, the proxies, the examples and the manual.
 
 mod bench;
+mod dialing;
 mod differences;
 mod etcdctl;
 mod etcdctl_v2;

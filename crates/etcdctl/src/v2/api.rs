@@ -1,14 +1,15 @@
 //! HTTP requests to the v2 API, with failover.
 
+use std::fmt;
 use std::task::Poll;
 use std::time::Duration;
-use std::{fmt, io};
 
 use kvorum_cli::failure::BAD_CONNECTION;
 use kvorum_cli::{CommandError, ParsedArgs, go, json, print_stderr};
+use kvorum_net::dial::is_dial_error;
 use kvorum_proto::address::Url;
 use kvorum_transport::{
-    CertKeyFiles, HttpConnection, OutgoingHttpBody, OutgoingRequest, SocketAddress, TlsClient,
+    CertKeyFiles, HttpConnection, HttpDialer, OutgoingHttpBody, OutgoingRequest, TlsClient,
     TransportTlsOptions,
 };
 use serde_json::Value;
@@ -26,9 +27,7 @@ const PROBE_HEAD_START: Duration = Duration::from_millis(100);
 
 pub(super) struct V2HttpClient {
     pub(super) endpoints: Vec<String>,
-    tls: TlsClient,
-    /// The name to verify in server certificates, if it is not the endpoint's host.
-    server_name: Option<String>,
+    dialer: HttpDialer,
     /// User name and password.
     pub(super) login: Option<(String, String)>,
     line: ParsedArgs,
@@ -83,12 +82,16 @@ impl V2HttpClient {
             .map(|(cert, key)| CertKeyFiles { cert, key });
         Ok(Self {
             endpoints,
-            tls: TlsClient::new(TransportTlsOptions {
-                pair,
-                ca_file: options.ca_file,
-                ..TransportTlsOptions::default()
-            }),
-            server_name: options.server_name,
+            dialer: HttpDialer {
+                tls: TlsClient::new(TransportTlsOptions {
+                    pair,
+                    ca_file: options.ca_file,
+                    server_name: options.server_name,
+                    ..TransportTlsOptions::default()
+                }),
+                source: None,
+                honours_proxy_variables: true,
+            },
             login: settings::read_or_prompt_credentials(line).await?,
             line: line.clone(),
         })
@@ -308,30 +311,11 @@ impl V2HttpClient {
     async fn dial(&self, endpoint: &str) -> Result<HttpConnection, EndpointError> {
         let url = Url::parse(endpoint.trim_end_matches('/'))
             .map_err(|error| RequestStage::Dialing.endpoint_error(error))?;
-        let host = url.address();
-        let (network, address) = if url.is_unix() {
-            ("unix", SocketAddress::Unix(host.clone().into()))
-        } else {
-            ("tcp", SocketAddress::Tcp(host.clone()))
-        };
-        let tls = url
-            .is_tls()
-            .then_some((&self.tls, self.server_name.as_deref().unwrap_or(url.host())));
-        HttpConnection::open(&address, None, &host, Duration::MAX, tls)
-            .await
-            .map_err(|error| match error.kind() {
-                io::ErrorKind::InvalidData
-                | io::ErrorKind::UnexpectedEof
-                | io::ErrorKind::Other
-                    if url.is_tls() =>
-                {
-                    RequestStage::Handshake.endpoint_error(error.to_string())
-                }
-                _ => RequestStage::Dialing.endpoint_error(format!(
-                    "dial {network} {host}: connect: {}",
-                    go::format_os_error(&error)
-                )),
-            })
+        let dialed = self.dialer.dial(&url, Duration::MAX).await;
+        dialed.map_err(|error| match is_dial_error(&error) {
+            true => RequestStage::Dialing.endpoint_error(error),
+            false => RequestStage::Handshake.endpoint_error(error),
+        })
     }
 
     fn print_if_debug(&self, message: fmt::Arguments<'_>) {

@@ -1,4 +1,4 @@
-//! DNS lookups: endpoint discovery through SRV records, and the names of an address.
+//! DNS lookups: the addresses of a host, the names of an address, and endpoint discovery through SRV records.
 //!
 //! A domain advertises its members under `_etcd-client-ssl._tcp` (TLS) and `_etcd-client._tcp` (plaintext).
 //! An optional suffix distinguishes clusters in one domain. `getaddrinfo` cannot look up SRV records, so this
@@ -12,12 +12,15 @@
 
 mod configuration;
 pub mod fuzzing;
+mod host;
 mod lookup;
 mod message;
+mod shared;
 
 use std::net::IpAddr;
 
 use configuration::ResolverConfig;
+pub use host::{look_up_host, look_up_names};
 use lookup::look_up_records;
 use message::{PTR, SRV, SrvRecord, parse_name};
 

@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use bytes::BytesMut;
-use kvorum_client::{Config, Endpoint, Tls, TlsOptions};
-use kvorum_net::TcpKeepalive;
+use kvorum_client::{Config, Endpoint};
+use kvorum_net::dial::Socket;
 use kvorum_transport::completion::with_deferred_wakeups;
 use kvorum_transport::{Code, Status};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use super::PipelineQueue;
@@ -30,9 +29,6 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Minimum interval between the proxy's pings. Members close connections that ping more often than every 5 s.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
-
-trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
 pub(super) struct EndpointPipeline {
     pub(super) endpoint: Endpoint,
@@ -53,8 +49,8 @@ impl EndpointPipeline {
     /// has no receiver.
     pub(super) async fn stay_connected(self, published: watch::Sender<PipelineQueue>) {
         while !published.is_closed() {
-            let dialed = timeout(self.config.dial_timeout, self.dial()).await;
-            match dialed.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            let tls = self.config.tls.as_ref();
+            match self.endpoint.dial(tls, self.config.dial_timeout).await {
                 Ok(socket) => {
                     self.forward_calls_until_disconnected(socket, &published)
                         .await;
@@ -70,52 +66,9 @@ impl EndpointPipeline {
         }
     }
 
-    fn uses_tls(&self) -> bool {
-        match self
-            .endpoint
-            .to_string()
-            .to_ascii_lowercase()
-            .split_once(':')
-        {
-            Some(("https" | "unixs", _)) => true,
-            Some(("http", _)) => false,
-            _ => self.config.tls.is_some(),
-        }
-    }
-
-    async fn dial(&self) -> Result<Box<dyn Socket>> {
-        let text = self.endpoint.to_string();
-        let (socket, name): (Box<dyn Socket>, _) =
-            if let Some((host, port)) = self.endpoint.host_and_port() {
-                let socket = TcpStream::connect((host, port)).await?;
-                socket.set_nodelay(true)?;
-                TcpKeepalive::TO_SERVER.enable(&socket)?;
-                (Box::new(socket), host.split('%').next())
-            } else {
-                let (_, path) = text
-                    .split_once("://")
-                    .or(text.split_once(':'))
-                    .unwrap_or_default();
-                (
-                    Box::new(UnixStream::connect(path).await?),
-                    path.rsplit('/').next(),
-                )
-            };
-        if !self.uses_tls() {
-            return Ok(socket);
-        }
-        let tls = self
-            .config
-            .tls
-            .clone()
-            .map_or_else(|| Tls::new(&TlsOptions::default()), Ok)?;
-        let secured = tls.connect(socket, name.unwrap_or_default(), "h2");
-        Ok(Box::new(secured.await?))
-    }
-
     async fn forward_calls_until_disconnected(
         &self,
-        socket: Box<dyn Socket>,
+        socket: Socket,
         published: &watch::Sender<PipelineQueue>,
     ) {
         let (queue, batches) = mpsc::channel(QUEUED_BATCHES_MAX);
@@ -152,14 +105,15 @@ impl EndpointPipeline {
     /// Returns `Ok` only if no call is open.
     async fn exchange_frames(
         &self,
-        socket: Box<dyn Socket>,
+        socket: Socket,
         calls: &mut ConnectionCalls,
         published: &watch::Sender<PipelineQueue>,
         mut queue: PipelineQueue,
     ) -> Result<()> {
         let (mut reader, mut writer) = tokio::io::split(socket);
         let mut input = BytesMut::new();
-        let (scheme, authority) = self.scheme_and_authority();
+        let uses_tls = self.endpoint.uses_tls(self.config.tls.is_some());
+        let scheme = if uses_tls { "https" } else { "http" };
         let ping_interval = self.config.keep_alive_time.max(PING_INTERVAL_MIN);
         let mut timer = std::pin::pin!(sleep(self.config.dial_timeout));
         let (mut awaits_response, mut needs_flush) = (true, false);
@@ -175,7 +129,7 @@ impl EndpointPipeline {
                 published.send_replace(queue.take());
                 info!(endpoint = %self.endpoint, "the proxy connected to a member's endpoint");
             }
-            calls.start_queued_calls(scheme, &authority);
+            calls.start_queued_calls(scheme, self.endpoint.authority());
             needs_flush |= !calls.session.output.is_empty();
             input.reserve(READ_BYTES);
             let accepts_calls = !calls.session.is_draining();
@@ -220,15 +174,6 @@ impl EndpointPipeline {
                 }
             }
         }
-    }
-
-    fn scheme_and_authority(&self) -> (&'static str, String) {
-        let authority = match self.endpoint.host_and_port() {
-            Some((host, port)) if host.contains(':') => format!("[{host}]:{port}"),
-            Some((host, port)) => format!("{host}:{port}"),
-            None => "localhost".to_owned(),
-        };
-        (if self.uses_tls() { "https" } else { "http" }, authority)
     }
 
     fn reply_to_or_retry_finished_calls(&self, session: &mut ClientSession<UnaryCall>) {

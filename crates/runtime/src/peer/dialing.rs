@@ -10,7 +10,7 @@ use kvorum_proto::ids::MemberId;
 
 use super::LocalMemberContext;
 use kvorum_config::Url;
-use kvorum_transport::{HttpConnection, SocketAddress, TlsClient};
+use kvorum_transport::{HttpConnection, HttpDialer, TlsClient};
 
 /// Source: etcd v3.7.1 `server/config/config.go`, `peerDialTimeout`: 1 s plus one election timeout.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -88,60 +88,31 @@ impl PeerUrlPicker {
 }
 
 /// Opens connections to peers, using TLS if the URL scheme requires it. Cheap to clone.
+///
+/// The default, which v2 discovery uses, ignores the proxy variables: only `--discovery-proxy` applies there.
 #[derive(Clone, Debug, Default)]
-pub struct Dialer {
-    tls: Arc<TlsClient>,
-    source: Option<IpAddr>,
-}
+pub struct Dialer(Arc<HttpDialer>);
 
 impl Dialer {
     /// `source` is the local address of TCP connections; with `None` the system chooses it.
     pub fn new(tls: TlsClient, source: Option<IpAddr>) -> Self {
-        Self {
-            tls: Arc::new(tls),
+        Self(Arc::new(HttpDialer {
+            tls,
             source,
-        }
+            // Source: etcd v3.7.1 `client/pkg/transport/transport.go`, `NewTransport`.
+            honours_proxy_variables: true,
+        }))
     }
 
     /// Opens a connection to a URL.
     ///
     /// # Errors
-    /// The URL is invalid, or [`HttpConnection::open`] fails.
+    /// The URL is invalid, or [`HttpDialer::dial`] fails.
     pub async fn dial(&self, url: &str, timeout: Duration) -> io::Result<HttpConnection> {
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, format!("{error}"));
         let url = Url::parse(url).map_err(invalid)?;
-        let (address, host) = if url.is_unix() {
-            (
-                SocketAddress::Unix(url.address().into()),
-                "localhost".to_owned(),
-            )
-        } else {
-            (SocketAddress::Tcp(url.address()), url.address())
-        };
-        let name = if url.is_unix() {
-            "localhost"
-        } else {
-            // Certificates name IPv6 addresses without their zone.
-            url.host().split('%').next().unwrap_or_default()
-        };
-        let tls = url.is_tls().then_some((&*self.tls, name));
-        let opened = HttpConnection::open(&address, self.source, &host, timeout, tls).await;
-        opened.map_err(|error| go_style_dial_error(&url, &error))
+        self.0.dial(&url, timeout).await
     }
-}
-
-/// Words a dial error like Go's `net` package, because operators and scripts search for those messages.
-fn go_style_dial_error(url: &Url, error: &io::Error) -> io::Error {
-    let network = if url.is_unix() { "unix" } else { "tcp" };
-    let reason = match error.kind() {
-        io::ErrorKind::TimedOut => "i/o timeout".to_owned(),
-        io::ErrorKind::ConnectionRefused => "connect: connection refused".to_owned(),
-        io::ErrorKind::HostUnreachable => "connect: no route to host".to_owned(),
-        io::ErrorKind::NetworkUnreachable => "connect: network is unreachable".to_owned(),
-        _ => error.to_string(),
-    };
-    let text = format!("dial {network} {}: {reason}", url.address());
-    io::Error::new(error.kind(), text)
 }
 
 /// HTTP headers of a peer request that identify the sender and, if known, the recipient.

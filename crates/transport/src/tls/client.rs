@@ -3,9 +3,9 @@
 use std::io;
 use std::sync::OnceLock;
 
+use kvorum_net::dial::Socket;
 use kvorum_net::files::ReloadingPair;
 use kvorum_net::handshake::{ClientStream, Connector, Trust};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use super::protocols::enabled_protocols;
@@ -60,13 +60,15 @@ impl TlsClient {
     ///
     /// # Errors
     /// The handshake fails, the certificate is rejected, or [`HANDSHAKE_TIMEOUT`] expires.
-    pub(crate) async fn connect<S>(&self, stream: S, host: &str) -> io::Result<ClientStream<S>>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    pub(crate) async fn connect(
+        &self,
+        stream: Socket,
+        host: &str,
+    ) -> io::Result<ClientStream<Socket>> {
         let connector = self.get_or_load_connector().map_err(io::Error::other)?;
         let name = self.options.server_name.as_deref().unwrap_or(host);
-        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out");
+        let timed_out =
+            |_| io::Error::new(io::ErrorKind::TimedOut, "net/http: TLS handshake timeout");
         timeout(HANDSHAKE_TIMEOUT, connector.connect(stream, name, None))
             .await
             .map_err(timed_out)?

@@ -3,9 +3,16 @@
 //! Source: etcd v3.7.1 `client/pkg/transport/listener_tls.go` (`checkCertSAN`, `isHostInDNS`).
 
 use std::net::IpAddr;
+use std::time::Duration;
 
-use kvorum_net::dns::reverse_lookup;
-use tokio::net::lookup_host;
+use futures_util::FutureExt as _;
+use kvorum_net::dns::{look_up_host, look_up_names};
+use kvorum_net::first_success;
+
+/// How long a lookup runs alone. One after the other, slow lookups would take longer than the caller waits.
+const LOOKUP_HEAD_START: Duration = Duration::from_millis(100);
+/// After this time, a recent answer stands in for a slow lookup.
+const LOOKUP_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Checks that a subject alternative name matches `address`, directly or through DNS. A certificate without
 /// such names matches any address.
@@ -43,32 +50,32 @@ pub(super) async fn check_san_matches_address(
 
 /// Tries a reverse lookup first, then forward lookups. Wildcard names can match only in the reverse lookup.
 async fn any_host_resolves_to(hosts: &[String], address: IpAddr) -> Result<bool, String> {
-    let mut failure = None;
-    match reverse_lookup(address).await {
-        Ok(names) => {
-            let matches_host = |name: &String| {
-                hosts.iter().any(|host| match host.strip_prefix('*') {
-                    Some(suffix) if suffix.starts_with('.') => name.ends_with(suffix),
-                    _ => host == name,
-                })
-            };
-            if names.iter().any(matches_host) {
-                return Ok(true);
-            }
-        }
-        Err(error) => failure = Some(error.to_string()),
+    // An attempt fails with `None` if its answer does not match.
+    let reverse = async move {
+        let names = look_up_names(address, LOOKUP_PATIENCE).await?;
+        let matches_host = |name: &String| {
+            hosts.iter().any(|host| match host.strip_prefix('*') {
+                Some(suffix) if suffix.starts_with('.') => name.ends_with(suffix),
+                _ => host == name,
+            })
+        };
+        names.iter().any(matches_host).then_some(()).ok_or(None)
+    };
+    let mut attempts = vec![reverse.boxed()];
+    // An empty name would stand for this machine.
+    let is_resolvable = |host: &&String| !host.is_empty() && !host.starts_with("*.");
+    for host in hosts.iter().filter(is_resolvable) {
+        let forward = async move {
+            let found = look_up_host(host, 0, LOOKUP_PATIENCE).await?;
+            let matches = found.iter().any(|found| found.ip() == address);
+            matches.then_some(()).ok_or(None)
+        };
+        attempts.push(forward.boxed());
     }
-    for host in hosts.iter().filter(|host| !host.starts_with("*.")) {
-        match lookup_host((host.as_str(), 0)).await {
-            Ok(mut found) => {
-                if found.any(|found| found.ip() == address) {
-                    return Ok(true);
-                }
-            }
-            Err(error) => failure = Some(format!("lookup {host}: {error}")),
-        }
+    match first_success(attempts, LOOKUP_HEAD_START).await {
+        Ok(()) => Ok(true),
+        Err(failures) => failures.into_iter().flatten().last().map_or(Ok(false), Err),
     }
-    failure.map_or(Ok(false), Err)
 }
 
 #[cfg(test)]
@@ -100,6 +107,7 @@ mod tests {
             check(&["a.invalid", "localhost"], &["10.0.0.1"]).await,
             Ok(())
         );
+        assert!(check(&[""], &[]).await.is_err());
         let refused = check(&["a.invalid", "*.invalid"], &["10.0.0.1"]).await;
         let text =
             "tls: \"127.0.0.1\" does not match any of DNSNames [\"a.invalid\" \"*.invalid\"]";

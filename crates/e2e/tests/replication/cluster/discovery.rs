@@ -254,6 +254,7 @@ fn short_srv_domain_uses_dns_search_list(subject: ServerUnderTest) {
         truncates_udp: true,
         configuration: "# of a pod\n\nsearch  ns.svc.cluster.test\tsvc.cluster.test cluster.test\n\
             options ndots:5 edns0\n",
+        ..NameServer::default()
     };
     let test = "short_srv_domain_uses_dns_search_list";
     let address = match subject {

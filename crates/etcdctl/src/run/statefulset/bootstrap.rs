@@ -7,12 +7,13 @@
 //! A report is one TCP connection: the pod sends a line with its name, and gets [`PERMISSION`] or a reason to wait.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use kvorum_cli::{CommandError, print_stderr};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use kvorum_net::dial::{Destination, DialOptions, dial};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader,
+};
 use tokio::time::timeout;
 
 use super::pods::{Pods, REQUEST_TIMEOUT};
@@ -26,13 +27,15 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(15);
 
 /// Reports the pod `name` as empty. Succeeds if it may create the cluster, and returns the reason otherwise.
 pub(super) async fn request_permission(pods: &Pods, name: &str) -> Result<(), String> {
+    // The Job may probe the pods before it answers.
+    let limit = 3 * REQUEST_TIMEOUT;
     let exchange = async {
-        let mut job = TcpStream::connect((pods.service_host("bootstrap"), PORT)).await?;
+        let service = Destination::Tcp(pods.service_host("bootstrap"), PORT);
+        let mut job = dial(&service, &DialOptions::new(limit)).await?;
         job.write_all(format!("{name}\n").as_bytes()).await?;
         read_line(&mut job).await
     };
-    // The Job may probe the pods before it answers.
-    match timeout(3 * REQUEST_TIMEOUT, exchange).await {
+    match timeout(limit, exchange).await {
         Ok(Ok(answer)) if answer == PERMISSION => Ok(()),
         Ok(Ok(reason)) if !reason.is_empty() => Err(reason),
         _ => Err(
@@ -61,11 +64,7 @@ pub(super) async fn serve_until_formed(pods: &Pods, replicas: usize) -> Result<(
 
 /// Returns only if it finds a running server, or the port fails.
 async fn answer_reports(pods: &Pods, replicas: usize) -> io::Result<()> {
-    let addresses: [SocketAddr; 2] = [
-        (Ipv6Addr::UNSPECIFIED, PORT).into(),
-        (Ipv4Addr::UNSPECIFIED, PORT).into(),
-    ];
-    let listener = TcpListener::bind(addresses.as_slice()).await?;
+    let listener = kvorum_net::listen(&format!(":{PORT}"), false)?;
     let mut reports: Vec<Option<Instant>> = vec![None; replicas];
     loop {
         let (mut pod, _) = listener.accept().await?;
@@ -91,7 +90,7 @@ async fn answer_reports(pods: &Pods, replicas: usize) -> io::Result<()> {
     }
 }
 
-async fn read_line(socket: &mut TcpStream) -> io::Result<String> {
+async fn read_line(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
     let mut line = String::new();
     BufReader::new(socket.take(LINE_BYTES_MAX))
         .read_line(&mut line)

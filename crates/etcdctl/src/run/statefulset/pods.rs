@@ -4,10 +4,10 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use kvorum_cli::ParsedArgs;
-use kvorum_client::{Config, fetch_page};
-use tokio::net::{TcpStream, lookup_host};
+use kvorum_client::{Config, fetch_page_directly};
+use kvorum_net::dial::{DialOptions, dial_addresses};
+use kvorum_net::dns::look_up_host;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const METRICS_PORT: u16 = 2381;
@@ -64,30 +64,31 @@ impl Pods {
     /// Whether any pod runs a server. That proves that the cluster has formed, because a server starts only if it has
     /// data or has seen another one.
     pub(super) async fn any_server_answers(&self) -> bool {
-        let addresses = lookup_host((self.service_host("headless"), METRICS_PORT)).await;
+        let addresses =
+            look_up_host(&self.service_host("headless"), METRICS_PORT, Duration::MAX).await;
         let mut probes = JoinSet::new();
         for address in addresses.into_iter().flatten() {
             let mut config = Config::new(vec![format!("http://{address}")]);
             config.dial_timeout = REQUEST_TIMEOUT;
-            probes.spawn(async move { fetch_page(&config, "/livez").await.is_ok() });
+            probes.spawn(async move { fetch_page_directly(&config, "/livez").await.is_ok() });
         }
         probes.join_all().await.contains(&true)
     }
 
     pub(super) async fn server_state(&self, ordinal: usize) -> ServerState {
         let host = format!("{}.{}", self.name(ordinal), self.service_host("headless"));
-        let addresses = lookup_host((host, METRICS_PORT)).await;
+        let addresses = look_up_host(&host, METRICS_PORT, Duration::MAX).await;
         let Some(address) = addresses.into_iter().flatten().next() else {
             // A name that always exists tells a missing pod from a DNS outage.
             let control = format!("kubernetes.default.svc.{}", self.cluster_domain);
-            return match lookup_host((control, 0)).await {
+            return match look_up_host(&control, 0, Duration::MAX).await {
                 Ok(_) => ServerState::Absent,
                 Err(_) => ServerState::Unknown,
             };
         };
-        match timeout(REQUEST_TIMEOUT, TcpStream::connect(address)).await {
-            Ok(Ok(_)) => ServerState::Running,
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => ServerState::Absent,
+        match dial_addresses(&[address], &DialOptions::new(REQUEST_TIMEOUT)).await {
+            Ok(_) => ServerState::Running,
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => ServerState::Absent,
             _ => ServerState::Unknown,
         }
     }

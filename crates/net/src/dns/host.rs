@@ -1,0 +1,72 @@
+//! Looks up the addresses of a host, and the names of an address, for connections that are being opened.
+//!
+//! Addresses come from the system's resolver, so `nsswitch.conf` and `gai.conf` apply.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
+use std::time::Duration;
+
+use super::reverse_lookup;
+use super::shared::SharedLookups;
+
+/// How glibc and musl say that a name has no address. The standard library hides the error's code.
+const NO_SUCH_HOST_TEXTS: [&str; 4] = [
+    "Name or service not known",
+    "No address associated with hostname",
+    "Name does not resolve",
+    "Name has no usable address",
+];
+
+static ADDRESSES: SharedLookups<Vec<SocketAddr>> = SharedLookups::new();
+static NAMES: SharedLookups<Vec<String>> = SharedLookups::new();
+
+/// Returns the addresses of `host`, best first. It may be a name, an IP address with or without a zone, or empty for
+/// this machine. If the name servers take longer than `patience`, a recent answer is used if there is one.
+///
+/// # Errors
+/// The name does not resolve. The text is Go's.
+pub async fn look_up_host(
+    host: &str,
+    port: u16,
+    patience: Duration,
+) -> Result<Vec<SocketAddr>, String> {
+    let mut addresses = if host.is_empty() {
+        vec![(Ipv4Addr::LOCALHOST, port).into()]
+    } else if let Ok(address) = host.parse::<IpAddr>() {
+        vec![(address, port).into()]
+    } else {
+        let name = host.to_owned();
+        let resolve = move || match (name.as_str(), 0).to_socket_addrs() {
+            Ok(addresses) => Ok(addresses.collect()),
+            Err(error) => Err(describe_failure(&name, &error)),
+        };
+        ADDRESSES.look_up(host, patience, resolve).await?
+    };
+    for address in &mut addresses {
+        address.set_ip(address.ip().to_canonical());
+        address.set_port(port);
+    }
+    Ok(addresses)
+}
+
+/// Like [`reverse_lookup`], but uses a recent answer if the name servers take longer than `patience`.
+///
+/// # Errors
+/// If there are no records or no name server responds.
+pub async fn look_up_names(address: IpAddr, patience: Duration) -> Result<Vec<String>, String> {
+    let resolve = move || {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build();
+        let runtime = runtime.map_err(|error| format!("lookup {address}: {error}"))?;
+        runtime.block_on(reverse_lookup(address))
+    };
+    NAMES.look_up(&address.to_string(), patience, resolve).await
+}
+
+fn describe_failure(name: &str, error: &io::Error) -> String {
+    let text = kvorum_go::format_os_error(error);
+    match text.trim_start_matches("failed to lookup address information: ") {
+        reason if NO_SUCH_HOST_TEXTS.contains(&reason) => format!("lookup {name}: no such host"),
+        reason => format!("lookup {name}: {reason}"),
+    }
+}
