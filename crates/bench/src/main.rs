@@ -16,13 +16,14 @@
 //! - [`drive`] sends requests in a closed or open loop, and [`fan_out`] drives watchers.
 //! - [`suite`] defines scenarios, [`servers`] starts the servers, and [`compare`] runs the rounds.
 //! - [`floor`] measures a bare server, as a lower bound for the real ones.
-//! - [`latency`], [`tally`] and [`usage`] collect statistics, [`results`] stores them, and [`page`] renders
-//!   reports.
+//! - [`latency`], [`tally`], [`usage`] and [`connections`] collect statistics, [`results`] stores them, and
+//!   [`page`] renders reports.
 
 mod api;
 mod arguments;
 mod compare;
 mod connect;
+mod connections;
 mod drive;
 mod endpoint;
 mod fan_out;

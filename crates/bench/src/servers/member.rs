@@ -57,6 +57,10 @@ impl ServerProcess {
         Ok(())
     }
 
+    pub(super) fn peer_address(&self) -> SocketAddr {
+        self.peer_port.address
+    }
+
     pub(super) fn peer_url(&self) -> String {
         let link = self.slow_link.as_ref();
         self.url(link.map_or(self.peer_port.address, |link| link.address))

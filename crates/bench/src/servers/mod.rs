@@ -8,6 +8,7 @@ mod port;
 mod slow_link;
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -161,6 +162,14 @@ impl LocalCluster {
             endpoints: vec![self.members[index].client.clone()],
             ..self.target_all_members()
         }
+    }
+
+    /// The addresses on which the members listen for each other.
+    pub(crate) fn peer_addresses(&self) -> Vec<SocketAddr> {
+        self.members
+            .iter()
+            .map(ServerProcess::peer_address)
+            .collect()
     }
 
     /// Starts a gRPC proxy in front of one member. The result connects to the proxy, and measures it with the members.

@@ -38,7 +38,7 @@ pub(crate) use overload::OverloadSettings;
 /// A named set of scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Suite {
-    /// Three members and Go's client: puts, gets, a load like that of Kubernetes, read replicas
+    /// Three members and Go's client: puts, gets, a load like that of Kubernetes, read replicas, leases
     Clientv3,
     /// One member: every request type
     Lone,

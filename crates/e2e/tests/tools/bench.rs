@@ -372,7 +372,7 @@ fn bench_compare_command_runs_clientv3_scenarios() {
         smoke_test_scenarios(
             ServerUnderTest::Kvorum,
             Some(ServerUnderTest::Official371),
-            "clientv3-put-steady,clientv3-get-steady,clientv3-put,clientv3-get,clientv3-kubernetes,clientv3-kubernetes-cloud,replica-watchers",
+            "clientv3-put-steady,clientv3-get-steady,clientv3-put,clientv3-get,clientv3-kubernetes,clientv3-kubernetes-cloud,replica-watchers,follower-leases-2-tls",
         );
     }
 }

@@ -26,26 +26,39 @@ pub(super) struct GoLoadResult {
     pub(super) leader_cpu_us: f64,
     pub(super) through_leader: LatencyHistogram,
     pub(super) through_followers: LatencyHistogram,
+    pub(super) lost_leases: u64,
 }
 
 #[derive(Deserialize)]
 struct GeneratorReport {
     /// By the ID of the member that answered.
     latencies_ns: BTreeMap<u64, Vec<u64>>,
+    #[serde(default)]
+    lost_leases: u64,
 }
 
 /// Sends the founding members the load that the space-separated `flags` describe.
 pub(super) fn measure_go_load(context: &ScenarioContext<'_>, flags: &str) -> Result<GoLoadResult> {
+    let members = context.servers.target_all_members();
+    let founders = &members.endpoints[..context.servers.setup.members];
+    let (result, ()) = measure_go_load_during(context, founders, flags, |_| Ok(()))?;
+    Ok(result)
+}
+
+/// Sends the load to `endpoints` while `background` runs, which is given the measurement window.
+pub(super) fn measure_go_load_during<T: Send>(
+    context: &ScenarioContext<'_>,
+    endpoints: &[ServerEndpoint],
+    flags: &str,
+    background: impl FnOnce(MeasurementWindow) -> Result<T> + Send,
+) -> Result<(GoLoadResult, T)> {
     let servers = &*context.servers;
     let members = servers.target_all_members();
     let leader = servers.wait_for_leader()?;
     let before = api::status(&members.endpoints[leader], STATUS_TIMEOUT)?;
     let program = servers.setup.go_programs.join("load");
     let mut generator = Command::new(&program)
-        .args([
-            "--endpoints",
-            &join_addresses(&members.endpoints[..servers.setup.members]),
-        ])
+        .args(["--endpoints", &join_addresses(endpoints)])
         .args(servers.certificate_flags())
         .args(flags.split(' '))
         .stdin(Stdio::piped())
@@ -63,6 +76,7 @@ pub(super) fn measure_go_load(context: &ScenarioContext<'_>, flags: &str) -> Res
         members.pids[leader],
         before.leader,
         context.times,
+        background,
     );
     generator.kill()?;
     generator.wait()?;
@@ -80,13 +94,14 @@ pub(super) fn join_addresses(endpoints: &[ServerEndpoint]) -> String {
     addresses.collect::<Vec<_>>().join(",")
 }
 
-fn drive_generator(
+fn drive_generator<T: Send>(
     generator: &mut Child,
     pids: &[u32],
     leader_pid: u32,
     leader_id: u64,
     times: RunDurations,
-) -> Result<GoLoadResult> {
+    background: impl FnOnce(MeasurementWindow) -> Result<T> + Send,
+) -> Result<(GoLoadResult, T)> {
     let mut input = generator
         .stdin
         .as_ref()
@@ -118,21 +133,33 @@ fn drive_generator(
         })
     });
     let sampled = [generator.id(), leader_pid];
-    let (mut run, cpu_ns) = measure::measure_jobs(vec![collect], pids, None, times, |window| {
+    let start_and_observe = |window: MeasurementWindow| {
         let [from, until] = [window.from, window.until].map(|at| time_until(at).as_nanos());
         writeln!(input, "{from} {until}")?;
-        cpu_ns_during(window, sampled)
-    })?;
+        std::thread::scope(|scope| {
+            let cpu_ns = scope.spawn(|| cpu_ns_during(window, sampled));
+            let observed = background(window)?;
+            let cpu_ns = cpu_ns
+                .join()
+                .ok()
+                .context("a benchmark thread panicked")??;
+            Ok((cpu_ns, observed))
+        })
+    };
+    let (mut run, (cpu_ns, observed)) =
+        measure::measure_jobs(vec![collect], pids, None, times, start_and_observe)?;
     let [generator_cpu_us, leader_cpu_us] =
         cpu_ns.map(|used| used as f64 / 1e3 / run.operations.max(1) as f64);
     run.generator_cpu_us = generator_cpu_us;
     let report = receiver.recv()?;
-    Ok(GoLoadResult {
+    let result = GoLoadResult {
         run,
         leader_cpu_us,
         through_leader: report.histogram(|member| member == leader_id),
         through_followers: report.histogram(|member| member != leader_id),
-    })
+        lost_leases: report.lost_leases,
+    };
+    Ok((result, observed))
 }
 
 impl GeneratorReport {
@@ -159,6 +186,6 @@ fn cpu_ns_during(window: MeasurementWindow, pids: [u32; 2]) -> Result<[u64; 2]> 
     Ok([0, 1].map(|index| after[index].nanos_since(&before[index])))
 }
 
-fn time_until(moment: Instant) -> Duration {
+pub(super) fn time_until(moment: Instant) -> Duration {
     moment.saturating_duration_since(Instant::now())
 }

@@ -1,6 +1,7 @@
 //! Loads from Go's `clientv3`, which most real programs use. It spreads calls over all members in small batches, so a
 //! call costs the servers more than one from our own generator.
 
+mod follower_leases;
 mod generator;
 
 use std::time::Duration;
@@ -44,6 +45,14 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
         ScenarioGroup {
             fixture: plain().with_flag(&format!("--max-learners={REPLICAS}")),
             scenarios: vec![replica_scenario()],
+        },
+        ScenarioGroup {
+            fixture: plain(),
+            scenarios: follower_leases::scenarios(false),
+        },
+        ScenarioGroup {
+            fixture: with_tls(None),
+            scenarios: follower_leases::scenarios(true),
         },
     ]
 }

@@ -22,16 +22,19 @@ import (
 const timeout = time.Minute
 
 var (
-	kind        = flag.String("load", "", "put, get, kubernetes or watchers")
+	kind        = flag.String("load", "", "put, get, kubernetes, watchers or leases")
 	endpoints   = flag.String("endpoints", "", "comma-separated members; each client uses all of them")
+	pinClients  = flag.Bool("pin-clients", false, "give each client only one of the members, in turn")
 	clientCount = flag.Int("clients", 3, "number of clients")
-	callers     = flag.Int("callers", 0, "concurrent callers in a closed loop")
+	callers     = flag.Int("callers", 0, "concurrent callers in a closed loop, or concurrent grants in the leases load")
 	rate        = flag.Int("rate", 0, "calls per second in an open loop")
 	prefix      = flag.String("prefix", "/bench/", "key prefix, which must be unused")
 	keyCount    = flag.Int("keys", 1000, "number of keys")
 	valueBytes  = flag.Int("value-bytes", 256, "size of a value, except in the kubernetes load")
 	watchers    = flag.Int("watchers", 0, "number of watchers in the watchers load")
 	replicas    = flag.String("replicas", "", "comma-separated members that serve those watchers")
+	leaseCount  = flag.Int("leases", 0, "number of leases in the leases load")
+	leaseTTL    = flag.Int64("lease-ttl", 10, "TTL of those leases in seconds")
 	caFile      = flag.String("trusted-ca-file", "", "CA of the members; enables TLS")
 	certFile    = flag.String("cert-file", "", "client certificate")
 	keyFile     = flag.String("key-file", "", "key of the client certificate")
@@ -41,14 +44,22 @@ func main() {
 	log.SetFlags(0)
 	flag.Parse()
 	load := map[string]func(clientPool) *measurement{
-		"put": runPuts, "get": runGets, "kubernetes": runKubernetes, "watchers": runWatchers,
+		"put": runPuts, "get": runGets, "kubernetes": runKubernetes, "watchers": runWatchers, "leases": runLeases,
 	}[*kind]
 	if load == nil || *endpoints == "" || (*rate > 0) == (*callers > 0) {
 		log.Fatal("expected --load, --endpoints, and either --rate or --callers; see --help")
 	}
+	if *kind == "leases" && *callers <= 0 {
+		log.Fatal("the leases load needs --callers")
+	}
+	members := strings.Split(*endpoints, ",")
 	clients := make(clientPool, *clientCount)
 	for i := range clients {
-		clients[i] = connect(strings.Split(*endpoints, ",")...)
+		if *pinClients {
+			clients[i] = connect(members[i%len(members)])
+		} else {
+			clients[i] = connect(members...)
+		}
 	}
 	fmt.Printf("%s\n", must(json.Marshal(load(clients))))
 	// Closing the connections costs the servers CPU, so wait until they have been measured.

@@ -14,7 +14,8 @@ type measurement struct {
 	from, until time.Time
 	mutex       sync.Mutex
 	// By the ID of the member that answered.
-	Latencies map[uint64][]time.Duration `json:"latencies_ns"`
+	Latencies  map[uint64][]time.Duration `json:"latencies_ns"`
+	LostLeases int                        `json:"lost_leases,omitempty"`
 }
 
 // startMeasurement reports that the setup is complete, and reads the window.
