@@ -2,6 +2,7 @@
 //!
 //! - [`Membership`]: the current members and the removed IDs. Changes only through the log.
 //! - [`ClusterMember`]: one member, and its JSON encoding in log entries.
+//! - [`PeerRoutes`]: the peers that a member sends to.
 //! - [`identity`]: how IDs are computed.
 //! - [`Version`]: the cluster version and the rules for downgrades.
 
@@ -11,6 +12,7 @@ mod member;
 mod membership;
 mod reconfigure;
 mod replacement;
+mod routes;
 mod version;
 
 pub use change::{InvalidConfChange, MembershipChange};
@@ -20,6 +22,7 @@ pub use reconfigure::{
     check_move_leader, ready_to_add_voter, ready_to_promote, ready_to_remove_voter,
 };
 pub use replacement::ReplacementInstructions;
+pub use routes::{PeerRoutes, Route, UNLISTED_PEERS_MAX};
 pub use version::{
     CLUSTER_VERSION, DowngradeStatus, SERVER_VERSION, STORAGE_VERSION, Version, check_downgrade,
     parse_downgrade_target,
