@@ -297,6 +297,15 @@ fn range_stream_reads_a_single_revision(subject: ServerUnderTest) {
         assert_eq!(deleted.deleted, 2);
         put(&connection, "key-0023", "short").await;
         put(&connection, "key-0024", "new").await;
+        // etcd would end the stream.
+        if subject == ServerUnderTest::Kvorum {
+            let compact = CompactionRequest {
+                revision: i64::from(KEYS) + 4,
+                physical: true,
+            };
+            let done = connection.call("etcdserverpb.KV/Compact", &compact).await;
+            let _: CompactionResponse = done.expect("compact");
+        }
 
         let began = i64::from(KEYS) + 1;
         let mut end = None;

@@ -80,8 +80,17 @@ fn stalled_watch_stream_is_limited_by_its_window_and_delays_no_other() {
 
 #[test]
 fn lagging_watcher_gets_1000_revisions_per_response() {
+    assert_eq!(events_per_history_response(2500, 0), [1000, 1000, 500]);
+}
+
+#[test]
+fn lagging_watcher_gets_about_a_mebibyte_per_response() {
+    assert_eq!(events_per_history_response(10, 300 << 10), [4, 4, 2]);
+}
+
+fn events_per_history_response(revisions: usize, value_bytes: usize) -> Vec<usize> {
     let mut world = WatchHarness::new();
-    (0..2500).for_each(|_| world.put("k", ""));
+    (0..revisions).for_each(|_| world.put("k", &"v".repeat(value_bytes)));
     world.open_stream(0, usize::MAX, usize::MAX);
     world.create_watcher(
         0,
@@ -104,7 +113,7 @@ fn lagging_watcher_gets_1000_revisions_per_response() {
             break;
         }
     }
-    assert_eq!(sizes, [1000, 1000, 500]);
+    sizes
 }
 
 #[test]
