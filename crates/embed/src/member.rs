@@ -92,6 +92,7 @@ pub(crate) fn bootstrap_and_start_member(
             memory: MemoryPlan::new(config),
             quota: Quota::from_flag(config.quota_backend_bytes),
             request_timeout: bootstrap::request_timeout(config),
+            election_timeout,
             serves_v2: config.enable_v2,
             strict_reconfig_check: config.strict_reconfig_check,
             learners_max: usize::try_from(config.max_learners).unwrap_or(usize::MAX),

@@ -129,6 +129,9 @@ fn open_and_serve(
     // Bootstrap finds the same error, and may be able to cure it.
     let has_restarted = bootstrap::is_initialized(&config).unwrap_or(true);
     config.startup_log_line(has_restarted).write();
+    if let Some(warning) = bootstrap::proxied_peers_warning(&config) {
+        warning.write();
+    }
     let security = PeerTlsAndDialer::from_config(&config, has_restarted)?;
     let client_security = ClientPortTlsConfigs::from_config(&config)?;
     let connections_max = limits::client_connections_max()?;

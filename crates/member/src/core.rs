@@ -76,7 +76,6 @@ use router::{RoutedOutput, Router, WalInput};
 use unapplied_revokes::UnappliedRevokes;
 
 pub use messages::{CoreInput, CoreOutput};
-pub use router::MEMBER_REMOVED;
 
 /// Default number of records per compaction step, which takes well under a millisecond.
 const COMPACT_STEP_RECORDS: usize = 500;
@@ -355,6 +354,7 @@ impl Core {
             }
             CoreInput::History(history) => consensus::ConsensusInput::History(history),
             CoreInput::PeerDisconnected(peer) => consensus::ConsensusInput::PeerDisconnected(peer),
+            CoreInput::Removed => consensus::ConsensusInput::Removed,
             CoreInput::AdvanceElection => consensus::ConsensusInput::AdvanceElection,
             CoreInput::TransferLeader(to) => consensus::ConsensusInput::TransferLeader(to),
             CoreInput::JobDone(job) => return self.queues.jobs_done.push_back(job),

@@ -60,6 +60,14 @@ impl<T: FamilyValue> MetricFamily<T> {
         }
     }
 
+    /// Removes the series with these label values, if there is one.
+    pub fn remove(&self, label_values: &[&str]) {
+        let mut values = self.values.write().unwrap_or_else(PoisonError::into_inner);
+        if let Ok(index) = binary_search_labels(&values, label_values) {
+            values.remove(index);
+        }
+    }
+
     /// The metric series for these label values, in the order of the label names.
     pub fn with_labels(&self, label_values: &[&str]) -> Arc<T> {
         assert_eq!(

@@ -17,15 +17,17 @@ use kvorum_member::consensus::RaftStatus;
 use kvorum_member::core::{self, Core};
 use kvorum_member::quota::Quota;
 use kvorum_proto::ids::MemberId;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 
 use super::peer::PeerLinks;
 use super::published_state::PublishedState;
 use crate::commands::command::CoreCommand;
 use crate::commands::command_queue::CommandQueue;
+use crate::commands::renewal::Renewal;
 use crate::commands::turn::take_commands;
 use crate::member::request_ids::RequestIdGenerator;
 use crate::memory::{MemoryMonitor, MemoryPlan};
+use crate::telemetry::forwarding::ForwardingFailures;
 use crate::telemetry::measure;
 use kvorum_transport::Turn;
 
@@ -38,6 +40,8 @@ pub struct MemberSettings {
     pub memory: MemoryPlan,
     /// The request timeout: 5 s plus two election timeouts.
     pub request_timeout: Duration,
+    /// The Raft election timeout (`--election-timeout`).
+    pub election_timeout: Duration,
     /// Refuse membership changes that endanger the quorum (`--strict-reconfig-check`).
     pub strict_reconfig_check: bool,
     /// Maximum number of learners (`--max-learners`).
@@ -61,6 +65,9 @@ struct MemberHandleInner {
     queue: Arc<CommandQueue>,
     /// The links to peers. Set once, before the core thread starts.
     links: OnceLock<PeerLinks>,
+    /// Keep-alives that wait to be forwarded to the leader.
+    renewals: mpsc::UnboundedSender<Renewal>,
+    forwarding_failures: ForwardingFailures,
     settings: MemberSettings,
     request_ids: RequestIdGenerator,
     /// Whether the disk has no space for more data.
@@ -89,11 +96,14 @@ impl MemberHandle {
         request_ids: RequestIdGenerator,
         settings: MemberSettings,
         memory: MemoryMonitor,
+        renewals: mpsc::UnboundedSender<Renewal>,
     ) -> Self {
         Self(Arc::new(MemberHandleInner {
             published,
             queue,
             links: OnceLock::new(),
+            renewals,
+            forwarding_failures: ForwardingFailures::default(),
             settings,
             request_ids,
             is_disk_low: AtomicBool::new(false),

@@ -24,7 +24,7 @@ use tracing::warn;
 use super::member::MemberHandle;
 use crate::cluster::reconfigure;
 use crate::peer::raft_requests::{self, with_cluster_id_header};
-use crate::peer::{PeerLinks, digests, hashes, rpc};
+use crate::peer::{self, PeerLinks, digests, hashes, rpc};
 use kvorum_transport::http_responses;
 use kvorum_transport::{
     HttpBody, HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, StreamingResponseFuture,
@@ -47,6 +47,7 @@ pub const ROUTES: &[&str] = &[
     "/leases/internal",
     "/downgrade/enabled",
     "/kvorum/join",
+    "/kvorum/leases",
     "/kvorum/snapshot",
     "/kvorum/state",
     "/kvorum/position",
@@ -100,7 +101,7 @@ impl HttpHandler for PeerPortHandler {
             return Box::pin(async { response.into() });
         }
         match request.path.as_str() {
-            crate::peer::admission::PATH => {
+            peer::admission::PATH => {
                 let (member, guard, joins) =
                     (self.member.clone(), self.guard, Arc::clone(&self.joins));
                 Box::pin(async move {
@@ -112,7 +113,7 @@ impl HttpHandler for PeerPortHandler {
                 let reply = self.common.handle(request);
                 Box::pin(async move { reply.await.into() })
             }
-            crate::peer::state::PATH => {
+            peer::state::PATH => {
                 let (member, guard) = (self.member.clone(), self.guard);
                 let latency = self.links.local_context().latency.clone();
                 Box::pin(async move {
@@ -158,12 +159,16 @@ async fn handle_non_raft_request(
         ),
         digests::PATH => comparisons::handle_digest_request(member, request).await,
         "/leases" => leases::handle_keep_alive(member, request, body).await,
-        crate::peer::position::PATH => state::handle_position_request(member, request).await,
+        peer::position::PATH => state::handle_position_request(member, request).await,
+        peer::leases::BATCH_PATH => leases::handle_keep_alive_batch(member, request, body).await,
         "/leases/internal" => leases::handle_time_to_live(member, request, body).await,
         "/downgrade/enabled" if request.method == "GET" => {
             handle_downgrade_enabled_request(member).await
         }
         "/downgrade/enabled" => http_responses::method_not_allowed("GET"),
+        _ if path.starts_with(rpc::ENTRY_PATH) && is_from_removed_member(member, request) => {
+            with_cluster_id_header(member.identity(), raft_requests::removed_member_response())
+        }
         _ if path.starts_with(rpc::ENTRY_PATH) => {
             let response = handle_log_entry_request(member, guard, request).await;
             with_cluster_id_header(member.identity(), response.unwrap_or_else(identity))
@@ -176,6 +181,11 @@ async fn handle_non_raft_request(
         _ if path.starts_with("/members/promote/") => handle_promote_request(member, request).await,
         _ => http_responses::not_found(),
     }
+}
+
+fn is_from_removed_member(member: &MemberHandle, request: &HttpRequest) -> bool {
+    peer::sender_id(request)
+        .is_some_and(|id| member.with_read_view(|view| view.cluster.membership.is_removed(id)))
 }
 
 /// Lists the members once this one has replayed its log. Until then its list is outdated, and a joining member could
@@ -195,7 +205,7 @@ async fn handle_member_list_request(member: &MemberHandle) -> HttpResponse {
     }
     let mut response = member_list_response(member);
     if let StartupPhase::FirstStart(revision) = phase {
-        let header = (rpc::FOUNDING_REVISION_HEADER, revision.to_string());
+        let header = (peer::FOUNDING_REVISION_HEADER, revision.to_string());
         response.headers.push(header);
     }
     response

@@ -7,6 +7,7 @@ mod responses;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use kvorum_auth::Authenticator;
@@ -15,7 +16,9 @@ use kvorum_member::apply::{ApplyResponse, ReadView};
 use kvorum_member::consensus::{DataDirMismatch, DiskCondition, Leadership, ReplicaState};
 use kvorum_mvcc::View;
 use kvorum_proto::etcdserverpb::ResponseHeader;
-use kvorum_proto::ids::MemberId;
+use kvorum_proto::ids::{MemberId, Term};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::MemberIdentity;
 use super::watch_thread::WatchHandle;
@@ -40,6 +43,9 @@ pub struct PublishedState {
     /// Term and leader as of the last step of consensus.
     term: AtomicU64,
     leader: AtomicU64,
+    /// Wakes the tasks that wait for a change of `leader`.
+    leader_changes: watch::Sender<MemberId>,
+    is_removed: AtomicBool,
     /// Whether linearizable reads need no read index; see [`Leadership::alone`].
     is_sole_voter: AtomicBool,
     replica_state: ArcSwap<ReplicaState>,
@@ -70,6 +76,8 @@ impl PublishedState {
             view: ArcSwap::from_pointee(view),
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
+            leader_changes: watch::Sender::new(MemberId(0)),
+            is_removed: AtomicBool::new(false),
             is_sole_voter: AtomicBool::new(false),
             replica_state: ArcSwap::default(),
             data_dir_mismatch: OnceLock::new(),
@@ -210,6 +218,40 @@ impl PublishedState {
         MemberId(self.leader.load(Ordering::Relaxed))
     }
 
+    pub(crate) fn term(&self) -> Term {
+        Term(self.term.load(Ordering::Relaxed))
+    }
+
+    /// Waits until the leader, which is 0 for none, satisfies `is_wanted`, and returns it.
+    pub(crate) async fn wait_for_leader(&self, is_wanted: impl Fn(MemberId) -> bool) -> MemberId {
+        let mut changes = self.leader_changes.subscribe();
+        let leader = changes.wait_for(|leader| is_wanted(*leader)).await;
+        *leader.expect("`self` has the sender")
+    }
+
+    /// Waits until this member has had no leader for all of `period`.
+    pub async fn wait_until_leaderless_for(&self, period: Duration) {
+        loop {
+            self.wait_for_leader(|it| it == MemberId(0)).await;
+            let elected = self.wait_for_leader(|it| it != MemberId(0));
+            if timeout(period, elected).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Whether this member knows that it was removed from the cluster. It serves nothing then, and is about to stop.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::Relaxed)
+    }
+
+    /// Watch streams end, so that their clients resume on another member.
+    pub(super) fn mark_removed(&self) {
+        self.is_removed.store(true, Ordering::Relaxed);
+        self.watch.stop();
+    }
+
     /// Whether this member knows a leader.
     #[must_use]
     pub fn has_leader(&self) -> bool {
@@ -276,6 +318,8 @@ impl PublishedState {
     pub(super) fn set_leadership(&self, leadership: &Leadership) {
         self.term.store(leadership.term.0, Ordering::Relaxed);
         self.leader.store(leadership.leader.0, Ordering::Relaxed);
+        self.leader_changes
+            .send_if_modified(|it| std::mem::replace(it, leadership.leader) != leadership.leader);
         self.replica_state.store(Arc::new(leadership.replica));
         // A thread that reads `true` also sees the view that was published before.
         self.is_sole_voter.store(leadership.alone, Ordering::SeqCst);
@@ -292,7 +336,7 @@ mod tests {
     use kvorum_config::Config;
     use kvorum_member::apply::ClusterState;
     use kvorum_mvcc::Store;
-    use kvorum_proto::ids::{ClusterId, LeaseId, LogIndex, Term};
+    use kvorum_proto::ids::{ClusterId, LeaseId, LogIndex};
 
     use super::*;
     use crate::watch_thread;

@@ -16,11 +16,12 @@ use kvorum_member::apply;
 use kvorum_mvcc::watch;
 use kvorum_proto::ids::MemberId;
 use kvorum_threads::JoinHandle;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use super::peer_port::PeerPortHandler;
 use super::{MemberHandle, MemberSettings, MonotonicClock, PublishedState, watch_thread};
 use crate::bootstrap::BootstrappedMember;
+use crate::cluster::keep_alives;
 use crate::commands::command_queue::CommandQueue;
 use crate::disk::checkpoint_threads::CheckpointThreads;
 use crate::disk::scrub::Scrubber;
@@ -156,12 +157,14 @@ impl RunningMember {
         let published = Arc::new(published);
         let runtime = options.peers.runtime;
         let driver = Arc::new(SharedCoreDriver::new(Arc::clone(&queue), options.workers));
+        let (renewals, queued_renewals) = mpsc::unbounded_channel();
         let member = MemberHandle::new(
             Arc::clone(&published),
             Arc::clone(&queue),
             request_ids.0,
             options.member,
             memory,
+            renewals,
         );
         if options.scrub_pause > Duration::ZERO {
             let scrubber = Scrubber {
@@ -185,7 +188,7 @@ impl RunningMember {
             queue: Arc::clone(&queue),
             identity,
             peer_urls: options.peers.urls,
-            dialer: options.peers.dialer,
+            dialer: options.peers.dialer.with_pool_on(runtime.clone()),
             read_timeout: options.peers.read_timeout,
             outbox_bytes_max: options.peers.outbox_bytes_max,
             snapshot_installer: Some(Arc::new(installer)),
@@ -210,6 +213,10 @@ impl RunningMember {
             let _is_running = is_running;
             driver.run_core_thread_loop(thread, &commands)
         })?;
+        runtime.spawn(keep_alives::forward_keep_alives(
+            member.clone(),
+            queued_renewals,
+        ));
         if let Some(own) = first_start {
             runtime.spawn(first_start::verify_first_start_with_peers(
                 member.clone(),

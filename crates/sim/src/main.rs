@@ -14,7 +14,7 @@ use kvorum_sim::{PANIC, RunReport, coverage, run_with_options};
 
 const USAGE: &str =
     "usage: sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N]
-           [--drill elections|links|membership|comebacks|snapshots|liveness|joins|repairs|recoveries|replicas]
+           [--drill elections|links|membership|comebacks|snapshots|liveness|joins|repairs|recoveries|replicas|absences]
            [--find N] [--jobs N] [--pairs] [--coverage] [--verbose]
        sim --replay SEED [--around LINE] [--steps] [--seconds N] [--mix ...] [--members N] ...
        sim --shrink SEED [--seconds N] [--mix ...] [--members N] ...

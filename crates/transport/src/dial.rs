@@ -11,9 +11,11 @@ use kvorum_net::TcpKeepalive;
 use kvorum_net::dial::{
     Destination, DialOptions, ForwardProxy, ProxiedProtocol, Socket, dial, proxy_from_environment,
 };
+use kvorum_net::dns::look_up_host;
 use kvorum_net::handshake::ReadFailure;
 use kvorum_proto::address::Url;
 use tokio::task::AbortHandle;
+use tokio::time::timeout;
 
 use super::http_body::HyperBodyAdapter;
 use super::{HttpBody, OutgoingHttpBody, TlsClient};
@@ -82,16 +84,24 @@ pub struct HttpDialer {
 }
 
 impl HttpDialer {
+    /// Gives a slow name server its extra time ahead of a dial, which can then fall back on that answer.
+    pub async fn look_up(&self, url: &Url) {
+        if !(url.is_unix() || self.honours_proxy_variables && is_proxied(url)) {
+            let lookup = look_up_host(url.host(), 0, Duration::ZERO);
+            // The next name server needs a moment too. The dial reports any failure.
+            let _ = timeout(LOOKUP_ALLOWANCE + Duration::from_secs(1), lookup).await;
+        }
+    }
+
     /// Connects within `limit`. A slow name lookup gets extra time, and the TLS handshake has its own timeout.
     ///
     /// # Errors
     /// The lookup, the connection, the proxy or the handshake fails or times out.
     pub async fn dial(&self, url: &Url, limit: Duration) -> io::Result<HttpConnection> {
         let destination = destination_of(url);
-        let proxy = match (self.honours_proxy_variables, url.is_tls()) {
-            (false, _) => None,
-            (true, false) => proxy_from_environment(&destination, ProxiedProtocol::Http)?,
-            (true, true) => proxy_from_environment(&destination, ProxiedProtocol::Https)?,
+        let proxy = match self.honours_proxy_variables {
+            true => proxy_for(url)?,
+            false => None,
         };
         let options = DialOptions {
             timeout: limit,
@@ -113,6 +123,20 @@ impl HttpDialer {
         }
         HttpConnection::start(socket, destination.authority(), options.proxy, tls_failure).await
     }
+}
+
+/// Whether the proxy variables keep a dialer that honours them from connecting to `url` directly.
+#[must_use]
+pub fn is_proxied(url: &Url) -> bool {
+    !matches!(proxy_for(url), Ok(None))
+}
+
+fn proxy_for(url: &Url) -> io::Result<Option<ForwardProxy>> {
+    let protocol = match url.is_tls() {
+        true => ProxiedProtocol::Https,
+        false => ProxiedProtocol::Http,
+    };
+    proxy_from_environment(&destination_of(url), protocol)
 }
 
 fn destination_of(url: &Url) -> Destination {

@@ -90,7 +90,7 @@ pub use config::{
     GRPC_OVERHEAD_BYTES, ListenerConfig, PortRole, RESERVED_DESCRIPTORS, SocketAddress,
     TransportSettings,
 };
-pub use dial::{HttpConnection, HttpDialer, IncomingResponse, OutgoingRequest};
+pub use dial::{HttpConnection, HttpDialer, IncomingResponse, OutgoingRequest, is_proxied};
 pub use flusher::ConnectionFlusher;
 pub use gate::ReadinessGate;
 pub use http_body::{BodyChunkSource, HttpBody, OutgoingHttpBody, ReadBodyError, WebSocketSession};

@@ -71,6 +71,9 @@ impl V2State {
     /// Waits until the v2 tree may be read and written.
     pub(crate) async fn wait_until_ready(&self) -> Result<(), Error> {
         self.member.with_read_view(|view| {
+            if self.member.is_removed() {
+                return Err(internal_key_error(RequestError::Stopped));
+            }
             if self.member.has_diverged() || view.cluster.alarms.is_raised(AlarmType::Corrupt) {
                 return Err(internal_key_error(RequestError::Corrupt));
             }

@@ -641,6 +641,12 @@ pub(super) const BUGS: &[Bug] = &[
         change: ("&& !has_replicas", "&& (BUG || !has_replicas)"),
     },
     Bug {
+        name: "a member answers only the peers in its member list",
+        file: "member/src/cluster/routes.rs",
+        drill: Some("absences"),
+        change: ("if !is_present ||", "if BUG || !is_present ||"),
+    },
+    Bug {
         name: "a read replica follows a leader that has not confirmed it",
         file: "member/src/consensus/driver/replica_notices.rs",
         drill: Some("replicas"),

@@ -179,7 +179,6 @@ struct PendingRenewal {
 
 #[derive(Default)]
 struct KeepAliveQueue {
-    waiting: VecDeque<(LeaseId, RequestPermit)>,
     /// One slot per submitted keep-alive request, in order. Holds results that arrived out of order.
     in_flight: VecDeque<Option<LeaseResult>>,
     /// Sequence number of the oldest keep-alive request in flight.
@@ -191,12 +190,10 @@ struct KeepAliveQueue {
 }
 
 impl KeepAliveQueue {
-    /// A follower forwards only one keep-alive request to the leader at a time.
-    fn dequeue_next_renewal(&mut self, is_leader: bool) -> Option<PendingRenewal> {
-        if self.failed || !is_leader && !self.in_flight.is_empty() {
+    fn add_renewal(&mut self, id: LeaseId, credit: RequestPermit) -> Option<PendingRenewal> {
+        if self.failed {
             return None;
         }
-        let (id, credit) = self.waiting.pop_front()?;
         let number = self.first_in_flight + self.in_flight.len() as u64;
         self.in_flight.push_back(None);
         Some(PendingRenewal { id, credit, number })
@@ -237,20 +234,10 @@ impl KeepAliveProcessor {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Submits the queued lease renewals. Also finishes the stream once the client is done and all responses
-    /// are sent.
-    fn submit_waiting_renewals(self: &Arc<Self>, turn: &mut Turn) {
-        let is_leader = self.api.member.is_leader();
-        loop {
-            let mut state = self.lock();
-            let next = state.dequeue_next_renewal(is_leader);
-            let is_over = state.finished && !state.failed && state.in_flight.is_empty();
-            drop(state);
-            match next {
-                Some(renewal) => self.renew_lease_if_authorized(turn, renewal),
-                None if is_over => return self.replies.finish(Ok(())),
-                None => return,
-            }
+    /// Finishes the stream once the client is done and all responses are sent.
+    fn finish_if_done(&self, state: &KeepAliveQueue) {
+        if state.finished && !state.failed && state.in_flight.is_empty() {
+            self.replies.finish(Ok(()));
         }
     }
 
@@ -293,37 +280,17 @@ impl KeepAliveProcessor {
         turn: &mut Turn,
         PendingRenewal { id, credit, number }: PendingRenewal,
     ) {
-        if !self.api.member.is_leader() {
-            return self.forward_renewal_to_leader(id, credit, number);
-        }
-        let make_input = |token, id| CoreInput::KeepAlive { token, id };
+        let member = &self.api.member;
         let waiter = LeaseWaiter::Stream {
             stream: Arc::clone(self) as Arc<dyn LeaseResultSink>,
             number,
             credit,
         };
-        self.api
-            .member
-            .queue_lease_request(turn, id, make_input, waiter);
-    }
-
-    fn forward_renewal_to_leader(
-        self: &Arc<Self>,
-        id: LeaseId,
-        credit: RequestPermit,
-        number: u64,
-    ) {
-        let shared = Arc::clone(self);
-        self.api.tasks.spawn(async move {
-            let result = lease_forwarding::keep_alive(&shared.api.member, id).await;
-            drop(credit);
-            let result = result.map(|ttl_seconds| lease::LeaseOutput::KeptAlive {
-                token: lease::LeaseRequestToken(0),
-                id,
-                ttl_seconds,
-            });
-            shared.on_keep_alive_result(number, result);
-        });
+        if !member.is_leader() {
+            return member.forward_keep_alive(id, waiter);
+        }
+        let make_input = |token, id| CoreInput::KeepAlive { token, id };
+        member.queue_lease_request(turn, id, make_input, waiter);
     }
 
     /// Sends a keep-alive response. Returns false if an error ended the stream.
@@ -363,11 +330,7 @@ impl LeaseResultSink for KeepAliveProcessor {
         {
             state.failed = !self.send_response(result);
         }
-        drop(state);
-        // This runs on the core thread or in a task, outside of any connection's turn.
-        self.api
-            .member
-            .run_in_new_turn(|turn| self.submit_waiting_renewals(turn));
+        self.finish_if_done(&state);
     }
 }
 
@@ -382,26 +345,24 @@ impl RequestStream for KeepAliveStream {
         let request: Result<LeaseKeepAliveRequest, Status> = decode(message);
         match request {
             Ok(request) => {
-                self.shared
-                    .lock()
-                    .waiting
-                    .push_back((LeaseId(request.id), credit));
-                self.shared.submit_waiting_renewals(turn);
+                let renewal = self.shared.lock().add_renewal(LeaseId(request.id), credit);
+                if let Some(renewal) = renewal {
+                    self.shared.renew_lease_if_authorized(turn, renewal);
+                }
             }
             Err(malformed) => self.shared.replies.finish(Err(malformed)),
         }
     }
 
-    fn on_half_close(&mut self, turn: &mut Turn) {
-        self.shared.lock().finished = true;
-        self.shared.submit_waiting_renewals(turn);
+    fn on_half_close(&mut self, _turn: &mut Turn) {
+        let mut state = self.shared.lock();
+        state.finished = true;
+        self.shared.finish_if_done(&state);
     }
 
     fn on_send_capacity(&mut self) {}
 
-    fn on_close(&mut self) {
-        self.shared.lock().waiting.clear();
-    }
+    fn on_close(&mut self) {}
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ mod gets;
 mod health;
 mod insight;
 mod kv;
+mod leaderless;
 mod lease;
 mod maintenance;
 mod methods;
@@ -228,7 +229,11 @@ impl GrpcApi {
             return Box::new(IgnoresRequests);
         }
         let api = self;
-        match RPCS[call.index] {
+        let rpc = RPCS[call.index];
+        let needs_leader =
+            matches!(rpc, Rpc::LeaseKeepAlive | Rpc::Observe) && requires_leader(&call.metadata);
+        let monitored = needs_leader.then(|| replies.clone());
+        let stream: Box<dyn RequestStream> = match rpc {
             Rpc::RangeStream => Box::new(range_stream::RangeStream::new(api, call, replies)),
             Rpc::Watch => Box::new(watch::WatchStream::new(api, call, replies)),
             Rpc::LeaseKeepAlive => Box::new(lease::KeepAliveStream::new(api, call, replies)),
@@ -243,6 +248,10 @@ impl GrpcApi {
                 replies.finish(Err(Status::new(Code::Internal, text)));
                 Box::new(IgnoresRequests)
             }
+        };
+        match monitored {
+            Some(replies) => Box::new(leaderless::RequiresLeader::new(api, stream, replies)),
+            None => stream,
         }
     }
 
@@ -271,6 +280,9 @@ impl GrpcApi {
             })?,
         };
         self.increment_client_request_counter(version, kind);
+        if self.member.is_removed() {
+            return Err(try_another_member());
+        }
         quarantine::reject_if_diverged(&self.member, call)?;
         if requires_leader(&call.metadata) && !self.member.has_leader() {
             return Err(to_grpc_status(kvorum_member::apply::RequestError::NoLeader));
@@ -303,11 +315,11 @@ impl GrpcApi {
         if allowed {
             return Ok(());
         }
-        Err(to_grpc_status(match self.member.replica_state() {
-            // This status moves clients to another member. After the learner's, `clientv3` would give up its watches.
-            ReplicaState::Suspended => kvorum_member::apply::RequestError::DiskStalled,
-            _ => kvorum_member::apply::RequestError::NotSupportedForLearner,
-        }))
+        Err(match self.member.replica_state() {
+            // After the learner's status, `clientv3` would give up its watches.
+            ReplicaState::Suspended => try_another_member(),
+            _ => to_grpc_status(kvorum_member::apply::RequestError::NotSupportedForLearner),
+        })
     }
 
     /// Computes the response in a task, which is canceled if the caller goes away.
@@ -345,6 +357,11 @@ impl GrpcApi {
             }
         });
     }
+}
+
+/// The status after which clients repeat even a write on another member. The call must not have been executed.
+fn try_another_member() -> Status {
+    to_grpc_status(kvorum_member::apply::RequestError::DiskStalled)
 }
 
 /// Whether the caller wants the call to fail if the member has no leader.

@@ -8,14 +8,13 @@ use std::time::Duration;
 use kvorum_findings::FailureReason;
 use kvorum_findings::report::HexMemberId;
 use kvorum_runtime::MemberHandle;
-use kvorum_transport::{HttpConnection, OutgoingHttpBody, OutgoingRequest};
+use kvorum_runtime::peer::PeerRequest;
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-const REPORT_BYTES_MAX: usize = 4 << 20;
 
 /// How long to wait for a peer whose previous report request failed. A later response is used by the next
 /// poll.
@@ -54,14 +53,10 @@ struct PeerFetchState<T> {
     last_requested_at: Option<Instant>,
     /// Index of the peer URL to fetch the report from. Each failure advances it.
     url_index: usize,
-    connection: Option<HttpConnection>,
     request: Option<JoinHandle<io::Result<FetchedReport<T>>>>,
 }
 
-struct FetchedReport<T> {
-    report: Option<(Arc<T>, Instant)>,
-    connection: HttpConnection,
-}
+type FetchedReport<T> = Option<(Arc<T>, Instant)>;
 
 impl<T: Clone + Default + DeserializeOwned + Send + Sync + 'static> PeerReportCollector<T> {
     /// Asks each member for `path` at most once per `interval`.
@@ -106,11 +101,9 @@ impl<T: Clone + Default + DeserializeOwned + Send + Sync + 'static> PeerReportCo
             }
             if peer.request.is_none() && elapsed >= self.interval {
                 let url = listed.peer_urls[peer.url_index % listed.peer_urls.len()].clone();
-                let fetched = fetch_report(member.clone(), url, self.path, peer.connection.take());
+                let fetched = fetch_report(member.clone(), url, self.path);
                 peer.last_requested_at = Some(now);
-                peer.request = Some(tokio::spawn(async {
-                    timeout(REPORT_TIMEOUT, fetched).await?
-                }));
+                peer.request = Some(tokio::spawn(fetched));
             }
         }
         let mut results = BTreeMap::from([(HexMemberId(local), own)]);
@@ -138,12 +131,11 @@ impl<T> PeerFetchState<T> {
         };
         self.request = None;
         match joined.unwrap_or_else(|error| Err(error.into())) {
-            Ok(FetchedReport { report, connection }) => {
+            Ok(report) => {
                 self.result = MemberReportResult {
                     report,
                     failure: None,
                 };
-                self.connection = Some(connection);
             }
             Err(error) => {
                 let since = self.result.failure.map_or(requested_at, |(_, since)| since);
@@ -158,30 +150,17 @@ async fn fetch_report<T: DeserializeOwned>(
     member: MemberHandle,
     url: String,
     path: &'static str,
-    idle_connection: Option<HttpConnection>,
 ) -> io::Result<FetchedReport<T>> {
-    let mut connection = match idle_connection.filter(HttpConnection::is_open) {
-        Some(connection) => connection,
-        None => member.dialer().dial(&url, REPORT_TIMEOUT).await?,
-    };
-    let request = OutgoingRequest {
-        method: "GET",
-        path: path.to_owned(),
-        headers: vec![("X-Etcd-Cluster-ID", member.identity().cluster.to_string())],
-        body: OutgoingHttpBody::Whole("".into()),
-    };
-    let response = connection.send(request).await?;
-    let body = response
-        .body
-        .read_to_end(REPORT_BYTES_MAX)
-        .await
-        .map_err(io::Error::other)?;
-    let report = match response.status {
-        200 => Some((Arc::new(serde_json::from_slice(&body)?), Instant::now())),
-        403 | 404 => None,
-        _ => return Err(io::ErrorKind::InvalidData.into()),
-    };
-    Ok(FetchedReport { report, connection })
+    let request = PeerRequest::get(path).with_headers(member.cluster_header());
+    let response = request.send(&member.dialer(), &url, REPORT_TIMEOUT).await?;
+    match response.status {
+        200 => Ok(Some((
+            Arc::new(serde_json::from_slice(&response.body)?),
+            Instant::now(),
+        ))),
+        403 | 404 => Ok(None),
+        _ => Err(io::ErrorKind::InvalidData.into()),
+    }
 }
 
 fn classify_fetch_error(error: &io::Error) -> FailureReason {

@@ -64,7 +64,8 @@ impl PeerTlsAndDialer {
         }
         Ok(Self {
             server: server.map(Arc::new),
-            dialer: Dialer::new(client, config.peer_source_address()),
+            dialer: Dialer::new(client, config.peer_source_address())
+                .with_election_timeout(kvorum_runtime::bootstrap::election_timeout(config)),
             certificates,
         })
     }

@@ -1,7 +1,9 @@
 //! Drives raft-rs. See the parent module for an overview.
 
 mod inputs;
+mod lost_leader;
 mod ready;
+mod removal;
 mod replica_notices;
 mod upkeep;
 
@@ -71,6 +73,10 @@ pub struct Consensus {
     /// The index of the last snapshot, whose configuration includes all earlier changes.
     conf_snapshot_index: LogIndex,
     fast_election: Option<FastElection>,
+    /// The tick of the last message from the leader.
+    leader_heard_at: u64,
+    /// The last peer that was removed while it led. Its late messages would call off the election of a successor.
+    removed_leader: Option<MemberId>,
     /// The commit index at startup, up to which the log is replayed.
     replay_end: LogIndex,
     /// The first WAL write of a new or forced new cluster. Raft does nothing else until it is durable.
@@ -81,7 +87,8 @@ pub struct Consensus {
     first_start: Option<FirstStartGuard>,
     /// The peers whose logs match ours; `None` when no comparison is pending.
     verified_peers: Option<BTreeSet<u64>>,
-    /// Set when the data directory turns out to be lost or outdated. All further inputs are ignored.
+    /// Set when the data directory turns out to be lost or outdated, or a peer says that this member was removed. All
+    /// further inputs are ignored.
     halted: bool,
     /// Whether `poll` has run, which is needed once at startup.
     polled: bool,
@@ -97,6 +104,8 @@ struct QueuedProposal {
     proposer: Proposer,
     /// If set, the proposal is dropped unless this member is the leader in that term.
     required_term: Option<u64>,
+    /// The proposal removes this member, which has not tried to hand over its leadership yet.
+    needs_handover: bool,
     entry: eraftpb::Entry,
 }
 
@@ -257,6 +266,8 @@ impl Consensus {
             checkpointed: None,
             conf_snapshot_index: LogIndex(trimmed.0),
             fast_election: None,
+            leader_heard_at: 0,
+            removed_leader: None,
             leadership: Leadership::default(),
             last_acknowledged: (0, 0),
             replay_end: commit,
@@ -353,6 +364,7 @@ impl Consensus {
                 self.on_snapshot_sent(number, received);
             }
             ConsensusInput::PeerDisconnected(peer) => self.on_peer_disconnected(peer),
+            ConsensusInput::Removed => self.halt_as_removed(),
             ConsensusInput::AdvanceElection => self.fast_forward_election_timer(),
             ConsensusInput::TransferLeader(to) => self.node.transfer_leader(to.0),
             ConsensusInput::Campaign => self.campaign(),
@@ -568,6 +580,13 @@ impl Consensus {
             alone: settled && self.is_only_voter() && !has_replicas && !may_be_promoting,
             replica: self.replica_state(),
         }
+    }
+
+    /// The progress of the voters that could take over; empty unless this member is the leader.
+    fn other_voters(&self) -> impl Iterator<Item = PeerProgress> + use<> {
+        let local = self.config.member;
+        let peers = self.replication_progress().into_iter();
+        peers.filter(move |it| !it.is_learner && it.member != local)
     }
 
     fn is_only_voter(&self) -> bool {

@@ -73,7 +73,11 @@ impl FirstStartGuard {
 
     pub(super) fn set_peer_record(&mut self, peer: u64, record: StartStatusAtPeer) {
         if let Some(records) = &mut self.records {
-            records.insert(peer, record);
+            let known = records.entry(peer).or_insert(record);
+            // A peer that has moved stays unreachable at its former URL.
+            if record != StartStatusAtPeer::Unreachable {
+                *known = record;
+            }
         }
     }
 

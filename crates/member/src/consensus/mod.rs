@@ -31,7 +31,7 @@
 //!
 //! When the leader's connections close ([`ConsensusInput::PeerDisconnected`]), the others start pre-votes one at a time without
 //! waiting for the election timeout; see `fast_election`. A leader that loses its quorum steps down, and one
-//! whose disk hangs hands over (`disk_health`). `submitted` reports the proposals that were lost with a leader.
+//! whose disk hangs (`disk_health`) or that is about to be removed hands over. `submitted` reports the proposals that were lost with a leader.
 //!
 //! # Invariants
 //!
@@ -243,6 +243,8 @@ pub enum ConsensusInput {
     /// This peer has closed all its connections. If it is the leader, it has probably died and a fast
     /// election starts.
     PeerDisconnected(MemberId),
+    /// A peer says that this member was removed. Results in [`ConsensusOutput::Removed`].
+    Removed,
     /// The peers are connected, or have had enough time to connect. If no leader is known, most of the first
     /// election timeout counts as elapsed (`--initial-election-tick-advance`).
     /// Source: etcd 3.7.1 `server/etcdserver/server.go`, `adjustTicks`.
@@ -370,6 +372,8 @@ pub enum ConsensusOutput {
     SendSnapshot(SnapshotNumber, Box<raftpb::Message>),
     /// Term, leader or role changed.
     Leadership(Leadership),
+    /// This member has left Raft because it was removed. No more outputs follow.
+    Removed,
     /// An invariant broke; the process must stop.
     Stop(String),
     /// The process must stop and the member must be replaced. No more outputs follow.

@@ -73,6 +73,8 @@ pub enum CoreInput {
     },
     /// This peer has closed all its connections. If it is the leader, it has probably died.
     PeerDisconnected(MemberId),
+    /// A peer says that this member was removed. It leaves Raft at once; [`CoreOutput::Removed`] follows.
+    Removed,
     /// The peers are connected, or have had enough time to connect: most of the first election timeout counts as
     /// elapsed (`--initial-election-tick-advance`).
     AdvanceElection,
@@ -161,6 +163,9 @@ pub enum CoreOutput {
     Free(ReplacedRuns),
     /// An event for operators or metrics. The published view already contains it.
     Notice(ApplyEffect),
+    /// This member was removed from the cluster. It must refuse clients from now on, and stop once its last messages
+    /// are sent.
+    Removed,
     /// The cause of the [`CoreOutput::Stop`] that follows.
     WrongDisk(DataDirMismatch),
     /// The process must stop.

@@ -28,11 +28,6 @@ use crate::consensus::{
 };
 use crate::lease;
 
-/// The reason in the [`CoreOutput::Stop`] of a removed member.
-///
-/// Source: etcd 3.7.1 `server/etcdserver/server.go`, `applyAll`.
-pub const MEMBER_REMOVED: &str = "the member has been permanently removed from the cluster";
-
 /// A state machine's output together with its destination.
 #[derive(Debug)]
 pub(crate) enum RoutedOutput {
@@ -138,6 +133,7 @@ impl Router {
             ConsensusOutput::Leadership(leadership) => {
                 return self.route_leadership_change(leadership, to);
             }
+            ConsensusOutput::Removed => RoutedOutput::Shell(CoreOutput::Removed),
             ConsensusOutput::Stop(reason) => RoutedOutput::Shell(CoreOutput::Stop { reason }),
             ConsensusOutput::WrongDisk(reason) => RoutedOutput::WrongDisk(reason),
         });
@@ -203,9 +199,7 @@ impl Router {
                     view: self.keys.clone(),
                 })
             }
-            ApplyEffect::Removed => RoutedOutput::Shell(CoreOutput::Stop {
-                reason: MEMBER_REMOVED.to_owned(),
-            }),
+            ApplyEffect::Removed => RoutedOutput::Shell(CoreOutput::Removed),
             ApplyEffect::Stop(reason) => RoutedOutput::Shell(CoreOutput::Stop { reason }),
             notice @ (ApplyEffect::MembershipChanged
             | ApplyEffect::Tokens(_)

@@ -246,6 +246,7 @@ impl CoreFixture {
             CoreOutput::Accepted { .. }
             | CoreOutput::Abandoned(_)
             | CoreOutput::RepliesLost
+            | CoreOutput::Removed
             | CoreOutput::WrongDisk(_)
             | CoreOutput::Free(_)
             | CoreOutput::ReadRefused { .. }

@@ -12,10 +12,6 @@ use tracing::{info, warn};
 use crate::MemberHandle;
 use crate::cluster::reconfigure;
 
-/// How often to check whether a leadership transfer has finished. etcd polls once per heartbeat, but a
-/// transfer takes only a round trip and a sync.
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
-
 const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long to wait for peers before giving up on fast-forwarding the first election.
@@ -30,13 +26,9 @@ pub async fn transfer_leadership(member: &MemberHandle, to: MemberId) -> MemberI
     let from = member.identity().member;
     info!("local-member-id" = %from, "current-leader-member-id" = %from, "transferee-member-id" = %to, "leadership transfer starting");
     member.transfer_leader(to);
-    // There is no notification for leader changes, so poll.
-    let leader = loop {
-        match member.leader() {
-            leader if leader != from && leader != MemberId(0) => break leader,
-            _ => sleep(LEADER_POLL_INTERVAL).await,
-        }
-    };
+    let leader = member
+        .wait_for_leader(|it| it != from && it != MemberId(0))
+        .await;
     if leader != to {
         warn!("transferee-member-id" = %to, "new-leader-member-id" = %leader, "leadership transfer failed; another member became the leader");
         return leader;

@@ -2,6 +2,7 @@
 
 pub mod auto_compaction;
 pub mod corruption;
+pub(crate) mod keep_alives;
 mod leader_calls;
 pub mod leader_transfer;
 pub mod lease_forwarding;

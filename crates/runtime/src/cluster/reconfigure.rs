@@ -13,11 +13,10 @@ use kvorum_member::consensus::PeerProgress;
 use kvorum_proto::etcdserverpb;
 use kvorum_proto::ids::MemberId;
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::MemberHandle;
-use crate::cluster::leader_calls::call_leader;
+use crate::cluster::leader_calls::{call_leader, retry_until_timeout};
 use crate::cluster::replicas::uncounted_replicas;
 use crate::peer::rpc;
 use kvorum_config::Url;
@@ -29,10 +28,6 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// A learner is in sync once its match index reaches this percentage of the leader's.
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `readyPercentThreshold`.
 const READY_PERCENT: u128 = 90;
-
-const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(50);
-
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The member list after a membership change.
 pub(crate) type UpdatedMemberList = Vec<etcdserverpb::Member>;
@@ -143,11 +138,16 @@ pub async fn remove_member(
 ) -> Result<UpdatedMemberList, RequestError> {
     let view = member.read_view();
     check_removal_keeps_quorum(member, &view.cluster.membership, id)?;
-    extract_member_list(
-        member
-            .propose_membership_change(MembershipChange::Remove(id))
-            .await?,
-    )
+    let removal = MembershipChange::Remove(id);
+    match member.propose_membership_change(removal.clone()).await {
+        // The peers can tell this member of its removal before it has applied that entry, and then it never does.
+        Err(RequestError::Stopped) if id == member.identity().member && member.is_removed() => {
+            let mut membership = member.read_view().cluster.membership.clone();
+            membership.apply(removal);
+            Ok(membership.to_wire())
+        }
+        result => extract_member_list(result?),
+    }
 }
 
 fn check_removal_keeps_quorum(
@@ -277,22 +277,15 @@ async fn forward_promotion_to_leader(
     id: MemberId,
     token: Option<&[u8]>,
 ) -> Result<UpdatedMemberList, RequestError> {
-    let dialer = &member.dialer();
-    let forward = |url: String| async move {
-        rpc::forward_promotion(dialer, &url, id, token, FORWARD_TIMEOUT).await
+    let attempt = || {
+        call_leader(
+            member,
+            rpc::promotion_request(id, token),
+            rpc::parse_promotion,
+        )
     };
-    let attempts = async {
-        loop {
-            if let Some(outcome) = call_leader(member, forward).await {
-                return Ok(outcome?.iter().map(ClusterMember::to_wire).collect());
-            }
-            // Wait and forward the promotion again, since the leader may have changed. Apply refuses a second one.
-            sleep(FORWARD_RETRY_DELAY).await;
-        }
-    };
-    timeout(member.settings().request_timeout, attempts)
-        .await
-        .unwrap_or(Err(RequestError::Timeout))
+    let members = retry_until_timeout(member, attempt).await?;
+    Ok(members.iter().map(ClusterMember::to_wire).collect())
 }
 
 /// Returns each member's replication progress.

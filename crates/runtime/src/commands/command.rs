@@ -42,8 +42,6 @@ pub(crate) enum CoreCommand {
     },
     /// A peer or disk event for the state machines.
     Input(core::CoreInput),
-    /// A peer reports that this member was removed.
-    Removed,
     /// Confirm a linearizable read.
     Read(ReadIndexCallback),
     /// Confirm that a linearizable read would work.
@@ -113,7 +111,6 @@ impl CoreCommand {
             Self::Inspect(_)
             | Self::Message { .. }
             | Self::Input(_)
-            | Self::Removed
             | Self::Defragment(_)
             | Self::WalJobDone(_)
             | Self::CheckpointJobDone(_)

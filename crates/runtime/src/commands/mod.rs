@@ -2,6 +2,7 @@
 
 pub(crate) mod command;
 pub(crate) mod command_queue;
+pub(crate) mod renewal;
 pub(crate) mod turn;
 pub(crate) mod waiters;
 

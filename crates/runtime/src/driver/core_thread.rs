@@ -41,7 +41,8 @@ use crate::telemetry::heartbeats::LateHeartbeatDetector;
 use crate::telemetry::measure;
 use crate::{MonotonicClock, PublishedState};
 
-/// How long a removed member keeps talking to its peers.
+/// How long a removed member keeps its ports open, so that its last replies reach the clients. A leader's last messages
+/// must reach its followers too.
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `applyEntryNormal` and `stopWithDelay`.
 const REMOVED_STOP_DELAY: Duration = Duration::from_secs(1);
 
@@ -363,7 +364,6 @@ impl CoreThread {
                 }
                 self.core.input(input);
             }
-            CoreCommand::Removed => self.schedule_stop_after_removal(),
             CoreCommand::Read(waiter) => {
                 let token = ReadToken(self.next_read_or_lease_token());
                 self.reads
@@ -603,10 +603,10 @@ impl CoreThread {
         )
     }
 
-    /// Stops a removed member after a delay that lets in-flight messages reach the peers.
-    fn schedule_stop_after_removal(&mut self) {
+    fn refuse_clients_and_schedule_stop(&mut self) {
         if self.stop_after_removal_at.is_none() {
             self.stop_after_removal_at = Some(self.clock.now() + REMOVED_STOP_DELAY);
+            self.published.mark_removed();
         }
     }
 
@@ -649,9 +649,7 @@ impl CoreThread {
         self.stop = Some(StopReason::Fatal(reason));
     }
 
-    /// Fails all pending requests and waits for outstanding WAL writes.
-    pub(crate) fn shut_down(mut self, commands: &Receiver<CoreCommand>) -> StopReason {
-        self.queue.close();
+    fn fail_pending_requests_as_stopped(&mut self) {
         for pending in self.waiters.drain() {
             pending.waiter.send_error(RequestError::Stopped);
         }
@@ -661,6 +659,12 @@ impl CoreThread {
         for (_, waiter) in self.leases.drain() {
             waiter.deliver_result(Err(RequestError::Stopped));
         }
+    }
+
+    /// Fails all pending requests and waits for outstanding WAL writes.
+    pub(crate) fn shut_down(mut self, commands: &Receiver<CoreCommand>) -> StopReason {
+        self.queue.close();
+        self.fail_pending_requests_as_stopped();
         while let Ok(command) = commands.try_recv() {
             command.reject_as_stopped();
         }

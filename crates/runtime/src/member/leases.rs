@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::MemberHandle;
 use crate::commands::command::{CoreCommand, LeaseInputFn};
+use crate::commands::renewal::Renewal;
 use crate::commands::turn::pending_commands_mut;
 use crate::commands::waiters::{LeaseResult, LeaseWaiter};
 
@@ -47,6 +48,17 @@ impl MemberHandle {
             make_input,
             waiter,
         });
+    }
+
+    /// Has the leader renew a lease. `waiter` gets its TTL, or an error if no leader has answered in time.
+    pub fn forward_keep_alive(&self, id: LeaseId, waiter: LeaseWaiter) {
+        self.queue_renewal(Renewal::new(id, waiter, self.0.settings.request_timeout));
+    }
+
+    pub(crate) fn queue_renewal(&self, renewal: Renewal) {
+        if let Err(refused) = self.0.renewals.send(renewal) {
+            refused.0.answer(Err(RequestError::Stopped));
+        }
     }
 
     /// Sends a lease request and waits for the response.

@@ -4,6 +4,7 @@ use kvorum_proto::ids::MemberId;
 
 use super::MemberHandle;
 use crate::peer::{Dialer, PeerLinks};
+use crate::telemetry::forwarding::ForwardingFailures;
 
 impl MemberHandle {
     /// The links to the peers; `None` only while the member is starting.
@@ -21,6 +22,16 @@ impl MemberHandle {
     pub fn is_peer_reachable(&self, peer: MemberId) -> bool {
         self.peer_links()
             .is_some_and(|links| links.active_since(peer).is_some())
+    }
+
+    pub(crate) fn forwarding_failures(&self) -> &ForwardingFailures {
+        &self.0.forwarding_failures
+    }
+
+    /// The header with which a peer recognizes a request from its own cluster.
+    #[must_use]
+    pub fn cluster_header(&self) -> [(&'static str, String); 1] {
+        [("X-Etcd-Cluster-ID", self.identity().cluster.to_string())]
     }
 
     /// Returns the dialer for peer connections. During startup it has no TLS settings.

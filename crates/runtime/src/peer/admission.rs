@@ -7,13 +7,10 @@ use std::time::Duration;
 use kvorum_member::admission::{JoinAnswer, JoinRequest};
 use kvorum_member::cluster::ClusterMember;
 use kvorum_proto::ids::MemberId;
-use kvorum_transport::{
-    HttpHandler, HttpRequest, HttpResponseFuture, OutgoingHttpBody, OutgoingRequest, http_responses,
-};
+use kvorum_transport::{HttpHandler, HttpRequest, HttpResponseFuture, http_responses};
 use tokio::task::JoinSet;
 
-use super::Dialer;
-use super::rpc::{PeerHttpResponse, send_peer_request, unexpected_status_error};
+use super::{Dialer, PeerRequest, PeerResponse};
 
 /// A member takes a [`JoinRequest`] here. An applicant answers with its new ID.
 pub(crate) const PATH: &str = "/kvorum/join";
@@ -39,8 +36,9 @@ impl HttpHandler for ApplicantPort {
 /// Checks that each of the applicant's peer URLs leads to the process that picked its ID.
 pub(crate) async fn call_back(dialer: &Dialer, applicant: &ClusterMember) -> Result<(), String> {
     for url in &applicant.peer_urls {
-        let response =
-            send_peer_request(dialer, url, request("GET", Vec::new()), CALLBACK_TIMEOUT).await;
+        let response = PeerRequest::get(PATH)
+            .send(dialer, url, CALLBACK_TIMEOUT)
+            .await;
         let response = response.map_err(|error| format!("{url}: {error}"))?;
         if response.body != applicant.id().to_string() {
             return Err(format!("another process answers at {url}"));
@@ -56,11 +54,12 @@ pub(crate) async fn ask_leader(
     join: &JoinRequest,
 ) -> JoinAnswer {
     let body = serde_json::to_vec(join).expect("strings and numbers serialize to JSON");
+    let request = PeerRequest::post(PATH).with_body("application/json", body);
     let mut pending = JoinSet::new();
     for url in urls.clone() {
-        let (dialer, request) = (dialer.clone(), request("POST", body.clone()));
+        let (dialer, request) = (dialer.clone(), request.clone());
         pending.spawn(async move {
-            let response = send_peer_request(&dialer, &url, request, REQUEST_TIMEOUT).await;
+            let response = request.send(&dialer, &url, REQUEST_TIMEOUT).await;
             (url, response.and_then(|it| parse_answer(&it)))
         });
     }
@@ -91,23 +90,14 @@ pub(crate) async fn ask_leader(
     }
 }
 
-fn request(method: &'static str, body: Vec<u8>) -> OutgoingRequest {
-    OutgoingRequest {
-        method,
-        path: PATH.to_owned(),
-        headers: vec![("Content-Type", "application/json".to_owned())],
-        body: OutgoingHttpBody::Whole(body.into()),
-    }
-}
-
 /// Returns `None` if the peer lacks the route.
-fn parse_answer(response: &PeerHttpResponse) -> io::Result<Option<JoinAnswer>> {
+fn parse_answer(response: &PeerResponse) -> io::Result<Option<JoinAnswer>> {
     match response.status {
         200 => Ok(Some(serde_json::from_slice(&response.body)?)),
         400 | 403 => Ok(Some(JoinAnswer::Refused(
-            unexpected_status_error(response).to_string(),
+            response.unexpected_status_error().to_string(),
         ))),
         404 => Ok(None),
-        _ => Err(unexpected_status_error(response)),
+        _ => Err(response.unexpected_status_error()),
     }
 }

@@ -7,13 +7,21 @@ use std::time::Duration;
 
 use kvorum_member::cluster::SERVER_VERSION;
 use kvorum_proto::ids::MemberId;
+use tokio::runtime::Handle;
 
 use super::LocalMemberContext;
+use super::pool::{ConnectionPool, PooledConnection};
 use kvorum_config::Url;
-use kvorum_transport::{HttpConnection, HttpDialer, TlsClient};
+use kvorum_transport::{HttpConnection, HttpDialer, HttpRequest, TlsClient};
 
-/// Source: etcd v3.7.1 `server/config/config.go`, `peerDialTimeout`: 1 s plus one election timeout.
-pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A dial may take this long plus one election timeout.
+/// Source: etcd v3.7.1 `server/config/config.go`, `PeerDialTimeout`.
+const DIAL_TIMEOUT_BASE: Duration = Duration::from_secs(1);
+
+const ELECTION_TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
+
+/// Further URLs in a peer's `X-PeerURLs` header are ignored.
+const ANNOUNCED_URLS_MAX: usize = 16;
 
 /// The oldest cluster version that this release supports.
 /// Source: etcd v3.7.1 `api/version/version.go`, `MinClusterVersion`.
@@ -62,7 +70,7 @@ impl PeerUrlPicker {
     }
 
     /// Advances to the peer's next URL, unless another task already has.
-    fn skip_failed_url(&self, url: &str) {
+    pub(super) fn skip_failed_url(&self, url: &str) {
         let mut urls = self.lock();
         if urls
             .list
@@ -72,36 +80,64 @@ impl PeerUrlPicker {
             urls.current_index = (urls.current_index + 1) % urls.list.len();
         }
     }
-
-    /// Opens a connection to the peer's current URL.
-    ///
-    /// # Errors
-    /// See [`Dialer::dial`].
-    pub(crate) async fn dial(&self, dialer: &Dialer) -> io::Result<HttpConnection> {
-        let url = self.current_url();
-        let dialed = dialer.dial(&url, DIAL_TIMEOUT).await;
-        if dialed.is_err() {
-            self.skip_failed_url(&url);
-        }
-        dialed
-    }
 }
 
-/// Opens connections to peers, using TLS if the URL scheme requires it. Cheap to clone.
+/// Opens connections to peers, using TLS if the URL scheme requires it. Clones share their pool.
 ///
 /// The default, which v2 discovery uses, ignores the proxy variables: only `--discovery-proxy` applies there.
 #[derive(Clone, Debug, Default)]
-pub struct Dialer(Arc<HttpDialer>);
+pub struct Dialer {
+    http: Arc<HttpDialer>,
+    election_timeout: Option<Duration>,
+    pool: Arc<ConnectionPool>,
+}
 
 impl Dialer {
     /// `source` is the local address of TCP connections; with `None` the system chooses it.
     pub fn new(tls: TlsClient, source: Option<IpAddr>) -> Self {
-        Self(Arc::new(HttpDialer {
-            tls,
-            source,
-            // Source: etcd v3.7.1 `client/pkg/transport/transport.go`, `NewTransport`.
-            honours_proxy_variables: true,
-        }))
+        Self {
+            http: Arc::new(HttpDialer {
+                tls,
+                source,
+                // Source: etcd v3.7.1 `client/pkg/transport/transport.go`, `NewTransport`.
+                honours_proxy_variables: true,
+            }),
+            ..Self::default()
+        }
+    }
+
+    /// Gives dials more or less time, to match this election timeout.
+    #[must_use]
+    pub fn with_election_timeout(mut self, timeout: Duration) -> Self {
+        self.election_timeout = Some(timeout);
+        self
+    }
+
+    /// Starts a new pool, whose connections `runtime` drives whichever thread sends a request.
+    pub(crate) fn with_pool_on(mut self, runtime: Handle) -> Self {
+        self.pool = Arc::new(ConnectionPool::on_runtime(runtime));
+        self
+    }
+
+    /// Waits for a slow name server. For callers that ask a peer only once, and would take it for lost.
+    pub(super) async fn look_up(&self, url: &str) {
+        if let Ok(url) = Url::parse(url) {
+            self.http.look_up(&url).await;
+        }
+    }
+
+    /// Opens a connection that the caller keeps to itself, within the time allowed for a peer.
+    pub(super) async fn dial_peer(&self, url: &str) -> io::Result<HttpConnection> {
+        let election_timeout = self.election_timeout.unwrap_or(ELECTION_TIMEOUT_DEFAULT);
+        self.dial(url, DIAL_TIMEOUT_BASE + election_timeout).await
+    }
+
+    pub(super) async fn pooled_connection(&self, url: &str) -> io::Result<PooledConnection> {
+        let dial = || {
+            let (dialer, url) = (self.clone(), url.to_owned());
+            async move { dialer.dial_peer(&url).await }
+        };
+        self.pool.acquire(url, dial).await
     }
 
     /// Opens a connection to a URL.
@@ -111,7 +147,7 @@ impl Dialer {
     pub async fn dial(&self, url: &str, timeout: Duration) -> io::Result<HttpConnection> {
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, format!("{error}"));
         let url = Url::parse(url).map_err(invalid)?;
-        self.0.dial(&url, timeout).await
+        self.http.dial(&url, timeout).await
     }
 }
 
@@ -126,9 +162,31 @@ pub(super) fn peer_request_headers(
         ("X-Min-Cluster-Version", MIN_CLUSTER_VERSION.to_owned()),
         ("X-Etcd-Cluster-ID", local.identity.cluster.to_string()),
     ];
-    if !local.peer_urls.is_empty() {
-        headers.push(("X-PeerURLs", local.peer_urls.join(",")));
+    // The flag counts only at the first start, so it may be outdated or left at its default.
+    let urls = local.published.with_read_view(|view| {
+        let listed = view.cluster.membership.member(local.identity.member);
+        listed
+            .map_or(&local.peer_urls, |it| &it.peer_urls)
+            .join(",")
+    });
+    if !urls.is_empty() {
+        headers.push(("X-PeerURLs", urls));
     }
     headers.extend(to.map(|to| ("X-Raft-To", to.to_string())));
     headers
+}
+
+/// The member that a request names as its sender.
+pub(crate) fn sender_id(request: &HttpRequest) -> Option<MemberId> {
+    let id = u64::from_str_radix(request.header("x-server-from")?, 16);
+    id.ok().map(MemberId)
+}
+
+/// The valid ones among the URLs that a request gives for its sender.
+pub(super) fn sender_urls(request: &HttpRequest) -> Vec<String> {
+    let urls = request.header("x-peerurls").unwrap_or_default().split(',');
+    let urls = urls
+        .take(ANNOUNCED_URLS_MAX)
+        .filter_map(|url| Url::parse_member(url).ok());
+    urls.map(|url| url.to_string()).collect()
 }

@@ -1,20 +1,15 @@
 //! Requests for the digest of a span of log entries; `docs/design/digest.md` has the format.
 
-use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kvorum_member::divergence::{
     DIGEST_SCHEME, DigestResponse, EntryChecksums, EntrySpan, SpanDigest,
 };
 use kvorum_proto::ids::{LogIndex, MemberId};
-use kvorum_transport::{HttpConnection, OutgoingHttpBody, OutgoingRequest};
 use serde_json::{Value, json};
-use tokio::time::timeout;
 use tracing::debug;
 
-use super::link::PeerLink;
-use super::{PeerLinks, dialing};
+use super::{PeerLinks, PeerRequest, PeerResponse, dialing};
 
 pub(crate) const PATH: &str = "/kvorum/digest";
 
@@ -24,64 +19,38 @@ pub(crate) const STATUS_DIVERGED: u16 = 409;
 /// Timeout of a digest request. A hung peer delays each comparison by this much.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A larger response is discarded, and the peer is asked again in the next round.
-const RESPONSE_BYTES_MAX: usize = 4096;
-
-/// Fetches digests from one peer over a persistent connection.
-#[derive(Debug, Default)]
-pub(crate) struct DigestClient(Option<HttpConnection>);
-
-impl DigestClient {
-    /// Returns `None` if the peer is unreachable, has none of the entries, or has no digests of our scheme.
-    pub(crate) async fn fetch_digest(
-        &mut self,
-        links: &PeerLinks,
-        peer: MemberId,
-        span: EntrySpan,
-    ) -> Option<DigestResponse> {
-        let link = links.link(peer).filter(|_| links.is_connected(peer))?;
-        self.send_digest_request(&link, span)
-            .await
-            .unwrap_or_else(|error| {
-                debug!(
-                    remote_peer_id = %peer, %error,
-                    "failed to get a peer's digest of applied entries for the corruption check"
-                );
-                None
-            })
+/// Returns `None` if the peer is unreachable, has none of the entries, or has no digests of our scheme.
+pub(crate) async fn fetch_digest(
+    links: &PeerLinks,
+    peer: MemberId,
+    EntrySpan { first, last }: EntrySpan,
+) -> Option<DigestResponse> {
+    if !links.is_connected(peer) {
+        return None;
     }
-
-    async fn send_digest_request(
-        &mut self,
-        link: &PeerLink,
-        span: EntrySpan,
-    ) -> io::Result<Option<DigestResponse>> {
-        let mut connection = match self.0.take().filter(HttpConnection::is_open) {
-            Some(connection) => connection,
-            None => timeout(dialing::DIAL_TIMEOUT, link.dial()).await??,
-        };
-        let EntrySpan { first, last } = span;
-        let request = OutgoingRequest {
-            method: "GET",
-            path: format!("{PATH}?scheme={DIGEST_SCHEME}&from={first}&to={last}"),
-            headers: dialing::peer_request_headers(link.local_context(), Some(link.id)),
-            body: OutgoingHttpBody::Whole(Bytes::new()),
-        };
-        let response = timeout(RESPONSE_TIMEOUT, connection.send(request)).await??;
-        let body = timeout(
-            RESPONSE_TIMEOUT,
-            response.body.read_to_end(RESPONSE_BYTES_MAX),
-        )
+    let request = PeerRequest::get(format!(
+        "{PATH}?scheme={DIGEST_SCHEME}&from={first}&to={last}"
+    ))
+    .with_headers(dialing::peer_request_headers(
+        links.local_context(),
+        Some(peer),
+    ));
+    let parse = |response: PeerResponse| match response.status {
+        200 => Ok(decode_digest_json(&response.body).map(DigestResponse::Digest)),
+        STATUS_DIVERGED => Ok(Some(DigestResponse::Diverged)),
+        404 => Ok(None),
+        _ => Err(response.unexpected_status_error()),
+    };
+    let response = links
+        .request(peer, &request, RESPONSE_TIMEOUT, parse)
         .await?;
-        let body = body.map_err(io::Error::other)?;
-        // Drop the connection after a rejection: another member may now own the peer's old address.
-        self.0 = matches!(response.status, 200 | 404 | STATUS_DIVERGED).then_some(connection);
-        Ok(match response.status {
-            200 => decode_digest_json(&body).map(DigestResponse::Digest),
-            STATUS_DIVERGED => Some(DigestResponse::Diverged),
-            _ => None,
-        })
-    }
+    let response = response.inspect_err(|error| {
+        debug!(
+            remote_peer_id = %peer, %error,
+            "failed to get a peer's digest of applied entries for the corruption check"
+        );
+    });
+    response.ok()?
 }
 
 /// Parses the digest scheme and the span of log entries from a digest request's query string.

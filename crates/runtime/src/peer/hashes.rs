@@ -7,11 +7,9 @@ use std::time::Duration;
 
 use kvorum_mvcc::HashKv;
 use kvorum_proto::ids::ClusterId;
-use kvorum_transport::{OutgoingHttpBody, OutgoingRequest};
 use serde_json::{Value, json};
 
-use super::Dialer;
-use super::rpc::{send_peer_request, unexpected_status_error};
+use super::{Dialer, PeerRequest};
 
 pub(crate) const PATH: &str = "/members/hashkv";
 
@@ -42,21 +40,18 @@ pub(crate) async fn fetch_hash_kv(
     timeout: Duration,
 ) -> Result<PeerHash, HashError> {
     let mut failure = io::Error::other("cannot request a KV hash: the peer has no URL");
+    let request = PeerRequest::get(PATH)
+        .with_headers([("X-Etcd-Cluster-ID", cluster.to_string())])
+        .with_body(
+            "application/json",
+            json!({"revision": revision}).to_string(),
+        );
     for url in urls {
-        let request = OutgoingRequest {
-            method: "GET",
-            path: PATH.to_owned(),
-            headers: vec![
-                ("Content-Type", "application/json".to_owned()),
-                ("X-Etcd-Cluster-ID", cluster.to_string()),
-            ],
-            body: OutgoingHttpBody::Whole(json!({"revision": revision}).to_string().into()),
-        };
-        failure = match send_peer_request(dialer, url, request, timeout).await {
+        failure = match request.send(dialer, url, timeout).await {
             Ok(response) if response.body.starts_with(FUTURE_REVISION.as_bytes()) => {
                 return Err(HashError::Behind);
             }
-            Ok(response) if response.status != 200 => unexpected_status_error(&response),
+            Ok(response) if response.status != 200 => response.unexpected_status_error(),
             // Early 3.5 releases do not check the request's cluster ID.
             Ok(response) if response.cluster != Some(cluster) => {
                 io::Error::other("cluster ID mismatch")

@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kvorum_member::core;
@@ -16,15 +16,15 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
-use super::LocalMemberContext;
 use super::dialing::PeerUrlPicker;
 use super::outbox::{
     OUTBOX_BYTES_MAX, OutboundStreamBody, OutboxPushError, PeerOutbox, PendingFlush,
 };
 use super::status::PeerReachabilityTracker;
 use super::wire::StreamKind;
+use super::{LocalMemberContext, PeerRequest, PeerResponse};
 use crate::commands::command::CoreCommand;
-use kvorum_metrics::{Counter, Histogram};
+use kvorum_metrics::Counter;
 use kvorum_transport::HttpConnection;
 
 /// Reading from a peer pauses while this many bytes from it are waiting for the core thread.
@@ -41,6 +41,13 @@ const UNSENT_AGE_MAX: Duration = Duration::from_secs(5);
 /// attempt.
 type UnsentProposals = VecDeque<(Instant, Box<raftpb::Message>)>;
 
+/// A connection and its URL. If a request on it fails, the peer's next URL is tried: this one may accept connections
+/// without leading to the peer.
+pub(super) struct LinkConnection {
+    pub(super) http: HttpConnection,
+    pub(super) url: String,
+}
+
 pub(super) struct PeerLink {
     pub(super) id: MemberId,
     pub(super) urls: PeerUrlPicker,
@@ -52,7 +59,6 @@ pub(super) struct PeerLink {
     pub(super) received_bytes: Arc<Counter>,
     pub(super) sent_bytes: Arc<Counter>,
     pub(super) sent_failures: Arc<Counter>,
-    pub(super) round_trip: Arc<Histogram>,
     local: Arc<LocalMemberContext>,
     streams: [Mutex<Option<PeerOutbox>>; 2],
     /// Lock order: the message stream first, then this queue of unsent proposals.
@@ -60,7 +66,9 @@ pub(super) struct PeerLink {
     pipeline: mpsc::Sender<Box<raftpb::Message>>,
     inbound_stream_count: AtomicUsize,
     inbound_capacity: Arc<Semaphore>,
-    tasks: OnceLock<Vec<AbortHandle>>,
+    /// Whether the peer is in the member list, and so has streams and probes.
+    is_listed: AtomicBool,
+    tasks: Mutex<Vec<AbortHandle>>,
 }
 
 impl PeerLink {
@@ -81,25 +89,55 @@ impl PeerLink {
             received_bytes: metrics.peer_received_bytes.with_labels(&[&label]),
             sent_bytes: metrics.peer_sent_bytes.with_labels(&[&label]),
             sent_failures: metrics.peer_sent_failures.with_labels(&[&label]),
-            round_trip: metrics.peer_round_trip.with_labels(&[&label]),
             local: Arc::clone(local),
             streams: Default::default(),
             unsent: Mutex::default(),
             pipeline,
             inbound_stream_count: AtomicUsize::new(0),
             inbound_capacity: Arc::new(Semaphore::new(INBOUND_BYTES_MAX)),
-            tasks: OnceLock::new(),
+            is_listed: AtomicBool::new(false),
+            tasks: Mutex::default(),
         }
     }
 
-    /// Registers the tasks that [`stop`](Self::stop) aborts.
-    pub(super) fn adopt_tasks(&self, tasks: Vec<AbortHandle>) {
-        assert!(self.tasks.set(tasks).is_ok(), "a link is started only once");
+    pub(super) fn is_listed(&self) -> bool {
+        self.is_listed.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn mark_listed(&self) {
+        self.is_listed.store(true, Ordering::Relaxed);
+    }
+
+    /// Runs a task until [`stop`](Self::stop).
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.local.runtime.spawn(task);
+        self.lock_tasks().push(task.abort_handle());
+    }
+
+    fn lock_tasks(&self) -> MutexGuard<'_, Vec<AbortHandle>> {
+        // Nothing that can panic runs under this lock.
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Stops the link to a peer that has lost its route.
+    pub(super) fn discard(&self) {
+        self.stop();
+        self.status.mark_removed();
+        // Any number of unlisted peers can come and go.
+        if !self.is_listed() {
+            let metrics = self.local.published.metrics();
+            let (local, peer) = (self.local.identity.member.to_string(), self.id.to_string());
+            metrics.peer_received_bytes.remove(&[&peer]);
+            metrics.peer_sent_bytes.remove(&[&peer]);
+            metrics.peer_sent_failures.remove(&[&peer]);
+            metrics.active_peers.remove(&[&local, &peer]);
+            metrics.disconnected_peers.remove(&[&local, &peer]);
+        }
     }
 
     /// Stops the peer link's tasks and closes its Raft streams.
     pub(super) fn stop(&self) {
-        for task in self.tasks.get().into_iter().flatten() {
+        for task in self.lock_tasks().drain(..) {
             task.abort();
         }
         for kind in StreamKind::ALL {
@@ -114,12 +152,32 @@ impl PeerLink {
         &self.local
     }
 
-    /// Opens a connection to the peer.
+    /// Opens a connection to the peer's current URL, for the caller alone.
     ///
     /// # Errors
     /// See [`Dialer::dial`](super::Dialer::dial).
-    pub(super) async fn dial(&self) -> io::Result<HttpConnection> {
-        self.urls.dial(&self.local.dialer).await
+    pub(super) async fn dial(&self) -> io::Result<LinkConnection> {
+        let url = self.urls.current_url();
+        let dialed = self.local.dialer.dial_peer(&url).await;
+        let http = dialed.inspect_err(|_| self.urls.skip_failed_url(&url))?;
+        Ok(LinkConnection { http, url })
+    }
+
+    /// Sends a request to the peer's current URL on a pooled connection, and parses the response.
+    ///
+    /// # Errors
+    /// Those of [`PeerRequest::send`] and `parse`. The next request then goes to the next URL.
+    pub(super) async fn request<T>(
+        &self,
+        request: &PeerRequest,
+        time_limit: Duration,
+        parse: impl FnOnce(PeerResponse) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let url = self.urls.current_url();
+        let response = request.send(&self.local.dialer, &url, time_limit).await;
+        response
+            .and_then(parse)
+            .inspect_err(|_| self.urls.skip_failed_url(&url))
     }
 
     fn lock_outbox(&self, kind: StreamKind) -> MutexGuard<'_, Option<PeerOutbox>> {

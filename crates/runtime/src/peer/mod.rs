@@ -8,7 +8,10 @@
 //! separate request (`pipeline`), as snapshots always are. `raft_requests` handles all of these requests.
 //!
 //! Members also query each other for member lists, versions and leases, whose deadlines only the leader knows
-//! (`rpc`). Those handlers need the state machines, so they live one layer up, in `peer_port`.
+//! (`rpc`, `leases`). Those requests share their connections (`request`, `pool`). Their handlers need the state
+//! machines, so they live one layer up, in `peer_port`.
+//!
+//! [`PeerRoutes`] decides which peers have a link. One that is not in the member list gets only the pipeline.
 //!
 //! ```text
 //!  core thread ── send ──► Link ── Outbox ──► body of a stream (peer port) ──► peer
@@ -31,14 +34,17 @@ mod dialing;
 pub(crate) mod digests;
 pub mod fuzzing;
 pub(crate) mod hashes;
+pub(crate) mod leases;
 mod link;
 mod link_tasks;
 mod outbox;
 mod pipeline;
+mod pool;
 pub(crate) mod position;
 mod probe;
 pub(crate) mod raft_requests;
 mod reader;
+mod request;
 pub(crate) mod rpc;
 mod snapshot;
 mod snapshot_slot;
@@ -48,16 +54,18 @@ mod throttle;
 mod wire;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 use kvorum_member::admission::Contact;
 use kvorum_member::backend::BackendExport;
-use kvorum_member::cluster::Membership;
+use kvorum_member::cluster::{Membership, PeerRoutes, Route};
 use kvorum_member::consensus::SnapshotNumber;
 use kvorum_member::core;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb;
+use kvorum_transport::HttpRequest;
 
 use crate::commands::command::CoreCommand;
 use crate::commands::command_queue::CommandQueue;
@@ -65,9 +73,12 @@ use crate::{MemberIdentity, PublishedState, WalLatency};
 use link::PeerLink;
 use snapshot_slot::IncomingSnapshotSlot;
 
+pub(crate) use dialing::sender_id;
 pub use dialing::{Dialer, MIN_CLUSTER_VERSION};
 pub use outbox::OUTBOX_BYTES_MAX;
 pub(crate) use outbox::PendingFlush;
+pub(crate) use request::FOUNDING_REVISION_HEADER;
+pub use request::{PeerRequest, PeerResponse};
 pub(crate) use snapshot::{InstallSnapshot, SnapshotChunk, SnapshotRejection};
 
 /// The local member's state and settings, shared by all peer links.
@@ -97,7 +108,7 @@ impl LocalMemberContext {
 
     /// Called when a peer reports that this member was removed from the cluster.
     fn stop_as_removed_member(&self) {
-        self.queue.send(CoreCommand::Removed);
+        self.send_core_input(core::CoreInput::Removed);
     }
 }
 
@@ -107,74 +118,120 @@ pub(crate) struct PeerLinks(Arc<PeerLinksInner>);
 
 struct PeerLinksInner {
     local: Arc<LocalMemberContext>,
-    links: RwLock<BTreeMap<MemberId, Arc<PeerLink>>>,
-    /// Peers learned while joining, before the membership is known from the log.
-    initial_peers: BTreeMap<MemberId, Vec<String>>,
+    table: RwLock<LinkTable>,
     snapshot_slot: IncomingSnapshotSlot,
 }
 
+struct LinkTable {
+    routes: PeerRoutes,
+    /// One link per route, or none once the member has stopped.
+    links: BTreeMap<MemberId, Arc<PeerLink>>,
+    is_stopped: bool,
+}
+
+impl LinkTable {
+    /// Starts, updates and stops links to match the routes.
+    fn follow_routes(&mut self, local: &Arc<LocalMemberContext>) {
+        if self.is_stopped {
+            return;
+        }
+        self.links.retain(|id, link| {
+            let keep = self.routes.route(*id).is_some();
+            if !keep {
+                link.discard();
+            }
+            keep
+        });
+        for (id, route) in self.routes.iter() {
+            let urls = route.urls().to_vec();
+            let link = self.links.entry(id);
+            let link = link.or_insert_with(|| link_tasks::start_link(local, id, urls.clone()));
+            link.urls.set_urls(urls);
+            if matches!(route, Route::Listed(_)) && !link.is_listed() {
+                link_tasks::start_streams_and_probes(link);
+            }
+        }
+    }
+}
+
 impl PeerLinks {
+    /// `initial_peers` are those that a joining member was told of.
     pub(crate) fn start(
         local: LocalMemberContext,
         initial_peers: BTreeMap<MemberId, Vec<String>>,
     ) -> Self {
-        let links = Self(Arc::new(PeerLinksInner {
-            local: Arc::new(local),
-            links: RwLock::default(),
-            initial_peers,
+        let local = Arc::new(local);
+        let mut table = LinkTable {
+            routes: PeerRoutes::new(local.identity.member, initial_peers),
+            links: BTreeMap::new(),
+            is_stopped: false,
+        };
+        table.follow_routes(&local);
+        Self(Arc::new(PeerLinksInner {
+            local,
+            table: RwLock::new(table),
             snapshot_slot: IncomingSnapshotSlot::new(),
-        }));
-        links.sync_with_membership(&Membership::new());
-        links
+        }))
     }
 
     pub(crate) fn local_context(&self) -> &LocalMemberContext {
         &self.0.local
     }
 
-    fn read_lock(&self) -> RwLockReadGuard<'_, BTreeMap<MemberId, Arc<PeerLink>>> {
-        // A panic under this lock leaves the map of peer links valid.
-        self.0.links.read().unwrap_or_else(PoisonError::into_inner)
+    fn read_lock(&self) -> RwLockReadGuard<'_, LinkTable> {
+        // A panic under this lock leaves the table valid.
+        self.0.table.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write_lock(&self) -> RwLockWriteGuard<'_, BTreeMap<MemberId, Arc<PeerLink>>> {
-        self.0.links.write().unwrap_or_else(PoisonError::into_inner)
+    fn write_lock(&self) -> RwLockWriteGuard<'_, LinkTable> {
+        self.0.table.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts, updates and stops peer links to match the membership.
     pub(crate) fn sync_with_membership(&self, membership: &Membership) {
-        let local = &self.0.local;
-        let initial_peers = self.0.initial_peers.iter();
-        let initial_peers = initial_peers.filter(|(id, _)| !membership.is_removed(**id));
-        let mut wanted: BTreeMap<MemberId, Vec<String>> = initial_peers
-            .map(|(id, urls)| (*id, urls.clone()))
-            .collect();
-        let members = membership.members();
-        wanted.extend(members.map(|member| (member.id(), member.peer_urls.clone())));
-        wanted.remove(&local.identity.member);
-        let mut links = self.write_lock();
-        links.retain(|id, link| {
-            let keep = wanted.contains_key(id);
-            if !keep {
-                link.stop();
-                link.status.mark_removed();
-            }
-            keep
-        });
-        for (id, urls) in wanted {
-            match links.get(&id) {
-                Some(link) => link.urls.set_urls(urls),
-                None => drop(links.insert(id, link_tasks::start_link(local, id, urls))),
-            }
+        let mut table = self.write_lock();
+        table.routes.set_membership(membership);
+        table.follow_routes(&self.0.local);
+    }
+
+    /// Opens a way back to the sender of a Raft request from this cluster, if it has no link yet.
+    fn note_sender(&self, sender: MemberId, request: &HttpRequest) {
+        let urls = dialing::sender_urls(request);
+        let mut table = self.write_lock();
+        if table.routes.on_request(sender, urls) {
+            table.follow_routes(&self.0.local);
         }
+    }
+
+    /// Each peer with its URLs. It appears twice if it has announced other URLs than the member list has.
+    pub(crate) fn known_urls(&self) -> Vec<(MemberId, Vec<String>)> {
+        let routes = &self.read_lock().routes;
+        let mut known = Vec::new();
+        for (id, route) in routes.iter() {
+            known.push((id, route.urls().to_vec()));
+            let announced = routes.announced_urls(id).filter(|it| *it != route.urls());
+            known.extend(announced.map(|urls| (id, urls.to_vec())));
+        }
+        known
+    }
+
+    /// See [`PeerLink::request`]. Returns `None` if the peer has no link.
+    pub(crate) async fn request<T>(
+        &self,
+        peer: MemberId,
+        request: &PeerRequest,
+        time_limit: Duration,
+        parse: impl FnOnce(PeerResponse) -> io::Result<T>,
+    ) -> Option<io::Result<T>> {
+        Some(self.link(peer)?.request(request, time_limit, parse).await)
     }
 
     /// Queues a Raft message for its recipient. Returns `None` if it was dropped.
     pub(crate) fn send(&self, message: Box<raftpb::Message>) -> Option<PendingFlush> {
-        let links = self.read_lock();
-        match links.get(&MemberId(message.to())) {
+        let table = self.read_lock();
+        match table.links.get(&MemberId(message.to())) {
             Some(link) => link.send(message),
-            // The peer was removed or is not known yet. Consensus will retry.
+            // The peer was removed, or has not said where it is. Consensus will retry.
             None => Some(PendingFlush::default()),
         }
     }
@@ -204,7 +261,7 @@ impl PeerLinks {
     }
 
     fn link(&self, id: MemberId) -> Option<Arc<PeerLink>> {
-        self.read_lock().get(&id).cloned()
+        self.read_lock().links.get(&id).cloned()
     }
 
     /// When the peer last became reachable. `None` if it is unreachable or is the local member.
@@ -214,8 +271,8 @@ impl PeerLinks {
 
     /// The state of the link to each peer.
     pub(crate) fn contacts(&self) -> BTreeMap<MemberId, Contact> {
-        let links = self.read_lock();
-        links
+        self.read_lock()
+            .links
             .iter()
             .map(|(id, link)| (*id, link.status.contact()))
             .collect()
@@ -227,7 +284,9 @@ impl PeerLinks {
     }
 
     pub(crate) fn stop(&self) {
-        for link in std::mem::take(&mut *self.write_lock()).into_values() {
+        let mut table = self.write_lock();
+        table.is_stopped = true;
+        for link in std::mem::take(&mut table.links).into_values() {
             link.stop();
         }
     }

@@ -13,8 +13,8 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::dialing;
-use super::link::PeerLink;
-use kvorum_transport::{HttpConnection, OutgoingHttpBody, OutgoingRequest};
+use super::link::{LinkConnection, PeerLink};
+use kvorum_transport::{OutgoingHttpBody, OutgoingRequest};
 
 /// Maximum number of messages waiting to be posted. Source: as above, `pipelineBufSize`.
 pub(super) const QUEUED_MESSAGES_MAX: usize = 64;
@@ -30,7 +30,7 @@ pub(super) type PipelineQueue = Arc<Mutex<mpsc::Receiver<Box<raftpb::Message>>>>
 
 /// Posts queued Raft messages to the peer one at a time until the link is stopped.
 pub(super) async fn send_queued_messages(link: Arc<PeerLink>, queue: PipelineQueue) {
-    let mut idle_connection: Option<HttpConnection> = None;
+    let mut idle_connection: Option<LinkConnection> = None;
     loop {
         let Some(message) = queue.lock().await.recv().await else {
             return;
@@ -40,15 +40,15 @@ pub(super) async fn send_queued_messages(link: Arc<PeerLink>, queue: PipelineQue
         let Err(message) = link.send_on_stream(message) else {
             continue;
         };
-        let connection = match idle_connection.take().filter(HttpConnection::is_open) {
+        let connection = match idle_connection.take().filter(|it| it.http.is_open()) {
             Some(connection) => Ok(connection),
             None => tokio::select! {
                 dialed = link.dial() => dialed.map_err(Some),
                 () = stream_opened => Err(None),
             },
         };
-        let posted = match connection {
-            Ok(connection) => post_raft_message(&link, connection, &message).await,
+        let mut connection = match connection {
+            Ok(connection) => connection,
             Err(error) => {
                 if let Some(error) = error {
                     link.status.mark_inactive("write", &error);
@@ -60,13 +60,14 @@ pub(super) async fn send_queued_messages(link: Arc<PeerLink>, queue: PipelineQue
                 continue;
             }
         };
-        match posted {
-            Ok(connection) => {
+        match post_raft_message(&link, &mut connection, &message).await {
+            Ok(()) => {
                 idle_connection = Some(connection);
                 link.status.mark_active();
                 link.peer_alive.notify_waiters();
             }
             Err(error) => {
+                link.urls.skip_failed_url(&connection.url);
                 link.sent_failures.increment();
                 link.status.mark_inactive("write", &error);
                 link.report_unreachable();
@@ -75,12 +76,11 @@ pub(super) async fn send_queued_messages(link: Arc<PeerLink>, queue: PipelineQue
     }
 }
 
-/// Returns the connection for reuse once the peer has accepted the message.
 async fn post_raft_message(
     link: &PeerLink,
-    mut connection: HttpConnection,
+    connection: &mut LinkConnection,
     message: &raftpb::Message,
-) -> io::Result<HttpConnection> {
+) -> io::Result<()> {
     let local = link.local_context();
     let body = message.encode_to_vec();
     let length = body.len() as u64;
@@ -93,7 +93,7 @@ async fn post_raft_message(
         body: OutgoingHttpBody::Whole(body.into()),
     };
     let exchange = async {
-        let response = connection.send(request).await?;
+        let response = connection.http.send(request).await?;
         let status = response.status;
         let text = response.body.read_to_end(ERROR_BODY_BYTES_MAX).await;
         io::Result::Ok((status, text.unwrap_or_default()))
@@ -103,7 +103,7 @@ async fn post_raft_message(
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     check_post_status_and_stop_if_removed(link, status, &text)?;
     link.sent_bytes.add(length);
-    Ok(connection)
+    Ok(())
 }
 
 /// Checks that the peer accepted a posted Raft message or snapshot. Stops this member if the peer reports

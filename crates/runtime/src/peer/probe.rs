@@ -1,72 +1,78 @@
-//! Probes each peer's health and round-trip time.
+//! Probes each peer's health, round-trip time and clock. The probes also keep a pooled connection to it open.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/probing_status.go`.
 
-use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use tokio::time::{sleep, timeout};
+use chrono::DateTime;
+use kvorum_config::GoDuration;
+use tokio::time::sleep;
 use tracing::warn;
 
 use super::link::PeerLink;
-use kvorum_transport::{HttpConnection, OutgoingHttpBody, OutgoingRequest};
+use super::{PeerRequest, PeerResponse};
 
 pub(super) const PATH: &str = "/raft/probing";
 
-/// Time between health probes of a peer. Source: as above, `ConnReadTimeout - time.Second`.
+/// Time between health probes of a peer. etcd closes a connection that is idle for a second more.
+/// Source: as above, `ConnReadTimeout - time.Second`.
 const INTERVAL: Duration = Duration::from_secs(4);
 
-const RESPONSE_BYTES_MAX: usize = 4096;
+/// A larger difference between the clocks is logged. Source: as above, `monitorProbingStatus`.
+const CLOCK_DRIFT_MAX: Duration = Duration::from_secs(1);
+const DRIFT_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(super) async fn probe_peer_periodically(link: Arc<PeerLink>) {
-    let mut idle_connection: Option<HttpConnection> = None;
+    let local = link.local_context();
+    let round_trips = &local.published.metrics().peer_round_trip;
+    let round_trips = round_trips.with_labels(&[&link.id.to_string()]);
+    let (request, mut next_drift_warning) = (PeerRequest::get(PATH), Instant::now());
     loop {
         sleep(INTERVAL).await;
-        let url = link.urls.current_url();
-        let result = timeout(
-            link.local_context().read_timeout,
-            measure_round_trip(&link, &mut idle_connection),
-        )
-        .await;
-        let timed_out = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout"));
-        match result.unwrap_or_else(timed_out) {
-            Ok(took) => link.round_trip.observe_duration(took),
+        let (url, sent_at) = (link.urls.current_url(), SystemTime::now());
+        let check = |response: PeerResponse| match response.status {
+            200 => Ok(response),
+            _ => Err(response.unexpected_status_error()),
+        };
+        let response = match link.request(&request, local.read_timeout, check).await {
+            Ok(response) => response,
             Err(error) => {
-                idle_connection = None;
-                warn!(
-                    "remote-peer-id" = %link.id,
-                    "remote-peer-url" = url,
-                    %error,
-                    "prober detected unhealthy status"
-                );
+                warn!("remote-peer-id" = %link.id, "remote-peer-url" = url, %error, "prober detected unhealthy status");
+                continue;
             }
+        };
+        round_trips.observe_duration(response.round_trip);
+        let drift = clock_drift(&response.body, sent_at, SystemTime::now());
+        if let Some(drift) = drift.filter(|it| *it > CLOCK_DRIFT_MAX)
+            && next_drift_warning <= Instant::now()
+        {
+            next_drift_warning = Instant::now() + DRIFT_WARNING_INTERVAL;
+            warn!("remote-peer-id" = %link.id, "clock-drift" = %GoDuration::from(drift), "prober found high clock drift");
         }
     }
 }
 
-async fn measure_round_trip(
-    link: &PeerLink,
-    idle_connection: &mut Option<HttpConnection>,
-) -> io::Result<Duration> {
-    let mut connection = match idle_connection.take().filter(HttpConnection::is_open) {
-        Some(connection) => connection,
-        None => link.dial().await?,
-    };
-    let started = Instant::now();
-    let request = OutgoingRequest {
-        method: "GET",
-        path: PATH.to_owned(),
-        headers: Vec::new(),
-        body: OutgoingHttpBody::Whole(bytes::Bytes::new()),
-    };
-    let response = connection.send(request).await?;
-    if response.status != 200 {
-        let text = format!("unexpected http status {} from peer probe", response.status);
-        return Err(io::Error::other(text));
+/// How far the time in a probe's response is outside the probe's own start and end.
+fn clock_drift(body: &[u8], start: SystemTime, end: SystemTime) -> Option<Duration> {
+    let fields: serde_json::Value = serde_json::from_slice(body).ok()?;
+    let theirs = SystemTime::from(DateTime::parse_from_rfc3339(fields["Now"].as_str()?).ok()?);
+    let drift = start.duration_since(theirs).or(theirs.duration_since(end));
+    Some(drift.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_probe_is_no_clock_drift() {
+        let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        let body = br#"{"OK":true,"Now":"1970-01-01T01:00:10.000+01:00"}"#;
+        for (start, end, drift) in [(5, 15, 0), (13, 14, 3), (5, 6, 4)] {
+            let found = clock_drift(body, at(start), at(end));
+            assert_eq!(found, Some(Duration::from_secs(drift)));
+        }
+        assert_eq!(clock_drift(b"{}", at(0), at(0)), None);
     }
-    let body = response.body.read_to_end(RESPONSE_BYTES_MAX).await;
-    body.map_err(io::Error::other)?;
-    *idle_connection = Some(connection);
-    Ok(started.elapsed())
 }

@@ -99,9 +99,11 @@ pub(super) fn check_sender_cluster_and_version(
     Ok(())
 }
 
-/// Rejects a message that comes from a removed member or is addressed to another member.
-pub(super) fn check_message_sender_and_recipient(
+/// Rejects a message that comes from a removed member or is addressed to another member. Makes sure that any other can
+/// be answered.
+pub(super) fn admit_message(
     links: &PeerLinks,
+    request: &HttpRequest,
     message: &raftpb::Message,
 ) -> Result<(), HttpResponse> {
     let local = links.local_context();
@@ -129,6 +131,9 @@ pub(super) fn check_message_sender_and_recipient(
             links.local_context().identity,
             response,
         ));
+    }
+    if let Some(sender) = dialing::sender_id(request) {
+        links.note_sender(sender, request);
     }
     Ok(())
 }
@@ -164,7 +169,7 @@ async fn handle_posted_message(
         .peer_received_bytes
         .with_labels(&[&label])
         .add(length);
-    if let Err(refused) = check_message_sender_and_recipient(links, &message) {
+    if let Err(refused) = admit_message(links, request, &message) {
         metrics
             .peer_received_failures
             .with_labels(&[&label])
@@ -176,13 +181,17 @@ async fn handle_posted_message(
             link.peer_alive.notify_waiters();
             link.deliver_to_core(Box::new(message)).await;
         }
-        // The sender is a new member whose addition has not been applied here yet.
+        // The log is still being replayed, or the sender has not said where it is.
         None => local.queue.send(CoreCommand::Message {
             message: Box::new(message),
             permit: None,
         }),
     }
     with_cluster_id_header(links.local_context().identity, empty_response(204))
+}
+
+pub(crate) fn removed_member_response() -> HttpResponse {
+    http_responses::error(410, "removed member")
 }
 
 pub(super) fn empty_response(status: u16) -> HttpResponse {
@@ -233,9 +242,11 @@ fn handle_stream_request(links: &PeerLinks, request: &HttpRequest) -> StreamingH
         .is_removed(from)
     {
         warn!("remote-peer-id-stream-handler" = %local.identity.member, "remote-peer-id-from" = %from, "rejected stream from remote peer because it was removed");
-        return refuse(empty_response(410));
+        return refuse(removed_member_response());
     }
-    let Some(link) = links.link(from) else {
+    links.note_sender(from, request);
+    // As in etcd, an unlisted peer gets its answers through the pipeline.
+    let Some(link) = links.link(from).filter(|link| link.is_listed()) else {
         warn!("remote-peer-id-from" = %from, "failed to find remote peer in cluster");
         return refuse(http_responses::error(404, "error sender not found"));
     };

@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use super::dialing;
-use super::link::PeerLink;
+use super::link::{LinkConnection, PeerLink};
 use super::wire::{Frame, RaftStreamDecoder, StreamKind, WireError};
-use kvorum_transport::{HttpConnection, IncomingResponse, OutgoingHttpBody, OutgoingRequest};
+use super::{dialing, request};
+use kvorum_transport::{IncomingResponse, OutgoingHttpBody, OutgoingRequest};
 
 /// Initial reconnect delay. It doubles with each failure, up to [`RETRY_MAX`].
 /// Source: etcd v3.7.1 `rafthttp/stream.go`, `streamReader.run` (a constant 100 ms).
@@ -88,6 +88,11 @@ pub(super) async fn read_stream_with_reconnect(link: Arc<PeerLink>, kind: Stream
                 if let PeerStreamError::Refused(reason) = &error {
                     warn!("remote-peer-id" = %link.id, error = reason, "request sent was ignored by remote peer");
                 }
+                // A peer that has yet to learn of this member shows that it is alive with each message. Dialing that
+                // often would use up the ports.
+                if matches!(error, PeerStreamError::UnknownToPeer) {
+                    sleep(RETRY_MIN).await;
+                }
             }
         }
         // Reconnect early if the peer shows that it is back.
@@ -112,9 +117,19 @@ impl<'a> ActiveInboundStream<'a> {
 async fn open_inbound_stream(
     link: &PeerLink,
     kind: StreamKind,
-) -> Result<(HttpConnection, IncomingResponse), PeerStreamError> {
-    let local = link.local_context();
+) -> Result<(LinkConnection, IncomingResponse), PeerStreamError> {
     let mut connection = link.dial().await?;
+    let response = request_stream(link, &mut connection, kind).await;
+    let response = response.inspect_err(|_| link.urls.skip_failed_url(&connection.url))?;
+    Ok((connection, response))
+}
+
+async fn request_stream(
+    link: &PeerLink,
+    connection: &mut LinkConnection,
+    kind: StreamKind,
+) -> Result<IncomingResponse, PeerStreamError> {
+    let local = link.local_context();
     let request = OutgoingRequest {
         method: "GET",
         path: format!("{}/{}", kind.path(), local.identity.member),
@@ -122,12 +137,15 @@ async fn open_inbound_stream(
         body: OutgoingHttpBody::Whole(bytes::Bytes::new()),
     };
     let timed_out = |_| PeerStreamError::TimedOut;
-    let response = timeout(local.read_timeout, connection.send(request))
+    let response = timeout(local.read_timeout, connection.http.send(request))
         .await
         .map_err(timed_out)??;
     match response.status {
-        200 => Ok((connection, response)),
-        410 => Err(PeerStreamError::Removed),
+        200 => Ok(response),
+        // Some other HTTP server at the peer's address must not be able to stop this member.
+        410 if request::parse_cluster_header(&response)? == Some(local.identity.cluster) => {
+            Err(PeerStreamError::Removed)
+        }
         404 => Err(PeerStreamError::UnknownToPeer),
         412 => {
             let body = response.body.read_to_end(ERROR_BODY_BYTES_MAX);

@@ -17,7 +17,6 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::Dialer;
-use super::dialing::DIAL_TIMEOUT;
 use super::throttle::SnapshotThrottle;
 use crate::{WalLatency, lower_priority};
 
@@ -68,6 +67,7 @@ impl StateDownload {
         url: &str,
         request: &StateRequest,
     ) -> Result<Self, FetchError> {
+        dialer.look_up(url).await;
         let opened = timeout(OFFER_TIMEOUT, Self::request_offer(dialer, url, request)).await;
         opened.map_err(io::Error::from)?
     }
@@ -85,7 +85,7 @@ impl StateDownload {
         url: &str,
         request: &StateRequest,
     ) -> Result<Self, FetchError> {
-        let mut connection = dialer.dial(url, DIAL_TIMEOUT).await?;
+        let mut connection = dialer.dial_peer(url).await?;
         let request = OutgoingRequest {
             method: "GET",
             path: PATH.to_owned(),

@@ -12,11 +12,17 @@ use kvorum_proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 
 use super::protobuf_response;
 use crate::MemberHandle;
+use crate::cluster::keep_alives::renew_as_leader;
+use crate::peer::leases::{
+    BATCH_LEASES_MAX, KeepAliveBatch, KeepAliveBatchResponse, LEASE_NOT_FOUND,
+};
 use kvorum_transport::http_responses;
 use kvorum_transport::{HttpBody, HttpRequest, HttpResponse, ReadBodyError};
 
 /// Maximum size of a forwarded lease request. Source: as above, `ServeHTTP`.
 const LEASE_REQUEST_BYTES_MAX: usize = 64 * 1024;
+
+const _: () = assert!(BATCH_LEASES_MAX * size_of::<LeaseId>() < LEASE_REQUEST_BYTES_MAX);
 
 async fn decode_lease_request<M: prost::Message + Default>(
     request: &HttpRequest,
@@ -48,7 +54,7 @@ pub(super) async fn handle_keep_alive(
     let make_input = |token, id| CoreInput::KeepAlive { token, id };
     match member.send_lease_request_and_wait(id, make_input).await {
         Ok(lease::LeaseOutput::KeptAlive { ttl_seconds: 0, .. }) => {
-            http_responses::error(404, "lease not found")
+            http_responses::error(404, LEASE_NOT_FOUND)
         }
         Ok(lease::LeaseOutput::KeptAlive { ttl_seconds, .. }) => {
             member.metrics().lease_renewed.increment();
@@ -64,6 +70,28 @@ pub(super) async fn handle_keep_alive(
             "waiting for node to catch up its applied index has timed out",
         ),
     }
+}
+
+pub(super) async fn handle_keep_alive_batch(
+    member: &MemberHandle,
+    request: &HttpRequest,
+    body: HttpBody,
+) -> HttpResponse {
+    let batch: KeepAliveBatch = match decode_lease_request(request, body).await {
+        Ok(batch) => batch,
+        Err(rejection) => return rejection,
+    };
+    // Another cluster at the leader's former address would call all these leases expired.
+    if request.header("x-etcd-cluster-id") != Some(&member.identity().cluster.to_string()) {
+        return http_responses::error(412, "cluster ID mismatch");
+    }
+    let ids: Vec<LeaseId> = batch.ids.into_iter().map(LeaseId).collect();
+    let Some(ttls) = renew_as_leader(member, &ids).await else {
+        return http_responses::error(400, "not a primary lessor");
+    };
+    let renewed = ttls.iter().filter(|ttl| **ttl > Some(0)).count();
+    member.metrics().lease_renewed.add(renewed as u64);
+    protobuf_response(&KeepAliveBatchResponse::new(&ttls))
 }
 
 pub(super) async fn handle_time_to_live(
@@ -84,7 +112,7 @@ pub(super) async fn handle_time_to_live(
         Ok(lease::LeaseOutput::TimeToLive {
             ttl_seconds: -1, ..
         }) => {
-            return http_responses::error(404, "lease not found");
+            return http_responses::error(404, LEASE_NOT_FOUND);
         }
         Ok(lease::LeaseOutput::TimeToLive {
             ttl_seconds,

@@ -14,7 +14,7 @@ use tracing::warn;
 
 use crate::MemberHandle;
 use crate::bootstrap::{find_by_id_or_url, has_started_before};
-use crate::peer::rpc;
+use crate::peer::{PeerLinks, rpc};
 
 /// Timeout of a peer's response during the first-start check. Generous, because a connected peer may still be
 /// replaying its WAL.
@@ -48,14 +48,18 @@ pub(super) async fn verify_first_start_with_peers(
     let mut tasks = JoinSet::new();
     let mut backoff = BACKOFF_MIN;
     while member.query_core(Core::is_first_start).await == Some(true) {
-        let cluster = member.read_view().cluster;
-        for peer in cluster.membership.members() {
-            if peer.id() != own.id() && known.insert(peer.id()) {
+        // A founder that starts late may find a leader that has joined or moved since.
+        for peer in member
+            .peer_links()
+            .map(PeerLinks::known_urls)
+            .unwrap_or_default()
+        {
+            if known.insert(peer.clone()) {
                 tasks.spawn(poll_peer_for_own_start_status(
                     member.clone(),
                     own.clone(),
                     revision,
-                    peer.clone(),
+                    peer,
                 ));
             }
         }
@@ -68,7 +72,7 @@ async fn poll_peer_for_own_start_status(
     member: MemberHandle,
     own: ClusterMember,
     revision: i64,
-    peer: ClusterMember,
+    (peer, urls): (MemberId, Vec<String>),
 ) {
     let mut backoff = BACKOFF_MIN;
     let grace_period = if revision > EMPTY_REVISION {
@@ -78,7 +82,7 @@ async fn poll_peer_for_own_start_status(
     };
     let grace_deadline = Instant::now() + grace_period;
     loop {
-        for url in &peer.peer_urls {
+        for url in &urls {
             let Some(record) = fetch_own_start_status_from_peer(&member, &own, revision, url).await
             else {
                 continue;
@@ -86,7 +90,7 @@ async fn poll_peer_for_own_start_status(
             if record == StartStatusAtPeer::Unreachable && Instant::now() < grace_deadline {
                 continue;
             }
-            member.send_core_input(CoreInput::PeerRecord(peer.id(), record));
+            member.send_core_input(CoreInput::PeerRecord(peer, record));
             if record != StartStatusAtPeer::Unreachable {
                 return;
             }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use crate::MemberHandle;
-use crate::peer::rpc::{self, EntryId, PeerEntry};
+use crate::peer::rpc::{self, EntryAnswer, EntryId, PeerEntry};
 
 /// If a peer does not respond within this time, the member continues without comparing logs.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,16 +46,22 @@ pub(super) async fn compare_log_with_all_peers(member: MemberHandle) {
 async fn compare_log_with_peer(member: MemberHandle, peer: ClusterMember) -> HistoryCheck {
     let consistent = HistoryCheck::Matches(peer.id());
     let last = latest_committed_entry_up_to(&member, LogIndex(u64::MAX)).await;
-    let Some(last) = last.map(|entry| LogIndex(entry.index())) else {
+    let last = last.map(|entry| LogIndex(entry.index()));
+    let (Some(last), Some(links)) = (last, member.peer_links()) else {
         return consistent;
     };
     for url in &peer.peer_urls {
-        let theirs =
-            match rpc::fetch_committed_entry(&member.dialer(), url, last, RESPONSE_TIMEOUT).await {
-                Ok(Some(entry)) if entry.cluster == member.identity().cluster => entry,
-                Ok(_) => return consistent,
-                Err(_) => continue,
-            };
+        let answer = rpc::fetch_committed_entry(links.local_context(), url, last, RESPONSE_TIMEOUT);
+        let theirs = match answer.await {
+            Ok(EntryAnswer::Entry(entry)) if entry.cluster == member.identity().cluster => entry,
+            // Elections wait for this comparison, so the news arrives before other removed members can elect this one.
+            Ok(EntryAnswer::Removed) => {
+                member.send_core_input(CoreInput::Removed);
+                return consistent;
+            }
+            Ok(_) => return consistent,
+            Err(_) => continue,
+        };
         let index = LogIndex(theirs.id.index);
         let ours = latest_committed_entry_up_to(&member, index).await;
         let Some(ours) = ours.filter(|ours| ours.index() == index.0) else {

@@ -158,7 +158,8 @@ impl Simulation {
             let Some(process) = &node.process else {
                 continue;
             };
-            if process.view.applied < founded {
+            // A removed member's consensus halts, while apply finishes what it has.
+            if process.view.applied < founded || process.is_removed {
                 continue;
             }
             let now = node.clock.to_local_time(self.now);

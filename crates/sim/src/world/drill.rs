@@ -48,6 +48,8 @@ pub enum FaultDrill {
     Recoveries,
     /// A short run in which learners serve clients; see `replicas`.
     Replicas,
+    /// A short run in which a member is down while others join and leave; see `absences`.
+    Absences,
 }
 
 impl FaultDrill {
@@ -66,6 +68,7 @@ impl FaultDrill {
         FaultDrill::Repairs,
         FaultDrill::Recoveries,
         FaultDrill::Replicas,
+        FaultDrill::Absences,
     ];
 
     /// The drill's name on the command line.
@@ -82,6 +85,7 @@ impl FaultDrill {
             FaultDrill::Repairs => "repairs",
             FaultDrill::Recoveries => "recoveries",
             FaultDrill::Replicas => "replicas",
+            FaultDrill::Absences => "absences",
         }
     }
 }
@@ -113,7 +117,9 @@ impl DrillState {
 impl Simulation {
     pub(super) fn schedule_drill_step(&mut self) {
         let pause = match self.config.drill {
-            None | Some(FaultDrill::Elections | FaultDrill::Liveness) => return,
+            None | Some(FaultDrill::Elections | FaultDrill::Liveness | FaultDrill::Absences) => {
+                return;
+            }
             Some(FaultDrill::Comebacks) => comeback::POLL_INTERVAL,
             Some(FaultDrill::Replicas) => self.drill_state.random_millis(200, 800),
             Some(_) => self.drill_state.random_millis(300, 3_000),
@@ -141,7 +147,7 @@ impl Simulation {
             Some(FaultDrill::Joins | FaultDrill::Repairs | FaultDrill::Recoveries) => {}
             Some(FaultDrill::Comebacks) => self.advance_comeback_drill(),
             Some(FaultDrill::Replicas) => self.run_replicas_drill_step(),
-            Some(FaultDrill::Elections | FaultDrill::Liveness) | None => {}
+            Some(FaultDrill::Elections | FaultDrill::Liveness | FaultDrill::Absences) | None => {}
         }
     }
 

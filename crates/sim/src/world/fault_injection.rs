@@ -33,7 +33,11 @@ impl Simulation {
     }
 
     pub(super) fn inject_random_fault(&mut self) {
-        if self.is_recovering || self.is_drill_active(FaultDrill::Liveness) {
+        let is_scripted = matches!(
+            self.config.drill,
+            Some(FaultDrill::Liveness | FaultDrill::Absences)
+        );
+        if self.is_recovering || is_scripted {
             return;
         }
         if !self.config.has_random_faults {
@@ -327,6 +331,7 @@ impl Simulation {
             mix: &self.config,
             founders: &self.founders,
             joins: self.nodes[node_index].joins,
+            membership: None,
         };
         let counter = match MemberProcess::start(&disk, &start) {
             Ok(_) => "disks opened after ignored syncs",
@@ -426,6 +431,7 @@ impl Simulation {
             mix: &self.config,
             founders: &self.founders,
             joins: node.joins,
+            membership: node.joins.then(|| self.newest_membership()).flatten(),
         };
         match MemberProcess::start(&node.disk, &start) {
             Ok((process, found)) => {

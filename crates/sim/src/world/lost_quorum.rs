@@ -99,12 +99,12 @@ impl Simulation {
         self.run_until(self.now + Duration::from_millis(2));
     }
 
-    fn take_down(&mut self, node_index: NodeIndex) {
+    pub(super) fn take_down(&mut self, node_index: NodeIndex) {
         self.kill_process(node_index);
         self.nodes[node_index].is_gone = true;
     }
 
-    fn bring_up(&mut self, node_index: NodeIndex) {
+    pub(super) fn bring_up(&mut self, node_index: NodeIndex) {
         self.nodes[node_index].is_gone = false;
         self.start_member(node_index);
     }

@@ -23,8 +23,8 @@ use crate::history::{ClientResponse, RecordedKeyChange, RefusalReason};
 const TICK: Duration = Duration::from_millis(100);
 /// Duration of a hung job in a single-fault trial. Longer than the client timeout.
 const HANG: Duration = Duration::from_secs(9);
-/// etcd's message when a removed member stops.
-const REMOVED: &str = "the member has been permanently removed from the cluster";
+/// How long a removed member keeps running, as in the server.
+const REMOVED_STOP_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of historical events the watch hub reads per step.
 const POLL_BUDGET_MAX: u64 = 20;
 /// Steps between invariant checks. Sampling is enough because a broken invariant stays broken.
@@ -164,6 +164,11 @@ impl Simulation {
                 CoreOutput::Notice(ApplyEffect::CompactionFinished { .. }) => {
                     self.count_event("compactions finished");
                 }
+                CoreOutput::Notice(ApplyEffect::MembershipChanged) => {
+                    if let Some(process) = &mut self.nodes[node_index].process {
+                        process.has_new_membership = true;
+                    }
+                }
                 CoreOutput::Notice(ApplyEffect::Checkpointed(_)) => self.count_event("checkpoints"),
                 CoreOutput::Accepted { .. } | CoreOutput::Free(_) | CoreOutput::Notice(_) => {}
                 CoreOutput::SnapshotDone { index, installed } => {
@@ -195,8 +200,11 @@ impl Simulation {
                 }
                 // The stop that follows is a violation.
                 CoreOutput::WrongDisk(_) => {}
-                CoreOutput::Stop { reason } if reason == REMOVED => {
-                    self.stop_removed_member(node_index);
+                CoreOutput::Removed => {
+                    if let Some(process) = &mut self.nodes[node_index].process {
+                        process.is_removed = true;
+                    }
+                    self.schedule(REMOVED_STOP_DELAY, SimEvent::StopRemoved { node_index });
                 }
                 CoreOutput::Stop { reason } => {
                     self.report_violation("members must not stop unexpectedly", reason);
@@ -531,6 +539,7 @@ impl Simulation {
         let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
+        process.update_routes();
         if process.start_serving_if_ready(seed) {
             self.log
                 .write_line(self.now, || format!("member {node_index}: serving clients"));

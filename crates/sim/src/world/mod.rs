@@ -9,6 +9,7 @@
 //! Each process start gets a unique boot number. Events carry it, so that they do not reach a restarted
 //! process.
 
+mod absences;
 mod agreement;
 mod backup;
 mod client;
@@ -267,6 +268,9 @@ enum SimEvent {
     },
     /// A member learns from a peer that it was removed.
     RemovalNotice {
+        boot: u64,
+    },
+    StopRemoved {
         node_index: NodeIndex,
     },
 }
@@ -391,6 +395,9 @@ impl Simulation {
         let end = self.now + self.config.length;
         if self.is_drill_active(FaultDrill::Liveness) {
             self.run_liveness_drill(end);
+        }
+        if self.is_drill_active(FaultDrill::Absences) {
+            self.run_absences_drill();
         }
         if self.config.loses_quorum {
             self.run_until(self.now + self.config.length * 2 / 5);
@@ -608,6 +615,7 @@ impl Simulation {
             | SimEvent::WatchRequestArrives { boot, .. }
             | SimEvent::Unreachable { boot, .. }
             | SimEvent::Closed { boot, .. }
+            | SimEvent::RemovalNotice { boot }
             | SimEvent::TransferBroken { boot, .. }
             | SimEvent::TransferTimeout { boot, .. }
             | SimEvent::SnapshotSent { boot, .. } => self.node_index_by_boot(*boot),
@@ -705,7 +713,8 @@ impl Simulation {
                 number,
                 received,
             } => self.send_to_core(boot, CoreInput::SnapshotSent { number, received }),
-            SimEvent::RemovalNotice { node_index } => self.stop_removed_member(node_index),
+            SimEvent::StopRemoved { node_index } => self.stop_removed_member(node_index),
+            SimEvent::RemovalNotice { boot } => self.send_to_core(boot, CoreInput::Removed),
         }
     }
 

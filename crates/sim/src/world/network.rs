@@ -58,6 +58,9 @@ impl Simulation {
                 format!("raft message has an unknown recipient: {message:?}"),
             );
         };
+        if !self.has_route(from, peer) {
+            return self.count_event("messages without a route");
+        }
         self.count_event("messages between members");
         if message.r#type() == MessageType::MsgReadIndexResp && message.reject() {
             self.count_event("forwarded proposals refused");
@@ -96,6 +99,12 @@ impl Simulation {
         self.schedule(delay, SimEvent::Deliver { to, message });
     }
 
+    /// Whether the server would have a link to the peer.
+    fn has_route(&self, from: NodeIndex, peer: MemberId) -> bool {
+        let process = self.nodes[from].process.as_ref();
+        process.is_some_and(|it| it.routes.route(peer).is_some())
+    }
+
     /// Like the real transport, reports only some of the failed sends.
     fn maybe_report_unreachable(&mut self, from: NodeIndex, peer: MemberId) {
         if !self.network_rng.chance(1, 4) {
@@ -120,14 +129,19 @@ impl Simulation {
         if process.view.cluster.membership.is_removed(from) {
             if let Some(node_index) = self.node_index_by_id(from)
                 && !self.is_link_cut(to, node_index)
+                && let Some(boot) = self.nodes[node_index].process.as_ref().map(|it| it.boot)
             {
                 self.count_event("removed members rejected by a peer");
                 let delay = self.random_peer_latency(to, node_index);
-                self.schedule(delay, SimEvent::RemovalNotice { node_index });
+                self.schedule(delay, SimEvent::RemovalNotice { boot });
             }
             return;
         }
+        let is_unlisted = process.note_sender(from);
         process.core.input(CoreInput::Message(message));
+        if is_unlisted {
+            self.count_event("messages from unlisted peers");
+        }
     }
 
     /// Breaks a member's snapshot transfers and tells its peers that its connections closed. Not called after

@@ -123,8 +123,7 @@ impl Simulation {
         else {
             return;
         };
-        self.start_added_and_stop_removed_members(&membership);
-        self.publish_new_member_names(&membership);
+        self.follow_membership(&membership);
         let Some(node_index) = self.pick_serving_member() else {
             return;
         };
@@ -174,6 +173,12 @@ impl Simulation {
         let views = self.nodes.iter().filter_map(|node| node.process.as_ref());
         let newest = views.max_by_key(|process| process.view.applied)?;
         Some(newest.view.cluster.membership.clone())
+    }
+
+    /// The routine work after a membership change.
+    pub(super) fn follow_membership(&mut self, membership: &Membership) {
+        self.start_added_and_stop_removed_members(membership);
+        self.publish_new_member_names(membership);
     }
 
     /// Starts new members, and stops removed ones that are still running.

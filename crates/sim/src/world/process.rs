@@ -8,7 +8,7 @@ use kvorum_member::apply::{Apply, LocalIdentity, ReadView};
 use kvorum_member::backend::import::BackendImportError;
 use kvorum_member::checkpoint::stream::SnapshotStreamDecoder;
 use kvorum_member::checkpoint::{self, OpenError, ReceiveError};
-use kvorum_member::cluster;
+use kvorum_member::cluster::{self, Membership, PeerRoutes};
 use kvorum_member::consensus::{self, InitialMember};
 use kvorum_member::core::{Core, CoreInput};
 use kvorum_member::lease::LeaseDeadlines;
@@ -59,6 +59,11 @@ pub(super) struct MemberProcess {
     pub(super) boot: u64,
     member: MemberId,
     pub(super) core: Core,
+    pub(super) routes: PeerRoutes,
+    /// Whether `routes` has yet to follow the membership in `view`.
+    pub(super) has_new_membership: bool,
+    /// Whether the member knows that it was removed. It takes no new clients then.
+    pub(super) is_removed: bool,
     executor: WalExecutor<Disk>,
     background: BackgroundExecutor<Disk>,
     state: checkpoint::StateJobExecutor<Disk>,
@@ -166,6 +171,8 @@ pub(super) struct ProcessConfig<'a> {
     pub(super) founders: &'a [MemberId],
     /// Whether this member joins an existing cluster.
     pub(super) joins: bool,
+    /// The member list that a joining member gets from the cluster.
+    pub(super) membership: Option<Membership>,
 }
 
 impl MemberProcess {
@@ -214,7 +221,11 @@ impl MemberProcess {
         config.message_bytes_max = start.mix.append_bytes_max;
         config.serves_as_learner = start.joins && start.mix.drill == Some(FaultDrill::Replicas);
         // Term 0 means the first WAL write never finished, so it is safe to start afresh.
-        let core = match (recovered.hard_state.term(), start.joins) {
+        let term = recovered.hard_state.term();
+        let initial_peers = start.membership.iter().filter(|_| term == 0);
+        let initial_peers = initial_peers.flat_map(Membership::members);
+        let initial_peers = initial_peers.map(|it| (it.id(), it.peer_urls.clone()));
+        let core = match (term, start.joins) {
             (0, true) => Core::join(config, log, apply, lease),
             (0, false) => {
                 let members = initial_members(start.founders);
@@ -231,6 +242,9 @@ impl MemberProcess {
             boot,
             member,
             core,
+            routes: PeerRoutes::new(member, initial_peers.collect()),
+            has_new_membership: true,
+            is_removed: false,
             executor,
             background,
             state: checkpoint::StateJobExecutor::new(state),
@@ -270,6 +284,25 @@ impl MemberProcess {
             self.hub = Some(WatchHub::new(config, self.view.keys.clone()));
         }
         opens
+    }
+
+    /// Like the server, ignores the memberships that the WAL replay passes through.
+    pub(super) fn update_routes(&mut self) {
+        if self.has_new_membership && self.core.replay_progress().is_none() {
+            self.has_new_membership = false;
+            self.routes.set_membership(&self.view.cluster.membership);
+        }
+    }
+
+    /// Notes a peer's request, which names its URLs. Returns whether the peer is missing from the member list.
+    pub(super) fn note_sender(&mut self, sender: MemberId) -> bool {
+        // The simulated network ignores URLs, so those of a listed peer do not matter.
+        let is_unlisted = !matches!(self.routes.route(sender), Some(cluster::Route::Listed(_)));
+        if is_unlisted {
+            self.routes
+                .on_request(sender, member_record(sender, false).peer_urls);
+        }
+        is_unlisted
     }
 
     pub(super) fn next_request_id(&mut self) -> RequestId {
@@ -365,6 +398,7 @@ impl MemberProcess {
 
     pub(super) fn check_invariants(&self) {
         self.core.check_invariants();
+        self.routes.check_invariants();
         if let Some(hub) = &self.hub {
             hub.check_invariants();
         }

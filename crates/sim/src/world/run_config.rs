@@ -163,6 +163,9 @@ impl RunConfig {
         if options.drill == Some(FaultDrill::Replicas) && !options.no_drill {
             return Self::for_replicas_drill(random, options);
         }
+        if options.drill == Some(FaultDrill::Absences) && !options.no_drill {
+            return Self::for_absences_drill(random, options);
+        }
         if options
             .drill
             .is_some_and(|drill| FaultDrill::SHORT.contains(&drill))
@@ -216,6 +219,30 @@ impl RunConfig {
             down_millis: (1, 300),
             damage_gap_millis: None,
             loses_quorum: false,
+            ..Self::with_random_faults(random, &options)
+        }
+    }
+
+    /// Nothing but the drill's own faults may delay or refuse a membership change.
+    fn for_absences_drill(random: &mut SimRng, options: &RunOptions) -> Self {
+        let options = RunOptions {
+            // The drill takes as long as it needs.
+            length: Duration::ZERO,
+            intensity: Some(FaultIntensity::Quiet),
+            members: Some(
+                options
+                    .members
+                    .unwrap_or(*random.pick(&[3, 4, 5]))
+                    .clamp(3, 5),
+            ),
+            ..options.clone()
+        };
+        Self {
+            drill: options.drill,
+            has_operator: false,
+            has_users: false,
+            quota_bytes: None,
+            unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
             ..Self::with_random_faults(random, &options)
         }
     }

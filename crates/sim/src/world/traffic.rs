@@ -58,7 +58,7 @@ impl Simulation {
     /// Returns the member's boot number if it accepts requests.
     pub(super) fn boot_if_serving(&self, node_index: NodeIndex) -> Option<u64> {
         let process = self.nodes.get(node_index)?.process.as_ref()?;
-        process.hub.as_ref().map(|_| process.boot)
+        (process.hub.is_some() && !process.is_removed).then_some(process.boot)
     }
 
     /// Picks a random member, which may be down.

@@ -20,6 +20,7 @@ use kvorum_member::checkpoint::stream::{
     SendStep, SnapshotStreamDecoder, SnapshotStreamEncoder, SnapshotStreamError,
 };
 use kvorum_member::consensus::SnapshotNumber;
+use kvorum_member::core::CoreInput;
 use kvorum_member::snapshot_slot::SlotAdmission;
 use kvorum_proto::ids::{LogIndex, MemberId, Moment, Term};
 use kvorum_proto::raftpb::Message;
@@ -132,6 +133,10 @@ impl Simulation {
         let Some(process) = &self.nodes[from].process else {
             return;
         };
+        if process.routes.route(self.nodes[to].id).is_none() {
+            let (boot, received) = (process.boot, false);
+            return self.send_to_core(boot, CoreInput::SnapshotSent { number, received });
+        }
         let (sender, index) = (process.boot, state.snapshot_metadata().index());
         let apply = process.core.applied_state();
         let digest =
@@ -258,6 +263,12 @@ impl Simulation {
         };
         if process.view.cluster.membership.is_removed(sender) {
             return false;
+        }
+        if process.note_sender(sender) {
+            *self
+                .counts
+                .entry("snapshots from an unlisted leader")
+                .or_default() += 1;
         }
         match (process.snapshot_slot.request(term), &process.incoming) {
             (SlotAdmission::Granted, None) => self.remove_received_database(to),

@@ -8,7 +8,6 @@ use prost::Message as _;
 use raft::eraftpb::{self, MessageType};
 use raft::{SnapshotStatus, StateRole};
 
-use super::super::fast_election::FastElection;
 use super::super::first_start::MessageVerdict;
 use super::super::refusals::{self, Proposer};
 use super::super::{
@@ -24,6 +23,7 @@ impl Consensus {
         if self.bootstrap_ticket.is_none() && self.may_campaign() {
             self.node.tick();
         }
+        self.forget_silent_leader();
         self.advance_fast_election();
         self.check_disk();
         self.announce_replica_if_due();
@@ -116,6 +116,7 @@ impl Consensus {
         let proposal = QueuedProposal {
             proposer,
             required_term,
+            needs_handover: self.is_own_removal(&entry),
             entry,
         };
         let log = &self.node.raft.raft_log;
@@ -173,17 +174,18 @@ impl Consensus {
         };
         if let Err(error) = result {
             let node = MemberId(change.node_id());
-            self.outputs.push_back(ConsensusOutput::Stop(format!(
+            return self.outputs.push_back(ConsensusOutput::Stop(format!(
                 "cannot apply the committed membership change for member {node}: {error}"
             )));
         }
+        self.replace_leader_if_removed(change);
     }
 
     pub(super) fn on_peer_message(&mut self, message: raftpb::Message) {
-        if self.bootstrap_ticket.is_some() {
+        let from = MemberId(message.from());
+        if self.bootstrap_ticket.is_some() || self.removed_leader == Some(from) {
             return;
         }
-        let from = MemberId(message.from());
         let message = match convert::message_from_wire(message) {
             Ok(message) => message,
             Err(error) => {
@@ -242,6 +244,7 @@ impl Consensus {
         if let Err(error) = self.node.step(message) {
             tracing::debug!(%from, %error, "raft message from peer ignored");
         }
+        self.note_if_leader(from);
         if is_append && self.node.raft.msgs.len() > queued {
             let is_commit_notice = is_empty && self.node.raft.raft_log.committed > committed;
             self.drop_repeated_acknowledgement(is_commit_notice);
@@ -496,6 +499,7 @@ impl Consensus {
                         "raft could not process a snapshot from a peer; ignoring it"
                     );
                 }
+                self.note_if_leader(from);
             }
             Ok(converted) if converted.to != self.config.member.0 => {
                 tracing::warn!(%from, "snapshot from peer refused: it is for another member");
@@ -549,43 +553,6 @@ impl Consensus {
         // The report makes raft-rs forget the snapshot's index.
         self.track_followers();
         self.node.report_snapshot(to.0, status);
-    }
-
-    /// Starts a fast election if the disconnected peer was the leader.
-    pub(super) fn on_peer_disconnected(&mut self, peer: MemberId) {
-        self.retention.on_disconnected(peer.0);
-        let raft = &mut self.node.raft;
-        if raft.leader_id != peer.0 || peer == self.config.member {
-            return;
-        }
-        tracing::info!(
-            leader = %peer,
-            "the leader has closed its connections to this member; assuming that it is down"
-        );
-        raft.leader_id = raft::INVALID_ID;
-        if !self.config.pre_vote {
-            return;
-        }
-        let mut voters: Vec<u64> = raft.prs().conf().to_conf_state().voters;
-        voters.sort_unstable();
-        let term = Term(raft.term);
-        self.fast_election = FastElection::new(self.now, term, self.config.member, peer, &voters);
-        self.advance_fast_election();
-    }
-
-    /// Requests pre-votes during this member's time slot in a fast election, as long as there is no leader.
-    fn advance_fast_election(&mut self) {
-        let Some(fast_election) = self.fast_election else {
-            return;
-        };
-        let raft = &self.node.raft;
-        let is_needless =
-            raft.leader_id != raft::INVALID_ID || Term(raft.term) != fast_election.term;
-        if is_needless || fast_election.is_over(self.now) {
-            self.fast_election = None;
-        } else if fast_election.is_own_slot(self.now) {
-            self.campaign();
-        }
     }
 
     pub(super) fn fast_forward_election_timer(&mut self) {

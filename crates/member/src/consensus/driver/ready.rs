@@ -24,7 +24,11 @@ impl Consensus {
 
     /// Passes queued proposals to raft-rs in messages of bounded size.
     pub(super) fn flush_proposals(&mut self) {
-        while self.is_next_proposal_ready() && self.may_propose() {
+        loop {
+            self.hand_over_before_own_removal();
+            if !self.is_next_proposal_ready() || !self.may_propose() {
+                return;
+            }
             let mut proposers = self.spare_proposers.take();
             // raft-rs takes ownership of this list, so it cannot be reused.
             let mut entries = Vec::with_capacity(self.queued.len());
@@ -62,7 +66,7 @@ impl Consensus {
     fn is_next_proposal_ready(&self) -> bool {
         self.queued.front().is_some_and(|(_, next)| {
             next.entry.entry_type == eraftpb::EntryType::EntryNormal
-                || self.node.raft.apply_to_current_term()
+                || self.node.raft.apply_to_current_term() && !self.is_handover_due()
         })
     }
 

@@ -29,8 +29,7 @@ impl Consensus {
 
     /// Transfers the leadership to the voter that has stored the most. Among equals, a retry picks another one.
     fn hand_over(&mut self) {
-        let peers = self.replication_progress().into_iter();
-        let voters = peers.filter(|it| !it.is_learner && it.member != self.config.member);
+        let voters = self.other_voters();
         let is_untried = |member: MemberId| Some(member) != self.last_successor;
         let Some(successor) = voters.max_by_key(|it| (it.matched, is_untried(it.member))) else {
             return;

@@ -99,6 +99,7 @@ impl<'a> ScriptCommand<'a> {
         let input = match self.verb {
             "propose" => ConsensusInput::Propose(self.parse_proposals()),
             "read" => ConsensusInput::Read(ReadToken(self.numeric_argument(1))),
+            "removed" => ConsensusInput::Removed,
             "campaign" => ConsensusInput::Campaign,
             "transfer" => ConsensusInput::TransferLeader(MemberId(self.numeric_argument(1))),
             "applied" => ConsensusInput::Applied(LogIndex(self.numeric_argument(1))),

@@ -94,6 +94,7 @@ fn format_output(output: &ConsensusOutput) -> String {
         ConsensusOutput::Stop(reason) => format!("stop: {reason}"),
         ConsensusOutput::Commit(_)
         | ConsensusOutput::Install(_)
+        | ConsensusOutput::Removed
         | ConsensusOutput::SnapshotRefused(_) => {
             format!("{output:?}")
         }

@@ -37,6 +37,16 @@ fn membership_changes_go_through_the_log() {
 }
 
 #[test]
+fn leader_hands_over_before_removal_and_removed_member_halts() {
+    assert_script_output(include_str!("../testdata/removal.txt"));
+}
+
+#[test]
+fn learner_notices_a_silent_leader() {
+    assert_script_output(include_str!("../testdata/silent_leader.txt"));
+}
+
+#[test]
 fn raft_messages_wait_for_wal_sync_only_when_required() {
     assert_script_output(include_str!("../testdata/messages.txt"));
 }

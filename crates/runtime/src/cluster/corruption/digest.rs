@@ -1,6 +1,5 @@
 //! Drives this member's [`DivergenceAudit`]: requests digests from the peers and acts on the findings.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use super::alarm::{self, WHOLE_CLUSTER};
 use super::hash_comparison::{HashComparison, HashTarget};
 use crate::cluster::leader_transfer;
 use crate::disk::defects::DefectRecorder;
-use crate::peer::digests::DigestClient;
+use crate::peer::digests::fetch_digest;
 use crate::{MemberHandle, MonotonicClock};
 
 const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
@@ -62,15 +61,13 @@ impl DigestAuditor {
     /// stops.
     async fn run_until_outvoted(&self) -> Option<DisputedEntry> {
         let clock = MonotonicClock::start();
-        let mut clients = BTreeMap::new();
         while !self.member.is_stopping() {
             sleep(COMPARISON_INTERVAL).await;
             let cluster = self.member.read_view().cluster;
-            clients.retain(|peer, _| cluster.membership.member(*peer).is_some());
             if cluster.membership.members().count() < 2 {
                 continue;
             }
-            self.fetch_digests_from_peers(&mut clients).await?;
+            self.fetch_digests_from_peers().await?;
             let now = clock.now();
             let ended = self.with_audit_on_core_thread(move |audit, trail, roster| {
                 (audit.end_round(trail, roster, now), audit.verified_index())
@@ -109,39 +106,24 @@ impl DigestAuditor {
         stepped.await
     }
 
-    async fn fetch_digests_from_peers(
-        &self,
-        clients: &mut BTreeMap<MemberId, DigestClient>,
-    ) -> Option<()> {
+    async fn fetch_digests_from_peers(&self) -> Option<()> {
         let mut requests = JoinSet::new();
         for (peer, span) in self
             .with_audit_on_core_thread(DivergenceAudit::begin_round)
             .await?
         {
-            let (auditor, mut client) = (self.clone(), clients.remove(&peer).unwrap_or_default());
-            requests.spawn(async move {
-                auditor
-                    .fetch_digests_from_peer(&mut client, peer, span)
-                    .await;
-                (peer, client)
-            });
+            let auditor = self.clone();
+            requests.spawn(async move { auditor.fetch_digests_from_peer(peer, span).await });
         }
-        while let Some(result) = requests.join_next().await {
-            clients.extend(result.ok());
-        }
+        while requests.join_next().await.is_some() {}
         Some(())
     }
 
     /// Fetches digests from one peer until the divergence audit needs nothing more or a request fails.
-    async fn fetch_digests_from_peer(
-        &self,
-        client: &mut DigestClient,
-        peer: MemberId,
-        span: EntrySpan,
-    ) {
+    async fn fetch_digests_from_peer(&self, peer: MemberId, span: EntrySpan) {
         let mut next_span = Some(span);
         while let (Some(span), Some(links)) = (next_span, self.member.peer_links())
-            && let Some(response) = client.fetch_digest(links, peer, span).await
+            && let Some(response) = fetch_digest(links, peer, span).await
         {
             let next = self.with_audit_on_core_thread(move |audit, trail, _| {
                 audit.on_response(trail, peer, response)

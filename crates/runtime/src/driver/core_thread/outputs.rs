@@ -13,7 +13,7 @@ use kvorum_proto::raftpb;
 use kvorum_transport::completion;
 use tracing::{info, warn};
 
-use super::{CoreThread, StopReason, cluster_log};
+use super::{CoreThread, cluster_log};
 use crate::commands::waiters::{PendingProposal, ProposalWaiter};
 use crate::errors::to_grpc_status;
 use crate::telemetry::{elections, measure};
@@ -107,11 +107,12 @@ impl CoreThread {
                 core::CoreOutput::Leadership(leadership) => self.on_leadership_change(leadership),
                 core::CoreOutput::Notice(effect) => self.handle_apply_effect(&effect),
                 core::CoreOutput::WrongDisk(cause) => self.published.set_data_dir_mismatch(cause),
-                core::CoreOutput::Stop { reason } if reason == core::MEMBER_REMOVED => {
-                    self.schedule_stop_after_removal();
-                }
+                core::CoreOutput::Removed => self.refuse_clients_and_schedule_stop(),
                 core::CoreOutput::Stop { reason } => self.stop_with_fatal_error(reason),
             }
+        }
+        if self.stop_after_removal_at.is_some() {
+            self.fail_pending_requests_as_stopped();
         }
     }
 
@@ -240,7 +241,6 @@ impl CoreThread {
                 // Source: etcd v3.7.1 `server/etcdserver/server.go`, `snapshot`.
                 info!(snapshot_index = index.0, "saved snapshot to disk");
             }
-            ApplyEffect::Removed => self.stop = Some(StopReason::Removed),
             _ => {}
         }
     }

@@ -20,8 +20,7 @@ use tracing::{info, warn};
 
 use super::super::PeerLinks;
 use super::super::raft_requests::{
-    check_message_sender_and_recipient, check_sender_cluster_and_version, empty_response,
-    with_cluster_id_header,
+    admit_message, check_sender_cluster_and_version, empty_response, with_cluster_id_header,
 };
 use super::super::snapshot_slot::SnapshotReceivePermit;
 use super::super::wire;
@@ -64,7 +63,7 @@ pub(in crate::peer) async fn handle_snapshot_request(
     if !wire::has_message_type(&message, raftpb::MessageType::MsgSnap) {
         return refuse(400, "wrong raft message type".to_owned());
     }
-    if let Err(refused) = check_message_sender_and_recipient(links, &message) {
+    if let Err(refused) = admit_message(links, request, &message) {
         return refused;
     }
     let Some(installer) = links.local_context().snapshot_installer.clone() else {

@@ -20,7 +20,7 @@ use tracing::{info, warn};
 use super::super::link::PeerLink;
 use super::super::raft_requests::with_cluster_id_header;
 use super::super::throttle::SnapshotThrottle;
-use super::super::{PeerLinks, dialing, pipeline};
+use super::super::{PeerLinks, PeerRequest, dialing, pipeline};
 use crate::lower_priority;
 use kvorum_transport::http_responses;
 use kvorum_transport::{BodyChunkSource, HttpResponse, OutgoingHttpBody, OutgoingRequest};
@@ -208,7 +208,7 @@ async fn post_snapshot(
         body: OutgoingHttpBody::Chunked(Box::new(body)),
     };
     let exchange = async {
-        let response = connection.send(request).await?;
+        let response = connection.http.send(request).await?;
         let status = response.status;
         let text = response.body.read_to_end(RESPONSE_BYTES_MAX).await;
         io::Result::Ok((status, text.unwrap_or_default()))
@@ -228,22 +228,10 @@ async fn post_snapshot(
 }
 
 async fn negotiate_snapshot_format(link: &PeerLink) -> io::Result<SnapshotFormat> {
-    let exchange = async {
-        let mut connection = link.dial().await?;
-        let request = OutgoingRequest {
-            method: "GET",
-            path: FILES_PATH.to_owned(),
-            headers: dialing::peer_request_headers(link.local_context(), None),
-            body: OutgoingHttpBody::Whole(Bytes::new()),
-        };
-        let response = connection.send(request).await?;
-        let status = response.status;
-        let text = response.body.read_to_end(RESPONSE_BYTES_MAX).await;
-        io::Result::Ok((status, text.unwrap_or_default()))
-    };
-    let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
-    let (status, text) = timeout(IDLE_TIMEOUT, exchange).await.map_err(timed_out)??;
-    Ok(parse_format_response(status, &text))
+    let headers = dialing::peer_request_headers(link.local_context(), None);
+    let request = PeerRequest::get(FILES_PATH).with_headers(headers);
+    let response = link.request(&request, IDLE_TIMEOUT, Ok).await?;
+    Ok(parse_format_response(response.status, &response.body))
 }
 
 fn parse_format_response(status: u16, text: &[u8]) -> SnapshotFormat {

@@ -76,7 +76,10 @@ impl Backups {
         };
         Self {
             is_enabled: config.has_random_faults
-                && config.drill != Some(FaultDrill::Liveness)
+                && !matches!(
+                    config.drill,
+                    Some(FaultDrill::Liveness | FaultDrill::Absences)
+                )
                 && random.chance(1, 5),
             fault_percent: *random.pick(&[2, 10, 30]),
             random,
