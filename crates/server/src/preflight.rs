@@ -51,7 +51,14 @@ pub(crate) fn check_if_requested(
 }
 
 fn check_member(checked: CheckedConfig) -> Report {
-    let mut report = Report::new(checked.warnings);
+    let mut warnings = checked.warnings;
+    warnings.extend(
+        checked
+            .config
+            .as_ref()
+            .and_then(bootstrap::proxied_peers_warning),
+    );
+    let mut report = Report::new(warnings);
     report.add("settings", Some(checked.problems));
     let Some(config) = checked.config else {
         report.add("certificates", None);

@@ -6,7 +6,7 @@ use kvorum_config::Problem;
 use kvorum_logging::LogLine;
 
 /// The fields that say what a warning about the settings refers to.
-const WARNING_FIELDS: [&str; 9] = [
+const WARNING_FIELDS: [&str; 10] = [
     "settings",
     "flag",
     "gate",
@@ -14,6 +14,7 @@ const WARNING_FIELDS: [&str; 9] = [
     "variable-name",
     "environment-variable",
     "data-dir",
+    "urls",
     "reason",
     "error",
 ];
