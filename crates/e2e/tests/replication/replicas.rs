@@ -196,3 +196,21 @@ fn replica_of_official_etcd_is_an_ordinary_learner() {
     expect_output(&cluster, replica, "get key", "not supported for learner");
     expect_page(&cluster, replica, "/readyz", "[-]non_learner");
 }
+
+#[test]
+fn watch_that_requires_a_leader_ends_when_the_replica_hears_from_none() {
+    let Some(mut cluster) = TestCluster::start(&[Kvorum], &[]) else {
+        return;
+    };
+    let replica = start_replica(&mut cluster, &[]);
+    expect_output(&cluster, replica, "put key before", "OK");
+    let watch = watch_key(&cluster, replica, &[]);
+    assert!(watch.wait_for_output_line("before", 0, TIMEOUT).is_some());
+    // A frozen leader closes no connection.
+    cluster.signal(0, rustix::process::Signal::STOP);
+    assert!(
+        watch
+            .wait_for_output_line("no leader", 0, TIMEOUT)
+            .is_some()
+    );
+}

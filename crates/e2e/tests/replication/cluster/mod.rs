@@ -1,16 +1,19 @@
 //! Tests for multi-member clusters: elections, replication and membership changes.
 
+mod absences;
 mod discovery;
 mod disk_space;
 mod drop_in;
 mod failover;
 mod faulty_peer;
+mod forwarding;
 mod hung_disks;
 mod membership;
 mod mixed;
 mod oversized;
 mod peer_port;
 mod peer_tls;
+mod removal;
 mod rescue;
 mod shared_state;
 mod snapshots;

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
@@ -43,6 +44,12 @@ fn cluster_tolerates_wall_clock_jumps() {
             let leader = trial.cluster.wait_for_leader();
             set_clock_offset(&trial.cluster, leader, jump);
             trial.assert_available(&format!("the leader's clock shows {jump}"), &[]);
+            let warning = "prober found high clock drift";
+            assert!(
+                trial
+                    .cluster
+                    .wait_for_log_line(leader, warning, Duration::from_secs(120))
+            );
             for member in 0..3 {
                 set_clock_offset(&trial.cluster, member, jump);
             }

@@ -138,6 +138,38 @@ fn members_and_clients_connect_while_the_first_name_server_is_silent() {
     site.assert_put_succeeds(&format!("--endpoints=db.test:{}", clients[0]));
 }
 
+/// The plan asks each peer once, in a new process whose first lookup takes as long as that request may.
+#[test]
+fn recovery_plan_finds_a_peer_while_the_first_name_server_is_silent() {
+    let mut site = Site::new(ServerUnderTest::Kvorum).expect("Kvorum is built");
+    let name_server = NameServer {
+        local_hosts: vec!["db.test".to_owned()],
+        follows_silent_server: true,
+        ..NameServer::default()
+    };
+    let test = "recovery_plan_finds_a_peer_while_the_first_name_server_is_silent";
+    let Some(prefix) = name_server.start(test, "127.53.0.53", &site.folder) else {
+        return;
+    };
+    site.prefix = prefix;
+    let members = ["127.0.0.1", "db.test"].map(|host| {
+        let peer = free_port();
+        [
+            local_url("http", free_port()),
+            local_url("http", peer),
+            format!("http://{host}:{peer}"),
+        ]
+    });
+    let mut cluster = site.start_cluster(&members, "");
+    drop(cluster.remove(0));
+    let command = &mut site.command(&site.etcd, "--name=m0 --kvorum-recover=plan");
+    let plan = run_to_completion(command, "", LIMIT).stdout;
+    assert!(
+        plan.contains("this member") && !plan.contains("timeout"),
+        "{plan}"
+    );
+}
+
 /// The advertised ports are closed, so only the proxy leads to a member. `0.0.0.0` is not exempt from the proxy
 /// as loopback addresses are, and needs no lookup.
 fn members_reach_each_other_through_forward_proxies(subject: ServerUnderTest) {
