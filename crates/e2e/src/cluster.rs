@@ -2,6 +2,7 @@
 
 mod etcdctl_calls;
 mod log_length;
+mod status;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -19,7 +20,7 @@ use crate::peers::{ServerUnderTest, third_party_file};
 use crate::process::BackgroundProcess;
 use crate::server::{START_LIMIT, create_temp_dir, free_port, poll_or_panic};
 
-pub use etcdctl_calls::EndpointStatus;
+pub use status::EndpointStatus;
 
 /// How long a process may take to exit after a signal.
 const STOP_LIMIT: Duration = Duration::from_secs(120);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::machine_time::StallTolerantStopwatch;
 use crate::peers::ServerUnderTest;
@@ -16,7 +16,10 @@ use crate::process::BackgroundProcess;
 pub(crate) const START_LIMIT: Duration = Duration::from_secs(120);
 /// How long a process may take to exit after a signal.
 const STOP_LIMIT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A wait pauses this many times as long as its probe took, so that probes that start a program leave the CPU to others.
+const POLL_PAUSE_FACTOR: u32 = 8;
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(20);
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// A single-member cluster. Dropping it kills the process and, unless the test failed, removes its data.
 pub struct SingleMemberServer {
@@ -317,11 +320,14 @@ pub(crate) fn poll_or_panic<T>(
         return value;
     }
     let waited = StallTolerantStopwatch::start();
+    let mut pause = POLL_PAUSE_MIN;
     while waited.elapsed() < START_LIMIT {
-        sleep(POLL_INTERVAL);
+        sleep(pause);
+        let started = Instant::now();
         if let Some(value) = probe() {
             return value;
         }
+        pause = (started.elapsed() * POLL_PAUSE_FACTOR).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX);
     }
     panic!("timed out waiting for {what}:\n{}", diagnostics());
 }

@@ -12,23 +12,6 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The error for a membership change until the member has been connected to all peers for five seconds.
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 
-/// A member's response to `endpoint status`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EndpointStatus {
-    /// Member ID.
-    pub member: u64,
-    /// ID of the leader according to this member, or 0.
-    pub leader: u64,
-    /// Raft term.
-    pub term: u64,
-    /// Store revision.
-    pub revision: i64,
-    /// Applied index.
-    pub applied: u64,
-    /// Whether the member is a learner.
-    pub is_learner: bool,
-}
-
 impl TestCluster {
     /// Changes the membership, retrying until the cluster is healthy and a learner has caught up. The
     /// affected member is not used as an endpoint, because a removed member may exit before responding.
@@ -155,56 +138,6 @@ impl TestCluster {
         })
     }
 
-    /// Returns the member's status, or `None` if it does not respond.
-    pub fn endpoint_status(&self, index: usize) -> Option<EndpointStatus> {
-        let outcome = self.etcdctl_on(index, &["endpoint", "status", "-w", "json"]);
-        let parsed: serde_json::Value = serde_json::from_str(&outcome.stdout).ok()?;
-        let status = parsed.get(0)?.get("Status")?;
-        let header = status.get("header")?;
-        let number = |value: &serde_json::Value, name: &str| value.get(name)?.as_u64();
-        Some(EndpointStatus {
-            member: number(header, "member_id")?,
-            leader: number(status, "leader").unwrap_or_default(),
-            term: number(status, "raftTerm").unwrap_or_default(),
-            revision: header
-                .get("revision")
-                .and_then(|it| it.as_i64())
-                .unwrap_or_default(),
-            applied: number(status, "raftAppliedIndex").unwrap_or_default(),
-            is_learner: status
-                .get("isLearner")
-                .and_then(|it| it.as_bool())
-                .unwrap_or_default(),
-        })
-    }
-
-    /// Waits until the running members agree on a leader, and returns its index.
-    ///
-    /// # Panics
-    /// If they do not agree in time.
-    pub fn wait_for_leader(&self) -> usize {
-        let running = (0..self.size()).filter(|&index| self.nodes[index].process.is_some());
-        self.wait_for_leader_among(&running.collect::<Vec<_>>())
-    }
-
-    /// Waits until these members agree that one of them is the leader, and returns its index.
-    ///
-    /// # Panics
-    /// If the members do not agree on a leader in time.
-    pub fn wait_for_leader_among(&self, indexes: &[usize]) -> usize {
-        self.poll_until("a leader", || {
-            let statuses: Option<Vec<EndpointStatus>> = indexes
-                .iter()
-                .map(|&index| self.endpoint_status(index))
-                .collect();
-            let statuses = statuses?;
-            let leader = statuses.first()?.leader;
-            let agree = leader != 0 && statuses.iter().all(|it| it.leader == leader);
-            let at = statuses.iter().position(|it| it.member == leader)?;
-            agree.then(|| indexes[at])
-        })
-    }
-
     /// Transfers leadership to a member, retrying if an election interferes.
     ///
     /// # Panics
@@ -218,40 +151,6 @@ impl TestCluster {
             }
             leads.then_some(())
         });
-    }
-
-    /// Waits until the member responds, and returns its ID in hex.
-    ///
-    /// # Panics
-    /// If the member does not report its status in time.
-    pub fn member_id_hex(&self, index: usize) -> String {
-        let status = self.poll_until("the member's status", || self.endpoint_status(index));
-        format!("{:x}", status.member)
-    }
-
-    /// Waits until all running members report the same hash and revision, and returns both.
-    ///
-    /// # Panics
-    /// If the members' hashes do not match in time.
-    pub fn wait_for_equal_hashes(&self) -> (u64, i64) {
-        self.poll_until("equal KV hashes on all members", || {
-            // If a member times out, the next poll retries.
-            let reported = self.etcdctl(&["endpoint", "hashkv", "-w", "json"]);
-            let parsed: serde_json::Value = serde_json::from_str(&reported.stdout).ok()?;
-            let members = parsed.as_array()?;
-            let hash = |member: &serde_json::Value| {
-                let reported = member.get("HashKV")?;
-                Some((
-                    reported.get("hash")?.as_u64()?,
-                    reported.get("header")?.get("revision")?.as_i64()?,
-                ))
-            };
-            let hashes: Option<Vec<_>> = members.iter().map(hash).collect();
-            let hashes = hashes?;
-            let first = *hashes.first()?;
-            let all = hashes.len() == self.endpoints().len();
-            (all && hashes.iter().all(|it| *it == first)).then_some(first)
-        })
     }
 }
 
