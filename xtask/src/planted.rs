@@ -52,6 +52,10 @@ struct Bug {
 
 /// Tests each bug whose name contains `name`, and prints the results as a Markdown table.
 pub(crate) fn run(name: &str) -> Result<()> {
+    ensure!(
+        bugs::BUGS.iter().any(|bug| bug.name.contains(name)),
+        "no planted bug has {name:?} in its name"
+    );
     let tree = root().join("target/planted/tree");
     sync_tree(&sources_with_bugs()?, &tree)?;
     build_simulator(&tree)?;

@@ -279,7 +279,10 @@ impl CliOptions {
 /// Seeds and ranges of seeds, separated by commas.
 fn parse_seed_ranges(list: &str) -> Option<Vec<(u64, u64)>> {
     let range = |word: &str| match word.split_once("..") {
-        Some((from, to)) => Some((from.parse().ok()?, to.parse().ok()?)),
+        Some((from, to)) => {
+            // An empty range would pass without running anything.
+            Some((from.parse().ok()?, to.parse().ok()?)).filter(|(from, to)| from < to)
+        }
         None => word
             .parse::<u64>()
             .ok()
