@@ -12,6 +12,10 @@ use kvorum_sim::shrink::shrink;
 use kvorum_sim::world::{FAULTS, FaultDrill, FaultIntensity, RunOptions};
 use kvorum_sim::{PANIC, RunReport, coverage, run_with_options};
 
+/// With the system's allocator, allocation takes an eighth of a run.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const USAGE: &str =
     "usage: sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N]
            [--drill elections|links|membership|comebacks|snapshots|liveness|joins|repairs|recoveries|replicas|absences]

@@ -1,6 +1,7 @@
 //! Directory entries. An entry is durable only once its directory is synced.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -21,17 +22,20 @@ enum DirectoryChange {
     Rename(PathBuf, PathBuf, DirectoryEntry),
 }
 
+/// Entries by path, as plain strings: comparing `Path`s parses their components each time.
+type Entries = BTreeMap<OsString, DirectoryEntry>;
+
 #[derive(Clone, Default)]
 pub(super) struct DirectoryTree {
-    current: BTreeMap<PathBuf, DirectoryEntry>,
-    durable: BTreeMap<PathBuf, DirectoryEntry>,
+    current: Entries,
+    durable: Entries,
     /// Unsynced changes of each directory, in order.
     pending: BTreeMap<PathBuf, Vec<DirectoryChange>>,
 }
 
 impl DirectoryTree {
     pub(super) fn lookup_inode(&self, path: &Path) -> io::Result<u64> {
-        match self.current.get(path) {
+        match self.current.get(path.as_os_str()) {
             Some(DirectoryEntry::File(inode)) => Ok(*inode),
             Some(DirectoryEntry::Directory) => Err(io::ErrorKind::IsADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
@@ -40,13 +44,13 @@ impl DirectoryTree {
 
     pub(super) fn files(&self) -> impl Iterator<Item = (&Path, u64)> {
         self.current.iter().filter_map(|(path, node)| match node {
-            DirectoryEntry::File(inode) => Some((path.as_path(), *inode)),
+            DirectoryEntry::File(inode) => Some((Path::new(path), *inode)),
             DirectoryEntry::Directory => None,
         })
     }
 
     pub(super) fn exists(&self, path: &Path) -> bool {
-        is_root(path) || self.current.contains_key(path)
+        is_root(path) || self.current.contains_key(path.as_os_str())
     }
 
     pub(super) fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
@@ -54,6 +58,7 @@ impl DirectoryTree {
         let inside = self
             .current
             .keys()
+            .map(Path::new)
             .filter(|path| path.parent() == Some(directory));
         Ok(inside
             .filter_map(|path| path.file_name()?.to_str().map(str::to_owned))
@@ -102,7 +107,10 @@ impl DirectoryTree {
 
     /// Renames a file, or a directory with its contents.
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        let node = *self.current.get(from).ok_or(io::ErrorKind::NotFound)?;
+        let node = *self
+            .current
+            .get(from.as_os_str())
+            .ok_or(io::ErrorKind::NotFound)?;
         self.must_be_directory(parent(to))?;
         let change = DirectoryChange::Rename(from.to_owned(), to.to_owned(), node);
         self.record_change(parent(from).to_owned(), change);
@@ -154,12 +162,13 @@ impl DirectoryTree {
     fn drop_orphans(&mut self) {
         let mut reachable = BTreeSet::new();
         // Parents sort before their children.
-        for path in self.durable.keys() {
+        for path in self.durable.keys().map(Path::new) {
             if is_root(parent(path)) || reachable.contains(parent(path)) {
-                reachable.insert(path.clone());
+                reachable.insert(path.to_owned());
             }
         }
-        self.durable.retain(|path, _| reachable.contains(path));
+        self.durable
+            .retain(|path, _| reachable.contains(Path::new(path)));
     }
 
     fn record_change(&mut self, directory: PathBuf, change: DirectoryChange) {
@@ -168,7 +177,7 @@ impl DirectoryTree {
     }
 
     fn must_be_directory(&self, path: &Path) -> io::Result<()> {
-        match self.current.get(path) {
+        match self.current.get(path.as_os_str()) {
             _ if is_root(path) => Ok(()),
             Some(DirectoryEntry::Directory) => Ok(()),
             Some(DirectoryEntry::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
@@ -177,33 +186,33 @@ impl DirectoryTree {
     }
 }
 
-fn apply_change(names: &mut BTreeMap<PathBuf, DirectoryEntry>, change: &DirectoryChange) {
+fn apply_change(names: &mut Entries, change: &DirectoryChange) {
     match change {
         DirectoryChange::Set(path, node) => {
-            names.insert(path.clone(), *node);
+            names.insert(path.into(), *node);
         }
         DirectoryChange::Remove(path) => {
-            names.remove(path);
+            names.remove(path.as_os_str());
         }
         DirectoryChange::Rename(from, to, DirectoryEntry::File(inode)) => {
-            names.remove(from);
-            names.insert(to.clone(), DirectoryEntry::File(*inode));
+            names.remove(from.as_os_str());
+            names.insert(to.into(), DirectoryEntry::File(*inode));
         }
         DirectoryChange::Rename(from, to, node @ DirectoryEntry::Directory) => {
             let inside: Vec<PathBuf> = names
                 .keys()
+                .map(PathBuf::from)
                 .filter(|path| path.starts_with(from))
-                .cloned()
                 .collect();
-            names.insert(to.clone(), *node);
+            names.insert(to.into(), *node);
             for path in inside {
                 let moved = names
-                    .remove(&path)
+                    .remove(path.as_os_str())
                     .expect("a path that was just listed must exist on the simulated disk");
                 if let Ok(rest) = path.strip_prefix(from)
                     && !rest.as_os_str().is_empty()
                 {
-                    names.insert(to.join(rest), moved);
+                    names.insert(to.join(rest).into(), moved);
                 }
             }
         }

@@ -147,9 +147,8 @@ impl UniqueValueGenerator {
     pub fn padded_value(&mut self, bytes: usize) -> Bytes {
         let mut value = self.unique_name();
         value.push('.');
-        while value.len() < bytes {
-            value.push('x');
-        }
+        let mut value = value.into_bytes();
+        value.resize(bytes.max(value.len()), b'x');
         value.into()
     }
 
