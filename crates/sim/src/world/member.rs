@@ -477,7 +477,8 @@ impl Simulation {
             .waiting
             .pop_front()
             .expect("a busy simulated disk thread must have a queued job");
-        let name = describe_disk_job(&job);
+        let name = self.log.keeps_lines().then(|| describe_disk_job(&job));
+        let name = name.unwrap_or_default();
         let result = process.run_job(job);
         self.log.write_line(self.now, || match &result {
             Ok(_) => format!("member {node_index}: disk job finished: {name}"),

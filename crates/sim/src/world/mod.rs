@@ -82,8 +82,8 @@ pub struct Simulation {
     seed: u64,
     config: RunConfig,
     now: Moment,
-    /// Scheduled events, ordered by time and then by insertion.
-    events: BTreeMap<(Moment, u64), SimEvent>,
+    /// Scheduled events, ordered by time and then by insertion. Boxed, because the map shifts its values.
+    events: BTreeMap<(Moment, u64), Box<SimEvent>>,
     events_scheduled: u64,
     nodes: Vec<SimNode>,
     /// The initial members.
@@ -547,7 +547,7 @@ impl Simulation {
         match self.events.pop_first() {
             Some(((at, _), event)) => {
                 self.now = self.now.max(at);
-                self.handle_event(event);
+                self.handle_event(*event);
             }
             None => self.now = end,
         }
@@ -730,7 +730,8 @@ impl Simulation {
 
     fn schedule_at(&mut self, at: Moment, event: SimEvent) {
         self.events_scheduled += 1;
-        self.events.insert((at, self.events_scheduled), event);
+        self.events
+            .insert((at, self.events_scheduled), event.into());
     }
 
     fn process_by_boot(&mut self, boot: u64) -> Option<&mut MemberProcess> {
