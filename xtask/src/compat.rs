@@ -24,7 +24,7 @@ pub(crate) fn find_row_and_test_mismatches(sources: &[Source]) -> Result<Vec<Str
     Ok(findings)
 }
 
-/// Reports listed tests that are not in `ran`, which holds full test paths.
+/// Reports listed tests that are not in `ran`, which holds the program and path of each test.
 pub(crate) fn find_listed_tests_not_run(ran: &[String]) -> Result<Vec<String>> {
     let functions = ran.iter().map(|path| test_function_name(path)).collect();
     let list = read_file(TESTS_FILE)?;
@@ -81,7 +81,7 @@ fn tests_by_subject(list: &str) -> BTreeMap<&str, Vec<&str>> {
 /// `on_each_server!` turns a function into a module with one test per server. Only the run on Kvorum counts.
 fn test_function_name(path: &str) -> &str {
     let path = path.strip_suffix("::kvorum").unwrap_or(path);
-    path.rsplit("::").next().unwrap_or(path)
+    path.rsplit([':', ' ']).next().unwrap_or(path)
 }
 
 fn function_names(text: &str) -> impl Iterator<Item = &str> {
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn compat_md_check_credits_only_the_kvorum_variant_of_a_test() {
         assert_eq!(test_function_name("config::tests::flag"), "flag");
-        assert_eq!(test_function_name("page::kvorum"), "page");
+        assert_eq!(test_function_name("e2e::api page::kvorum"), "page");
         assert_eq!(test_function_name("page::official"), "official");
     }
 

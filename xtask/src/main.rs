@@ -60,7 +60,9 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                       check that the simulator detects bugs planted in a copy of the pure crates
   check [STAGE ...]   run the quick checks and tests, or only the given stages
   test [--full] [STAGE ...]
-                      run what CI runs, or only the given stages; --full adds the slow tests for a release";
+                      run what CI runs, or only the given stages; --full adds the slow tests for a release
+  e2e [--test PROGRAM] FILTER ... [NEXTEST OPTIONS]
+                      run the end-to-end tests whose path contains a FILTER, whatever their tier";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -86,6 +88,7 @@ fn main() -> ExitCode {
         ["check", stages @ ..] => test::run(Tier::Check, stages),
         ["test", "--full", stages @ ..] => test::run(Tier::Full, stages),
         ["test", stages @ ..] => test::run(Tier::Test, stages),
+        ["e2e", arguments @ ..] if !arguments.is_empty() => test::e2e::run(arguments),
         _ => {
             eprintln!("{USAGE}");
             return ExitCode::from(2);

@@ -187,11 +187,8 @@ pub(crate) fn install_third_party_programs() -> Result<()> {
     let mut skipped = String::new();
     for peer in &PEERS {
         match peer.install_if_outdated() {
-            Ok(installed) => eprintln!(
-                "{:<20} {}",
-                peer.name,
-                if installed { "installed" } else { "up to date" }
-            ),
+            Ok(true) => eprintln!("{:<20} installed", peer.name),
+            Ok(false) => {}
             Err(error) => {
                 let reason = format!("{error:#}").replace(['\t', '\n'], " ");
                 eprintln!("{:<20} could not be installed: {reason}", peer.name);

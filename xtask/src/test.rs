@@ -1,19 +1,21 @@
 //! `cargo xtask check` and `cargo xtask test`: run the stages of a tier, cheapest first.
 //!
-//! The output ends with the time of each stage, the skipped tests, the failures, and `N passed, N failed`. Each test
-//! function counts as one, and so does a stage without test functions.
+//! The output ends with the dearest tests, the cost of each stage, the skipped tests, the failures, and `N passed, N failed`.
+//! Each test function counts as one, and so does a stage without test functions.
 
 mod arm64;
+mod cost;
+pub(crate) mod e2e;
 mod nextest;
 mod skips;
 mod stages;
 
-use std::thread;
-use std::time::Instant;
+use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 
 use crate::compat;
+use cost::CostMeter;
 use nextest::TestResults;
 use stages::{STAGES, Stage};
 
@@ -37,12 +39,15 @@ pub(crate) fn run(tier: Tier, only: &[&str]) -> Result<()> {
     let skips = skips::read_log()?;
     let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
     for skip in &skips {
-        println!("skipped: {}", skip.line);
+        println!("skipped: {skip}");
         if is_ci && !skip.is_allowed {
-            let failure = format!("{} (skips.toml does not allow this skip)", skip.line);
+            let failure = format!("{skip} (skips.toml does not allow this skip)");
             results.failed.push(failure);
         }
     }
+    // A skipped test returns early, which nextest takes for a pass.
+    let skipped: BTreeSet<&String> = skips.iter().map(|skip| &skip.test).collect();
+    results.passed.retain(|test| !skipped.contains(test));
     if tier != Tier::Check && only.is_empty() && skips.is_empty() {
         let not_run = compat::find_listed_tests_not_run(&results.passed)?;
         results.failed.extend(not_run);
@@ -52,7 +57,10 @@ pub(crate) fn run(tier: Tier, only: &[&str]) -> Result<()> {
         println!("failed: {failure}");
     }
     let (passed, failed) = (results.passed.len(), results.failed.len());
-    println!("{passed} passed, {failed} failed");
+    match skipped.len() {
+        0 => println!("{passed} passed, {failed} failed"),
+        skipped => println!("{passed} passed, {failed} failed, {skipped} skipped"),
+    }
     if failed > 0 {
         // An error would print a message after the line that has to come last.
         std::process::exit(1);
@@ -60,31 +68,27 @@ pub(crate) fn run(tier: Tier, only: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Runs the stages in order and prints their times. A background stage starts at once, and its time is only the wait
-/// for it when its turn comes.
+/// Runs the stages in order and prints what they cost. A background stage starts at once, and its wall time is only the
+/// wait for it when its turn comes.
 fn run_stages(tier: Tier, stages: &[&Stage]) -> Result<TestResults> {
-    thread::scope(|scope| {
-        let threads: Vec<_> = (stages.iter())
-            .map(|stage| (stage.runs_in_background()).then(|| scope.spawn(move || stage.run(tier))))
-            .collect();
-        let mut results = TestResults::default();
-        let mut times = Vec::new();
-        for (stage, thread) in stages.iter().zip(threads) {
-            println!("== {} ==", stage.name);
-            let started = Instant::now();
-            let outcome = match thread {
-                Some(thread) => thread.join().expect("a background stage panicked"),
-                None => stage.run(tier),
-            };
-            match outcome {
-                Ok(outcome) => results.add(outcome),
-                Err(missing) => skips::record(stage.name, &missing.to_string())?,
-            }
-            times.push(format!("{} {} s", stage.name, started.elapsed().as_secs()));
+    cost::clear_test_log()?;
+    let total = CostMeter::start()?;
+    let started: Vec<_> = stages.iter().map(|stage| stage.start()).collect();
+    let mut results = TestResults::default();
+    let mut costs = Vec::new();
+    for (stage, started) in stages.iter().zip(started) {
+        println!("== {} ==", stage.name);
+        let meter = CostMeter::start()?;
+        match stage.finish(tier, started) {
+            Ok(outcome) => results.add(outcome),
+            Err(missing) => skips::record_stage(stage.name, &missing.to_string())?,
         }
-        println!("time: {}", times.join(", "));
-        Ok(results)
-    })
+        costs.push(meter.stop(stage.name)?);
+    }
+    costs.push(total.stop("total")?);
+    cost::print_dearest_tests()?;
+    cost::print_table("stage", &costs);
+    Ok(results)
 }
 
 fn select_stages(tier: Tier, only: &[&str]) -> Result<Vec<&'static Stage>> {

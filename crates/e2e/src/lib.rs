@@ -2,7 +2,7 @@
 //!
 //! Checks run against an official release, which validates the check, and against Kvorum; see
 //! [`on_each_server!`](crate::on_each_server). `cargo xtask peers` installs the third-party programs. If one
-//! is missing, the test is skipped and the reason is written to `target/skips.log`.
+//! is missing, the test fails with the reason, except that the test tiers report it as skipped ([`peers::record_skip`]).
 //!
 //! | variable | meaning |
 //! |---|---|
@@ -11,6 +11,8 @@
 //! | `KVORUM_ETCDCTL` | path of our etcdctl; built if unset |
 //! | `KVORUM_ETCDUTL` | path of our etcdutl; built if unset |
 //! | `KVORUM_BENCH` | path of our load generator; built if unset |
+//! | `KVORUM_EXAMPLES` | directory of our Rust examples; built if unset |
+//! | `KVORUM_SKIP_LOG` | file in which a test records why it cannot run, instead of failing |
 //! | `KVORUM_E2E_KILLS` | kills per crash scenario; default [`recorder::KILLS`] |
 //! | `KVORUM_E2E_FAULTS` | repetitions of each cluster fault; default 1. With 2 or more, official members are tested too |
 //! | `KVORUM_E2E_SOAK_MINUTES` | length of the soak, with one fault per minute; by default each fault occurs once, briefly |

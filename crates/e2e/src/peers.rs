@@ -4,7 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::LazyLock;
 
 /// The server implementation and release to test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ impl ServerUnderTest {
         match self.install_dir_name() {
             Some(folder) => third_party_file(folder, "etcd"),
             None if self == Self::PreviousRelease => previous_release_binary(),
-            None => Some(kvorum_server_binary()),
+            None => Some(kvorum_binary("etcd")),
         }
     }
 
@@ -92,34 +92,22 @@ pub fn third_party_file(name: &str, file: &str) -> Option<PathBuf> {
     None
 }
 
-/// Records a skipped test and the reason in `target/skips.log`.
+/// Records that the test cannot run because `name` is missing, in the file that `KVORUM_SKIP_LOG` names. `./run test` and
+/// `./run check` set that variable, and report the test as skipped.
 ///
 /// # Panics
-/// If the log cannot be written, because an unrecorded skip would look like a pass.
+/// Without the variable, or if the file cannot be written, because an unreported skip would look like a pass.
 pub fn record_skip(name: &str, reason: &str) {
-    let mut log = OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(workspace_root().join("target/skips.log"))
-        .expect("failed to open target/skips.log");
+    let Some(path) = std::env::var_os("KVORUM_SKIP_LOG") else {
+        panic!("this test cannot run: {name}: {reason}");
+    };
+    let [program, test] = ["NEXTEST_BINARY_ID", "NEXTEST_TEST_NAME"]
+        .map(|variable| std::env::var(variable).unwrap_or_default());
     // A single write keeps lines from parallel tests from interleaving.
-    let line = format!("{name}: {reason}\n");
-    log.write_all(line.as_bytes())
-        .expect("failed to write target/skips.log");
-}
-
-/// Returns the path in `KVORUM_ETCD`, or builds our server and returns its path.
-///
-/// # Panics
-/// If it does not build.
-fn kvorum_server_binary() -> PathBuf {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    if let Some(path) = std::env::var_os("KVORUM_ETCD") {
-        return path.into();
-    }
-    BUILT
-        .get_or_init(|| cargo_build_binary("kvorum-server", "etcd"))
-        .clone()
+    let line = format!("{program} {test}\t{name}: {reason}\n");
+    let log = OpenOptions::new().append(true).open(path);
+    log.and_then(|mut log| log.write_all(line.as_bytes()))
+        .expect("failed to record the skip in KVORUM_SKIP_LOG");
 }
 
 /// Returns the path in `KVORUM_ETCD_RELEASED`, or the server that the stage `previous-release` has built.
@@ -143,13 +131,7 @@ fn previous_release_binary() -> Option<PathBuf> {
 /// # Panics
 /// If it does not build.
 pub fn kvorum_etcdctl_binary() -> PathBuf {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    if let Some(path) = std::env::var_os("KVORUM_ETCDCTL") {
-        return path.into();
-    }
-    BUILT
-        .get_or_init(|| cargo_build_binary("kvorum-etcdctl", "etcdctl"))
-        .clone()
+    kvorum_binary("etcdctl")
 }
 
 /// Returns the path in `KVORUM_ETCDUTL`, or builds our etcdutl and returns its path.
@@ -157,13 +139,7 @@ pub fn kvorum_etcdctl_binary() -> PathBuf {
 /// # Panics
 /// If it does not build.
 pub fn kvorum_etcdutl_binary() -> PathBuf {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    if let Some(path) = std::env::var_os("KVORUM_ETCDUTL") {
-        return path.into();
-    }
-    BUILT
-        .get_or_init(|| cargo_build_binary("kvorum-etcdutl", "etcdutl"))
-        .clone()
+    kvorum_binary("etcdutl")
 }
 
 /// Returns the path in `KVORUM_BENCH`, or builds our load generator and returns its path.
@@ -171,34 +147,40 @@ pub fn kvorum_etcdutl_binary() -> PathBuf {
 /// # Panics
 /// If it does not build.
 pub fn kvorum_bench_binary() -> PathBuf {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    if let Some(path) = std::env::var_os("KVORUM_BENCH") {
-        return path.into();
-    }
-    BUILT
-        .get_or_init(|| cargo_build_binary("kvorum-bench", "bench"))
-        .clone()
+    kvorum_binary("bench")
 }
 
-fn cargo_build_binary(package: &str, binary: &str) -> PathBuf {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut build = Command::new(cargo);
-    build
-        .current_dir(workspace_root())
-        .args(["build", "--quiet", "-p", package, "--bin", binary]);
-    if !cfg!(debug_assertions) {
-        build.arg("--release");
-    }
-    let profile = if cfg!(debug_assertions) {
-        "debug"
-    } else {
-        "release"
+/// Returns the path in `KVORUM_EXAMPLES`, or builds the Rust examples and returns their directory.
+///
+/// # Panics
+/// If they do not build.
+pub fn kvorum_examples_dir() -> PathBuf {
+    kvorum_binary("examples")
+}
+
+fn kvorum_binary(name: &str) -> PathBuf {
+    static BUILT: LazyLock<PathBuf> = LazyLock::new(build_programs);
+    let variable = format!("KVORUM_{}", name.to_uppercase());
+    std::env::var_os(variable).map_or_else(|| BUILT.join(name), PathBuf::from)
+}
+
+/// Builds all programs of the workspace, and returns their directory. Selecting one package would resolve other features,
+/// and compile most crates a second time.
+fn build_programs() -> PathBuf {
+    let (profile, directory) = match cfg!(debug_assertions) {
+        true => ("dev", "target/debug"),
+        false => ("release", "target/release"),
     };
+    let status = Command::new(env!("CARGO"))
+        .current_dir(workspace_root())
+        .args(["build", "--quiet", "--workspace", "--bins", "--examples"])
+        .args(["--profile", profile])
+        .status();
     assert!(
-        build.status().expect("failed to run cargo").success(),
-        "cargo failed to build package {package}"
+        status.expect("failed to run cargo").success(),
+        "cargo failed to build the programs"
     );
-    workspace_root().join("target").join(profile).join(binary)
+    workspace_root().join(directory)
 }
 
 /// The source directory of the test client programs.

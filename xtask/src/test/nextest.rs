@@ -1,19 +1,19 @@
 //! Runs the test functions with cargo-nextest and reads its report.
 
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-use super::Tier;
+use super::{Tier, cost, skips};
 use crate::{developer_tools, root};
 
-/// The binaries that end-to-end tests run. A test builds a binary itself unless `KVORUM_<NAME>` has its path.
-const BINARIES: [&str; 4] = ["etcd", "etcdctl", "etcdutl", "bench"];
+/// The programs that end-to-end tests run. A test calls cargo itself unless `KVORUM_<NAME>` has their path.
+pub(super) const PROGRAMS: [&str; 5] = ["etcd", "etcdctl", "etcdutl", "bench", "examples"];
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct TestResults {
-    /// Paths of tests, such as `watch::resumes::kvorum`, and names of stages.
+    /// Tests, such as `kvorum-e2e::api watch::resumes::kvorum`, and names of stages.
     pub(super) passed: Vec<String>,
     /// One summary per failure.
     pub(super) failed: Vec<String>,
@@ -40,8 +40,21 @@ pub(super) fn profile(tier: Tier) -> &'static str {
     }
 }
 
+/// The environment variable that gives the tests the path of a program.
+pub(super) fn path_variable(program: &str) -> String {
+    format!("KVORUM_{}", program.to_uppercase())
+}
+
+/// Returns the command that runs the tests of a profile, and records what each costs.
+pub(super) fn command(profile: &str) -> Result<Command> {
+    let mut command = developer_tools::NEXTEST.command()?;
+    command.args(["nextest", "run", "--workspace", "--profile", profile]);
+    command.env(cost::TEST_LOG_VARIABLE, cost::test_log_path());
+    Ok(command)
+}
+
 /// Runs the tests of a profile that match a filter, with `substitutes` in place of the built binaries of the same
-/// name. The report, with the time of each test, stays in `target/nextest/PROFILE/junit.xml`.
+/// name. The report stays in `target/nextest/PROFILE/junit.xml`.
 pub(super) fn run(
     profile: &str,
     filter: &str,
@@ -51,15 +64,16 @@ pub(super) fn run(
     if report.exists() {
         std::fs::remove_file(&report)?;
     }
-    let mut command = developer_tools::NEXTEST.command()?;
-    command.args(["nextest", "run", "--workspace", "--profile", profile]);
+    let mut command = command(profile)?;
     command.args(["--filterset", filter]);
-    let variable = |name: &str| format!("KVORUM_{}", name.to_uppercase());
-    for name in BINARIES {
-        command.env(variable(name), built_binary(name)?);
+    // nextest would print PASS for the tests that record a skip.
+    command.env(skips::LOG_VARIABLE, skips::log_path());
+    command.arg("--status-level=slow");
+    for name in PROGRAMS {
+        command.env(path_variable(name), built_binary(name)?);
     }
     for (name, program) in substitutes {
-        command.env(variable(name), program);
+        command.env(path_variable(name), program);
     }
     let status = command.stdin(Stdio::null()).status()?;
     let report = std::fs::read_to_string(&report)
@@ -79,17 +93,18 @@ fn parse_report(junit: &str) -> Result<TestResults> {
         if !case.has_tag_name("testcase") {
             continue;
         }
-        let name = case.attribute("name").unwrap_or_default();
+        let [program, path] =
+            ["classname", "name"].map(|it| case.attribute(it).unwrap_or_default());
+        let test = format!("{program} {path}");
         let failure = case
             .children()
             .find(|child| child.has_tag_name("failure") || child.has_tag_name("error"));
         match failure {
-            None => results.passed.push(name.to_owned()),
+            None => results.passed.push(test),
             Some(failure) => {
-                let program = case.attribute("classname").unwrap_or_default();
                 let cause = failure.attribute("message").or(failure.attribute("type"));
                 let cause = cause.unwrap_or_default();
-                results.failed.push(format!("{program} {name}: {cause}"));
+                results.failed.push(format!("{test}: {cause}"));
             }
         }
     }
@@ -111,7 +126,7 @@ mod tests {
             </testsuite></testsuites>"#,
         )
         .expect("the report is valid");
-        assert_eq!(results.passed, ["a::ok"]);
+        assert_eq!(results.passed, ["p a::ok"]);
         assert_eq!(
             results.failed,
             [

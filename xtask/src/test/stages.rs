@@ -1,6 +1,8 @@
 //! The stages of the test tiers, in the order in which they run.
 
-use std::process::Command;
+use std::fs::File;
+use std::io::{self, Seek as _};
+use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, bail};
 
@@ -38,7 +40,7 @@ pub(super) const STAGES: &[Stage] = &[
     check("clippy", ALL_TIERS, || {
         run_cargo("clippy --workspace --all-targets --quiet -- -Dwarnings")
     }),
-    check("docs", TEST_AND_FULL, build_docs),
+    check("docs", &[Tier::Full], build_docs),
     check("site", TEST_AND_FULL, docs::site::build),
     check("licences", TEST_AND_FULL, check_licences_and_bans),
     check("dashboard", TEST_AND_FULL, dashboard::run_npm_checks),
@@ -96,19 +98,30 @@ const fn check(name: &'static str, tiers: &'static [Tier], run: fn() -> Result<(
 }
 
 impl Stage {
-    pub(super) fn runs_in_background(&self) -> bool {
-        matches!(self.action, Action::Background(_))
+    /// Starts the command of a background stage. Other stages do all their work in [`Self::finish`].
+    pub(super) fn start(&self) -> Option<Result<BackgroundCargo>> {
+        match self.action {
+            Action::Background(arguments) => Some(BackgroundCargo::spawn(arguments)),
+            _ => None,
+        }
     }
 
     /// A failed command counts as one failure, so that the later stages still run. An error means that the stage was skipped.
-    pub(super) fn run(&self, tier: Tier) -> Result<TestResults, CannotInstall> {
+    pub(super) fn finish(
+        &self,
+        tier: Tier,
+        started: Option<Result<BackgroundCargo>>,
+    ) -> Result<TestResults, CannotInstall> {
         let passed = |()| TestResults {
             passed: vec![self.name.to_owned()],
             failed: Vec::new(),
         };
         let outcome = match self.action {
             Action::Check(run) => run().map(passed),
-            Action::Background(arguments) => run_cargo_while_idle(arguments).map(passed),
+            Action::Background(_) => started
+                .expect("a background stage is started first")
+                .and_then(BackgroundCargo::wait)
+                .map(passed),
             Action::Tests => {
                 build_everything().and_then(|()| nextest::run(nextest::profile(tier), "all()", &[]))
             }
@@ -135,24 +148,47 @@ fn cargo(arguments: &str) -> Command {
     command
 }
 
-fn run_cargo(arguments: &str) -> Result<()> {
+pub(super) fn run_cargo(arguments: &str) -> Result<()> {
     run_verbose(&mut cargo(arguments))
 }
 
-/// Prints the output only after a failure, and in one piece, because other stages are printing too.
-fn run_cargo_while_idle(arguments: &str) -> Result<()> {
-    let output = Command::new("chrt")
-        .args(["--idle", "0", env!("CARGO")])
-        .args(arguments.split(' '))
-        .current_dir(root())
-        .output()
-        .context("cannot start chrt")?;
-    if !output.status.success() {
-        let text = [output.stderr, output.stdout].concat();
-        println!("{}", String::from_utf8_lossy(&text));
-        bail!("cargo {arguments} failed: {}", output.status);
+/// A cargo command that only gets idle cores. Linux adds a child's CPU time to its parent's when the parent waits for it,
+/// so none of that time counts for the stages that run meanwhile.
+pub(super) struct BackgroundCargo {
+    arguments: &'static str,
+    child: Child,
+    output: File,
+}
+
+impl BackgroundCargo {
+    fn spawn(arguments: &'static str) -> Result<Self> {
+        let output = tempfile::tempfile()?;
+        let child = Command::new("chrt")
+            .args(["--idle", "0", env!("CARGO")])
+            .args(arguments.split(' '))
+            .current_dir(root())
+            .stdin(Stdio::null())
+            .stdout(output.try_clone()?)
+            .stderr(output.try_clone()?)
+            .spawn()
+            .context("cannot start chrt")?;
+        Ok(Self {
+            arguments,
+            child,
+            output,
+        })
     }
-    Ok(())
+
+    /// Prints the output only after a failure.
+    fn wait(mut self) -> Result<()> {
+        let status = self.child.wait()?;
+        if !status.success() {
+            self.output.rewind()?;
+            io::copy(&mut self.output, &mut io::stdout())?;
+            bail!("cargo {} failed: {status}", self.arguments);
+        }
+        Ok(())
+    }
 }
 
 /// Features are resolved per selection of packages, so selecting fewer would rebuild most of the workspace.
@@ -186,7 +222,7 @@ mod tests {
         };
         let in_foreground = check("broken", &[], || run_cargo("--no-such-flag"));
         for stage in [in_foreground, in_background] {
-            let results = stage.run(Tier::Check).unwrap();
+            let results = stage.finish(Tier::Check, stage.start()).unwrap();
             assert_eq!((results.passed.len(), results.failed.len()), (0, 1));
             assert!(results.failed[0].starts_with("broken: "), "{results:?}");
         }
@@ -197,6 +233,6 @@ mod tests {
         let stage = check("unequipped", &[], || {
             Err(CannotInstall("no root".into())).context("cannot set up")
         });
-        assert_eq!(stage.run(Tier::Check).unwrap_err().0, "no root");
+        assert_eq!(stage.finish(Tier::Check, None).unwrap_err().0, "no root");
     }
 }

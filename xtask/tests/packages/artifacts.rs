@@ -1,12 +1,13 @@
 //! Installs the tools and builds the artifacts, once for all tests.
 
+use std::env;
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 
 pub(crate) const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -16,9 +17,7 @@ pub(crate) fn build_or_skip() -> Result<Option<&'static Path>> {
     static BUILT: LazyLock<Result<PathBuf>> = LazyLock::new(build_once_per_run);
     let probe = "--mount --net --pid --fork --mount-proc apt-get --version";
     if run(Command::new("unshare").args(probe.split(' '))).is_err() {
-        let log = Path::new(REPOSITORY).join("target/skips.log");
-        let mut log = OpenOptions::new().create(true).append(true).open(log)?;
-        log.write_all(b"packages: requires root, namespaces and apt-get\n")?;
+        record_skip("packages: requires root, namespaces and apt-get")?;
         return Ok(None);
     }
     BUILT
@@ -27,13 +26,25 @@ pub(crate) fn build_or_skip() -> Result<Option<&'static Path>> {
         .map_err(|error| anyhow!("{error:#}"))
 }
 
+/// Tells the test tier that this test did not run. Outside a tier, the test fails, because it would look like a pass.
+fn record_skip(reason: &str) -> Result<()> {
+    let path = env::var_os("KVORUM_SKIP_LOG");
+    let path = path.with_context(|| format!("this test cannot run: {reason}"))?;
+    let (program, test) = (
+        env::var("NEXTEST_BINARY_ID")?,
+        env::var("NEXTEST_TEST_NAME")?,
+    );
+    let mut log = OpenOptions::new().append(true).open(path)?;
+    Ok(log.write_all(format!("{program} {test}\t{reason}\n").as_bytes())?)
+}
+
 /// nextest runs each test in a process of its own. The first one builds, and the others wait for it.
 fn build_once_per_run() -> Result<PathBuf> {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("packages");
     let lock = File::create(directory.with_extension("lock"))?;
     lock.lock()?;
     let stamp = directory.join("run-id");
-    let run_id = std::env::var("NEXTEST_RUN_ID").ok();
+    let run_id = env::var("NEXTEST_RUN_ID").ok();
     if run_id.is_none() || fs::read_to_string(&stamp).ok() != run_id {
         build_artifacts(&directory)?;
         fs::write(stamp, run_id.unwrap_or_default())?;

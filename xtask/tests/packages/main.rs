@@ -1,6 +1,6 @@
 //! Packages the debug binaries with `cargo xtask dist`, then installs and uses each artifact.
 //!
-//! The tests are the shell transcripts in `transcripts/`. They need root on Debian and are skipped elsewhere.
+//! The tests are the shell transcripts in `transcripts/`. They need root on Debian and the test tiers skip them elsewhere.
 
 mod artifacts;
 mod control_plane;

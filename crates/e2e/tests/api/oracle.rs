@@ -1,6 +1,6 @@
 //! Random histories: Kvorum's responses must match official etcd 3.7.1 byte for byte.
 //!
-//! `KVORUM_E2E_SEED=7 cargo test -p kvorum-e2e --test api kvorum` runs one history again.
+//! `KVORUM_E2E_SEED=7 ./run e2e --test api kvorum` runs one history again.
 
 use kvorum_e2e::history::{
     ResponseMismatch, ServerToCompare, find_minimal_mismatch, generate_history,

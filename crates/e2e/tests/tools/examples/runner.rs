@@ -2,13 +2,12 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use kvorum_client::{FluentClient, LeaseId};
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::block_on;
-use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::peers::{ServerUnderTest, kvorum_examples_dir};
 use kvorum_e2e::process::BackgroundProcess;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -17,18 +16,6 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) const SHORT_TTL: u32 = 2;
 /// A lease TTL, in seconds, so long that the lease ends only when the test revokes it.
 pub(crate) const LONG_TTL: u32 = 3600;
-
-static RUST_EXAMPLES: LazyLock<PathBuf> = LazyLock::new(|| {
-    // `cargo xtask test` sets the variable after it has built everything.
-    if std::env::var_os("KVORUM_ETCD").is_none() {
-        let mut cargo = Command::new(env!("CARGO"));
-        cargo.args(["build", "--quiet", "-p", "kvorum-examples", "--examples"]);
-        cargo.args((!cfg!(debug_assertions)).then_some("--release"));
-        assert!(cargo.status().expect("cargo starts").success());
-    }
-    let test = std::env::current_exe().expect("the test's path");
-    test.with_file_name("../examples")
-});
 
 pub(crate) enum Language {
     Rust,
@@ -61,7 +48,7 @@ impl ExampleRunner {
         let mut words = command_line.split(' ');
         let name = words.next().expect("a program name");
         let mut command = match &self.language {
-            Language::Rust => Command::new(RUST_EXAMPLES.join(name)),
+            Language::Rust => Command::new(kvorum_examples_dir().join(name)),
             Language::Go(sibling) => Command::new(sibling.with_file_name(name)),
             Language::Python(interpreter) => {
                 let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/python");
