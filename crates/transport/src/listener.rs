@@ -93,7 +93,9 @@ impl Listener {
     pub(super) async fn accept(&self) -> io::Result<(AcceptedSocket, String)> {
         match &*self.bound {
             ListeningSocket::Tcp(listener) => {
-                let (stream, address) = listener.accept().await?;
+                let (stream, mut address) = listener.accept().await?;
+                // A wildcard listener sees IPv4 clients as `::ffff:a.b.c.d`.
+                address.set_ip(address.ip().to_canonical());
                 // Replies are already batched per turn, so Nagle's algorithm would only add latency.
                 stream.set_nodelay(true)?;
                 if self.config.port_role == PortRole::Client {

@@ -19,7 +19,7 @@ use kvorum_proto::ids::LeaseId;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::leader_calls::{self, RETRY_DELAY, call_leader};
+use super::leader_calls::{self, RETRY_DELAY, call_leader, call_leader_within};
 use crate::commands::renewal::Renewal;
 use crate::peer::leases::{self, BATCH_LEASES_MAX};
 use crate::{LeaseWaiter, MemberHandle};
@@ -94,8 +94,10 @@ impl Forwarder {
         } else if self.term_without_batches.load(Ordering::Relaxed) == term {
             return self.attempt_one_by_one(batch).await;
         } else {
-            let request = leases::batch_request(&ids).with_headers(member.cluster_header());
-            match call_leader(member, request, |it| leases::parse_batch(it, ids.len())).await {
+            // The leader answers in a third of this time, and a short lease cannot wait long on a dead route.
+            let time_limit = member.settings().election_timeout * 3 / 2;
+            let parse = |response| leases::parse_batch(response, ids.len());
+            match call_leader_within(member, leases::batch_request(&ids), time_limit, parse).await {
                 Some(None) => {
                     self.term_without_batches.store(term, Ordering::Relaxed);
                     return self.attempt_one_by_one(batch).await;

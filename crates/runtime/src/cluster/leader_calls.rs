@@ -15,16 +15,26 @@ use crate::peer::{PeerRequest, PeerResponse};
 /// Delay before a call is repeated. Source: etcd v3.7.1 `server/etcdserver/v3_server.go`, `LeaseRenew`.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Sends `request` to the leader and parses the response. Returns `None` if the call should be repeated. Gives up as
-/// soon as another member leads, because a frozen or unreachable leader would hold the call until its timeout.
+/// [`call_leader_within`] a limit that leaves time for a second attempt, on a new connection or at another URL.
 pub(super) async fn call_leader<T>(
     member: &MemberHandle,
     request: PeerRequest,
     parse: impl FnOnce(PeerResponse) -> io::Result<T>,
 ) -> Option<T> {
-    let (leader, started) = (member.leader(), Instant::now());
-    // Leave time for a second attempt, on a new connection or at another URL.
     let time_limit = member.settings().request_timeout * 2 / 3;
+    call_leader_within(member, request, time_limit, parse).await
+}
+
+/// Sends `request` to the leader and parses the response. Returns `None` if the call should be repeated. Gives up as
+/// soon as another member leads, because a frozen or unreachable leader would hold the call until its timeout.
+pub(super) async fn call_leader_within<T>(
+    member: &MemberHandle,
+    request: PeerRequest,
+    time_limit: Duration,
+    parse: impl FnOnce(PeerResponse) -> io::Result<T>,
+) -> Option<T> {
+    let (leader, started) = (member.leader(), Instant::now());
+    let request = request.only_within(member.identity().cluster);
     let result = tokio::select! {
         biased;
         result = member.peer_links()?.request(leader, &request, time_limit, parse) => result?,

@@ -34,7 +34,7 @@ struct UrlPool {
 #[derive(Debug, Default)]
 struct UrlState {
     /// The most recently used is last. Taking it first lets the peer close those that only a burst needed.
-    idle: Vec<HttpConnection>,
+    idle: Vec<Offer>,
     waiting: VecDeque<oneshot::Sender<io::Result<Offer>>>,
     dials: usize,
 }
@@ -43,6 +43,7 @@ struct UrlState {
 struct Offer {
     connection: HttpConnection,
     is_reused: bool,
+    is_vetted: bool,
 }
 
 /// A connection for one request. Dropping it closes the connection.
@@ -50,6 +51,8 @@ pub(super) struct PooledConnection {
     pub(super) connection: HttpConnection,
     /// Whether it was opened earlier, so that the peer may have closed it meanwhile.
     pub(super) is_reused: bool,
+    /// Whether the peer at the other end has named the local member's cluster as its own.
+    pub(super) is_vetted: bool,
     pool: Arc<UrlPool>,
     _request: OwnedSemaphorePermit,
 }
@@ -87,6 +90,7 @@ impl ConnectionPool {
         Ok(PooledConnection {
             connection: offer.connection,
             is_reused: offer.is_reused,
+            is_vetted: offer.is_vetted,
             pool,
             _request: request,
         })
@@ -100,7 +104,7 @@ impl ConnectionPool {
         }
         // Forget the URLs of former members.
         urls.retain(|_, pool| {
-            Arc::strong_count(pool) > 1 || pool.lock().idle.iter().any(HttpConnection::is_open)
+            Arc::strong_count(pool) > 1 || pool.lock().idle.iter().any(Offer::is_open)
         });
         let pool = Arc::new(UrlPool {
             requests: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
@@ -117,7 +121,14 @@ impl PooledConnection {
         self.pool.lock().offer(Offer {
             connection: self.connection,
             is_reused: true,
+            is_vetted: self.is_vetted,
         });
+    }
+}
+
+impl Offer {
+    fn is_open(&self) -> bool {
+        self.connection.is_open()
     }
 }
 
@@ -132,12 +143,9 @@ impl UrlPool {
         let mut state = self.lock();
         state.waiting.retain(|it| !it.is_closed());
         state.waiting.push_back(request);
-        state.idle.retain(HttpConnection::is_open);
-        if let Some(connection) = state.idle.pop() {
-            state.offer(Offer {
-                connection,
-                is_reused: true,
-            });
+        state.idle.retain(Offer::is_open);
+        if let Some(offer) = state.idle.pop() {
+            state.offer(offer);
         }
         let needs_dial = state.dials < state.waiting.len();
         state.dials += usize::from(needs_dial);
@@ -152,10 +160,15 @@ impl UrlPool {
             Ok(connection) => state.offer(Offer {
                 connection,
                 is_reused: false,
+                is_vetted: false,
             }),
             // The request that started this dial has got another connection, or has given up.
             Err(_) if state.waiting.len() <= state.dials => {}
-            Err(error) => _ = state.waiting.pop_front().map(|it| it.send(Err(error))),
+            Err(error) => {
+                if let Some(request) = state.waiting.pop_front() {
+                    let _ = request.send(Err(error));
+                }
+            }
         }
     }
 }
@@ -163,7 +176,7 @@ impl UrlPool {
 impl UrlState {
     /// Gives a connection to the request that has waited longest, or keeps it.
     fn offer(&mut self, mut offer: Offer) {
-        if !offer.connection.is_open() && offer.is_reused {
+        if !offer.is_open() && offer.is_reused {
             return;
         }
         while let Some(request) = self.waiting.pop_front() {
@@ -173,7 +186,8 @@ impl UrlState {
             }
         }
         if self.idle.len() < CONNECTIONS_MAX {
-            self.idle.push(offer.connection);
+            offer.is_reused = true;
+            self.idle.push(offer);
         }
     }
 }

@@ -12,6 +12,7 @@ use kvorum_transport::{IncomingResponse, OutgoingHttpBody, OutgoingRequest};
 use tokio::time::{Instant, timeout_at};
 
 use super::Dialer;
+use super::pool::PooledConnection;
 
 /// Size limit of a peer's response, which may list all keys of a lease.
 /// Source: etcd v3.7.1 `server/lease/leasehttp/http.go`, `maxLeaseHTTPResponseSize`.
@@ -27,6 +28,7 @@ pub struct PeerRequest {
     path: String,
     headers: Vec<(&'static str, String)>,
     body: Bytes,
+    cluster: Option<ClusterId>,
 }
 
 /// A peer's response.
@@ -51,6 +53,7 @@ impl PeerRequest {
             path: path.into(),
             headers: Vec::new(),
             body: Bytes::new(),
+            cluster: None,
         }
     }
 
@@ -80,6 +83,13 @@ impl PeerRequest {
         self.with_body("application/protobuf", message.encode_to_vec())
     }
 
+    /// Sends the request only to a member of `cluster`. etcd's routes for leases and promotions answer any caller,
+    /// and a stranger at the leader's former address would call every lease expired.
+    pub(crate) fn only_within(mut self, cluster: ClusterId) -> Self {
+        self.cluster = Some(cluster);
+        self
+    }
+
     /// Sends the request to the peer at `url`. `time_limit` covers the wait for a connection and the whole response.
     ///
     /// # Errors
@@ -99,20 +109,35 @@ impl PeerRequest {
             let pooled = timeout_at(deadline, dialer.pooled_connection(url)).await;
             let mut pooled = pooled.map_err(|_| timed_out("connection to"))??;
             let started = Instant::now();
-            let head = timeout_at(deadline, pooled.connection.send(self.to_outgoing())).await;
+            let head = timeout_at(deadline, self.send_on(&mut pooled)).await;
             let head = match head.map_err(|_| timed_out("response from"))? {
-                // The peer has restarted, or closed the connection as idle just now.
+                // The peer has restarted, has moved, or closed the connection as idle just now.
                 Err(_) if pooled.is_reused => continue,
                 head => head?,
             };
             let response = timeout_at(deadline, PeerResponse::read(head, started)).await;
             let response = response.map_err(|_| timed_out("whole response from"))??;
-            // Another member has this address. Its name may lead to the right one by now.
+            // Another member may have taken this address. The name may lead to the right one by now.
             if !response.is_from_wrong_member() {
                 pooled.release();
             }
             return Ok(response);
         }
+    }
+
+    async fn send_on(&self, pooled: &mut PooledConnection) -> io::Result<IncomingResponse> {
+        if self.cluster.is_some() && !pooled.is_vetted {
+            let head = pooled.connection.send(Self::get("/members").to_outgoing());
+            let response = PeerResponse::read(head.await?, Instant::now()).await?;
+            match response.cluster {
+                None => return Err(response.unexpected_status_error()),
+                other if other != self.cluster => {
+                    return Err(io::Error::other("cluster ID mismatch"));
+                }
+                Some(_) => pooled.is_vetted = true,
+            }
+        }
+        pooled.connection.send(self.to_outgoing()).await
     }
 
     fn to_outgoing(&self) -> OutgoingRequest {
@@ -145,9 +170,10 @@ impl PeerResponse {
         String::from_utf8_lossy(&self.body).trim().to_owned()
     }
 
-    /// Whether the peer has another cluster or member ID than the request expected.
+    /// Whether the peer has another cluster ID, member ID or role than the request expected.
     fn is_from_wrong_member(&self) -> bool {
-        self.status == 412 && self.text().ends_with(" mismatch")
+        let refusals = [" mismatch", "not a primary lessor", "not leader"];
+        self.status >= 400 && refusals.iter().any(|it| self.text().ends_with(it))
     }
 
     pub(crate) fn unexpected_status_error(&self) -> io::Error {

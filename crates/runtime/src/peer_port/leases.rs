@@ -81,10 +81,6 @@ pub(super) async fn handle_keep_alive_batch(
         Ok(batch) => batch,
         Err(rejection) => return rejection,
     };
-    // Another cluster at the leader's former address would call all these leases expired.
-    if request.header("x-etcd-cluster-id") != Some(&member.identity().cluster.to_string()) {
-        return http_responses::error(412, "cluster ID mismatch");
-    }
     let ids: Vec<LeaseId> = batch.ids.into_iter().map(LeaseId).collect();
     let Some(ttls) = renew_as_leader(member, &ids).await else {
         return http_responses::error(400, "not a primary lessor");

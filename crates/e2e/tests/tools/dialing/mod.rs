@@ -256,7 +256,8 @@ fn wildcard_listeners_serve_ipv4_despite_bindv6only(subject: ServerUnderTest) {
     );
     // The host's ports are all free.
     let member = ["http://0.0.0.0:1", "http://[::]:2", "http://127.0.0.1:2"].map(str::to_owned);
-    let mut processes = site.start_cluster(&[member], "--listen-metrics-urls=http://0.0.0.0:3");
+    let flags = "--listen-metrics-urls=http://0.0.0.0:3 --warning-unary-request-duration=1ns";
+    let mut processes = site.start_cluster(&[member], flags);
     for (kind, address) in [("gateway", "[::]:4"), ("grpc-proxy", "0.0.0.0:5")] {
         let words = format!("{kind} start --endpoints=127.0.0.1:1 --listen-addr={address}");
         processes.push(spawn_until_ready(&mut site.command(&site.etcd, &words)));
@@ -266,4 +267,6 @@ fn wildcard_listeners_serve_ipv4_despite_bindv6only(subject: ServerUnderTest) {
         let connected = TcpStream::connect((hosts.address(0), port));
         assert!(connected.is_ok(), "port {port}: {connected:?}");
     }
+    site.assert_put_succeeds("--endpoints=127.0.0.1:1");
+    wait_for_log(&processes[0], r#""remote":"127.0.0.1:"#);
 }

@@ -2,6 +2,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use kvorum_proto::ids::ClusterId;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -61,9 +62,13 @@ async fn answer(stream: TcpStream, response: String, mut answers_left: usize) {
 #[tokio::test]
 async fn connection_is_reused_unless_it_is_closed_or_leads_to_another_member() {
     let mismatch = "HTTP/1.1 412 Failed\r\nContent-Length: 17\r\n\r\nto field mismatch";
-    for (response, answers_max, connections) in
-        [(OK, usize::MAX, 1), (OK, 2, 3), (mismatch, usize::MAX, 6)]
-    {
+    let follower = "HTTP/1.1 400 Bad\r\nContent-Length: 21\r\n\r\nnot a primary lessor\n";
+    for (response, answers_max, connections) in [
+        (OK, usize::MAX, 1),
+        (OK, 2, 3),
+        (mismatch, usize::MAX, 6),
+        (follower, usize::MAX, 6),
+    ] {
         let (peer, dialer) = (
             FakePeer::start(response, answers_max).await,
             Dialer::default(),
@@ -72,6 +77,26 @@ async fn connection_is_reused_unless_it_is_closed_or_leads_to_another_member() {
             peer.get(&dialer).await.unwrap();
         }
         assert_eq!(peer.connections(), connections, "{response} {answers_max}");
+    }
+}
+
+#[tokio::test]
+async fn request_within_a_cluster_vets_each_connection_once() {
+    let in_cluster = |id| OK.replace("OK\r\n", &format!("OK\r\nX-Etcd-Cluster-ID: {id}\r\n"));
+    for (response, is_answered, connections) in [
+        (in_cluster("ab"), true, 1),
+        (in_cluster("cd"), false, 4),
+        (OK.to_owned(), false, 4),
+    ] {
+        // One plain request, the vetting, and three requests that depend on it.
+        let (peer, dialer) = (FakePeer::start(&response, 5).await, Dialer::default());
+        peer.get(&dialer).await.unwrap();
+        let request = PeerRequest::get("/").only_within(ClusterId(0xab));
+        for _ in 0..3 {
+            let result = request.send(&dialer, &peer.url, TIMEOUT).await;
+            assert_eq!(result.is_ok(), is_answered, "{response}");
+        }
+        assert_eq!(peer.connections(), connections, "{response}");
     }
 }
 
