@@ -87,6 +87,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-member",
             "kvorum-logging",
             "kvorum-metrics",
+            "kvorum-net",
             "kvorum-config",
             "kvorum-transport",
             "kvorum-threads",

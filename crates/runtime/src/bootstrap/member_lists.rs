@@ -2,19 +2,25 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use kvorum_member::cluster::ClusterMember;
+use kvorum_net::dns::look_up_host;
 use kvorum_proto::ids::ClusterId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
 use crate::peer::{Dialer, rpc};
-use kvorum_config::{Url, resolve_url_hosts};
+use kvorum_config::Url;
 
 /// How long to wait for the remaining peers' member lists after a conclusive response.
 const GRACE_PERIOD: Duration = Duration::from_millis(100);
+
+/// How long a comparison of URLs waits for a name server before it uses a recent answer.
+const LOOKUP_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A cluster id and member list, as reported by one peer.
 pub(super) type PeerMemberList = (ClusterId, Vec<ClusterMember>);
@@ -74,40 +80,49 @@ pub(crate) fn has_started_before(member: &ClusterMember) -> bool {
 }
 
 /// Finds `member` in `running` by id, or else by peer URL. Peer URLs are unique within a cluster.
-pub(crate) fn find_by_id_or_url<'a>(
+pub(crate) async fn find_by_id_or_url<'a>(
     running: &'a [ClusterMember],
     member: &ClusterMember,
 ) -> Option<&'a ClusterMember> {
-    let by_id = running.iter().find(|other| other.id() == member.id());
-    by_id.or_else(|| {
-        let has_url = |other: &&ClusterMember| urls_overlap(&member.peer_urls, &other.peer_urls);
-        running.iter().find(has_url)
-    })
+    if let Some(found) = running.iter().find(|other| other.id() == member.id()) {
+        return Some(found);
+    }
+    let index = position_by_urls(running, member, |one, other| !one.is_disjoint(other));
+    running.get(index.await?)
 }
 
-/// Whether both lists hold the same URLs, either literally or after name resolution.
-pub(super) fn urls_equal_after_resolution(one: &[String], other: &[String]) -> bool {
-    let sorted = |urls: &[String]| urls.iter().cloned().collect::<BTreeSet<_>>();
-    if sorted(one) == sorted(other) {
-        return true;
+/// Finds the candidate whose peer URLs match those of `member`, literally or else after name resolution. Each look-up
+/// may take seconds, so they are a last resort, and run at once.
+pub(super) async fn position_by_urls(
+    candidates: &[ClusterMember],
+    member: &ClusterMember,
+    matches: fn(&BTreeSet<String>, &BTreeSet<String>) -> bool,
+) -> Option<usize> {
+    let literal = |member: &ClusterMember| member.peer_urls.iter().cloned().collect();
+    let mut others = candidates.iter();
+    let found = others.position(|other| matches(&literal(member), &literal(other)));
+    if found.is_some() || candidates.is_empty() {
+        return found;
     }
-    match (resolve_urls(one), resolve_urls(other)) {
-        (Some(one), Some(other)) => one == other,
-        _ => false,
-    }
+    let others = join_all(candidates.iter().map(resolve_peer_urls));
+    let (own, others) = tokio::join!(resolve_peer_urls(member), others);
+    others.iter().position(|other| matches(&own, other))
 }
 
-fn urls_overlap(one: &[String], other: &[String]) -> bool {
-    if one.iter().any(|url| other.contains(url)) {
-        return true;
+/// Replaces host names with IP addresses, preferring IPv4. URLs that do not resolve are unchanged.
+async fn resolve_peer_urls(member: &ClusterMember) -> BTreeSet<String> {
+    async fn resolve(text: &str) -> Option<String> {
+        let url = Url::parse(text).ok().filter(|url| !url.is_unix())?;
+        let addresses = look_up_host(url.host(), url.port().parse().ok()?, LOOKUP_PATIENCE).await;
+        let address = addresses
+            .ok()?
+            .into_iter()
+            .min_by_key(SocketAddr::is_ipv6)?;
+        Some(format!("{}://{address}", url.scheme().name()))
     }
-    match (resolve_urls(one), resolve_urls(other)) {
-        (Some(one), Some(other)) => !one.is_disjoint(&other),
-        _ => false,
-    }
-}
-
-fn resolve_urls(urls: &[String]) -> Option<BTreeSet<String>> {
-    let urls: Option<Vec<Url>> = urls.iter().map(|url| Url::parse(url).ok()).collect();
-    Some(resolve_url_hosts(&urls?))
+    let resolved = join_all(member.peer_urls.iter().map(|url| resolve(url))).await;
+    let pairs = resolved.into_iter().zip(&member.peer_urls);
+    pairs
+        .map(|(resolved, url)| resolved.unwrap_or_else(|| url.clone()))
+        .collect()
 }

@@ -21,7 +21,7 @@ use kvorum_proto::ids::{ClusterId, MemberId};
 use tracing::{info, warn};
 
 use super::member_lists::{
-    MemberListRequests, find_by_id_or_url, has_started_before, urls_equal_after_resolution,
+    MemberListRequests, find_by_id_or_url, has_started_before, position_by_urls,
 };
 use super::{MemberStartError, admission_files, discovery, discovery_v2, election_timeout};
 use crate::MemberIdentity;
@@ -246,7 +246,7 @@ async fn check_not_started_before(
     cluster: OwnCluster<'_>,
 ) -> Result<(), NewMemberError> {
     while let Some((peer_cluster, running)) = requests.next_response().await {
-        let known = find_by_id_or_url(&running, own);
+        let known = find_by_id_or_url(&running, own).await;
         // `member add` does not print the token, so a member that was just added need not have it.
         let was_just_added = matches!(cluster, OwnCluster::Founding { .. })
             && known.is_some_and(|known| !known.is_started());
@@ -305,7 +305,7 @@ async fn find_cluster_to_join(
     let mut error = NewMemberError::NoResponse;
     let mut found: Option<ClusterToJoin> = None;
     while let Some((cluster, running)) = requests.next_response().await {
-        let names = match match_members_by_peer_urls(configured, &running) {
+        let names = match match_members_by_peer_urls(configured, &running).await {
             Ok(names) => names,
             Err(reason) => {
                 let cluster = format_cluster(cluster, &running);
@@ -374,27 +374,24 @@ async fn plan_join(
 }
 
 /// Maps each running member's id to its configured name. URLs match literally or after name resolution.
-fn match_members_by_peer_urls(
+async fn match_members_by_peer_urls(
     configured: &[ClusterMember],
     running: &[ClusterMember],
 ) -> Result<BTreeMap<MemberId, String>, String> {
     if configured.len() != running.len() {
         return Err("member count is unequal".to_owned());
     }
-    let mut unmatched: Vec<&ClusterMember> = configured.iter().collect();
+    let mut unmatched = configured.to_vec();
     let mut names = BTreeMap::new();
     for member in running {
-        let index = unmatched
-            .iter()
-            .position(|other| urls_equal_after_resolution(&member.peer_urls, &other.peer_urls));
-        let Some(index) = index else {
+        let Some(index) = position_by_urls(&unmatched, member, BTreeSet::eq).await else {
             return Err(format!(
                 "PeerURLs: no match found for existing member ({}, [{}]), last resolver error (<nil>)",
                 member.id(),
                 member.peer_urls.join(" ")
             ));
         };
-        names.insert(member.id(), unmatched.remove(index).name.clone());
+        names.insert(member.id(), unmatched.remove(index).name);
     }
     Ok(names)
 }

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_config::{Config, Url, parse_initial_cluster};
+use kvorum_config::{Config, Url, parse_initial_cluster, resolve_url_hosts};
 
 use super::discovery::{self, DiscoveryError};
-use super::member_lists::urls_equal_after_resolution;
 
 /// The URLs of other members in `--kvorum-join` and `--initial-cluster`.
 pub(crate) fn configured_peer_urls(config: &Config) -> BTreeSet<String> {
@@ -19,13 +18,14 @@ pub(crate) fn configured_peer_urls(config: &Config) -> BTreeSet<String> {
 
 /// This member's URLs as the membership has them. `--initial-cluster` may give a host name for an advertised address.
 pub(crate) fn own_peer_urls(config: &Config) -> Vec<String> {
-    let texts = |urls: &Vec<Url>| urls.iter().map(Url::to_string).collect::<Vec<_>>();
-    let advertised = texts(&config.initial_advertise_peer_urls);
-    let listed = parse_initial_cluster(&config.initial_cluster).unwrap_or_default();
-    let listed = listed.get(&config.name).map(texts);
-    listed
-        .filter(|listed| urls_equal_after_resolution(listed, &advertised))
-        .unwrap_or(advertised)
+    let advertised = &config.initial_advertise_peer_urls;
+    let is_same = |listed: &&Vec<Url>| {
+        *listed == advertised || resolve_url_hosts(listed) == resolve_url_hosts(advertised)
+    };
+    let cluster = parse_initial_cluster(&config.initial_cluster).unwrap_or_default();
+    let urls = cluster.get(&config.name).filter(is_same);
+    let urls = urls.unwrap_or(advertised);
+    urls.iter().map(Url::to_string).collect()
 }
 
 /// Returns `config` with `initial_cluster` filled in from `--discovery-srv`, unless `--kvorum-join` names the peers.

@@ -136,7 +136,7 @@ async fn fetch_own_start_status_from_peer(
     }
     // A founding peer's member list is empty until it has the founding entries. A joining peer's is empty
     // until there is a leader, which may have to be elected without it.
-    let Some(known) = find_by_id_or_url(&members, own) else {
+    let Some(known) = find_by_id_or_url(&members, own).await else {
         return Some(StartStatusAtPeer::Unreachable);
     };
     if known.id() != own.id() {

@@ -50,6 +50,18 @@ impl Site {
         })
     }
 
+    /// Kvorum's programs find `db.test` at the second name server, after 5 s.
+    fn with_silent_name_server(test: &str, address: &str) -> Option<Self> {
+        let mut site = Self::new(ServerUnderTest::Kvorum)?;
+        let name_server = NameServer {
+            local_hosts: vec!["db.test".to_owned()],
+            follows_silent_server: true,
+            ..NameServer::default()
+        };
+        site.prefix = name_server.start(test, address, &site.folder)?;
+        Some(site)
+    }
+
     fn command(&self, program: impl Into<PathBuf>, words: &str) -> Command {
         let mut command = Command::new("env");
         command.args(&self.prefix).arg(program.into());
@@ -117,17 +129,10 @@ fn local_url(scheme: &str, port: u16) -> String {
 /// Each lookup takes 5 s, which is longer than a dial may take. The peers also look up each other's certificate name.
 #[test]
 fn members_and_clients_connect_while_the_first_name_server_is_silent() {
-    let mut site = Site::new(ServerUnderTest::Kvorum).expect("Kvorum is built");
-    let name_server = NameServer {
-        local_hosts: vec!["db.test".to_owned()],
-        follows_silent_server: true,
-        ..NameServer::default()
-    };
     let test = "members_and_clients_connect_while_the_first_name_server_is_silent";
-    let Some(prefix) = name_server.start(test, "127.53.0.52", &site.folder) else {
+    let Some(site) = Site::with_silent_name_server(test, "127.53.0.52") else {
         return;
     };
-    site.prefix = prefix;
     let clients = [free_port(), free_port()];
     let members = clients.map(|client| {
         let peer = free_port();
@@ -138,20 +143,40 @@ fn members_and_clients_connect_while_the_first_name_server_is_silent() {
     site.assert_put_succeeds(&format!("--endpoints=db.test:{}", clients[0]));
 }
 
+#[test]
+fn member_joins_while_the_first_name_server_is_silent() {
+    let test = "member_joins_while_the_first_name_server_is_silent";
+    let Some(site) = Site::with_silent_name_server(test, "127.53.0.54") else {
+        return;
+    };
+    let [[client, listened, founder], [own_client, own_listened, own]] = [(); 2].map(|()| {
+        let (client, peer) = (local_url("http", free_port()), free_port());
+        [
+            client,
+            local_url("http", peer),
+            format!("http://db.test:{peer}"),
+        ]
+    });
+    let _cluster = site.start_cluster(&[[client.clone(), listened, founder.clone()]], "");
+    let add = format!("--endpoints={client} member add m1 --learner --peer-urls={own}");
+    let added = site.etcdctl_output(&add);
+    assert!(added.contains("added as learner"), "{added}");
+    let words = format!(
+        "--name=m1 --listen-client-urls={own_client} --advertise-client-urls={own_client} \
+         --listen-peer-urls={own_listened} --initial-advertise-peer-urls={own} \
+         --initial-cluster=m0={founder},m1={own} --initial-cluster-state=existing"
+    );
+    let newcomer = BackgroundProcess::spawn(&mut site.command(&site.etcd, &words));
+    wait_for_log(&newcomer, "ready to serve client requests");
+}
+
 /// The plan asks each peer once, in a new process whose first lookup takes as long as that request may.
 #[test]
 fn recovery_plan_finds_a_peer_while_the_first_name_server_is_silent() {
-    let mut site = Site::new(ServerUnderTest::Kvorum).expect("Kvorum is built");
-    let name_server = NameServer {
-        local_hosts: vec!["db.test".to_owned()],
-        follows_silent_server: true,
-        ..NameServer::default()
-    };
     let test = "recovery_plan_finds_a_peer_while_the_first_name_server_is_silent";
-    let Some(prefix) = name_server.start(test, "127.53.0.53", &site.folder) else {
+    let Some(site) = Site::with_silent_name_server(test, "127.53.0.53") else {
         return;
     };
-    site.prefix = prefix;
     let members = ["127.0.0.1", "db.test"].map(|host| {
         let peer = free_port();
         [

@@ -218,8 +218,8 @@ async fn join_fails_without_a_matching_member_list() {
     assert!(matches!(error, NewMemberError::NoResponse), "{error}");
 }
 
-#[test]
-fn members_are_matched_by_resolved_peer_urls() {
+#[tokio::test]
+async fn members_are_matched_by_resolved_peer_urls() {
     let listed = [
         new_member(0, "a", "http://127.0.0.1:1"),
         new_member(0, "b", "http://localhost:2"),
@@ -228,20 +228,37 @@ fn members_are_matched_by_resolved_peer_urls() {
         new_member(7, "", "http://127.0.0.1:2"),
         new_member(8, "x", "http://127.0.0.1:1"),
     ];
-    let names = match_members_by_peer_urls(&listed, &running).expect("members should match");
+    let names = match_members_by_peer_urls(&listed, &running)
+        .await
+        .expect("members should match");
     assert_eq!(names[&MemberId(7)], "b");
     assert_eq!(names[&MemberId(8)], "a");
 }
 
-#[test]
-fn membership_mismatch_uses_etcd_error_messages() {
-    let one = [new_member(0, "a", "http://127.0.0.1:1")];
-    let check = |running: &[ClusterMember], text: &str| {
-        assert_eq!(match_members_by_peer_urls(&one, running).unwrap_err(), text);
+/// Guards against a join that makes two slow look-ups for each pair of members.
+#[tokio::test]
+async fn literal_match_is_found_before_any_name_is_resolved() {
+    let members = |ids: [u64; 2], hosts: [&str; 2]| {
+        [0, 1].map(|at| new_member(ids[at], hosts[at], &format!("http://{}:1", hosts[at])))
     };
-    check(&[], "member count is unequal");
+    let listed = members([8, 9], ["localhost", "127.0.0.1"]);
+    let running = members([1, 2], ["127.0.0.1", "localhost"]);
+    let names = match_members_by_peer_urls(&listed, &running).await.unwrap();
+    assert_eq!(Vec::from_iter(names.values()), ["127.0.0.1", "localhost"]);
+}
+
+#[tokio::test]
+async fn membership_mismatch_uses_etcd_error_messages() {
+    let one = [new_member(0, "a", "http://127.0.0.1:1")];
+    let check = async |running: &[ClusterMember], text: &str| {
+        assert_eq!(
+            match_members_by_peer_urls(&one, running).await.unwrap_err(),
+            text
+        );
+    };
+    check(&[], "member count is unequal").await;
     check(
         &[new_member(0x1f, "a", "http://127.0.0.1:3")],
         "PeerURLs: no match found for existing member (1f, [http://127.0.0.1:3]), last resolver error (<nil>)",
-    );
+    ).await;
 }
