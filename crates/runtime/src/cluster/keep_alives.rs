@@ -72,6 +72,7 @@ impl Forwarder {
         if batch.is_empty() {
             return;
         }
+        // Without a reachable leader an attempt fails at once, so the queue would spin.
         sleep(RETRY_DELAY).await;
         let (member, now) = (&self.member, Instant::now());
         for renewal in batch {

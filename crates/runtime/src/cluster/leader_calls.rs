@@ -71,6 +71,7 @@ pub(super) async fn retry_until_timeout<T, F: Future<Output = Option<Result<T, R
             if let Some(result) = attempt().await {
                 return result;
             }
+            // Without a reachable leader an attempt fails at once, so this loop would spin.
             sleep(RETRY_DELAY).await;
         }
         Err(RequestError::Stopped)
