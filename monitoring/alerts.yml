@@ -65,6 +65,13 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot finish joining; its log says why."
+      - alert: KvorumOtherHistory
+        expr: time() - kvorum_other_history_timestamp_seconds < 120 and kvorum_other_history_timestamp_seconds > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has a peer with another history; run etcdctl doctor on all members."
       - alert: KvorumMemberReplaced
         expr: time() - kvorum_admission_timestamp_seconds{kind="replaced"} < 3600
         for: 0s

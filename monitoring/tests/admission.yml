@@ -6,7 +6,15 @@ tests:
       - { series: 'kvorum_admission_pending{instance="m2"}', values: 1x3 0x66 }
       - { series: 'kvorum_admission_timestamp_seconds{instance="m2",kind="replaced"}', values: 60x70 }
       - { series: 'kvorum_admission_timestamp_seconds{instance="m3",kind="joined"}', values: 60x70 }
+      - { series: 'kvorum_other_history_timestamp_seconds{instance="m1"}', values: 0x70 }
+      - { series: 'kvorum_other_history_timestamp_seconds{instance="m2"}', values: 30x70 }
     alert_rule_test:
+      - eval_time: 1m
+        alertname: KvorumOtherHistory
+        exp_alerts:
+          - exp_labels: { instance: m2, severity: critical }
+            exp_annotations: { summary: m2 has a peer with another history; run etcdctl doctor on all members. }
+      - { eval_time: 3m, alertname: KvorumOtherHistory }
       - { eval_time: 9m, alertname: KvorumJoinStuck }
       - eval_time: 11m
         alertname: KvorumJoinStuck

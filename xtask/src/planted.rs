@@ -14,6 +14,7 @@ use anyhow::{Context, Result, ensure};
 use crate::root;
 
 mod bugs;
+mod history_bugs;
 
 /// Each planted bug must be detected twice within this many seeds.
 const SEEDS_MAX: u64 = 300;
@@ -39,7 +40,7 @@ pub fn planted(bug: u32) -> bool {
 /// File contents by relative path.
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 
-/// A patch that introduces a bug.
+/// A patch that introduces a bug. A bug that has to pass several guards has adjacent patches with the same name.
 struct Bug {
     name: &'static str,
     /// The file to patch, relative to `crates`.
@@ -50,10 +51,17 @@ struct Bug {
     change: (&'static str, &'static str),
 }
 
-/// Tests each bug whose name contains `name`, and prints the results as a Markdown table.
+/// The patches of each bug, with the number that enables it.
+fn numbered_bugs() -> impl Iterator<Item = (u32, &'static [Bug])> {
+    let lists = [bugs::BUGS, history_bugs::BUGS].into_iter();
+    (1..).zip(lists.flat_map(|list| list.chunk_by(|one, next| one.name == next.name)))
+}
+
+/// Tests each bug whose name contains `name`, or whose drill it is, and prints the results as a Markdown table.
 pub(crate) fn run(name: &str) -> Result<()> {
+    let is_selected = |bug: &Bug| bug.name.contains(name) || bug.drill == Some(name);
     ensure!(
-        bugs::BUGS.iter().any(|bug| bug.name.contains(name)),
+        numbered_bugs().any(|(_, patches)| is_selected(&patches[0])),
         "no planted bug has {name:?} in its name"
     );
     let tree = root().join("target/planted/tree");
@@ -67,9 +75,9 @@ pub(crate) fn run(name: &str) -> Result<()> {
     println!("| bug | seeds to first detection | to second detection | violated property |");
     println!("|---|---|---|---|");
     let mut missed = 0;
-    for (number, bug) in (1..).zip(bugs::BUGS) {
-        if bug.name.contains(name) {
-            let (row, is_found) = detect_bug(bug, number)?;
+    for (number, patches) in numbered_bugs() {
+        if is_selected(&patches[0]) {
+            let (row, is_found) = detect_bug(&patches[0], number)?;
             println!("{row}");
             missed += usize::from(!is_found);
         }
@@ -84,8 +92,10 @@ pub(crate) fn run(name: &str) -> Result<()> {
 /// Applies all patches in memory. `tidy` calls this too, to catch patches that no longer match the code.
 pub(crate) fn sources_with_bugs() -> Result<Files> {
     let mut files = read_sources()?;
-    for (number, bug) in (1..).zip(bugs::BUGS) {
-        plant_bug(&mut files, bug, number)?;
+    for (number, patches) in numbered_bugs() {
+        for patch in patches {
+            plant_bug(&mut files, patch, number)?;
+        }
     }
     Ok(files)
 }

@@ -16,6 +16,7 @@ pub fn find_fork(catalog: &Catalog, source: &impl ObjectSource) -> Option<[Chain
     for one in chains() {
         for other in chains().filter(|other| other.0 != one.0) {
             if one.0.cluster != other.0.cluster
+                || one.0.has_other_history_than(other.0)
                 || starts_behind(one, other.1)
                 || ends_differently(one.1, other, source)
             {

@@ -5,7 +5,11 @@ use std::time::Duration;
 
 use chrono::{DateTime, SecondsFormat};
 use kvorum_member::apply::ReadView;
+use kvorum_member::history::HistoryId;
 use kvorum_proto::ids::{ClusterId, LogIndex, MemberId, Term};
+
+/// The size of the hash of a history in a chain's ID, and of the checksum that marks it.
+const TAG_BITS: u32 = 28;
 
 /// Milliseconds since the Unix epoch, by the clock of the shipping member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,11 +41,37 @@ pub struct ChainId {
     pub started: WallTime,
     /// The member that writes the chain.
     pub member: MemberId,
-    /// Tells apart copies of a member, and starts with a wrong clock.
+    /// Tells apart copies of a member, and starts with a wrong clock. It may also name the history.
     pub random: u64,
 }
 
 impl ChainId {
+    /// Names the chain's history inside [`random`](Self::random), where readers that know nothing of it are not
+    /// disturbed. The other fields must be final.
+    pub(crate) fn name_history(&mut self, history: HistoryId) {
+        let tag = u64::from(crc32c::crc32c(&history.to_bits().to_be_bytes())) % (1 << TAG_BITS);
+        let low = ((self.random >> (2 * TAG_BITS)) << TAG_BITS) | tag;
+        self.random = (self.seal(low) << (u64::BITS - TAG_BITS)) | low;
+    }
+
+    /// Whether both chains name a history, and not the same.
+    pub fn has_other_history_than(&self, other: &Self) -> bool {
+        let tags = self.history_tag().zip(other.history_tag());
+        tags.is_some_and(|(one, other)| one != other)
+    }
+
+    fn history_tag(&self) -> Option<u64> {
+        let low = self.random % (1 << (u64::BITS - TAG_BITS));
+        let is_sealed = self.random >> (u64::BITS - TAG_BITS) == self.seal(low);
+        is_sealed.then_some(low % (1 << TAG_BITS))
+    }
+
+    /// A checksum that tells a tag from random bits.
+    fn seal(&self, low: u64) -> u64 {
+        let parts = [self.started.0, self.member.0, low].map(u64::to_be_bytes);
+        u64::from(crc32c::crc32c(parts.as_flattened())) % (1 << TAG_BITS)
+    }
+
     /// The folder with all chains of a cluster.
     pub fn cluster_folder(cluster: ClusterId) -> String {
         format!("{:016x}", cluster.0)

@@ -20,6 +20,7 @@ mod messages;
 use std::time::Duration;
 
 use kvorum_member::apply::AppliedEntry;
+use kvorum_member::history::HistoryId;
 use kvorum_proto::ids::{ClusterId, LogIndex, MemberId, Moment};
 use tracing::{info, warn};
 
@@ -163,7 +164,12 @@ impl Shipper {
 
     /// Names the base of an [`Action::PutBase`]. No entry may be applied between the capture and this call. Returns
     /// `None` if the base is no longer wanted, which is then reported as a failed upload.
-    pub fn name_base(&mut self, captured: Position, now: Now) -> Option<ObjectName> {
+    pub fn name_base(
+        &mut self,
+        captured: Position,
+        history: Option<HistoryId>,
+        now: Now,
+    ) -> Option<ObjectName> {
         self.last_stamp = stamp_after(self.last_stamp, now.wall);
         let base = Position {
             time: self.last_stamp,
@@ -176,6 +182,9 @@ impl Shipper {
             }
             self.chain.started = self.newest_read?.asked.wall;
             self.chain.random = self.next_random;
+            if let Some(history) = history {
+                self.chain.name_history(history);
+            }
             // A linear congruential step, so that the IDs of successive chains differ in their first digits.
             self.next_random = self
                 .next_random

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum_member::apply::AppliedEntry;
 use kvorum_member::divergence::EntryChecksums;
+use kvorum_member::history::HistoryId;
 use kvorum_proto::ids::{LogIndex, Moment, Term};
 use kvorum_proto::raftpb::Entry;
 
@@ -201,6 +202,30 @@ fn chains_of_different_histories_are_told_apart() {
 }
 
 #[test]
+fn chains_without_common_entries_are_compared_by_their_ids() {
+    let named = |random: u64, history: Option<u64>| {
+        let mut id = chain(random << 56);
+        if let Some(history) = history {
+            id.name_history(HistoryId::from_random(history));
+        }
+        id
+    };
+    for (one, other, is_fork) in [
+        (Some(1), Some(1), false),
+        (Some(1), Some(2), true),
+        (Some(1), None, false),
+    ] {
+        let backup = Backup::default().with(named(1, one), "a", &[10], &[(11, 20)]);
+        let backup = backup.with(named(2, other), "a", &[40], &[(41, 50)]);
+        assert_eq!(
+            find_fork(&backup.0, &backup).is_some(),
+            is_fork,
+            "{other:?}"
+        );
+    }
+}
+
+#[test]
 fn chain_resumes_only_where_the_log_meets_it() {
     for (checkpoint, history, applied, resumes) in [
         (15, "a", 25, true),
@@ -229,7 +254,7 @@ fn chain_resumes_only_where_the_log_meets_it() {
         match shipper.poll(now) {
             Some(Action::PutLog(name, _)) if resumes => assert_eq!(name.chain, id),
             Some(Action::PutBase) if !resumes => {
-                assert_ne!(shipper.name_base(at(applied), now).unwrap().chain, id);
+                assert_ne!(shipper.name_base(at(applied), None, now).unwrap().chain, id);
             }
             other => panic!("{history} from {checkpoint} to {applied}: {other:?}"),
         }
@@ -270,11 +295,11 @@ fn stamps_hold_while_the_clock_is_behind() {
         Outcome::Confirmed(Some((LogIndex(10), 0))),
         Moment::default(),
     );
-    shipper.name_base(at(10), clock_at(9_000)).unwrap();
+    shipper.name_base(at(10), None, clock_at(9_000)).unwrap();
     for (index, seconds) in [(11, 8_000), (12, 9_001), (13, 8_001)] {
         shipper.push(&[entry(index, "a")], clock_at(seconds));
     }
-    let base = shipper.name_base(at(13), clock_at(8_002)).unwrap();
+    let base = shipper.name_base(at(13), None, clock_at(8_002)).unwrap();
     assert_eq!(base.object.end().time, clock_at(9_001).wall);
     // A step of over an hour is taken for a correction.
     shipper.push(&[entry(14, "a")], clock_at(100));

@@ -179,6 +179,8 @@ pub struct Config {
     pub kvorum_replace_lost: bool,
     /// A removed member joins again once this has changed; empty for never.
     pub kvorum_rejoin_key: String,
+    /// Found a cluster only while all founders are running and empty.
+    pub kvorum_require_all_founders: bool,
     /// Promote learners that have caught up, while this member leads.
     pub kvorum_promote_learners: bool,
     /// As a learner, be a read replica.

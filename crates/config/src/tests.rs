@@ -22,7 +22,7 @@ use tempfile::TempDir;
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 20] = [
+const OWN_FLAGS: [&str; 21] = [
     "kvorum-audit-log",
     "kvorum-audit-exclude",
     "kvorum-backup-url",
@@ -38,6 +38,7 @@ const OWN_FLAGS: [&str; 20] = [
     "kvorum-join",
     "kvorum-replace-lost",
     "kvorum-rejoin-key",
+    "kvorum-require-all-founders",
     "kvorum-promote-learners",
     "kvorum-serve-as-learner",
     "kvorum-recover",

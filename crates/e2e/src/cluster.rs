@@ -113,7 +113,7 @@ impl TestCluster {
 
     /// Assigns a name and ports to a new member without starting it or changing the membership. Returns its
     /// index.
-    fn add_unstarted_member_locally(&mut self, subject: ServerUnderTest) -> Option<usize> {
+    pub fn add_unstarted_member_locally(&mut self, subject: ServerUnderTest) -> Option<usize> {
         let binary = subject.etcd_binary()?;
         let peer_port = free_port();
         self.nodes.push(TestClusterMember {

@@ -32,6 +32,32 @@ pub struct ClusterFacts {
     pub has_users: Option<bool>,
     /// The endpoints that gave `etcdctl` no answer, with the errors, unless their member is known to be down.
     pub silent_endpoints: Vec<(String, String)>,
+    /// What each endpoint that answered `etcdctl` says for itself.
+    #[serde(skip)]
+    pub endpoints: Vec<EndpointFacts>,
+}
+
+/// One endpoint's own view of its cluster.
+#[derive(Clone, Debug, Default)]
+pub struct EndpointFacts {
+    /// The endpoint.
+    pub endpoint: String,
+    /// Whether the user has named it.
+    pub is_given: bool,
+    /// Whether it is a gRPC proxy, so that the other facts are those of some member behind it.
+    pub is_proxy: bool,
+    /// Whether it answers gRPC calls.
+    pub is_serving: bool,
+    /// The member that has answered.
+    pub member: HexMemberId,
+    /// The ID of its history, if it shows one.
+    pub history: Option<String>,
+    /// Its leader, if it has named one.
+    pub leader: Option<HexMemberId>,
+    /// The term of that leader.
+    pub term: u64,
+    /// Its members with their client URLs; empty if it gave no list.
+    pub members: BTreeMap<HexMemberId, Vec<String>>,
 }
 
 /// What is known about one member. Displays as its name, or else its ID.

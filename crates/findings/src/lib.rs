@@ -13,7 +13,7 @@ mod tests;
 mod upkeep;
 
 pub use checks::{CHECKS, Check, examine};
-pub use facts::{ClusterFacts, ContactFailure, FailureReason, MemberFacts};
+pub use facts::{ClusterFacts, ContactFailure, EndpointFacts, FailureReason, MemberFacts};
 pub use finding::{Finding, Seconds, Severity, Text};
 pub use metrics_page::MetricsPage;
 pub use upkeep::{BackupState, Upkeep};

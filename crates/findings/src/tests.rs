@@ -6,7 +6,8 @@ use crate::report::{
     FollowerLatencyReport, HexMemberId, LeaderChangeReport, MemberStatusReport, VersionReport,
 };
 use crate::{
-    CHECKS, ClusterFacts, ContactFailure, FailureReason, MemberFacts, MetricsPage, Upkeep, examine,
+    CHECKS, ClusterFacts, ContactFailure, EndpointFacts, FailureReason, MemberFacts, MetricsPage,
+    Upkeep, examine,
 };
 
 const NOW: f64 = 100_000.0;
@@ -79,6 +80,23 @@ fn slow_down(cluster: &mut ClusterFacts, heartbeat: f32) {
     }];
 }
 
+/// Adds the answers of m0 and m1, at the endpoints `a` and `b`, and returns the second.
+fn endpoint_b(cluster: &mut ClusterFacts) -> &mut EndpointFacts {
+    let facts = |(index, endpoint): (u64, &str)| EndpointFacts {
+        endpoint: endpoint.to_owned(),
+        is_given: true,
+        is_serving: true,
+        member: id(index),
+        history: Some("1".to_owned()),
+        leader: Some(id(0)),
+        term: 2,
+        members: (0..3).map(|it| (id(it), vec![it.to_string()])).collect(),
+        is_proxy: false,
+    };
+    cluster.endpoints = (0..).zip(["a", "b"]).map(facts).collect();
+    &mut cluster.endpoints[1]
+}
+
 /// A change to a healthy cluster, and all that is then found.
 type Case = (fn(&mut ClusterFacts), &'static str);
 
@@ -93,6 +111,18 @@ const CASES: &[Case] = &[
     (|c| c.own.leader = None, "Fail Electing for 60 s."),
     (|c| live(c, 1).leader = None, "Fail m1 is running, but cut off from the leader."),
     (|c| c.silent_endpoints.push(("a:1".into(), "refused".into())), "Warn Cannot examine a:1."),
+    (|c| endpoint_b(c).history = None, ""),
+    (|c| { endpoint_b(c).history = Some("2".into()); silence(c, 2, 5.0); }, "Fail a and b are separate clusters: they have different histories (1 and 2)."),
+    (|c| endpoint_b(c).member = id(0), ""),
+    (|c| { let b = endpoint_b(c); b.member = id(0); b.members.insert(id(0), vec!["b".into()]); }, "Fail a and b are separate clusters: both run as member a."),
+    (|c| endpoint_b(c).leader = Some(id(1)), "Fail a and b are separate clusters: each has a leader of its own."),
+    (|c| { let b = endpoint_b(c); (b.leader, b.term) = (Some(id(1)), 3); }, ""),
+    (|c| { let b = endpoint_b(c); (b.leader, b.term) = (Some(id(1)), 3); b.members.remove(&id(0)); }, "Fail a and b are separate clusters: each has a leader of its own."),
+    (|c| { let b = endpoint_b(c); (b.member, b.is_serving) = (id(5), false); }, "Fail b serves nothing, and is not a member of the cluster."),
+    (|c| endpoint_b(c).is_serving = false, "Warn m1 has a leader, but serves nothing at b."),
+    (|c| endpoint_b(c).is_proxy = true, "Note b is a proxy."),
+    (|c| gauges(c, 1, "other_history_timestamp_seconds 99990"), "Fail m1 is ignoring a peer that has another history."),
+    (|c| gauges(c, 1, "other_history_timestamp_seconds 99900"), ""),
     (|c| c.corrupt = vec![id(1), id(9)], "Fail The data of m1 differ from the others'. Fail The members' data differ."),
     (|c| { c.no_space.push(id(0)); live(c, 0).space.size = 1e9; }, "Fail No space: writes are refused."),
     (|c| live(c, 1).is_disk_stalled = true, "Fail The disk of m1 has stalled."),
@@ -174,4 +204,24 @@ fn suggested_commands_leave_out_names_with_shell_syntax() {
         examine(&cluster)[0].commands[1],
         "member add NAME --peer-urls https://m1:2380"
     );
+}
+
+#[test]
+fn checks_without_anything_to_judge_have_not_run() {
+    let not_run = |cluster: &ClusterFacts| {
+        Vec::from_iter(
+            CHECKS
+                .iter()
+                .filter(|it| !it.has_run(cluster))
+                .map(|it| it.id),
+        )
+    };
+    let mut cluster = healthy_cluster();
+    assert!(not_run(&cluster).contains(&"split") && not_run(&cluster).contains(&"stale-backup"));
+    endpoint_b(&mut cluster);
+    assert!(!not_run(&cluster).contains(&"split") && !not_run(&cluster).contains(&"versions"));
+    cluster.members.truncate(1);
+    assert!(not_run(&cluster).contains(&"versions"));
+    endpoint_b(&mut cluster).history = Some("2".to_owned());
+    assert_eq!(not_run(&cluster).len(), CHECKS.len() - 1);
 }

@@ -18,6 +18,8 @@ pub struct Upkeep {
     pub(crate) recovery_age: Option<f64>,
     pub(crate) replacement_age: Option<f64>,
     pub(crate) join_age: Option<f64>,
+    /// Since the member last ignored a peer with another history.
+    pub(crate) other_history_age: Option<f64>,
     pub(crate) is_joining: bool,
     /// `None` unless the member is a read replica.
     pub(crate) replica_serves: Option<bool>,
@@ -61,6 +63,8 @@ impl Upkeep {
             recovery_age: positive("kvorum_recovery_last_timestamp_seconds").map(|time| now - time),
             replacement_age: admission("replaced"),
             join_age: admission("joined"),
+            other_history_age: positive("kvorum_other_history_timestamp_seconds")
+                .map(|time| now - time),
             is_joining: positive("kvorum_admission_pending").is_some(),
             replica_serves: positive("kvorum_is_replica")
                 .map(|_| positive("kvorum_replica_serving").is_some()),

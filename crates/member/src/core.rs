@@ -69,6 +69,7 @@ use crate::consensus::{
     self, Consensus, DiskCondition, InitialMember, PeerProgress, Proposal, RaftRestoreError,
     RaftStatus,
 };
+use crate::history::HistoryStamp;
 use crate::lease::{self, LeaseDeadlines};
 use crate::spare::ReusableVec;
 use health_probes::HealthProbes;
@@ -153,6 +154,10 @@ pub struct Core {
     /// The configured name and peer URLs, in case the membership lacks this member.
     own_name: String,
     own_urls: Vec<String>,
+    /// The stamp in the last [`CoreOutput::History`].
+    announced_history: HistoryStamp,
+    /// The disk had no space for the history, so the next checkpoint tries again.
+    is_history_unsaved: bool,
     queues: InputQueues,
     deliveries: ReusableVec<RoutedOutput>,
     outputs: VecDeque<CoreOutput>,
@@ -273,6 +278,8 @@ impl Core {
             received: BTreeMap::new(),
             own_name: String::new(),
             own_urls: Vec::new(),
+            announced_history: HistoryStamp::Unsupported,
+            is_history_unsaved: false,
             queues: InputQueues::default(),
             deliveries: ReusableVec::default(),
             outputs: VecDeque::new(),
@@ -335,6 +342,11 @@ impl Core {
                 if metadata.map(raftpb::SnapshotMetadata::index) != Some(index.0) {
                     return self.emit_received_snapshot_outcome(index, false);
                 }
+                if self.is_from_other_history(&message, &state) {
+                    let differs = consensus::HistoryCheck::Differs(self.apply.applied_index());
+                    self.input(CoreInput::History(differs));
+                    return self.emit_received_snapshot_outcome(index, false);
+                }
                 self.received.entry(index).or_insert(state);
                 consensus::ConsensusInput::Snapshot(message)
             }
@@ -354,7 +366,7 @@ impl Core {
             }
             CoreInput::History(history) => consensus::ConsensusInput::History(history),
             CoreInput::PeerDisconnected(peer) => consensus::ConsensusInput::PeerDisconnected(peer),
-            CoreInput::Removed => consensus::ConsensusInput::Removed,
+            CoreInput::Removed(by, history) => consensus::ConsensusInput::Removed(by, history),
             CoreInput::AdvanceElection => consensus::ConsensusInput::AdvanceElection,
             CoreInput::TransferLeader(to) => consensus::ConsensusInput::TransferLeader(to),
             CoreInput::JobDone(job) => return self.queues.jobs_done.push_back(job),

@@ -209,5 +209,7 @@ metrics! {
     segment_live_ratio: Gauge => "kvorum_segment_live_ratio", "Fraction of segment bytes that are live; segment merges reclaim the rest.";
     segments_retired: Gauge => "kvorum_segments_retired", "Replaced segment files that will be deleted after the next checkpoint.";
     segments_unwritten: Gauge => "kvorum_segments_unwritten", "In-memory segments not yet written to disk.";
+    history: Gauge["history"] => "kvorum_history_info", "Always 1; the label holds the ID of this member's history, once it has one.";
+    other_history_time: Gauge => "kvorum_other_history_timestamp_seconds", "Unix time at which this member last ignored a peer that has another history; 0 if it never has.";
     kvorum_version: Gauge["version"] => "kvorum_build_info", "Always 1; the label holds the Kvorum version.";
 }

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_auth::CallCredentials;
 use kvorum_member::apply::RequestError;
+use kvorum_member::history::Relation;
 use kvorum_proto::ids::{LogIndex, MemberId};
 use kvorum_proto::raftpb::Entry;
 use tokio::time::sleep;
@@ -24,7 +25,7 @@ use tracing::warn;
 use super::member::MemberHandle;
 use crate::cluster::reconfigure;
 use crate::peer::raft_requests::{self, with_cluster_id_header};
-use crate::peer::{self, PeerLinks, digests, hashes, rpc};
+use crate::peer::{self, PeerLinks, digests, hashes, history, rpc};
 use kvorum_transport::http_responses;
 use kvorum_transport::{
     HttpBody, HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, StreamingResponseFuture,
@@ -54,6 +55,16 @@ pub const ROUTES: &[&str] = &[
     "/kvorum/digest",
     "/kvorum/entry/*",
     "/kvorum/entry-id/*",
+];
+
+/// The paths by which members find out that their histories differ. Consensus screens Raft messages itself.
+const ROUTES_FOR_ANY_HISTORY: &[&str] = &[
+    "/version",
+    "/raft",
+    "/raft/probing",
+    "/raft/stream/*",
+    "/members",
+    "/kvorum/position",
 ];
 
 /// How long a member list request waits for WAL replay to finish.
@@ -95,10 +106,24 @@ impl HttpHandler for PeerPortHandler {
     }
 
     fn handle_with_body(&self, request: HttpRequest, body: HttpBody) -> StreamingResponseFuture {
+        let (response, member) = (self.route(request, body), self.member.clone());
+        Box::pin(async move {
+            let mut response = response.await;
+            response.headers.push(history::header(member.history()));
+            response
+        })
+    }
+}
+
+impl PeerPortHandler {
+    fn route(&self, request: HttpRequest, body: HttpBody) -> StreamingResponseFuture {
         let redirect = http_responses::redirect_to_clean_path(&request);
         if redirect.is_some() || !request.matches_route(ROUTES) {
             let response = redirect.unwrap_or_else(http_responses::not_found);
             return Box::pin(async { response.into() });
+        }
+        if let Err(refused) = check_caller_history(&self.member, &request) {
+            return Box::pin(async { refused.into() });
         }
         match request.path.as_str() {
             peer::admission::PATH => {
@@ -166,9 +191,6 @@ async fn handle_non_raft_request(
             handle_downgrade_enabled_request(member).await
         }
         "/downgrade/enabled" => http_responses::method_not_allowed("GET"),
-        _ if path.starts_with(rpc::ENTRY_PATH) && is_from_removed_member(member, request) => {
-            with_cluster_id_header(member.identity(), raft_requests::removed_member_response())
-        }
         _ if path.starts_with(rpc::ENTRY_PATH) => {
             let response = handle_log_entry_request(member, guard, request).await;
             with_cluster_id_header(member.identity(), response.unwrap_or_else(identity))
@@ -181,6 +203,20 @@ async fn handle_non_raft_request(
         _ if path.starts_with("/members/promote/") => handle_promote_request(member, request).await,
         _ => http_responses::not_found(),
     }
+}
+
+/// Fails with the answer for a caller that has another history, or that compares its log after it was removed.
+fn check_caller_history(member: &MemberHandle, request: &HttpRequest) -> Result<(), HttpResponse> {
+    if request.path.starts_with(rpc::ENTRY_PATH) && is_from_removed_member(member, request) {
+        raft_requests::check_may_announce_removal(member, request)?;
+        let response = raft_requests::removed_member_response();
+        return Err(with_cluster_id_header(member.identity(), response));
+    }
+    let relation = member.history().compare(history::of_request(request));
+    if relation == Relation::Different && !request.matches_route(ROUTES_FOR_ANY_HISTORY) {
+        return Err(raft_requests::history_mismatch_response(member.identity()));
+    }
+    Ok(())
 }
 
 fn is_from_removed_member(member: &MemberHandle, request: &HttpRequest) -> bool {

@@ -3,6 +3,7 @@
 //! The core thread writes it after each step of the state machines. Connections, peers and background threads read it
 //! without taking a lock, so a range never waits for a put.
 
+mod history;
 mod responses;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,6 +15,7 @@ use kvorum_auth::Authenticator;
 use kvorum_insight::Insight;
 use kvorum_member::apply::{ApplyResponse, ReadView};
 use kvorum_member::consensus::{DataDirMismatch, DiskCondition, Leadership, ReplicaState};
+use kvorum_member::history::HistoryStamp;
 use kvorum_mvcc::View;
 use kvorum_proto::etcdserverpb::ResponseHeader;
 use kvorum_proto::ids::{MemberId, Term};
@@ -26,6 +28,8 @@ use crate::telemetry::elections::ElectionHistory;
 use crate::telemetry::latency::LeaderLatency;
 use kvorum_metrics::Metrics;
 use kvorum_transport::ReplyBody;
+
+pub(crate) use history::SharedHistory;
 
 /// The latest view of the store, the leadership, and the handle to the watch thread.
 pub struct PublishedState {
@@ -49,6 +53,7 @@ pub struct PublishedState {
     /// Whether linearizable reads need no read index; see [`Leadership::alone`].
     is_sole_voter: AtomicBool,
     replica_state: ArcSwap<ReplicaState>,
+    history: SharedHistory,
     data_dir_mismatch: OnceLock<DataDirMismatch>,
     latency: LeaderLatency,
     disk_condition: ArcSwap<DiskCondition>,
@@ -80,6 +85,7 @@ impl PublishedState {
             is_removed: AtomicBool::new(false),
             is_sole_voter: AtomicBool::new(false),
             replica_state: ArcSwap::default(),
+            history: SharedHistory::default(),
             data_dir_mismatch: OnceLock::new(),
             latency: LeaderLatency::default(),
             disk_condition: ArcSwap::default(),
@@ -114,6 +120,24 @@ impl PublishedState {
     #[must_use]
     pub fn disk_condition(&self) -> DiskCondition {
         **self.disk_condition.load()
+    }
+
+    /// What this member knows of its history.
+    #[must_use]
+    pub fn history(&self) -> HistoryStamp {
+        self.history.get()
+    }
+
+    pub(crate) fn shared_history(&self) -> SharedHistory {
+        self.history.clone()
+    }
+
+    pub(super) fn set_history(&self, stamp: HistoryStamp) {
+        self.history.set(stamp);
+        if let Some(id) = stamp.id() {
+            let series = self.metrics.history.with_labels(&[&id.to_string()]);
+            series.set(1.0);
+        }
     }
 
     /// The mismatch that has stopped the member, if any.

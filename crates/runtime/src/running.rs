@@ -118,6 +118,7 @@ impl RunningMember {
             identity,
             initial_peers,
             first_start,
+            requires_all_founders,
             executor,
             background,
             state,
@@ -154,6 +155,7 @@ impl RunningMember {
             options.metrics,
             options.insight,
         );
+        published.set_history(core.history());
         let published = Arc::new(published);
         let runtime = options.peers.runtime;
         let driver = Arc::new(SharedCoreDriver::new(Arc::clone(&queue), options.workers));
@@ -188,7 +190,8 @@ impl RunningMember {
             queue: Arc::clone(&queue),
             identity,
             peer_urls: options.peers.urls,
-            dialer: options.peers.dialer.with_pool_on(runtime.clone()),
+            dialer: (options.peers.dialer.with_pool_on(runtime.clone()))
+                .with_history(published.shared_history()),
             read_timeout: options.peers.read_timeout,
             outbox_bytes_max: options.peers.outbox_bytes_max,
             snapshot_installer: Some(Arc::new(installer)),
@@ -221,7 +224,7 @@ impl RunningMember {
             runtime.spawn(first_start::verify_first_start_with_peers(
                 member.clone(),
                 own,
-                revision,
+                (revision, requires_all_founders),
             ));
         }
         if must_compare_histories {

@@ -86,8 +86,9 @@ fn check_member(checked: CheckedConfig) -> Report {
     let has_member_directory =
         is_member && !invalid.contains("data-dir") && !invalid.contains("wal-dir");
     let directory = has_member_directory.then(|| {
-        let found = bootstrap::check_data_directory(&config).into_iter();
-        found
+        let found = bootstrap::check_data_directory(&config);
+        report.add_warnings(found.warning);
+        (found.problems.into_iter())
             .map(|found| Problem::new(found.problem, found.remedy))
             .collect()
     });

@@ -9,6 +9,7 @@ pub mod coverage;
 pub mod disk;
 pub mod event_log;
 pub mod history;
+mod mistakes;
 pub mod random;
 mod run;
 pub mod shrink;

@@ -18,7 +18,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str =
     "usage: sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N]
-           [--drill elections|links|membership|comebacks|snapshots|liveness|joins|repairs|recoveries|replicas|absences]
+           [--drill elections|links|membership|comebacks|snapshots|liveness|joins|repairs|recoveries|replicas|absences|mistakes]
            [--find N] [--jobs N] [--pairs] [--coverage] [--verbose]
        sim --replay SEED [--around LINE] [--steps] [--seconds N] [--mix ...] [--members N] ...
        sim --shrink SEED [--seconds N] [--mix ...] [--members N] ...
@@ -106,7 +106,7 @@ fn show_totals(totals: &Totals, with_pairs: bool) {
     }
     let pairs = totals.pairs.len();
     print_line(&format!("{pairs:>12} pairs of fault and workload"));
-    for fault in FAULTS {
+    for fault in FAULTS.iter().filter(|_| pairs > 0) {
         let missing = coverage::workloads_never_hit(totals, fault).join(", ");
         if !missing.is_empty() {
             print_line(&format!("       never {fault} during {missing}"));

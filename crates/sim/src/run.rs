@@ -4,7 +4,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use crate::checkers::{self, Violation};
-use crate::world::{EventCounts, FaultCoverage, RunOptions, Simulation};
+use crate::mistakes::Site;
+use crate::world::{EventCounts, FaultCoverage, FaultDrill, RunOptions, Simulation};
 
 /// Property name under which panics are reported. `cargo xtask sim --planted` matches this text.
 pub const PANIC: &str = "the simulation must not panic";
@@ -39,25 +40,45 @@ pub fn run(seed: u64, length: Duration, keeps_lines: bool) -> RunReport {
 /// Runs a seed with some of its settings overridden.
 #[must_use]
 pub fn run_with_options(seed: u64, options: &RunOptions, keeps_lines: bool) -> RunReport {
+    if options.drill == Some(FaultDrill::Mistakes) {
+        return run_mistakes(seed, keeps_lines);
+    }
     run_and_check(&mut Simulation::new(seed, options, keeps_lines), seed)
+}
+
+fn run_mistakes(seed: u64, keeps_lines: bool) -> RunReport {
+    let mut site = Site::new(seed, keeps_lines);
+    let panic = catch_panic(|| site.run());
+    site.violations.extend(panic);
+    RunReport {
+        seed,
+        violations: site.violations,
+        counts: site.counts,
+        fault_coverage: FaultCoverage::new(),
+        requests_by_workload: EventCounts::new(),
+        lines: site.log.lines().to_vec(),
+    }
+}
+
+fn catch_panic(run: impl FnOnce()) -> Option<Violation> {
+    let panic = catch_unwind(AssertUnwindSafe(run)).err()?;
+    let details = panic
+        .downcast_ref::<String>()
+        .cloned()
+        .or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
+        .unwrap_or_default();
+    Some(Violation {
+        property: PANIC,
+        details,
+    })
 }
 
 /// Runs a simulation to the end and checks its history.
 #[must_use]
 pub fn run_and_check(world: &mut Simulation, seed: u64) -> RunReport {
-    let panicked = catch_unwind(AssertUnwindSafe(|| world.run())).err();
+    let panic = catch_panic(|| world.run());
     let mut violations = world.violations().to_vec();
-    if let Some(panic) = panicked {
-        let details = panic
-            .downcast_ref::<String>()
-            .cloned()
-            .or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
-            .unwrap_or_default();
-        violations.push(Violation {
-            property: PANIC,
-            details,
-        });
-    }
+    violations.extend(panic);
     violations.extend(checkers::check_history(world.history()));
     RunReport {
         seed,

@@ -165,8 +165,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/admission/files.rs",
         drill: Some("joins"),
         change: (
-            "return name.ends_with(\".wal\");",
-            "return !BUG && name.ends_with(\".wal\");",
+            "return name.ends_with(\".wal\")",
+            "return !BUG && name.ends_with(\".wal\")",
         ),
     },
     Bug {

@@ -308,7 +308,7 @@ fn restored_member_that_was_never_started_is_refused() {
     restore_data_directory(&cluster, 2, &peers::kvorum_etcdutl_binary(), &file, &[]);
     cluster.launch(2);
     let error = wait_for_fatal_error(&mut cluster, 2);
-    assert!(error.contains("was restored from a snapshot"), "{error}");
+    assert!(error.contains("(just restored here, "), "{error}");
     assert_eq!(cluster.wait_for_equal_hashes(), before);
     replace_member_as_suggested(&mut cluster, 2, &error);
 }

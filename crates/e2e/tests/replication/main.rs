@@ -2,6 +2,7 @@
 
 mod cluster;
 mod faults;
+mod histories;
 mod joining;
 mod lag;
 mod lost_disks;

@@ -158,14 +158,6 @@ pub(super) fn isolated(cluster: &ClusterFacts, member: &MemberFacts) -> Option<F
     })
 }
 
-pub(super) fn silent_endpoints(cluster: &ClusterFacts) -> Vec<Finding> {
-    let describe = |(endpoint, error): &(String, String)| {
-        let summary = text!("Cannot examine {endpoint}.", "无法检查 {endpoint}。");
-        Finding::new(Warn, summary, text!("{error}", "{error}"))
-    };
-    cluster.silent_endpoints.iter().map(describe).collect()
-}
-
 pub(super) fn unstable(cluster: &ClusterFacts) -> Option<Finding> {
     let counts = cluster.reports().map(|live| {
         live.changes

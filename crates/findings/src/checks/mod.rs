@@ -1,6 +1,7 @@
 //! The table of checks.
 
 mod actions;
+mod agreement;
 mod availability;
 mod resources;
 mod setup;
@@ -38,9 +39,13 @@ const fn check(id: &'static str, needs: Needs, rule: Rule) -> Check {
     Check { id, needs, rule }
 }
 
+const SPLIT: &str = "split";
+
 /// All checks. Findings of the same severity are listed in this order.
 #[rustfmt::skip]
 pub const CHECKS: &[Check] = &[
+    check(SPLIT, Needs::Nothing, Cluster(agreement::split)),
+    check("other-history", Needs::Upkeep, EachMember(agreement::other_history)),
     check("no-quorum", Needs::Nothing, Cluster(availability::no_quorum)),
     check("electing", Needs::Nothing, Cluster(availability::electing)),
     check("corrupt", Needs::Status, Several(availability::corrupt)),
@@ -48,7 +53,7 @@ pub const CHECKS: &[Check] = &[
     check("stalled-disk", Needs::Upkeep, EachMember(resources::stalled_disk)),
     check("unreachable", Needs::Nothing, EachMember(availability::unreachable)),
     check("isolated", Needs::Status, EachMember(availability::isolated)),
-    check("endpoint", Needs::Nothing, Several(availability::silent_endpoints)),
+    check("endpoint", Needs::Nothing, Several(agreement::endpoints)),
     check("certificate", Needs::Upkeep, EachMember(setup::certificate)),
     check("unstable", Needs::FullReport, Cluster(availability::unstable)),
     check("slow-writes", Needs::FullReport, Cluster(resources::slow_writes)),
@@ -88,11 +93,37 @@ pub fn examine(cluster: &ClusterFacts) -> Vec<Finding> {
         };
         findings.extend(found.into_iter().map(|finding| Finding { id, ..finding }));
     }
+    // The facts are then a mix of two clusters, and the other remedies could destroy the right one.
+    if cluster.is_split() {
+        findings.retain(|finding| finding.id == SPLIT);
+    }
     findings.sort_by_key(|finding| finding.severity);
     findings
 }
 
+impl ClusterFacts {
+    /// Whether the endpoints belong to separate clusters, so that no other check means anything.
+    #[must_use]
+    pub fn is_split(&self) -> bool {
+        agreement::split(self).is_some()
+    }
+}
+
 impl Check {
+    /// Whether the check had anything to judge.
+    #[must_use]
+    pub fn has_run(&self, cluster: &ClusterFacts) -> bool {
+        let members = cluster.members.iter();
+        let covered = members.filter(|it| self.covers(cluster, it)).count();
+        match self.id {
+            SPLIT => cluster.endpoints.len() > 1,
+            _ if cluster.is_split() => false,
+            "versions" | "quotas" | "timeouts" => covered > 1,
+            "stale-backup" => cluster.backup().is_some(),
+            _ => covered > 0,
+        }
+    }
+
     /// Whether enough is known about `member` that the absence of a finding means something.
     #[must_use]
     pub fn covers(&self, cluster: &ClusterFacts, member: &MemberFacts) -> bool {

@@ -1,11 +1,12 @@
 //! The applicant's side of an admission: whether to apply at all, and how to react to each answer.
 
-use kvorum_proto::ids::ClusterId;
+use std::collections::BTreeSet;
 
 use super::files::{AdmissionRecord, AdmissionStage};
 use super::messages::{JoinAnswer, JoinRequest, JoinStep};
-use crate::cluster::ClusterMember;
+use crate::cluster::{ClusterMember, PeerMemberList};
 use crate::consensus::DataDirMismatch;
+use crate::history::{HistoryRecord, Relation};
 
 /// The applicant's settings.
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,14 +44,21 @@ pub enum StopCause {
 impl JoinFlags {
     /// Whether a member that had to stop gives up its ID and applies at its next start.
     pub fn applies_after(self, cause: StopCause, origin: DataOrigin) -> bool {
-        use DataDirMismatch::{Lost, OtherHistory, Outdated, Restored};
+        use DataDirMismatch::{Cloned, Lost, OtherCluster, OtherHistory, Outdated, Restored};
         match (cause, origin) {
             // An operator has decided something, or this may be the only good copy.
             (_, DataOrigin::Restored) => false,
+            (StopCause::Mismatch(Cloned | OtherCluster { .. }), _) => false,
             (StopCause::Mismatch(Restored | OtherHistory { .. }), _) => false,
-            (StopCause::Mismatch(Lost | Outdated { .. }), _) => self.replaces_lost,
+            (StopCause::Mismatch(Lost), _) => self.replaces_lost,
+            (
+                StopCause::Mismatch(Outdated {
+                    is_same_history, ..
+                }),
+                _,
+            ) => self.replaces_lost && is_same_history,
             // The ID came from the flags, and may have been replaced long ago. The leader's offer will show.
-            (StopCause::Removed, DataOrigin::Founding) if self.replaces_lost => true,
+            (StopCause::Removed, DataOrigin::Founding) => self.replaces_lost || self.joins,
             (StopCause::Removed, _) => self.joins && self.has_new_key,
         }
     }
@@ -60,12 +68,23 @@ impl JoinFlags {
     }
 }
 
+/// What an applicant has on its disk.
+#[derive(Clone, Copy, Debug)]
+pub enum OldData {
+    /// Nothing that a client has written.
+    Empty,
+    /// The data of a former member, with its history if that was saved.
+    Present(Option<HistoryRecord>),
+}
+
 /// A process that asks to be admitted.
 #[derive(Debug)]
 pub struct Applicant {
     flags: JoinFlags,
     request: JoinRequest,
     is_empty: bool,
+    /// The cluster that the applicant belongs to, as opposed to the one that it merely asks.
+    cluster: Option<u64>,
     /// Whether this member is to vote; `None` until it has accepted an offer, in this process or an earlier one.
     votes: Option<bool>,
     archive: u64,
@@ -87,33 +106,89 @@ pub enum ApplicantAction {
 }
 
 impl Applicant {
-    /// `member` must have an ID that was never used. `record` is that of an earlier process, and `is_empty` says that
-    /// the member has no data.
+    /// `member` must have an ID that was never used. `record` is that of an earlier process.
     pub fn new(
         flags: JoinFlags,
         member: ClusterMember,
         token: Option<String>,
         record: Option<&AdmissionRecord>,
-        is_empty: bool,
+        data: OldData,
     ) -> Self {
         let (votes, archive) = match record.map(|record| &record.stage) {
             Some(&AdmissionStage::Accepted { votes, archive }) => (Some(votes), archive),
             Some(&AdmissionStage::Entered { votes }) => (Some(votes), member.id().0),
             Some(AdmissionStage::Stopped { .. }) | None => (None, member.id().0),
         };
+        let (is_empty, saved) = match data {
+            OldData::Empty => (true, None),
+            OldData::Present(saved) => (false, saved),
+        };
+        let cluster = record.map(|record| record.cluster);
+        let cluster = cluster.or(saved.map(|saved| saved.owner.cluster.0));
         let request = JoinRequest {
             member,
-            cluster: record.map(|record| record.cluster),
+            cluster,
             token,
+            history: saved.map(|saved| saved.stamp).unwrap_or_default(),
+            former_id: saved.map(|saved| saved.owner.node.0),
             step: JoinStep::Inquire,
         };
         Self {
             flags,
             request,
             is_empty,
+            cluster,
             votes,
             archive,
         }
+    }
+
+    /// Picks the cluster to ask, and returns the lists of its members. An outdated address may lead to another one.
+    /// `founders` has the URLs that both `--kvorum-join` and `--initial-cluster` name.
+    ///
+    /// # Errors
+    /// The reason to wait, if the choice is not clear.
+    pub fn choose_cluster<'a>(
+        &mut self,
+        lists: &'a [PeerMemberList],
+        founders: &BTreeSet<String>,
+    ) -> Result<Vec<&'a PeerMemberList>, String> {
+        let lists_us = |list: &PeerMemberList| {
+            let mut members = list.members.iter();
+            members.any(|it| self.request.shares_url_with(it))
+        };
+        let lists_founder = |list: &PeerMemberList| {
+            let mut urls = list.members.iter().flat_map(|it| &it.peer_urls);
+            founders.contains(&list.url) || urls.any(|url| founders.contains(url))
+        };
+        // If only a wrong cluster answers, its leader's refusal says what is wrong with it.
+        let rank = |list: &PeerMemberList| {
+            let is_own = self.cluster == Some(list.cluster.0);
+            let may_be_own = self.request.history.compare(list.history) != Relation::Different;
+            (is_own, may_be_own, lists_us(list))
+        };
+        let Some(best) = lists.iter().max_by_key(|it| (rank(it), it.history.id())) else {
+            return Ok(Vec::new());
+        };
+        let (chosen, others): (Vec<_>, Vec<_>) = lists.iter().partition(|it| {
+            it.cluster == best.cluster && it.history.compare(best.history) != Relation::Different
+        });
+        if let Some(rival) = others.iter().find(|it| rank(it) == rank(best)) {
+            return Err(format!(
+                "{} and {} belong to different clusters or histories; stop the wrong one, or take it out of \
+                 --kvorum-join and --initial-cluster",
+                best.url, rival.url
+            ));
+        }
+        let is_expected = chosen.iter().any(|it| lists_us(it) || lists_founder(it));
+        if self.cluster.is_none() && !founders.is_empty() && !is_expected {
+            return Err(format!(
+                "only {} answers, and its cluster has none of the members in --initial-cluster",
+                best.url
+            ));
+        }
+        self.request.cluster = self.cluster.or(Some(best.cluster.0));
+        Ok(chosen)
     }
 
     /// The request to send next.
@@ -147,23 +222,35 @@ impl Applicant {
     pub fn adopt(
         &mut self,
         prepared: &ClusterMember,
-        (cluster, members): &(ClusterId, Vec<ClusterMember>),
+        list: &PeerMemberList,
     ) -> Option<AdmissionRecord> {
-        if !self.is_empty || self.request.cluster.is_some_and(|own| own != cluster.0) {
+        let cluster = list.cluster.0;
+        if !self.is_empty || self.cluster.is_some_and(|own| own != cluster) {
             return None;
         }
         self.request.member = prepared.clone();
-        Some(self.record(cluster.0, members.clone(), self.flags.joins_as_voter()))
+        Some(self.record(cluster, list.members.clone(), self.flags.joins_as_voter()))
     }
 
     fn on_offer(&mut self, cluster: u64, members: Vec<ClusterMember>) -> ApplicantAction {
         let flags = self.flags;
         let predecessor = members.iter().find(|it| self.request.shares_url_with(it));
         let is_newcomer = flags.joins && (self.is_empty || flags.has_new_key);
+        let original = members
+            .iter()
+            .find(|it| Some(it.id().0) == self.request.former_id);
+        if let Some(original) = original.filter(|it| !self.request.shares_url_with(it)) {
+            return ApplicantAction::GiveUp(format!(
+                "its data directory belongs to member {:?} ({}) at {}; if this host is a clone, empty the directory",
+                original.name,
+                original.id(),
+                original.peer_urls.join(",")
+            ));
+        }
         match predecessor {
             // Nobody has our URL, and not because we asked for that: an operator has removed this member.
             None if self.votes.is_none() && !is_newcomer => return ApplicantAction::StayOut,
-            Some(old) if !flags.replaces_lost && !old.client_urls.is_empty() => {
+            Some(old) if !flags.replaces_lost && old.has_published() => {
                 return self.on_refusal(format!(
                     "member {} has already been bootstrapped at this peer URL; remove it, or start with \
                      --kvorum-replace-lost",
@@ -176,7 +263,7 @@ impl Applicant {
         let votes = flags.joins_as_voter() || has_voted || self.votes == Some(true);
         let replaces = predecessor.map(|old| old.id().0);
         self.votes = Some(votes);
-        self.request.cluster = Some(cluster);
+        (self.cluster, self.request.cluster) = (Some(cluster), Some(cluster));
         self.request.step = JoinStep::Enter { replaces };
         ApplicantAction::Accept(self.record(cluster, members, votes))
     }
@@ -208,9 +295,9 @@ impl Applicant {
 /// voters must have responded. A leader is not needed: adding a second voter leaves the cluster without one.
 pub fn find_prepared_member<'a>(
     request: &JoinRequest,
-    lists: &[(&String, &'a [ClusterMember])],
+    lists: &[&'a PeerMemberList],
 ) -> Option<&'a ClusterMember> {
-    let (_, members) = *lists.first()?;
+    let members = &lists.first()?.members;
     let prepared = members
         .iter()
         .find(|it| request.shares_url_with(it) && !it.is_started())?;
@@ -220,8 +307,8 @@ pub fn find_prepared_member<'a>(
             .filter(|it| !it.is_learner && *it != prepared)
     };
     let has_responded =
-        |it: &&ClusterMember| lists.iter().any(|(url, _)| it.peer_urls.contains(url));
-    let is_confirmed = lists.iter().all(|(_, list)| list.contains(prepared))
+        |it: &&ClusterMember| lists.iter().any(|list| it.peer_urls.contains(&list.url));
+    let is_confirmed = lists.iter().all(|list| list.members.contains(prepared))
         && others().filter(has_responded).count() > others().count() / 2;
     is_confirmed.then_some(prepared)
 }

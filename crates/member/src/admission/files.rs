@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 
 use kvorum_storage::checkpoint::FORMAT_NAME;
 use kvorum_storage::reserve::RESERVE_NAME;
-use kvorum_storage::vfs::{DIRECTORY_MODE, FILE_MODE, OpenMode, Vfs, VfsFile as _};
+use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::ClusterMember;
+use crate::{history, small_file};
 
 const RECORD: &str = "admission";
 const REJOIN_KEY: &str = "rejoin-key";
@@ -84,7 +85,11 @@ impl<V: Vfs> AdmissionFiles<V> {
     pub fn load(&self) -> io::Result<Option<AdmissionRecord>> {
         let parse = |bytes: Vec<u8>| {
             serde_json::from_slice(&bytes).map_err(|error| {
-                io::Error::other(format!("the file `{RECORD}` is damaged: {error}"))
+                let text = format!(
+                    "the file `{RECORD}` is damaged ({error}); delete it and start the member again, which \
+                     loses no data; if the member then stays a learner, run `etcdctl member promote`"
+                );
+                io::Error::new(io::ErrorKind::InvalidData, text)
             })
         };
         self.read(RECORD)?.map(parse).transpose()
@@ -97,7 +102,7 @@ impl<V: Vfs> AdmissionFiles<V> {
 
     /// Removes the record.
     pub fn clear(&self) -> io::Result<()> {
-        self.remove_if_present(RECORD)?;
+        small_file::remove_if_present(&self.vfs, &self.member.join(RECORD))?;
         self.vfs.sync_directory(&self.member)
     }
 
@@ -171,7 +176,7 @@ impl<V: Vfs> AdmissionFiles<V> {
     fn is_old_data(&self, directory: &Path, name: &str) -> bool {
         // `--wal-dir` may name a directory with other contents, even the data directory.
         if directory == self.wal {
-            return name.ends_with(".wal");
+            return name.ends_with(".wal") || name == history::FILE_NAME;
         }
         !NAMES_LEFT_IN_PLACE.contains(&name)
             && !name.starts_with(ARCHIVE_PREFIX)
@@ -190,34 +195,14 @@ impl<V: Vfs> AdmissionFiles<V> {
     }
 
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        let file = match self.vfs.open(&self.member.join(name), OpenMode::Read) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => file?,
-        };
-        let mut bytes = vec![0; file.length()? as usize];
-        file.read_at(0, &mut bytes)?;
-        Ok(Some(bytes))
+        small_file::read(&self.vfs, &self.member.join(name))
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        self.remove_if_present(TEMPORARY)?;
-        let temporary = self.member.join(TEMPORARY);
-        let mut file = self
-            .vfs
-            .open(&temporary, OpenMode::CreateNew { mode: FILE_MODE })?;
-        file.write_through(0, bytes)?;
-        self.vfs.rename(&temporary, &self.member.join(name))?;
-        self.vfs.sync_directory(&self.member)?;
+        small_file::replace(&self.vfs, &self.member, (name, TEMPORARY), bytes)?;
         // On an empty disk, `member` itself is new.
         self.member
             .parent()
             .map_or(Ok(()), |data| self.vfs.sync_directory(data))
-    }
-
-    fn remove_if_present(&self, name: &str) -> io::Result<()> {
-        match self.vfs.remove(&self.member.join(name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
     }
 }

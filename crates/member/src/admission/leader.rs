@@ -9,6 +9,7 @@ use super::messages::{DEFAULT_TOKEN, JoinAnswer, JoinRequest, JoinStep};
 use crate::cluster::identity::initial_member_id;
 use crate::cluster::{ClusterMember, Membership, MembershipChange};
 use crate::consensus::PeerProgress;
+use crate::history::{HistoryStamp, Relation};
 
 /// The server's [`AdmissionPolicy::settle_time`]. etcd requires the same of healthy members.
 pub const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -44,6 +45,8 @@ pub struct LeaderView<'a> {
     pub policy: &'a AdmissionPolicy,
     /// The cluster ID.
     pub cluster: ClusterId,
+    /// The leader's history.
+    pub history: HistoryStamp,
     /// The leader's own ID.
     pub leader: MemberId,
     /// The membership, after a read index.
@@ -76,6 +79,10 @@ impl LeaderView<'_> {
 
     fn next_change(&self, request: &JoinRequest) -> Result<MembershipChange, JoinAnswer> {
         self.check_cluster(request).map_err(JoinAnswer::Refused)?;
+        if request.history.is_ahead_of_founder(self.history) {
+            let reason = "the cluster was just founded, and may have another history";
+            return Err(JoinAnswer::Wait(reason.to_owned()));
+        }
         let id = request.member.id();
         if self.membership.is_removed(id) {
             return Err(JoinAnswer::Removed);
@@ -119,18 +126,37 @@ impl LeaderView<'_> {
         if !self.policy.is_enabled {
             return Err("the leader runs without --kvorum-replace-lost".to_owned());
         }
+        if request
+            .token
+            .as_ref()
+            .is_some_and(|it| self.has_other_token(it))
+        {
+            return Err("the running cluster has another --initial-cluster-token".to_owned());
+        }
         if let Some(other) = request.cluster.filter(|id| *id != self.cluster.0) {
             let (other, own) = (ClusterId(other), self.cluster);
             return Err(format!(
                 "this member belongs to cluster {other}, and the leader to cluster {own}"
             ));
         }
-        match &request.token {
-            Some(token) if self.has_other_token(token) => {
-                Err("the running cluster has another --initial-cluster-token".to_owned())
-            }
-            _ => Ok(()),
+        if request.history.compare(self.history) == Relation::Different {
+            return Err(format!(
+                "this member's data and the cluster have different histories ({} and {}); if the cluster \
+                 has the right data, move this member's data directory aside",
+                request.history, self.history
+            ));
         }
+        // Data may lack the ID of its history. A member that has joined has a random ID, which tells as much.
+        let is_stranger = |id: &MemberId| {
+            self.membership.member(*id).is_none() && !self.membership.is_removed(*id)
+        };
+        if let Some(id) = request.former_id.map(MemberId).filter(is_stranger) {
+            return Err(format!(
+                "this member's data belongs to member {id}, which the cluster has never had; if the cluster \
+                 has the right data, move this member's data directory aside"
+            ));
+        }
+        Ok(())
     }
 
     /// The token is not replicated. It shows in the ID of any founding member, and in the leader's flags.
@@ -196,8 +222,8 @@ impl LeaderView<'_> {
     fn check_promotion(&self, learner: &ClusterMember) -> Result<(), String> {
         let id = learner.id();
         // Without published client URLs, peers could not tell later that this voter has lost its disk.
-        let has_published = !learner.client_urls.is_empty();
-        if !has_published || !caught_up_learners(self.progress, self.leader).contains(&id) {
+        if !learner.has_published() || !caught_up_learners(self.progress, self.leader).contains(&id)
+        {
             return Err("this member has not caught up yet".to_owned());
         }
         if !self.is_healthy(id) {

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::ClusterMember;
+use crate::history::HistoryStamp;
 
 /// The default of `--initial-cluster-token`. A member that was added later often has it by omission.
 pub const DEFAULT_TOKEN: &str = "etcd-cluster";
@@ -16,6 +17,12 @@ pub struct JoinRequest {
     pub cluster: Option<u64>,
     /// The applicant's cluster token, if its flags state one.
     pub token: Option<String>,
+    /// The history of the data that the applicant would set aside.
+    #[serde(default)]
+    pub history: HistoryStamp,
+    /// The ID of the member that wrote this data.
+    #[serde(default)]
+    pub former_id: Option<u64>,
     /// The step that the applicant asks for.
     pub step: JoinStep,
 }

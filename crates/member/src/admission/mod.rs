@@ -10,7 +10,7 @@
 //! - An ID belongs to one WAL. It is stored nowhere else, so an applicant that restarts or loses its disk again picks
 //!   another. Forgotten votes and acknowledgments thus belong to an ID that never speaks again.
 //! - The predecessor's removal is committed by a quorum of the old membership without it.
-//! - Old data is moved only after that, and never deleted.
+//! - Old data is moved only after that, and never deleted. Data of another [history](crate::history) is not even moved.
 
 mod applicant;
 mod files;
@@ -18,7 +18,7 @@ mod leader;
 mod messages;
 
 pub use applicant::{
-    Applicant, ApplicantAction, DataOrigin, JoinFlags, StopCause, find_prepared_member,
+    Applicant, ApplicantAction, DataOrigin, JoinFlags, OldData, StopCause, find_prepared_member,
 };
 pub use files::{AdmissionFiles, AdmissionRecord, AdmissionStage};
 pub use leader::{

@@ -7,8 +7,24 @@ use kvorum_proto::ids::{ClusterId, LogIndex, MemberId};
 
 use super::*;
 use crate::cluster::identity::initial_member_id;
-use crate::cluster::{ClusterMember, Membership, MembershipChange};
+use crate::cluster::{ClusterMember, Membership, MembershipChange, PeerMemberList};
 use crate::consensus::{DataDirMismatch, PeerProgress};
+use crate::history::{HistoryId, HistoryRecord, HistoryStamp};
+
+fn history(random: u64) -> HistoryStamp {
+    HistoryStamp::Known(HistoryId::from_random(random))
+}
+
+/// The answer of `host`, which has the history `stamp`.
+fn list(host: &str, cluster: u64, stamp: u64, members: &[ClusterMember]) -> PeerMemberList {
+    PeerMemberList {
+        url: format!("http://{host}:1"),
+        cluster: ClusterId(cluster),
+        history: history(stamp),
+        members: members.to_vec(),
+        founding_revision: None,
+    }
+}
 
 fn member(id: u64, host: &str) -> ClusterMember {
     let mut member = ClusterMember::new(MemberId(id), vec![format!("http://{host}:1")], false);
@@ -44,6 +60,8 @@ impl Case {
                 member: member(9, "c"),
                 cluster: Some(7),
                 token: None,
+                history: HistoryStamp::Unsupported,
+                former_id: None,
                 step: JoinStep::Enter { replaces: Some(3) },
             },
         }
@@ -74,6 +92,7 @@ fn check(expected: &str, change: impl FnOnce(&mut Case)) {
     let view = LeaderView {
         policy: &case.policy,
         cluster: ClusterId(7),
+        history: history(1),
         leader: MemberId(1),
         membership: &membership,
         progress: &progress,
@@ -103,6 +122,10 @@ fn leader_removes_only_the_named_silent_predecessor() {
         it.policy.is_enabled = false;
     });
     check("belongs to cluster 8", |it| it.request.cluster = Some(8));
+    check(REMOVAL, |it| it.request.history = history(1));
+    check("different histories", |it| it.request.history = history(2));
+    check(REMOVAL, |it| it.request.former_id = Some(3));
+    check("has never had", |it| it.request.former_id = Some(4));
     check("not been silent", |it| {
         it.contacts[1] = Contact::Silent(BRIEFLY);
     });
@@ -193,16 +216,98 @@ fn lagging_peer_cannot_hand_out_a_used_id() {
     } = Case::new();
     let mut added = started.clone();
     added[2] = ClusterMember::new(MemberId(3), request.member.peer_urls.clone(), false);
-    let (a, b) = (&started[0].peer_urls[0], &started[1].peer_urls[0]);
+    let a = list("a", 7, 1, &added);
     assert_eq!(
-        find_prepared_member(&request, &[(a, &added), (b, &added)]),
+        find_prepared_member(&request, &[&a, &list("b", 7, 1, &added)]),
         Some(&added[2])
     );
     assert_eq!(
-        find_prepared_member(&request, &[(a, &added), (b, &started)]),
+        find_prepared_member(&request, &[&a, &list("b", 7, 1, &started)]),
         None
     );
-    assert_eq!(find_prepared_member(&request, &[(a, &added)]), None);
+    assert_eq!(find_prepared_member(&request, &[&a]), None);
+}
+
+#[test]
+fn old_copy_is_replaced_only_within_its_history() {
+    let flags = JoinFlags {
+        replaces_lost: true,
+        ..JoinFlags::default()
+    };
+    for is_same_history in [true, false] {
+        let cause = StopCause::Mismatch(DataDirMismatch::Outdated {
+            acknowledged: 9,
+            last: 5,
+            is_same_history,
+        });
+        assert_eq!(
+            flags.applies_after(cause, DataOrigin::Cluster),
+            is_same_history
+        );
+    }
+}
+
+/// The applicant on host `c`, with the data of member `former` in history 1, if any.
+fn applicant(former: Option<u64>) -> Applicant {
+    let flags = JoinFlags {
+        joins: true,
+        replaces_lost: true,
+        ..JoinFlags::default()
+    };
+    let data = former.map_or(OldData::Empty, |id| {
+        OldData::Present(Some(HistoryRecord {
+            owner: kvorum_storage::wal::WalMetadata {
+                node: MemberId(id),
+                cluster: ClusterId(7),
+            },
+            stamp: history(1),
+            refused_recoveries: 0,
+            is_forking: false,
+        }))
+    });
+    Applicant::new(flags, member(9, "c"), None, None, data)
+}
+
+#[test]
+fn applicant_asks_only_the_cluster_that_is_clearly_its_own() {
+    let (all, foreign) = (Case::new().members, [member(5, "x")]);
+    let own = || list("a", 7, 1, &all);
+    let refounded = || list("b", 7, 2, &all);
+    let unlisting = || list("a", 7, 1, &all[..2]);
+    let stranger = || list("x", 8, 3, &foreign);
+    let founders = BTreeSet::from([own().url]);
+    for (former, lists, expected) in [
+        (None, vec![stranger(), own()], "Ok([\"http://a:1\"])"),
+        (None, vec![unlisting()], "Ok([\"http://a:1\"])"),
+        (
+            None,
+            vec![stranger()],
+            "none of the members in --initial-cluster",
+        ),
+        (None, vec![stranger(), unlisting()], "different clusters"),
+        (
+            None,
+            vec![own(), refounded()],
+            "different clusters or histories",
+        ),
+        (Some(3), vec![refounded(), own()], "Ok([\"http://a:1\"])"),
+    ] {
+        let chosen = applicant(former).choose_cluster(&lists, &founders);
+        let chosen = chosen.map(|lists| Vec::from_iter(lists.iter().map(|it| &it.url)));
+        assert!(format!("{chosen:?}").contains(expected), "{chosen:?}");
+    }
+}
+
+#[test]
+fn clone_of_a_current_member_is_not_taken_for_a_removed_one() {
+    let offer = |members| JoinAnswer::Offer {
+        cluster: 7,
+        members,
+    };
+    let action = applicant(Some(2)).on_answer(offer(Case::new().members[..2].to_vec()));
+    assert!(format!("{action:?}").contains("is a clone"), "{action:?}");
+    let action = applicant(Some(2)).on_answer(offer(Case::new().members[..1].to_vec()));
+    assert_eq!(action, ApplicantAction::StayOut);
 }
 
 #[test]

@@ -6,6 +6,8 @@ use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, Manifest};
 use kvorum_storage::segment::{Segment, SegmentChunk, SegmentDamage, SegmentId};
 use kvorum_storage::vfs::Vfs;
 
+use crate::history::{HistoryError, HistoryFiles, HistoryRecord};
+
 /// Bytes of a segment to encode or write per step.
 const STEP_BYTES: usize = 256 << 10;
 /// Segments are synced incrementally, because one sync of tens of megabytes would stall WAL writes.
@@ -22,6 +24,8 @@ pub enum StateJob {
     Manifest(Box<Manifest>),
     /// Replace the current checkpoint with the received snapshot.
     AdoptSnapshot,
+    /// Save the member's history. Sharing a lane puts this before any checkpoint that covers the first request.
+    History(HistoryRecord),
 }
 
 /// The result of a finished segment or manifest job.
@@ -40,6 +44,11 @@ pub enum StateJobDone {
     Manifest(LogIndex),
     /// The received snapshot is now the current checkpoint.
     Adopted,
+    /// The history job is done.
+    History {
+        /// False if the disk was full.
+        is_saved: bool,
+    },
 }
 
 /// The queue that a segment or manifest job runs on.
@@ -57,9 +66,10 @@ impl StateJob {
     pub fn lane(&self) -> StateLane {
         match self {
             StateJob::Merge(_) => StateLane::Merge,
-            StateJob::Store(_) | StateJob::Manifest(_) | StateJob::AdoptSnapshot => {
-                StateLane::State
-            }
+            StateJob::Store(_)
+            | StateJob::Manifest(_)
+            | StateJob::AdoptSnapshot
+            | StateJob::History(_) => StateLane::State,
         }
     }
 }
@@ -89,12 +99,21 @@ impl<F: FnMut(usize)> JobObserver for ThrottlingObserver<F> {
 #[derive(Clone, Debug)]
 pub struct StateJobExecutor<V> {
     directory: CheckpointDir<V>,
+    history: Option<HistoryFiles<V>>,
 }
 
 impl<V: Vfs> StateJobExecutor<V> {
     /// Creates an executor for a state directory.
     pub fn new(directory: CheckpointDir<V>) -> Self {
-        StateJobExecutor { directory }
+        let history = None;
+        StateJobExecutor { directory, history }
+    }
+
+    /// Enables [`StateJob::History`].
+    #[must_use]
+    pub fn with_history(mut self, files: HistoryFiles<V>) -> Self {
+        self.history = Some(files);
+        self
     }
 
     pub(super) fn directory(&self) -> &CheckpointDir<V> {
@@ -148,7 +167,26 @@ impl<V: Vfs> StateJobExecutor<V> {
                 self.directory.install_received_manifest()?;
                 Ok(StateJobDone::Adopted)
             }
+            StateJob::History(record) => self.save_history(&record),
         }
+    }
+
+    fn save_history(&self, record: &HistoryRecord) -> Result<StateJobDone, CheckpointFileError> {
+        let files = self.history.as_ref();
+        let files = files.expect("the executor of a member with a history must know its files");
+        let saved = files.save_if_changed(record);
+        let is_saved = saved.map_err(|error| {
+            let (file, source) = match error {
+                HistoryError::Disk { file, source, .. } => (file, source),
+                other => (files.member.clone(), std::io::Error::other(other)),
+            };
+            CheckpointFileError::Disk {
+                file,
+                operation: "saving the member's history",
+                source,
+            }
+        })?;
+        Ok(StateJobDone::History { is_saved })
     }
 
     fn write_segment(

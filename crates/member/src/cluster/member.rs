@@ -57,6 +57,11 @@ impl ClusterMember {
         !self.name.is_empty()
     }
 
+    /// Whether the member has published its client URLs, which implies that it had a WAL.
+    pub fn has_published(&self) -> bool {
+        !self.client_urls.is_empty()
+    }
+
     /// The context of a configuration change that adds this member at bootstrap or updates it.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a cluster member must serialize to JSON")

@@ -3,6 +3,7 @@
 //! - [`Membership`]: the current members and the removed IDs. Changes only through the log.
 //! - [`ClusterMember`]: one member, and its JSON encoding in log entries.
 //! - [`PeerRoutes`]: the peers that a member sends to.
+//! - [`SettingsConflict`]: settings that contradict the data directory.
 //! - [`identity`]: how IDs are computed.
 //! - [`Version`]: the cluster version and the rules for downgrades.
 
@@ -10,19 +11,23 @@ mod change;
 pub mod identity;
 mod member;
 mod membership;
+mod peer_list;
 mod reconfigure;
 mod replacement;
 mod routes;
+mod settings_conflict;
 mod version;
 
 pub use change::{InvalidConfChange, MembershipChange};
 pub use member::ClusterMember;
 pub use membership::Membership;
+pub use peer_list::PeerMemberList;
 pub use reconfigure::{
     check_move_leader, ready_to_add_voter, ready_to_promote, ready_to_remove_voter,
 };
 pub use replacement::ReplacementInstructions;
 pub use routes::{PeerRoutes, Route, UNLISTED_PEERS_MAX};
+pub use settings_conflict::{ConfiguredMember, SettingsConflict, SettingsRefusal};
 pub use version::{
     CLUSTER_VERSION, DowngradeStatus, SERVER_VERSION, STORAGE_VERSION, Version, check_downgrade,
     parse_downgrade_target,

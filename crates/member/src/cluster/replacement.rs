@@ -67,6 +67,16 @@ impl fmt::Display for ReplacementInstructions {
     }
 }
 
+impl ReplacementInstructions {
+    /// The instructions, after what to do if they are not needed or cannot work.
+    pub fn for_lost_data(&self) -> String {
+        format!(
+            "if its volume is not mounted, mount it; if most members have lost their data, run \
+             --kvorum-recover=plan on one that has not; otherwise {self}"
+        )
+    }
+}
+
 impl ClusterMember {
     /// The command that adds a learner with this member's name and peer URLs.
     pub fn add_as_learner_command(&self) -> String {

@@ -1,5 +1,6 @@
 //! Drives raft-rs. See the parent module for an overview.
 
+mod history;
 mod inputs;
 mod lost_leader;
 mod ready;
@@ -32,6 +33,7 @@ use super::{
     RaftConfig, RaftRole, RaftStatus, SnapshotNumber, convert, raft_logger,
 };
 use crate::spare::ReusableVec;
+use history::HistoryTracker;
 
 /// The committed entries in one `Ready` are limited to apply's byte budget divided by this.
 const READIES_PER_CREDIT: u64 = 4;
@@ -85,8 +87,11 @@ pub struct Consensus {
     starting: bool,
     /// Set while the log has nothing but the founding entries.
     first_start: Option<FirstStartGuard>,
-    /// The peers whose logs match ours; `None` when no comparison is pending.
+    history: HistoryTracker,
+    /// The peers whose logs have been compared with ours; `None` when no comparison is pending.
     verified_peers: Option<BTreeSet<u64>>,
+    /// The peers that are known to have this member's history.
+    proven_peers: BTreeSet<u64>,
     /// Set when the data directory turns out to be lost or outdated, or a peer says that this member was removed. All
     /// further inputs are ignored.
     halted: bool,
@@ -274,7 +279,9 @@ impl Consensus {
             bootstrap_ticket: None,
             starting: true,
             first_start,
+            history: HistoryTracker::default(),
             verified_peers: None,
+            proven_peers: BTreeSet::new(),
             halted: false,
             polled: false,
             snapshots_sent: 0,
@@ -302,7 +309,7 @@ impl Consensus {
         first.is_some_and(FirstStartGuard::require_peer_records)
     }
 
-    /// On a restart, blocks appends and elections until [`ConsensusInput::History`] reports that the logs were
+    /// On a restart, blocks appends, votes and elections until [`ConsensusInput::History`] reports that the logs were
     /// compared. Returns whether the check is needed; it is not for a new or forced new cluster.
     ///
     /// Peers restored from a snapshot while this member was down have a different history, possibly with the
@@ -356,15 +363,25 @@ impl Consensus {
             ConsensusInput::ConfChanged { index, change } => {
                 self.on_conf_change_applied(index, &change);
             }
-            ConsensusInput::Message(message) => self.on_peer_message(*message),
-            ConsensusInput::Snapshot(message) => self.on_snapshot_message(&message),
+            ConsensusInput::Message(message) => {
+                let origin = self.note_origin(&message);
+                if self.screen_by_history(&message) {
+                    self.on_peer_message(*message);
+                    origin.into_iter().for_each(|it| self.learn_history(it));
+                }
+            }
+            ConsensusInput::Snapshot(message) => {
+                let origin = self.note_origin(&message);
+                self.on_snapshot_message(&message);
+                origin.into_iter().for_each(|it| self.learn_history(it));
+            }
             ConsensusInput::Unreachable(peer) => self.node.report_unreachable(peer.0),
             ConsensusInput::NotForwarded(context) => self.on_forwarding_refused(&context),
             ConsensusInput::SnapshotSent { number, received } => {
                 self.on_snapshot_sent(number, received);
             }
             ConsensusInput::PeerDisconnected(peer) => self.on_peer_disconnected(peer),
-            ConsensusInput::Removed => self.halt_as_removed(),
+            ConsensusInput::Removed(by, history) => self.on_removal_notice(by, history),
             ConsensusInput::AdvanceElection => self.fast_forward_election_timer(),
             ConsensusInput::TransferLeader(to) => self.node.transfer_leader(to.0),
             ConsensusInput::Campaign => self.campaign(),
@@ -400,6 +417,7 @@ impl Consensus {
             }
         }
         self.send_refusals();
+        self.update_history();
         self.append_checkpoint_record();
         while let Some(batch) = self.flow.next_batch() {
             self.outputs.push_back(ConsensusOutput::Commit(batch));
@@ -413,7 +431,18 @@ impl Consensus {
 
     /// Returns the next consensus output, if any.
     pub fn take_output(&mut self) -> Option<ConsensusOutput> {
-        self.outputs.pop_front()
+        let mut output = self.outputs.pop_front()?;
+        if let ConsensusOutput::Send(message) | ConsensusOutput::SendSnapshot(_, message) =
+            &mut output
+        {
+            message.vote = Some(self.history_stamp().into()).filter(|bits| *bits != 0);
+        }
+        Some(output)
+    }
+
+    /// A number that differs between any two starts of a member.
+    pub fn boot_nonce(&self) -> u64 {
+        self.config.boot_nonce
     }
 
     /// The current leadership and log positions.
@@ -616,7 +645,8 @@ impl Consensus {
         }
         if let Some(first) = &self.first_start {
             let members = self.node.raft.prs().iter().map(|(id, _)| *id);
-            if !first.may_campaign(members.filter(|id| *id != self.config.member.0)) {
+            let peers = members.filter(|id| *id != self.config.member.0);
+            if !first.may_campaign(peers, self.config.requires_all_founders) {
                 return false;
             }
         }

@@ -13,15 +13,49 @@
 //!    after those entries is empty in a new cluster but not in a restored one, and applying entries to the
 //!    wrong state corrupts data. A leader that still has entry 1 belongs to a new cluster, so a restored
 //!    member stops. Any other leader sends a snapshot, which replaces the local state.
+//!
+//! A majority that has lost its disks passes both rules if it cannot reach the rest. So with
+//! `--kvorum-require-all-founders`, an empty member campaigns only while every peer is a founder in the same position.
 
 use std::collections::BTreeMap;
 
 use raft::eraftpb::{self, MessageType};
 
-use super::{DataDirMismatch, StartStatusAtPeer};
+use super::DataDirMismatch;
+use crate::cluster::{ClusterMember, PeerMemberList};
 
 /// The term of the founding entries.
 pub(crate) const FOUNDING_TERM: u64 = 1;
+
+/// The local member's status according to a peer's member list. Later variants say more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StartStatusAtPeer {
+    /// The peer is not responding.
+    Unreachable,
+    /// The peer lists this member as never started: it has no name or client URLs for it.
+    NotStarted,
+    /// Likewise, and the peer's own log has only the founding entries.
+    Founding,
+    /// The peer lists this member as having started before.
+    Started,
+}
+
+impl StartStatusAtPeer {
+    /// Judges the `list` of a peer in the same cluster, in which this member is `listed`. This member's store is at
+    /// `revision`.
+    pub fn of(list: &PeerMemberList, listed: Option<&ClusterMember>, revision: i64) -> Self {
+        match (listed, list.founding_revision) {
+            // The two were not restored from the same snapshot. The majority determines the cluster's data.
+            (_, Some(other)) if other != revision => Self::Unreachable,
+            // A founder's list is empty until it has the founding entries. That of a joining peer is empty until
+            // there is a leader, which may have to be elected without it.
+            (None, _) => Self::Unreachable,
+            (Some(listed), _) if listed.has_published() => Self::Started,
+            (Some(_), Some(_)) => Self::Founding,
+            (Some(_), None) => Self::NotStarted,
+        }
+    }
+}
 
 /// Enforces the first-start precautions until a log entry after the founding term is durable.
 #[derive(Debug)]
@@ -74,29 +108,44 @@ impl FirstStartGuard {
     pub(super) fn set_peer_record(&mut self, peer: u64, record: StartStatusAtPeer) {
         if let Some(records) = &mut self.records {
             let known = records.entry(peer).or_insert(record);
-            // A peer that has moved stays unreachable at its former URL.
-            if record != StartStatusAtPeer::Unreachable {
-                *known = record;
-            }
+            *known = match (*known, record) {
+                // A founder counts as present only while it answers.
+                (StartStatusAtPeer::Founding, StartStatusAtPeer::Unreachable) => {
+                    StartStatusAtPeer::NotStarted
+                }
+                // A peer that has moved stays unreachable at its former URL.
+                (known, StartStatusAtPeer::Unreachable) => known,
+                (_, record) => record,
+            };
         }
     }
 
     /// Whether this member may campaign: every peer has reported its member list or is unreachable.
-    pub(super) fn may_campaign(&self, mut peers: impl Iterator<Item = u64>) -> bool {
+    pub(super) fn may_campaign(
+        &self,
+        mut peers: impl Iterator<Item = u64>,
+        requires_all_founders: bool,
+    ) -> bool {
+        // A restore is an operator's decision, and may be all that is left.
+        let needs_all = requires_all_founders && !self.is_restored;
+        let is_enough = |it: &StartStatusAtPeer| !needs_all || *it == StartStatusAtPeer::Founding;
         let records = self.records.as_ref();
-        records.is_none_or(|records| peers.all(|peer| records.contains_key(&peer)))
+        records.is_none_or(|records| peers.all(|peer| records.get(&peer).is_some_and(is_enough)))
     }
 
     fn peer_lists_us_as_unstarted(&self, peer: u64) -> bool {
+        use StartStatusAtPeer::{Founding, NotStarted};
         let records = self.records.as_ref();
-        records.is_none_or(|records| records.get(&peer) == Some(&StartStatusAtPeer::NotStarted))
+        records.is_none_or(|records| matches!(records.get(&peer), Some(NotStarted | Founding)))
     }
 
     /// Decides how to handle a peer's message during the first start. `term` is the local term.
+    /// `has_other_origin` says that the peer's history is known to begin with other data.
     pub(super) fn screen_peer_message(
         &mut self,
         message: &eraftpb::Message,
         term: u64,
+        has_other_origin: bool,
     ) -> MessageVerdict {
         if !self.peer_lists_us_as_unstarted(message.from) {
             return MessageVerdict::Drop;
@@ -109,8 +158,10 @@ impl FirstStartGuard {
         if message.index == 0 && self.is_restored {
             return MessageVerdict::Stop(DataDirMismatch::Restored);
         }
-        // A leader that has committed only the founding entries starts from the same state.
-        if message.index == 0 || message.commit <= self.last_founding_index {
+        // A leader that has committed only the founding entries has no snapshot to send. The founders have compared
+        // their revisions, unless this one came just after the election.
+        let is_founding = message.commit <= self.last_founding_index && !has_other_origin;
+        if message.index == 0 || is_founding {
             self.confirmed = Some(source);
             return MessageVerdict::Accept;
         }
@@ -121,5 +172,30 @@ impl FirstStartGuard {
     /// Rejecting it makes the leader send a newer one.
     pub(super) fn may_install_snapshot(&self, from: u64, index: u64) -> bool {
         self.peer_lists_us_as_unstarted(from) && index > self.last_founding_index
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The entries of a restored cluster would be applied to an empty store.
+    #[test]
+    fn empty_founder_takes_no_entries_from_a_just_elected_restored_leader() {
+        let append = eraftpb::Message {
+            msg_type: MessageType::MsgAppend,
+            term: 2,
+            index: 3,
+            commit: 3,
+            ..eraftpb::Message::default()
+        };
+        let verdicts = [false, true].map(|has_other_origin| {
+            let mut guard = FirstStartGuard::from_last_entry(3, FOUNDING_TERM).unwrap();
+            guard.screen_peer_message(&append, 2, has_other_origin)
+        });
+        assert_eq!(
+            verdicts,
+            [MessageVerdict::Accept, MessageVerdict::RequestWholeLog]
+        );
     }
 }

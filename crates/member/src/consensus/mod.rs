@@ -48,6 +48,7 @@ mod driver;
 mod fast_election;
 mod first_start;
 pub mod fuzzing;
+mod log_comparison;
 mod memory;
 mod pending_appends;
 mod raft_logger;
@@ -64,11 +65,15 @@ use kvorum_proto::ids::{LogIndex, MemberId, RequestId, Term};
 use kvorum_proto::{raftpb, walpb};
 use kvorum_storage::wal::{AppendTicket, WalAppend};
 
+use crate::history::{HistoryRecord, HistoryStamp};
+
 pub use bootstrap::{InitialMember, RaftRestoreError, initial_entries};
 pub use convert::ConvertError;
 pub use disk_health::DiskCondition;
 pub use driver::Consensus;
 pub(crate) use first_start::FOUNDING_TERM;
+pub use first_start::StartStatusAtPeer;
+pub use log_comparison::HistoryCheck;
 pub use replicas::ReplicaState;
 
 /// Proposals are rejected while more than this many committed, locally durable entries wait for apply.
@@ -155,6 +160,8 @@ pub struct RaftConfig {
     pub unsafe_disk: bool,
     /// As a learner, this member is a read replica (`--kvorum-serve-as-learner`).
     pub serves_as_learner: bool,
+    /// Found a cluster only while all founders are present and empty (`--kvorum-require-all-founders`).
+    pub requires_all_founders: bool,
 }
 
 impl RaftConfig {
@@ -178,6 +185,7 @@ impl RaftConfig {
             request_timeout_ticks: 70,
             unsafe_disk: false,
             serves_as_learner: false,
+            requires_all_founders: false,
         }
     }
 }
@@ -243,8 +251,9 @@ pub enum ConsensusInput {
     /// This peer has closed all its connections. If it is the leader, it has probably died and a fast
     /// election starts.
     PeerDisconnected(MemberId),
-    /// A peer says that this member was removed. Results in [`ConsensusOutput::Removed`].
-    Removed,
+    /// A peer with this history says that this member was removed. Results in [`ConsensusOutput::Removed`], unless
+    /// the histories are unrelated.
+    Removed(MemberId, HistoryStamp),
     /// The peers are connected, or have had enough time to connect. If no leader is known, most of the first
     /// election timeout counts as elapsed (`--initial-election-tick-advance`).
     /// Source: etcd 3.7.1 `server/etcdserver/server.go`, `adjustTicks`.
@@ -257,28 +266,6 @@ pub enum ConsensusInput {
     PeerRecord(MemberId, StartStatusAtPeer),
     /// The result of comparing logs with a peer; see [`Consensus::require_history_check`].
     History(HistoryCheck),
-}
-
-/// The result of comparing committed entries with peers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HistoryCheck {
-    /// This peer has the same committed entry at an index, or nothing to compare.
-    Matches(MemberId),
-    /// A peer has a different committed entry at this index.
-    Differs(LogIndex),
-    /// The startup comparison of Raft logs with all peers has finished.
-    Compared,
-}
-
-/// The local member's status according to a peer's member list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StartStatusAtPeer {
-    /// The peer is not responding.
-    Unreachable,
-    /// The peer lists this member as never started: it has no name or client URLs for it.
-    NotStarted,
-    /// The peer lists this member as having started before.
-    Started,
 }
 
 /// Ways in which the data directory can differ from what the cluster expects. The member may have lost votes
@@ -300,6 +287,8 @@ pub enum DataDirMismatch {
         acknowledged: u64,
         /// The last index in this member's log.
         last: u64,
+        /// Whether the leader is known to have this member's history. If not, this may be the only good copy.
+        is_same_history: bool,
     },
     /// The state was restored from a snapshot, and the cluster was not.
     #[error(
@@ -309,13 +298,29 @@ pub enum DataDirMismatch {
     /// The leader's log contradicts a locally committed entry.
     #[error(
         "this data directory and the cluster have different histories from entry {index} on, \
-         perhaps because other members were restored from a snapshot; back up this directory if \
-         its data may be the correct version"
+         perhaps because other members were restored from a snapshot"
     )]
     OtherHistory {
         /// The first log index known to differ from the leader's log.
         index: u64,
     },
+    /// A working cluster with another history claims this member's ID.
+    #[error(
+        "this data directory and the cluster have different histories ({own} here, {theirs} there), because \
+         one of them was founded again, restored or recovered"
+    )]
+    OtherCluster {
+        /// This member's history.
+        own: HistoryStamp,
+        /// That of the cluster.
+        theirs: HistoryStamp,
+    },
+    /// Another process runs as this member.
+    #[error(
+        "this data directory is a copy: the member that it belongs to is running at its own peer URL; empty \
+         the directory, and add this host as a new member"
+    )]
+    Cloned,
 }
 
 /// An output of [`Consensus`].
@@ -370,6 +375,10 @@ pub enum ConsensusOutput {
     /// Send this message with a snapshot, because the peer needs trimmed entries. Replication to the peer
     /// pauses until [`ConsensusInput::SnapshotSent`].
     SendSnapshot(SnapshotNumber, Box<raftpb::Message>),
+    /// The member has learned something about its history, which must be saved.
+    SaveHistory(HistoryRecord),
+    /// A peer with another history was ignored. Repeated every few seconds for as long as that lasts.
+    OtherHistory,
     /// Term, leader or role changed.
     Leadership(Leadership),
     /// This member has left Raft because it was removed. No more outputs follow.

@@ -1,13 +1,34 @@
-//! Detects a lost or outdated data directory; see `consensus::first_start`.
+//! Detects a data directory that is lost, outdated or from another history; see `consensus::first_start` and
+//! [`crate::history`].
 
 use kvorum_proto::ids::LogIndex;
 use kvorum_proto::raftpb;
 
 use super::{Core, CoreOutput};
-use crate::cluster::ReplacementInstructions;
+use crate::apply::Apply;
+use crate::cluster::{ClusterMember, ReplacementInstructions};
 use crate::consensus::DataDirMismatch;
+use crate::history::{HistoryRecord, HistoryStamp, Relation, cannot_descend_from};
 
 impl Core {
+    /// Gives the member the history that it has on disk. Until then it behaves like an older release. If the record
+    /// asks for a new history, that is saved once the other members' removal is durable.
+    pub fn set_history(&mut self, record: HistoryRecord) {
+        let revision = self.apply.read_view().keys.current_revision();
+        self.consensus.set_history(record, revision);
+        self.update_started_members();
+    }
+
+    /// What this member knows of its history.
+    pub fn history(&self) -> HistoryStamp {
+        self.consensus.history_stamp()
+    }
+
+    /// A number that differs between any two starts of a member.
+    pub fn boot_nonce(&self) -> u64 {
+        self.consensus.boot_nonce()
+    }
+
     /// On a first start, blocks messages with each peer until [`CoreInput::PeerRecord`] confirms that the peer
     /// lists this member as unstarted. Returns whether the shell must query the peers. `name` and `urls` are
     /// fallbacks for the replacement instructions.
@@ -37,7 +58,32 @@ impl Core {
         self.consensus.is_first_start()
     }
 
-    pub(super) fn stop_for_data_dir_mismatch(&mut self, reason: DataDirMismatch) {
+    /// Whether a snapshot that would replace this member's data shows another history, although the IDs do not.
+    pub(super) fn is_from_other_history(&self, message: &raftpb::Message, state: &Apply) -> bool {
+        let theirs = message.vote().into();
+        self.history().compare(theirs) == Relation::Unknown
+            && !self.is_first_start()
+            && message.term() >= self.status().leadership.term.0
+            && state.applied_index() > self.apply.applied_index()
+            && (self.consensus.has_other_founding_than(theirs)
+                || cannot_descend_from(&state.read_view().keys, &self.apply.read_view().keys))
+    }
+
+    pub(super) fn announce_history_if_changed(&mut self) {
+        let stamp = self.history();
+        if std::mem::replace(&mut self.announced_history, stamp) != stamp {
+            self.outputs.push_back(CoreOutput::History(stamp));
+        }
+    }
+
+    pub(super) fn update_started_members(&mut self) {
+        let members = self.apply.cluster().membership.members();
+        let started = members.filter(|it| it.has_published());
+        self.consensus
+            .set_started_members(started.map(ClusterMember::id).collect());
+    }
+
+    pub(super) fn stop_for_data_dir_mismatch(&mut self, mismatch: DataDirMismatch) {
         let id = self.apply.local_identity().member;
         let membership = &self.apply.cluster().membership;
         let steps = ReplacementInstructions::for_member(
@@ -46,9 +92,24 @@ impl Core {
             &self.own_name,
             &self.own_urls,
         );
-        self.outputs.push_back(CoreOutput::WrongDisk(reason));
-        self.outputs.push_back(CoreOutput::Stop {
-            reason: format!("{reason}; {steps}"),
-        });
+        let reason = match mismatch {
+            // These steps would remove the original.
+            DataDirMismatch::Cloned => mismatch.to_string(),
+            DataDirMismatch::OtherCluster { .. } | DataDirMismatch::OtherHistory { .. } => format!(
+                "{mismatch}; the data was left as it is; if it is the right data, stop the other members, and \
+                 give them their data back or recover from this member; if not, {steps}"
+            ),
+            DataDirMismatch::Lost => format!("{mismatch}; {}", steps.for_lost_data()),
+            DataDirMismatch::Outdated {
+                is_same_history: false,
+                ..
+            } => format!(
+                "{mismatch}; nothing shows that the cluster has the same history, so check that it has the \
+                 right data; then {steps}"
+            ),
+            _ => format!("{mismatch}; {steps}"),
+        };
+        self.outputs.push_back(CoreOutput::WrongDisk(mismatch));
+        self.outputs.push_back(CoreOutput::Stop { reason });
     }
 }

@@ -47,7 +47,8 @@ impl Core {
     }
 
     fn may_checkpoint(&self) -> bool {
-        self.replay_progress().is_none() && !self.apply.is_mid_entry()
+        // A checkpoint of the founding entries would make an empty member look like a restored one.
+        self.replay_progress().is_none() && !self.apply.is_mid_entry() && !self.is_first_start()
     }
 
     pub(super) fn step_checkpoint(&mut self, now: Moment) {
@@ -78,7 +79,11 @@ impl Core {
                 }
                 self.apply.on_segment_written(id, segment);
             }
+            StateJobDone::History { is_saved } => self.is_history_unsaved = !is_saved,
             StateJobDone::Manifest(index) => {
+                if std::mem::take(&mut self.is_history_unsaved) {
+                    self.consensus.save_history_again();
+                }
                 if let Some(record) = self.checkpoints.on_manifest_written(index) {
                     let input = consensus::ConsensusInput::Checkpointed(record);
                     self.queues.consensus.push_back(input);

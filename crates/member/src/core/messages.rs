@@ -16,6 +16,7 @@ use crate::consensus::{
     DataDirMismatch, HistoryCheck, Leadership, Proposal, ReadToken, SnapshotNumber,
     StartStatusAtPeer,
 };
+use crate::history::HistoryStamp;
 use crate::lease;
 
 /// An input to a member's state machines.
@@ -73,8 +74,9 @@ pub enum CoreInput {
     },
     /// This peer has closed all its connections. If it is the leader, it has probably died.
     PeerDisconnected(MemberId),
-    /// A peer says that this member was removed. It leaves Raft at once; [`CoreOutput::Removed`] follows.
-    Removed,
+    /// A peer with this history says that this member was removed. Unless the histories are unrelated, it leaves Raft
+    /// at once, and [`CoreOutput::Removed`] follows.
+    Removed(MemberId, HistoryStamp),
     /// The peers are connected, or have had enough time to connect: most of the first election timeout counts as
     /// elapsed (`--initial-election-tick-advance`).
     AdvanceElection,
@@ -156,6 +158,10 @@ pub enum CoreOutput {
         /// its files can be removed.
         installed: bool,
     },
+    /// The member's history is now this. A [`CoreOutput::StateJob`] saves it.
+    History(HistoryStamp),
+    /// A peer with another history was ignored. Repeated every few seconds for as long as that lasts.
+    OtherHistory,
     /// The term, the leader or the role has changed.
     Leadership(Leadership),
     /// In-memory key history that the store has replaced, including the previous view. Drop it off the

@@ -23,6 +23,7 @@ use prost::Message as _;
 use super::CoreOutput;
 use crate::apply::{self, ApplyEffect, RequestError};
 use crate::auth::{Principal, TokenChange};
+use crate::checkpoint::StateJob;
 use crate::consensus::{
     self, ConsensusOutput, DataDirMismatch, Leadership, ReadToken, RejectReason, SnapshotNumber,
 };
@@ -133,6 +134,10 @@ impl Router {
             ConsensusOutput::Leadership(leadership) => {
                 return self.route_leadership_change(leadership, to);
             }
+            ConsensusOutput::SaveHistory(record) => {
+                RoutedOutput::Shell(CoreOutput::StateJob(StateJob::History(record).into()))
+            }
+            ConsensusOutput::OtherHistory => RoutedOutput::Shell(CoreOutput::OtherHistory),
             ConsensusOutput::Removed => RoutedOutput::Shell(CoreOutput::Removed),
             ConsensusOutput::Stop(reason) => RoutedOutput::Shell(CoreOutput::Stop { reason }),
             ConsensusOutput::WrongDisk(reason) => RoutedOutput::WrongDisk(reason),

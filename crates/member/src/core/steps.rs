@@ -37,6 +37,7 @@ impl Core {
                 .input(consensus::ConsensusInput::Persisted(ticket));
         }
         self.consensus.poll();
+        self.announce_history_if_changed();
         let mut deliveries = self.deliveries.take();
         while let Some(output) = self.consensus.take_output() {
             self.router.route_consensus(output, &mut deliveries);
@@ -142,6 +143,7 @@ impl Core {
                 }
                 // Otherwise a power failure brings back the old membership, which may no longer have a quorum.
                 ApplyEffect::ConfChanged { .. } => self.queues.flush |= !replayed,
+                ApplyEffect::MembershipChanged => self.update_started_members(),
                 // Watchers must get changes before they learn that these are compacted.
                 ApplyEffect::CompactionScheduled { .. } => {
                     self.send_events_to_watch_hub(&mut batches);

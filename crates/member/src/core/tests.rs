@@ -247,6 +247,8 @@ impl CoreFixture {
             | CoreOutput::Abandoned(_)
             | CoreOutput::RepliesLost
             | CoreOutput::Removed
+            | CoreOutput::History(_)
+            | CoreOutput::OtherHistory
             | CoreOutput::WrongDisk(_)
             | CoreOutput::Free(_)
             | CoreOutput::ReadRefused { .. }

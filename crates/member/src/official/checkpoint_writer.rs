@@ -46,7 +46,10 @@ impl<V: Vfs> OfflineCheckpointWriter<V> {
                     }
                     store.on_segment_written(id, segment);
                 }
-                StateJobDone::Removed | StateJobDone::Manifest(_) | StateJobDone::Adopted => {}
+                StateJobDone::Removed
+                | StateJobDone::Manifest(_)
+                | StateJobDone::Adopted
+                | StateJobDone::History { .. } => {}
             }
         }
         Ok(())

@@ -30,6 +30,7 @@
 
 mod checkpoint_writer;
 mod database;
+mod directory_history;
 pub mod fuzzing;
 mod lineage;
 mod membership;
@@ -58,9 +59,12 @@ use crate::backend::import::BackendImportError;
 use crate::cluster::Version;
 
 pub(crate) use database::term_at;
+pub use directory_history::{
+    committed_membership, founding_stamp, is_state_just_restored, is_unused_and_empty, read_history,
+};
 pub use lineage::has_own_state;
 pub use membership::correct_membership_from_snapshot;
-pub use plan::find_start_obstacles;
+pub use plan::{StartReport, examine_start};
 pub use replay::OfflineReplay;
 pub use restore::{RestoreClusterConfig, RestorePaths, is_empty_for_restore, restore_member};
 pub use snap::SnapFileError;
@@ -85,6 +89,9 @@ pub(crate) const OFFLINE_IDENTITY: LocalIdentity = LocalIdentity {
 /// Reasons a data directory cannot be converted. Nothing is changed unless the disk itself failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConversionError {
+    /// The history cannot be read or saved, or the WAL has another than the state.
+    #[error(transparent)]
+    Identity(#[from] crate::history::HistoryError),
     /// An I/O operation failed.
     #[error("cannot {operation} {}", file.display())]
     Disk {

@@ -5,16 +5,19 @@ use std::path::Path;
 use kvorum_proto::raftpb::Entry;
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::Vfs;
-use kvorum_storage::wal::{self, RecoveredRaftState};
+use kvorum_storage::wal::{self, RecoveredRaftState, WalMetadata};
 
 use super::database::EtcdDatabase;
+use super::directory_history::{committed_membership, read_history};
 use super::v2_data::{self, V2DataPolicy};
 use super::{
     ConversionError, DATABASE, OFFLINE_IDENTITY, SNAP, STATE, exists, lineage, membership, space,
 };
 use crate::backend::import::BackendMetadata;
 use crate::checkpoint;
+use crate::cluster::Membership;
 use crate::consensus::FOUNDING_TERM;
+use crate::history::HistoryFiles;
 use crate::legacy_v2::has_v2_store;
 
 /// A database with corrected metadata, and the committed entries to replay on top of it.
@@ -98,30 +101,49 @@ pub(super) fn plan_takeover<V: Vfs>(
     }))
 }
 
-/// Returns every reason why a start on this `member` directory and WAL would fail. Takes no lock and changes
-/// nothing. Files that a running server changes meanwhile can look damaged.
-pub fn find_start_obstacles<V: Vfs>(
-    vfs: &V,
-    member: &Path,
-    log: &Path,
-    v2: V2DataPolicy,
-) -> Vec<ConversionError> {
-    let find = || {
+/// What a start on a data directory would find.
+#[derive(Debug, Default)]
+pub struct StartReport {
+    /// Every reason why it would fail.
+    pub obstacles: Vec<ConversionError>,
+    /// The member and its cluster, if the directory can be read.
+    pub member: Option<(WalMetadata, Membership)>,
+}
+
+/// Examines a member's directories. Takes no lock and changes nothing. Files that a running server changes meanwhile
+/// can look damaged.
+pub fn examine_start<V: Vfs>(files: &HistoryFiles<V>, v2: V2DataPolicy) -> StartReport {
+    let (vfs, member) = (&files.vfs, files.member.as_path());
+    let examine = || {
         // A running server writes an entry to the WAL first, so the database has to be read first.
         let database = exists(vfs, &member.join(SNAP).join(DATABASE))?
             .then(|| EtcdDatabase::open(vfs, &member.join(SNAP)));
-        let mut recovered = wal::read(vfs, log)?;
+        let mut recovered = wal::read(vfs, &files.wal)?;
+        read_history(files, &recovered)?;
         let plan = database.map(|database| plan_takeover(vfs, member, database, &recovered, v2));
-        let Some(mut planned) = plan.transpose()?.flatten() else {
+        let (obstacles, membership) = if let Some(mut planned) = plan.transpose()?.flatten() {
+            // By now, a running server may have reused the pages of the state that was opened above.
+            let reopened = EtcdDatabase::open_at(vfs, planned.database.path);
+            let scanned = reopened.and_then(|database| database.for_each_record(|_| Ok(())));
+            planned.obstacles.extend(scanned.err());
+            recovered.entries = planned.entries;
+            (
+                planned.obstacles,
+                planned.database.imported.cluster.membership,
+            )
+        } else {
             let directory = CheckpointDir::new(vfs.clone(), member.join(STATE));
-            checkpoint::open_read_only(&directory, &mut recovered, OFFLINE_IDENTITY)?;
-            return Ok(Vec::new());
+            let state = checkpoint::open_read_only(&directory, &mut recovered, OFFLINE_IDENTITY)?;
+            (Vec::new(), state.cluster().membership.clone())
         };
-        // By now, a running server may have reused the pages of the state that was opened above.
-        let reopened = EtcdDatabase::open_at(vfs, planned.database.path);
-        let scanned = reopened.and_then(|database| database.for_each_record(|_| Ok(())));
-        planned.obstacles.extend(scanned.err());
-        Ok(planned.obstacles)
+        let member = Some((
+            recovered.metadata,
+            committed_membership(membership, &recovered),
+        ));
+        Ok(StartReport { obstacles, member })
     };
-    find().unwrap_or_else(|error| vec![error])
+    examine().unwrap_or_else(|error| StartReport {
+        obstacles: vec![error],
+        member: None,
+    })
 }

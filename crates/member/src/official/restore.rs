@@ -19,6 +19,7 @@ use kvorum_storage::wal::{self, AppendTicket, WalMetadata};
 
 use super::checkpoint_writer::OfflineCheckpointWriter;
 use super::database::{EtcdDatabase, import_key_history};
+use super::directory_history::founding_stamp;
 use super::{
     ConversionError, STATE, exists, recreate_directory, remove_directory, rename, snap_directory,
     space, sync_directory, sync_wal, write_file,
@@ -26,6 +27,7 @@ use super::{
 use crate::apply::{Apply, LocalIdentity};
 use crate::cluster::identity::cluster_id;
 use crate::cluster::{ClusterMember, Membership, MembershipChange};
+use crate::history::{HistoryFiles, HistoryRecord};
 
 /// The term of the founding entries.
 const TERM: Term = Term(1);
@@ -126,7 +128,17 @@ fn write_staging_dirs<V: Vfs>(
         .map_err(ConversionError::wrap_io_error(&new, "create"))?;
     let record = write_restored_checkpoint(vfs, path, reader, config, &new.join(STATE))?;
     let log = paths.log.map_or_else(|| new.join(LOG), staging_path);
-    write_initial_wal(vfs, &log, config, &record)?;
+    let owner = WalMetadata {
+        node: config.local_id,
+        cluster: cluster_id(config.members.iter().map(ClusterMember::id)),
+    };
+    write_initial_wal(vfs, &log, owner, &record)?;
+    let history = HistoryFiles {
+        vfs: vfs.clone(),
+        member: new.clone(),
+        wal: log,
+    };
+    history.save(&HistoryRecord::new(owner, founding_stamp()))?;
     snap_directory::write_guard(vfs, &new)?;
     sync_directory(vfs, &new)
 }
@@ -205,14 +217,9 @@ fn write_restored_checkpoint<V: Vfs>(
 fn write_initial_wal<V: Vfs>(
     vfs: &V,
     log: &Path,
-    config: &RestoreClusterConfig,
+    metadata: WalMetadata,
     record: &walpb::Snapshot,
 ) -> Result<(), ConversionError> {
-    let ids = config.members.iter().map(ClusterMember::id);
-    let metadata = WalMetadata {
-        node: config.local_id,
-        cluster: cluster_id(ids),
-    };
     let mut opened = wal::create(vfs, log, metadata, wal::WalOptions::default())?;
     let hard_state = HardState {
         term: Some(TERM.0),

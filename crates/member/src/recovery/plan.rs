@@ -7,7 +7,9 @@ use kvorum_storage::wal::RecoveredRaftState;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{ClusterMember, Membership};
+use crate::consensus::FOUNDING_TERM;
 use crate::core::Core;
+use crate::history::{HistoryRecord, HistoryStamp, Relation};
 use crate::official::term_at;
 
 /// The last entry of a log. Positions are ordered as in an election.
@@ -37,15 +39,19 @@ impl fmt::Display for LogPosition {
 }
 
 /// Confirms one plan. It names a member and the end of its log, so the recovery itself, or any new leader, voids it.
+/// So does a refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecoveryToken(u32);
 
 impl RecoveryToken {
     /// The token that is valid for this log.
-    pub fn of(log: &RecoveredRaftState) -> Self {
+    pub fn of(log: &RecoveredRaftState, history: &HistoryRecord) -> Self {
         let (ids, last) = (log.metadata, LogPosition::end_of(log));
         let parts = [ids.cluster.0, ids.node.0, last.term, last.index];
-        Self(crc32c::crc32c(parts.map(u64::to_be_bytes).as_flattened()))
+        let position = crc32c::crc32c(parts.map(u64::to_be_bytes).as_flattened());
+        // Spread over all digits, so that nobody takes the next token for a typing error.
+        let refusals = (history.refused_recoveries as u32).wrapping_mul(0x9e37_79b9);
+        Self(position ^ refusals)
     }
 }
 
@@ -65,6 +71,13 @@ pub struct PeerPosition {
     has_leader: bool,
     /// A follower learns of commits late, so its commit index says little about the writes that it has.
     last: LogPosition,
+    #[serde(default)]
+    history: HistoryStamp,
+    #[serde(default)]
+    revision: Option<i64>,
+    /// Differs between any two starts of a member.
+    #[serde(default)]
+    process: u64,
 }
 
 impl PeerPosition {
@@ -82,7 +95,17 @@ impl PeerPosition {
                 term: core.last_entry_term().0,
                 index: status.last.0,
             },
+            history: core.history(),
+            revision: Some(core.applied_state().read_view().keys.current_revision()),
+            process: core.boot_nonce(),
         }
+    }
+
+    /// Whether two processes run as the same member of the same cluster.
+    pub fn is_clone_of(&self, other: &Self) -> bool {
+        (self.cluster, self.member) == (other.cluster, other.member)
+            && self.process != other.process
+            && self.history.compare(other.history) != Relation::Different
     }
 }
 
@@ -105,6 +128,12 @@ pub enum RecoveryObstacle {
     /// The cluster works.
     #[error("{0} has a leader, so the cluster needs no recovery")]
     Leader(String),
+    /// A second cluster runs, and only an operator can say which has the right data.
+    #[error(
+        "another history runs on {0}, as after a start with empty disks or an earlier recovery; if this member \
+         has the right data, stop that cluster, and make a new plan"
+    )]
+    OtherHistory(String),
     /// The cluster may work, and only this member's certificate be wrong.
     #[error(
         "{0} runs and may have a leader, but TLS with it fails; fix the peer certificates or stop it, and make a new plan"
@@ -125,7 +154,9 @@ pub enum RecoveryObstacle {
 #[derive(Debug)]
 pub struct RecoveryPlan<'a> {
     pub(super) token: RecoveryToken,
+    pub(super) history: HistoryStamp,
     pub(super) last: LogPosition,
+    pub(super) known_commit: LogIndex,
     /// The part of the log that is kept.
     pub(super) log: &'a RecoveredRaftState,
     /// The membership at the commit index, which decides what a quorum is.
@@ -133,6 +164,17 @@ pub struct RecoveryPlan<'a> {
     pub(super) peers: Vec<(&'a ClusterMember, PeerAnswer)>,
     /// The last revision that is kept.
     pub revision: i64,
+}
+
+/// What a running peer's data has to do with the survivor's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standing {
+    /// It has the same history, for all that is known.
+    Fellow,
+    /// It has no data, and waits to found a cluster.
+    Empty,
+    /// It has another history.
+    Foreign,
 }
 
 impl RecoveryPlan<'_> {
@@ -144,13 +186,16 @@ impl RecoveryPlan<'_> {
         if let Some((peer, _)) = self.positions().find(|(_, it)| it.has_leader) {
             return Err(RecoveryObstacle::Leader(label(peer)));
         }
+        let others = self.peers_where(|answer| self.standing(answer) == Some(Standing::Foreign));
+        let others = labels(others);
+        if !others.is_empty() {
+            return Err(RecoveryObstacle::OtherHistory(others));
+        }
         let mut unchecked = self.peers_where(|answer| matches!(answer, PeerAnswer::TlsFailure(_)));
         if let Some(peer) = unchecked.next() {
             return Err(RecoveryObstacle::TlsFailure(label(peer)));
         }
-        let is_left =
-            |id| id == self.log.metadata.node || self.running().any(|peer| peer.id() == id);
-        let left = self.membership.voters().filter(|voter| is_left(voter.id()));
+        let left = self.membership.voters().filter(|it| self.is_left(it.id()));
         if left.count() > self.membership.voters().count() / 2 {
             return Err(RecoveryObstacle::Quorum);
         }
@@ -182,27 +227,60 @@ impl RecoveryPlan<'_> {
             .map_or(Ok(()), |peer| Err(RecoveryObstacle::Running(label(peer))))
     }
 
-    /// A host may have been given to another cluster, or to a member that this one has not heard of. The latter counts
-    /// if it has a leader, which shows that the cluster lives on.
-    pub(super) fn ignore_strangers(&mut self) {
-        for (peer, answer) in &mut self.peers {
-            if let PeerAnswer::Position(it) = answer
-                && (it.cluster != self.log.metadata.cluster.0
-                    || (it.member != peer.id().0 && !it.has_leader))
+    /// A host may have been given to another cluster. Any member of this one counts, whatever its ID.
+    pub(super) fn ignore_other_clusters(&mut self) {
+        for (_, answer) in &mut self.peers {
+            if matches!(answer, PeerAnswer::Position(it) if it.cluster != self.log.metadata.cluster.0)
             {
-                *answer = PeerAnswer::Silent("another member has its address".to_owned());
+                *answer = PeerAnswer::Silent("another cluster has its address".to_owned());
             }
         }
     }
 
-    fn positions(&self) -> impl Iterator<Item = (&ClusterMember, &PeerPosition)> {
-        self.peers.iter().filter_map(|(peer, answer)| match answer {
-            PeerAnswer::Position(position) => Some((*peer, position)),
-            PeerAnswer::Silent(_) | PeerAnswer::TlsFailure(_) | PeerAnswer::Unsupported => None,
+    fn standing(&self, answer: &PeerAnswer) -> Option<Standing> {
+        let PeerAnswer::Position(it) = answer else {
+            return None;
+        };
+        let is_unused = it.last.term <= FOUNDING_TERM;
+        // Without IDs, this is what shows a cluster that was founded again: its leader lacks committed entries.
+        let leads_without_our_entries = it.has_leader && it.last.index < self.known_commit.0;
+        Some(match self.history.compare(it.history) {
+            Relation::Same => Standing::Fellow,
+            Relation::Different => Standing::Foreign,
+            Relation::Unknown if is_unused && !it.has_leader => Standing::Empty,
+            Relation::Unknown if leads_without_our_entries => Standing::Foreign,
+            Relation::Unknown => Standing::Fellow,
         })
     }
 
-    fn peers_where(&self, test: fn(&PeerAnswer) -> bool) -> impl Iterator<Item = &ClusterMember> {
+    /// Whether this member of the survivor's own list could still vote.
+    fn is_left(&self, id: MemberId) -> bool {
+        let can_vote = |(peer, answer): &(&ClusterMember, PeerAnswer)| match answer {
+            PeerAnswer::Silent(_) => false,
+            PeerAnswer::TlsFailure(_) | PeerAnswer::Unsupported => peer.id() == id,
+            // An empty member that has served before stops as soon as it reaches this one.
+            PeerAnswer::Position(it) => {
+                it.member == id.0
+                    && (self.standing(answer) == Some(Standing::Fellow) || !peer.has_published())
+            }
+        };
+        id == self.log.metadata.node || self.peers.iter().any(can_vote)
+    }
+
+    /// The peers that may have entries of this history.
+    fn positions(&self) -> impl Iterator<Item = (&ClusterMember, &PeerPosition)> {
+        self.peers.iter().filter_map(|(peer, answer)| match answer {
+            PeerAnswer::Position(it) if self.standing(answer) == Some(Standing::Fellow) => {
+                Some((*peer, it))
+            }
+            _ => None,
+        })
+    }
+
+    fn peers_where(
+        &self,
+        test: impl Fn(&PeerAnswer) -> bool,
+    ) -> impl Iterator<Item = &ClusterMember> {
         self.peers
             .iter()
             .filter(move |(_, answer)| test(answer))
@@ -211,6 +289,16 @@ impl RecoveryPlan<'_> {
 
     fn running(&self) -> impl Iterator<Item = &ClusterMember> {
         self.peers_where(|answer| !matches!(answer, PeerAnswer::Silent(_)))
+    }
+
+    fn describe_foreign(&self, peer: &PeerPosition) -> String {
+        peer.revision
+            .map_or("another history".to_owned(), |revision| {
+                format!(
+                    "another history, at revision {revision} (here: {})",
+                    self.revision
+                )
+            })
     }
 
     fn write_members(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -225,8 +313,12 @@ impl RecoveryPlan<'_> {
                 PeerAnswer::Silent(reason) => ("no answer", reason.clone()),
                 PeerAnswer::TlsFailure(reason) => ("running", reason.clone()),
                 PeerAnswer::Unsupported => ("running", "etcd or an older Kvorum".to_owned()),
-                PeerAnswer::Position(it) if it.is_voter => ("voter", it.last.to_string()),
-                PeerAnswer::Position(it) => ("learner", it.last.to_string()),
+                PeerAnswer::Position(it) => match self.standing(answer) {
+                    Some(Standing::Empty) => ("running", "no data".to_owned()),
+                    Some(Standing::Foreign) => ("running", self.describe_foreign(it)),
+                    _ if it.is_voter => ("voter", it.last.to_string()),
+                    _ => ("learner", it.last.to_string()),
+                },
             };
             rows.push((label(peer), role, details));
         }

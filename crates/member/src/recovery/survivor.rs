@@ -1,7 +1,7 @@
 //! Builds and stores the state of the recovered cluster.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::time::Duration;
 
 use kvorum_mvcc::{CompactError, RecordImportError, Revision};
 use kvorum_proto::ids::{LogIndex, MemberId};
@@ -15,15 +15,25 @@ use kvorum_storage::wal::{AppendTicket, OpenWal, RecoveredRaftState};
 use super::plan::{LogPosition, PeerAnswer, RecoveryObstacle, RecoveryPlan, RecoveryToken};
 use crate::apply::{Apply, ApplyEffect, ApplyInput};
 use crate::checkpoint::{self, OpenError, ReceiveError, StateJobExecutor};
-use crate::cluster::{ClusterMember, Membership};
-use crate::official::{ConversionError, OFFLINE_IDENTITY, exists, sync_wal};
+use crate::cluster::{ClusterMember, Membership, PeerMemberList};
+use crate::history::{HistoryError, HistoryFiles, HistoryRecord, HistoryStamp, Relation};
+use crate::official::{
+    ConversionError, OFFLINE_IDENTITY, STATE, exists, is_unused_and_empty, read_history, sync_wal,
+};
 use crate::repair::{Defect, RepairRecords};
 use crate::rescue::{ForceNewClusterError, plan_force_new_cluster};
 
-/// A recovery skips this many revisions, which the lost members may have given to clients.
+/// A recovery skips at least this many revisions, which the lost members may have given to clients.
 pub const REVISION_BUMP: i64 = 1_000_000_000;
 /// And this many terms. A lost leader then cannot overwrite the log, and clients that compare terms see no step back.
 const TERM_BUMP: u64 = 1_000_000;
+
+/// Revisions after a recovery count microseconds from this Unix time, the start of 2026.
+const REVISION_EPOCH: Duration = Duration::from_secs(1_767_225_600);
+/// However wrong the clock is, revisions stay exact in JavaScript.
+const CLOCK_REVISION_MAX: u128 = 1 << 52;
+/// More than any cluster hands out.
+const CLOCK_REVISION_STEP: u64 = 1 << 40;
 
 /// Entries applied, or records compacted, per step.
 const STEP: usize = 1_000;
@@ -57,9 +67,17 @@ pub enum RecoveryError {
     /// The checkpoint cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
+    /// The member is a founder that has never been part of a cluster.
+    #[error(
+        "this member has no data; mount its volume, or make the plan on a member that has data"
+    )]
+    NoData,
     /// The new checkpoint cannot be written.
     #[error(transparent)]
     Write(#[from] ReceiveError),
+    /// The history cannot be read or saved.
+    #[error(transparent)]
+    History(#[from] HistoryError),
     /// Another file operation failed.
     #[error(transparent)]
     Disk(#[from] ConversionError),
@@ -69,8 +87,10 @@ pub enum RecoveryError {
 #[derive(Debug)]
 pub struct Survivor {
     state: Apply,
+    history: HistoryRecord,
     token: RecoveryToken,
     last: LogPosition,
+    known_commit: LogIndex,
     log: RecoveredRaftState,
     committed_membership: Membership,
     peers: Vec<ClusterMember>,
@@ -78,20 +98,24 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Loads the checkpoint in the directory `state` and applies `log`. Changes no file.
+    /// Loads the checkpoint and applies `log`. Changes no file.
     ///
     /// # Errors
     /// The member's data is unfit for a recovery.
     pub fn load<V: Vfs>(
-        vfs: &V,
-        state: &Path,
+        files: &HistoryFiles<V>,
         mut log: RecoveredRaftState,
     ) -> Result<Self, RecoveryError> {
+        let (vfs, state) = (&files.vfs, &files.member.join(STATE));
+        let history = read_history(files, &log)?;
         if let Some(Defect::Divergence(index)) = RepairRecords::read(vfs, state)?.defect {
             return Err(RecoveryError::Diverged(index));
         }
+        if is_unused_and_empty(files) {
+            return Err(RecoveryError::NoData);
+        }
         let (token, last, local) = (
-            RecoveryToken::of(&log),
+            RecoveryToken::of(&log, &history),
             LogPosition::end_of(&log),
             log.metadata.node,
         );
@@ -100,6 +124,7 @@ impl Survivor {
         state
             .store_mut()
             .set_flush_threshold_bytes(HISTORY_SEGMENT_BYTES);
+        let known_commit = LogIndex(log.hard_state.commit());
         let committed = (log.hard_state.commit() - log.snapshot.index()) as usize;
         log.hard_state.term = Some(log.hard_state.term() + TERM_BUMP);
         let removals =
@@ -119,8 +144,10 @@ impl Survivor {
         peers.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(Self {
             state,
+            history,
             token,
             last,
+            known_commit,
             log,
             committed_membership,
             peers,
@@ -133,6 +160,29 @@ impl Survivor {
         &self.peers
     }
 
+    /// Adds to [`peers`](Self::peers) the members that have joined without this one's knowledge.
+    pub fn learn_members(&mut self, list: &PeerMemberList) {
+        if list.cluster != self.log.metadata.cluster
+            || self.history.stamp.compare(list.history) == Relation::Different
+        {
+            return;
+        }
+        for member in &list.members {
+            let is_known = |it: &ClusterMember| {
+                it.id() == member.id()
+                    || it
+                        .peer_urls
+                        .iter()
+                        .any(|url| member.peer_urls.contains(url))
+            };
+            if !self.peers.iter().any(is_known)
+                && !self.committed_membership.members().any(is_known)
+            {
+                self.peers.push(member.clone());
+            }
+        }
+    }
+
     /// The last log entry that a recovery keeps.
     pub fn last_kept_index(&self) -> LogIndex {
         self.state.applied_index()
@@ -143,35 +193,46 @@ impl Survivor {
     /// # Panics
     /// If a peer has not been asked.
     pub fn plan(&self, answers: &BTreeMap<MemberId, PeerAnswer>) -> RecoveryPlan<'_> {
+        let answers = self
+            .peers
+            .iter()
+            .map(|peer| (peer, answers[&peer.id()].clone()));
         let mut plan = RecoveryPlan {
             token: self.token,
+            history: self.history.stamp,
             last: self.last,
+            known_commit: self.known_commit,
             log: &self.log,
             membership: &self.committed_membership,
-            peers: self
-                .peers
-                .iter()
-                .map(|peer| (peer, answers[&peer.id()].clone()))
-                .collect(),
+            peers: answers.collect(),
             revision: self.state.read_view().keys.current_revision(),
         };
-        plan.ignore_strangers();
+        plan.ignore_other_clusters();
         plan
     }
 
-    /// Makes this member the only one, and returns the new revision. The caller has checked the operator's token against
-    /// `wal`, which has to be read again afterwards.
+    /// Makes this member the only one at the Unix time `now`, and returns the new revision. The caller has checked the
+    /// operator's token against `wal`, which has to be read again afterwards.
     ///
     /// # Errors
-    /// A peer answers, or a file operation failed. The recovery has then happened completely or not at all.
+    /// After [`RecoveryError::Obstacle`] the token is void. Otherwise a file operation failed, and the recovery has
+    /// happened completely or not at all.
     pub fn recover<V: Vfs>(
         mut self,
-        vfs: &V,
-        state: &Path,
+        files: &HistoryFiles<V>,
         mut wal: OpenWal<V>,
         answers: &BTreeMap<MemberId, PeerAnswer>,
+        now: Duration,
     ) -> Result<i64, RecoveryError> {
-        self.plan(answers).check_ready()?;
+        if let Err(obstacle) = self.plan(answers).check_ready() {
+            // The flag tends to stay set, and would strike whenever this member is cut off during a start.
+            self.history.refused_recoveries += 1;
+            files.save(&self.history)?;
+            return Err(obstacle.into());
+        }
+        self.history.is_forking = true;
+        files.save(&self.history)?;
+        let (vfs, state) = (&files.vfs, &files.member.join(STATE));
         let directory = CheckpointDir::new(vfs.clone(), state.to_owned());
         checkpoint::clean_up(&directory, &wal.recovered)?;
         // Backups replay the log, which does not have the revision bump.
@@ -195,7 +256,7 @@ impl Survivor {
                 ..Entry::default()
             }],
         )?;
-        let revision = bump_revision(&mut self.state)?;
+        let revision = bump_revision(&mut self.state, now)?;
         let is_stored =
             checkpoint::persist_snapshot(&StateJobExecutor::new(directory), &mut self.state)?;
         assert!(
@@ -216,6 +277,11 @@ impl Survivor {
         wal.log
             .append_received_snapshot(AppendTicket(1), &record, hard_state);
         sync_wal(&mut wal)?;
+        // Not earlier: a member whose recovery is interrupted must still fit into its old cluster.
+        let random = now.as_nanos() as u64 ^ self.log.metadata.node.0;
+        self.history.stamp = HistoryStamp::Known(self.history.stamp.fork(random));
+        self.history.is_forking = false;
+        files.save(&self.history)?;
         Ok(revision)
     }
 }
@@ -232,10 +298,22 @@ fn apply_entries(state: &mut Apply, entries: &[Entry]) -> Result<(), RecoveryErr
     Ok(())
 }
 
+/// The revision with which a cluster goes on after a recovery at the Unix time `now`.
+///
+/// A second recovery from an older copy knows nothing of the first. Only the clock can put it beyond the revisions that
+/// the first has handed out since, and no cluster makes a million per second.
+pub fn revision_after_recovery(kept: i64, now: Duration) -> i64 {
+    let micros = now.saturating_sub(REVISION_EPOCH).as_micros();
+    let clock = micros.min(CLOCK_REVISION_MAX) as i64;
+    // Soon after an earlier recovery, the clock is too low. Adding only the bump would give two attempts the same result.
+    let lack = (kept + REVISION_BUMP - clock).max(0).unsigned_abs();
+    clock + lack.next_multiple_of(CLOCK_REVISION_STEP) as i64
+}
+
 /// The compaction makes every watcher list again, since it may have seen events that are lost.
-fn bump_revision(state: &mut Apply) -> Result<i64, RecoveryError> {
+fn bump_revision(state: &mut Apply, now: Duration) -> Result<i64, RecoveryError> {
     let store = state.store_mut();
-    let revision = store.current_revision() + REVISION_BUMP;
+    let revision = revision_after_recovery(store.current_revision(), now);
     store.import_record(Revision::start_of(revision), false, &[])?;
     store.compact(revision)?;
     while store

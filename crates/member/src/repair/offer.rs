@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::backend::BackendExport;
 use crate::consensus::FOUNDING_TERM;
 use crate::core::Core;
+use crate::history::{HistoryStamp, Relation};
 
 /// Asks a peer for its state.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -18,6 +19,8 @@ pub struct StateRequest {
     pub(super) index_min: u64,
     /// The asking member's commit index.
     pub(super) commit: u64,
+    #[serde(default)]
+    pub(super) history: HistoryStamp,
 }
 
 impl StateRequest {
@@ -70,6 +73,9 @@ pub enum StateRefusal {
     /// The caller has another cluster ID, or was removed.
     #[error("the caller is not a member of this cluster")]
     Stranger,
+    /// One of the two was founded again, restored or recovered.
+    #[error("this member has another history than the caller")]
+    OtherHistory,
     /// The state is too old for the caller.
     #[error("this member has not applied enough of the log")]
     Behind,
@@ -95,6 +101,9 @@ pub fn offer_state(
     if request.cluster != cluster.0 || membership.is_removed(request.member()) {
         return Err(StateRefusal::Stranger);
     }
+    if core.history().compare(request.history) == Relation::Different {
+        return Err(StateRefusal::OtherHistory);
+    }
     // An alarm for member 0 means that nobody has a majority.
     let has_alarm = |id| view.cluster.alarms.contains(id, AlarmType::Corrupt as i32);
     if is_disputed || has_alarm(local) || has_alarm(MemberId(0)) {
@@ -102,6 +111,7 @@ pub fn offer_state(
     }
     // In the founding term, this member may have lost its disk and hold an empty store in place of a restored one.
     if view.term.0 <= FOUNDING_TERM
+        || request.history.is_ahead_of_founder(core.history())
         || view.applied.0 < request.index_min
         || membership.member(request.member()).is_none()
     {

@@ -18,6 +18,7 @@ use super::records::{Defect, RepairRecords};
 use crate::checkpoint::{self, OpenError};
 use crate::cluster::MembershipChange;
 use crate::consensus::FOUNDING_TERM;
+use crate::history::HistoryStamp;
 use crate::official::{STATE, term_at};
 
 /// The error number of an unreadable sector.
@@ -55,6 +56,7 @@ pub struct RepairPlan<'a> {
     pub peers: BTreeMap<MemberId, Vec<String>>,
     pub(super) record_names: Vec<String>,
     log: &'a RecoveredRaftState,
+    history: HistoryStamp,
 }
 
 impl<'a> RepairPlan<'a> {
@@ -65,7 +67,7 @@ impl<'a> RepairPlan<'a> {
     pub fn new<V: Vfs>(
         vfs: &V,
         member: &Path,
-        log: &'a RecoveredRaftState,
+        (log, history): (&'a RecoveredRaftState, HistoryStamp),
         now: u64,
     ) -> Result<Self, RepairError> {
         let directory = CheckpointDir::new(vfs.clone(), member.join(STATE));
@@ -94,6 +96,7 @@ impl<'a> RepairPlan<'a> {
             peers,
             record_names: records.names_after_repair(defect, now),
             log,
+            history,
         })
     }
 
@@ -111,10 +114,12 @@ impl<'a> RepairPlan<'a> {
             member: self.log.metadata.node.0,
             index_min,
             commit: self.log.hard_state.commit(),
+            history: self.history,
         }
     }
 
-    /// Checks that the offered state belongs to this member's history, as far as the two logs can tell.
+    /// Checks that the offered state continues this member's log, as far as the two overlap. The sender has compared
+    /// the histories.
     ///
     /// # Errors
     /// [`RepairError::UnknownSender`] or [`RepairError::OtherHistory`].
@@ -238,6 +243,7 @@ mod tests {
             peers,
             record_names: Vec::new(),
             log: &log,
+            history: HistoryStamp::Unnamed,
         };
         for (case, member, (index, term), witness, is_accepted) in [
             ("behind our commit index", 2, (10, 2), None, true),

@@ -1,31 +1,28 @@
 //! Finds the leader and asks it until this member is a learner.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use kvorum_config::Config;
 use kvorum_member::admission::{
-    AdmissionRecord, Applicant, ApplicantAction, DEFAULT_TOKEN, JoinStep, find_prepared_member,
+    AdmissionRecord, Applicant, ApplicantAction, DEFAULT_TOKEN, JoinAnswer, JoinStep, OldData,
+    find_prepared_member,
 };
-use kvorum_member::cluster::ClusterMember;
+use kvorum_member::cluster::{ClusterMember, PeerMemberList};
 use kvorum_proto::ids::{ClusterId, MemberId};
-use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::wait_log::WaitLog;
-use super::{Admission, Obstacle, RETRY_DELAY, StartContext, file_error};
-use crate::bootstrap::{self, MemberStartError, NewMemberError};
+use super::{Admission, Obstacle, REJOIN_HINT, RETRY_DELAY, file_error};
+use crate::bootstrap::{self, MemberStartError, NewMemberError, StartContext};
 use crate::disk::defects::{JOIN_RECORD, REPLACEMENT_RECORD};
+use crate::peer::Dialer;
 use crate::peer::admission::{ApplicantPort, ask_leader};
-use crate::peer::{Dialer, rpc};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The cluster ID and the members, by the peer URL that reported them.
-type MemberLists = BTreeMap<String, (ClusterId, Vec<ClusterMember>)>;
 
 impl Admission<'_> {
     /// Returns the new member ID, the record to enter with, and the kind of admission for the metric.
@@ -52,7 +49,11 @@ impl Admission<'_> {
         context.metrics.admission_pending.set(1.0);
         let port = (context.serve_peer_ports)(Arc::new(ApplicantPort(own.id())));
         let (token, record) = (stated_token(config), self.record.as_ref());
-        let mut applicant = Applicant::new(self.flags, own, token, record, obstacle.is_empty);
+        let data = match obstacle.is_empty {
+            true => OldData::Empty,
+            false => OldData::Present(bootstrap::history_files(config).load()?.best()),
+        };
+        let mut applicant = Applicant::new(self.flags, own, token, record, data);
         let record = self
             .ask_until_added(&mut applicant, urls, obstacle, context.dialer)
             .await?;
@@ -76,10 +77,15 @@ impl Admission<'_> {
     ) -> Result<AdmissionRecord, MemberStartError> {
         let own = applicant.request().member.clone();
         let mut log = WaitLog::default();
+        let mut founders = bootstrap::founder_urls(self.config);
+        let mut joined = self.config.kvorum_join.iter();
+        if !joined.any(|url| founders.contains(&url.to_string())) {
+            founders.clear();
+        }
         loop {
-            let lists = fetch_member_lists(dialer, &urls).await;
+            let lists = bootstrap::fetch_member_lists(dialer, &urls, PEER_TIMEOUT).await;
             let known = urls.len();
-            let listed = lists.values().flat_map(|(_, members)| members);
+            let listed = lists.iter().flat_map(|list| &list.members);
             urls.extend(
                 listed
                     .flat_map(|it| it.peer_urls.clone())
@@ -88,10 +94,15 @@ impl Admission<'_> {
             if urls.len() > known {
                 continue;
             }
-            if let Some(record) = adopt_prepared_member(applicant, &lists) {
-                return Ok(record);
-            }
-            let answer = ask_leader(dialer, &urls, applicant.request()).await;
+            let answer = match applicant.choose_cluster(&lists, &founders) {
+                Ok(chosen) => {
+                    if let Some(record) = adopt_prepared_member(applicant, &chosen) {
+                        return Ok(record);
+                    }
+                    ask_chosen_cluster(dialer, &urls, &chosen, applicant).await
+                }
+                Err(reason) => JoinAnswer::Wait(reason),
+            };
             match applicant.on_answer(answer) {
                 ApplicantAction::Wait(reason) => {
                     log.report(reason);
@@ -111,7 +122,12 @@ impl Admission<'_> {
                     info!(cluster_id = %ClusterId(record.cluster), "the leader is ready to add this member");
                 }
                 ApplicantAction::Enter(record) => return Ok(record),
-                ApplicantAction::StayOut => return Err(obstacle.if_unlisted),
+                ApplicantAction::StayOut => {
+                    if obstacle.is_empty {
+                        warn!("{REJOIN_HINT}");
+                    }
+                    return Err(obstacle.if_unlisted);
+                }
                 ApplicantAction::GiveUp(refusal) => {
                     let reason = obstacle.reason;
                     return Err(NewMemberError::NotReplaced { refusal, reason }.into());
@@ -137,27 +153,28 @@ fn stated_token(config: &Config) -> Option<String> {
     (is_founder || token != DEFAULT_TOKEN).then(|| token.clone())
 }
 
-/// Leaves out peers that fail, which the request to the leader reports, and those that know no members yet.
-async fn fetch_member_lists(dialer: &Dialer, urls: &BTreeSet<String>) -> MemberLists {
-    let mut pending = JoinSet::new();
-    for url in urls.clone() {
-        let dialer = dialer.clone();
-        pending.spawn(async move {
-            let list = rpc::fetch_members(&dialer, &url, PEER_TIMEOUT).await.ok()?;
-            (!list.members.is_empty()).then_some((url, (list.cluster, list.members)))
-        });
+/// Asks the members that have sent the `chosen` lists. If there are none, the answer of all `urls` explains why.
+async fn ask_chosen_cluster(
+    dialer: &Dialer,
+    urls: &BTreeSet<String>,
+    chosen: &[&PeerMemberList],
+    applicant: &Applicant,
+) -> JoinAnswer {
+    if !chosen.is_empty() {
+        let urls = chosen.iter().map(|list| list.url.clone()).collect();
+        return ask_leader(dialer, &urls, applicant.request()).await;
     }
-    pending.join_all().await.into_iter().flatten().collect()
+    match ask_leader(dialer, urls, applicant.request()).await {
+        // A leader has come up just now, and may be that of another cluster.
+        JoinAnswer::Offer { .. } => JoinAnswer::NotLeader(Vec::new()),
+        answer => answer,
+    }
 }
 
 fn adopt_prepared_member(
     applicant: &mut Applicant,
-    lists: &MemberLists,
+    lists: &[&PeerMemberList],
 ) -> Option<AdmissionRecord> {
-    let members: Vec<_> = lists
-        .iter()
-        .map(|(url, (_, members))| (url, &members[..]))
-        .collect();
-    let prepared = find_prepared_member(applicant.request(), &members)?;
-    applicant.adopt(prepared, lists.values().next()?)
+    let prepared = find_prepared_member(applicant.request(), lists)?;
+    applicant.adopt(prepared, lists.first()?)
 }

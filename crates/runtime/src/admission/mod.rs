@@ -6,7 +6,6 @@ mod wait_log;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_config::Config;
@@ -15,20 +14,22 @@ use kvorum_member::admission::{
     AdmissionFiles, AdmissionRecord, AdmissionStage, DataOrigin, JoinAnswer, JoinFlags,
     JoinRequest, JoinStep, StopCause,
 };
+use kvorum_member::checkpoint::OpenError;
+use kvorum_member::history::HistoryStamp;
+use kvorum_member::official;
+use kvorum_member::repair::RepairError;
 use kvorum_metrics::Metrics;
 use kvorum_proto::ids::{ClusterId, MemberId, RequestId};
-use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::wal::WalError;
-use kvorum_transport::{HttpHandler, TransportServer};
-use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::bootstrap::{self, BootstrappedMember, MemberStartError, NewMemberError};
+use crate::bootstrap::{
+    self, BootstrappedMember, MemberStartError, NewMemberError, RepairFailure, StartContext,
+};
 use crate::disk::data_directory::DataDirectory;
 use crate::disk::defects::DefectRecorder;
-use crate::peer::Dialer;
 use crate::peer::admission::ask_leader;
 use crate::{MemberHandle, MemberIdentity, StopReason};
 use wait_log::WaitLog;
@@ -36,17 +37,8 @@ use wait_log::WaitLog;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const RESTART_HINT: &str = "at its next start, this member will ask to join under a new ID";
 
-/// The surroundings of a member that is starting.
-pub struct StartContext<'a> {
-    /// The runtime of the peer links.
-    pub runtime: &'a Handle,
-    /// Opens connections to peers.
-    pub dialer: &'a Dialer,
-    /// The member's metrics.
-    pub metrics: &'a Metrics,
-    /// Serves the peer ports with this handler, until the returned server is shut down.
-    pub serve_peer_ports: &'a dyn Fn(Arc<dyn HttpHandler>) -> TransportServer,
-}
+const REJOIN_HINT: &str = "this member has no data, and the cluster does not list it; to add it, start it with \
+    --kvorum-join, or empty its data directory and use `etcdctl member add`";
 
 /// This member's admission, if it needs one.
 pub struct Admission<'a> {
@@ -83,11 +75,15 @@ impl<'a> Admission<'a> {
                 .is_new_key(&config.kvorum_rejoin_key)
                 .map_err(failed)?,
         };
-        let mut record = files.load().map_err(failed)?;
-        if !flags.joins && !flags.replaces_lost && record.take().is_some() {
-            warn!("canceled an unfinished join, because the flags no longer ask for it");
-            files.clear().map_err(failed)?;
-        }
+        let record = match files.load() {
+            Ok(None) => None,
+            loaded if flags.joins || flags.replaces_lost => loaded.map_err(failed)?,
+            _ => {
+                warn!("canceled an unfinished join, because the flags no longer ask for it");
+                files.clear().map_err(failed)?;
+                None
+            }
+        };
         let origin = DataOrigin::Cluster;
         Ok(Self {
             config,
@@ -115,9 +111,6 @@ impl<'a> Admission<'a> {
         context: &StartContext<'_>,
         mut first_request: impl FnMut(MemberId) -> RequestId,
     ) -> Result<BootstrappedMember, MemberStartError> {
-        let StartContext {
-            runtime, dialer, ..
-        } = *context;
         let obstacle = match self.recorded_obstacle() {
             Some(obstacle) => {
                 bootstrap::refuse_recovery_during_admission(self.config)?;
@@ -126,15 +119,14 @@ impl<'a> Admission<'a> {
             None => match bootstrap::bootstrap_member(
                 self.config,
                 directory,
-                runtime,
-                dialer,
+                context,
                 &mut first_request,
             ) {
                 Ok(member) => return Ok(self.resume(member, context.metrics)),
-                Err(error) => self.obstacle_from(error, directory)?,
+                Err(error) => self.obstacle_from(error)?,
             },
         };
-        let (member, mut record, kind) = runtime.block_on(self.apply(obstacle, context))?;
+        let (member, mut record, kind) = context.runtime.block_on(self.apply(obstacle, context))?;
         let failed = |source| file_error(self.config, source);
         let archives = self.files.enter(&mut record).map_err(failed)?;
         DefectRecorder::new(self.config).record_admission(kind);
@@ -168,37 +160,29 @@ impl<'a> Admission<'a> {
         let if_unlisted = NewMemberError::Removed.into();
         Some(Obstacle {
             reason,
-            is_empty: false,
+            is_empty: official::is_unused_and_empty(&bootstrap::history_files(self.config)),
             if_unlisted,
         })
     }
 
     /// Returns the error itself unless an admission may cure it.
-    fn obstacle_from(
-        &self,
-        error: MemberStartError,
-        directory: &DataDirectory,
-    ) -> Result<Obstacle, MemberStartError> {
-        use MemberStartError::{Log, NewMember, StateWithoutLog};
+    fn obstacle_from(&self, error: MemberStartError) -> Result<Obstacle, MemberStartError> {
+        use MemberStartError::NewMember;
         use NewMemberError::{
             AddedToExistingCluster, AlreadyBootstrapped, MembershipMismatch, MustJoin,
         };
-        let state = CheckpointDir::new(OsVfs::default(), directory.state_path());
+        // An operator has put that data there, and it may be the only good copy.
+        if official::is_state_just_restored(&bootstrap::history_files(self.config)) {
+            return Err(error);
+        }
         let may_replace = self.flags.replaces_lost || self.is_pending();
         let is_empty = match &error {
-            // With a checkpoint, these errors mean that the directory was just restored from a snapshot.
-            NewMember(_) if state.manifest_path().exists() => return Err(error),
             NewMember(MustJoin) if self.flags.joins || self.is_pending() => true,
             // The member list of a member that was added long ago is probably outdated.
             NewMember(
                 AlreadyBootstrapped { .. } | AddedToExistingCluster(_) | MembershipMismatch { .. },
             ) if may_replace => true,
-            Log(WalError::Damaged { .. } | WalError::SequenceGap { .. })
-            | StateWithoutLog { .. }
-                if may_replace =>
-            {
-                false
-            }
+            error if is_wal_lost(error) && may_replace => false,
             _ => return Err(error),
         };
         Ok(Obstacle {
@@ -272,6 +256,9 @@ impl<'a> Admission<'a> {
             _ => return stop,
         };
         if !self.flags.applies_after(cause, self.origin) {
+            if (cause, self.origin) == (StopCause::Removed, DataOrigin::Founding) {
+                warn!("{REJOIN_HINT}");
+            }
             return stop;
         }
         let record = AdmissionRecord {
@@ -295,6 +282,20 @@ impl<'a> Admission<'a> {
     }
 }
 
+/// Whether the WAL is damaged, missing, or ends before the checkpoint.
+fn is_wal_lost(error: &MemberStartError) -> bool {
+    match error {
+        MemberStartError::Log(WalError::Damaged { .. } | WalError::SequenceGap { .. })
+        | MemberStartError::StateWithoutLog { .. }
+        | MemberStartError::State(OpenError::WalMismatch { .. }) => true,
+        MemberStartError::Unrepaired { source, .. } => matches!(
+            **source,
+            RepairFailure::Local(RepairError::Wal(OpenError::WalMismatch { .. }))
+        ),
+        _ => false,
+    }
+}
+
 async fn request_promotion(member: &MemberHandle) -> JoinAnswer {
     let cluster = member.read_view().cluster;
     let find = |id| cluster.membership.member(id);
@@ -305,6 +306,8 @@ async fn request_promotion(member: &MemberHandle) -> JoinAnswer {
         member: own.clone(),
         cluster: Some(member.identity().cluster.0),
         token: None,
+        history: HistoryStamp::Unsupported,
+        former_id: None,
         step: JoinStep::Promote,
     };
     let urls = BTreeSet::from_iter(leader.peer_urls.clone());

@@ -4,10 +4,12 @@ use std::error::Error;
 use std::io;
 
 use kvorum_config::Config;
-use kvorum_logging::format_error_chain;
-use kvorum_member::official::{self, ConversionError};
+use kvorum_logging::{LogLine, format_error_chain};
+use kvorum_member::history::HistoryError;
+use kvorum_member::official::{self, ConversionError, StartReport};
 
-use super::settings::{configured_vfs, v2_data_policy};
+use super::settings::{admission_files, history_files, v2_data_policy};
+use super::settings_conflict::{conflict_warning, find_conflict};
 use super::{MemberStartError, check_no_data_without_wal, is_initialized};
 use crate::disk::data_directory::{self, DirectoryError, DirectoryProblem};
 
@@ -17,10 +19,24 @@ const READINGS: usize = 4;
 
 const REPLACE_MEMBER: &str = "put missing files back, replace the member, or restore a snapshot";
 
-/// Returns every reason why the member would not start on its data directory. Takes no lock and changes nothing, so
-/// a server may be running there.
+/// The result of checking a data directory.
+#[derive(Debug)]
+pub struct DirectoryReport {
+    /// Every reason why the member would not start.
+    pub problems: Vec<DirectoryProblem>,
+    /// How the settings contradict the directory, if they do.
+    pub warning: Option<LogLine>,
+}
+
+/// Checks a member's data directory. Takes no lock and changes nothing, so a server may be running there.
 #[must_use]
-pub fn check_data_directory(config: &Config) -> Vec<DirectoryProblem> {
+pub fn check_data_directory(config: &Config) -> DirectoryReport {
+    let mut warning = None;
+    let problems = find_problems(config, &mut warning);
+    DirectoryReport { problems, warning }
+}
+
+fn find_problems(config: &Config, warning: &mut Option<LogLine>) -> Vec<DirectoryProblem> {
     let data = config.data_dir.as_ref();
     let mut problems = data_directory::find_access_problems(data, &config.wal_directory());
     let lacks_access = !problems.is_empty();
@@ -45,11 +61,22 @@ pub fn check_data_directory(config: &Config) -> Vec<DirectoryProblem> {
         }
         Ok(()) => {}
     }
+    if let Err(error) = admission_files(config).load()
+        && error.kind() == io::ErrorKind::InvalidData
+    {
+        report(&error, "delete member/admission");
+    }
     match is_initialized(config) {
         Ok(true) => {
-            for obstacle in find_lasting_obstacles(config) {
+            let found = find_lasting_obstacles(config);
+            for obstacle in found.obstacles {
                 report(&obstacle, remedy_for_conversion(&obstacle));
             }
+            let is_restored = official::is_state_just_restored(&history_files(config));
+            let conflict = found.member.and_then(|(owner, membership)| {
+                find_conflict(config, (owner, &membership), is_restored)
+            });
+            *warning = conflict.as_ref().map(conflict_warning);
         }
         Ok(false) => {
             if let Err(error) = check_no_data_without_wal(config) {
@@ -62,12 +89,16 @@ pub fn check_data_directory(config: &Config) -> Vec<DirectoryProblem> {
     problems
 }
 
-fn find_lasting_obstacles(config: &Config) -> Vec<ConversionError> {
-    let (member, wal) = (config.member_directory(), config.wal_directory());
-    let (vfs, v2) = (configured_vfs(config), v2_data_policy(config));
-    let read = || {
-        let found = official::find_start_obstacles(&vfs, &member, &wal, v2);
-        found.into_iter().partition::<Vec<_>, _>(is_certain)
+fn find_lasting_obstacles(config: &Config) -> StartReport {
+    let (files, v2) = (history_files(config), v2_data_policy(config));
+    let mut member = None;
+    let mut read = || {
+        let found = official::examine_start(&files, v2);
+        member = found.member.or(member.take());
+        found
+            .obstacles
+            .into_iter()
+            .partition::<Vec<_>, _>(is_certain)
     };
     let (mut certain, mut suspected) = read();
     for _ in 1..READINGS {
@@ -82,7 +113,10 @@ fn find_lasting_obstacles(config: &Config) -> Vec<ConversionError> {
         suspected.retain(|error| again.iter().any(|it| it.to_string() == error.to_string()));
     }
     certain.extend(suspected);
-    certain
+    StartReport {
+        obstacles: certain,
+        member,
+    }
 }
 
 /// Whether concurrent writes cannot cause this error.
@@ -107,6 +141,12 @@ fn remedy_for_conversion(error: &ConversionError) -> &'static str {
         ConversionError::Space { .. } => "free that much space, or compact the key history",
         ConversionError::HasV2Data { .. } => "add --enable-v2",
         ConversionError::Newer { .. } => "downgrade the cluster to etcd 3.7 first",
+        ConversionError::Identity(HistoryError::ForeignWal { .. }) => {
+            "pass the --wal-dir that belongs to the data, or restore again with --wal-dir after moving both directories aside"
+        }
+        ConversionError::Identity(HistoryError::Newer { .. }) => {
+            "use the release of Kvorum that wrote the data"
+        }
         ConversionError::Unrelated { .. } => {
             "replace the member or restore a snapshot; to continue with etcd's data, move \
              member/state away"
@@ -145,6 +185,7 @@ pub fn describe_directory_failure(
             MemberStartError::Flags(_)
             | MemberStartError::Discovery(_)
             | MemberStartError::NewMember(_)
+            | MemberStartError::Settings(_)
             | MemberStartError::Rescue(_),
         ) => false,
         Some(_) => true,

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvorum_member::cluster::ClusterMember;
+use kvorum_member::cluster::{ClusterMember, PeerMemberList};
 use kvorum_net::dns::look_up_host;
 use kvorum_proto::ids::ClusterId;
 use tokio::task::JoinSet;
@@ -23,12 +23,12 @@ const GRACE_PERIOD: Duration = Duration::from_millis(100);
 const LOOKUP_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A cluster id and member list, as reported by one peer.
-pub(super) type PeerMemberList = (ClusterId, Vec<ClusterMember>);
+type ClusterAndMembers = (ClusterId, Vec<ClusterMember>);
 
 /// In-flight member list requests. They run concurrently so that an unresponsive peer does not delay the
 /// others.
 pub(super) struct MemberListRequests {
-    pending: JoinSet<Result<PeerMemberList, (String, io::Error)>>,
+    pending: JoinSet<Result<ClusterAndMembers, (String, io::Error)>>,
     deadline: Option<Instant>,
 }
 
@@ -59,7 +59,7 @@ impl MemberListRequests {
     }
 
     /// Returns the next peer's member list, or `None` once all requests have finished or timed out.
-    pub(super) async fn next_response(&mut self) -> Option<PeerMemberList> {
+    pub(super) async fn next_response(&mut self) -> Option<ClusterAndMembers> {
         loop {
             let next = self.pending.join_next();
             let next = match self.deadline {
@@ -74,9 +74,17 @@ impl MemberListRequests {
     }
 }
 
-/// Whether a member has published its client URLs, which implies that it had a WAL.
-pub(crate) fn has_started_before(member: &ClusterMember) -> bool {
-    !member.client_urls.is_empty()
+/// Asks all `urls` at once. Leaves out the peers that fail, and those that know no members yet.
+pub(crate) async fn fetch_member_lists(
+    dialer: &Dialer,
+    urls: &BTreeSet<String>,
+    timeout: Duration,
+) -> Vec<PeerMemberList> {
+    let requests = urls
+        .iter()
+        .map(|url| rpc::fetch_members(dialer, url, timeout));
+    let lists = join_all(requests).await.into_iter().flatten();
+    lists.filter(|list| !list.members.is_empty()).collect()
 }
 
 /// Finds `member` in `running` by id, or else by peer URL. Peer URLs are unique within a cluster.

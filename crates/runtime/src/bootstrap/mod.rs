@@ -14,37 +14,42 @@ mod recovery;
 mod repair;
 mod restart;
 mod settings;
+mod settings_conflict;
 mod wal_lock;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use kvorum_member::apply::{Apply, LocalIdentity};
 use kvorum_member::checkpoint::{self, OpenError};
-use kvorum_member::cluster::ClusterMember;
+use kvorum_member::cluster::{ClusterMember, SettingsRefusal};
 use kvorum_member::consensus::{InitialMember, RaftRestoreError};
 use kvorum_member::core::Core;
+use kvorum_member::history::{HistoryError, HistoryRecord, HistoryStamp};
 use kvorum_member::official::{self, ConversionError};
 use kvorum_member::rescue::ForceNewClusterError;
+use kvorum_metrics::Metrics;
 use kvorum_proto::ids::{MemberId, RequestId};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::wal::{self, BackgroundExecutor, WalError, WalExecutor, WalMetadata};
+use kvorum_transport::{HttpHandler, TransportServer};
 use tokio::runtime::Handle;
 use tracing::{info, warn};
 
 pub use crate::disk::data_directory::DirectoryProblem;
-pub use directory_check::{check_data_directory, describe_directory_failure};
+pub use directory_check::{DirectoryReport, check_data_directory, describe_directory_failure};
 pub use discovery::{DiscoveryError, DiscoveryServiceError};
-pub(crate) use member_lists::{find_by_id_or_url, has_started_before};
+pub(crate) use member_lists::{fetch_member_lists, find_by_id_or_url};
 pub use new_member::NewMemberError;
 pub(crate) use new_member::check_version_compatibility;
 use new_member::{BootstrapMode, BootstrapPlan};
-pub(crate) use peer_urls::{configured_peer_urls, own_peer_urls, with_srv_members};
+pub(crate) use peer_urls::{configured_peer_urls, founder_urls, own_peer_urls, with_srv_members};
 pub use proxied_peers::proxied_peers_warning;
 pub(crate) use recovery::refuse_recovery_during_admission;
 pub use recovery::{RecoveryFailure, RecoveryReport, check_data_for_recovery, plan_recovery};
 pub use repair::RepairFailure;
-pub(crate) use settings::admission_files;
+pub(crate) use settings::{admission_files, history_files};
 pub use settings::{checkpoint_policy, election_timeout, request_timeout};
 use settings::{configured_vfs, consensus_config, new_lease_deadlines, wal_options};
 
@@ -73,6 +78,12 @@ pub enum MemberStartError {
         /// The underlying error.
         source: std::io::Error,
     },
+    /// The settings contradict the data directory in a dangerous way.
+    #[error(transparent)]
+    Settings(#[from] SettingsRefusal),
+    /// The history cannot be read or saved, or the WAL has another than the state.
+    #[error(transparent)]
+    History(#[from] HistoryError),
     /// The WAL cannot be opened or created.
     #[error(transparent)]
     Log(#[from] WalError),
@@ -94,8 +105,8 @@ pub enum MemberStartError {
     /// The data directory has our state but no WAL.
     #[error(
         "{directory} holds a member's data (member/state), but {wal} has no write-ahead log; nothing \
-         was changed; check --wal-dir, or if the log is lost, empty the data directory and replace \
-         the member"
+         was changed; check --wal-dir; after a restore without that flag, move the files in member/wal \
+         there; if the log is lost, empty the data directory and replace the member"
     )]
     StateWithoutLog {
         /// Path of the data directory.
@@ -128,6 +139,18 @@ pub enum MemberStartError {
     Rescue(#[from] ForceNewClusterError),
 }
 
+/// The surroundings of a member that is starting.
+pub struct StartContext<'a> {
+    /// The runtime of the peer links.
+    pub runtime: &'a Handle,
+    /// Opens connections to peers.
+    pub dialer: &'a Dialer,
+    /// The member's metrics.
+    pub metrics: &'a Metrics,
+    /// Serves the peer ports with this handler, until the returned server is shut down.
+    pub serve_peer_ports: &'a dyn Fn(Arc<dyn HttpHandler>) -> TransportServer,
+}
+
 /// A member's state machines and disk executors, ready to run.
 pub struct BootstrappedMember {
     /// The member's state machines, restored or newly created.
@@ -139,6 +162,8 @@ pub struct BootstrappedMember {
     /// This member as configured by its flags, if peers must still confirm that it has not run before. See
     /// [`Core::require_peer_records`].
     pub first_start: Option<ClusterMember>,
+    /// Whether an empty member waits for all founders.
+    pub requires_all_founders: bool,
     /// Runs latency-critical WAL jobs.
     pub executor: WalExecutor<OsVfs>,
     /// Runs background WAL jobs.
@@ -168,16 +193,15 @@ pub fn is_initialized(config: &Config) -> Result<bool, MemberStartError> {
 pub fn bootstrap_member(
     config: &Config,
     directory: &DataDirectory,
-    runtime: &Handle,
-    dialer: &Dialer,
+    context: &StartContext<'_>,
     first_request: impl FnMut(MemberId) -> RequestId,
 ) -> Result<BootstrappedMember, MemberStartError> {
     official::clean_up_interrupted_conversion(&configured_vfs(config), directory.member_path())?;
     if is_initialized(config)? {
-        restart::restart_from_wal(config, directory, runtime, dialer, first_request)
+        restart::restart_from_wal(config, directory, context, first_request)
     } else {
         check_no_data_without_wal(config)?;
-        bootstrap_new_member(config, directory, runtime, dialer, first_request)
+        bootstrap_new_member(config, directory, context, first_request)
     }
 }
 
@@ -214,11 +238,12 @@ fn tolerate_full_disk<T: Default>(
 fn bootstrap_new_member(
     config: &Config,
     directory: &DataDirectory,
-    runtime: &Handle,
-    dialer: &Dialer,
+    context: &StartContext<'_>,
     first_request: impl FnOnce(MemberId) -> RequestId,
 ) -> Result<BootstrappedMember, MemberStartError> {
-    let plan = runtime.block_on(new_member::plan_bootstrap(config, dialer))?;
+    let plan = context
+        .runtime
+        .block_on(new_member::plan_bootstrap(config, context.dialer))?;
     create_member(config, directory, &plan, first_request)
 }
 
@@ -274,9 +299,10 @@ fn create_member(
         core,
         identity,
         initial_peers: plan.initial_peers(),
+        requires_all_founders: settings::requires_all_founders(config),
         executor: opened.executor,
         background: opened.background,
-        state: checkpoint::StateJobExecutor::new(checkpoint_directory(config, directory)),
+        state: state_executor(config, directory),
     })
 }
 
@@ -302,19 +328,38 @@ fn build_initial_core(
     apply: Apply,
 ) -> Result<Core, MemberStartError> {
     let settings = consensus_config(config, plan.identity.member);
-    Ok(match &plan.mode {
+    let (mut core, stamp) = match &plan.mode {
         BootstrapMode::NewCluster(members) => {
             let initial = members.iter().map(|member| InitialMember {
                 id: member.id(),
                 context: member.to_json().into(),
             });
             let initial: Vec<_> = initial.collect();
-            Core::bootstrap(settings, &initial, log, apply, new_lease_deadlines(config))?
+            let core =
+                Core::bootstrap(settings, &initial, log, apply, new_lease_deadlines(config))?;
+            (core, official::founding_stamp())
         }
         BootstrapMode::JoinExisting(_) => {
-            Core::join(settings, log, apply, new_lease_deadlines(config))?
+            let core = Core::join(settings, log, apply, new_lease_deadlines(config))?;
+            (core, HistoryStamp::Unnamed)
         }
-    })
+    };
+    let owner = WalMetadata {
+        node: plan.identity.member,
+        cluster: plan.identity.cluster,
+    };
+    let history = HistoryRecord::new(owner, stamp);
+    history_files(config).save_if_changed(&history)?;
+    core.set_history(history);
+    Ok(core)
+}
+
+fn state_executor(
+    config: &Config,
+    directory: &DataDirectory,
+) -> checkpoint::StateJobExecutor<OsVfs> {
+    checkpoint::StateJobExecutor::new(checkpoint_directory(config, directory))
+        .with_history(history_files(config))
 }
 
 fn checkpoint_directory(config: &Config, directory: &DataDirectory) -> CheckpointDir<OsVfs> {

@@ -20,9 +20,7 @@ use kvorum_member::cluster::{ClusterMember, ReplacementInstructions, SERVER_VERS
 use kvorum_proto::ids::{ClusterId, MemberId};
 use tracing::{info, warn};
 
-use super::member_lists::{
-    MemberListRequests, find_by_id_or_url, has_started_before, position_by_urls,
-};
+use super::member_lists::{MemberListRequests, find_by_id_or_url, position_by_urls};
 use super::{MemberStartError, admission_files, discovery, discovery_v2, election_timeout};
 use crate::MemberIdentity;
 use crate::peer::{Dialer, MIN_CLUSTER_VERSION, rpc};
@@ -33,7 +31,8 @@ use kvorum_config::{Config, Url};
 pub enum NewMemberError {
     /// A running peer lists this member as started.
     #[error(
-        "member {id} has already been bootstrapped; its data directory was lost or replaced; {replacement}"
+        "member {id} has already been bootstrapped; its data directory was lost or replaced; {}",
+        replacement.for_lost_data()
     )]
     AlreadyBootstrapped {
         /// The member's id in the running cluster.
@@ -258,10 +257,10 @@ async fn check_not_started_before(
             );
             continue;
         }
-        if let Some(known) = known.filter(|known| has_started_before(known)) {
+        if let Some(known) = known.filter(|known| known.has_published()) {
             return Err(already_bootstrapped_error(known.id(), &running, own));
         }
-        if !running.iter().any(has_started_before) {
+        if !running.iter().any(ClusterMember::has_published) {
             // All members are still bootstrapping, so the peers that have not responded may be waiting for
             // this member.
             requests.start_grace_period();
@@ -320,7 +319,7 @@ async fn find_cluster_to_join(
         let own = own.map(|(id, _)| *id).unwrap_or_default();
         let started = running
             .iter()
-            .any(|it| it.id() == own && has_started_before(it));
+            .any(|it| it.id() == own && it.has_published());
         if started {
             let flags = configured.iter().find(|it| it.name == name);
             error = already_bootstrapped_error(

@@ -8,12 +8,22 @@ use super::discovery::{self, DiscoveryError};
 
 /// The URLs of other members in `--kvorum-join` and `--initial-cluster`.
 pub(crate) fn configured_peer_urls(config: &Config) -> BTreeSet<String> {
+    let mut urls = founder_urls(config);
+    urls.extend(without_own(config, &config.kvorum_join));
+    urls
+}
+
+/// The URLs of other members in `--initial-cluster`.
+pub(crate) fn founder_urls(config: &Config) -> BTreeSet<String> {
     let mut listed = parse_initial_cluster(&config.initial_cluster).unwrap_or_default();
     listed.remove(&config.name);
-    let urls = listed.values().flatten().chain(&config.kvorum_join);
-    urls.filter(|url| !config.initial_advertise_peer_urls.contains(url))
-        .map(Url::to_string)
-        .collect()
+    without_own(config, listed.values().flatten())
+}
+
+fn without_own<'a>(config: &Config, urls: impl IntoIterator<Item = &'a Url>) -> BTreeSet<String> {
+    let others = urls.into_iter();
+    let others = others.filter(|url| !config.initial_advertise_peer_urls.contains(url));
+    others.map(Url::to_string).collect()
 }
 
 /// This member's URLs as the membership has them. `--initial-cluster` may give a host name for an advertised address.

@@ -1,8 +1,10 @@
 //! `--kvorum-recover`: asks the peers, and prints a plan or carries it out; see [`kvorum_member::recovery`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, UNIX_EPOCH};
 
 use kvorum_config::Config;
+use kvorum_member::official::read_history;
 use kvorum_member::recovery::{PeerAnswer, RecoveryError, RecoveryToken, Survivor};
 use kvorum_proto::ids::MemberId;
 use kvorum_storage::wal::{self, RecoveredRaftState};
@@ -10,12 +12,15 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use super::settings::configured_vfs;
+use super::member_lists::fetch_member_lists;
+use super::settings::{configured_vfs, history_files};
 use super::wal_lock::open_wal_waiting_for_lock;
 use super::{MemberStartError, is_initialized};
-use crate::disk::data_directory::{DataDirectory, has_official_backend};
+use crate::disk::data_directory::has_official_backend;
 use crate::disk::defects::DefectRecorder;
 use crate::peer::{Dialer, position};
+
+const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reasons `--kvorum-recover` fails.
 #[derive(Debug, thiserror::Error)]
@@ -67,30 +72,28 @@ pub fn check_data_for_recovery(config: &Config) -> Result<(), MemberStartError> 
     }
 }
 
-/// Works out what a recovery from this member would keep. Changes no file.
+/// Works out what a recovery from this member would keep. Changes no file. The directory must be locked.
 ///
 /// # Errors
 /// The member's data cannot be read, or is unfit for a recovery.
 pub async fn plan_recovery(
     config: &Config,
-    directory: &DataDirectory,
     dialer: &Dialer,
 ) -> Result<RecoveryReport, MemberStartError> {
-    let vfs = configured_vfs(config);
-    let log = wal::read(&vfs, &config.wal_directory())?;
-    let survivor =
-        Survivor::load(&vfs, &directory.state_path(), log).map_err(RecoveryFailure::Refused)?;
-    let plan = survivor.plan(&ask_peers(&survivor, dialer).await);
+    let log = wal::read(&configured_vfs(config), &config.wal_directory())?;
+    let mut survivor =
+        Survivor::load(&history_files(config), log).map_err(RecoveryFailure::Refused)?;
+    let answers = ask_peers(&mut survivor, dialer).await;
+    let plan = survivor.plan(&answers);
     Ok(RecoveryReport {
         text: plan.to_string(),
         has_token: plan.token().is_ok(),
     })
 }
 
-/// Recovers the cluster if `--kvorum-recover` is the valid token.
+/// Recovers the cluster if `--kvorum-recover` is the valid token, and the peers' answers allow it.
 pub(super) fn recover_if_confirmed(
     config: &Config,
-    directory: &DataDirectory,
     runtime: &Handle,
     dialer: &Dialer,
 ) -> Result<(), MemberStartError> {
@@ -103,14 +106,23 @@ pub(super) fn recover_if_confirmed(
         return Ok(());
     }
     info!("recovering the cluster from this member");
-    let (vfs, state) = (configured_vfs(config), directory.state_path());
-    let survivor =
-        Survivor::load(&vfs, &state, wal.recovered.clone()).map_err(RecoveryFailure::Refused)?;
-    let answers = runtime.block_on(ask_peers(&survivor, dialer));
+    let files = history_files(config);
+    let mut survivor =
+        Survivor::load(&files, wal.recovered.clone()).map_err(RecoveryFailure::Refused)?;
+    let answers = runtime.block_on(ask_peers(&mut survivor, dialer));
     let (kept_revision, removed) = (survivor.plan(&answers).revision, survivor.peers().to_vec());
-    let revision = survivor
-        .recover(&vfs, &state, wal, &answers)
-        .map_err(RecoveryFailure::Refused)?;
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let revision = match survivor.recover(&files, wal, &answers, now) {
+        Err(RecoveryError::Obstacle(obstacle)) => {
+            warn!(
+                reason = %obstacle,
+                "refused to recover the cluster, and starting as usual; the token is void for good, so \
+                 remove --kvorum-recover or make a new plan"
+            );
+            return Ok(());
+        }
+        recovered => recovered.map_err(RecoveryFailure::Refused)?,
+    };
     DefectRecorder::new(config).record_recovery();
     warn!(
         kept_revision,
@@ -141,23 +153,45 @@ pub(crate) fn refuse_recovery_during_admission(config: &Config) -> Result<(), Me
 }
 
 fn is_token_valid(config: &Config, log: &RecoveredRaftState) -> bool {
-    RecoveryToken::of(log)
-        .to_string()
-        .eq_ignore_ascii_case(&config.kvorum_recover)
+    // The start reports an unreadable history.
+    read_history(&history_files(config), log).is_ok_and(|history| {
+        let token = RecoveryToken::of(log, &history).to_string();
+        token.eq_ignore_ascii_case(&config.kvorum_recover)
+    })
 }
 
 fn warn_of_stale_token() {
     warn!(
-        "ignoring --kvorum-recover: the token has been used, is for another member, or the log \
+        "ignoring --kvorum-recover: the token has been used or refused, is for another member, or the log \
          has grown since the plan; remove the flag or make a new plan"
     );
 }
 
-async fn ask_peers(survivor: &Survivor, dialer: &Dialer) -> BTreeMap<MemberId, PeerAnswer> {
-    let mut requests = JoinSet::new();
-    for peer in survivor.peers() {
-        let (id, urls, dialer) = (peer.id(), peer.peer_urls.clone(), dialer.clone());
-        requests.spawn(async move { (id, position::fetch_position(&dialer, &urls).await) });
+/// Asks the survivor's peers, and then the members that only those know of.
+async fn ask_peers(survivor: &mut Survivor, dialer: &Dialer) -> BTreeMap<MemberId, PeerAnswer> {
+    let mut answers = BTreeMap::new();
+    while answers.len() < survivor.peers().len() {
+        let mut requests = JoinSet::new();
+        for peer in survivor
+            .peers()
+            .iter()
+            .filter(|it| !answers.contains_key(&it.id()))
+        {
+            let (peer, dialer) = (peer.clone(), dialer.clone());
+            requests.spawn(async move {
+                let answer = position::fetch_position(&dialer, &peer.peer_urls).await;
+                let urls = match answer {
+                    PeerAnswer::Silent(_) | PeerAnswer::TlsFailure(_) => BTreeSet::new(),
+                    _ => peer.peer_urls.iter().cloned().collect(),
+                };
+                let lists = fetch_member_lists(&dialer, &urls, MEMBER_LIST_TIMEOUT).await;
+                (peer.id(), answer, lists)
+            });
+        }
+        for (id, answer, lists) in requests.join_all().await {
+            answers.insert(id, answer);
+            lists.iter().for_each(|list| survivor.learn_members(list));
+        }
     }
-    requests.join_all().await.into_iter().collect()
+    answers
 }

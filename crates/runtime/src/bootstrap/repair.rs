@@ -8,7 +8,8 @@ use kvorum_config::Config;
 use kvorum_logging::format_error_chain;
 use kvorum_member::checkpoint::stream::SnapshotStreamError;
 use kvorum_member::checkpoint::{OpenError, ReceiveError};
-use kvorum_member::official::ConversionError;
+use kvorum_member::history::HistoryError;
+use kvorum_member::official::{self, ConversionError};
 use kvorum_member::repair::{
     self, DAMAGE_MARKER, Defect, IncomingState, RepairError, RepairPlan, RepairRecords,
 };
@@ -19,7 +20,7 @@ use tracing::{info, warn};
 
 use super::MemberStartError;
 use super::peer_urls::configured_peer_urls;
-use super::settings::configured_vfs;
+use super::settings::{configured_vfs, history_files};
 use super::wal_lock::open_wal_waiting_for_lock;
 use crate::disk::defects::unix_seconds;
 use crate::peer::Dialer;
@@ -43,6 +44,9 @@ pub enum RepairFailure {
         .0.div_ceil(1_000_000)
     )]
     NoSpace(u64),
+    /// The member's history cannot be established.
+    #[error(transparent)]
+    History(#[from] HistoryError),
     /// The repair is not allowed, or the disk failed.
     #[error(transparent)]
     Local(#[from] RepairError),
@@ -112,7 +116,13 @@ impl Repairer<'_> {
             return Err(RepairFailure::Disabled);
         }
         let (vfs, member) = (configured_vfs(self.config), self.config.member_directory());
-        let plan = RepairPlan::new(&vfs, &member, &wal.recovered, unix_seconds())?;
+        let history = official::read_history(&history_files(self.config), &wal.recovered)?;
+        let plan = RepairPlan::new(
+            &vfs,
+            &member,
+            (&wal.recovered, history.stamp),
+            unix_seconds(),
+        )?;
         warn!(
             cause = plan.defect.cause(),
             "repairing this member's data from a peer"

@@ -5,45 +5,47 @@ use std::path::Path;
 
 use kvorum_config::Config;
 use kvorum_member::apply::{Apply, LocalIdentity};
+use kvorum_member::cluster::Membership;
 use kvorum_member::core::Core;
 use kvorum_member::official::{self, TakeoverOutcome};
 use kvorum_member::{checkpoint, repair, rescue};
 use kvorum_proto::ids::{MemberId, RequestId};
 use kvorum_proto::raftpb::Entry;
 use kvorum_storage::wal::{self, WalMetadata};
-use tokio::runtime::Handle;
 use tracing::{info, warn};
 
+use super::new_member::check_no_peer_lists_member_as_started;
 use super::recovery::recover_if_confirmed;
 use super::repair::Repairer;
 use super::settings::{configured_vfs, consensus_config, new_lease_deadlines, v2_data_policy};
+use super::settings_conflict::check_settings;
 use super::wal_lock::open_wal_waiting_for_lock;
 use super::{
     BootstrappedMember, MemberStartError, build_initial_core, checkpoint_directory, new_member,
     require_peer_confirmation_on_first_start, tolerate_full_disk,
 };
+use super::{StartContext, history_files, state_executor};
 use crate::MemberIdentity;
 use crate::disk::data_directory::{DataDirectory, has_official_backend};
-use crate::peer::Dialer;
 
 pub(super) fn restart_from_wal(
     config: &Config,
     directory: &DataDirectory,
-    runtime: &Handle,
-    dialer: &Dialer,
+    context: &StartContext<'_>,
     mut first_request: impl FnMut(MemberId) -> RequestId,
 ) -> Result<BootstrappedMember, MemberStartError> {
+    let (runtime, dialer) = (context.runtime, context.dialer);
     let repairer = Repairer {
         config,
         runtime,
         dialer,
     };
     repairer.repair_recorded_defect()?;
-    recover_if_confirmed(config, directory, runtime, dialer)?;
-    match open_member(config, directory, runtime, dialer, &mut first_request) {
+    recover_if_confirmed(config, runtime, dialer)?;
+    match open_member(config, directory, context, &mut first_request) {
         Err(MemberStartError::State(damage)) if repair::is_repairable(&damage) => {
             repairer.repair_unopenable(damage)?;
-            open_member(config, directory, runtime, dialer, first_request)
+            open_member(config, directory, context, first_request)
         }
         opened => opened,
     }
@@ -52,8 +54,7 @@ pub(super) fn restart_from_wal(
 fn open_member(
     config: &Config,
     directory: &DataDirectory,
-    runtime: &Handle,
-    dialer: &Dialer,
+    context: &StartContext<'_>,
     first_request: impl FnOnce(MemberId) -> RequestId,
 ) -> Result<BootstrappedMember, MemberStartError> {
     // Read the checkpoint and the WAL in parallel. With many keys they take about equally long.
@@ -69,6 +70,7 @@ fn open_member(
         entries: std::mem::take(&mut opened.recovered.entries),
         ..opened.recovered.clone()
     };
+    let mut history = official::read_history(&history_files(config), &recovered)?;
     let WalMetadata { node, cluster } = recovered.metadata;
     let local = LocalIdentity {
         member: node,
@@ -101,11 +103,16 @@ fn open_member(
         member: node,
     };
     let unfinished = recovered.entries.is_empty() && recovered.hard_state.term() == 0;
-    if is_freshly_restored(&apply, &recovered) && !config.force_new_cluster {
-        let members: Vec<_> = apply.cluster().membership.members().cloned().collect();
-        let check =
-            new_member::check_no_peer_lists_member_as_started(config, dialer, identity, &members);
-        runtime.block_on(check)?;
+    let membership = official::committed_membership(apply.cluster().membership.clone(), &recovered);
+    history.decide_on_fork(config.force_new_cluster, membership.members().count());
+    if !config.force_new_cluster {
+        let is_restored = is_freshly_restored(&apply, &recovered);
+        check_settings_and_peers(
+            config,
+            context,
+            (recovered.metadata, &membership),
+            is_restored,
+        )?;
     }
     let changes = if config.force_new_cluster && !unfinished {
         build_force_new_cluster_entries(identity, &apply, &mut recovered, wal_commit)?
@@ -122,7 +129,9 @@ fn open_member(
     };
     let (mut core, initial_peers) = if unfinished {
         // The first start was interrupted before anything was durable. Bootstrap again on the same WAL.
-        let mut plan = runtime.block_on(new_member::plan_bootstrap(config, dialer))?;
+        let mut plan = context
+            .runtime
+            .block_on(new_member::plan_bootstrap(config, context.dialer))?;
         plan.identity = identity;
         let core = build_initial_core(config, &plan, opened.log, apply)?;
         (core, plan.initial_peers())
@@ -130,8 +139,10 @@ fn open_member(
         let settings = consensus_config(config, node);
         let log = opened.log;
         let deadlines = new_lease_deadlines(config);
-        let core =
+        let mut core =
             Core::restore_as_single_member(settings, recovered, changes, log, apply, deadlines)?;
+        history_files(config).save_if_changed(&history)?;
+        core.set_history(history);
         (core, BTreeMap::new())
     };
     Ok(BootstrappedMember {
@@ -139,10 +150,32 @@ fn open_member(
         core,
         identity,
         initial_peers,
+        requires_all_founders: super::settings::requires_all_founders(config),
         executor: opened.executor,
         background: opened.background,
-        state: checkpoint::StateJobExecutor::new(checkpoint_directory(config, directory)),
+        state: state_executor(config, directory),
     })
+}
+
+/// Fails if the member would serve beside a cluster that it should be part of.
+fn check_settings_and_peers(
+    config: &Config,
+    context: &StartContext<'_>,
+    (owner, membership): (WalMetadata, &Membership),
+    is_restored: bool,
+) -> Result<(), MemberStartError> {
+    check_settings(config, context, (owner, membership), is_restored)?;
+    if is_restored {
+        let identity = MemberIdentity {
+            cluster: owner.cluster,
+            member: owner.node,
+        };
+        let members: Vec<_> = membership.members().cloned().collect();
+        let check =
+            check_no_peer_lists_member_as_started(config, context.dialer, identity, &members);
+        context.runtime.block_on(check)?;
+    }
+    Ok(())
 }
 
 /// Whether the directory was restored from a snapshot and never used: the log holds only the founding entries

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kvorum_member::admission::AdmissionFiles;
 use kvorum_member::checkpoint::CheckpointPolicy;
 use kvorum_member::consensus;
+use kvorum_member::history::HistoryFiles;
 use kvorum_member::lease::LeaseDeadlines;
 use kvorum_member::official::V2DataPolicy;
 use kvorum_proto::ids::MemberId;
@@ -28,6 +29,14 @@ pub(super) fn configured_vfs(config: &Config) -> OsVfs {
 
 pub(crate) fn admission_files(config: &Config) -> AdmissionFiles<OsVfs> {
     AdmissionFiles {
+        vfs: configured_vfs(config),
+        member: config.member_directory(),
+        wal: config.wal_directory(),
+    }
+}
+
+pub(crate) fn history_files(config: &Config) -> HistoryFiles<OsVfs> {
+    HistoryFiles {
         vfs: configured_vfs(config),
         member: config.member_directory(),
         wal: config.wal_directory(),
@@ -63,6 +72,11 @@ pub fn checkpoint_policy(config: &Config) -> CheckpointPolicy {
     }
 }
 
+/// `--kvorum-join` counts too: an earlier start without it may have left the founding entries behind.
+pub(super) fn requires_all_founders(config: &Config) -> bool {
+    config.kvorum_require_all_founders || !config.kvorum_join.is_empty()
+}
+
 pub(super) fn consensus_config(config: &Config, member: MemberId) -> consensus::RaftConfig {
     let started = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let nanoseconds = started.unwrap_or_default().as_nanos() as u64;
@@ -80,6 +94,7 @@ pub(super) fn consensus_config(config: &Config, member: MemberId) -> consensus::
             .div_ceil(1_000 * config.heartbeat_interval_ms.max(1)),
         unsafe_disk: config.unsafe_no_fsync,
         serves_as_learner: config.kvorum_serve_as_learner,
+        requires_all_founders: requires_all_founders(config),
         request_timeout_ticks: request_timeout(config).as_millis() as u64
             / config.heartbeat_interval_ms.max(1),
         catch_up_bytes_max: memory.catch_up_bytes_max(),

@@ -1,5 +1,6 @@
 //! Access to a member's peer connections.
 
+use kvorum_member::recovery::PeerPosition;
 use kvorum_proto::ids::MemberId;
 
 use super::MemberHandle;
@@ -22,6 +23,17 @@ impl MemberHandle {
     pub fn is_peer_reachable(&self, peer: MemberId) -> bool {
         self.peer_links()
             .is_some_and(|links| links.active_since(peer).is_some())
+    }
+
+    /// What this member tells a peer that plans a recovery; `None` if it is stopping.
+    pub(crate) async fn position(&self) -> Option<PeerPosition> {
+        let member = self.clone();
+        let position = self.query_core(move |core| {
+            PeerPosition::of(core, member.identity().cluster, |peer| {
+                member.is_peer_reachable(peer)
+            })
+        });
+        position.await
     }
 
     pub(crate) fn forwarding_failures(&self) -> &ForwardingFailures {

@@ -10,7 +10,9 @@ use kvorum_proto::ids::MemberId;
 use tokio::runtime::Handle;
 
 use super::LocalMemberContext;
+use super::history;
 use super::pool::{ConnectionPool, PooledConnection};
+use crate::published_state::SharedHistory;
 use kvorum_config::Url;
 use kvorum_transport::{HttpConnection, HttpDialer, HttpRequest, TlsClient};
 
@@ -90,6 +92,8 @@ pub struct Dialer {
     http: Arc<HttpDialer>,
     election_timeout: Option<Duration>,
     pool: Arc<ConnectionPool>,
+    /// The history that requests show; none until the member runs.
+    pub(super) history: SharedHistory,
 }
 
 impl Dialer {
@@ -119,8 +123,14 @@ impl Dialer {
         self
     }
 
+    /// Makes requests show this history, so that a peer with another one refuses them.
+    pub(crate) fn with_history(mut self, history: SharedHistory) -> Self {
+        self.history = history;
+        self
+    }
+
     /// Waits for a slow name server. For callers that ask a peer only once, and would take it for lost.
-    pub(super) async fn look_up(&self, url: &str) {
+    pub(crate) async fn look_up(&self, url: &str) {
         if let Ok(url) = Url::parse(url) {
             self.http.look_up(&url).await;
         }
@@ -161,6 +171,7 @@ pub(super) fn peer_request_headers(
         ("X-Server-Version", SERVER_VERSION.to_string()),
         ("X-Min-Cluster-Version", MIN_CLUSTER_VERSION.to_owned()),
         ("X-Etcd-Cluster-ID", local.identity.cluster.to_string()),
+        history::header(local.dialer.history.get()),
     ];
     // The flag counts only at the first start, so it may be outdated or left at its default.
     let urls = local.published.with_read_view(|view| {

@@ -130,6 +130,7 @@ mod tests {
             status,
             body: body.into(),
             cluster: None,
+            history: kvorum_member::history::HistoryStamp::Unsupported,
             founding_revision: None,
             round_trip: Duration::ZERO,
         }

@@ -34,6 +34,7 @@ mod dialing;
 pub(crate) mod digests;
 pub mod fuzzing;
 pub(crate) mod hashes;
+pub(crate) mod history;
 pub(crate) mod leases;
 mod link;
 mod link_tasks;
@@ -63,6 +64,7 @@ use kvorum_member::backend::BackendExport;
 use kvorum_member::cluster::{Membership, PeerRoutes, Route};
 use kvorum_member::consensus::SnapshotNumber;
 use kvorum_member::core;
+use kvorum_member::history::HistoryStamp;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb;
 use kvorum_transport::HttpRequest;
@@ -107,8 +109,8 @@ impl LocalMemberContext {
     }
 
     /// Called when a peer reports that this member was removed from the cluster.
-    fn stop_as_removed_member(&self) {
-        self.send_core_input(core::CoreInput::Removed);
+    fn report_removal_notice(&self, peer: MemberId, history: HistoryStamp) {
+        self.send_core_input(core::CoreInput::Removed(peer, history));
     }
 }
 

@@ -6,14 +6,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_member::history::HistoryStamp;
 use kvorum_proto::raftpb;
 use prost::Message as _;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::dialing;
 use super::link::{LinkConnection, PeerLink};
+use super::{dialing, history};
 use kvorum_transport::{OutgoingHttpBody, OutgoingRequest};
 
 /// Maximum number of messages waiting to be posted. Source: as above, `pipelineBufSize`.
@@ -94,14 +95,14 @@ async fn post_raft_message(
     };
     let exchange = async {
         let response = connection.http.send(request).await?;
-        let status = response.status;
+        let head = (response.status, history::of_response(&response));
         let text = response.body.read_to_end(ERROR_BODY_BYTES_MAX).await;
-        io::Result::Ok((status, text.unwrap_or_default()))
+        io::Result::Ok((head, text.unwrap_or_default()))
     };
-    let (status, text) = timeout(RESPONSE_TIMEOUT, exchange)
+    let (head, text) = timeout(RESPONSE_TIMEOUT, exchange)
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-    check_post_status_and_stop_if_removed(link, status, &text)?;
+    check_post_status_and_stop_if_removed(link, head, &text)?;
     link.sent_bytes.add(length);
     Ok(())
 }
@@ -110,7 +111,7 @@ async fn post_raft_message(
 /// that it was removed.
 pub(super) fn check_post_status_and_stop_if_removed(
     link: &PeerLink,
-    status: u16,
+    (status, history): (u16, HistoryStamp),
     text: &[u8],
 ) -> io::Result<()> {
     let text = String::from_utf8_lossy(text);
@@ -122,7 +123,7 @@ pub(super) fn check_post_status_and_stop_if_removed(
             Err(io::Error::other(text.to_owned()))
         }
         403 if text.contains("removed member") => {
-            link.local_context().stop_as_removed_member();
+            link.local_context().report_removal_notice(link.id, history);
             Err(io::Error::other(
                 "the member has been permanently removed from the cluster",
             ))

@@ -1,4 +1,4 @@
-//! Asks a peer where its log ends, to plan a recovery.
+//! Asks a peer where its log ends, to plan a recovery or to notice a clone.
 
 use std::io;
 use std::time::Duration;

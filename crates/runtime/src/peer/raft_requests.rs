@@ -11,9 +11,9 @@ use tracing::warn;
 
 use super::snapshot::{self, SnapshotFormat};
 use super::wire::{self, StreamKind};
-use super::{PeerLinks, dialing, probe};
-use crate::MemberIdentity;
+use super::{PeerLinks, dialing, history, probe};
 use crate::commands::command::CoreCommand;
+use crate::{MemberIdentity, PublishedState};
 use kvorum_transport::http_responses;
 use kvorum_transport::{
     HttpBody, HttpRequest, HttpResponse, OutgoingHttpBody, StreamingHttpResponse,
@@ -115,6 +115,7 @@ pub(super) fn admit_message(
         .membership
         .is_removed(from)
     {
+        check_may_announce_removal(&local.published, request)?;
         warn!("removed-member-id" = %from, "rejected Raft message from removed member");
         let body = "{\"message\":\"cannot process message from removed member\"}";
         let mut response = http_responses::ok("application/json", body);
@@ -190,6 +191,22 @@ async fn handle_posted_message(
     with_cluster_id_header(links.local_context().identity, empty_response(204))
 }
 
+/// Fails with the answer for a caller whose ID is removed here, but who must not be told so.
+pub(crate) fn check_may_announce_removal(
+    state: &PublishedState,
+    request: &HttpRequest,
+) -> Result<(), HttpResponse> {
+    let (own, caller) = (state.history(), history::of_request(request));
+    match own.may_announce_removal(caller, state.has_leader()) {
+        true => Ok(()),
+        false => Err(history_mismatch_response(state.identity())),
+    }
+}
+
+pub(crate) fn history_mismatch_response(identity: MemberIdentity) -> HttpResponse {
+    with_cluster_id_header(identity, http_responses::error(412, "history mismatch"))
+}
+
 pub(crate) fn removed_member_response() -> HttpResponse {
     http_responses::error(410, "removed member")
 }
@@ -241,6 +258,9 @@ fn handle_stream_request(links: &PeerLinks, request: &HttpRequest) -> StreamingH
         .membership
         .is_removed(from)
     {
+        if let Err(refused) = check_may_announce_removal(&local.published, request) {
+            return refused.into();
+        }
         warn!("remote-peer-id-stream-handler" = %local.identity.member, "remote-peer-id-from" = %from, "rejected stream from remote peer because it was removed");
         return refuse(removed_member_response());
     }

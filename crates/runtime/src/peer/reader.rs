@@ -4,12 +4,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_member::history::HistoryStamp;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::link::{LinkConnection, PeerLink};
 use super::wire::{Frame, RaftStreamDecoder, StreamKind, WireError};
-use super::{dialing, request};
+use super::{dialing, history, request};
 use kvorum_transport::{IncomingResponse, OutgoingHttpBody, OutgoingRequest};
 
 /// Initial reconnect delay. It doubles with each failure, up to [`RETRY_MAX`].
@@ -37,7 +38,7 @@ pub(super) enum PeerStreamError {
     TimedOut,
     /// The peer reports that this member was removed.
     #[error("the member has been permanently removed from the cluster")]
-    Removed,
+    Removed(HistoryStamp),
     /// The peer does not know this member yet.
     #[error("member not found")]
     UnknownToPeer,
@@ -82,7 +83,10 @@ pub(super) async fn read_stream_with_reconnect(link: Arc<PeerLink>, kind: Stream
                 link.status.mark_inactive("read", &error);
                 guard.unregister(&error);
             }
-            Err(PeerStreamError::Removed) => return link.local_context().stop_as_removed_member(),
+            // The loop goes on, because consensus ignores the word of an unrelated cluster.
+            Err(PeerStreamError::Removed(history)) => {
+                link.local_context().report_removal_notice(link.id, history);
+            }
             Err(error) => {
                 link.status.mark_inactive("dial", &error);
                 if let PeerStreamError::Refused(reason) = &error {
@@ -144,7 +148,7 @@ async fn request_stream(
         200 => Ok(response),
         // Some other HTTP server at the peer's address must not be able to stop this member.
         410 if request::parse_cluster_header(&response)? == Some(local.identity.cluster) => {
-            Err(PeerStreamError::Removed)
+            Err(PeerStreamError::Removed(history::of_response(&response)))
         }
         404 => Err(PeerStreamError::UnknownToPeer),
         412 => {

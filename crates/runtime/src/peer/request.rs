@@ -7,12 +7,13 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::history::HistoryStamp;
 use kvorum_proto::ids::ClusterId;
 use kvorum_transport::{IncomingResponse, OutgoingHttpBody, OutgoingRequest};
 use tokio::time::{Instant, timeout_at};
 
-use super::Dialer;
 use super::pool::PooledConnection;
+use super::{Dialer, history};
 
 /// Size limit of a peer's response, which may list all keys of a lease.
 /// Source: etcd v3.7.1 `server/lease/leasehttp/http.go`, `maxLeaseHTTPResponseSize`.
@@ -39,6 +40,7 @@ pub struct PeerResponse {
     /// The whole body.
     pub body: Bytes,
     pub(crate) cluster: Option<ClusterId>,
+    pub(crate) history: HistoryStamp,
     /// The peer's initial revision, if its log has only the founding entries. etcd members do not report it.
     pub(crate) founding_revision: Option<i64>,
     /// The time that the request took once it had a connection.
@@ -109,7 +111,7 @@ impl PeerRequest {
             let pooled = timeout_at(deadline, dialer.pooled_connection(url)).await;
             let mut pooled = pooled.map_err(|_| timed_out("connection to"))??;
             let started = Instant::now();
-            let head = timeout_at(deadline, self.send_on(&mut pooled)).await;
+            let head = timeout_at(deadline, self.send_on(&mut pooled, dialer.history.get())).await;
             let head = match head.map_err(|_| timed_out("response from"))? {
                 // The peer has restarted, has moved, or closed the connection as idle just now.
                 Err(_) if pooled.is_reused => continue,
@@ -125,7 +127,11 @@ impl PeerRequest {
         }
     }
 
-    async fn send_on(&self, pooled: &mut PooledConnection) -> io::Result<IncomingResponse> {
+    async fn send_on(
+        &self,
+        pooled: &mut PooledConnection,
+        stamp: HistoryStamp,
+    ) -> io::Result<IncomingResponse> {
         if self.cluster.is_some() && !pooled.is_vetted {
             let head = pooled.connection.send(Self::get("/members").to_outgoing());
             let response = PeerResponse::read(head.await?, Instant::now()).await?;
@@ -137,7 +143,12 @@ impl PeerRequest {
                 Some(_) => pooled.is_vetted = true,
             }
         }
-        pooled.connection.send(self.to_outgoing()).await
+        let mut request = self.to_outgoing();
+        request.headers.retain(|(name, _)| *name != history::HEADER);
+        if stamp != HistoryStamp::Unsupported {
+            request.headers.push(history::header(stamp));
+        }
+        pooled.connection.send(request).await
     }
 
     fn to_outgoing(&self) -> OutgoingRequest {
@@ -153,6 +164,7 @@ impl PeerRequest {
 impl PeerResponse {
     async fn read(head: IncomingResponse, started: Instant) -> io::Result<Self> {
         let cluster = parse_cluster_header(&head)?;
+        let history = history::of_response(&head);
         let founding_revision =
             head.parse_header(FOUNDING_REVISION_HEADER, |it| it.parse().ok())?;
         let body = head.body.read_to_end(RESPONSE_BYTES_MAX).await;
@@ -160,6 +172,7 @@ impl PeerResponse {
             status: head.status,
             body: body.map_err(io::Error::other)?,
             cluster,
+            history,
             founding_revision,
             round_trip: started.elapsed(),
         })
@@ -170,7 +183,7 @@ impl PeerResponse {
         String::from_utf8_lossy(&self.body).trim().to_owned()
     }
 
-    /// Whether the peer has another cluster ID, member ID or role than the request expected.
+    /// Whether the peer has another cluster ID, history, member ID or role than the request expected.
     fn is_from_wrong_member(&self) -> bool {
         let refusals = [" mismatch", "not a primary lessor", "not leader"];
         self.status >= 400 && refusals.iter().any(|it| self.text().ends_with(it))

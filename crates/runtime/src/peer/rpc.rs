@@ -5,20 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_member::apply::RequestError;
-use kvorum_member::cluster::{ClusterMember, Version};
+use kvorum_member::cluster::{ClusterMember, PeerMemberList, Version};
+use kvorum_member::history::HistoryStamp;
 use kvorum_proto::etcdserverpb::RequestHeader;
 use kvorum_proto::ids::{ClusterId, LogIndex, MemberId};
 use kvorum_proto::raftpb;
 use prost::Message as _;
 
 use super::{Dialer, LocalMemberContext, PeerRequest, PeerResponse, dialing};
-
-pub(crate) struct PeerMemberListResponse {
-    pub(crate) cluster: ClusterId,
-    pub(crate) members: Vec<ClusterMember>,
-    /// See [`PeerResponse::founding_revision`].
-    pub(crate) founding_revision: Option<i64>,
-}
 
 /// Fetches the cluster id and member list from the peer at `url`.
 ///
@@ -28,14 +22,16 @@ pub(crate) async fn fetch_members(
     dialer: &Dialer,
     url: &str,
     time_limit: Duration,
-) -> io::Result<PeerMemberListResponse> {
+) -> io::Result<PeerMemberList> {
     dialer.look_up(url).await;
     let response = PeerRequest::get("/members")
         .send(dialer, url, time_limit)
         .await?;
     match (response.status, response.cluster) {
-        (200, Some(cluster)) => Ok(PeerMemberListResponse {
+        (200, Some(cluster)) => Ok(PeerMemberList {
+            url: url.to_owned(),
             cluster,
+            history: response.history,
             members: serde_json::from_slice(&response.body)?,
             founding_revision: response.founding_revision,
         }),
@@ -95,10 +91,10 @@ pub(crate) struct PeerEntry {
 /// A peer's answer to a request for a log entry.
 pub(crate) enum EntryAnswer {
     Entry(PeerEntry),
-    /// The peer has no such entry, or runs etcd.
+    /// The peer has no such entry, has another history, or runs etcd.
     Missing,
-    /// The peer has removed this member.
-    Removed,
+    /// The peer, which has this history, has removed this member.
+    Removed(HistoryStamp),
 }
 
 /// Fetches the peer's latest in-memory committed entry at or below `up_to`.
@@ -123,9 +119,9 @@ pub(crate) async fn fetch_committed_entry(
     }
     let cluster = match (response.status, response.cluster) {
         (200, Some(cluster)) => cluster,
-        (404, _) => return Ok(EntryAnswer::Missing),
+        (404 | 412, _) => return Ok(EntryAnswer::Missing),
         (410, Some(cluster)) if cluster == local.identity.cluster => {
-            return Ok(EntryAnswer::Removed);
+            return Ok(EntryAnswer::Removed(response.history));
         }
         _ => return Err(response.unexpected_status_error()),
     };

@@ -78,11 +78,13 @@ pub(super) fn has_message_type(message: &raftpb::Message, kind: raftpb::MessageT
 struct LastAppendPosition {
     index: u64,
     term: u64,
+    /// The stamp of the sender's history, which compact appends omit too.
+    vote: Option<u64>,
 }
 
 impl LastAppendPosition {
     fn advance_past(&mut self, message: &raftpb::Message) {
-        self.term = message.term();
+        (self.term, self.vote) = (message.term(), message.vote);
         self.index = message
             .entries
             .last()
@@ -111,7 +113,8 @@ impl RaftStreamEncoder {
         }
         let continues = self.position.index == message.index()
             && self.position.term == message.log_term()
-            && message.log_term() == message.term();
+            && message.log_term() == message.term()
+            && self.position.vote == message.vote;
         if !continues {
             out.put_u8(FULL_MESSAGE);
             encode_length_prefixed(message, out);
@@ -278,6 +281,7 @@ impl RaftStreamDecoder {
             log_term: Some(self.position.term),
             index: Some(self.position.index),
             commit: Some(commit),
+            vote: self.position.vote,
             entries,
             ..raftpb::Message::default()
         };
@@ -390,6 +394,18 @@ mod tests {
         let (_, first) = round_trip(StreamKind::Appends, &messages[..1]);
         let (_, both) = round_trip(StreamKind::Appends, &messages[..2]);
         assert!(both - first < first, "second append should be shorter");
+    }
+
+    #[test]
+    fn compact_appends_keep_the_stamp_of_the_history() {
+        let stamps = [None, Some(7), Some(7), Some(8), None];
+        let append = |(index, vote)| raftpb::Message {
+            vote,
+            ..append_message(index, 5, vec![entry(index + 1, 5, b"a")])
+        };
+        let messages: Vec<_> = (3..).zip(stamps).map(append).collect();
+        let (decoded, _) = round_trip(StreamKind::Appends, &messages);
+        assert_eq!(Vec::from_iter(decoded.iter().map(|it| it.vote)), stamps);
     }
 
     #[test]

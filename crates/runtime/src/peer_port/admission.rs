@@ -100,6 +100,7 @@ impl JoinHandler {
             let view = LeaderView {
                 policy: &self.policy,
                 cluster: member.identity().cluster,
+                history: member.history(),
                 leader: member.identity().member,
                 membership: &cluster.membership,
                 progress: &progress,

@@ -1,6 +1,5 @@
 //! Answers peers that repair their checkpoint or plan a recovery.
 
-use kvorum_member::recovery::PeerPosition;
 use kvorum_member::repair::{StateRefusal, StateRequest, offer_state};
 use kvorum_transport::{HttpRequest, HttpResponse, StreamingHttpResponse, http_responses};
 use serde_json::json;
@@ -34,7 +33,7 @@ pub(super) async fn handle_state_request(
     let offered = member.query_core(move |core| offer_state(core, cluster, is_disputed, &wanted));
     let (offer, state) = offered.await.ok_or_else(stopping)?.map_err(|refusal| {
         let status = match refusal {
-            StateRefusal::Stranger => 412,
+            StateRefusal::Stranger | StateRefusal::OtherHistory => 412,
             StateRefusal::Behind | StateRefusal::InDoubt => STATUS_NOT_YET,
         };
         http_responses::error(status, &refusal.to_string())
@@ -57,13 +56,7 @@ pub(super) async fn handle_position_request(
     if request.method != "GET" {
         return http_responses::method_not_allowed("GET");
     }
-    let handle = member.clone();
-    let position = member.query_core(move |core| {
-        PeerPosition::of(core, handle.identity().cluster, |peer| {
-            handle.is_peer_reachable(peer)
-        })
-    });
-    position.await.map_or_else(stopping, |position| {
+    member.position().await.map_or_else(stopping, |position| {
         http_responses::ok("application/json", json!(position).to_string())
     })
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use crate::MemberHandle;
-use crate::bootstrap::{find_by_id_or_url, has_started_before};
+use crate::bootstrap::find_by_id_or_url;
 use crate::peer::{PeerLinks, rpc};
 
 /// Timeout of a peer's response during the first-start check. Generous, because a connected peer may still be
@@ -37,12 +37,15 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// member.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
+/// Interval between two warnings that a founder is missing.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
 /// Polls each peer until it responds or this member has received entries from a leader. `revision` is this
 /// member's initial revision.
 pub(super) async fn verify_first_start_with_peers(
     member: MemberHandle,
     own: ClusterMember,
-    revision: i64,
+    (revision, requires_all_founders): (i64, bool),
 ) {
     let mut known = BTreeSet::new();
     let mut tasks = JoinSet::new();
@@ -58,7 +61,7 @@ pub(super) async fn verify_first_start_with_peers(
                 tasks.spawn(poll_peer_for_own_start_status(
                     member.clone(),
                     own.clone(),
-                    revision,
+                    (revision, requires_all_founders),
                     peer,
                 ));
             }
@@ -71,7 +74,7 @@ pub(super) async fn verify_first_start_with_peers(
 async fn poll_peer_for_own_start_status(
     member: MemberHandle,
     own: ClusterMember,
-    revision: i64,
+    (revision, requires_all_founders): (i64, bool),
     (peer, urls): (MemberId, Vec<String>),
 ) {
     let mut backoff = BACKOFF_MIN;
@@ -81,19 +84,36 @@ async fn poll_peer_for_own_start_status(
         UNREACHABLE_GRACE_PERIOD
     };
     let grace_deadline = Instant::now() + grace_period;
+    let needs_peer = requires_all_founders && revision == EMPTY_REVISION;
+    let mut next_warning = grace_deadline;
     loop {
+        let mut record = StartStatusAtPeer::Unreachable;
         for url in &urls {
-            let Some(record) = fetch_own_start_status_from_peer(&member, &own, revision, url).await
-            else {
-                continue;
-            };
-            if record == StartStatusAtPeer::Unreachable && Instant::now() < grace_deadline {
-                continue;
-            }
-            member.send_core_input(CoreInput::PeerRecord(peer, record));
+            let found = fetch_own_start_status_from_peer(&member, &own, revision, url).await;
+            let Some(found) = found else { return };
+            record = found;
             if record != StartStatusAtPeer::Unreachable {
-                return;
+                break;
             }
+        }
+        let is_missing = record == StartStatusAtPeer::Unreachable;
+        if !is_missing || Instant::now() >= grace_deadline {
+            member.send_core_input(CoreInput::PeerRecord(peer, record));
+        }
+        // A founder must stay present until the cluster is founded.
+        let is_watched = needs_peer && record == StartStatusAtPeer::Founding;
+        if !is_missing && !is_watched {
+            return;
+        }
+        if is_missing && needs_peer && Instant::now() >= next_warning {
+            next_warning = Instant::now() + WARNING_INTERVAL;
+            warn!(
+                "remote-peer-id" = %peer,
+                ?urls,
+                "this member has no data, and founds a cluster only together with all members in \
+                 --initial-cluster; start the missing one; if the cluster has existed before, mount this \
+                 member's volume, or recover from a member that has data"
+            );
         }
         sleep(backoff).await;
         backoff = (2 * backoff).min(BACKOFF_MAX);
@@ -111,7 +131,7 @@ async fn fetch_own_start_status_from_peer(
     let Ok(response) = rpc::fetch_members(&member.dialer(), url, RESPONSE_TIMEOUT).await else {
         return Some(StartStatusAtPeer::Unreachable);
     };
-    let (cluster, members) = (response.cluster, response.members);
+    let cluster = response.cluster;
     if cluster != member.identity().cluster {
         warn!(
             url, %cluster,
@@ -123,8 +143,6 @@ async fn fetch_own_start_status_from_peer(
         .founding_revision
         .filter(|other| *other != revision)
     {
-        // This member and the peer were not restored from the same snapshot. The majority determines the
-        // cluster's data, and the other members then receive it or stop.
         warn!(
             url,
             revision,
@@ -132,21 +150,15 @@ async fn fetch_own_start_status_from_peer(
             "a peer was bootstrapped with different initial data: restore all members of a \
              cluster from the same snapshot"
         );
-        return Some(StartStatusAtPeer::Unreachable);
     }
-    // A founding peer's member list is empty until it has the founding entries. A joining peer's is empty
-    // until there is a leader, which may have to be elected without it.
-    let Some(known) = find_by_id_or_url(&members, own).await else {
-        return Some(StartStatusAtPeer::Unreachable);
-    };
-    if known.id() != own.id() {
-        stop_as_replaced_member(member, own, known.id(), &members);
+    let listed = find_by_id_or_url(&response.members, own).await;
+    let status = StartStatusAtPeer::of(&response, listed, revision);
+    let successor = listed.filter(|it| it.id() != own.id());
+    if let Some(successor) = successor.filter(|_| status != StartStatusAtPeer::Unreachable) {
+        stop_as_replaced_member(member, own, successor.id(), &response.members);
         return None;
     }
-    Some(match has_started_before(known) {
-        true => StartStatusAtPeer::Started,
-        false => StartStatusAtPeer::NotStarted,
-    })
+    Some(status)
 }
 
 /// Our peer URL now belongs to member `id`, so the id derived from our flags is permanently invalid.

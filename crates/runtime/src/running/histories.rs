@@ -6,13 +6,15 @@ use std::time::Duration;
 use kvorum_member::cluster::ClusterMember;
 use kvorum_member::consensus::HistoryCheck;
 use kvorum_member::core::CoreInput;
+use kvorum_member::recovery::PeerAnswer;
 use kvorum_proto::ids::{LogIndex, MemberId};
 use kvorum_proto::raftpb::Entry;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use crate::MemberHandle;
+use crate::peer::position::fetch_position;
 use crate::peer::rpc::{self, EntryAnswer, EntryId, PeerEntry};
 
 /// If a peer does not respond within this time, the member continues without comparing logs.
@@ -35,6 +37,12 @@ pub(super) async fn compare_log_with_all_peers(member: MemberHandle) {
     for peer in membership.members().filter(|peer| peer.id() != local) {
         tasks.spawn(compare_log_with_peer(member.clone(), peer.clone()));
     }
+    // A clone must not acknowledge or vote in the name of the original, so this comes before all results.
+    if let Some(own) = membership.member(local).filter(|_| !tasks.is_empty())
+        && is_original_running(&member, own).await
+    {
+        return member.send_core_input(CoreInput::History(HistoryCheck::Cloned));
+    }
     while let Some(compared) = tasks.join_next().await {
         if let Ok(history) = compared {
             member.send_core_input(CoreInput::History(history));
@@ -43,42 +51,57 @@ pub(super) async fn compare_log_with_all_peers(member: MemberHandle) {
     member.send_core_input(CoreInput::History(HistoryCheck::Compared));
 }
 
+/// Whether another process answers as this member at the peer URLs that the cluster has for it.
+async fn is_original_running(member: &MemberHandle, own: &ClusterMember) -> bool {
+    let dialer = member.dialer();
+    let answer = timeout(RESPONSE_TIMEOUT, fetch_position(&dialer, &own.peer_urls)).await;
+    let (Ok(PeerAnswer::Position(theirs)), Some(ours)) = (answer, member.position().await) else {
+        return false;
+    };
+    ours.is_clone_of(&theirs)
+}
+
 async fn compare_log_with_peer(member: MemberHandle, peer: ClusterMember) -> HistoryCheck {
-    let consistent = HistoryCheck::Matches(peer.id());
+    let inconclusive = HistoryCheck::Inconclusive(peer.id());
     let last = latest_committed_entry_up_to(&member, LogIndex(u64::MAX)).await;
     let last = last.map(|entry| LogIndex(entry.index()));
     let (Some(last), Some(links)) = (last, member.peer_links()) else {
-        return consistent;
+        return inconclusive;
     };
     for url in &peer.peer_urls {
+        // An ID protects the member meanwhile, and elections should not wait for a name server without need.
+        if member.history().id().is_none() {
+            member.dialer().look_up(url).await;
+        }
         let answer = rpc::fetch_committed_entry(links.local_context(), url, last, RESPONSE_TIMEOUT);
         let theirs = match answer.await {
             Ok(EntryAnswer::Entry(entry)) if entry.cluster == member.identity().cluster => entry,
             // Elections wait for this comparison, so the news arrives before other removed members can elect this one.
-            Ok(EntryAnswer::Removed) => {
-                member.send_core_input(CoreInput::Removed);
-                return consistent;
+            Ok(EntryAnswer::Removed(history)) => {
+                member.send_core_input(CoreInput::Removed(peer.id(), history));
+                return inconclusive;
             }
-            Ok(_) => return consistent,
+            Ok(_) => return inconclusive,
             Err(_) => continue,
         };
         let index = LogIndex(theirs.id.index);
         let ours = latest_committed_entry_up_to(&member, index).await;
         let Some(ours) = ours.filter(|ours| ours.index() == index.0) else {
-            return consistent;
+            return inconclusive;
         };
-        if entries_match(&ours, &theirs) {
-            return consistent;
+        let result = compare_entries(&ours, peer.id(), &theirs);
+        if !matches!(result, HistoryCheck::Differs(_)) {
+            return result;
         }
         warn!(peer = %peer.id(), index = index.0, "a peer has a different committed entry at the same log index");
         let response = rpc::fetch_members(&member.dialer(), url, RESPONSE_TIMEOUT).await;
         let ids = response.map(|it| it.members.iter().map(ClusterMember::id).collect());
         if peer_formed_separate_cluster(ids.ok(), member.identity().member) {
-            return consistent;
+            return inconclusive;
         }
-        return HistoryCheck::Differs(index);
+        return result;
     }
-    consistent
+    inconclusive
 }
 
 /// Whether the peer now forms a cluster without this member, as after `--force-new-cluster`, and so will send
@@ -88,14 +111,12 @@ fn peer_formed_separate_cluster(peer_members: Option<Vec<MemberId>>, own: Member
         .is_some_and(|peer_members| !peer_members.is_empty() && !peer_members.contains(&own))
 }
 
-/// Compares two members' log entries. The data of founding entries is ignored, because etcd's tools encode it
-/// differently.
-fn entries_match(ours: &Entry, theirs: &PeerEntry) -> bool {
+fn compare_entries(ours: &Entry, peer: MemberId, theirs: &PeerEntry) -> HistoryCheck {
     let has_same_request = match &theirs.data {
         Some(data) => ours.data() == data,
         None => EntryId::of(ours).request == theirs.id.request,
     };
-    ours.term() == theirs.id.term && (ours.term() <= 1 || has_same_request)
+    HistoryCheck::of_entry(ours, peer, theirs.id.term, has_same_request)
 }
 
 async fn latest_committed_entry_up_to(member: &MemberHandle, up_to: LogIndex) -> Option<Entry> {
@@ -110,7 +131,7 @@ mod tests {
     use kvorum_proto::raftpb::{ConfChange, Entry};
     use prost::Message as _;
 
-    use super::{EntryId, PeerEntry, entries_match, peer_formed_separate_cluster};
+    use super::{EntryId, HistoryCheck, PeerEntry, compare_entries, peer_formed_separate_cluster};
 
     #[test]
     fn entries_are_told_apart_with_and_without_their_data() {
@@ -144,11 +165,14 @@ mod tests {
             for data in [None, theirs.data.clone()] {
                 let (cluster, id) = (ClusterId(1), EntryId::of(theirs));
                 let shown = PeerEntry { cluster, id, data };
-                assert_eq!(
-                    entries_match(ours, &shown),
-                    ours == theirs,
-                    "{ours:?} {theirs:?}"
-                );
+                let peer = MemberId(1);
+                let expected = match ours == theirs {
+                    true if ours.data().is_empty() => HistoryCheck::Inconclusive(peer),
+                    true => HistoryCheck::Matches(peer),
+                    false => HistoryCheck::Differs(kvorum_proto::ids::LogIndex(0)),
+                };
+                let found = compare_entries(ours, peer, &shown);
+                assert_eq!(found, expected, "{ours:?} {theirs:?}");
             }
         }
     }

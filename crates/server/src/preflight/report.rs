@@ -33,6 +33,10 @@ impl Report {
         }
     }
 
+    pub(super) fn add_warnings(&mut self, warnings: impl IntoIterator<Item = LogLine>) {
+        self.warnings.extend(warnings);
+    }
+
     /// Adds problems to an area. `None` marks it as not checked.
     pub(super) fn add(&mut self, area: &'static str, problems: Option<Vec<Problem>>) {
         match self.areas.iter_mut().find(|(name, _)| *name == area) {

@@ -56,7 +56,11 @@ fn restore_backup_then_crash_and_recover(
     Ok(checkpoint::open(&state, recovered, local)?.apply)
 }
 
-fn export_backup_file(disk: &Disk, path: &Path, apply: &Apply) -> Result<(), Box<dyn Error>> {
+pub(crate) fn export_backup_file(
+    disk: &Disk,
+    path: &Path,
+    apply: &Apply,
+) -> Result<(), Box<dyn Error>> {
     let backend = BackendExport::new(apply);
     let mut sizing = BackendSizer::new(&backend);
     while sizing.step(STEP)? {}

@@ -20,9 +20,11 @@ use kvorum_storage::wal::{self, RecoveredRaftState};
 
 use super::node::NodeIndex;
 use super::process::CLUSTER;
+use super::process::history_files;
 use super::{LOG_DIRECTORY, STATE_DIRECTORY, SimEvent, Simulation};
 use crate::disk::{Disk, DiskFault};
 use crate::random::SimRng;
+use kvorum_member::official;
 
 const MEMBER_DIRECTORY: &str = "/";
 const OPERATOR_PATIENCE: Duration = Duration::from_secs(2);
@@ -182,7 +184,12 @@ impl Simulation {
                 && last_index(&log) < checkpoint.0
             {
                 self.count_event("repairs asked for after a lost WAL tail");
-                let plan = RepairPlan::new(copy, Path::new(MEMBER_DIRECTORY), &log, u64::MAX);
+                let plan = RepairPlan::new(
+                    copy,
+                    Path::new(MEMBER_DIRECTORY),
+                    (&log, Default::default()),
+                    u64::MAX,
+                );
                 if plan.is_ok() {
                     let details = format!(
                         "the WAL ends at {}, before checkpoint {checkpoint}",
@@ -243,16 +250,21 @@ impl Simulation {
         if !needs_repair(disk, &log)? {
             return Ok(true);
         }
-        let plan =
-            match RepairPlan::new(disk, member, &log, (self.now.0 * CALENDAR_SPEED).as_secs()) {
-                Err(
-                    RepairError::TooOften
-                    | RepairError::DivergedAgain
-                    | RepairError::NoPeers
-                    | RepairError::NeverJoined,
-                ) => return Ok(false),
-                plan => plan?,
-            };
+        let history = official::read_history(&history_files(disk), &log)?.stamp;
+        let plan = match RepairPlan::new(
+            disk,
+            member,
+            (&log, history),
+            (self.now.0 * CALENDAR_SPEED).as_secs(),
+        ) {
+            Err(
+                RepairError::TooOften
+                | RepairError::DivergedAgain
+                | RepairError::NoPeers
+                | RepairError::NeverJoined,
+            ) => return Ok(false),
+            plan => plan?,
+        };
         let peers: Vec<_> = plan
             .peers
             .keys()

@@ -50,6 +50,8 @@ pub enum FaultDrill {
     Replicas,
     /// A short run in which a member is down while others join and leave; see `absences`.
     Absences,
+    /// A run of its own kind, in which an operator makes mistakes; see `mistakes`.
+    Mistakes,
 }
 
 impl FaultDrill {
@@ -69,6 +71,7 @@ impl FaultDrill {
         FaultDrill::Recoveries,
         FaultDrill::Replicas,
         FaultDrill::Absences,
+        FaultDrill::Mistakes,
     ];
 
     /// The drill's name on the command line.
@@ -86,6 +89,7 @@ impl FaultDrill {
             FaultDrill::Recoveries => "recoveries",
             FaultDrill::Replicas => "replicas",
             FaultDrill::Absences => "absences",
+            FaultDrill::Mistakes => "mistakes",
         }
     }
 }
@@ -144,7 +148,12 @@ impl Simulation {
             Some(FaultDrill::Links) => self.lag_link_or_isolate_leader(),
             Some(FaultDrill::Membership) => self.race_learner_removal_and_promotion(),
             Some(FaultDrill::Snapshots) => self.stall_member_across_membership_changes(),
-            Some(FaultDrill::Joins | FaultDrill::Repairs | FaultDrill::Recoveries) => {}
+            Some(
+                FaultDrill::Joins
+                | FaultDrill::Repairs
+                | FaultDrill::Recoveries
+                | FaultDrill::Mistakes,
+            ) => {}
             Some(FaultDrill::Comebacks) => self.advance_comeback_drill(),
             Some(FaultDrill::Replicas) => self.run_replicas_drill_step(),
             Some(FaultDrill::Elections | FaultDrill::Liveness | FaultDrill::Absences) | None => {}

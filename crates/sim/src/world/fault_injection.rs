@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use kvorum_member::checkpoint::OpenError;
 use kvorum_member::core::CoreInput;
+use kvorum_member::history::HistoryError;
 use kvorum_proto::ids::{LogIndex, Moment};
 use kvorum_storage::checkpoint::CheckpointFileError;
 use kvorum_storage::wal::WalError;
@@ -471,7 +472,9 @@ impl Simulation {
             _ if self.nodes[node_index].disk.is_crashed() => true,
             ProcessStartError::Log(WalError::Disk { .. } | WalError::DiskFull { .. }) => true,
             ProcessStartError::State(OpenError::State(CheckpointFileError::Disk { .. })) => true,
+            ProcessStartError::History(HistoryError::Disk { .. }) => true,
             ProcessStartError::Log(_)
+            | ProcessStartError::History(_)
             | ProcessStartError::State(_)
             | ProcessStartError::Restore(_) => false,
         };
@@ -483,6 +486,7 @@ impl Simulation {
             let details = match error {
                 ProcessStartError::Log(error) => error.to_string(),
                 ProcessStartError::State(error) => error.to_string(),
+                ProcessStartError::History(error) => error.to_string(),
                 ProcessStartError::Restore(reason) => reason.clone(),
             };
             self.report_violation("WAL and checkpoint must open after every crash", details);

@@ -20,12 +20,13 @@ use kvorum_storage::wal::{self, RecoveredRaftState};
 use super::damage::last_index;
 use super::digests::DigestChecker;
 use super::node::NodeIndex;
-use super::process::CLUSTER;
+use super::process::{CLUSTER, history_files};
 use super::rights::AuthModelHistory;
-use super::{LOG_DIRECTORY, STATE_DIRECTORY, Simulation, client, wire};
+use super::{LOG_DIRECTORY, Simulation, client, wire};
 use crate::checkers;
 use crate::disk::Disk;
 use crate::history::{ClientRequest, RequestOutcome};
+use kvorum_member::official;
 
 /// Long enough for a leader without a quorum to step down.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(2_200);
@@ -134,8 +135,10 @@ impl Simulation {
         let log = wal::open(&disk, Path::new(LOG_DIRECTORY), self.config.log)
             .ok()?
             .recovered;
-        let survivor = match Survivor::load(&disk, Path::new(STATE_DIRECTORY), log.clone()) {
-            Err(RecoveryError::Membership(_) | RecoveryError::Diverged(_)) => return None,
+        let survivor = match Survivor::load(&history_files(&disk), log.clone()) {
+            Err(
+                RecoveryError::Membership(_) | RecoveryError::Diverged(_) | RecoveryError::NoData,
+            ) => return None,
             loaded => loaded.expect("an intact member must load"),
         };
         let plan = survivor.plan(&self.ask_peers(&survivor));
@@ -245,16 +248,21 @@ impl Simulation {
         is_done: &mut bool,
     ) -> Result<bool, Box<dyn Error>> {
         let wal = wal::open(disk, Path::new(LOG_DIRECTORY), self.config.log)?;
-        if RecoveryToken::of(&wal.recovered) != token {
+        let files = history_files(disk);
+        if RecoveryToken::of(
+            &wal.recovered,
+            &official::read_history(&files, &wal.recovered)?,
+        ) != token
+        {
             return Ok(false);
         }
         if *is_done {
             return Err("the token is still valid".into());
         }
-        let state = Path::new(STATE_DIRECTORY);
-        let survivor = Survivor::load(disk, state, wal.recovered.clone())?;
+        let survivor = Survivor::load(&files, wal.recovered.clone())?;
         let answers = self.ask_peers(&survivor);
-        survivor.recover(disk, state, wal, &answers)?;
+        // Before 2026, so that the revision rises by exactly the minimum.
+        survivor.recover(&files, wal, &answers, self.now.0)?;
         *is_done = true;
         Ok(true)
     }

@@ -199,7 +199,13 @@ impl Simulation {
                     self.send_snapshot(node_index, number, message, *state);
                 }
                 // The stop that follows is a violation.
-                CoreOutput::WrongDisk(_) => {}
+                CoreOutput::WrongDisk(_) | CoreOutput::History(_) => {}
+                // Messages from before a recovery may still be on their way.
+                CoreOutput::OtherHistory if self.history.recovered_at.is_some() => {}
+                CoreOutput::OtherHistory => self.report_violation(
+                    "one history must have one ID",
+                    format!("member {node_index} takes a peer for another history"),
+                ),
                 CoreOutput::Removed => {
                     if let Some(process) = &mut self.nodes[node_index].process {
                         process.is_removed = true;
@@ -589,6 +595,7 @@ fn describe_checkpoint_job(job: &checkpoint::StateJob) -> String {
         checkpoint::StateJob::Manifest(manifest) => {
             format!("write the manifest at index {}", manifest.index)
         }
+        checkpoint::StateJob::History(record) => format!("save the history {}", record.stamp),
         checkpoint::StateJob::AdoptSnapshot => "adopt the received snapshot".to_owned(),
     }
 }

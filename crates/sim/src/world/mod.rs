@@ -45,6 +45,7 @@ use std::time::Duration;
 use kvorum_member::cluster::MembershipChange;
 use kvorum_member::consensus::SnapshotNumber;
 use kvorum_member::core::{CoreInput, MemberComponent};
+use kvorum_member::history::HistoryStamp;
 use kvorum_mvcc::watch;
 use kvorum_proto::ids::{MemberId, Moment};
 use kvorum_proto::raftpb::Message;
@@ -55,6 +56,7 @@ use crate::history::{ClientResponse, RefusalReason, RunHistory};
 use crate::random::SimRng;
 use crate::workload::WorkloadKind;
 use agreement::AgreedState;
+pub(crate) use backup::export_backup_file;
 use client::SimClient;
 use damage::DamageState;
 use digests::DigestChecker;
@@ -269,6 +271,8 @@ enum SimEvent {
     /// A member learns from a peer that it was removed.
     RemovalNotice {
         boot: u64,
+        by: MemberId,
+        history: HistoryStamp,
     },
     StopRemoved {
         node_index: NodeIndex,
@@ -615,7 +619,7 @@ impl Simulation {
             | SimEvent::WatchRequestArrives { boot, .. }
             | SimEvent::Unreachable { boot, .. }
             | SimEvent::Closed { boot, .. }
-            | SimEvent::RemovalNotice { boot }
+            | SimEvent::RemovalNotice { boot, .. }
             | SimEvent::TransferBroken { boot, .. }
             | SimEvent::TransferTimeout { boot, .. }
             | SimEvent::SnapshotSent { boot, .. } => self.node_index_by_boot(*boot),
@@ -714,7 +718,9 @@ impl Simulation {
                 received,
             } => self.send_to_core(boot, CoreInput::SnapshotSent { number, received }),
             SimEvent::StopRemoved { node_index } => self.stop_removed_member(node_index),
-            SimEvent::RemovalNotice { boot } => self.send_to_core(boot, CoreInput::Removed),
+            SimEvent::RemovalNotice { boot, by, history } => {
+                self.send_to_core(boot, CoreInput::Removed(by, history));
+            }
         }
     }
 

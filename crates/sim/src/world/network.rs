@@ -127,13 +127,14 @@ impl Simulation {
         };
         // Like the real transport, notify a sender that has been removed.
         if process.view.cluster.membership.is_removed(from) {
+            let (by, history) = (MemberId(message.to()), process.core.history());
             if let Some(node_index) = self.node_index_by_id(from)
                 && !self.is_link_cut(to, node_index)
                 && let Some(boot) = self.nodes[node_index].process.as_ref().map(|it| it.boot)
             {
                 self.count_event("removed members rejected by a peer");
                 let delay = self.random_peer_latency(to, node_index);
-                self.schedule(delay, SimEvent::RemovalNotice { boot });
+                self.schedule(delay, SimEvent::RemovalNotice { boot, by, history });
             }
             return;
         }

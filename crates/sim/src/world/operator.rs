@@ -39,8 +39,8 @@ pub(super) struct OperatorState {
     needs_replacement: bool,
     /// The event counter's name for the last successful membership change.
     last_change: Option<&'static str>,
-    /// A requested member removal may still apply until this time.
-    removal_pending_until: Moment,
+    /// A requested removal, or addition of a voter, may still apply until this time.
+    change_pending_until: Moment,
 }
 
 /// Two consecutive membership changes, and the counter name for that sequence.
@@ -283,6 +283,9 @@ impl Simulation {
             true => "learners added",
             false => "voters added",
         };
+        if !is_learner {
+            self.operator.change_pending_until = self.now + CHANGE_TIMEOUT;
+        }
         self.propose_membership_change(node_index, &change, counter);
         true
     }
@@ -329,7 +332,7 @@ impl Simulation {
         let enough =
             membership.voters().count() > 2 && cluster::ready_to_remove_voter(membership, id);
         if is_learner || (enough && self.has_quorum_without(membership, id)) {
-            self.operator.removal_pending_until = self.now + CHANGE_TIMEOUT;
+            self.operator.change_pending_until = self.now + CHANGE_TIMEOUT;
             self.propose_membership_change(
                 node_index,
                 &MembershipChange::Remove(id),
@@ -349,7 +352,7 @@ impl Simulation {
         );
     }
 
-    /// Destroys a voter's disk, provided the others keep a quorum and no other loss or removal is pending.
+    /// Destroys a voter's disk, provided the others keep a quorum and no other loss or change is pending.
     fn wipe_random_voter(&mut self, membership: &Membership) {
         let voters: Vec<_> = membership
             .voters()
@@ -359,7 +362,7 @@ impl Simulation {
         let Some(node_index) = self.node_index_by_id(id) else {
             return;
         };
-        let is_reconfiguring = self.operator.removal_pending_until > self.now;
+        let is_reconfiguring = self.operator.change_pending_until > self.now;
         let is_one_lost = self.operator.wiped.is_some() || is_reconfiguring;
         if voters.len() < 3 || !self.has_quorum_without(membership, id) || is_one_lost {
             return;

@@ -11,7 +11,9 @@ use kvorum_member::checkpoint::{self, OpenError, ReceiveError};
 use kvorum_member::cluster::{self, Membership, PeerRoutes};
 use kvorum_member::consensus::{self, InitialMember};
 use kvorum_member::core::{Core, CoreInput};
+use kvorum_member::history::{HistoryError, HistoryFiles};
 use kvorum_member::lease::LeaseDeadlines;
+use kvorum_member::official;
 use kvorum_member::snapshot_slot::SnapshotSlot;
 use kvorum_mvcc::watch::{self, WatchHub};
 use kvorum_proto::ids::{ClusterId, LogIndex, MemberId, Moment, RequestId};
@@ -142,7 +144,14 @@ pub(super) enum DiskJobError {
 pub(super) enum ProcessStartError {
     Log(WalError),
     State(OpenError),
+    History(HistoryError),
     Restore(String),
+}
+
+impl From<HistoryError> for ProcessStartError {
+    fn from(error: HistoryError) -> Self {
+        Self::History(error)
+    }
 }
 
 impl From<WalError> for ProcessStartError {
@@ -190,6 +199,12 @@ impl MemberProcess {
             executor,
             background,
         } = open_or_create_wal(disk, member, start.mix.log)?;
+        let files = history_files(disk);
+        let mut history = official::read_history(&files, &recovered)?;
+        if recovered.hard_state.term() == 0 && !start.joins {
+            history.stamp = official::founding_stamp();
+        }
+        files.save_if_changed(&history)?;
         let next_request = (member.0 << 48) + boot * REQUESTS_PER_BOOT;
         let local = LocalIdentity {
             member,
@@ -234,6 +249,7 @@ impl MemberProcess {
             _ => Core::restore(config, recovered, log, apply, lease),
         };
         let mut core = core.map_err(|error| ProcessStartError::Restore(error.to_string()))?;
+        core.set_history(history);
         core.set_checkpoint_policy(start.mix.state.policy);
         core.set_flush_threshold_bytes(start.mix.state.segment_bytes);
         core.set_compaction_step_records(start.mix.compact_step);
@@ -247,7 +263,7 @@ impl MemberProcess {
             is_removed: false,
             executor,
             background,
-            state: checkpoint::StateJobExecutor::new(state),
+            state: checkpoint::StateJobExecutor::new(state).with_history(files),
             incoming: None,
             snapshot_slot: SnapshotSlot::default(),
             local,
@@ -402,6 +418,14 @@ impl MemberProcess {
         if let Some(hub) = &self.hub {
             hub.check_invariants();
         }
+    }
+}
+
+pub(super) fn history_files(disk: &Disk) -> HistoryFiles<Disk> {
+    HistoryFiles {
+        vfs: disk.clone(),
+        member: "/".into(),
+        wal: LOG_DIRECTORY.into(),
     }
 }
 

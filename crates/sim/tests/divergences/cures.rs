@@ -9,7 +9,9 @@ use kvorum_member::checkpoint::stream::{SendStep, SnapshotStreamEncoder};
 use kvorum_member::checkpoint::{self, StateJobExecutor};
 use kvorum_member::consensus::RaftConfig;
 use kvorum_member::core::Core;
+use kvorum_member::history::HistoryFiles;
 use kvorum_member::lease::LeaseDeadlines;
+use kvorum_member::official::read_history;
 use kvorum_member::recovery::{PeerAnswer, REVISION_BUMP, RecoveryToken, Survivor};
 use kvorum_member::repair::{self, Defect, IncomingState, RepairPlan, RepairRecords};
 use kvorum_proto::ids::{ClusterId, LogIndex};
@@ -108,7 +110,7 @@ fn repair_from(sender: &Core, disk: &Disk) -> Outcome {
         return Ok(());
     }
     let wal = open_wal(disk)?;
-    let plan = RepairPlan::new(disk, member, &wal.recovered, 0)?;
+    let plan = RepairPlan::new(disk, member, (&wal.recovered, Default::default()), 0)?;
     let (offer, state) = repair::offer_state(sender, CLUSTER, false, &plan.request())?;
     let mut incoming = IncomingState::begin(disk, member, &plan, &offer)?;
     let mut encoder = SnapshotStreamEncoder::new(&state);
@@ -195,18 +197,27 @@ fn recovery_survives_a_fault_at_every_disk_call() -> Outcome {
     cluster.commit(&put("applied", "v", 0));
     cluster.catch_up_and_audit_for(ROUND);
     cluster.commit(&put("only in the log", "v", 0));
-    let (replica, state) = (&cluster.members[0], Path::new(STATE_DIRECTORY));
-    let token = RecoveryToken::of(&open_wal(&store(replica, 0)?)?.recovered);
+    let replica = &cluster.members[0];
+    let files = |disk: &Disk| HistoryFiles {
+        vfs: disk.clone(),
+        member: "/".into(),
+        wal: "/wal".into(),
+    };
+    let token_of = |disk: &Disk| -> Outcome<_> {
+        let log = open_wal(disk)?.recovered;
+        Ok(RecoveryToken::of(&log, &read_history(&files(disk), &log)?))
+    };
+    let token = token_of(&store(replica, 0)?)?;
     let recover = |disk: &Disk| -> Outcome {
-        let wal = open_wal(disk)?;
-        if RecoveryToken::of(&wal.recovered) == token {
-            let survivor = Survivor::load(disk, state, wal.recovered.clone())?;
+        if token_of(disk)? == token {
+            let wal = open_wal(disk)?;
+            let survivor = Survivor::load(&files(disk), wal.recovered.clone())?;
             let answers = survivor
                 .peers()
                 .iter()
                 .map(|peer| (peer.id(), PeerAnswer::Silent(String::new())))
                 .collect();
-            survivor.recover(disk, state, wal, &answers)?;
+            survivor.recover(&files(disk), wal, &answers, Duration::ZERO)?;
         }
         Ok(())
     };

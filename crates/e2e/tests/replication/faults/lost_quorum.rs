@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const BUMP: i64 = 1_000_000_000;
 
 /// Stops a member and returns the exit code and text of its plan.
-fn plan_on(cluster: &mut TestCluster, member: usize) -> (Option<i32>, String) {
+pub(crate) fn plan_on(cluster: &mut TestCluster, member: usize) -> (Option<i32>, String) {
     cluster.kill(member);
     let before = fingerprint_directory(&cluster.data_directory(member));
     cluster.add_flags(member, &["--kvorum-recover=plan"]);
@@ -33,7 +33,11 @@ fn plan_on(cluster: &mut TestCluster, member: usize) -> (Option<i32>, String) {
 }
 
 /// A peer needs a moment to start, and to notice that its leader is gone.
-fn wait_for_plan(cluster: &mut TestCluster, member: usize, text: &str) -> (Option<i32>, String) {
+pub(crate) fn wait_for_plan(
+    cluster: &mut TestCluster,
+    member: usize,
+    text: &str,
+) -> (Option<i32>, String) {
     let waited = StallTolerantStopwatch::start();
     loop {
         let plan = plan_on(cluster, member);
@@ -44,7 +48,7 @@ fn wait_for_plan(cluster: &mut TestCluster, member: usize, text: &str) -> (Optio
     }
 }
 
-fn last_word(text: &str) -> &str {
+pub(crate) fn last_word(text: &str) -> &str {
     text.split_whitespace().last().expect("a word")
 }
 
@@ -92,8 +96,11 @@ fn check_recovery(lagging: ServerUnderTest, others: ServerUnderTest) {
         .expect("a revision");
     assert!(kept >= acknowledged, "{acknowledged}: {plan}");
     cluster.add_flags(0, &[last_word(&plan)]);
-    assert!(run_to_exit(&mut cluster, 0).1.contains("n1 still runs"));
+    cluster.launch(0);
+    assert!(cluster.wait_for_log_line(0, "n1 still runs", TIMEOUT));
     cluster.kill(1);
+    let (_, plan) = plan_on(&mut cluster, 0);
+    cluster.add_flags(0, &[last_word(&plan)]);
 
     for step in ["recovering the cluster", "restarting local member"] {
         cluster.launch(0);
@@ -102,11 +109,7 @@ fn check_recovery(lagging: ServerUnderTest, others: ServerUnderTest) {
     }
     cluster.restart(0);
     let (_, revision) = cluster.wait_for_equal_hashes();
-    // Leases of the workload may have expired since.
-    assert!(
-        (kept + BUMP..kept + 2 * BUMP).contains(&revision),
-        "{revision}"
-    );
+    assert!(revision >= kept + BUMP, "{revision}");
     assert!(
         cluster
             .etcdctl_ok(&["get", "~k", "--user=reader:secret"])

@@ -10,10 +10,10 @@
 mod clock;
 mod disk;
 mod kills;
-mod lost_quorum;
+pub(crate) mod lost_quorum;
 mod members;
 mod network;
-mod repair;
+pub(crate) mod repair;
 pub(crate) mod soak;
 mod trial;
 mod worker_threads;

@@ -62,7 +62,7 @@ pub(super) fn wait_for_writes(cluster: &TestCluster, load: &RecordingWorkload) {
 }
 
 /// Runs a member until it exits, and returns its exit code and output.
-pub(super) fn run_to_exit(cluster: &mut TestCluster, member: usize) -> (Option<i32>, String) {
+pub(crate) fn run_to_exit(cluster: &mut TestCluster, member: usize) -> (Option<i32>, String) {
     let before = cluster.log_lines(member).len();
     cluster.launch(member);
     let (status, _) = cluster.wait_exit(member);

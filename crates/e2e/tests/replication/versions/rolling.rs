@@ -3,9 +3,12 @@
 use std::time::Instant;
 
 use kvorum_e2e::cluster::TestCluster;
-use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official351, Official371, Official3614};
+use kvorum_e2e::peers::ServerUnderTest::{
+    self, Kvorum, Official351, Official371, Official3614, PreviousRelease,
+};
 use kvorum_e2e::recorder::{RecordingWorkload, find_violations};
 
+use crate::histories::{assert_no_alarm_about_histories, history_of, wait_for_one_history};
 use crate::versions::{
     TIMEOUT, get_page, has_logged, keep_leader_until_logged, members_with_alarms,
     migrate_to_official_format, retry_etcdctl,
@@ -150,6 +153,7 @@ impl RollingUpgrade {
         assert!(found.is_empty(), "{}", found.join("\n"));
         cluster.wait_for_equal_hashes();
         assert!(members_with_alarms(&cluster).is_empty());
+        assert_no_alarm_about_histories(&cluster);
         assert!(!(0..3).any(|member| has_logged(&cluster, member, r#""digests":"#)));
     }
 }
@@ -168,8 +172,10 @@ fn rolling_upgrade_from_3_5_and_rollback_under_load() {
     rollout.restart_member_with_binary(1, Some("3.5"), Official351);
     rollout.restart_member_with_binary(2, None, Kvorum);
     rollout.wait_for_cluster_version("3.5");
+    assert_eq!(history_of(&rollout.cluster, 0), None);
     rollout.restart_member_with_binary(1, None, Kvorum);
     rollout.wait_for_cluster_version("3.7");
+    wait_for_one_history(&rollout.cluster);
     rollout.load.use_leases();
 
     for (convert_for, next) in [(Some("3.7"), Official371), (None, Kvorum)] {
@@ -178,6 +184,27 @@ fn rolling_upgrade_from_3_5_and_rollback_under_load() {
         rollout.restart_member_with_binary(1, convert_for, next);
         rollout.restart_member_with_binary(2, convert_for, next);
     }
+    wait_for_one_history(&rollout.cluster);
+    rollout.stop_and_check_history();
+}
+
+#[test]
+fn history_keeps_its_id_through_a_return_to_the_previous_release() {
+    let Some(mut rollout) = RollingUpgrade::start(PreviousRelease, "3.7") else {
+        return;
+    };
+    let roll = |rollout: &mut RollingUpgrade, next| {
+        rollout.stop_and_swap_binary(0, None, next);
+        rollout.restart_needing_snapshot(0, CATCH_UP_ENTRIES);
+        (1..3).for_each(|member| rollout.restart_member_with_binary(member, None, next));
+    };
+    // This gives the old leaders a short log.
+    (1..3).for_each(|member| rollout.restart_member_with_binary(member, None, PreviousRelease));
+    roll(&mut rollout, Kvorum);
+    let history = wait_for_one_history(&rollout.cluster);
+    roll(&mut rollout, PreviousRelease);
+    roll(&mut rollout, Kvorum);
+    assert_eq!(wait_for_one_history(&rollout.cluster), history);
     rollout.stop_and_check_history();
 }
 

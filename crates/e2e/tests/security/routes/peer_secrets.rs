@@ -227,6 +227,8 @@ fn member_detects_another_history_through_guarded_peer_ports() {
         cluster.wait_ready(member);
     }
     write(&cluster, 30);
+    // Without an ID, as after an upgrade, only the logs can tell.
+    std::fs::remove_file(cluster.data_directory(0).join("member/history")).expect("a file");
     cluster.launch(0);
     assert!(cluster.wait_for_log_line(0, "a peer has a different committed entry", LIMIT));
     assert!(!cluster.wait_exit(0).0.success());

@@ -16,10 +16,12 @@ use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
 use serde_json::Value;
 
+use crate::runbooks::failover::start_grpc_proxy;
 use crate::runbooks::tools::{command, etcdctl, run, start_kvorum, succeed};
 
 on_each_server!(
     doctor_follows_a_cluster_into_quorum_loss,
+    doctor_finds_two_clusters,
     doctor_finds_a_filling_store_and_alarms
 );
 
@@ -52,8 +54,8 @@ fn doctor_follows_a_cluster_into_quorum_loss(subject: ServerUnderTest) {
         return;
     };
     let coverage = match subject {
-        Kvorum => "26 checks passed.",
-        _ => "SKIP On n0, n1, n2 (etcd 3.7.1): stalled-disk, certificate",
+        Kvorum => "27 checks passed.",
+        _ => "SKIP On n0, n1, n2 (etcd 3.7.1): other-history, stalled-disk, certificate",
     };
     wait_for_findings(&cluster, "", "", 0, coverage);
     let dead = format!("--endpoints=127.0.0.1:{}", free_port());
@@ -99,6 +101,46 @@ fn doctor_follows_a_cluster_into_quorum_loss(subject: ServerUnderTest) {
             "no-quorum unreachable",
             2,
             "--kvorum-recover=plan",
+        );
+    }
+}
+
+fn doctor_finds_two_clusters(subject: ServerUnderTest) {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[subject; 2], &[]) else {
+        return;
+    };
+    let second = format!("--endpoints={}", cluster.endpoint(1));
+    let alone = format!("={}", cluster.peer_url(0));
+    cluster.replace_flags(0, &[&format!("--initial-cluster=n0{alone}")]);
+    cluster.restart(0);
+    // etcd opens its client port only once it has a leader.
+    if subject == Kvorum {
+        cluster.launch(1);
+        wait_for_findings(&cluster, &second, "endpoint", 2, "serves nothing");
+        cluster.kill(1);
+        cluster.wipe_data(1);
+    }
+    // The same peer URL gives the same member and cluster IDs.
+    cluster.set_advertised_peer_port(1, cluster.peer_port(0));
+    cluster.replace_flags(1, &[&format!("--initial-cluster=n1{alone}")]);
+    cluster.restart(1);
+    wait_for_findings(&cluster, &second, "split", 2, "are separate clusters");
+}
+
+#[test]
+fn doctor_recognizes_a_proxy() {
+    let server = start_kvorum(&["--bcrypt-cost=4"]);
+    for words in ["user add root:pass", "user add reader:pass", "auth enable"] {
+        succeed(&mut etcdctl(&server.endpoint(), words));
+    }
+    let (_proxy, port) = start_grpc_proxy(&server.endpoint());
+    for user in ["root", "reader"] {
+        let words = format!("doctor --user={user}:pass --ignore=unstable,slow-writes");
+        let output = run(&mut etcdctl(&format!("127.0.0.1:{port}"), &words));
+        let text = &output.stdout;
+        assert!(
+            text.contains("is a proxy") && !text.contains("FAIL"),
+            "{output:?}"
         );
     }
 }

@@ -162,7 +162,7 @@ fn keep_alive_moves_on_from_a_member_that_freezes() {
     });
 }
 
-fn start_grpc_proxy(endpoints: &str) -> (BackgroundProcess, u16) {
+pub(super) fn start_grpc_proxy(endpoints: &str) -> (BackgroundProcess, u16) {
     let port = free_port();
     let words = format!("grpc-proxy start --listen-addr=127.0.0.1:{port} --endpoints={endpoints}");
     let proxy = BackgroundProcess::spawn(&mut command(

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
 
 use kvorum_findings::report::{HexMemberId, MemberStatusReport, StorageUsageReport};
-use kvorum_findings::{ClusterFacts, ContactFailure, FailureReason, MemberFacts, Upkeep};
+use kvorum_findings::{
+    ClusterFacts, ContactFailure, EndpointFacts, FailureReason, MemberFacts, Upkeep,
+};
 
 use super::probe::{self, Probe, hex_id};
 
@@ -40,7 +42,29 @@ pub(super) fn combine(probes: &[Probe]) -> ClusterFacts {
     cluster.silent_endpoints = silent
         .map(|it| (it.endpoint.clone(), it.obstacle()))
         .collect();
+    cluster.endpoints = probes.iter().filter_map(endpoint_facts).collect();
     cluster
+}
+
+fn endpoint_facts(probe: &Probe) -> Option<EndpointFacts> {
+    let mut histories = probe.metrics.series("kvorum_history_info", ["history"]);
+    let status = probe.status.as_ref();
+    let members = probe.members.iter();
+    Some(EndpointFacts {
+        endpoint: probe.endpoint.clone(),
+        is_given: probe.is_given,
+        is_proxy: probe.is_proxy,
+        is_serving: probe.is_serving,
+        member: probe.id()?,
+        history: histories.next().map(|([id], _)| id.to_owned()),
+        leader: status
+            .filter(|it| it.leader != 0)
+            .map(|it| hex_id(it.leader)),
+        term: status.map_or(0, |it| it.raft_term),
+        members: members
+            .map(|it| (hex_id(it.id), it.client_ur_ls.clone()))
+            .collect(),
+    })
 }
 
 fn parse_report(probe: &Probe) -> Option<ClusterFacts> {
@@ -68,7 +92,7 @@ fn add_own_answers(member: &mut MemberFacts, probe: &Probe) {
         .metrics
         .first_expiry()
         .map(|(file, _)| file.to_owned());
-    if member.name.is_empty() {
+    if member.name.is_empty() && !probe.is_proxy {
         member.name.clone_from(&probe.endpoint);
     }
 }
@@ -122,7 +146,7 @@ fn piece_together(probes: &[Probe]) -> ClusterFacts {
         no_space: alarmed("NOSPACE"),
         has_users: probes.iter().find_map(|it| it.has_users),
         own: newest.map(|(_, status)| status).unwrap_or_default(),
-        silent_endpoints: Vec::new(),
+        ..ClusterFacts::default()
     }
 }
 

@@ -47,19 +47,15 @@ async fn examine_and_print(mut line: ParsedArgs) -> Result<Option<Severity>, Com
     let cluster = facts::combine(&probes);
     let mut found = examine(&cluster);
     found.retain(|finding| checks.iter().any(|check| check.id == finding.id));
-    let passed = checks.iter().filter(|check| {
-        cluster
-            .members
-            .iter()
-            .any(|member| check.covers(&cluster, member))
-            && found.iter().all(|it| it.id != check.id)
-    });
+    let passed = checks
+        .iter()
+        .filter(|check| check.has_run(&cluster) && found.iter().all(|it| it.id != check.id));
     let mut skipped: Vec<SkippedChecks> = Vec::new();
     // A member that is down has a finding of its own.
     for member in cluster
         .members
         .iter()
-        .filter(|it| !it.failure.is_some_and(|it| it.is_confirmed))
+        .filter(|it| !it.failure.is_some_and(|it| it.is_confirmed) && !cluster.is_split())
     {
         let missed = checks.iter().filter(|it| !it.covers(&cluster, member));
         let checks: Vec<_> = missed.map(|it| it.id).collect();
@@ -111,7 +107,11 @@ fn select_checks(ignored: &str) -> Result<Vec<&'static Check>, CommandError> {
 async fn print_slow_requests(settings: &GlobalSettings, is_json: bool) -> Result<(), CommandError> {
     let probes = probe::probe_cluster(settings, "doctor-slow").await?;
     let (mut seen, mut unseen) = (Vec::new(), Vec::new());
-    for probe in &probes {
+    let mut asked = std::collections::BTreeSet::new();
+    for probe in probes
+        .iter()
+        .filter(|it| it.id().is_none_or(|id| asked.insert(id)))
+    {
         let name = probe.member_name(&probes);
         match probe
             .report

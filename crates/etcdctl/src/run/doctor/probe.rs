@@ -1,8 +1,6 @@
 //! Asks each member in every way that might work. Without a quorum, logins fail and a restarted member serves no
 //! gRPC, but its pages still answer.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use kvorum_cli::CommandError;
 use kvorum_client::{Client, Config, Credentials, Error, fetch_page};
@@ -21,6 +19,10 @@ pub(super) struct Probe {
     pub(super) endpoint: String,
     /// Whether the user named the endpoint. Advertised URLs need not be reachable from here.
     pub(super) is_given: bool,
+    /// A gRPC proxy passes each question to any member, and lists itself in their place.
+    pub(super) is_proxy: bool,
+    /// Whether a gRPC call got an answer, even a refusal.
+    pub(super) is_serving: bool,
     /// Empty without an answer.
     pub(super) metrics: MetricsPage,
     pub(super) versions: Option<VersionReport>,
@@ -30,7 +32,7 @@ pub(super) struct Probe {
     pub(super) report: Result<Bytes, Error>,
 }
 
-/// Probes the endpoints, and then the other members that they know. No member answers twice.
+/// Probes the endpoints, and then the other members that they know.
 pub(super) async fn probe_cluster(
     settings: &GlobalSettings,
     report: &'static str,
@@ -76,8 +78,6 @@ pub(super) async fn probe_cluster(
             });
         }
     }
-    let mut seen = BTreeSet::new();
-    probes.retain(|probe| probe.id().is_none_or(|id| seen.insert(id)));
     Ok(probes)
 }
 
@@ -103,7 +103,8 @@ pub(super) fn hex_id(id: u64) -> HexMemberId {
 }
 
 pub(super) fn of_member(probes: &[Probe], id: HexMemberId) -> Option<&Probe> {
-    probes.iter().find(|probe| probe.id() == Some(id))
+    let answers = probes.iter().filter(|probe| probe.id() == Some(id));
+    answers.min_by_key(|probe| probe.is_proxy)
 }
 
 /// The most recent member list; empty if no member gave one.
@@ -130,8 +131,9 @@ async fn probe_all(
 /// Fails only if the endpoint is invalid or the password is wrong.
 async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Result<Probe, Error> {
     let config = settings.config();
-    let (metrics, versions) = tokio::join!(
+    let (metrics, proxy_metrics, versions) = tokio::join!(
         fetch_page(config, "/metrics"),
+        fetch_page(config, "/proxy/metrics"),
         fetch_page(config, "/version")
     );
     let metrics = MetricsPage(metrics.unwrap_or_default());
@@ -142,7 +144,12 @@ async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Resul
         client.unless_unreachable(client.member_list(false)),
         fetch_report(&client, report, Bytes::new())
     );
+    let is_answered = |error: &Error| error_code(error) != Code::Unavailable;
+    let is_serving = status.as_ref().err().is_none_or(is_answered);
     let status = status.ok();
+    let mut members = members.map(|it| it.members).unwrap_or_default();
+    let is_proxy = proxy_metrics.is_ok() || members.iter().any(|it| it.id == 0);
+    members.retain(|it| it.id != 0);
     // This call needs a quorum, and a report has the answer anyway.
     let has_users = match report.is_err() && status.as_ref().is_some_and(|it| it.leader != 0) {
         true => client.auth_status().await.ok().map(|it| it.enabled),
@@ -151,12 +158,14 @@ async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Resul
     Ok(Probe {
         endpoint: config.endpoints.concat(),
         is_given: true,
+        is_proxy,
+        is_serving,
         metrics,
         versions: versions
             .ok()
             .and_then(|json| serde_json::from_str(&json).ok()),
         status,
-        members: members.map(|it| it.members).unwrap_or_default(),
+        members,
         has_users,
         report,
     })
@@ -220,6 +229,7 @@ impl Probe {
         };
         let has_no_leader = self.metrics.value("etcd_server_has_leader") == Some(0.0);
         match (error_code(error), &self.versions) {
+            _ if self.is_proxy => "behind a proxy".to_owned(),
             (Code::Unimplemented, Some(versions)) => versions.to_string(),
             (Code::Unimplemented, None) => "etcd".to_owned(),
             (Code::Unauthenticated, _) if has_no_leader => "no login without a quorum".to_owned(),

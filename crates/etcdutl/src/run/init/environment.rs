@@ -29,6 +29,7 @@ pub(super) fn member_settings(
             Some(token) => ("INITIAL_CLUSTER_TOKEN", token.to_owned()),
             None => ("INITIAL_CLUSTER_STATE", "existing".to_owned()),
         },
+        ("KVORUM_REQUIRE_ALL_FOUNDERS", "true".to_owned()),
         ("CLIENT_CERT_AUTH", "true".to_owned()),
         ("PEER_CLIENT_CERT_AUTH", "true".to_owned()),
     ] {

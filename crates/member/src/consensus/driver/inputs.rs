@@ -8,7 +8,7 @@ use prost::Message as _;
 use raft::eraftpb::{self, MessageType};
 use raft::{SnapshotStatus, StateRole};
 
-use super::super::first_start::MessageVerdict;
+use super::super::first_start::{FirstStartGuard, MessageVerdict};
 use super::super::refusals::{self, Proposer};
 use super::super::{
     ConsensusOutput, DataDirMismatch, DiskCondition, FORWARDED_PENDING_APPLY_ENTRIES_MAX,
@@ -16,6 +16,7 @@ use super::super::{
     RejectReason, SnapshotNumber, StartStatusAtPeer, convert, reads,
 };
 use super::{Consensus, QueuedProposal, to_send_output};
+use crate::history::HistoryStamp;
 
 impl Consensus {
     pub(super) fn tick(&mut self) {
@@ -24,6 +25,7 @@ impl Consensus {
             self.node.tick();
         }
         self.forget_silent_leader();
+        self.count_leaderless_tick();
         self.advance_fast_election();
         self.check_disk();
         self.announce_replica_if_due();
@@ -186,6 +188,7 @@ impl Consensus {
         if self.bootstrap_ticket.is_some() || self.removed_leader == Some(from) {
             return;
         }
+        let sender_history = message.vote().into();
         let message = match convert::message_from_wire(message) {
             Ok(message) => message,
             Err(error) => {
@@ -201,15 +204,19 @@ impl Consensus {
             return;
         }
         let is_append = message.msg_type == MessageType::MsgAppend;
-        if is_append && !self.is_peer_history_verified(from) {
-            // The leader will resend the dropped entries.
+        let is_vote = matches!(
+            message.msg_type,
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
+        );
+        if (is_append || is_vote) && !self.is_peer_history_verified(from) {
+            // The peer will ask again.
             return;
         }
         if is_append && self.disk.condition() == DiskCondition::Bypassed {
             // The entries would pile up in memory for as long as the disk hangs.
             return;
         }
-        if !self.enforce_first_start_rules(&message)
+        if !self.enforce_first_start_rules(&message, sender_history)
             || self.detect_lost_entries(&message)
             || self.halt_if_history_conflicts(&message)
         {
@@ -263,11 +270,16 @@ impl Consensus {
     }
 
     /// Returns whether a peer's message is safe on a first start, and may halt the member; see `first_start`.
-    fn enforce_first_start_rules(&mut self, message: &eraftpb::Message) -> bool {
+    fn enforce_first_start_rules(
+        &mut self,
+        message: &eraftpb::Message,
+        sender: HistoryStamp,
+    ) -> bool {
+        let has_other_origin = self.history_stamp().has_other_origin_than(sender);
         let Some(first) = &mut self.first_start else {
             return true;
         };
-        match first.screen_peer_message(message, self.node.raft.term) {
+        match first.screen_peer_message(message, self.node.raft.term, has_other_origin) {
             MessageVerdict::Accept => true,
             MessageVerdict::Drop => false,
             MessageVerdict::RequestWholeLog => {
@@ -324,8 +336,14 @@ impl Consensus {
                  --unsafe-no-fsync; it will catch up after the next leader change (etcdctl \
                  move-leader)"
             );
-        } else {
-            self.halt_for_data_dir_mismatch(DataDirMismatch::Outdated { acknowledged, last });
+        } else if self.is_peer_history_verified(MemberId(message.from)) {
+            // The leader of another history looks the same, so the verdict waits for the comparison.
+            let is_empty = !FirstStartGuard::is_over(raft.raft_log.last_term());
+            self.halt_for_data_dir_mismatch(DataDirMismatch::Outdated {
+                acknowledged,
+                last,
+                is_same_history: is_empty || self.proven_peers.contains(&message.from),
+            });
         }
         true
     }
@@ -366,7 +384,10 @@ impl Consensus {
 
     pub(super) fn on_history_check(&mut self, history: HistoryCheck) {
         match history {
-            HistoryCheck::Matches(peer) => {
+            HistoryCheck::Matches(peer) | HistoryCheck::Inconclusive(peer) => {
+                if history == HistoryCheck::Matches(peer) {
+                    self.proven_peers.insert(peer.0);
+                }
                 if let Some(compared) = &mut self.verified_peers {
                     compared.insert(peer.0);
                 }
@@ -374,6 +395,7 @@ impl Consensus {
             HistoryCheck::Differs(index) => {
                 self.halt_for_data_dir_mismatch(DataDirMismatch::OtherHistory { index: index.0 });
             }
+            HistoryCheck::Cloned => self.halt_for_data_dir_mismatch(DataDirMismatch::Cloned),
             HistoryCheck::Compared => self.verified_peers = None,
         }
     }
@@ -390,7 +412,7 @@ impl Consensus {
     }
 
     /// Stops participating in Raft and discards unsent messages.
-    fn halt_for_data_dir_mismatch(&mut self, reason: DataDirMismatch) {
+    pub(super) fn halt_for_data_dir_mismatch(&mut self, reason: DataDirMismatch) {
         self.halted = true;
         self.outputs.clear();
         self.outputs.push_back(ConsensusOutput::WrongDisk(reason));
@@ -483,7 +505,7 @@ impl Consensus {
         if self.installing.iter().any(|(_, other)| *other == index) {
             return;
         }
-        if !self.screen_leader(from, Term(message.term())) {
+        if !self.screen_by_history(message) || !self.screen_leader(from, Term(message.term())) {
             return self
                 .outputs
                 .push_back(ConsensusOutput::SnapshotRefused(index));

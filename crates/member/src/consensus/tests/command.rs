@@ -99,7 +99,9 @@ impl<'a> ScriptCommand<'a> {
         let input = match self.verb {
             "propose" => ConsensusInput::Propose(self.parse_proposals()),
             "read" => ConsensusInput::Read(ReadToken(self.numeric_argument(1))),
-            "removed" => ConsensusInput::Removed,
+            "removed" => {
+                ConsensusInput::Removed(MemberId(0), crate::history::HistoryStamp::Unsupported)
+            }
             "campaign" => ConsensusInput::Campaign,
             "transfer" => ConsensusInput::TransferLeader(MemberId(self.numeric_argument(1))),
             "applied" => ConsensusInput::Applied(LogIndex(self.numeric_argument(1))),

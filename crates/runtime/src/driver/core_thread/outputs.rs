@@ -1,7 +1,7 @@
 //! Dispatches the outputs of the state machines.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use kvorum_config::GoDuration;
 use kvorum_member::apply::{ApplyEffect, ApplyResponse, RequestError};
@@ -106,6 +106,14 @@ impl CoreThread {
                 }
                 core::CoreOutput::Leadership(leadership) => self.on_leadership_change(leadership),
                 core::CoreOutput::Notice(effect) => self.handle_apply_effect(&effect),
+                core::CoreOutput::History(stamp) => self.published.set_history(stamp),
+                core::CoreOutput::OtherHistory => {
+                    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+                    self.published
+                        .metrics()
+                        .other_history_time
+                        .set(now.as_secs_f64());
+                }
                 core::CoreOutput::WrongDisk(cause) => self.published.set_data_dir_mismatch(cause),
                 core::CoreOutput::Removed => self.refuse_clients_and_schedule_stop(),
                 core::CoreOutput::Stop { reason } => self.stop_with_fatal_error(reason),

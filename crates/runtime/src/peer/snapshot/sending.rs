@@ -209,11 +209,14 @@ async fn post_snapshot(
     };
     let exchange = async {
         let response = connection.http.send(request).await?;
-        let status = response.status;
+        let (status, history) = (
+            response.status,
+            crate::peer::history::of_response(&response),
+        );
         let text = response.body.read_to_end(RESPONSE_BYTES_MAX).await;
-        io::Result::Ok((status, text.unwrap_or_default()))
+        io::Result::Ok((status, history, text.unwrap_or_default()))
     };
-    let (status, text) = tokio::select! {
+    let (status, history, text) = tokio::select! {
         result = exchange => result?,
         () = wait_for_transfer_timeout(progress) => return Err(io::ErrorKind::TimedOut.into()),
     };
@@ -221,7 +224,7 @@ async fn post_snapshot(
         let text = String::from_utf8_lossy(&text);
         return Err(io::Error::new(io::ErrorKind::StorageFull, text.trim()));
     }
-    pipeline::check_post_status_and_stop_if_removed(link, status, &text)?;
+    pipeline::check_post_status_and_stop_if_removed(link, (status, history), &text)?;
     let bytes = encoded.await.map_err(io::Error::other)??;
     link.sent_bytes.add(bytes);
     Ok((format, bytes))

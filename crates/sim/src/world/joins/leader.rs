@@ -78,6 +78,7 @@ impl Simulation {
         let view = LeaderView {
             policy: &self.joins.policy,
             cluster: ClusterId(CLUSTER),
+            history: process.core.history(),
             leader: self.nodes[leader].id,
             membership: &process.view.cluster.membership,
             progress: &process.core.replication_progress(),

@@ -90,6 +90,7 @@ impl Simulation {
                 let outdated = DataDirMismatch::Outdated {
                     acknowledged: 1,
                     last: 0,
+                    is_same_history: true,
                 };
                 let mismatch = *self
                     .joins

@@ -14,12 +14,14 @@ use std::time::Duration;
 
 use kvorum_member::admission::{
     AdmissionFiles, AdmissionPolicy, AdmissionStage, Applicant, ApplicantAction, JoinAnswer,
-    JoinFlags, JoinRequest, JoinStep, SETTLE_TIME,
+    JoinFlags, JoinRequest, JoinStep, OldData, SETTLE_TIME,
 };
 use kvorum_member::cluster::{ClusterMember, Membership, MembershipChange};
+use kvorum_member::history::HistoryStamp;
 use kvorum_proto::ids::{LogIndex, MemberId, Moment};
 
 use super::node::NodeIndex;
+use super::process::history_files;
 use super::{FaultDrill, LOG_DIRECTORY, SimEvent, Simulation};
 use crate::disk::{Disk, DiskFault};
 use crate::random::SimRng;
@@ -209,12 +211,19 @@ impl Simulation {
             HostPhase::Retired(id) => self.remove_and_bring_back(host, id),
             HostPhase::Down => {
                 let (member, record) = (host.member(self.joins.unused_id()), host.files.load()?);
+                let saved = history_files(&host.files.vfs)
+                    .load()
+                    .map_err(io::Error::other)?;
                 let applicant = Applicant::new(
                     host.flags,
                     member,
                     None,
                     record.as_ref(),
-                    host.old_files == 0,
+                    if host.old_files == 0 {
+                        OldData::Empty
+                    } else {
+                        OldData::Present(saved.best())
+                    },
                 );
                 host.phase = HostPhase::Applying(Box::new(applicant));
             }
@@ -304,6 +313,8 @@ impl Simulation {
                 member,
                 cluster: Some(CLUSTER),
                 token: None,
+                history: HistoryStamp::Unsupported,
+                former_id: None,
                 step: JoinStep::Promote,
             };
             let votes =

@@ -223,9 +223,11 @@ impl Simulation {
             ),
             Action::PutBase => {
                 let state = process.core.applied_state();
-                let name = member
-                    .shipper
-                    .name_base(Position::of_view(&state.read_view()), on_both_clocks(now));
+                let name = member.shipper.name_base(
+                    Position::of_view(&state.read_view()),
+                    process.core.history().id(),
+                    on_both_clocks(now),
+                );
                 let Some(call) =
                     name.and_then(|name| Some(BucketCall::Put(name, encode_base(name, state)?)))
                 else {
@@ -306,6 +308,8 @@ impl Simulation {
     }
 
     fn schedule_bucket_event(&mut self, millis_max: u64, event: BucketEvent) {
+        // A backlog of tiny objects must be gone by the end of the run.
+        let millis_max = if self.is_recovering { 3 } else { millis_max };
         let delay = Duration::from_millis(self.backups.random.between(1, millis_max));
         self.schedule(delay, SimEvent::Bucket(Box::new(event)));
     }

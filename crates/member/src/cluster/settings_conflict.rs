@@ -1,0 +1,184 @@
+//! Notices settings that describe another member or cluster than the data directory does.
+//!
+//! As in etcd, the directory wins, and settings that are merely outdated are common. So a conflict is a warning, unless
+//! a peer shows that there would be two clusters, or the settings clearly ask for a new member.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use kvorum_proto::ids::MemberId;
+use kvorum_storage::wal::WalMetadata;
+
+use super::{ClusterMember, Membership, PeerMemberList};
+
+/// What the settings say about a member.
+#[derive(Clone, Debug, Default)]
+pub struct ConfiguredMember {
+    /// `--name`.
+    pub name: String,
+    /// The advertised peer URLs; empty if the flag has its default.
+    pub peer_urls: Vec<String>,
+    /// The URLs of the other members in `--initial-cluster`.
+    pub founder_urls: BTreeSet<String>,
+    /// Whether `--kvorum-join` is set.
+    pub joins: bool,
+}
+
+/// A difference between settings and data directory. Its `Display` is the warning.
+#[derive(Clone, Debug)]
+pub struct SettingsConflict {
+    configured: ConfiguredMember,
+    owner: WalMetadata,
+    /// This member, as the directory has it.
+    listed: ClusterMember,
+    has_other_urls: bool,
+    /// The directory has none of the other members that the settings name.
+    lacks_founders: bool,
+    is_alone: bool,
+    is_just_restored: bool,
+}
+
+/// Reasons a member does not start despite its data.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SettingsRefusal {
+    /// The directory was copied from another member.
+    #[error(
+        "the data directory belongs to member {name:?} ({id}) at {urls}, but the settings ask to join with \
+         another name and peer URL; if this host is a clone, empty the directory; if the \
+         member has moved, run `etcdctl member update {id}` first"
+    )]
+    OtherMember {
+        /// The member's name in the directory.
+        name: String,
+        /// Its ID.
+        id: MemberId,
+        /// Its peer URLs.
+        urls: String,
+    },
+    /// The settings name a member that runs in another cluster.
+    #[error(
+        "starting would make a second cluster: --initial-cluster names {url}, where a member runs, but the data \
+         directory does not have that member; restore every member with its own --name and \
+         --initial-advertise-peer-urls and the whole --initial-cluster, or empty this directory and add the \
+         member; to go on with this directory instead, stop the other members and empty theirs"
+    )]
+    SecondCluster {
+        /// The peer URL at which the other cluster answers.
+        url: String,
+    },
+}
+
+impl SettingsConflict {
+    /// Compares the settings with the `membership` in the directory of `owner`.
+    pub fn find(
+        configured: ConfiguredMember,
+        owner: WalMetadata,
+        membership: &Membership,
+        is_just_restored: bool,
+    ) -> Option<Self> {
+        let listed = membership.member(owner.node)?.clone();
+        let has_other_urls = !configured.peer_urls.is_empty() && !has_url(&listed, &configured);
+        let mut urls = membership.members().flat_map(|it| &it.peer_urls);
+        let lacks_founders = !configured.founder_urls.is_empty()
+            && !urls.any(|url| configured.founder_urls.contains(url));
+        let is_alone = membership.members().count() == 1;
+        // A cluster that has replaced all its founders is nothing to warn of.
+        let lacks_founders = lacks_founders && (is_alone || has_other_urls || is_just_restored);
+        (has_other_urls || lacks_founders).then_some(Self {
+            configured,
+            owner,
+            listed,
+            has_other_urls,
+            lacks_founders,
+            is_alone,
+            is_just_restored,
+        })
+    }
+
+    /// Whether the member lists of the configured peers can turn the warning into a refusal, or the reverse.
+    pub fn needs_peers(&self) -> bool {
+        self.asks_for_new_member()
+            || (self.lacks_founders && (self.has_other_urls || self.is_just_restored))
+    }
+
+    /// Whether the other hosts may be starting from the same mistake, so that it pays to wait for them.
+    pub fn is_restore_without_founders(&self) -> bool {
+        self.lacks_founders && self.is_just_restored
+    }
+
+    /// Decides whether the member starts, given the lists of the configured peers that have answered.
+    ///
+    /// # Errors
+    /// It must not.
+    pub fn check_against(&self, lists: &[PeerMemberList]) -> Result<(), SettingsRefusal> {
+        let at_configured_url = |list: &PeerMemberList| {
+            let mut members = list.members.iter();
+            let found = members.find(|it| has_url(it, &self.configured))?;
+            Some(WalMetadata {
+                node: found.id(),
+                cluster: list.cluster,
+            })
+        };
+        // The member was down when the cluster moved it.
+        let is_moved = lists
+            .iter()
+            .any(|it| at_configured_url(it) == Some(self.owner));
+        if self.asks_for_new_member() && !is_moved {
+            return Err(SettingsRefusal::OtherMember {
+                name: self.listed.name.clone(),
+                id: self.listed.id(),
+                urls: self.listed.peer_urls.join(","),
+            });
+        }
+        // Later on, a founder's address may have passed to an unrelated cluster, which must not keep this one down.
+        let is_second = |list: &&PeerMemberList| {
+            // The same members may be listed under other names of their hosts.
+            let is_own_cluster = list.cluster == self.owner.cluster && !self.is_alone;
+            self.configured.founder_urls.contains(&list.url)
+                && !is_own_cluster
+                && (self.is_just_restored
+                    || at_configured_url(list).is_some_and(|it| it.cluster != self.owner.cluster))
+        };
+        match lists.iter().find(is_second).filter(|_| self.lacks_founders) {
+            Some(list) => Err(SettingsRefusal::SecondCluster {
+                url: list.url.clone(),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    fn asks_for_new_member(&self) -> bool {
+        let has_other_name = self.listed.is_started() && self.listed.name != self.configured.name;
+        self.configured.joins && self.has_other_urls && has_other_name
+    }
+}
+
+fn has_url(member: &ClusterMember, configured: &ConfiguredMember) -> bool {
+    let mut urls = member.peer_urls.iter();
+    urls.any(|url| configured.peer_urls.contains(url))
+}
+
+impl fmt::Display for SettingsConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (id, name) = (self.listed.id(), &self.listed.name);
+        let (listed, configured) = (&self.listed.peer_urls, &self.configured.peer_urls);
+        let mut parts = Vec::new();
+        if self.lacks_founders && self.is_alone {
+            parts.push(
+                "it is a cluster of one, and serves without the other members in --initial-cluster"
+                    .to_owned(),
+            );
+        } else if self.lacks_founders {
+            parts.push("its cluster has none of the other members in --initial-cluster".to_owned());
+        }
+        if self.has_other_urls {
+            parts.push(format!(
+                "it belongs to member {name:?} with the peer URL {}, not {}; if that member has moved here, run \
+                 `etcdctl member update {id}`",
+                listed.join(","),
+                configured.join(",")
+            ));
+        }
+        f.write_str(&parts.join("; "))
+    }
+}

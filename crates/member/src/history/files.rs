@@ -1,0 +1,248 @@
+//! The file `member/history`, and its copy in a separate WAL directory. `docs/formats/history.md` has the format.
+//!
+//! The file is outside `member/state`, because a repair needs it when the checkpoint is lost. The copy shows whether
+//! the two directories belong together. It is written second, so it never knows more than the file.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use kvorum_proto::ids::{ClusterId, MemberId};
+use kvorum_storage::vfs::Vfs;
+use kvorum_storage::wal::WalMetadata;
+use tracing::warn;
+
+use super::HistoryStamp;
+use crate::small_file;
+
+pub(crate) const FILE_NAME: &str = "history";
+const TEMPORARY: &str = "history.tmp";
+const MAGIC: &str = "kvorum-history";
+const FORMAT_VERSION: u64 = 1;
+
+/// What a member remembers of its history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HistoryRecord {
+    /// The IDs of the WAL that the record describes.
+    pub owner: WalMetadata,
+    /// The history, as far as it is known.
+    pub stamp: HistoryStamp,
+    /// The number of recoveries that were refused. Each has voided a token.
+    pub refused_recoveries: u64,
+    /// A recovery or a forced new cluster has begun, and has not saved its ID.
+    pub is_forking: bool,
+}
+
+impl HistoryRecord {
+    /// The record of a member that has never tried a recovery.
+    pub fn new(owner: WalMetadata, stamp: HistoryStamp) -> Self {
+        Self {
+            owner,
+            stamp,
+            refused_recoveries: 0,
+            is_forking: false,
+        }
+    }
+
+    /// Decides at a start whether a new history begins. One that was interrupted has happened if it has left the member
+    /// alone.
+    pub fn decide_on_fork(&mut self, is_forced: bool, committed_members: usize) {
+        self.is_forking = is_forced || (self.is_forking && committed_members == 1);
+    }
+}
+
+/// The contents of both files.
+#[derive(Clone, Copy, Debug)]
+pub struct SavedHistory {
+    /// The record in `member`.
+    pub in_member: Option<HistoryRecord>,
+    /// The record in the WAL directory, if that is separate.
+    pub in_wal: Option<HistoryRecord>,
+}
+
+impl SavedHistory {
+    /// The record that says the most about the data in the two directories.
+    pub fn best(self) -> Option<HistoryRecord> {
+        let records = || self.in_member.into_iter().chain(self.in_wal);
+        let known = records().find(|record| record.stamp.id().is_some());
+        known.or_else(|| records().next())
+    }
+}
+
+/// Reasons the history of a data directory cannot be established.
+#[derive(Debug, thiserror::Error)]
+pub enum HistoryError {
+    /// A file cannot be read or written.
+    #[error("cannot {operation} {}", file.display())]
+    Disk {
+        /// What was attempted.
+        operation: &'static str,
+        /// The file.
+        file: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// A later release has written the file.
+    #[error("{} has format version {version}; use the release of Kvorum that wrote it", file.display())]
+    Newer {
+        /// The file.
+        file: PathBuf,
+        /// Its format version.
+        version: u64,
+    },
+    /// The WAL and the state come from different histories.
+    #[error(
+        "the write-ahead log in {} has another history than the data in {}, or is another member's; nothing was \
+         changed; mount the volumes that belong together; after a restore without --wal-dir, replace the files in \
+         that directory with those in member/wal",
+        wal.display(), member.display()
+    )]
+    ForeignWal {
+        /// The WAL directory.
+        wal: PathBuf,
+        /// The `member` directory.
+        member: PathBuf,
+    },
+}
+
+impl HistoryError {
+    /// Whether the disk had no space for the file.
+    pub fn is_disk_full(&self) -> bool {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        matches!(self, Self::Disk { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
+    }
+}
+
+/// A member's directories.
+#[derive(Clone, Debug)]
+pub struct HistoryFiles<V> {
+    /// The file system.
+    pub vfs: V,
+    /// The `member` directory.
+    pub member: PathBuf,
+    /// The WAL directory, which may be on another disk.
+    pub wal: PathBuf,
+}
+
+impl<V: Vfs> HistoryFiles<V> {
+    /// Reads both files. A damaged one counts as missing: the member then learns its history from the cluster again.
+    ///
+    /// # Errors
+    /// A file cannot be read, or is from a newer release.
+    pub fn load(&self) -> Result<SavedHistory, HistoryError> {
+        let in_wal = self.has_separate_wal().then(|| self.load_from(&self.wal));
+        Ok(SavedHistory {
+            in_member: self.load_from(&self.member)?,
+            in_wal: in_wal.transpose()?.flatten(),
+        })
+    }
+
+    /// Durably replaces both files.
+    ///
+    /// # Errors
+    /// [`HistoryError::Disk`].
+    pub fn save(&self, record: &HistoryRecord) -> Result<(), HistoryError> {
+        let (text, wal) = (encode(record), self.has_separate_wal().then_some(&self.wal));
+        for directory in std::iter::once(&self.member).chain(wal) {
+            small_file::replace(
+                &self.vfs,
+                directory,
+                (FILE_NAME, TEMPORARY),
+                text.as_bytes(),
+            )
+            .map_err(disk_error("write", directory))?;
+        }
+        Ok(())
+    }
+
+    /// Saves `record` unless both files have it. Returns false if the disk is full, on which a member must still run.
+    ///
+    /// # Errors
+    /// Any other failure of the disk.
+    pub fn save_if_changed(&self, record: &HistoryRecord) -> Result<bool, HistoryError> {
+        let saved = self.load()?;
+        if saved.in_member == Some(*record)
+            && (saved.in_wal == Some(*record) || !self.has_separate_wal())
+        {
+            return Ok(true);
+        }
+        match self.save(record) {
+            Err(error) if error.is_disk_full() => {
+                warn!(%error, "the disk is full; the ID of this member's history will be saved later");
+                Ok(false)
+            }
+            saved => saved.map(|()| true),
+        }
+    }
+
+    /// Whether `--wal-dir` has moved the WAL.
+    pub(crate) fn has_separate_wal(&self) -> bool {
+        self.wal != self.default_wal() && self.wal != self.member
+    }
+
+    pub(crate) fn default_wal(&self) -> PathBuf {
+        self.member.join("wal")
+    }
+
+    fn load_from(&self, directory: &Path) -> Result<Option<HistoryRecord>, HistoryError> {
+        let file = directory.join(FILE_NAME);
+        let bytes = small_file::read(&self.vfs, &file).map_err(disk_error("read", directory))?;
+        match bytes.as_deref().map(decode) {
+            None => Ok(None),
+            Some(Ok(record)) => Ok(Some(record)),
+            Some(Err(Some(version))) => Err(HistoryError::Newer { file, version }),
+            Some(Err(None)) => {
+                warn!(file = %file.display(), "ignoring a damaged file");
+                Ok(None)
+            }
+        }
+    }
+}
+
+fn disk_error(operation: &'static str, directory: &Path) -> impl FnOnce(io::Error) -> HistoryError {
+    let file = directory.join(FILE_NAME);
+    move |source| HistoryError::Disk {
+        operation,
+        file,
+        source,
+    }
+}
+
+pub(super) fn encode(record: &HistoryRecord) -> String {
+    let text = format!(
+        "{MAGIC} {FORMAT_VERSION:x}\ncluster {}\nmember {}\nstamp {:016x}\nrefused-recoveries {:x}\nforking {}\n",
+        record.owner.cluster,
+        record.owner.node,
+        u64::from(record.stamp),
+        record.refused_recoveries,
+        u8::from(record.is_forking)
+    );
+    format!("{text}checksum {:08x}\n", crc32c::crc32c(text.as_bytes()))
+}
+
+/// The error holds the format version of an intact file that is too new.
+pub(super) fn decode(bytes: &[u8]) -> Result<HistoryRecord, Option<u64>> {
+    let text = std::str::from_utf8(bytes).map_err(|_| None)?;
+    let (body, checksum) = text.rsplit_once("checksum ").ok_or(None)?;
+    if u32::from_str_radix(checksum.trim_end(), 16) != Ok(crc32c::crc32c(body.as_bytes())) {
+        return Err(None);
+    }
+    let mut lines = body.lines();
+    let mut number = |name: &str| {
+        let digits = lines.next().and_then(|line| line.strip_prefix(name));
+        let number = digits.and_then(|digits| u64::from_str_radix(digits.trim_start(), 16).ok());
+        number.ok_or(None)
+    };
+    match number(MAGIC)? {
+        FORMAT_VERSION => {}
+        version => return Err(Some(version)),
+    }
+    Ok(HistoryRecord {
+        owner: WalMetadata {
+            cluster: ClusterId(number("cluster")?),
+            node: MemberId(number("member")?),
+        },
+        stamp: number("stamp")?.into(),
+        refused_recoveries: number("refused-recoveries")?,
+        is_forking: number("forking")? != 0,
+    })
+}

@@ -1,0 +1,39 @@
+//! Small files that are read whole and replaced atomically.
+
+use std::io;
+use std::path::Path;
+
+use kvorum_storage::vfs::{FILE_MODE, OpenMode, Vfs, VfsFile as _};
+
+/// Returns `None` if there is no such file.
+pub(crate) fn read(vfs: &impl Vfs, path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let file = match vfs.open(path, OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    let mut bytes = vec![0; file.length()? as usize];
+    file.read_at(0, &mut bytes)?;
+    Ok(Some(bytes))
+}
+
+/// Durably replaces the file `name` in `directory`, by way of the file `temporary`.
+pub(crate) fn replace(
+    vfs: &impl Vfs,
+    directory: &Path,
+    (name, temporary): (&str, &str),
+    bytes: &[u8],
+) -> io::Result<()> {
+    let temporary = directory.join(temporary);
+    remove_if_present(vfs, &temporary)?;
+    let mut file = vfs.open(&temporary, OpenMode::CreateNew { mode: FILE_MODE })?;
+    file.write_through(0, bytes)?;
+    vfs.rename(&temporary, &directory.join(name))?;
+    vfs.sync_directory(directory)
+}
+
+pub(crate) fn remove_if_present(vfs: &impl Vfs, path: &Path) -> io::Result<()> {
+    match vfs.remove(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}

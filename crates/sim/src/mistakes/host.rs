@@ -1,0 +1,183 @@
+//! A machine, its settings and its disks.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use kvorum_member::admission::{AdmissionFiles, Applicant, JoinFlags};
+use kvorum_member::cluster::identity::initial_member_id;
+use kvorum_member::cluster::{ClusterMember, ConfiguredMember};
+use kvorum_member::history::HistoryFiles;
+use kvorum_member::recovery::RecoveryToken;
+use kvorum_storage::checkpoint::CheckpointDir;
+use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs as _};
+
+use super::process::Process;
+use crate::disk::Disk;
+use crate::random::SimRng;
+
+pub(super) type HostIndex = usize;
+
+pub(super) const MEMBER_DIRECTORY: &str = "/member";
+
+/// The history that a volume really has, whatever its member makes of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Truth {
+    pub(super) founding: u64,
+    pub(super) timeline: u64,
+}
+
+pub(super) struct Volume {
+    pub(super) disk: Disk,
+    /// `None` until it has a committed request.
+    pub(super) truth: Option<Truth>,
+    /// The writes in the snapshot that it was restored from, until it has started.
+    pub(super) restored_writes: Option<BTreeSet<u64>>,
+}
+
+impl Volume {
+    pub(super) fn blank(random: SimRng) -> Self {
+        Self {
+            disk: Disk::new(random),
+            truth: None,
+            restored_writes: None,
+        }
+    }
+
+    pub(super) fn copy(&self) -> Self {
+        Self {
+            disk: self.disk.deep_copy(),
+            truth: self.truth,
+            restored_writes: self.restored_writes.clone(),
+        }
+    }
+}
+
+/// A member's flags.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Settings {
+    /// `--initial-cluster`.
+    pub(super) founders: Vec<HostIndex>,
+    /// `--kvorum-join`.
+    pub(super) join: Vec<HostIndex>,
+    pub(super) replaces_lost: bool,
+    pub(super) requires_all_founders: bool,
+    pub(super) has_separate_wal: bool,
+    pub(super) forces_new_cluster: bool,
+    pub(super) recovery_token: Option<RecoveryToken>,
+    /// The host runs a release that knows nothing of histories.
+    pub(super) is_old_release: bool,
+}
+
+pub(super) struct Host {
+    pub(super) index: HostIndex,
+    pub(super) settings: Settings,
+    pub(super) mounted: Volume,
+    /// The volume that should be mounted, if the host has booted without it.
+    pub(super) unmounted: Option<Volume>,
+    pub(super) process: Option<Process>,
+    pub(super) applicant: Option<Applicant>,
+    /// Whether the supervisor keeps the member running.
+    pub(super) is_enabled: bool,
+    pub(super) restarts_at: u64,
+    pub(super) cut_off_until: u64,
+    /// The last tick at which the host ran with nothing but the founding entries.
+    pub(super) ran_empty_at: Option<u64>,
+    pub(super) refused_tokens: Vec<RecoveryToken>,
+}
+
+impl Host {
+    pub(super) fn new(index: HostIndex, settings: Settings, mounted: Volume) -> Self {
+        Self {
+            index,
+            settings,
+            mounted,
+            unmounted: None,
+            process: None,
+            applicant: None,
+            is_enabled: true,
+            restarts_at: 0,
+            cut_off_until: 0,
+            ran_empty_at: None,
+            refused_tokens: Vec::new(),
+        }
+    }
+
+    pub(super) fn files(&self) -> HistoryFiles<Disk> {
+        self.files_on(&self.mounted.disk)
+    }
+
+    pub(super) fn files_on(&self, disk: &Disk) -> HistoryFiles<Disk> {
+        let wal = match self.settings.has_separate_wal {
+            true => "/log",
+            false => "/member/wal",
+        };
+        HistoryFiles {
+            vfs: disk.clone(),
+            member: MEMBER_DIRECTORY.into(),
+            wal: wal.into(),
+        }
+    }
+
+    pub(super) fn admission_files(&self) -> AdmissionFiles<Disk> {
+        let HistoryFiles { vfs, member, wal } = self.files();
+        AdmissionFiles { vfs, member, wal }
+    }
+
+    pub(super) fn join_flags(&self) -> JoinFlags {
+        let is_rescue = self.settings.forces_new_cluster;
+        JoinFlags {
+            joins: !self.settings.join.is_empty() && !is_rescue,
+            replaces_lost: self.settings.replaces_lost && !is_rescue,
+            ..JoinFlags::default()
+        }
+    }
+
+    pub(super) fn configured(&self) -> ConfiguredMember {
+        let founders = self.settings.founders.iter();
+        let others = founders.filter(|it| **it != self.index);
+        ConfiguredMember {
+            name: url(self.index),
+            peer_urls: vec![url(self.index)],
+            founder_urls: others.map(|it| url(*it)).collect(),
+            joins: !self.settings.join.is_empty(),
+        }
+    }
+
+    /// The other hosts that the settings name.
+    pub(super) fn configured_peers(&self) -> BTreeSet<HostIndex> {
+        let named = self.settings.founders.iter().chain(&self.settings.join);
+        named.copied().filter(|it| *it != self.index).collect()
+    }
+
+    pub(super) fn create_directories(&self) -> std::io::Result<()> {
+        let disk = &self.mounted.disk;
+        for (parent, path) in [("/", MEMBER_DIRECTORY), (MEMBER_DIRECTORY, "/member/state")] {
+            if !disk.exists(Path::new(path))? {
+                disk.create_directory(Path::new(path), DIRECTORY_MODE)?;
+                disk.sync_directory(Path::new(parent))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn state_directory(disk: &Disk) -> CheckpointDir<Disk> {
+    CheckpointDir::new(disk.clone(), Path::new(MEMBER_DIRECTORY).join("state"))
+}
+
+/// A host's peer URL, which is also its name.
+pub(super) fn url(host: HostIndex) -> String {
+    format!("http://{host}")
+}
+
+pub(super) fn host_at(url: &str) -> Option<HostIndex> {
+    url.strip_prefix("http://")?.parse().ok()
+}
+
+/// The member that the flags make of a host.
+pub(super) fn founder(host: HostIndex) -> ClusterMember {
+    let urls = vec![url(host)];
+    let mut member = ClusterMember::new(initial_member_id(&urls, ""), urls, false);
+    member.name = url(host);
+    member
+}

@@ -1,0 +1,204 @@
+//! Hosts that ask to be admitted, and the leaders that answer them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kvorum_member::admission::{
+    AdmissionPolicy, AdmissionStage, Applicant, ApplicantAction, Contact, JoinAnswer, JoinRequest,
+    JoinStep, LeaderDecision, LeaderView, OldData,
+};
+use kvorum_member::cluster::{ClusterMember, MembershipChange};
+use kvorum_member::core::CoreInput;
+use kvorum_member::history::HistoryStamp;
+use kvorum_proto::ids::{ClusterId, MemberId};
+use kvorum_storage::wal::WalMetadata;
+
+use super::Site;
+use super::boot::Outcome;
+use super::host::{HostIndex, host_at, url};
+
+/// Ticks between two requests.
+const RETRY_TICKS: u64 = 3;
+
+impl Site {
+    pub(super) fn apply_for_admission(&mut self, index: HostIndex, is_empty: bool) -> Outcome {
+        let mut own = ClusterMember::new(MemberId(self.next_serial()), vec![url(index)], true);
+        own.name = url(index);
+        let host = &mut self.hosts[index];
+        let data = match is_empty {
+            true => OldData::Empty,
+            false if host.settings.is_old_release => OldData::Present(None),
+            false => OldData::Present(host.files().load()?.best()),
+        };
+        let record = host.admission_files().load()?;
+        host.applicant = Some(Applicant::new(
+            host.join_flags(),
+            own,
+            None,
+            record.as_ref(),
+            data,
+        ));
+        self.note(|| format!("host {index} applies with {data:?}"));
+        Ok(())
+    }
+
+    pub(super) fn step_admission(&mut self, index: HostIndex) {
+        if !self.ticks.is_multiple_of(RETRY_TICKS) {
+            return;
+        }
+        let stepped = match self.hosts[index].applicant.take() {
+            Some(applicant) => self.step_applicant(index, applicant),
+            None => self.ask_for_promotion(index),
+        };
+        stepped.expect("this drill has no disk faults");
+    }
+
+    fn step_applicant(&mut self, index: HostIndex, mut applicant: Applicant) -> Outcome {
+        let host = &self.hosts[index];
+        let lists = self.member_lists(index, &host.configured_peers());
+        let mut founders = host.configured().founder_urls;
+        if !host
+            .settings
+            .join
+            .iter()
+            .any(|it| founders.contains(&url(*it)))
+        {
+            founders.clear();
+        }
+        let chosen = applicant
+            .choose_cluster(&lists, &founders)
+            .unwrap_or_default();
+        let asked: BTreeSet<_> = chosen
+            .iter()
+            .filter_map(|list| host_at(&list.url))
+            .collect();
+        let leaders: Vec<_> = asked
+            .into_iter()
+            .filter(|it| self.is_confirmed_leader(*it))
+            .collect();
+        if leaders.is_empty() {
+            self.hosts[index].applicant = Some(applicant);
+            return Ok(());
+        }
+        let leader = *self.random.pick(&leaders);
+        let answer = self.ask_leader(index, leader, applicant.request());
+        let action = applicant.on_answer(answer);
+        self.note(|| format!("applicant {index} has asked host {leader}: {action:?}"));
+        match action {
+            ApplicantAction::Wait(_) => {}
+            ApplicantAction::Accept(record) => self.hosts[index].admission_files().save(&record)?,
+            ApplicantAction::Enter(mut record) => {
+                self.check_same_history(leader, index, "a replacement");
+                self.hosts[index].admission_files().enter(&mut record)?;
+                self.hosts[index].mounted.truth = self.hosts[leader].mounted.truth;
+                self.count("members admitted");
+                let owner = WalMetadata {
+                    node: applicant.request().member.id(),
+                    cluster: ClusterId(record.cluster),
+                };
+                return self.join(index, owner, &record.members);
+            }
+            ApplicantAction::GiveUp(_) => {
+                self.kill(index);
+                return Ok(());
+            }
+            ApplicantAction::StayOut => {
+                self.check_stop(index, kvorum_member::admission::StopCause::Removed);
+                self.hosts[index].is_enabled = false;
+                return Ok(());
+            }
+        }
+        self.hosts[index].applicant = Some(applicant);
+        Ok(())
+    }
+
+    fn ask_for_promotion(&mut self, index: HostIndex) -> Outcome {
+        let host = &self.hosts[index];
+        let Some(process) = host.process.as_ref().filter(|it| it.has_published()) else {
+            return Ok(());
+        };
+        let Some(record) = host.admission_files().load()? else {
+            return Ok(());
+        };
+        let own = process.membership().member(process.owner.node);
+        let own = own.expect("it has published").clone();
+        if !own.is_learner || record.stage != (AdmissionStage::Entered { votes: true }) {
+            return Ok(host.admission_files().clear()?);
+        }
+        let leader = process
+            .membership()
+            .member(process.core.status().leadership.leader);
+        let leader = leader.and_then(|it| host_at(&it.peer_urls[0]));
+        if let Some(leader) = leader.filter(|it| self.is_confirmed_leader(*it)) {
+            let request = JoinRequest {
+                member: own,
+                cluster: Some(process.owner.cluster.0),
+                token: None,
+                history: HistoryStamp::Unsupported,
+                former_id: None,
+                step: JoinStep::Promote,
+            };
+            self.ask_leader(index, leader, &request);
+        }
+        Ok(())
+    }
+
+    /// Stands in for the read index that the server takes before it decides.
+    fn is_confirmed_leader(&self, index: HostIndex) -> bool {
+        let status = self.hosts[index]
+            .process
+            .as_ref()
+            .map(|it| it.core.status());
+        status.is_some_and(|it| it.leadership.settled) && self.hosts[index].mounted.truth.is_some()
+    }
+
+    fn ask_leader(
+        &mut self,
+        from: HostIndex,
+        index: HostIndex,
+        request: &JoinRequest,
+    ) -> JoinAnswer {
+        let Some(leader) = self.reach(from, index) else {
+            return JoinAnswer::NotLeader(Vec::new());
+        };
+        let policy = AdmissionPolicy {
+            is_enabled: self.hosts[index].settings.replaces_lost,
+            token: String::new(),
+            learners_max: 1,
+            settle_time: Duration::ZERO,
+        };
+        let contact = |member: &ClusterMember| {
+            let peer = host_at(&member.peer_urls[0]).and_then(|host| self.reach(index, host));
+            match peer.is_some_and(|it| it.owner.node == member.id()) {
+                true => (member.id(), Contact::Connected(Duration::ZERO)),
+                false => (member.id(), Contact::Silent(Duration::ZERO)),
+            }
+        };
+        let view = LeaderView {
+            policy: &policy,
+            cluster: leader.owner.cluster,
+            history: leader.core.history(),
+            leader: leader.owner.node,
+            membership: leader.membership(),
+            progress: &leader.core.replication_progress(),
+            replicas: &BTreeSet::new(),
+            contacts: leader.membership().members().map(contact).collect(),
+            callback_error: None,
+        };
+        match view.decide(request) {
+            LeaderDecision::Answer(answer) => answer,
+            LeaderDecision::Propose(change) => {
+                self.check_admission(from, index);
+                self.change_membership(index, &change);
+                JoinAnswer::NotLeader(Vec::new())
+            }
+        }
+    }
+
+    pub(super) fn change_membership(&mut self, leader: HostIndex, change: &MembershipChange) {
+        let process = self.hosts[leader].process.as_mut().expect("a leader runs");
+        let id = process.next_request_id();
+        let change = change.to_wire(id.0, process.membership());
+        process.core.input(CoreInput::ProposeConfChange(change));
+    }
+}
