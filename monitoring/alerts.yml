@@ -157,12 +157,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not uploaded a base for two days."
       - alert: KvorumBackupFailing
-        expr: increase(kvorum_backup_failures_total[5m]) > 0
+        expr: increase(kvorum_backup_failures_total[5m]) > 0 or max without (request, cause) (kvorum_backup_failing_seconds) > 0
         for: 30m
         labels:
           severity: warning
         annotations:
           summary: "Backup requests of {{ $labels.instance }} have been failing for 30 minutes."
+      - alert: KvorumBackupFailsRepeatedly
+        expr: increase(kvorum_backup_failures_total[90m]) > 0
+        for: 12h
+        labels:
+          severity: warning
+        annotations:
+          summary: "Backup requests of {{ $labels.instance }} have failed at least every 90 minutes for 12 hours."
       - alert: KvorumBackupGap
         expr: increase(kvorum_backup_gaps_total[1h]) > 0
         for: 0s

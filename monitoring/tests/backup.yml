@@ -38,3 +38,24 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: m1 }
             exp_annotations: { summary: Backup requests of m1 have been failing for 30 minutes. }
+  - interval: 30m
+    input_series:
+      - { series: 'kvorum_backup_failures_total{instance="hiccup"}', values: 0+0x10 3+0x20 }
+      - { series: 'kvorum_backup_failures_total{instance="m1"}', values: 0+0.5x30 }
+    alert_rule_test:
+      - { alertname: KvorumBackupFailsRepeatedly, eval_time: 11h, exp_alerts: [] }
+      - alertname: KvorumBackupFailsRepeatedly
+        eval_time: 14h
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: m1 }
+            exp_annotations: { summary: Backup requests of m1 have failed at least every 90 minutes for 12 hours. }
+  - interval: 1m
+    input_series:
+      # A request that hangs, or an object that is missing, counts as no failure.
+      - { series: 'kvorum_backup_failing_seconds{instance="m1",request="check",cause="missing"}', values: 1+60x40 }
+    alert_rule_test:
+      - alertname: KvorumBackupFailing
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: m1 }
+            exp_annotations: { summary: Backup requests of m1 have been failing for 30 minutes. }

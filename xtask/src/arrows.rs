@@ -29,7 +29,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "kvorum-backup",
         &["kvorum-proto", "kvorum-storage", "kvorum-member"],
     ),
-    ("kvorum-backup-store", &["kvorum-proto", "kvorum-backup"]),
+    (
+        "kvorum-backup-store",
+        &["kvorum-go", "kvorum-proto", "kvorum-backup", "kvorum-net"],
+    ),
     ("kvorum-logging", &[]),
     ("kvorum-metrics", &["kvorum-proto", "kvorum-logging"]),
     (

@@ -41,7 +41,7 @@ struct ThirdPartyProgram {
     build: fn(&Path) -> Result<()>,
 }
 
-const PEERS: [ThirdPartyProgram; 20] = [
+const PEERS: [ThirdPartyProgram; 21] = [
     ThirdPartyProgram {
         name: "etcd-3.7.1",
         sources: &["go/go.mod", "go/go.sum"],
@@ -93,7 +93,12 @@ const PEERS: [ThirdPartyProgram; 20] = [
     ThirdPartyProgram {
         name: "seaweedfs",
         sources: &[],
-        build: fetch_seaweedfs,
+        build: |directory| fetch_conda_program(directory, "seaweedfs=4.18", "weed"),
+    },
+    ThirdPartyProgram {
+        name: "rclone",
+        sources: &[],
+        build: |directory| fetch_conda_program(directory, "rclone=1.73.3", "rclone"),
     },
     ThirdPartyProgram {
         name: "age",
@@ -430,12 +435,10 @@ fn install_browser(directory: &Path) -> Result<()> {
     )?)
 }
 
-fn fetch_seaweedfs(directory: &Path) -> Result<()> {
-    conda_install(&directory.join("environment"), &["seaweedfs=4.18"])?;
-    Ok(std::os::unix::fs::symlink(
-        "environment/bin/weed",
-        directory.join("weed"),
-    )?)
+fn fetch_conda_program(directory: &Path, package: &str, program: &str) -> Result<()> {
+    conda_install(&directory.join("environment"), &[package])?;
+    let target = format!("environment/bin/{program}");
+    Ok(std::os::unix::fs::symlink(target, directory.join(program))?)
 }
 
 fn fetch_promtool(directory: &Path) -> Result<()> {

@@ -13,6 +13,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::root;
 
+mod backup_bugs;
 mod bugs;
 mod history_bugs;
 
@@ -53,7 +54,7 @@ struct Bug {
 
 /// The patches of each bug, with the number that enables it.
 fn numbered_bugs() -> impl Iterator<Item = (u32, &'static [Bug])> {
-    let lists = [bugs::BUGS, history_bugs::BUGS].into_iter();
+    let lists = [bugs::BUGS, history_bugs::BUGS, backup_bugs::BUGS].into_iter();
     (1..).zip(lists.flat_map(|list| list.chunk_by(|one, next| one.name == next.name)))
 }
 

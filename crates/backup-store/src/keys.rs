@@ -61,17 +61,16 @@ impl Recipients {
 pub struct Identities(pub(crate) Vec<Arc<dyn age::Identity + Send + Sync>>);
 
 impl Identities {
-    /// Reads one key per line, as `age-keygen` writes them.
+    /// Adds the keys of a file, one per line, as `age-keygen` writes them.
     ///
     /// # Errors
-    /// The file is unreadable, has no key, or has something else.
-    pub fn read(path: &Path) -> io::Result<Self> {
-        let mut identities = Self::default();
-        for (number, line) in key_lines(&std::fs::read(path)?)? {
+    /// The file has no key, or has something else.
+    pub fn add(&mut self, content: &[u8]) -> io::Result<()> {
+        for (number, line) in key_lines(content)? {
             if let Ok(key) = line.parse::<x25519::Identity>() {
-                identities.0.push(Arc::new(key));
+                self.0.push(Arc::new(key));
             } else if let Ok(key) = line.parse::<pq::Identity>() {
-                identities.0.push(Arc::new(key));
+                self.0.push(Arc::new(key));
             } else {
                 return Err(line_error(
                     number,
@@ -79,7 +78,16 @@ impl Identities {
                 ));
             }
         }
-        Ok(identities)
+        Ok(())
+    }
+}
+
+/// The path of a file of keys, for an error message. People paste the key itself in its place.
+pub fn describe_key_path(path: &Path) -> String {
+    let text = path.display().to_string();
+    match text.to_ascii_uppercase().contains(PRIVATE_PREFIX) {
+        true => "(a private key in place of a file's path)".to_owned(),
+        false => text,
     }
 }
 

@@ -1,7 +1,11 @@
 //! Reads and writes backups in a bucket or a folder. `kvorum_backup` decides what.
 
 mod bucket;
+mod cleanup;
 mod codec;
+mod deletion;
+mod failure;
+mod folder;
 mod keys;
 mod listing;
 mod location;
@@ -10,6 +14,7 @@ mod s3;
 
 pub use bucket::Bucket;
 pub use codec::ObjectEncoder;
-pub use keys::{Identities, Recipients};
+pub use failure::FailureCause;
+pub use keys::{Identities, Recipients, describe_key_path};
 pub use location::Location;
 pub use reader::{BackupReader, ReadProgress};

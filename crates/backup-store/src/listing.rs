@@ -1,85 +1,161 @@
-//! Lists chains and applies retention. A week has over a million objects per chain, so a member lists only what it needs.
+//! Lists chains. A week has over a million objects per chain, so a member lists only what it needs.
 
-use std::future::ready;
 use std::io;
 use std::ops::Range;
 
-use futures_util::stream::{self, BoxStream};
-use futures_util::{StreamExt as _, TryStreamExt as _};
-use kvorum_backup::{Catalog, Chain, ChainId, Object, ObjectName, Sweep};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use kvorum_backup::{Catalog, Chain, ChainId, Object, ObjectName, Survey, split_branches};
 use kvorum_proto::ids::LogIndex;
-use object_store::ObjectMeta;
 
-use crate::bucket::Bucket;
-use crate::s3::describe_error;
+use crate::bucket::{Bucket, BucketKind};
+use crate::failure::{FailureCause, describe_error};
+use crate::folder::Folder;
 
 /// Chains, and parts of one chain, that are listed at a time.
 const CONCURRENT_LISTINGS: usize = 8;
 const LOG_END: LogIndex = LogIndex(u64::MAX);
 
-type Listing<T> = BoxStream<'static, object_store::Result<T>>;
-
 impl Bucket {
-    /// Lists a chain's bases, and its log from the newest base on.
+    /// Tests the settings as far as that is possible without a change.
+    ///
+    /// # Errors
+    /// The bucket cannot be listed, or the folder cannot be written to.
+    pub async fn check_access(&self) -> io::Result<()> {
+        match self.in_folder(Folder::check_access).await? {
+            Some(()) => Ok(()),
+            None => self.list_folders("").await.map(drop),
+        }
+    }
+
+    /// Lists a chain's bases and markers, and its log from the newest base on. One that this user cannot continue is empty.
     ///
     /// # Errors
     /// A request failed.
-    pub async fn list_recent(&self, id: ChainId) -> io::Result<Chain> {
+    pub async fn list_to_continue(&self, id: ChainId) -> io::Result<Chain> {
+        match self.list_recent(id).await {
+            Err(error) if self.is_other_users(&error) => Ok(Chain::default()),
+            listed => listed,
+        }
+    }
+
+    /// Whether a chain's folder was made under another user ID.
+    fn is_other_users(&self, error: &io::Error) -> bool {
+        matches!(self.kind, BucketKind::Folder(_))
+            && FailureCause::of(error) == FailureCause::Permission
+    }
+
+    async fn list_recent(&self, id: ChainId) -> io::Result<Chain> {
+        let newest = |chain: &Chain| Some(chain.bases.last().copied().unwrap_or_default().index);
+        self.list_from(id, newest).await
+    }
+
+    /// Lists a chain's markers, and at least the `expected` objects that exist.
+    ///
+    /// # Errors
+    /// A request failed.
+    pub async fn check(&self, id: ChainId, expected: Vec<Object>) -> io::Result<Chain> {
         let mut chain = self.list_bases(id).await?;
-        let newest = chain.bases.last().copied().unwrap_or_default();
-        chain.logs = collect(self.list_log(id, newest.index..LOG_END))
-            .await?
-            .logs;
+        let logs: Vec<_> = expected
+            .into_iter()
+            .filter(|it| matches!(it, Object::Log(_)))
+            .collect();
+        let Some((first, last)) = logs.first().zip(logs.last()) else {
+            return Ok(chain);
+        };
+        let range = first.end().index..LogIndex(last.end().index.0 + 1);
+        // A directory can only be listed whole.
+        let found = self.in_folder(move |folder| {
+            let mut found = Chain::default();
+            for log in logs {
+                found.extend(folder.has(id.name(log))?.then_some(log));
+            }
+            Ok(found)
+        });
+        chain.logs = match found.await? {
+            Some(found) => found.logs,
+            None => self.list_log(id, range, usize::MAX).await?.logs,
+        };
         Ok(chain)
     }
 
-    /// Deletes expired objects. Returns false, and deletes nothing, if the member's own chain is not intact.
+    /// Lists the chains of the member's cluster.
     ///
     /// # Errors
     /// A request failed.
-    pub async fn sweep(&self, sweep: Sweep) -> io::Result<bool> {
-        let own = self.list_recent(sweep.chain).await?;
-        if !sweep.is_intact(&own) {
-            return Ok(false);
-        }
-        self.delete_expired(sweep, sweep.chain, own).await?;
-        if sweep.includes_other_chains() {
-            for id in self
-                .list_chain_ids(&ChainId::cluster_folder(sweep.chain.cluster))
-                .await?
+    pub async fn survey(&self, survey: Survey) -> io::Result<Catalog> {
+        let mut ids = self
+            .list_chain_ids(&ChainId::cluster_folder(survey.own.cluster))
+            .await?;
+        ids.retain(|id| *id != survey.own);
+        let mut catalog = Catalog::new();
+        for id in std::iter::once(survey.own).chain(ids) {
+            match self
+                .list_from(id, |chain| survey.log_start(id, chain))
+                .await
             {
-                // A recent base settles it without listing the log.
-                if id != sweep.chain && sweep.expired(id, &self.list_bases(id).await?).is_some() {
-                    self.delete_expired(sweep, id, self.list_recent(id).await?)
-                        .await?;
-                }
+                Err(error) if id != survey.own && self.is_other_users(&error) => {}
+                listed => drop(catalog.insert(id, listed?)),
             }
         }
-        Ok(true)
+        Ok(catalog)
     }
 
     pub(crate) async fn list_all(&self) -> io::Result<Catalog> {
         let mut ids = Vec::new();
         for folder in self.list_folders("").await? {
             // Others, such as `lost+found`, may be unreadable.
-            if u64::from_str_radix(&folder, 16).is_ok() {
+            if folder.len() == 16 && u64::from_str_radix(&folder, 16).is_ok() {
                 ids.extend(self.list_chain_ids(&folder).await?);
             }
         }
         let chains =
             stream::iter(ids).map(async |id| io::Result::Ok((id, self.list_chain(id).await?)));
-        let mut catalog: Catalog = chains
+        let mut folders: Catalog = chains
             .buffer_unordered(CONCURRENT_LISTINGS)
             .try_collect()
             .await?;
-        catalog.retain(|_, chain| chain.positions().next().is_some());
-        Ok(catalog)
+        folders.retain(|_, chain| chain.positions().next().is_some());
+        Ok(split_branches(folders))
+    }
+
+    /// Lists up to `count_max` of the log objects whose last entry is in `range`.
+    pub(crate) async fn list_log(
+        &self,
+        id: ChainId,
+        range: Range<LogIndex>,
+        count_max: usize,
+    ) -> io::Result<Chain> {
+        // Only S3 lists in order.
+        let (is_ordered, offset) = (
+            matches!(self.kind, BucketKind::S3(_)),
+            id.log_offset(range.start),
+        );
+        self.list_paths(id.log_folder(), Some(offset), move |chain, path| {
+            let Some(object) = ObjectName::parse(path).map(|name| name.object) else {
+                return true;
+            };
+            chain.extend(range.contains(&object.end().index).then_some(object));
+            chain.logs.len() < count_max && !(is_ordered && object.end().index >= range.end)
+        })
+        .await
+    }
+
+    async fn list_from(
+        &self,
+        id: ChainId,
+        log_start: impl FnOnce(&Chain) -> Option<LogIndex>,
+    ) -> io::Result<Chain> {
+        let mut chain = self.list_bases(id).await?;
+        if let Some(start) = log_start(&chain) {
+            chain.logs = self.list_log(id, start..LOG_END, usize::MAX).await?.logs;
+        }
+        Ok(chain)
     }
 
     async fn list_chain(&self, id: ChainId) -> io::Result<Chain> {
         let mut chain = self.list_bases(id).await?;
         let mut bounds = vec![LogIndex(0)];
-        if self.folder.is_some() {
+        if matches!(self.kind, BucketKind::Folder(_)) {
             // While a member writes, a directory may show a new file without the one before it. That would look
             // like a lost object, so find an end first: everything up to it exists before the real listing begins.
             let newest = self.list_recent(id).await?.positions().max();
@@ -87,29 +163,13 @@ impl Bucket {
         } else {
             bounds.extend(chain.bases.iter().map(|base| base.index).chain([LOG_END]));
         }
-        let parts =
-            stream::iter(bounds.windows(2)).map(|two| collect(self.list_log(id, two[0]..two[1])));
+        let parts = stream::iter(bounds.windows(2));
+        let parts = parts.map(|two| self.list_log(id, two[0]..two[1], usize::MAX));
         let mut parts = parts.buffer_unordered(CONCURRENT_LISTINGS);
         while let Some(part) = parts.try_next().await? {
             chain.logs.extend(part.logs);
         }
         Ok(chain)
-    }
-
-    async fn delete_expired(&self, sweep: Sweep, id: ChainId, chain: Chain) -> io::Result<()> {
-        let Some(expired) = sweep.expired(id, &chain) else {
-            return Ok(());
-        };
-        for base in expired.bases {
-            self.delete(stream::iter([Ok(id.name(Object::Base(base)))]))
-                .await?;
-        }
-        self.delete(self.list_log(id, LogIndex(0)..expired.log_before))
-            .await?;
-        if id != sweep.chain {
-            self.remove_chain_folder(id).await?;
-        }
-        Ok(())
     }
 
     async fn list_chain_ids(&self, cluster_folder: &str) -> io::Result<Vec<ChainId>> {
@@ -118,6 +178,18 @@ impl Bucket {
     }
 
     async fn list_folders(&self, parent: &str) -> io::Result<Vec<String>> {
+        let relative = parent.to_owned();
+        let names = self.in_folder(move |folder| {
+            let mut names = Vec::new();
+            folder.list(&relative, |name| {
+                names.push(name);
+                true
+            })?;
+            Ok(names)
+        });
+        if let Some(names) = names.await? {
+            return Ok(names);
+        }
         let listed = self
             .store
             .list_with_delimiter(Some(&self.path(parent)))
@@ -130,38 +202,40 @@ impl Bucket {
     }
 
     async fn list_bases(&self, id: ChainId) -> io::Result<Chain> {
-        collect(self.parse_names(self.store.list(Some(&self.path(&id.base_folder()))))).await
+        self.list_paths(id.base_folder(), None, move |chain, path| {
+            chain.add_path(id, path);
+            true
+        })
+        .await
     }
 
-    /// Lists the log objects whose last entry is in `range`.
-    fn list_log(&self, id: ChainId, range: Range<LogIndex>) -> Listing<ObjectName> {
-        let (folder, offset) = (
-            self.path(&id.log_folder()),
-            self.path(&id.log_offset(range.start)),
-        );
-        let names = self.parse_names(self.store.list_with_offset(Some(&folder), &offset));
-        let is_wanted = move |name: &ObjectName| name.object.end().index < range.end;
-        match self.folder {
-            // Only S3 lists in order.
-            Some(_) => names.try_filter(move |name| ready(is_wanted(name))).boxed(),
-            None => names
-                .try_take_while(move |name| ready(Ok(is_wanted(name))))
-                .boxed(),
+    /// Gives the paths in a folder to `add` until that returns false. S3 leaves out those before `offset`.
+    async fn list_paths(
+        &self,
+        relative: String,
+        offset: Option<String>,
+        add: impl Fn(&mut Chain, &str) -> bool + Send + 'static,
+    ) -> io::Result<Chain> {
+        let mut chain = Chain::default();
+        if let BucketKind::Folder(_) = self.kind {
+            let listed = self.in_folder(move |folder| {
+                folder.list(&relative, |path| add(&mut chain, &path))?;
+                Ok(chain)
+            });
+            return Ok(listed.await?.unwrap_or_default());
         }
+        let folder = self.path(&relative);
+        let mut listing = match offset {
+            Some(offset) => self
+                .store
+                .list_with_offset(Some(&folder), &self.path(&offset)),
+            None => self.store.list(Some(&folder)),
+        };
+        while let Some(object) = listing.try_next().await.map_err(describe_error)? {
+            if !add(&mut chain, self.relative(&object.location)) {
+                break;
+            }
+        }
+        Ok(chain)
     }
-
-    fn parse_names(&self, listing: Listing<ObjectMeta>) -> Listing<ObjectName> {
-        let bucket = self.clone();
-        let parse =
-            move |it: ObjectMeta| ready(Ok(ObjectName::parse(bucket.relative(&it.location))));
-        listing.try_filter_map(parse).boxed()
-    }
-}
-
-async fn collect(mut names: Listing<ObjectName>) -> io::Result<Chain> {
-    let mut chain = Chain::default();
-    while let Some(name) = names.try_next().await.map_err(describe_error)? {
-        chain.extend([name.object]);
-    }
-    Ok(chain)
 }

@@ -13,8 +13,8 @@ use tokio::sync::Semaphore;
 
 use crate::bucket::Bucket;
 use crate::codec;
+use crate::failure::describe_error;
 use crate::keys::Identities;
-use crate::s3::describe_error;
 
 /// A base is fetched in ranges, each with its own timeout and retries.
 const RANGE_BYTES: u64 = 8 << 20;

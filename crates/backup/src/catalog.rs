@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_proto::ids::LogIndex;
 
-use crate::name::{ChainId, LogRange, Object, Position};
+use crate::marker::Marker;
+use crate::name::{ChainId, LogRange, Object, ObjectName, Position, Run};
 
 /// The chains of a backup.
 pub type Catalog = BTreeMap<ChainId, Chain>;
@@ -16,6 +17,8 @@ pub struct Chain {
     pub bases: BTreeSet<Position>,
     /// The log objects, ordered by their last entry.
     pub logs: BTreeSet<LogRange>,
+    /// The markers in its folder.
+    pub markers: BTreeSet<Marker>,
 }
 
 /// A part of a chain in which every entry can be restored.
@@ -39,6 +42,34 @@ impl Extend<Object> for Chain {
 }
 
 impl Chain {
+    /// Adds what is stored at `path`, unless that belongs to another program.
+    pub fn add_path(&mut self, id: ChainId, path: &str) {
+        self.extend(ObjectName::parse(path).map(|name| name.object));
+        if path.contains("/base/") {
+            self.markers.extend(Marker::parse(id, path));
+        }
+    }
+
+    /// Whether the chain has this object.
+    pub fn has(&self, object: Object) -> bool {
+        match object {
+            Object::Base(base) => self.bases.contains(&base),
+            Object::Log(log) => self.logs.contains(&log),
+        }
+    }
+
+    /// Whether a member has found that the chain may have the only copy of writes.
+    pub fn is_kept(&self) -> bool {
+        self.markers.contains(&Marker::Keep)
+    }
+
+    pub(crate) fn claims(&self) -> impl Iterator<Item = Run> {
+        self.markers.iter().filter_map(|marker| match marker {
+            Marker::Claim(run) => Some(*run),
+            Marker::Keep => None,
+        })
+    }
+
     /// The parts that can be restored, oldest first. Entries are missing between them.
     pub fn spans(&self) -> Vec<Span> {
         let mut spans: Vec<Span> = Vec::new();
@@ -69,13 +100,13 @@ impl Chain {
     }
 
     /// The end of each object, in no particular order.
-    pub fn positions(&self) -> impl Iterator<Item = Position> {
+    pub fn positions(&self) -> impl Iterator<Item = Position> + Clone {
         let logs = self.logs.iter().map(|log| log.last);
         self.bases.iter().copied().chain(logs)
     }
 
     /// The log objects that continue `base` without a hole.
-    pub(crate) fn log_after(&self, base: Position) -> impl Iterator<Item = LogRange> {
+    pub fn log_after(&self, base: Position) -> impl Iterator<Item = LogRange> {
         let mut next = base.index;
         next.0 += 1;
         self.logs.iter().copied().filter(move |log| {

@@ -3,23 +3,20 @@
 use std::time::Duration;
 
 use crate::catalog::{Catalog, Chain};
-use crate::format::decode_log;
 use crate::name::{ChainId, Object, Position};
-use crate::source::ObjectSource;
+use crate::source::{ObjectSource, read_records};
 
-/// Members whose clocks differ by more may look like different histories. The operator then has to pick a chain.
+/// Clocks that differ by more may look like different histories, if nothing else compares the chains.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(5);
+
+type Named<'a> = (&'a ChainId, &'a Chain);
 
 /// Returns two chains that cannot belong to the same history.
 pub fn find_fork(catalog: &Catalog, source: &impl ObjectSource) -> Option<[ChainId; 2]> {
     let chains = || catalog.iter().filter(|(_, chain)| !chain.bases.is_empty());
-    for one in chains() {
-        for other in chains().filter(|other| other.0 != one.0) {
-            if one.0.cluster != other.0.cluster
-                || one.0.has_other_history_than(other.0)
-                || starts_behind(one, other.1)
-                || ends_differently(one.1, other, source)
-            {
+    for (number, one) in chains().enumerate() {
+        for other in chains().skip(number + 1) {
+            if are_different(one, other, source) {
                 return Some([*one.0, *other.0]);
             }
         }
@@ -35,36 +32,64 @@ pub fn find_fork(catalog: &Catalog, source: &impl ObjectSource) -> Option<[Chain
         .map(|two| [*two[0].1, *two[1].1])
 }
 
+fn are_different(one: Named<'_>, other: Named<'_>, source: &impl ObjectSource) -> bool {
+    let is_same_history = one.0.has_same_history_as(other.0);
+    if one.0.cluster != other.0.cluster || is_same_history == Some(false) {
+        return true;
+    }
+    let ends = [(one, other), (other, one)].map(|(it, other)| has_same_end(it.1, other, source));
+    if ends.iter().any(Option::is_some) {
+        return ends.contains(&Some(false));
+    }
+    let is_behind = starts_behind(one, other.1) || starts_behind(other, one.1);
+    let is_marked = one.1.is_kept() || other.1.is_kept();
+    let is_same_member = one.0.member == other.0.member;
+    // The times decide only where nothing else does, because a clock may have been wrong.
+    (is_same_member && (is_marked || overlaps(one.1, other.1)))
+        || (is_behind && (is_marked || is_same_history.is_none()))
+}
+
+/// Whether each chain goes on beyond the start of the other. One member writes its chains one after another.
+pub(crate) fn overlaps(one: &Chain, other: &Chain) -> bool {
+    let passes_start = |it: &Chain, other: &Chain| {
+        let start = other.bases.first().map(|base| base.index);
+        start.is_some_and(|start| it.positions().any(|at| at.index > start))
+    };
+    passes_start(one, other) && passes_start(other, one)
+}
+
+/// Whether the names in one folder show two different logs.
+pub(crate) fn contradicts_itself(folder: &Chain) -> bool {
+    let mut logs = folder.logs.iter().zip(folder.logs.iter().skip(1));
+    logs.any(|(one, next)| {
+        !can_follow(one.last, next.last)
+            || (one.last.index == next.last.index && one.sum != next.sum)
+    })
+}
+
 /// Whether a chain lacks entries that `other` had before it started.
-fn starts_behind((id, chain): (&ChainId, &Chain), other: &Chain) -> bool {
+fn starts_behind((id, chain): Named<'_>, other: &Chain) -> bool {
     let earlier = other
         .positions()
         .filter(|at| id.started.since(at.time) > CLOCK_DIFFERENCE_MAX);
-    earlier.map(|at| at.index).max() > chain.bases.first().map(|base| base.index)
+    let first = chain.bases.first().map(|base| base.index);
+    first.is_some() && earlier.map(|at| at.index).max() > first
 }
 
-/// Whether `other` has a different entry where `chain` ends. An unreadable object proves nothing.
-fn ends_differently(
-    chain: &Chain,
-    (id, other): (&ChainId, &Chain),
-    source: &impl ObjectSource,
-) -> bool {
-    let compare = || {
-        let end = chain.logs.last()?;
-        let range = other
-            .logs
-            .iter()
-            .rfind(|log| log.contains(end.last.index))?;
-        let names = [id.name(Object::Log(*range))];
-        let content = source.read_logs(&names).next()?.ok()?;
-        let records = decode_log(&names[0], &content).ok()?.records;
-        Some(records[(end.last.index.0 - range.first.0) as usize].sum() != end.sum)
-    };
-    compare().unwrap_or(false)
+/// Whether `other` has the entry with which `chain` ends; `None` if that shows nothing.
+fn has_same_end(chain: &Chain, (id, other): Named<'_>, source: &impl ObjectSource) -> Option<bool> {
+    let end = chain.logs.last()?;
+    let mut logs = other.logs.iter();
+    let range = logs.rfind(|log| log.contains(end.last.index))?;
+    let records = read_records(source, id.name(Object::Log(*range)))?;
+    let record = &records[(end.last.index.0 - range.first.0) as usize];
+    // Every history has empty entries.
+    let is_same = record.sum() == end.sum;
+    (!is_same || !record.applied.entry.data().is_empty()).then_some(is_same)
 }
 
 /// In one log, terms never fall and each entry adds at most one revision.
-fn can_follow(earlier: Position, later: Position) -> bool {
+pub(crate) fn can_follow(earlier: Position, later: Position) -> bool {
     let entries = (later.index.0 - earlier.index.0) as i64;
     (0..=entries).contains(&(later.revision - earlier.revision))
         && (later.term == earlier.term || (later.term > earlier.term && entries > 0))

@@ -1,5 +1,6 @@
 //! The contents of objects, before compression and encryption. See `docs/formats/backup.md`.
 
+use std::fmt::Display;
 use std::io::{self, Read};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -10,9 +11,10 @@ use kvorum_proto::raftpb::Entry;
 use prost::Message as _;
 
 use crate::name::{Object, ObjectName, Position, WallTime};
+use crate::stamps::Stamp;
 
 /// The format that this release writes. It also reads all older ones.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 
 const MAGIC: [u8; 8] = *b"KVORUMbk";
 
@@ -38,14 +40,14 @@ pub enum FormatError {
 pub struct Record {
     /// The entry and its result.
     pub applied: AppliedEntry,
-    /// When the member applied it.
-    pub time: WallTime,
+    /// Its times.
+    pub stamp: Stamp,
 }
 
 impl Record {
     /// The state after the entry.
     pub fn position(&self) -> Position {
-        position_after(&self.applied, self.time)
+        position_after(&self.applied, self.stamp.time)
     }
 
     /// See [`LogRange::sum`](crate::LogRange::sum).
@@ -63,8 +65,8 @@ pub struct LogContent {
     pub records: Vec<Record>,
 }
 
-/// The first bytes of every object. In a base, a snapshot stream follows.
-pub fn encode_header(name: &ObjectName) -> Vec<u8> {
+/// The first bytes of every object. In a base, a snapshot stream follows, and in a marker nothing.
+pub fn encode_header(name: &impl Display) -> Vec<u8> {
     let name = name.to_string();
     let mut header = MAGIC.to_vec();
     header.put_u32_le(VERSION);
@@ -91,17 +93,26 @@ pub fn encode_log(name: &ObjectName, records: Bytes) -> [Bytes; 3] {
 /// The content is damaged, too new, or does not match `name`.
 pub fn decode_log(name: &ObjectName, content: &Bytes) -> Result<LogContent, FormatError> {
     let mut rest = &content[..];
-    let scheme = read_header(name, &mut rest)?;
+    let (version, scheme) = read_header(name, &mut rest)?;
     let (records, checksum) = rest
         .split_last_chunk()
         .ok_or(FormatError::Damaged("truncated"))?;
     if crc32c::crc32c(&content[..content.len() - checksum.len()]) != u32::from_le_bytes(*checksum) {
         return Err(FormatError::Damaged("wrong checksum"));
     }
-    let records =
-        decode_records(content.slice_ref(records)).ok_or(FormatError::Damaged("invalid record"))?;
+    let records = decode_records(content.slice_ref(records), version)
+        .ok_or(FormatError::Damaged("invalid record"))?;
     let indexes = records.iter().map(|record| record.applied.entry.index());
-    let end = records.last().map(|last| (last.position(), last.sum()));
+    let run = name.object.end().run;
+    let end = (records.last()).map(|last| {
+        (
+            Position {
+                run,
+                ..last.position()
+            },
+            last.sum(),
+        )
+    });
     match name.object {
         Object::Log(range)
             if indexes.eq(range.first.0..=range.last.index.0)
@@ -116,8 +127,11 @@ pub fn decode_log(name: &ObjectName, content: &Bytes) -> Result<LogContent, Form
     }
 }
 
-/// Checks an object's header and returns its digest scheme.
-pub(crate) fn read_header(name: &ObjectName, input: &mut impl Read) -> Result<u32, FormatError> {
+/// Checks an object's header and returns the versions of its format and its digest.
+pub(crate) fn read_header(
+    name: &ObjectName,
+    input: &mut impl Read,
+) -> Result<(u32, u32), FormatError> {
     if read_array(input)? != MAGIC {
         return Err(FormatError::Damaged("wrong magic number"));
     }
@@ -131,7 +145,7 @@ pub(crate) fn read_header(name: &ObjectName, input: &mut impl Read) -> Result<u3
     if found != name.to_string().as_bytes() {
         return Err(FormatError::Name(String::from_utf8_lossy(&found).into()));
     }
-    Ok(scheme)
+    Ok((version, scheme))
 }
 
 fn read_array<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {
@@ -145,12 +159,14 @@ pub(crate) fn position_after(applied: &AppliedEntry, time: WallTime) -> Position
         term: Term(applied.entry.term()),
         revision: applied.revision,
         time,
+        ..Position::default()
     }
 }
 
 /// Appends one record of a log object.
-pub fn encode_record(applied: &AppliedEntry, time: WallTime, output: &mut Vec<u8>) {
-    output.put_u64_le(time.0);
+pub fn encode_record(applied: &AppliedEntry, stamp: Stamp, output: &mut Vec<u8>) {
+    output.put_u64_le(stamp.time.0);
+    output.put_u64_le(stamp.time.0.saturating_sub(stamp.earliest.0));
     output.put_i64_le(applied.revision);
     output.put_u32_le(applied.checksums.log);
     output.put_u32_le(applied.checksums.state);
@@ -158,10 +174,15 @@ pub fn encode_record(applied: &AppliedEntry, time: WallTime, output: &mut Vec<u8
     applied.entry.encode_raw(output);
 }
 
-pub(crate) fn decode_records(mut bytes: Bytes) -> Option<Vec<Record>> {
+pub(crate) fn decode_records(mut bytes: Bytes, version: u32) -> Option<Vec<Record>> {
     let mut records = Vec::new();
     while !bytes.is_empty() {
         let time = WallTime(bytes.try_get_u64_le().ok()?);
+        let lateness = match version {
+            ..2 => 0,
+            _ => bytes.try_get_u64_le().ok()?,
+        };
+        let earliest = WallTime(time.0.saturating_sub(lateness));
         let revision = bytes.try_get_i64_le().ok()?;
         let checksums = EntryChecksums {
             log: bytes.try_get_u32_le().ok()?,
@@ -175,7 +196,7 @@ pub(crate) fn decode_records(mut bytes: Bytes) -> Option<Vec<Record>> {
                 revision,
                 checksums,
             },
-            time,
+            stamp: Stamp { time, earliest },
         });
     }
     Some(records)

@@ -6,12 +6,15 @@
 //! A cluster ID does not identify a history: `--force-new-cluster` keeps it, and a fresh start with the same flags
 //! derives it again. So objects of different chains are never combined.
 //!
-//! The [`Shipper`] decides what to upload, a [`Sweep`] what to delete, and [`restore()`] what to read. The first two
-//! need only object names, and so no private key. `docs/formats/backup.md` describes names and contents.
+//! The [`Shipper`] decides what to upload and what to delete, and [`restore()`] what to read. The shipper
+//! needs only object names, and so no private key. `docs/formats/backup.md` describes names and contents.
 
+mod bookmark;
+mod branches;
 mod catalog;
 mod forks;
 pub mod format;
+mod marker;
 mod name;
 mod plan;
 mod queue;
@@ -19,14 +22,21 @@ mod restore;
 mod retention;
 mod shipper;
 mod source;
+mod stamps;
 #[cfg(test)]
 mod tests;
+mod time_doubts;
 
+pub use bookmark::Bookmark;
+pub use branches::split_branches;
 pub use catalog::{Catalog, Chain, Span};
 pub use forks::find_fork;
-pub use name::{ChainId, LogRange, Object, ObjectName, Position, WallTime};
+pub use marker::Marker;
+pub use name::{ChainId, LogRange, Object, ObjectName, Position, Run, WallTime};
 pub use plan::{Target, Unreachable};
 pub use restore::{RestoreError, Restored, error_with_causes, restore};
-pub use retention::{Expired, Sweep};
-pub use shipper::{Action, BackupStatus, Bookmark, Now, Outcome, Policy, Shipper};
+pub use retention::{Cleanup, Survey};
+pub use shipper::{Action, BackupStatus, Outcome, Policy, Shipper, StartingMember};
 pub use source::ObjectSource;
+pub use stamps::{Now, Stamp};
+pub use time_doubts::{TimeDoubt, find_time_doubts};

@@ -43,21 +43,25 @@ pub struct ChainId {
     pub member: MemberId,
     /// Tells apart copies of a member, and starts with a wrong clock. It may also name the history.
     pub random: u64,
+    /// The last run of a chain that shares its folder with a longer one; see [`split_branches`](crate::split_branches).
+    pub branch: Option<u32>,
 }
 
 impl ChainId {
     /// Names the chain's history inside [`random`](Self::random), where readers that know nothing of it are not
     /// disturbed. The other fields must be final.
     pub(crate) fn name_history(&mut self, history: HistoryId) {
-        let tag = u64::from(crc32c::crc32c(&history.to_bits().to_be_bytes())) % (1 << TAG_BITS);
-        let low = ((self.random >> (2 * TAG_BITS)) << TAG_BITS) | tag;
+        let low = ((self.random >> (2 * TAG_BITS)) << TAG_BITS) | tag_of(history);
         self.random = (self.seal(low) << (u64::BITS - TAG_BITS)) | low;
     }
 
-    /// Whether both chains name a history, and not the same.
-    pub fn has_other_history_than(&self, other: &Self) -> bool {
-        let tags = self.history_tag().zip(other.history_tag());
-        tags.is_some_and(|(one, other)| one != other)
+    /// Whether both chains name the same history; `None` unless both name one.
+    pub(crate) fn has_same_history_as(&self, other: &Self) -> Option<bool> {
+        Some(self.history_tag()? == other.history_tag()?)
+    }
+
+    pub(crate) fn names_other_history_than(&self, history: HistoryId) -> bool {
+        self.history_tag().is_some_and(|tag| tag != tag_of(history))
     }
 
     fn history_tag(&self) -> Option<u64> {
@@ -81,7 +85,7 @@ impl ChainId {
     pub fn folder(&self) -> String {
         let cluster = Self::cluster_folder(self.cluster);
         let (started, member) = (self.started.0, self.member.0);
-        format!("{cluster}/{started:014}-{member:016x}-{self}")
+        format!("{cluster}/{started:014}-{member:016x}-{:016x}", self.random)
     }
 
     /// The reverse of [`folder`](Self::folder).
@@ -93,6 +97,7 @@ impl ChainId {
             started: WallTime(number(10)?),
             member: MemberId(number(16)?),
             random: number(16)?,
+            branch: None,
         };
         (id.folder() == folder).then_some(id)
     }
@@ -121,9 +126,33 @@ impl ChainId {
     }
 }
 
+fn tag_of(history: HistoryId) -> u64 {
+    u64::from(crc32c::crc32c(&history.to_bits().to_be_bytes())) % (1 << TAG_BITS)
+}
+
 impl fmt::Display for ChainId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.random)
+        match self.branch {
+            None => write!(f, "{:016x}", self.random),
+            Some(run) => write!(f, "{run:08x}{:08x}", self.random as u32),
+        }
+    }
+}
+
+/// The part of a chain that one process has written. The default is that of the process that started the chain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Run {
+    /// A random number.
+    pub id: u32,
+    /// The ID of the run that this one continues.
+    pub parent: u32,
+    /// The last entry of the parent that this one builds on.
+    pub link: LogIndex,
+}
+
+impl Run {
+    pub(crate) fn is_first(self) -> bool {
+        self.id == 0
     }
 }
 
@@ -138,6 +167,8 @@ pub struct Position {
     pub revision: i64,
     /// When the entry was applied, or the base was taken.
     pub time: WallTime,
+    /// The process that has shipped it.
+    pub run: Run,
 }
 
 impl Position {
@@ -147,7 +178,7 @@ impl Position {
             index: view.applied,
             term: view.term,
             revision: view.keys.current_revision(),
-            time: WallTime(0),
+            ..Self::default()
         }
     }
 }
@@ -211,19 +242,28 @@ impl ObjectName {
         let mut parts = file.split('-');
         // Parsing as signed leaves room to add 1 to any index.
         let mut number = |radix| i64::from_str_radix(parts.next()?, radix).ok();
-        let last = Position {
+        let mut last = Position {
             index: LogIndex(number(10)? as u64),
-            term: Term(number(10)? as u64),
+            // That of a claim is 0.
+            term: Term(number(10).filter(|it| *it > 0)? as u64),
             revision: number(10)?,
             time: WallTime(number(10)? as u64),
+            run: Run::default(),
         };
-        let name = ChainId::parse(chain)?.name(match kind {
-            "base" => Object::Base(last),
-            _ => Object::Log(LogRange {
-                last,
-                first: LogIndex(number(10)? as u64),
-                sum: number(16)? as u32,
-            }),
+        let log = match kind {
+            "base" => None,
+            _ => Some((LogIndex(number(10)? as u64), number(16)? as u32)),
+        };
+        if let Some(id) = number(16) {
+            last.run = Run {
+                id: id as u32,
+                parent: number(16)? as u32,
+                link: LogIndex(number(10)? as u64),
+            };
+        }
+        let name = ChainId::parse(chain)?.name(match log {
+            None => Object::Base(last),
+            Some((first, sum)) => Object::Log(LogRange { last, first, sum }),
         });
         (name.to_string() == path).then_some(name)
     }
@@ -236,6 +276,7 @@ impl fmt::Display for ObjectName {
             term,
             revision,
             time,
+            run,
         } = self.object.end();
         let end = format!("{:020}-{term}-{revision}-{}", index.0, time.0);
         match self.object {
@@ -243,6 +284,10 @@ impl fmt::Display for ObjectName {
             Object::Log(LogRange { first, sum, .. }) => {
                 write!(f, "{}/{end}-{first}-{sum:08x}", self.chain.log_folder())
             }
+        }?;
+        match run.is_first() {
+            true => Ok(()),
+            false => write!(f, "-{:08x}-{:08x}-{}", run.id, run.parent, run.link.0),
         }
     }
 }

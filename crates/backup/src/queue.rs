@@ -6,8 +6,9 @@ use bytes::{Buf as _, Bytes};
 use kvorum_member::apply::AppliedEntry;
 use kvorum_proto::ids::{LogIndex, Moment};
 
-use crate::format::{Record, decode_records, encode_record, position_after};
+use crate::format::{Record, VERSION, decode_records, encode_record, position_after};
 use crate::name::{LogRange, Position, WallTime};
+use crate::stamps::Stamp;
 
 #[derive(Debug, Default)]
 pub(crate) struct LogQueue {
@@ -36,10 +37,10 @@ impl LogQueue {
     pub(crate) fn push(
         &mut self,
         entry: &AppliedEntry,
-        (now, time): (Moment, WallTime),
+        (now, stamp): (Moment, Stamp),
         object_bytes: usize,
     ) {
-        let last = position_after(entry, time);
+        let last = position_after(entry, stamp.time);
         let open = self.open.get_or_insert_with(|| OpenObject {
             since: now,
             first: last.index,
@@ -48,7 +49,7 @@ impl LogQueue {
             records: Vec::with_capacity(self.last_object_bytes / 4 * 5),
         });
         let before = open.records.len();
-        encode_record(entry, time, &mut open.records);
+        encode_record(entry, stamp, &mut open.records);
         (open.last, open.last_data_bytes) = (last, entry.entry.data().len());
         self.bytes += open.records.len() - before;
         if open.records.len() >= object_bytes {
@@ -103,8 +104,16 @@ impl LogQueue {
                 return;
             }
             let mut changed = Vec::with_capacity(records.len());
-            for record in decode_records(records.clone()).expect("push encoded these records") {
-                encode_record(&record.applied, stamp(record.time), &mut changed);
+            for record in decode_records(records.clone(), VERSION).expect("push encoded them") {
+                let time = stamp(record.stamp.time);
+                encode_record(
+                    &record.applied,
+                    Stamp {
+                        time,
+                        ..record.stamp
+                    },
+                    &mut changed,
+                );
             }
             range.last.time = stamp(range.last.time);
             *records = changed.into();
@@ -117,7 +126,7 @@ impl LogQueue {
             .sealed
             .iter()
             .find(|(range, _)| range.contains(index))?;
-        decode_records(records.clone())?
+        decode_records(records.clone(), VERSION)?
             .into_iter()
             .nth((index.0 - range.first.0) as usize)
     }

@@ -94,7 +94,7 @@ pub fn restore<V: Vfs>(
                 let content = content.map_err(Cause::from);
                 content
                     .and_then(|it| replay.apply_object(name, &it))
-                    .map_err(|cause| (*name, cause))
+                    .map_err(|cause| (name, cause))
             });
         let position = replay.position;
         let Err((name, cause)) = replayed else {
@@ -107,9 +107,9 @@ pub fn restore<V: Vfs>(
                 failures,
             });
         };
-        let failure = describe_failure(name, &*cause);
+        let failure = describe_failure(*name, &*cause);
         failures.push(format!("{failure}; the last state before it is {position}"));
-        unusable.push(name);
+        unusable.push(*name);
     }
     Err(RestoreError::Objects(failures))
 }

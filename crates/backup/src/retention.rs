@@ -1,58 +1,252 @@
-//! Decides which objects have expired.
+//! Decides what to delete.
+//!
+//! An object expires only on two kinds of evidence. Its stamp is older than the period. And this data directory has
+//! been running for a whole period since it had that state, which no wall clock can fake.
+//!
+//! Another chain must also be part of this member's past. One that is not may have the only copy of its writes, so it
+//! gets a [`Marker::Keep`](crate::Marker::Keep): later on, and for other members, nothing would show that.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kvorum_member::history::HistoryId;
 use kvorum_proto::ids::LogIndex;
 
-use crate::catalog::Chain;
-use crate::name::{ChainId, Position, WallTime};
+use crate::catalog::{Catalog, Chain};
+use crate::forks::{can_follow, contradicts_itself, overlaps};
+use crate::name::{ChainId, Position, Run, WallTime};
 
-/// One pass over the chains of a cluster. It needs each chain's bases, and its log from the newest base on.
+/// Milestones per period. It bounds the bookmark, and objects stay longer by this fraction at most.
+const MILESTONES_MAX: u32 = 64;
+/// A stamp that is further ahead says nothing about an object's age.
+const CLOCK_LEAD_MAX: Duration = Duration::from_hours(1);
+
+/// A base, and the directory's uptime when that was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sweep {
-    /// The member's own chain, to be checked first.
-    pub chain: ChainId,
-    /// How far the member believes that its chain reaches.
-    pub(crate) restorable: LogIndex,
-    pub(crate) now: WallTime,
-    pub(crate) keep: Duration,
-    pub(crate) shipped_for: Duration,
+pub(crate) struct Milestone {
+    pub(crate) base: Position,
+    pub(crate) uptime: Duration,
 }
 
-/// Objects to delete. The bases go first, so that an interrupted sweep leaves no base without its log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Expired {
-    /// Bases, oldest first.
-    pub bases: Vec<Position>,
-    /// The log objects that end before this index.
-    pub log_before: LogIndex,
+/// A listing of all chains of the member's cluster: their bases and markers, and part of their logs.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// The member's own chain, which must be listed even if its folder is not.
+    pub own: ChainId,
+    history: Option<HistoryId>,
+    absorbed: BTreeSet<ChainId>,
+    /// Entries up to here have been judged, or are in this member's past.
+    judged: LogIndex,
+    /// The newest base that this directory has had for a whole period.
+    old: Option<Position>,
 }
 
-impl Sweep {
-    /// Whether the member's chain still has what was shipped. If not, nothing may be deleted.
-    pub fn is_intact(&self, own: &Chain) -> bool {
-        own.tip()
-            .is_some_and(|tip| tip.end().index >= self.restorable)
-    }
-
-    /// Whether other chains can expire. A cluster that came back empty must not erase the backup that it needs, so
-    /// the data directory has to ship for a whole period first.
-    pub fn includes_other_chains(&self) -> bool {
-        !self.keep.is_zero() && self.shipped_for >= self.keep
-    }
-
-    /// The expired objects of a chain of this cluster.
-    pub fn expired(&self, id: ChainId, chain: &Chain) -> Option<Expired> {
-        let is_old = |time| !self.keep.is_zero() && self.now.since(time) > self.keep;
-        let old_bases = chain.bases.iter().take_while(|base| is_old(base.time));
-        let mut bases: Vec<_> = old_bases.copied().collect();
-        if id == self.chain {
-            // The start of the period is restored from the last base before it.
-            let log_before = bases.pop()?.index;
-            return Some(Expired { bases, log_before });
+impl Survey {
+    /// Where the listing of a chain's log begins, given its bases and markers. A week has a million objects.
+    pub fn log_start(&self, id: ChainId, chain: &Chain) -> Option<LogIndex> {
+        let newest = chain.bases.last().copied().unwrap_or_default().index;
+        if id == self.own && chain.is_kept() {
+            // Another writer may have left a branch anywhere.
+            Some(LogIndex(0))
+        } else if id == self.own {
+            Some(newest)
+        } else if self.is_foreign(id, chain) {
+            None
+        } else if self.old.is_some_and(|old| newest <= old.index) {
+            Some(newest)
+        } else {
+            Some(newest.max(self.judged))
         }
-        let has_ended = is_old(id.started) && chain.positions().all(|at| is_old(at.time));
-        let log_before = LogIndex(u64::MAX);
-        (has_ended && self.includes_other_chains()).then_some(Expired { bases, log_before })
+    }
+
+    fn is_foreign(&self, id: ChainId, chain: &Chain) -> bool {
+        let has_other_history = self
+            .history
+            .is_some_and(|it| id.names_other_history_than(it));
+        chain.is_kept() || (has_other_history && !self.absorbed.contains(&id))
+    }
+}
+
+/// A change to the bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Cleanup {
+    /// Store [`Marker::Keep`](crate::Marker::Keep).
+    Keep(ChainId),
+    /// Delete objects in the order of the fields, so that an interruption leaves no base without its log.
+    Delete {
+        /// The chain.
+        chain: ChainId,
+        /// Bases, oldest first.
+        bases: Vec<Position>,
+        /// The log objects that end before this index.
+        log_before: LogIndex,
+        /// Claims.
+        claims: Vec<Run>,
+        /// Whether its folder goes too.
+        is_whole: bool,
+    },
+}
+
+/// What a member knows when it judges a survey.
+pub(crate) struct Standpoint {
+    pub(crate) now: WallTime,
+    /// The run that the member is writing.
+    pub(crate) run: Run,
+    /// The applied index after the first read index of this process.
+    pub(crate) started_at: LogIndex,
+    /// The same for one that was asked for after the survey.
+    pub(crate) committed: LogIndex,
+    /// Whether the member's own chain is known to be whole.
+    pub(crate) may_delete: bool,
+}
+
+/// What follows from a survey.
+#[derive(Debug, Default)]
+pub(crate) struct Verdict {
+    pub(crate) cleanups: Vec<Cleanup>,
+    /// The other chains that never expire.
+    pub(crate) kept: BTreeSet<ChainId>,
+    /// Another process has written to the member's chain.
+    pub(crate) has_rival: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Retention {
+    pub(crate) keep: Duration,
+    pub(crate) history: Option<HistoryId>,
+    pub(crate) absorbed: BTreeSet<ChainId>,
+    pub(crate) milestones: Vec<Milestone>,
+    /// The runs that this process has written.
+    pub(crate) own_runs: BTreeSet<(ChainId, u32)>,
+    /// A chain that has turned out to have other entries than this member.
+    pub(crate) contradicted: Option<ChainId>,
+}
+
+impl Retention {
+    pub(crate) fn note_base(&mut self, base: Position, uptime: Duration) {
+        let spacing = self.keep / MILESTONES_MAX;
+        let is_due = |last: &Milestone| uptime >= last.uptime + spacing;
+        if !self.keep.is_zero() && self.milestones.last().is_none_or(is_due) {
+            self.milestones.push(Milestone { base, uptime });
+        }
+        let old = self.count_old_milestones(uptime);
+        self.milestones.drain(..old.saturating_sub(1));
+    }
+
+    pub(crate) fn survey(&self, own: ChainId, judged: LogIndex, uptime: Duration) -> Survey {
+        let old = self.milestones[..self.count_old_milestones(uptime)].last();
+        Survey {
+            own,
+            history: self.history,
+            absorbed: self.absorbed.clone(),
+            judged,
+            old: old.map(|it| it.base).filter(|_| !self.keep.is_zero()),
+        }
+    }
+
+    pub(crate) fn judge(&self, survey: &Survey, catalog: &Catalog, at: &Standpoint) -> Verdict {
+        let mut verdict = Verdict::default();
+        let old = survey.old.filter(|_| at.may_delete);
+        for (&id, chain) in catalog {
+            let is_own = id == survey.own;
+            let has_diverged = self.has_diverged(id, survey, catalog, at);
+            if has_diverged && !chain.is_kept() {
+                verdict.cleanups.push(Cleanup::Keep(id));
+            }
+            verdict.has_rival |= is_own && has_diverged;
+            if is_own && !has_diverged {
+                let trim = old.and_then(|old| self.trim(id, chain, old, at));
+                verdict.cleanups.extend(trim);
+            } else if has_diverged || survey.is_foreign(id, chain) {
+                verdict.kept.insert(id);
+            } else if let Some(old) = old.filter(|old| self.has_ended(id, chain, *old, at.now)) {
+                // A recovery by an older release raises the revision, and leaves the name of the history alone.
+                if chain
+                    .positions()
+                    .max()
+                    .is_none_or(|end| can_follow(end, old))
+                {
+                    verdict.cleanups.push(delete_whole(id, chain));
+                } else {
+                    verdict.kept.insert(id);
+                }
+            }
+        }
+        verdict
+    }
+
+    fn count_old_milestones(&self, uptime: Duration) -> usize {
+        let is_old = |it: &Milestone| uptime.saturating_sub(it.uptime) >= self.keep;
+        self.milestones.partition_point(is_old)
+    }
+
+    /// Whether there is proof that the chain has entries that this member does not, or that it had two writers.
+    fn has_diverged(&self, id: ChainId, survey: &Survey, all: &Catalog, at: &Standpoint) -> bool {
+        let (chain, is_same_member) = (&all[&id], id.member == survey.own.member);
+        // Earlier processes of this member knew no more than was committed when this one started.
+        let is_from_copy = |it: Position| {
+            is_same_member && it.index > at.started_at && !self.own_runs.contains(&(id, it.run.id))
+        };
+        // A copy that is behind, or has come and gone while this member was down.
+        let mut same_member = all
+            .iter()
+            .filter(|it| it.0.member == id.member && *it.0 != id);
+        self.contradicted == Some(id)
+            || (chain.positions()).any(|it| it.index > at.committed || is_from_copy(it))
+            || contradicts_itself(chain)
+            || (!self.own_runs.iter().any(|(own, _)| *own == id)
+                && id != survey.own
+                && same_member.any(|(_, other)| overlaps(chain, other)))
+    }
+
+    /// Keeps the last base from before the period, and all that follows.
+    fn trim(&self, id: ChainId, folder: &Chain, old: Position, at: &Standpoint) -> Option<Cleanup> {
+        let (now, run) = (at.now, at.run);
+        let is_old = |it: &Position| {
+            (it.index, it.time) <= (old.index, old.time) && now.since(it.time) > self.keep
+        };
+        let mut branches = folder.clone().into_branches();
+        // A late listing may not show yet that this process has branched off.
+        let is_on_path = |base: &&Position| base.run == run || base.index <= run.link;
+        let mut own = folder.bases.iter().filter(is_on_path);
+        let mut first_kept = *own.rfind(|base| is_old(base))?;
+        branches.retain(|it| it.positions().max().is_some_and(|end| !is_old(&end)));
+        for bases in branches.iter().map(|it| &it.bases) {
+            let needed = bases.iter().rfind(|base| is_old(base)).or(bases.first());
+            first_kept = first_kept.min(needed.copied().unwrap_or(first_kept));
+        }
+        let is_stale = |run: &Run| !self.own_runs.contains(&(id, run.id));
+        Some(Cleanup::Delete {
+            chain: id,
+            bases: folder.bases.range(..first_kept).copied().collect(),
+            log_before: first_kept.index,
+            claims: folder
+                .claims()
+                .filter(is_stale)
+                .filter(|it| it.link < first_kept.index)
+                .collect(),
+            is_whole: false,
+        })
+    }
+
+    fn has_ended(&self, id: ChainId, chain: &Chain, old: Position, now: WallTime) -> bool {
+        let end = chain.positions().max();
+        let (index, time) = end.map_or((old.index, id.started), |it| (it.index, it.time));
+        let is_old = now.since(time) > self.keep;
+        // On an idle cluster, only the stamps show whether a chain goes on.
+        (index < old.index && (is_old || time.since(now) > CLOCK_LEAD_MAX))
+            || (index == old.index && is_old && time < old.time)
+    }
+}
+
+fn delete_whole(id: ChainId, chain: &Chain) -> Cleanup {
+    // Its member may return at any moment. It then finds its base gone, and starts a new chain.
+    let end = chain.positions().max().map(|it| it.index.0 + 1);
+    Cleanup::Delete {
+        chain: id,
+        bases: chain.bases.iter().copied().collect(),
+        log_before: end.map_or(LogIndex(0), LogIndex),
+        claims: chain.claims().collect(),
+        is_whole: true,
     }
 }

@@ -1,50 +1,62 @@
 //! Decides what a member uploads. It never holds up apply: if the bucket is too slow, the chain ends instead.
 //!
 //! ```text
-//! start ─bookmark─► Resuming ─the log meets the tip─► Shipping ◄─────────────┐
-//!   │                  │                                 │ overflow, snapshot │ the queue has drained,
-//!   └──────────────────┴──────────────► Ended ◄──────────┘                    │ and a base is captured
-//!                                         └───────────────────────────────────┘
+//! start ─bookmark─► Resuming ─the log meets the tip─► Claiming ─► Shipping ◄───────┐
+//!   │                  │                                 │           │ overflow,    │ the queue has drained,
+//!   │                  │                                 │           │ snapshot,    │ and a base is captured
+//!   │                  ▼                                 ▼           ▼ loss, rival  │
+//!   └────────────────────────────────────────────────► Ended ───────────────────────┘
 //! ```
 //!
 //! # Invariants
 //!
 //! - Log objects are uploaded one at a time, in order. So a hole after the newest base always means a lost object.
 //! - A retry has the same name and content, so an upload that succeeds late does no harm.
-//! - The queue and the running uploads belong to one chain.
-//! - Stamps never decrease, unless the clock steps back by more than `CLOCK_STEP_MAX`.
+//! - The queue and the running uploads belong to one chain, and carry this process's run.
+//! - Stamps never decrease, unless the clock steps back by more than an hour.
 
+mod evidence;
 mod lane;
 mod messages;
+#[cfg(test)]
+mod tests;
+mod upkeep;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kvorum_member::apply::AppliedEntry;
-use kvorum_member::history::HistoryId;
-use kvorum_proto::ids::{ClusterId, LogIndex, MemberId, Moment};
+use kvorum_member::history::HistoryStamp;
+use kvorum_proto::ids::{LogIndex, Moment};
 use tracing::{info, warn};
 
-use crate::name::{ChainId, Object, ObjectName, Position, WallTime};
+use crate::bookmark::Bookmark;
+use crate::catalog::Chain;
+use crate::name::{ChainId, LogRange, Object, ObjectName, Position, Run, WallTime};
 use crate::queue::LogQueue;
-use crate::retention::Sweep;
+use crate::retention::Retention;
+use crate::stamps::{Now, Stamper, stamp_after};
+use evidence::Evidence;
 use lane::Lane;
+use upkeep::Upkeep;
 
-pub use messages::{Action, BackupStatus, Bookmark, Now, Outcome, Policy};
+pub use messages::{Action, BackupStatus, Outcome, Policy, StartingMember};
 
 const SNAPSHOT_INSTALLED: &str = "the member has installed a snapshot";
-/// After a larger step back, stamps follow the clock. Otherwise a clock that was once years ahead would freeze them.
-const CLOCK_STEP_MAX: Duration = Duration::from_hours(1);
 /// The longest pause between two bases. Until its base is complete, a new chain restores nothing.
 const BASE_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The time between read indexes, which measure the backup's age and show whether stamps are on time.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+/// A base needs a read index that is no older. Otherwise it would show an old state under a new time.
+const BASE_READ_AGE_MAX: Duration = Duration::from_secs(10);
+const SAVE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// Entries are queued until it is known whether they continue the bookmarked chain.
-    Resuming {
-        checkpoint: Position,
-        /// The chain's newest base and its tip.
-        listed: Option<(Position, Object)>,
-    },
+    Resuming,
+    /// They do, and the previous writer has yet to be told.
+    Claiming,
     Shipping,
     /// New entries are dropped, while those in the queue are still uploaded.
     Ended,
@@ -61,89 +73,132 @@ struct ConfirmedRead {
 #[derive(Debug)]
 pub struct Shipper {
     policy: Policy,
+    start: Start,
     phase: Phase,
     chain: ChainId,
+    run: Run,
+    /// The bookmarked chain, from its listing until the decision.
+    listed: Option<Chain>,
     next_random: u64,
     queue: LogQueue,
     applied: LogIndex,
-    /// The time of the newest entry or base.
-    last_stamp: WallTime,
-    /// The chain's newest stored base.
-    base: Option<Position>,
     /// The end of the chain's stored log.
-    shipped: Position,
+    shipped: LogIndex,
+    /// The log object that is being uploaded, or whose upload has failed.
+    attempt: Option<ObjectName>,
+    stamper: Stamper,
+    evidence: Evidence,
+    retention: Retention,
+    upkeep: Upkeep,
+    base_time: Option<WallTime>,
     log_bytes_since_base: u64,
     store_bytes: u64,
-    shipped_for: Duration,
-    /// The chain of the last sweep.
-    swept: Option<ChainId>,
     read_asked: Now,
+    first_read: Option<LogIndex>,
     newest_read: Option<ConfirmedRead>,
     /// The oldest read that the backup does not cover. A member that is always a little behind still gets to it.
     uncovered_read: Option<ConfirmedRead>,
-    status: BackupStatus,
+    gaps: u64,
+    losses: u64,
     is_stopping: bool,
+    is_unsaved: bool,
     reads: Lane,
-    listings: Lane,
+    saves: Lane,
+    /// Also for the listing and the claim that come before the first log object.
     logs: Lane,
     bases: Lane,
-    sweeps: Lane,
+}
+
+/// What was true when the process started.
+#[derive(Debug)]
+struct Start {
+    moment: Moment,
+    checkpoint: Position,
+    is_forced: bool,
+    uptime: Duration,
+    age: Duration,
 }
 
 impl Shipper {
-    /// Creates the shipper of a member that is about to replay its log from `checkpoint`.
-    pub fn new(
-        policy: Policy,
-        (cluster, member): (ClusterId, MemberId),
-        checkpoint: Position,
-        bookmark: Option<Bookmark>,
-        random: u64,
-    ) -> Self {
-        let bookmark =
-            bookmark.filter(|it| (it.chain.cluster, it.chain.member) == (cluster, member));
+    /// Creates the shipper of a member that is about to replay its log.
+    pub fn new(policy: Policy, member: StartingMember, now: Now) -> Self {
+        let (bookmark, ids) = (member.bookmark, (member.cluster, member.member));
+        let resumed = bookmark.chain.filter(|it| (it.cluster, it.member) == ids);
         let unstarted = ChainId {
-            cluster,
-            member,
+            cluster: member.cluster,
+            member: member.member,
             ..ChainId::default()
         };
+        let age = bookmark.age.map(|(age, at)| age + now.wall.since(at));
         Self {
             policy,
-            phase: bookmark.map_or(Phase::Ended, |_| Phase::Resuming {
-                checkpoint,
-                listed: None,
-            }),
-            chain: bookmark.map_or(unstarted, |it| it.chain),
-            next_random: random,
+            start: Start {
+                moment: now.moment,
+                checkpoint: member.checkpoint,
+                is_forced: member.is_forced,
+                uptime: bookmark.uptime,
+                age: age.unwrap_or_default(),
+            },
+            phase: resumed.map_or(Phase::Ended, |_| Phase::Resuming),
+            chain: resumed.unwrap_or(unstarted),
+            run: Run::default(),
+            listed: None,
+            next_random: member.random,
             queue: LogQueue::default(),
-            applied: checkpoint.index,
-            last_stamp: WallTime::default(),
-            base: None,
-            shipped: Position::default(),
+            applied: member.checkpoint.index,
+            shipped: LogIndex::default(),
+            attempt: None,
+            stamper: Stamper::default(),
+            evidence: Evidence::default(),
+            retention: Retention {
+                keep: policy.keep,
+                history: member.history,
+                absorbed: bookmark.absorbed,
+                milestones: bookmark.milestones,
+                own_runs: BTreeSet::new(),
+                contradicted: None,
+            },
+            upkeep: Upkeep::new(),
+            base_time: None,
             log_bytes_since_base: 0,
             store_bytes: 0,
-            shipped_for: bookmark.map_or(Duration::ZERO, |it| it.shipped_for),
-            swept: None,
             read_asked: Now::default(),
+            first_read: None,
             newest_read: None,
             uncovered_read: None,
-            status: BackupStatus::default(),
+            gaps: 0,
+            losses: 0,
             is_stopping: false,
+            is_unsaved: false,
             reads: Lane::default(),
-            listings: Lane::default(),
+            saves: Lane::default(),
             logs: Lane::default(),
             bases: Lane::default(),
-            sweeps: Lane::default(),
         }
     }
 
     /// What is known about the backup.
-    pub fn status(&self) -> BackupStatus {
-        self.status
+    pub fn status(&self, now: Moment) -> BackupStatus {
+        let reach = self.evidence.reach(now);
+        let age_at_start = match self.evidence.has_lost_objects {
+            true => self.start.age.max(self.start.uptime),
+            false => self.start.age,
+        };
+        let uncovered = age_at_start + now.since(self.start.moment);
+        BackupStatus {
+            age: reach.covered.map_or(uncovered, |it| now.since(it)),
+            restorable: reach.position,
+            base_time: self.base_time,
+            gaps: self.gaps,
+            losses: self.losses,
+            is_missing_objects: self.evidence.is_missing_objects(),
+            kept_chains: self.upkeep.kept.len(),
+        }
     }
 
     /// Takes the entries that the member has just applied.
     pub fn push(&mut self, entries: &[AppliedEntry], now: Now) {
-        self.last_stamp = stamp_after(self.last_stamp, now.wall);
+        let stamp = self.stamper.stamp(now, self.newest_read.map(|it| it.asked));
         for entry in entries {
             if entry.entry.index() != self.applied.0 + 1 {
                 self.end_chain(SNAPSHOT_INSTALLED);
@@ -152,11 +207,7 @@ impl Shipper {
             }
             self.applied = LogIndex(entry.entry.index());
             if self.phase != Phase::Ended {
-                self.queue.push(
-                    entry,
-                    (now.moment, self.last_stamp),
-                    self.policy.object_bytes,
-                );
+                (self.queue).push(entry, (now.moment, stamp), self.policy.object_bytes);
                 self.log_bytes_since_base += entry.entry.data().len() as u64;
             }
         }
@@ -167,188 +218,244 @@ impl Shipper {
     pub fn name_base(
         &mut self,
         captured: Position,
-        history: Option<HistoryId>,
+        history: HistoryStamp,
         now: Now,
     ) -> Option<ObjectName> {
-        self.last_stamp = stamp_after(self.last_stamp, now.wall);
-        let base = Position {
-            time: self.last_stamp,
-            ..captured
-        };
-        self.notice_applied_index(base.index);
+        // The ID comes with the first request, and a chain that starts before it could never name it.
+        if matches!(history, HistoryStamp::Provisional(_)) {
+            return None;
+        }
+        let history = history.id();
+        let time = self.stamper.stamp(now, None).time;
+        self.retention.history = history;
+        self.notice_applied_index(captured.index);
         if self.phase == Phase::Ended {
-            if self.queue.bytes() > 0 {
+            if !self.is_drained() {
                 return None;
             }
             self.chain.started = self.newest_read?.asked.wall;
-            self.chain.random = self.next_random;
+            self.chain.random = self.take_random();
             if let Some(history) = history {
                 self.chain.name_history(history);
             }
-            // A linear congruential step, so that the IDs of successive chains differ in their first digits.
-            self.next_random = self
-                .next_random
-                .wrapping_mul(0x9e37_79b9_7f4a_7c15)
-                .wrapping_add(1);
-            (self.phase, self.base, self.shipped) = (Phase::Shipping, None, base);
-            info!(chain = %self.chain, revision = base.revision, "started a backup chain");
+            self.evidence.start_chain(now.moment);
+            self.begin_run(Phase::Shipping, Run::default(), captured.index);
+            info!(chain = %self.chain, revision = captured.revision, "started a backup chain");
         }
-        Some(self.chain.name(Object::Base(base)))
+        let run = self.run;
+        Some(self.chain.name(Object::Base(Position {
+            time,
+            run,
+            ..captured
+        })))
     }
 
     /// Uploads the queued entries without delay, and takes no more bases.
     pub fn stop(&mut self) {
-        self.is_stopping = true;
+        (self.is_stopping, self.is_unsaved) = (true, true);
     }
 
     /// Whether the shipper was stopped, and has uploaded its queue and the base that this depends on.
     pub fn is_flushed(&self) -> bool {
         self.is_stopping
             && self.queue.bytes() == 0
-            && (self.base.is_some() || !self.bases.is_running())
+            && (self.evidence.base().is_some() || !self.bases.is_running())
     }
 
     /// Returns the next action that is due. Call it after each outcome, and several times per interval.
     pub fn poll(&mut self, now: Now) -> Option<Action> {
-        self.try_resume();
+        // The clock is also watched while no entry comes.
+        self.stamper.stamp(now, None);
+        self.try_resume(now.moment);
         if !self.is_stopping && self.reads.is_ready(now.moment) {
             self.reads.start(now.moment);
             self.read_asked = now;
             return Some(Action::Confirm);
         }
-        match self.phase {
-            Phase::Resuming { listed: None, .. } if self.listings.is_ready(now.moment) => {
-                self.listings.start(now.moment);
-                Some(Action::List(self.chain))
-            }
-            Phase::Resuming { .. } => None,
-            Phase::Shipping | Phase::Ended => self
-                .poll_log(now.moment)
-                .or_else(|| self.poll_base(now))
-                .or_else(|| self.poll_sweep(now)),
+        let urgent = self.poll_log(now.moment).or_else(|| self.poll_save(now));
+        if urgent.is_some() || self.is_stopping {
+            return urgent;
         }
+        self.poll_base(now)
+            .or_else(|| self.poll_check(now.moment))
+            .or_else(|| self.poll_survey(now))
     }
 
     /// Takes the result of an action.
     pub fn finish(&mut self, outcome: Outcome, now: Moment) {
         match outcome {
-            Outcome::Confirmed(read) => {
-                self.reads.finish(now, read.is_some());
-                if let Some((index, store_bytes)) = read {
-                    self.reads.pause_until(now + self.policy.confirm_interval);
-                    self.notice_applied_index(index);
-                    self.store_bytes = store_bytes;
-                    self.newest_read = Some(ConfirmedRead {
-                        asked: self.read_asked,
-                        index,
-                    });
-                    self.uncovered_read = self.uncovered_read.or(self.newest_read);
-                }
+            Outcome::Confirmed(read) => self.on_confirmed(read, now),
+            Outcome::Saved(is_saved) => {
+                self.saves.finish(now, is_saved);
+                let pause = SAVE_INTERVAL_MAX.min(self.policy.survey_interval);
+                self.saves.pause_until(now + pause);
             }
             Outcome::Listed(found) => {
-                self.listings.finish(now, true);
-                match &mut self.phase {
-                    Phase::Resuming { listed, .. } if found.is_some() => *listed = found,
-                    Phase::Resuming { .. } => self.end_chain("it is not in the bucket"),
-                    Phase::Shipping | Phase::Ended => {}
+                self.logs.finish(now, found.is_some());
+                self.listed = found.map(|folder| folder.into_branches().swap_remove(0));
+            }
+            Outcome::Claimed(is_stored) => {
+                self.logs.finish(now, is_stored);
+                if !is_stored {
+                    self.upkeep.check_soon();
+                } else if self.phase == Phase::Claiming {
+                    self.phase = Phase::Shipping;
                 }
             }
-            Outcome::ListingFailed => _ = self.listings.finish(now, false),
-            Outcome::Log(stored) => {
-                self.logs.finish(now, stored.is_some());
-                if let Some(name) = stored {
-                    self.shipped = name.object.end();
-                    self.queue.remove_through(self.shipped.index);
-                }
-            }
-            Outcome::Base(stored) => {
-                // A slow bucket must not get one base after another.
-                let took = self.bases.finish(now, stored.is_some());
-                self.bases.pause_until(now + took.min(BASE_PAUSE_MAX));
-                if let Some(name) = stored {
-                    (self.base, self.log_bytes_since_base) = (Some(name.object.end()), 0);
-                }
-            }
-            Outcome::Swept { broken } => {
-                self.sweeps.finish(now, true);
-                self.sweeps.pause_until(now + self.policy.sweep_interval);
-                if broken == Some(self.chain) {
-                    self.end_chain("objects have disappeared from the bucket");
-                    (self.base, self.status.restorable) = (None, None);
-                }
+            Outcome::Log(stored) => self.on_log_stored(stored, now),
+            Outcome::Base(stored) => self.on_base_stored(stored, now),
+            Outcome::Checked(found) => self.on_checked(found, now),
+            Outcome::Surveyed(found) => self.on_surveyed(found, now),
+            Outcome::CleanedUp(is_done) => self.end_survey(is_done, now),
+        }
+        let mut cover = |it: &ConfirmedRead| self.evidence.cover(it.index, it.asked.moment);
+        self.uncovered_read.take_if(|read| cover(read));
+        if let Some(read) = &self.newest_read {
+            cover(read);
+        }
+    }
+
+    fn on_confirmed(&mut self, read: Option<(LogIndex, u64)>, now: Moment) {
+        self.reads.finish(now, read.is_some());
+        let Some((index, store_bytes)) = read else {
+            // Until the next one succeeds, stamps count as late.
+            return self.reads.hasten_to(now + CONFIRM_INTERVAL);
+        };
+        let asked = self.read_asked;
+        self.reads.pause_until(asked.moment + CONFIRM_INTERVAL);
+        self.notice_applied_index(index);
+        self.store_bytes = store_bytes;
+        self.first_read.get_or_insert(index);
+        self.newest_read = Some(ConfirmedRead { asked, index });
+        self.uncovered_read = self.uncovered_read.or(self.newest_read);
+    }
+
+    fn on_log_stored(&mut self, stored: Option<ObjectName>, now: Moment) {
+        self.logs.finish(now, stored.is_some());
+        match stored {
+            None => self.upkeep.check_soon(),
+            // The chain was abandoned meanwhile.
+            Some(_) if self.attempt.is_none() => {}
+            Some(name) => {
+                assert_eq!(
+                    self.attempt.take(),
+                    Some(name),
+                    "a reply must fit its upload"
+                );
+                self.shipped = name.object.end().index;
+                self.queue.remove_through(self.shipped);
+                self.evidence.note_stored(name.object, now);
             }
         }
-        self.update_status();
+    }
+
+    fn on_base_stored(&mut self, stored: Option<ObjectName>, now: Moment) {
+        // A slow bucket must not get one base after another.
+        let took = self.bases.finish(now, stored.is_some());
+        self.bases.pause_until(now + took.min(BASE_PAUSE_MAX));
+        let is_abandoned = self.phase == Phase::Ended && self.evidence.is_missing_objects();
+        if let Some(name) = stored.filter(|_| !is_abandoned) {
+            assert_eq!(name.chain, self.chain, "a chain must wait for all uploads");
+            self.note_base(name.object.end(), now);
+            self.log_bytes_since_base = 0;
+        }
+    }
+
+    fn note_base(&mut self, base: Position, now: Moment) {
+        self.evidence.note_stored(Object::Base(base), now);
+        self.retention.note_base(base, self.uptime(now));
+        self.upkeep.check_now(now);
+        (self.base_time, self.is_unsaved) = (Some(base.time), true);
     }
 
     fn poll_log(&mut self, now: Moment) -> Option<Action> {
         if !self.logs.is_ready(now) {
             return None;
         }
-        let is_last = self.is_stopping || self.phase == Phase::Ended;
-        let is_due = |since| is_last || now.since(since) >= self.policy.interval;
-        let (range, records) = self.queue.next_object(is_due)?;
+        let action = match self.phase {
+            Phase::Resuming if self.listed.is_some() => return None,
+            Phase::Resuming => Action::List(self.chain),
+            Phase::Claiming => Action::Claim(self.chain, self.run),
+            Phase::Shipping | Phase::Ended => {
+                let is_last = self.is_stopping || self.phase == Phase::Ended;
+                let is_due = |since| is_last || now.since(since) >= self.policy.interval;
+                let (range, records) = self.queue.next_object(is_due)?;
+                Action::PutLog(self.name_log(range), records)
+            }
+        };
         self.logs.start(now);
-        Some(Action::PutLog(self.chain.name(Object::Log(range)), records))
+        Some(action)
+    }
+
+    fn name_log(&mut self, mut range: LogRange) -> ObjectName {
+        let next = LogIndex(self.shipped.0 + 1);
+        assert!(range.contains(next), "log objects must leave no hole");
+        range.last.run = self.run;
+        let name = self.chain.name(Object::Log(range));
+        let attempt = *self.attempt.get_or_insert(name);
+        assert_eq!(attempt, name, "a retry must have the same name");
+        name
     }
 
     fn poll_base(&mut self, now: Now) -> Option<Action> {
-        let is_due = match (self.phase, self.base) {
-            // A drained queue shows that the bucket works again, and a read index that the member has caught up.
-            (Phase::Ended, _) => self.queue.bytes() == 0 && self.newest_read.is_some(),
-            (_, None) => true,
-            (_, Some(base)) => {
-                let stamp = stamp_after(self.last_stamp, now.wall);
+        let read = self.newest_read?;
+        if self.phase == Phase::Ended && self.evidence.base().is_none() && !self.bases.is_running()
+        {
+            // Nothing could restore these entries, and their folder may be gone.
+            self.drop_queue();
+        }
+        let is_due = match (self.phase, self.evidence.base()) {
+            (Phase::Resuming | Phase::Claiming, _) => false,
+            // A drained queue shows that the bucket works again.
+            (Phase::Ended, _) => self.is_drained(),
+            (Phase::Shipping, None) => true,
+            (Phase::Shipping, Some(base)) => {
+                let stamp = self.stamper.stamp(now, None).time;
                 // A base from the future, taken while the clock was wrong, must not put off the next one.
                 Duration::from_millis(stamp.0.abs_diff(base.time.0)) >= self.policy.base_interval
                     || self.log_bytes_since_base > self.policy.base_log_bytes.max(self.store_bytes)
             }
         };
-        (is_due && !self.is_stopping && self.bases.is_ready(now.moment)).then(|| {
+        let is_up_to_date = now.moment.since(read.asked.moment) <= BASE_READ_AGE_MAX;
+        (is_due && is_up_to_date && self.bases.is_ready(now.moment)).then(|| {
             self.bases.start(now.moment);
             Action::PutBase
         })
     }
 
-    fn poll_sweep(&mut self, now: Now) -> Option<Action> {
-        let restorable = self
-            .restorable()
-            .filter(|_| self.phase == Phase::Shipping)?
-            .index;
-        // The first sweep of a chain does not wait, because it stores the bookmark.
-        let is_first = self.swept != Some(self.chain);
-        if self.sweeps.is_running() || !(is_first || self.sweeps.is_ready(now.moment)) {
+    fn poll_save(&mut self, now: Now) -> Option<Action> {
+        if self.saves.is_running() || !(self.is_unsaved || self.saves.is_ready(now.moment)) {
             return None;
         }
-        if !is_first {
-            self.shipped_for += self.policy.sweep_interval;
-        }
-        self.sweeps.start(now.moment);
-        self.swept = Some(self.chain);
-        let (chain, shipped_for) = (self.chain, self.shipped_for);
-        let sweep = Sweep {
-            chain,
-            restorable,
-            now: now.wall,
-            keep: self.policy.keep,
-            shipped_for,
-        };
-        Some(Action::Sweep(sweep, Bookmark { chain, shipped_for }))
+        self.saves.start(now.moment);
+        self.is_unsaved = false;
+        let can_continue = self.phase == Phase::Resuming || self.evidence.base().is_some();
+        Some(Action::Save(Bookmark {
+            chain: Some(self.chain).filter(|_| can_continue && self.phase != Phase::Ended),
+            uptime: self.uptime(now.moment),
+            age: Some((self.status(now.moment).age, now.wall)),
+            absorbed: self.retention.absorbed.clone(),
+            milestones: self.retention.milestones.clone(),
+        }))
     }
 
     /// Continues the bookmarked chain if its last entry is also this member's.
-    fn try_resume(&mut self) {
-        let Phase::Resuming {
-            checkpoint,
-            listed: Some((base, tip)),
-        } = self.phase
+    fn try_resume(&mut self, now: Moment) {
+        let Some(listed) = self
+            .listed
+            .as_ref()
+            .filter(|_| self.phase == Phase::Resuming)
         else {
             return;
         };
-        let end = tip.end();
+        let Some((&base, tip)) = listed.bases.last().zip(listed.tip()) else {
+            self.evidence.has_lost_objects = true;
+            return self.abandon_chain("it is not in the bucket");
+        };
+        let (end, checkpoint) = (tip.end(), self.start.checkpoint);
         // The tip was committed before this start, so only another history can have a lower read index.
         if self.newest_read.is_some_and(|read| read.index < end.index) {
-            return self.end_chain("the backup is ahead of the cluster");
+            return self.leave_other_history("the backup is ahead of the cluster");
         }
         if end.index < checkpoint.index {
             return self.end_chain("the entries after its end are no longer in the log");
@@ -358,22 +465,41 @@ impl Shipper {
         }
         self.queue.seal();
         let record = self.queue.find(end.index);
-        let own = record
-            .as_ref()
-            .map_or(checkpoint, |record| record.position());
+        let own = record.as_ref().map_or(checkpoint, |it| it.position());
         let has_other_sum =
             matches!((tip, record), (Object::Log(log), Some(own)) if log.sum != own.sum());
         if has_other_sum || (own.term, own.revision) != (end.term, end.revision) {
-            return self.end_chain("the member has a different history");
+            return self.leave_other_history("the member has a different history");
         }
+        let history = self.retention.history;
+        if self.start.is_forced || history.is_some_and(|it| self.chain.names_other_history_than(it))
+        {
+            self.retention.absorbed.insert(self.chain);
+            (self.phase, self.is_unsaved) = (Phase::Ended, true);
+            return self.drop_queue();
+        }
+        let logs: Vec<_> = listed.log_after(base).collect();
         self.queue.remove_through(end.index);
         // The queued entries were stamped before the tip was known.
-        self.queue
-            .restamp_sealed(|time| stamp_after(end.time, time));
-        self.last_stamp = self.last_stamp.max(end.time);
-        (self.phase, self.base, self.shipped) = (Phase::Shipping, Some(base), end);
-        self.update_status();
+        (self.queue).restamp_sealed(|time| stamp_after(end.time, time));
+        self.stamper.continue_from(end.time);
+        self.note_base(base, now);
+        for log in logs {
+            self.evidence.note_stored(Object::Log(log), now);
+        }
+        let run = Run {
+            id: (self.take_random() >> 32).max(1) as u32,
+            parent: end.run.id,
+            link: end.index,
+        };
+        self.begin_run(Phase::Claiming, run, end.index);
         info!(chain = %self.chain, revision = end.revision, "resumed the backup chain");
+    }
+
+    fn begin_run(&mut self, phase: Phase, run: Run, shipped: LogIndex) {
+        assert!(self.attempt.is_none(), "an upload must belong to one run");
+        (self.phase, self.run, self.shipped, self.listed) = (phase, run, shipped, None);
+        self.retention.own_runs.insert((self.chain, run.id));
     }
 
     /// Detects a snapshot that no entry has followed yet.
@@ -384,36 +510,44 @@ impl Shipper {
         }
     }
 
+    fn leave_other_history(&mut self, reason: &str) {
+        self.retention.contradicted = Some(self.chain);
+        self.evidence.has_lost_objects = true;
+        self.end_chain(reason);
+    }
+
+    /// Ends a chain that cannot restore the entries in the queue.
+    fn abandon_chain(&mut self, reason: &str) {
+        self.losses += 1;
+        self.end_chain(reason);
+        self.drop_queue();
+    }
+
     fn end_chain(&mut self, reason: &str) {
         match std::mem::replace(&mut self.phase, Phase::Ended) {
             Phase::Ended => return,
-            Phase::Resuming { .. } => self.queue = LogQueue::default(),
+            Phase::Resuming | Phase::Claiming => self.drop_queue(),
             Phase::Shipping => {}
         }
-        self.status.gaps += 1;
+        (self.gaps, self.is_unsaved) = (self.gaps + 1, true);
         warn!(chain = %self.chain, reason, "cannot continue the backup chain; a new one will follow");
     }
 
-    fn restorable(&self) -> Option<Position> {
-        self.base.map(|base| base.max(self.shipped))
+    fn drop_queue(&mut self) {
+        (self.queue, self.attempt, self.listed) = (LogQueue::default(), None, None);
     }
 
-    fn update_status(&mut self) {
-        self.status.restorable = self.restorable().or(self.status.restorable);
-        self.status.base_time = self.base.map(|base| base.time).or(self.status.base_time);
-        let reach = self.status.restorable.map(|it| it.index);
-        let is_covered = |read: &ConfirmedRead| Some(read.index) <= reach;
-        let oldest = self.uncovered_read.take_if(|read| is_covered(read));
-        if let Some(read) = self.newest_read.filter(is_covered).or(oldest) {
-            self.status.covered = Some(read.asked.moment);
-        }
+    fn is_drained(&self) -> bool {
+        self.queue.bytes() == 0 && !self.logs.is_running()
     }
-}
 
-/// Holds the stamp while the clock is behind it. An earlier stamp would put a write into restores to times before it.
-fn stamp_after(previous: WallTime, clock: WallTime) -> WallTime {
-    match previous.since(clock) <= CLOCK_STEP_MAX {
-        true => previous.max(clock),
-        false => clock,
+    fn uptime(&self, now: Moment) -> Duration {
+        self.start.uptime + now.since(self.start.moment)
+    }
+
+    /// A linear congruential step, so that successive IDs differ in their first digits.
+    fn take_random(&mut self) -> u64 {
+        let next = self.next_random.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        std::mem::replace(&mut self.next_random, next.wrapping_add(1))
     }
 }

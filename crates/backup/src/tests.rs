@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
-use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_member::apply::AppliedEntry;
@@ -11,25 +10,26 @@ use kvorum_member::history::HistoryId;
 use kvorum_proto::ids::{LogIndex, Moment, Term};
 use kvorum_proto::raftpb::Entry;
 
-use crate::format::{FormatError, decode_log, decode_records, encode_log};
+use crate::format::{FormatError, decode_log, encode_log};
 use crate::plan::plan;
 use crate::queue::LogQueue;
 use crate::{
-    Action, Bookmark, Catalog, ChainId, Now, Object, ObjectName, ObjectSource, Outcome, Policy,
-    Position, Shipper, Target, Unreachable, WallTime, find_fork,
+    Catalog, Chain, ChainId, Marker, Object, ObjectName, ObjectSource, Position, Run, Stamp,
+    Target, Unreachable, WallTime, find_fork, split_branches,
 };
 
 /// Entry N creates revision N at second N.
-fn at(index: u64) -> Position {
+pub(crate) fn at(index: u64) -> Position {
     Position {
         index: LogIndex(index),
         term: Term(2),
         revision: index as i64,
         time: WallTime(index * 1_000),
+        run: Run::default(),
     }
 }
 
-fn entry(index: u64, history: &str) -> AppliedEntry {
+pub(crate) fn entry(index: u64, history: &str) -> AppliedEntry {
     let data = Some(format!("{history}{index}").into());
     let entry = Entry {
         index: Some(index),
@@ -44,7 +44,7 @@ fn entry(index: u64, history: &str) -> AppliedEntry {
     }
 }
 
-fn chain(random: u64) -> ChainId {
+pub(crate) fn chain(random: u64) -> ChainId {
     ChainId {
         random,
         ..ChainId::default()
@@ -54,15 +54,27 @@ fn chain(random: u64) -> ChainId {
 fn log_object(id: ChainId, history: &str, first: u64, last: u64) -> (ObjectName, Bytes) {
     let mut queue = LogQueue::default();
     for index in first..=last {
+        let time = at(index).time;
         queue.push(
             &entry(index, history),
-            (Moment::default(), at(index).time),
+            (
+                Moment::default(),
+                Stamp {
+                    time,
+                    earliest: time,
+                },
+            ),
             usize::MAX,
         );
     }
     let (range, records) = queue.next_object(|_| true).unwrap();
     let name = id.name(Object::Log(range));
     (name, encode_log(&name, records).concat().into())
+}
+
+/// A chain with a base at entry 10, and a log up to 20.
+pub(crate) fn stored_chain() -> Chain {
+    Backup::default().with(chain(1), "a", &[10], &[(11, 20)]).0[&chain(1)].clone()
 }
 
 #[derive(Default)]
@@ -116,7 +128,7 @@ fn damaged_renamed_and_newer_log_objects_are_refused() {
     );
     let decode_changed = |offset: usize| {
         let mut changed = content.to_vec();
-        changed[offset] ^= 3;
+        changed[offset] ^= 1;
         decode_log(&name, &changed.into())
     };
     for offset in 0..content.len() {
@@ -124,7 +136,7 @@ fn damaged_renamed_and_newer_log_objects_are_refused() {
             decode_changed(offset).is_err() && decode_log(&name, &content.slice(..offset)).is_err()
         );
     }
-    assert!(matches!(decode_changed(8), Err(FormatError::Version(2))));
+    assert!(matches!(decode_changed(8), Err(FormatError::Version(3))));
     assert!(matches!(
         decode_log(&chain(2).name(name.object), &content),
         Err(FormatError::Name(_))
@@ -226,113 +238,41 @@ fn chains_without_common_entries_are_compared_by_their_ids() {
 }
 
 #[test]
-fn chain_resumes_only_where_the_log_meets_it() {
-    for (checkpoint, history, applied, resumes) in [
-        (15, "a", 25, true),
-        (20, "a", 25, true),
-        (21, "a", 25, false),
-        (15, "b", 25, false),
-        (15, "a", 18, false),
-    ] {
-        let (id, now) = (chain(1), Now::default());
-        let bookmark = Some(Bookmark {
-            chain: id,
-            shipped_for: Duration::ZERO,
-        });
-        let policy = Policy::new(Duration::ZERO, Duration::ZERO);
-        let mut shipper =
-            Shipper::new(policy, (id.cluster, id.member), at(checkpoint), bookmark, 2);
-        while shipper.poll(now).is_some() {}
-        for index in checkpoint + 1..=applied {
-            shipper.push(&[entry(index, history)], now);
-        }
-        shipper.finish(
-            Outcome::listed(&Backup::default().with(id, "a", &[10], &[(11, 20)]).0[&id]),
-            now.moment,
-        );
-        shipper.finish(Outcome::Confirmed(Some((LogIndex(applied), 0))), now.moment);
-        match shipper.poll(now) {
-            Some(Action::PutLog(name, _)) if resumes => assert_eq!(name.chain, id),
-            Some(Action::PutBase) if !resumes => {
-                assert_ne!(shipper.name_base(at(applied), None, now).unwrap().chain, id);
-            }
-            other => panic!("{history} from {checkpoint} to {applied}: {other:?}"),
-        }
-    }
-}
-
-fn clock_at(seconds: u64) -> Now {
-    Now {
-        moment: Moment::default(),
-        wall: WallTime(seconds * 1_000),
-    }
-}
-
-/// A shipper at entry `index` that waits for its first read index and, with a bookmark, for the listing.
-fn start_shipper(index: u64, bookmark: Option<Bookmark>) -> Shipper {
-    let (id, policy) = (chain(1), Policy::new(Duration::ZERO, Duration::ZERO));
-    let mut shipper = Shipper::new(policy, (id.cluster, id.member), at(index), bookmark, 2);
-    while shipper.poll(Now::default()).is_some() {}
-    shipper
-}
-
-/// Uploads the next log object, and returns its stamps in seconds.
-fn ship_stamps(shipper: &mut Shipper) -> Vec<u64> {
-    let Some(Action::PutLog(name, records)) = shipper.poll(Now::default()) else {
-        panic!("no log object is due");
+fn runs_that_continue_the_same_entry_become_two_chains() {
+    let mut folder = stored_chain();
+    let mut add = |(id, parent, link), first, last| {
+        let Object::Log(mut log) = log_object(chain(1), "a", first, last).0.object else {
+            unreachable!("it is a log object");
+        };
+        log.last.run = Run {
+            id,
+            parent,
+            link: LogIndex(link),
+        };
+        let name = chain(1).name(Object::Log(log));
+        assert_eq!(ObjectName::parse(&name.to_string()), Some(name));
+        folder.logs.insert(log);
+        let chains = split_branches(Catalog::from([(chain(1), folder.clone())]));
+        let ends = chains.values().map(|it| it.spans()[0].to.index.0);
+        ends.collect::<Vec<_>>()
     };
-    shipper.finish(Outcome::Log(Some(name)), Moment::default());
-    let records = decode_records(records).unwrap();
-    assert_eq!(name.object.end(), records.last().unwrap().position());
-    records.iter().map(|it| it.time.0 / 1_000).collect()
-}
-
-/// A write with an earlier stamp than its predecessor would be part of restores to times before it.
-#[test]
-fn stamps_hold_while_the_clock_is_behind() {
-    let mut shipper = start_shipper(10, None);
-    shipper.finish(
-        Outcome::Confirmed(Some((LogIndex(10), 0))),
-        Moment::default(),
-    );
-    shipper.name_base(at(10), None, clock_at(9_000)).unwrap();
-    for (index, seconds) in [(11, 8_000), (12, 9_001), (13, 8_001)] {
-        shipper.push(&[entry(index, "a")], clock_at(seconds));
-    }
-    let base = shipper.name_base(at(13), None, clock_at(8_002)).unwrap();
-    assert_eq!(base.object.end().time, clock_at(9_001).wall);
-    // A step of over an hour is taken for a correction.
-    shipper.push(&[entry(14, "a")], clock_at(100));
-    assert_eq!(ship_stamps(&mut shipper), [9_000, 9_001, 9_001, 100]);
+    assert_eq!(add((7, 0, 20), 18, 30), [30]);
+    assert_eq!(add((8, 7, 30), 31, 40), [40]);
+    // The first run was not dead after all.
+    assert_eq!(add((0, 0, 0), 21, 25), [40, 25]);
+    assert_eq!(add((9, 7, 30), 31, 50), [50, 25, 40]);
 }
 
 #[test]
-fn resumed_chain_stamps_nothing_before_its_tip() {
-    let bookmark = Bookmark {
-        chain: chain(1),
-        shipped_for: Duration::ZERO,
-    };
-    let mut shipper = start_shipper(20, Some(bookmark));
-    shipper.push(&[entry(21, "a")], clock_at(5));
-    let backup = Backup::default().with(chain(1), "a", &[10], &[(11, 20)]);
-    shipper.finish(Outcome::listed(&backup.0[&chain(1)]), Moment::default());
-    assert_eq!(ship_stamps(&mut shipper), [20]);
-    shipper.push(&[entry(22, "a")], clock_at(6));
-    assert_eq!(ship_stamps(&mut shipper), [20]);
-}
-
-/// The pause used to be as long as the upload, however long that left the member without a backup.
-#[test]
-fn slow_failed_base_is_retried_after_a_minute() {
-    let after = |seconds| Now {
-        moment: Moment(Duration::from_secs(seconds)),
-        ..Now::default()
-    };
-    let mut shipper = start_shipper(10, None);
-    shipper.finish(Outcome::Confirmed(Some((LogIndex(10), 0))), after(0).moment);
-    assert!(matches!(shipper.poll(after(0)), Some(Action::PutBase)));
-    shipper.finish(Outcome::Base(None), after(3_600).moment);
-    assert!(matches!(shipper.poll(after(3_659)), Some(Action::Confirm)));
-    assert!(shipper.poll(after(3_659)).is_none());
-    assert!(matches!(shipper.poll(after(3_660)), Some(Action::PutBase)));
+fn claim_is_no_base() {
+    let claim = Marker::Claim(Run {
+        id: 7,
+        parent: 0,
+        link: LogIndex(20),
+    });
+    let mut folder = Chain::default();
+    for marker in [claim, Marker::Keep] {
+        folder.add_path(chain(1), &marker.path(chain(1)));
+    }
+    assert!(folder.bases.is_empty() && folder.markers == [claim, Marker::Keep].into());
 }

@@ -83,6 +83,8 @@ pub enum FlagType {
     Text,
     /// Arbitrary bytes, for keys and paths.
     Bytes,
+    /// Like [`Self::Bytes`], but repeating the flag appends.
+    RepeatedBytes,
     /// Comma-separated strings. Repeating the flag appends.
     List,
     /// A signed 64-bit integer.

@@ -39,6 +39,8 @@ pub enum FlagValue {
     Text(String),
     /// The raw bytes of a flag that takes a key or path.
     Bytes(Vec<u8>),
+    /// The values of a flag that takes a path each time.
+    RepeatedBytes(Vec<Vec<u8>>),
     /// The items of a list flag.
     List(Vec<String>),
     /// The value of a signed integer flag.
@@ -386,6 +388,9 @@ impl ParsedArgs {
         })?;
         match (self.given.get_mut(flag.name), value) {
             (Some(FlagValue::List(list)), FlagValue::List(more)) => list.extend(more),
+            (Some(FlagValue::RepeatedBytes(list)), FlagValue::RepeatedBytes(more)) => {
+                list.extend(more);
+            }
             (_, value) => {
                 self.given.insert(flag.name, value);
             }
@@ -451,6 +456,17 @@ impl ParsedArgs {
         input::bytes_to_path(&self.bytes_flag(name)).to_owned()
     }
 
+    /// The values of a flag that takes a path each time.
+    pub fn path_flags(&self, name: &str) -> Vec<PathBuf> {
+        let FlagValue::RepeatedBytes(values) = self.flag_value(name) else {
+            return Vec::new();
+        };
+        values
+            .iter()
+            .map(|it| input::bytes_to_path(it).to_owned())
+            .collect()
+    }
+
     /// The value of a list flag.
     pub fn list_flag(&self, name: &str) -> Vec<String> {
         match self.flag_value(name) {
@@ -490,6 +506,9 @@ fn parse_flag_value(flag: &FlagSpec, bytes: &[u8]) -> Result<FlagValue, String> 
         FlagType::Bool => FlagValue::Bool(go::parse_bool(bytes)?),
         FlagType::Text => FlagValue::Text(text()?.to_owned()),
         FlagType::Bytes => FlagValue::Bytes(bytes.to_owned()),
+        FlagType::RepeatedBytes => FlagValue::RepeatedBytes(Vec::from_iter(
+            Some(bytes.to_owned()).filter(|it| !it.is_empty()),
+        )),
         FlagType::List if bytes.is_empty() => FlagValue::List(Vec::new()),
         FlagType::List => FlagValue::List(text()?.split(',').map(str::to_owned).collect()),
         FlagType::Int => FlagValue::Int(go::parse_int(bytes, 0)?),

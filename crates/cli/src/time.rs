@@ -1,9 +1,22 @@
 //! Reads a time as people type it, or copy it from a log.
 
-use chrono::{DateTime, FixedOffset, NaiveDate, NaiveTime, TimeDelta, TimeZone};
+use chrono::{
+    DateTime, Datelike as _, FixedOffset, Month, NaiveDate, NaiveTime, TimeDelta, TimeZone, Weekday,
+};
 
 const EXPECTED: &str =
     r#"expected a time such as "2027-01-10 11:58", "2027-01-10T11:58:30Z", "11:58" or "10m ago""#;
+
+/// The names that `date` prints, with their offsets in minutes. Other zones are printed as numbers.
+#[rustfmt::skip]
+const ZONES: [(&str, &[i32]); 26] = [
+    ("WET", &[0]), ("CET WEST WAT BST", &[60]), ("CEST EET CAT SAST", &[120]), ("EEST MSK EAT IDT", &[180]),
+    ("PKT", &[300]), ("WIB", &[420]), ("HKT AWST WITA", &[480]), ("JST KST WIT", &[540]), ("ACST", &[570]),
+    ("AEST", &[600]), ("ACDT", &[630]), ("AEDT", &[660]), ("NZST", &[720]), ("NZDT", &[780]),
+    ("NDT", &[-150]), ("NST", &[-210]), ("ADT", &[-180]), ("AST EDT", &[-240]), ("EST", &[-300]), ("MDT", &[-360]),
+    ("MST PDT", &[-420]), ("HST", &[-600]),
+    ("CST", &[-360, -300, 480]), ("CDT", &[-300, -240]), ("PST", &[-480, 480]), ("IST", &[60, 120, 330]),
+];
 
 /// Parses a time. Without a zone, it is in the zone of `now`. Without a date, it is today.
 ///
@@ -18,6 +31,7 @@ pub fn parse_time<Z: TimeZone>(
         .collect::<Vec<_>>()
         .join(" ")
         .to_ascii_uppercase();
+    let text = rewrite_output_of_date(&text).unwrap_or(text);
     let time = if let Some(span) = text.strip_suffix("AGO") {
         parse_span(span)
             .and_then(|span| now.fixed_offset().checked_sub_signed(span))
@@ -38,6 +52,24 @@ pub fn parse_time<Z: TimeZone>(
     Ok(time)
 }
 
+/// Turns `SUN JAN 10 11:58:30 AM CET 2027` and `SUN, 10 JAN 2027 11:58:30 +0100` into a form with the year first.
+fn rewrite_output_of_date(text: &str) -> Option<String> {
+    let mut words: Vec<_> = text.split([' ', ',']).filter(|it| !it.is_empty()).collect();
+    let weekday: Weekday = words.first()?.parse().ok()?;
+    words.remove(0);
+    let mut take = |read: &dyn Fn(&str) -> Option<u32>| {
+        let (at, number) = (0..words.len()).find_map(|at| Some((at, read(words[at])?)))?;
+        words.remove(at);
+        Some(number)
+    };
+    let digits = |it: &str| it.parse().ok().filter(|_| !it.starts_with('+'));
+    let month = take(&|it| Some(it.parse::<Month>().ok()?.number_from_month()))?;
+    let day = take(&|it| digits(it).filter(|_| it.len() <= 2))?;
+    let year = take(&|it| digits(it).filter(|_| it.len() == 4))?;
+    let date = NaiveDate::from_ymd_opt(year as i32, month, day)?;
+    (date.weekday() == weekday).then(|| format!("{date} {}", words.join(" ")))
+}
+
 fn parse_calendar_time<Z: TimeZone>(
     text: &str,
     now: &DateTime<Z>,
@@ -49,6 +81,8 @@ fn parse_calendar_time<Z: TimeZone>(
         .find_map(|format| NaiveDate::parse_and_remainder(text, format).ok());
     let date = date.filter(|_| has_year);
     let rest = date.map_or(text, |(_, rest)| rest.trim_start_matches(['T', ' ']));
+    // `date -Ins` writes a decimal comma.
+    let rest = &*rest.replacen(',', ".", 1);
     let formats = ["%I:%M:%S %p", "%I:%M %p", "%H:%M:%S%.f", "%H:%M"];
     let (clock, zone) = match formats
         .iter()
@@ -65,12 +99,14 @@ fn parse_calendar_time<Z: TimeZone>(
     let date = date.map(|(date, _)| date);
     match zone.trim() {
         "" => in_zone(date, clock, now),
-        zone => match parse_zone(zone) {
-            Some(offset) => in_zone(date, clock, &now.with_timezone(&offset)),
-            None => Err(format!(
-                "{zone:?} is not a time of day, UTC, or an offset such as +01:00"
-            )),
-        },
+        zone => {
+            match parse_zone(zone).or_else(|| find_zone(zone, in_zone(date, clock, now).ok())) {
+                Some(offset) => in_zone(date, clock, &now.with_timezone(&offset)),
+                None => Err(format!(
+                    "{zone:?} is not a time of day, UTC, or an offset such as +01:00"
+                )),
+            }
+        }
     }
 }
 
@@ -86,7 +122,18 @@ fn in_zone<Z: TimeZone>(
         .fixed_offset())
 }
 
-/// Names such as CST are ambiguous, so they are accepted only after an offset, where Go prints them.
+/// Looks up the name of a zone. One with several meanings, such as CST, must be that of the `local` time.
+fn find_zone(name: &str, local: Option<DateTime<FixedOffset>>) -> Option<FixedOffset> {
+    let (_, meanings) = ZONES
+        .iter()
+        .find(|(names, _)| names.split(' ').any(|it| it == name))?;
+    let mut offsets = meanings
+        .iter()
+        .filter_map(|minutes| FixedOffset::east_opt(minutes * 60));
+    offsets.find(|it| meanings.len() == 1 || local.is_some_and(|local| local.offset() == it))
+}
+
+/// Reads an offset. Go prints a name after it.
 fn parse_zone(zone: &str) -> Option<FixedOffset> {
     let offset = zone
         .trim_start_matches("UTC")
@@ -162,6 +209,12 @@ mod tests {
             ("2027-01-10 11:58 GMT+2", "10 09:58:00"),
             ("2027-01-10", "09 23:00:00"),
             ("2027-01-10 UTC", "10 00:00:00"),
+            ("Sun Jan 10 11:58:30 UTC 2027", "10 11:58:30"),
+            ("Sat Jan  9 01:58:30 PM CET 2027", "09 12:58:30"),
+            ("Sun 10 Jan 2027 11:58:30 AM IST", "10 10:58:30"),
+            ("Sun Jan 10 11:58:30 +03 2027", "10 08:58:30"),
+            ("Sun, 10 Jan 2027 11:58:30 +0100", "10 10:58:30"),
+            ("2027-01-10T11:58:30,250000000+00:00", "10 11:58:30.250"),
             ("11:58", "10 10:58:00"),
             ("1:30 pm", "10 12:30:00"),
             ("10m ago", "10 13:50:00"),
@@ -180,6 +233,7 @@ mod tests {
             ("", "expected a time"),
             ("ago", "expected a time"),
             ("10m", "expected a time"),
+            ("Mon Jan 10 11:58:30 UTC 2027", "expected a time"),
             ("01/10/27 11:58", "expected a time"),
             ("2027-02-30 11:58", "expected a time"),
             ("99999999999999999999 days ago", "expected a time"),

@@ -23,6 +23,7 @@ use super::value::FlagValueType;
 use super::{retired, secrets, spelling};
 use kvorum_logging::LogLine;
 
+const BACKUP_PREFIX: &str = "ETCD_KVORUM_BACKUP";
 const PREFIX: &str = "ETCD_";
 /// The environment variable of `--version`, which other tools set to a version number.
 const VERSION: &str = "ETCD_VERSION";
@@ -165,6 +166,11 @@ fn report_shadowed_and_unknown_variables(
                 ),
                 format!("rename it to {right}, or unset it"),
             ));
+        } else if is_unknown_backup_variable(&variable) && !value.is_empty() {
+            out.problems.push(Problem::new(
+                format!("environment variable {variable:?} is not recognized"),
+                format!("use {BACKUP_PREFIX}_URL, _INTERVAL, _KEEP or _RECIPIENTS, or unset it"),
+            ));
         } else if variable.starts_with(PREFIX) && !NON_FLAG_VARIABLES.contains(&&*variable) {
             let line = LogLine::warn("unrecognized environment variable");
             let setting = format!("{variable}={}", secrets::redact(&variable, value));
@@ -175,7 +181,7 @@ fn report_shadowed_and_unknown_variables(
 
 /// Finds the flag that a misspelled environment variable refers to. Case and separators are ignored. A
 /// one-letter typo also matches for paths, where a mistake is most costly; other near matches may belong to
-/// other software.
+/// other software. Kvorum's own variables belong to nobody else, so they match more loosely.
 fn flag_for_misspelled_variable(variable: &str) -> Option<&'static ServerFlag> {
     let is_retired = retired::FLAGS.iter().any(|name| {
         spelling::eq_ignoring_case_and_separators(variable, &format!("{PREFIX}{name}"))
@@ -185,8 +191,28 @@ fn flag_for_misspelled_variable(variable: &str) -> Option<&'static ServerFlag> {
         expected != variable
             && (spelling::eq_ignoring_case_and_separators(variable, &expected)
                 || matches!(flag.kind, FlagValueType::Path(_))
-                    && spelling::is_within_one_typo(variable, &expected))
+                    && spelling::is_within_typos(variable, &expected, 1)
+                || flag.name.starts_with("kvorum-") && is_near_own_variable(variable, &expected))
     };
     let current = || flags::all().filter(|flag| !flag.help.is_empty() && flag.name != "version");
     (!is_retired).then(|| current().find(is_match)).flatten()
+}
+
+/// A backup that is off, or too short, shows only when it is needed.
+fn is_unknown_backup_variable(variable: &str) -> bool {
+    // Kubernetes defines these for a service.
+    let is_link = |rest: &str| rest.contains("_PORT") || rest.contains("_SERVICE_");
+    let rest = variable.strip_prefix(BACKUP_PREFIX);
+    rest.is_some_and(|rest| !is_link(rest)) && !is_known_variable(variable)
+}
+
+fn is_known_variable(variable: &str) -> bool {
+    flags::all().any(|flag| flag.env_var_name() == variable)
+}
+
+fn is_near_own_variable(variable: &str, expected: &str) -> bool {
+    let without_prefix = expected.trim_start_matches(PREFIX);
+    !is_known_variable(variable)
+        && (spelling::is_within_typos(variable, expected, 2)
+            || spelling::eq_ignoring_case_and_separators(variable, without_prefix))
 }

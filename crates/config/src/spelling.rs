@@ -33,11 +33,11 @@ pub(super) fn eq_ignoring_case_and_separators(one: &str, other: &str) -> bool {
 }
 
 /// A typo is one missing, extra, wrong or transposed letter. Case and separators are ignored.
-pub(super) fn is_within_one_typo(one: &str, other: &str) -> bool {
+pub(super) fn is_within_typos(one: &str, other: &str, count: usize) -> bool {
     edit_distance(
         &lowercase_alphanumerics(one),
         &lowercase_alphanumerics(other),
-        1,
+        count,
     )
     .is_some()
 }
@@ -75,7 +75,7 @@ fn edit_distance(from: &str, to: &str, allowed: usize) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::{closest_name, eq_ignoring_case_and_separators, is_within_one_typo};
+    use super::{closest_name, eq_ignoring_case_and_separators, is_within_typos};
 
     #[test]
     fn misspelled_setting_gets_closest_known_name_suggested() {
@@ -108,7 +108,7 @@ mod tests {
             "ETCD_DATA_DRI",
             "ETCD_DATA_DIR"
         ));
-        assert!(is_within_one_typo("ETCD_DATA_DRI", "ETCD_DATA_DIR"));
-        assert!(!is_within_one_typo("ETCD_BASE_DIR", "ETCD_DATA_DIR"));
+        assert!(is_within_typos("ETCD_DATA_DRI", "ETCD_DATA_DIR", 1));
+        assert!(!is_within_typos("ETCD_BASE_DIR", "ETCD_DATA_DIR", 1));
     }
 }

@@ -817,6 +817,9 @@ fn misspelled_variable_is_rejected_unless_the_correct_one_is_set() {
         ("ETCD_DATADIR", "ETCD_DATA_DIR"),
         ("ETCD_DATA_DRI", "ETCD_DATA_DIR"),
         ("ETCD_Name", "ETCD_NAME"),
+        ("ETCD_KVORUM_BACKUP_ULR", "ETCD_KVORUM_BACKUP_URL"),
+        ("ETCD_QUORUM_BACKUP_URL", "ETCD_KVORUM_BACKUP_URL"),
+        ("KVORUM_BACKUP_URL", "ETCD_KVORUM_BACKUP_URL"),
         ("ETCD_CONFIG-FILE", "ETCD_CONFIG_FILE"),
         ("ETCD_INITIAL-CLUSTER", "ETCD_INITIAL_CLUSTER"),
     ] {
@@ -825,6 +828,7 @@ fn misspelled_variable_is_rejected_unless_the_correct_one_is_set() {
             format!("environment variable {variable:?} is not recognized; did you mean {right}?");
         assert_eq!(validation_error(&exit), error);
     }
+    assert!(parse(&[], &[("ETCD_KVORUM_BACKUP_RETENTION", "720h")]).is_err());
     let variables = [("ETCD_DATA_DIR", "right"), ("ETCD_data_dir", "wrong")];
     let parsed = parse(&["--name=a"], &variables).expect("valid configuration");
     assert_eq!(parsed.config.data_dir, "right");
@@ -840,6 +844,7 @@ fn unrelated_etcd_variables_only_cause_warnings() {
         ("ETCD_PORT", "tcp://10.0.0.1:2379"),
         ("ETCD_PORT_2379_TCP", "tcp://10.0.0.1:2379"),
         ("ETCD_PORT_2379_TCP_ADDR", "10.0.0.1"),
+        ("ETCD_KVORUM_PORT", "tcp://10.0.0.1:2379"),
         // Container images and scripts define variables like this one.
         ("ETCD_VER", "v3.7.1"),
         ("ETCD_BASE_DIR", "/opt"),

@@ -6,6 +6,7 @@
 mod actions;
 mod base;
 mod bookmark;
+mod failures;
 mod settings;
 mod shared;
 
@@ -13,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_backup::{Position, Shipper};
+use kvorum_backup::{Position, Shipper, StartingMember};
 use kvorum_runtime::bootstrap::BootstrappedMember;
 use kvorum_runtime::{EntrySink, MemberHandle, lower_priority};
 use kvorum_threads::JoinHandle;
@@ -42,18 +43,20 @@ impl Backup {
                 "the backup has all values and password hashes, and is not encrypted; see --kvorum-backup-recipients"
             );
         }
-        let ids = (member.identity.cluster, member.identity.member);
-        let checkpoint = Position::of_view(&member.core.applied_state().read_view());
-        let bookmark = settings.bookmark.read();
-        let shipper = Shipper::new(
-            settings.policy,
-            ids,
-            checkpoint,
-            bookmark,
-            fastrand::u64(..),
-        );
+        for problem in settings.warnings() {
+            warn!(problem, "a setting of the backup may be wrong");
+        }
+        let member = StartingMember {
+            cluster: member.identity.cluster,
+            member: member.identity.member,
+            history: member.core.history().id(),
+            is_forced: settings.is_forced,
+            checkpoint: Position::of_view(&member.core.applied_state().read_view()),
+            bookmark: settings.bookmark.read().unwrap_or_default(),
+            random: fastrand::u64(..),
+        };
         Self {
-            shared: Arc::new(SharedBackup::new(settings, shipper)),
+            shared: Arc::new(SharedBackup::new(settings, member)),
             thread: None,
         }
     }

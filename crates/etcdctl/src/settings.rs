@@ -317,6 +317,7 @@ fn print_global_flags(line: &ParsedArgs) {
             FlagValue::Bool(value) => value.to_string(),
             FlagValue::Text(value) => value,
             FlagValue::Bytes(value) => input::display_bytes(&value),
+            FlagValue::RepeatedBytes(values) => input::display_bytes(&values.join(&b',')),
             FlagValue::List(value) => format!("[{}]", value.join(",")),
             FlagValue::Int(value) => value.to_string(),
             FlagValue::Uint(value) => value.to_string(),

@@ -199,9 +199,14 @@ Without a subcommand, the flags below copy a data directory of etcd 3.4 or 3.5."
 };
 
 const CHAIN: FlagSpec = FlagSpec::text("chain", "", "use only the chain whose ID begins with this");
-const IDENTITY: FlagSpec = FlagSpec::bytes("identity", "", "file of age private keys")
-    .short('i')
-    .placeholder(" path");
+const IDENTITY: FlagSpec = FlagSpec::new(
+    "identity",
+    FlagType::RepeatedBytes,
+    "",
+    "file of age private keys, or - for standard input; may be repeated",
+)
+.short('i')
+.placeholder(" path");
 const MAX_AGE: FlagSpec = FlagSpec::new(
     "max-age",
     FlagType::Duration,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::MetricsPage;
 
-/// Numbers only, because anyone on the peer port may read them. Ages are in seconds.
+/// Numbers and fixed labels only, because anyone on the peer port may read them. Ages are in seconds.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Upkeep {
@@ -13,6 +13,9 @@ pub struct Upkeep {
     /// The used share of the memory limit.
     pub(crate) memory_share: Option<f64>,
     pub(crate) backup: Option<BackupState>,
+    pub(crate) backup_failure: Option<BackupFailure>,
+    pub(crate) backup_loss_age: Option<f64>,
+    pub(crate) kept_backup_chains: usize,
     pub(crate) damage_repair_age: Option<f64>,
     pub(crate) divergence_repair_age: Option<f64>,
     pub(crate) recovery_age: Option<f64>,
@@ -34,6 +37,30 @@ pub struct BackupState {
     pub(crate) age: f64,
     /// The newest restorable revision; 0 if there is none.
     pub(crate) revision: i64,
+}
+
+/// The kind of backup request that matters most of those that fail.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct BackupFailure {
+    pub(crate) request: String,
+    pub(crate) cause: String,
+    pub(crate) seconds: f64,
+}
+
+impl BackupFailure {
+    fn from_metrics(page: &MetricsPage) -> Option<Self> {
+        let failing = page.series("kvorum_backup_failing_seconds", ["request", "cause"]);
+        let weight = |([request, _], seconds): &([&str; 2], f64)| {
+            (!matches!(*request, "cleanup" | "survey"), *seconds as u64)
+        };
+        let ([request, cause], seconds) = failing.max_by_key(weight)?;
+        Some(Self {
+            request: request.to_owned(),
+            cause: cause.to_owned(),
+            seconds,
+        })
+    }
 }
 
 impl Upkeep {
@@ -58,6 +85,10 @@ impl Upkeep {
                 age: positive("kvorum_backup_age_seconds").unwrap_or(0.0),
                 revision: positive("kvorum_backup_revision").unwrap_or(0.0) as i64,
             }),
+            backup_failure: BackupFailure::from_metrics(page),
+            backup_loss_age: positive("kvorum_backup_loss_timestamp_seconds")
+                .map(|time| now - time),
+            kept_backup_chains: positive("kvorum_backup_kept_chains").unwrap_or(0.0) as usize,
             damage_repair_age: repair("damage"),
             divergence_repair_age: repair("divergence"),
             recovery_age: positive("kvorum_recovery_last_timestamp_seconds").map(|time| now - time),

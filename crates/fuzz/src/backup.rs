@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kvorum_backup::format::{Record, decode_log, encode_log, encode_record};
-use kvorum_backup::{ChainId, LogRange, Object, ObjectName, WallTime};
+use kvorum_backup::{ChainId, LogRange, Object, ObjectName, Stamp, WallTime};
 use kvorum_member::apply::AppliedEntry;
 use kvorum_member::divergence::EntryChecksums;
 use kvorum_proto::ids::LogIndex;
@@ -22,8 +22,8 @@ pub(crate) fn fuzz_log_object(bytes: &[u8]) -> bool {
         .or_else(|_| decode_log(&name, &encode_log(&name, rest).concat().into()));
     log.inspect(|log| {
         assert_eq!(
-            log.records.last().map(Record::position),
-            Some(name.object.end())
+            log.records.last().map(|it| it.position().index),
+            Some(name.object.end().index)
         );
     })
     .is_ok()
@@ -34,13 +34,17 @@ pub(crate) fn seed_inputs() -> Vec<Vec<u8>> {
         applied: AppliedEntry {
             entry: Entry {
                 index: Some(index),
+                term: Some(2),
                 data: Some(vec![1; 100].into()),
                 ..Entry::default()
             },
             revision: 5,
             checksums: EntryChecksums::default(),
         },
-        time: WallTime(index),
+        stamp: Stamp {
+            time: WallTime(index),
+            earliest: WallTime(7),
+        },
     });
     let range = LogRange {
         first: LogIndex(7),
@@ -50,7 +54,7 @@ pub(crate) fn seed_inputs() -> Vec<Vec<u8>> {
     let name = ChainId::default().name(Object::Log(range));
     let mut encoded = Vec::new();
     for record in &records {
-        encode_record(&record.applied, record.time, &mut encoded);
+        encode_record(&record.applied, record.stamp, &mut encoded);
     }
     let object = encode_log(&name, encoded.clone().into()).concat();
     [encoded, object]

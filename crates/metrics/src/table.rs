@@ -168,11 +168,14 @@ metrics! {
     admission_time: Gauge["kind"] => "kvorum_admission_timestamp_seconds", "Unix time at which this member joined the cluster or replaced a member.";
     append_round_trip: Histogram["To"] in BUCKETS_FROM_100_US => "kvorum_append_round_trip_seconds", "Time from sending entries to a follower until it acknowledges them; sampled on the leader.";
     password_hashes: Counter => "kvorum_auth_password_hashes_total", "Passwords hashed or checked with bcrypt; cached logins do not count.";
-    backup_age: Gauge => "kvorum_backup_age_seconds", "Writes that were acknowledged longer ago than this can be restored. Counts from the start until that is known.";
+    backup_age: Gauge => "kvorum_backup_age_seconds", "Writes that were acknowledged longer ago than this can be restored. Without a base, it counts from when the backup was turned on.";
     backup_base_age: Gauge => "kvorum_backup_base_age_seconds", "Age of the newest base snapshot in this member's backup.";
     backup_enabled: Gauge => "kvorum_backup_enabled", "1 if --kvorum-backup-url is set.";
+    backup_failing: Gauge["cause", "request"] => "kvorum_backup_failing_seconds", "For how long this kind of backup request has been failing, and why.";
     backup_failures: Counter => "kvorum_backup_failures_total", "Failed uploads, listings and deletions of the backup.";
     backup_gaps: Counter => "kvorum_backup_gaps_total", "Times that this member could not continue its backup chain and needed a new one.";
+    backup_kept_chains: Gauge => "kvorum_backup_kept_chains", "Backup chains that never expire, because they may have the only copy of writes.";
+    backup_loss_time: Gauge => "kvorum_backup_loss_timestamp_seconds", "Unix time at which this member last found that its chain had lost objects or had a second writer; 0 if it never has.";
     backup_revision: Gauge => "kvorum_backup_revision", "Newest revision that this member's backup can restore; 0 until that is known.";
     certificate_expiry: Gauge["file"] => "kvorum_certificate_expiry_days", "Days until the first certificate in a file expires; negative afterwards.";
     checkpoint_age: Gauge => "kvorum_checkpoint_age_seconds", "Time since the last checkpoint was durable, or since the start.";

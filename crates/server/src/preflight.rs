@@ -17,7 +17,7 @@ use kvorum_config::{
     self as config, CheckedConfig, Config, EarlyExit, Problem, STATUS_FAILED, STATUS_OK, Url,
 };
 use kvorum_embed::binary::{BackupSettings, certificate_problems, client_connections_max};
-use kvorum_logging::format_error_chain;
+use kvorum_logging::{LogLine, format_error_chain};
 use kvorum_metrics::Metrics;
 use kvorum_runtime::bootstrap;
 use kvorum_traces::Tracer;
@@ -74,7 +74,7 @@ fn check_member(checked: CheckedConfig) -> Report {
         problems.extend(auth_token_problem(&config));
         problems.extend(audit_log_problem(&config));
         problems.extend(tracing_problem(&config));
-        problems.extend(backup_problem(&config));
+        problems.extend(backup_problem(&config, &mut report));
         problems.extend(v2_emulation_problem(&config));
         problems.extend(open_file_limit_problem());
     }
@@ -219,11 +219,24 @@ fn auth_token_problem(config: &Config) -> Option<Problem> {
     ))
 }
 
-fn backup_problem(config: &Config) -> Option<Problem> {
-    let error = BackupSettings::from_config(config).err()?;
+fn backup_problem(config: &Config, report: &mut Report) -> Option<Problem> {
+    let settings = match BackupSettings::from_config(config) {
+        Ok(settings) => settings?,
+        Err(error) => {
+            let remedy = "correct the setting, or remove the --kvorum-backup-* flags";
+            return Some(Problem::new(format_error_chain(&*error), remedy));
+        }
+    };
+    let warn = |it: &String| {
+        LogLine::warn("a setting of the backup may be wrong").field("problem", it.clone())
+    };
+    report.add_warnings(settings.warnings().iter().map(warn));
     Some(Problem::new(
-        format_error_chain(&*error),
-        "correct the setting, or remove the --kvorum-backup-* flags",
+        format!(
+            "--kvorum-backup-url cannot be used: {}",
+            settings.check_access().err()?
+        ),
+        "correct that, or the member runs without a backup",
     ))
 }
 

@@ -3,7 +3,9 @@
 //! A run builds a [`world`] from a seed, drives it in virtual time, and passes the recorded history to the
 //! [`checkers`].
 
+mod backups;
 pub mod batch;
+mod bucket;
 pub mod checkers;
 pub mod coverage;
 pub mod disk;

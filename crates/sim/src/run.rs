@@ -3,6 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use crate::backups::BackupSite;
 use crate::checkers::{self, Violation};
 use crate::mistakes::Site;
 use crate::world::{EventCounts, FaultCoverage, FaultDrill, RunOptions, Simulation};
@@ -40,23 +41,34 @@ pub fn run(seed: u64, length: Duration, keeps_lines: bool) -> RunReport {
 /// Runs a seed with some of its settings overridden.
 #[must_use]
 pub fn run_with_options(seed: u64, options: &RunOptions, keeps_lines: bool) -> RunReport {
-    if options.drill == Some(FaultDrill::Mistakes) {
-        return run_mistakes(seed, keeps_lines);
-    }
-    run_and_check(&mut Simulation::new(seed, options, keeps_lines), seed)
-}
-
-fn run_mistakes(seed: u64, keeps_lines: bool) -> RunReport {
-    let mut site = Site::new(seed, keeps_lines);
-    let panic = catch_panic(|| site.run());
-    site.violations.extend(panic);
+    let (panic, violations, counts, log) = match options.drill {
+        Some(FaultDrill::Mistakes) => {
+            let mut site = Site::new(seed, keeps_lines);
+            (
+                catch_panic(|| site.run()),
+                site.violations,
+                site.counts,
+                site.log,
+            )
+        }
+        Some(FaultDrill::Backups) => {
+            let mut site = BackupSite::new(seed, keeps_lines);
+            (
+                catch_panic(|| site.run()),
+                site.violations,
+                site.counts,
+                site.log,
+            )
+        }
+        _ => return run_and_check(&mut Simulation::new(seed, options, keeps_lines), seed),
+    };
     RunReport {
         seed,
-        violations: site.violations,
-        counts: site.counts,
+        violations: violations.into_iter().chain(panic).collect(),
+        counts,
         fault_coverage: FaultCoverage::new(),
         requests_by_workload: EventCounts::new(),
-        lines: site.log.lines().to_vec(),
+        lines: log.lines().to_vec(),
     }
 }
 

@@ -51,6 +51,8 @@ backup:
   url: ""
   # A Secret with variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL.
   credentialsSecret: ""
+  # A Secret with the CA of the S3 server as "ca.crt", if the image does not trust it.
+  caSecret: ""
   # Mounted at /backup, such as { persistentVolumeClaim: { claimName: backups } }.
   volume: {}
   # Public age keys. Without any, backups are not encrypted.
@@ -61,9 +63,10 @@ backup:
 
 # Create the cluster from a continuous backup. Has no effect once the cluster has formed.
 restore:
-  # These three are as under "backup".
+  # These four are as under "backup".
   url: ""
   credentialsSecret: ""
+  caSecret: ""
   volume: {}
   # A Secret with the private age key as "identity".
   identitySecret: ""

@@ -41,69 +41,6 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a backup chain continues after a snapshot",
-        file: "backup/src/shipper.rs",
-        drill: Some("snapshots"),
-        change: (
-            "fn end_chain(&mut self, reason: &str) {",
-            "fn end_chain(&mut self, reason: &str) { if BUG && reason == SNAPSHOT_INSTALLED { return; }",
-        ),
-    },
-    Bug {
-        name: "a backup chain is resumed after a recovery",
-        file: "backup/src/shipper.rs",
-        drill: Some("recoveries"),
-        change: (
-            "let end = tip.end();",
-            "let end = tip.end(); if BUG && checkpoint.revision - end.revision > 1_000_000 { (self.phase, self.base, self.shipped) = (Phase::Shipping, Some(base), end); return; }",
-        ),
-    },
-    Bug {
-        name: "a backup skips a failed upload",
-        file: "backup/src/shipper.rs",
-        drill: None,
-        change: (
-            "self.logs.finish(now, stored.is_some());",
-            "self.logs.finish(now, stored.is_some()); if BUG && let Some((range, _)) = self.queue.next_object(|_| false) { self.queue.remove_through(range.last.index); }",
-        ),
-    },
-    Bug {
-        name: "an overlap in a backup is applied twice",
-        file: "backup/src/restore.rs",
-        drill: None,
-        change: (
-            "log.records.split_at(repeated);",
-            "log.records.split_at(if BUG && self.sum.is_some() { 0 } else { repeated });",
-        ),
-    },
-    Bug {
-        name: "backup retention deletes the base before the period",
-        file: "backup/src/retention.rs",
-        drill: None,
-        change: (
-            "bases.pop()?.index;",
-            "if BUG { bases.last()?.index } else { bases.pop()?.index };",
-        ),
-    },
-    Bug {
-        name: "an empty cluster deletes older backup chains",
-        file: "backup/src/retention.rs",
-        drill: None,
-        change: (
-            "self.shipped_for >= self.keep",
-            "(BUG || self.shipped_for >= self.keep)",
-        ),
-    },
-    Bug {
-        name: "a backup's age stays low in a partition",
-        file: "backup/src/shipper.rs",
-        drill: None,
-        change: (
-            "self.reads.finish(now, read.is_some());",
-            "let read = if BUG { read.or(self.newest_read.map(|_| (self.applied, 0))) } else { read }; self.reads.finish(now, read.is_some());",
-        ),
-    },
-    Bug {
         name: "a successor reuses the old ID",
         file: "member/src/admission/applicant.rs",
         drill: Some("joins"),

@@ -7,14 +7,30 @@ use kvorum_proto::ids::Moment;
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Lane {
     running_since: Option<Moment>,
     not_before: Moment,
     retry_delay: Duration,
+    retry_delay_max: Duration,
+}
+
+impl Default for Lane {
+    fn default() -> Self {
+        Self::with_retry_delay_max(RETRY_DELAY_MAX)
+    }
 }
 
 impl Lane {
+    pub(super) fn with_retry_delay_max(retry_delay_max: Duration) -> Self {
+        Self {
+            running_since: None,
+            not_before: Moment::default(),
+            retry_delay: Duration::ZERO,
+            retry_delay_max,
+        }
+    }
+
     pub(super) fn is_running(&self) -> bool {
         self.running_since.is_some()
     }
@@ -31,7 +47,7 @@ impl Lane {
     pub(super) fn finish(&mut self, now: Moment, succeeded: bool) -> Duration {
         self.retry_delay = match succeeded {
             true => Duration::ZERO,
-            false => (self.retry_delay * 2).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX),
+            false => (self.retry_delay * 2).clamp(RETRY_DELAY_MIN, self.retry_delay_max),
         };
         self.not_before = now + self.retry_delay;
         now.since(
@@ -39,6 +55,11 @@ impl Lane {
                 .take()
                 .expect("an outcome must follow its action"),
         )
+    }
+
+    /// Shortens the current pause.
+    pub(super) fn hasten_to(&mut self, moment: Moment) {
+        self.not_before = self.not_before.min(moment);
     }
 
     pub(super) fn pause_until(&mut self, moment: Moment) {

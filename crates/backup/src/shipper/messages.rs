@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_proto::ids::{LogIndex, Moment};
+use kvorum_member::history::HistoryId;
+use kvorum_proto::ids::{ClusterId, LogIndex, MemberId};
 
-use crate::catalog::Chain;
-use crate::name::{ChainId, Object, ObjectName, Position, WallTime};
-use crate::retention::Sweep;
+use crate::bookmark::Bookmark;
+use crate::catalog::{Catalog, Chain};
+use crate::name::{ChainId, Object, ObjectName, Position, Run, WallTime};
+use crate::retention::{Cleanup, Survey};
 
 /// When and how much a member ships.
 #[derive(Clone, Copy, Debug)]
@@ -24,10 +26,10 @@ pub struct Policy {
     pub base_interval: Duration,
     /// A base is also due when the log since the last one exceeds both this and the store's size.
     pub base_log_bytes: u64,
-    /// The time between sweeps.
-    pub sweep_interval: Duration,
-    /// The time between read indexes, which measure the backup's age.
-    pub confirm_interval: Duration,
+    /// The time between checks of the member's own chain. Each takes two requests.
+    pub check_interval: Duration,
+    /// The time between surveys of all chains.
+    pub survey_interval: Duration,
 }
 
 impl Policy {
@@ -42,28 +44,29 @@ impl Policy {
             // An idle chain needs a base within each period, or other members would take it for ended.
             base_interval: Duration::from_hours(24).min(period / 2),
             base_log_bytes: 1 << 30,
-            sweep_interval: Duration::from_hours(1).min(period / 4),
-            confirm_interval: Duration::from_secs(5),
+            check_interval: Duration::from_secs(20),
+            survey_interval: Duration::from_hours(1).min(period / 4),
         }
     }
 }
 
-/// The current time on both clocks.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Now {
-    /// For intervals.
-    pub moment: Moment,
-    /// For stamps and retention.
-    pub wall: WallTime,
-}
-
-/// What a data directory remembers about its backup. Losing it costs a new chain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bookmark {
-    /// The last chain that could be restored.
-    pub chain: ChainId,
-    /// For how long the directory has had such a chain, without the time in which the member was down.
-    pub shipped_for: Duration,
+/// A member that is about to replay its log.
+#[derive(Clone, Debug)]
+pub struct StartingMember {
+    /// Its cluster.
+    pub cluster: ClusterId,
+    /// Its ID.
+    pub member: MemberId,
+    /// Its history, if that has an ID.
+    pub history: Option<HistoryId>,
+    /// Whether it has just forced a new cluster.
+    pub is_forced: bool,
+    /// Where the replay begins.
+    pub checkpoint: Position,
+    /// What its directory remembers.
+    pub bookmark: Bookmark,
+    /// A number that no other process has.
+    pub random: u64,
 }
 
 /// Work for the shell. At most one action of each kind is running.
@@ -71,52 +74,63 @@ pub struct Bookmark {
 pub enum Action {
     /// Wait for a read index; then [`Outcome::Confirmed`].
     Confirm,
-    /// List this chain; then [`Outcome::Listed`] or [`Outcome::ListingFailed`].
+    /// Store the bookmark; then [`Outcome::Saved`].
+    Save(Bookmark),
+    /// List the chain's bases, and its log from the newest base on; then [`Outcome::Listed`].
     List(ChainId),
+    /// Store a [`Marker::Claim`](crate::Marker::Claim); then [`Outcome::Claimed`].
+    Claim(ChainId, Run),
     /// Upload a log object with these records; then [`Outcome::Log`].
     PutLog(ObjectName, Bytes),
     /// Capture the state, upload it under the name from [`name_base`](super::Shipper::name_base); then [`Outcome::Base`].
     PutBase,
-    /// Store the bookmark and run the sweep; then [`Outcome::Swept`].
-    Sweep(Sweep, Bookmark),
+    /// List the chain's markers, and at least these objects, which are in order; then [`Outcome::Checked`].
+    Check(ChainId, Vec<Object>),
+    /// Carry out the survey; then [`Outcome::Surveyed`].
+    Survey(Survey),
+    /// Make these changes; then [`Outcome::CleanedUp`].
+    CleanUp(Vec<Cleanup>),
 }
 
-/// The result of an [`Action`].
-#[derive(Clone, Copy, Debug)]
+/// The result of an [`Action`]. `None` and `false` stand for a failure.
+#[derive(Clone, Debug)]
 pub enum Outcome {
-    /// The applied index and the store's size in bytes after the read index, or `None` without a quorum.
+    /// The applied index and the store's size in bytes after the read index.
     Confirmed(Option<(LogIndex, u64)>),
-    /// The chain's newest base and its [tip](Chain::tip), if it has any.
-    Listed(Option<(Position, Object)>),
-    /// The bucket did not answer.
-    ListingFailed,
-    /// The log object that is now stored, or `None` if the upload failed.
+    /// Whether the bookmark is stored.
+    Saved(bool),
+    /// The objects of the chain to continue.
+    Listed(Option<Chain>),
+    /// Whether the claim is stored.
+    Claimed(bool),
+    /// The log object that is now stored.
     Log(Option<ObjectName>),
-    /// The base that is now stored, or `None` if the upload failed.
+    /// The base that is now stored.
     Base(Option<ObjectName>),
-    /// The sweep has ended, successfully or not.
-    Swept {
-        /// The member's chain, if it was found not to be [intact](Sweep::is_intact).
-        broken: Option<ChainId>,
-    },
-}
-
-impl Outcome {
-    /// The outcome of a listing that has at least the bases, and the log from the newest base on.
-    pub fn listed(chain: &Chain) -> Self {
-        Self::Listed(chain.bases.last().copied().zip(chain.tip()))
-    }
+    /// The objects that the check has found.
+    Checked(Option<Chain>),
+    /// The folders that the survey has found.
+    Surveyed(Option<Catalog>),
+    /// Whether all changes were made.
+    CleanedUp(bool),
 }
 
 /// What a member knows about its backup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BackupStatus {
-    /// All writes that were acknowledged before this moment can be restored.
-    pub covered: Option<Moment>,
+    /// All writes that were acknowledged longer ago can be restored. Without a base, it counts from when the backup was
+    /// turned on.
+    pub age: Duration,
     /// The newest state that can be restored.
     pub restorable: Option<Position>,
     /// When the newest base was taken.
     pub base_time: Option<WallTime>,
     /// The number of chains that could not be continued.
     pub gaps: u64,
+    /// How many of them had lost objects, or had another writer.
+    pub losses: u64,
+    /// Whether objects that were stored are not in the bucket.
+    pub is_missing_objects: bool,
+    /// The number of other chains that retention leaves alone.
+    pub kept_chains: usize,
 }

@@ -4,17 +4,18 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvorum_backup::{Action, ObjectName, Outcome, format};
+use kvorum_backup::{Action, Cleanup, Marker, ObjectName, Outcome, format};
 use kvorum_backup_store::ObjectEncoder;
 use kvorum_runtime::MemberHandle;
-use tracing::warn;
 
 use super::base::put_base;
+use super::failures::Request;
 use super::settings::BackupSettings;
 use super::shared::SharedBackup;
 
 pub(super) async fn run_action(action: Action, shared: Arc<SharedBackup>, member: MemberHandle) {
-    let settings = &shared.settings;
+    let (settings, failures) = (&shared.settings, &shared.failures);
+    let (bucket, metrics) = (&settings.bucket, member.metrics());
     let outcome = match action {
         Action::Confirm => {
             let view = member
@@ -24,34 +25,37 @@ pub(super) async fn run_action(action: Action, shared: Arc<SharedBackup>, member
                 .map(|()| member.read_view());
             Outcome::Confirmed(view.map(|view| (view.applied, view.keys.sizes().in_use_bytes)))
         }
-        Action::List(id) => {
-            let chain = report_failure(
-                &member,
-                "list the chain",
-                settings.bucket.list_recent(id).await,
-            );
-            chain.map_or(Outcome::ListingFailed, |chain| Outcome::listed(&chain))
+        Action::Save(bookmark) => {
+            let shared = Arc::clone(&shared);
+            let save =
+                tokio::task::spawn_blocking(move || shared.settings.bookmark.write(&bookmark));
+            let saved = failures.watch(Request::Save, metrics, async { save.await? });
+            Outcome::Saved(saved.await.is_some())
+        }
+        Action::List(id) => Outcome::Listed(
+            (failures.watch(Request::Check, metrics, bucket.list_to_continue(id))).await,
+        ),
+        Action::Claim(id, run) => {
+            let put = bucket.put_marker(id, Marker::Claim(run));
+            Outcome::Claimed(failures.watch(Request::Log, metrics, put).await.is_some())
         }
         Action::PutLog(name, records) => {
-            let result = put_log(settings, name, records).await;
-            Outcome::Log(report_failure(&member, "upload the log", result).map(|()| name))
+            let stored = failures.watch(Request::Log, metrics, put_log(settings, name, records));
+            Outcome::Log(stored.await.map(|()| name))
         }
         Action::PutBase => {
-            let result = put_base(&shared, &member).await;
-            Outcome::Base(report_failure(&member, "upload a base", result).flatten())
+            let stored = failures.watch(Request::Base, metrics, put_base(&shared, &member));
+            Outcome::Base(stored.await.flatten())
         }
-        Action::Sweep(sweep, bookmark) => {
-            report_failure(
-                &member,
-                "write member/state/backup",
-                settings.bookmark.write(bookmark),
-            );
-            let result = settings.bucket.sweep(sweep).await;
-            let is_intact =
-                report_failure(&member, "check the chain and delete old objects", result);
-            Outcome::Swept {
-                broken: (is_intact == Some(false)).then_some(sweep.chain),
-            }
+        Action::Check(id, expected) => Outcome::Checked(
+            (failures.watch(Request::Check, metrics, bucket.check(id, expected))).await,
+        ),
+        Action::Survey(survey) => Outcome::Surveyed(
+            (failures.watch(Request::Survey, metrics, bucket.survey(survey))).await,
+        ),
+        Action::CleanUp(cleanups) => {
+            let done = failures.watch(Request::CleanUp, metrics, clean_up(settings, cleanups));
+            Outcome::CleanedUp(done.await.is_some())
         }
     };
     shared.with_shipper(|shipper, now| shipper.finish(outcome, now.moment));
@@ -69,11 +73,11 @@ async fn put_log(settings: &BackupSettings, name: ObjectName, records: Bytes) ->
     settings.bucket.put(name, encoder.finish()?.into()).await
 }
 
-/// The shipper's retry delays limit the rate of these lines.
-fn report_failure<T>(member: &MemberHandle, action: &str, result: io::Result<T>) -> Option<T> {
-    if let Err(error) = &result {
-        member.metrics().backup_failures.increment();
-        warn!(action, %error, "backup request failed");
+/// A delete that is denied must not keep a chain from getting its marker.
+async fn clean_up(settings: &BackupSettings, cleanups: Vec<Cleanup>) -> io::Result<()> {
+    let mut result = Ok(());
+    for cleanup in cleanups {
+        result = result.and(settings.bucket.clean_up(cleanup).await);
     }
-    result.ok()
+    result
 }

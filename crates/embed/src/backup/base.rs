@@ -61,8 +61,8 @@ fn capture_state(
     member.inspect_core(move |core, _| {
         let state = core.applied_state();
         let position = Position::of_view(&state.read_view());
-        let name = shared
-            .with_shipper(|shipper, now| shipper.name_base(position, core.history().id(), now));
+        let name =
+            shared.with_shipper(|shipper, now| shipper.name_base(position, core.history(), now));
         let _ = sender.send((name, BackendExport::new(state)));
     });
     receiver

@@ -1,23 +1,29 @@
 //! Checks the `--kvorum-backup-*` flags.
 
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use kvorum_backup::Policy;
-use kvorum_backup_store::{Bucket, Location, Recipients};
+use kvorum_backup_store::{Bucket, Location, Recipients, describe_key_path};
 use kvorum_config::Config;
+use tokio::time::timeout;
 
 use super::bookmark::BookmarkFile;
 
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 const KEEP_MIN: Duration = Duration::from_secs(1);
+/// Nobody charges for looking at a folder.
+const FOLDER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const ACCESS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The settings of a continuous backup.
 pub struct BackupSettings {
     pub(super) bucket: Bucket,
     pub(super) recipients: Recipients,
     pub(super) policy: Policy,
+    pub(super) is_forced: bool,
     pub(super) bookmark: BookmarkFile,
 }
 
@@ -50,13 +56,42 @@ impl BackupSettings {
         );
         let recipients = has_keys.then(|| Recipients::read(keys)).transpose();
         let recipients = recipients
-            .with_context(|| format!("invalid --kvorum-backup-recipients {}", keys.display()))?
+            .with_context(|| {
+                format!(
+                    "invalid --kvorum-backup-recipients {}",
+                    describe_key_path(keys)
+                )
+            })?
             .unwrap_or_default();
+        let mut policy = Policy::new(interval, keep);
+        if matches!(location, Location::Folder(_)) {
+            policy.check_interval = FOLDER_CHECK_INTERVAL;
+        }
         Ok(Some(Self {
             bucket: Bucket::new(&location).context("cannot use --kvorum-backup-url")?,
-            policy: Policy::new(interval, keep),
+            policy,
+            is_forced: config.force_new_cluster,
             bookmark: BookmarkFile::new(config, &recipients),
             recipients,
         }))
+    }
+
+    /// The settings that are probably a mistake.
+    pub fn warnings(&self) -> &[String] {
+        self.bucket.warnings()
+    }
+
+    /// Lists the bucket, or looks at the folder's permissions. Changes nothing.
+    ///
+    /// # Errors
+    /// The backup would fail.
+    pub fn check_access(&self) -> io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let result =
+            runtime.block_on(async { timeout(ACCESS_TIMEOUT, self.bucket.check_access()).await });
+        runtime.shutdown_background();
+        result.map_err(|_| io::Error::other(format!("no answer within {ACCESS_TIMEOUT:?}")))?
     }
 }

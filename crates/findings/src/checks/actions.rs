@@ -1,30 +1,12 @@
-//! Reports on the work that the cluster does by itself: backups, repairs, replacements, joins and recoveries.
+//! Reports on the work that the cluster does by itself: repairs, replacements, joins and recoveries.
 
 use crate::Severity::{Note, Warn};
 use crate::finding::{DAY_SECONDS, text};
 use crate::{ClusterFacts, Finding, MemberFacts, Seconds};
 
-const STALE_BACKUP_SECONDS: f64 = 300.0;
-
 /// An action is reported for a day, so that one at night is seen in the morning.
 fn if_recent(age: Option<f64>) -> Option<Seconds> {
     age.filter(|age| *age < DAY_SECONDS).map(Seconds)
-}
-
-pub(super) fn stale_backup(cluster: &ClusterFacts) -> Option<Finding> {
-    let backup = cluster
-        .backup()
-        .filter(|it| it.age > STALE_BACKUP_SECONDS)?;
-    let age = Seconds(backup.age);
-    let summary = text!(
-        "The backup has made no progress for {age}.",
-        "备份已有 {age:#}没有进展。"
-    );
-    let remedy = text!(
-        "Check the bucket and its credentials. The log line \"backup request failed\" has the cause.",
-        "请检查存储桶及其凭据。日志行 \"backup request failed\" 给出了原因。"
-    );
-    Some(Finding::new(Warn, summary, remedy))
 }
 
 pub(super) fn recovered(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {

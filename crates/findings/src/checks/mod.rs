@@ -3,6 +3,7 @@
 mod actions;
 mod agreement;
 mod availability;
+mod backup;
 mod resources;
 mod setup;
 
@@ -60,7 +61,9 @@ pub const CHECKS: &[Check] = &[
     check("low-space", Needs::Status, Cluster(resources::low_space)),
     check("low-disk", Needs::Upkeep, EachMember(resources::low_disk)),
     check("low-memory", Needs::Upkeep, EachMember(resources::low_memory)),
-    check("stale-backup", Needs::Upkeep, Cluster(actions::stale_backup)),
+    check("stale-backup", Needs::Upkeep, Cluster(backup::stale)),
+    check("failing-backup", Needs::Upkeep, EachMember(backup::failing)),
+    check("kept-backup", Needs::Upkeep, Cluster(backup::kept)),
     check("recovered", Needs::Upkeep, EachMember(actions::recovered)),
     check("repaired", Needs::Upkeep, EachMember(actions::repaired)),
     check("replaced", Needs::Upkeep, EachMember(actions::replaced)),
@@ -119,7 +122,7 @@ impl Check {
             SPLIT => cluster.endpoints.len() > 1,
             _ if cluster.is_split() => false,
             "versions" | "quotas" | "timeouts" => covered > 1,
-            "stale-backup" => cluster.backup().is_some(),
+            "stale-backup" | "failing-backup" | "kept-backup" => cluster.backup().is_some(),
             _ => covered > 0,
         }
     }

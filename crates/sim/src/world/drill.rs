@@ -52,6 +52,8 @@ pub enum FaultDrill {
     Absences,
     /// A run of its own kind, in which an operator makes mistakes; see `mistakes`.
     Mistakes,
+    /// Another of its own kind, on retention and the backup's age; see `backups`.
+    Backups,
 }
 
 impl FaultDrill {
@@ -72,6 +74,7 @@ impl FaultDrill {
         FaultDrill::Replicas,
         FaultDrill::Absences,
         FaultDrill::Mistakes,
+        FaultDrill::Backups,
     ];
 
     /// The drill's name on the command line.
@@ -90,6 +93,7 @@ impl FaultDrill {
             FaultDrill::Replicas => "replicas",
             FaultDrill::Absences => "absences",
             FaultDrill::Mistakes => "mistakes",
+            FaultDrill::Backups => "backups",
         }
     }
 }
@@ -152,7 +156,8 @@ impl Simulation {
                 FaultDrill::Joins
                 | FaultDrill::Repairs
                 | FaultDrill::Recoveries
-                | FaultDrill::Mistakes,
+                | FaultDrill::Mistakes
+                | FaultDrill::Backups,
             ) => {}
             Some(FaultDrill::Comebacks) => self.advance_comeback_drill(),
             Some(FaultDrill::Replicas) => self.run_replicas_drill_step(),

@@ -84,6 +84,9 @@ args:
   {{- end }}
   {{- end }}
 env: {{- include "kvorum.podVariables" . | nindent 2 }}
+  {{- if $restore.caSecret }}
+  - { name: AWS_CA_BUNDLE, value: /etc/kvorum/restore-ca/ca.crt }
+  {{- end }}
 {{- with $restore.credentialsSecret }}
 envFrom:
   - secretRef: { name: {{ quote . }}, optional: true }
@@ -97,6 +100,9 @@ volumeMounts:
   {{- end }}
   {{- if $restore.identitySecret }}
   - { name: restore-identity, mountPath: /etc/kvorum/restore, readOnly: true }
+  {{- end }}
+  {{- if $restore.caSecret }}
+  - { name: restore-ca, mountPath: /etc/kvorum/restore-ca, readOnly: true }
   {{- end }}
 {{- end }}
 

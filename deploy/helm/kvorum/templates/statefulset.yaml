@@ -106,6 +106,9 @@ spec:
             - name: POD_UID
               valueFrom:
                 fieldRef: { fieldPath: metadata.uid }
+            {{- if $backup.caSecret }}
+            - { name: AWS_CA_BUNDLE, value: /etc/kvorum/backup-ca/ca.crt }
+            {{- end }}
           {{- with $backup.credentialsSecret }}
           envFrom:
             - secretRef: { name: {{ quote . }} }
@@ -142,6 +145,9 @@ spec:
             {{- if $backup.recipients }}
             - { name: backup-recipients, mountPath: /etc/kvorum/backup, readOnly: true }
             {{- end }}
+            {{- if $backup.caSecret }}
+            - { name: backup-ca, mountPath: /etc/kvorum/backup-ca, readOnly: true }
+            {{- end }}
       volumes:
         - { name: tmp, emptyDir: {} }
         {{- if .Values.tls.enabled }}
@@ -165,6 +171,14 @@ spec:
         {{- if and $restore.volume (eq (include "kvorum.restoreVolume" .) "restore") }}
         - name: restore
           {{- toYaml $restore.volume | nindent 10 }}
+        {{- end }}
+        {{- with $backup.caSecret }}
+        - name: backup-ca
+          secret: { secretName: {{ quote . }} }
+        {{- end }}
+        {{- with $restore.caSecret }}
+        - name: restore-ca
+          secret: { secretName: {{ quote . }}, optional: true }
         {{- end }}
         {{- with $restore.identitySecret }}
         # Optional, so that the private key can be deleted after the restore.

@@ -1,4 +1,4 @@
-//! Backups in SeaweedFS.
+//! Backups in SeaweedFS and in `rclone serve s3`.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,10 +10,35 @@ use kvorum_e2e::rng::TestRng;
 use kvorum_e2e::server::SingleMemberServer;
 use rustix::process::Signal;
 
-use super::setup::{S3Server, Site, connect};
+use super::setup::{S3Kind, S3Server, Site, connect};
 
-fn start_single_member() -> Option<(S3Server, Site)> {
-    let s3 = S3Server::start()?;
+macro_rules! on_each_s3_server {
+    ($($name:ident),+) => {$(
+        mod $name {
+            #[test]
+            fn seaweedfs() {
+                super::$name(super::S3Kind::SeaweedFs);
+            }
+
+            #[test]
+            fn rclone() {
+                super::$name(super::S3Kind::Rclone);
+            }
+        }
+    )+};
+}
+
+on_each_s3_server!(
+    official_etcd_restores_any_revision_after_total_loss,
+    kill_under_load_leaves_a_prefix_of_the_history,
+    log_of_a_thousand_objects_resumes_and_expires,
+    hung_bucket_costs_a_gap_but_no_write,
+    base_and_log_upload_with_a_cheaper_checksum,
+    wrong_s3_settings_are_named_while_writes_continue
+);
+
+fn start_single_member(kind: S3Kind) -> Option<(S3Server, Site)> {
+    let s3 = S3Server::start(kind)?;
     let mut site = Site::new(&[Kvorum], Some(&s3))?;
     site.launch(&[]);
     Some((s3, site))
@@ -51,9 +76,10 @@ fn restore_with_official_etcd(site: &Site, flags: &[&str]) -> SingleMemberServer
     server
 }
 
-#[test]
-fn official_etcd_restores_any_revision_after_total_loss() {
-    let Some(s3) = S3Server::start() else { return };
+fn official_etcd_restores_any_revision_after_total_loss(kind: S3Kind) {
+    let Some(s3) = S3Server::start(kind) else {
+        return;
+    };
     let Some(mut site) = Site::new(&[Kvorum, Official371, Official371], Some(&s3)) else {
         return;
     };
@@ -134,10 +160,9 @@ fn official_etcd_restores_any_revision_after_total_loss() {
     );
 }
 
-#[test]
-fn kill_under_load_leaves_a_prefix_of_the_history() {
+fn kill_under_load_leaves_a_prefix_of_the_history(kind: S3Kind) {
     const SHIPPED_PUTS: i64 = 500;
-    let Some((_s3, mut site)) = start_single_member() else {
+    let Some((_s3, mut site)) = start_single_member(kind) else {
         return;
     };
     let endpoint = site.cluster.endpoint(0);
@@ -190,9 +215,8 @@ fn kill_under_load_leaves_a_prefix_of_the_history() {
     }
 }
 
-#[test]
-fn log_of_a_thousand_objects_resumes_and_expires() {
-    let Some((_s3, mut site)) = start_single_member() else {
+fn log_of_a_thousand_objects_resumes_and_expires(kind: S3Kind) {
+    let Some((_s3, mut site)) = start_single_member(kind) else {
         return;
     };
     // S3 lists and deletes 1,000 objects at a time.
@@ -231,9 +255,8 @@ fn log_of_a_thousand_objects_resumes_and_expires() {
     );
 }
 
-#[test]
-fn hung_bucket_costs_a_gap_but_no_write() {
-    let Some((s3, mut site)) = start_single_member() else {
+fn hung_bucket_costs_a_gap_but_no_write(kind: S3Kind) {
+    let Some((s3, mut site)) = start_single_member(kind) else {
         return;
     };
     s3.signal(Signal::STOP);
@@ -269,9 +292,10 @@ fn hung_bucket_costs_a_gap_but_no_write() {
     );
 }
 
-#[test]
-fn base_and_log_upload_with_a_cheaper_checksum() {
-    let Some(s3) = S3Server::start() else { return };
+fn base_and_log_upload_with_a_cheaper_checksum(kind: S3Kind) {
+    let Some(s3) = S3Server::start(kind) else {
+        return;
+    };
     let Some(mut site) = Site::new(&[Kvorum], Some(&s3)) else {
         return;
     };
@@ -282,9 +306,8 @@ fn base_and_log_upload_with_a_cheaper_checksum() {
     site.assert_restores("verify", site.put_and_ship("value"));
 }
 
-#[test]
-fn wrong_s3_settings_are_named_while_writes_continue() {
-    let Some((_s3, mut site)) = start_single_member() else {
+fn wrong_s3_settings_are_named_while_writes_continue(kind: S3Kind) {
+    let Some((_s3, mut site)) = start_single_member(kind) else {
         return;
     };
     let closed = format!("http://127.0.0.1:{}", kvorum_e2e::server::free_port());
@@ -299,6 +322,11 @@ fn wrong_s3_settings_are_named_while_writes_continue() {
             "AWS_CHECKSUM_ALGORITHM",
             "md4",
             "not a valid checksum algorithm",
+        ),
+        (
+            "AWS_ENDPOINT_URL",
+            "http://a:b@127.0.0.1:8333",
+            "must not have a user",
         ),
         ("AWS_ENDPOINT_URL", &closed, "Connection refused"),
         (

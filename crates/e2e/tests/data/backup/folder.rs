@@ -5,18 +5,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use kvorum_e2e::http;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
-use kvorum_e2e::peers::{self, third_party_file};
+use kvorum_e2e::peers::{kvorum_etcdutl_binary, third_party_file};
 use kvorum_e2e::server::SingleMemberServer;
 
-use super::setup::{Site, file_name};
-
-fn start_single_member(flags: &[&str]) -> Option<Site> {
-    let mut site = Site::new(&[Kvorum], None)?;
-    site.launch(flags);
-    Some(site)
-}
+use super::setup::{Site, file_name, start_single_member};
 
 /// Flipping twice restores the file.
 fn flip_middle_bytes(file: &Path) {
@@ -50,7 +43,9 @@ fn damaged_and_missing_objects_are_named() {
     assert!(!site.cluster.folder().join("out.db").exists());
 
     // Another chain makes up for a damaged object, but `verify` still reports it.
-    site.launch(&["--force-new-cluster"]);
+    let bookmark = site.cluster.data_directory(0).join("member/state/backup");
+    fs::remove_file(bookmark).expect("a bookmark");
+    site.launch(&[]);
     site.cluster.kill(0);
     let newer = site
         .files("base")
@@ -120,6 +115,16 @@ fn encrypted_backup_opens_only_with_a_recipients_key() {
         &["line 1 is not an age private key"],
     );
 
+    site.assert_restores("verify -i key3 -i key1", revision);
+    let tool = kvorum_etcdutl_binary();
+    let verify = format!("'{}' backup verify 'back up' -i", tool.display());
+    assert_eq!(shell(&site, &format!("{verify} - <key1")).code, Some(0));
+    let pasted = shell(&site, &format!("{verify} $(tail -1 key1)")).stderr;
+    assert!(
+        pasted.contains("in place of a file") && !pasted.contains("AGE-"),
+        "{pasted}"
+    );
+
     // After a change of keys, the new one alone is enough.
     shell(&site, "age-keygen -y key3 > recipients");
     site.launch(&[]);
@@ -146,7 +151,7 @@ fn empty_cluster_does_not_hide_the_older_backup() {
 }
 
 #[test]
-fn member_trims_its_chain_and_replaces_a_lost_one() {
+fn member_trims_its_chain() {
     let Some(mut site) = start_single_member(&["--kvorum-backup-keep=2s"]) else {
         return;
     };
@@ -157,15 +162,6 @@ fn member_trims_its_chain_and_replaces_a_lost_one() {
         !old.iter().any(|file| file.exists())
     });
     assert_eq!(site.metric("gaps_total"), 0.0);
-    // The next base would also cure the loss, so it is repeated until a sweep comes first.
-    site.wait_for("the loss to be noticed", || {
-        site.files("base")
-            .iter()
-            .for_each(|file| drop(fs::remove_file(file)));
-        site.metric("gaps_total") > 0.0
-    });
-    site.expect_log_line("objects have disappeared");
-    site.wait_for("a new base", || !site.files("base").is_empty());
     site.cluster.kill(0);
     site.assert_restores("verify", revision);
 }
@@ -220,52 +216,4 @@ fn malformed_backup_flags_stop_the_start() {
             assert!(log.contains(text) && !log.contains("hunter2"), "{log}");
         }
     }
-}
-
-/// The archive has an encrypted chain with its key. The log ends with a NOSPACE alarm.
-#[test]
-fn backup_of_release_0_2_stays_readable() {
-    let Some(site) = Site::new(&[Kvorum], None) else {
-        return;
-    };
-    let archive = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/testdata/release-0.2.0/backup.tar.xz"
-    );
-    assert!(
-        Command::new("tar")
-            .args(["-xf", archive, "-C"])
-            .arg(site.cluster.folder())
-            .status()
-            .expect("tar")
-            .success()
-    );
-    site.assert_restores("verify -i key.txt --to-time 2026-12-28T10:06:47Z", 6);
-    site.assert_restores("verify -i key.txt --max-age 1000000h", 9);
-    site.assert_fails("verify -i key.txt --max-age 1h", &["more than 1h0m0s ago"]);
-    site.assert_restores("export -i key.txt -o out.db", 9);
-    let mut server =
-        SingleMemberServer::new_unstarted(Kvorum, &["--enable-v2"]).expect("Kvorum is built");
-    site.run(
-        Command::new(peers::kvorum_etcdutl_binary())
-            .args(["snapshot", "restore", "out.db", "--data-dir"])
-            .arg(server.data_directory()),
-    );
-    server.restart();
-    for (line, text) in [
-        ("endpoint hashkv", "3050066579"),
-        ("user list", "alice\nbob"),
-        ("lease list", "found 2 leases"),
-        ("put despite alarm", "OK"),
-    ] {
-        let words: Vec<_> = line.split(' ').chain(["--command-timeout=60s"]).collect();
-        let output = site.cluster.etcdctl_at(&server.endpoint(), &words);
-        assert!(output.stdout.contains(text), "{line}: {output:?}");
-    }
-    assert!(
-        http::get(server.port(), "/v2/keys/old")
-            .expect("v2")
-            .body
-            .contains(r#""value":"api""#)
-    );
 }

@@ -1,5 +1,10 @@
-//! Continuous backup, to a real S3 server and to folders.
+//! Continuous backup, to real S3 servers and to folders.
 
 mod bucket;
+mod copies;
 mod folder;
+mod formats;
+mod health;
+mod limited_servers;
 mod setup;
+mod times;

@@ -18,7 +18,13 @@ use rustix::process::{Pid, Signal, kill_process};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// SeaweedFS in a network namespace with only loopback.
+#[derive(Clone, Copy)]
+pub(super) enum S3Kind {
+    SeaweedFs,
+    Rclone,
+}
+
+/// A server in a network namespace with only loopback.
 pub(super) struct S3Server {
     script: BackgroundProcess,
     folder: PathBuf,
@@ -27,8 +33,12 @@ pub(super) struct S3Server {
 
 impl S3Server {
     /// Starts the server and moves the test's thread, and so all that it starts, into the namespace.
-    pub(super) fn start() -> Option<Self> {
-        third_party_file("seaweedfs", "weed")?;
+    pub(super) fn start(kind: S3Kind) -> Option<Self> {
+        let (name, program) = match kind {
+            S3Kind::SeaweedFs => ("seaweedfs", "weed"),
+            S3Kind::Rclone => ("rclone", "rclone"),
+        };
+        third_party_file(name, program)?;
         if !Command::new("unshare")
             .args(["--net", "true"])
             .status()
@@ -41,6 +51,7 @@ impl S3Server {
         let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/with-s3"));
         command
             .env_clear()
+            .env("S3_SERVER", name)
             .env("PATH", std::env::var_os("PATH").expect("PATH is set"));
         let script = BackgroundProcess::spawn_with_input(command.arg(&folder).args([
             "sh",
@@ -125,6 +136,18 @@ impl Site {
         self.cluster.add_flags(0, flags);
         self.cluster.launch_all();
         self.wait_until_shipped(1);
+    }
+
+    /// The folder of a backup that is in one.
+    pub(super) fn folder(&self) -> PathBuf {
+        self.cluster.folder().join("back up")
+    }
+
+    /// What `doctor` prints, on one line.
+    pub(super) fn doctor(&self) -> String {
+        let mut command = Command::new(peers::kvorum_etcdctl_binary());
+        let output = self.run(command.args(["doctor", "--endpoints", &self.cluster.endpoint(0)]));
+        Vec::from_iter(output.stdout.split_whitespace()).join(" ")
     }
 
     pub(super) fn client(&self) -> FluentClient {
@@ -226,14 +249,27 @@ impl Site {
                 .flatten()
                 .map(|it| it.path())
         };
-        let chains = children(self.cluster.folder().join("back up")).flat_map(children);
+        let chains = children(self.folder()).flat_map(children);
         let files = chains.flat_map(|chain| children(chain.join(kind)));
         let mut files: Vec<_> = files
             .filter(|file| !file_name(file).contains('#'))
+            // Markers have no term.
+            .filter(|file| {
+                file_name(file)
+                    .split('-')
+                    .nth(1)
+                    .is_some_and(|term| term != "0")
+            })
             .collect();
         files.sort();
         files
     }
+}
+
+pub(super) fn start_single_member(flags: &[&str]) -> Option<Site> {
+    let mut site = Site::new(&[ServerUnderTest::Kvorum], None)?;
+    site.launch(flags);
+    Some(site)
 }
 
 /// Repeating a write does no harm here, and lets it survive a leader change.

@@ -8,15 +8,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use chrono::Local;
-use kvorum_backup::{Catalog, Chain, Restored, Target, WallTime, find_fork, restore};
-use kvorum_backup_store::{Identities, ReadProgress};
+use kvorum_backup::{
+    Catalog, Chain, Restored, Target, WallTime, find_fork, find_time_doubts, restore,
+};
+use kvorum_backup_store::ReadProgress;
 use kvorum_cli::progress::{ProgressBar, ProgressUnit};
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr, print_text, time};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs, SyncMode};
 use tempfile::TempDir;
 
-use super::open::open_and_list;
+use super::open::{open_and_list, read_identities};
 use super::{list, snapshot_file};
 use crate::files;
 
@@ -24,6 +26,8 @@ use crate::files;
 const REVISION_MARGIN: i64 = 1_000_000_000;
 /// Even an idle member uploads a base every 24 h, so a backup of twice that age has stopped.
 const STALE_AGE: Duration = Duration::from_hours(48);
+/// How far a member's clock may be ahead of this machine's.
+const CLOCK_LEAD_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
     let output = line.path_flag("output");
@@ -57,7 +61,7 @@ pub(crate) fn run_verify(url: &[u8], line: &ParsedArgs) -> Result<(), CommandErr
     snapshot_file::write("Checking the snapshot", &restored.state, io::sink())
         .map_err(|error| CommandError::error(format!("chain {}: {error}", restored.chain)))?;
     print_summary(&restored);
-    let now = WallTime(Local::now().timestamp_millis().max(0) as u64);
+    let now = now();
     if line.is_flag_set("max-age") {
         check_age(newest_time, now, line.duration_flag("max-age")).map_err(CommandError::error)?;
     } else if let Err(problem) = check_age(newest_time, now, STALE_AGE) {
@@ -71,7 +75,21 @@ pub(crate) fn run_verify(url: &[u8], line: &ParsedArgs) -> Result<(), CommandErr
     Ok(())
 }
 
+fn now() -> WallTime {
+    WallTime(Local::now().timestamp_millis().max(0) as u64)
+}
+
+fn is_future(stamp: WallTime, now: WallTime) -> bool {
+    stamp.since(now) > CLOCK_LEAD_MAX
+}
+
 fn check_age(newest: WallTime, now: WallTime, age_max: Duration) -> Result<(), String> {
+    if is_future(newest, now) {
+        return Err(format!(
+            "the backup's newest state is stamped {newest}, which is in the future, so its age is unknown; check \
+             the clocks"
+        ));
+    }
     if now.since(newest) <= age_max {
         return Ok(());
     }
@@ -90,20 +108,15 @@ fn create_scratch_directory(parent: &Path) -> Result<TempDir, CommandError> {
         .map_err(|error| files::io_error("create a scratch directory in", parent, &error))
 }
 
-/// Returns the state that the flags ask for, the newest revision in any chain, and the newest time that the selected
-/// chains can restore.
+/// Returns the state that the flags ask for, the newest revision in any chain, and the time of the newest state
+/// that the selected chains can restore.
 fn restore_target(
     url: &[u8],
     line: &ParsedArgs,
     scratch: &Path,
 ) -> Result<(Restored, i64, WallTime), CommandError> {
     let target = parse_target(line)?;
-    let keys = line.path_flag("identity");
-    let identities = match keys.as_os_str().is_empty() {
-        true => Identities::default(),
-        false => Identities::read(&keys)
-            .map_err(|error| files::io_error("read --identity", &keys, &error))?,
-    };
+    let identities = read_identities(line)?;
     let bar = RefCell::new(None);
     let report = |progress| show_progress(&mut bar.borrow_mut(), progress);
     let (reader, mut catalog) = open_and_list(url, identities, &report)?;
@@ -125,21 +138,20 @@ fn restore_target(
     for failure in &restored.failures {
         print_stderr(&format!("Warning: {failure}."));
     }
-    if matches!(target, Target::Time(time) if catalog.values().flat_map(Chain::positions).all(|at| at.time < time))
-    {
-        print_stderr(
-            "Warning: the backup ends before --to-time. Either the cluster was idle, or later writes are missing.",
-        );
+    if let Target::Time(time) = target {
+        let route = (restored.chain, restored.base, restored.position);
+        for doubt in find_time_doubts((&catalog, &reader), route, (time, now())) {
+            print_stderr(&format!("Warning: --to-time: {doubt}."));
+        }
+        bar.take();
     }
-    let newest_time = catalog
-        .values()
-        .filter_map(Chain::tip)
-        .map(|tip| tip.end().time)
-        .max();
+    // A stamp from the future must neither hide a stale chain nor spoil a good one.
+    let tips = catalog.values().filter_map(Chain::tip).map(|tip| tip.end());
+    let newest = tips.max_by_key(|tip| (tip.index, !is_future(tip.time, now()), tip.time));
     Ok((
         restored,
         newest_revision.unwrap_or_default(),
-        newest_time.unwrap_or_default(),
+        newest.unwrap_or_default().time,
     ))
 }
 
@@ -227,14 +239,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backup_is_stale_after_two_days() {
+    fn backup_is_stale_after_two_days_or_from_the_future() {
         let hour = |count: u64| WallTime(count * 3_600_000);
-        for (newest, now, is_stale) in [
-            (1, 26, false),
-            (1, 49, false),
-            (1, 50, true),
-            (99, 1, false),
-        ] {
+        for (newest, now, is_stale) in
+            [(1, 26, false), (1, 49, false), (1, 50, true), (99, 1, true)]
+        {
             assert_eq!(
                 check_age(hour(newest), hour(now), STALE_AGE).is_err(),
                 is_stale

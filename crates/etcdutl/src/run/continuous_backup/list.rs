@@ -1,6 +1,6 @@
 //! `backup list`: a row for each span that can be restored, and a warning for everything else.
 
-use kvorum_backup::{Catalog, ChainId, Span};
+use kvorum_backup::{Catalog, ChainId, Marker, Span};
 use kvorum_backup_store::Identities;
 use kvorum_cli::frame::render_table;
 use kvorum_cli::json::{self, ObjectBuilder};
@@ -45,6 +45,13 @@ pub(super) fn warn_about_gaps(catalog: &Catalog) {
             let newest = chain.positions().max().unwrap_or_default();
             print_stderr(&format!(
                 "Warning: chain {id} has no base, so its log up to {newest} cannot be restored."
+            ));
+        }
+        if chain.is_kept() && id.branch.is_none() {
+            print_stderr(&format!(
+                "Warning: chain {id} never expires, because two copies of the data have diverged. If it is the \
+                 right one, delete only {}.",
+                Marker::Keep.path(*id)
             ));
         }
         for index in chain.holes() {

@@ -1,8 +1,13 @@
 //! Opens the backup at a URL.
 
+use std::io::{self, Read as _};
+use std::path::Path;
+
 use kvorum_backup::Catalog;
-use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, ReadProgress};
-use kvorum_cli::{CommandError, input};
+use kvorum_backup_store::{
+    BackupReader, Bucket, Identities, Location, ReadProgress, describe_key_path,
+};
+use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
 
 use crate::files;
 
@@ -25,6 +30,9 @@ pub(super) fn open_and_list<'a>(
     }
     let failed = |error| CommandError::error(format!("cannot list {url}: {error}"));
     let bucket = Bucket::new(&location).map_err(failed)?;
+    for problem in bucket.warnings() {
+        print_stderr(&format!("Warning: {problem}."));
+    }
     let reader = BackupReader::new(bucket, identities, report).map_err(failed)?;
     let catalog = reader.list().map_err(failed)?;
     if catalog.is_empty() {
@@ -33,4 +41,25 @@ pub(super) fn open_and_list<'a>(
         return Err(CommandError::error(text));
     }
     Ok((reader, catalog))
+}
+
+/// Reads the files in `--identity`.
+pub(super) fn read_identities(line: &ParsedArgs) -> Result<Identities, CommandError> {
+    let mut identities = Identities::default();
+    for path in line.path_flags("identity") {
+        let mut content = Vec::new();
+        let read = match path.as_os_str() == "-" {
+            true => io::stdin().read_to_end(&mut content),
+            false => std::fs::File::open(&path).and_then(|mut it| it.read_to_end(&mut content)),
+        };
+        read.and_then(|_| identities.add(&content))
+            .map_err(|error| {
+                files::io_error(
+                    "read --identity",
+                    Path::new(&describe_key_path(&path)),
+                    &error,
+                )
+            })?;
+    }
+    Ok(identities)
 }

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_backup::{
-    Catalog, Chain, ChainId, Object, ObjectName, Position, Restored, Span, Target, WallTime,
-    find_fork, format, restore,
+    Catalog, ChainId, Object, ObjectName, Position, Restored, Span, Target, WallTime, find_fork,
+    format, restore,
 };
 use kvorum_mvcc::HistoryPageLimits;
+use kvorum_proto::ids::{LogIndex, MemberId};
 use kvorum_storage::checkpoint::CheckpointDir;
 
 use super::on_both_clocks;
@@ -44,17 +45,16 @@ impl Simulation {
     }
 
     pub(super) fn check_backup_status(&mut self, node_index: NodeIndex) {
-        let status = self.backups.members[&node_index].shipper.status();
+        let status = self.backups.members[&node_index].shipper.status(self.now);
         let chains = self.backups.bucket.ever_stored.iter();
         let own = chains.filter(|(id, _)| id.member == self.nodes[node_index].id);
         let stored = own
             .filter_map(|(_, chain)| Some(chain.tip()?.end().revision))
             .max();
-        let acknowledged = self
-            .history
-            .published
-            .iter()
-            .rfind(|(_, (at, _))| Some(*at) < status.covered);
+        // Without a base, the age counts from when the backup was turned on.
+        let is_covered = |at| status.restorable.is_some() && self.now.since(at) > status.age;
+        let mut published = self.history.published.iter();
+        let acknowledged = published.rfind(|(_, (at, _))| is_covered(*at));
         let details =
             || format!("member {node_index} has stored revision {stored:?}, and says {status:?}");
         if status.restorable.map(|it| it.revision) > stored {
@@ -67,8 +67,20 @@ impl Simulation {
         }
     }
 
-    /// Judges a deletion from chain `id` by the member that writes `own`.
-    pub(super) fn check_retention(&mut self, own: ChainId, id: ChainId, before: &Chain) {
+    pub(super) fn check_kept_chain(&mut self, id: ChainId) {
+        if self.history.recovered_at.is_none() {
+            self.report_violation("only a second history may be kept for good", id.folder());
+        }
+    }
+
+    /// Judges a deletion from the chain `id`, or of all of it up to its `end`. A member that returns during
+    /// that loses its chain.
+    pub(super) fn check_retention(
+        &mut self,
+        caller: MemberId,
+        (id, end): (ChainId, Option<LogIndex>),
+        before: &Catalog,
+    ) {
         let (now, keep) = (on_both_clocks(self.now).wall, self.backups.policy.keep);
         let is_in_period = |time| keep.is_zero() || now.since(time) < keep;
         let covers = |spans: &[Span], at: &Position| {
@@ -76,9 +88,12 @@ impl Simulation {
                 .iter()
                 .any(|it| (it.from.index..=it.to.index).contains(&at.index))
         };
-        let (old, new) = (before.spans(), self.backups.bucket.chain(id).spans());
+        let [before, after] = [before, &self.backups.bucket.catalog()]
+            .map(|it| it.get(&id).cloned().unwrap_or_default());
+        let (old, new) = (before.spans(), after.spans());
         if let Some(lost) = before
             .positions()
+            .filter(|at| end.is_none_or(|end| at.index < end))
             .find(|at| is_in_period(at.time) && covers(&old, at) && !covers(&new, at))
         {
             self.report_violation(
@@ -86,7 +101,7 @@ impl Simulation {
                 format!("chain {id} lost {lost} at {now}"),
             );
         }
-        if id == own {
+        if end.is_none() {
             return self.count_event("backup chains trimmed");
         }
         self.count_event("backup chains deleted");
@@ -94,9 +109,9 @@ impl Simulation {
             .backups
             .histories
             .keys()
-            .filter(|it| it.member == own.member);
+            .filter(|it| it.member == caller);
         if chains.all(|it| is_in_period(it.started)) {
-            let details = format!("member {} deleted chain {id} at {now}", own.member);
+            let details = format!("member {caller} deleted chain {id} at {now}");
             self.report_violation("a new member must not delete older backups", details);
         }
     }
@@ -149,9 +164,7 @@ impl Simulation {
             };
             let mut catalog = self.chains_of_current_history();
             catalog.retain(|id, _| id.member == node.id);
-            let age = self
-                .now
-                .since(member.shipper.status().covered.unwrap_or_default());
+            let age = member.shipper.status(self.now).age;
             let state = process.core.applied_state();
             let details = match self.restore_and_compare(&catalog, Target::Latest) {
                 Err(details) => details,
@@ -172,8 +185,9 @@ impl Simulation {
     }
 
     fn chains_of_current_history(&self) -> Catalog {
-        let mut catalog = self.backups.bucket.catalog.clone();
-        catalog.retain(|id, _| self.backups.histories.get(id) == Some(&self.history.recovered_at));
+        let mut catalog = self.backups.bucket.catalog();
+        let history_of = |id: ChainId| self.backups.histories.get(&ChainId { branch: None, ..id });
+        catalog.retain(|id, _| history_of(*id) == Some(&self.history.recovered_at));
         catalog
     }
 

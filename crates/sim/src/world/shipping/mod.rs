@@ -3,25 +3,28 @@
 //!
 //! A member keeps its bookmark through everything, also a recovery, so the shipper's own checks must end the chain.
 
-mod bucket;
 mod checks;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kvorum_backup::{
-    Action, Bookmark, ChainId, Now, Outcome, Policy, Position, Shipper, WallTime, format,
+    Action, Bookmark, ChainId, Cleanup, Now, Object, ObjectName, Outcome, Policy, Position,
+    Shipper, StartingMember, WallTime, format,
 };
-use kvorum_member::apply::AppliedEntry;
+use kvorum_member::apply::{AppliedEntry, Apply};
+use kvorum_member::backend::BackendExport;
+use kvorum_member::checkpoint::stream::{SendStep, SnapshotStreamEncoder};
 use kvorum_member::consensus::ReadToken;
 use kvorum_member::core::CoreInput;
-use kvorum_proto::ids::Moment;
+use kvorum_proto::ids::{MemberId, Moment};
 
 use super::node::NodeIndex;
 use super::process::CLUSTER;
 use super::{FaultDrill, RunConfig, SimEvent, Simulation};
+use crate::bucket::{BucketCall, SimBucket};
 use crate::random::SimRng;
-use bucket::{BucketCall, SimBucket, encode_base};
 
 /// Read tokens from here on belong to shippers. The core gives the top bits a meaning.
 const FIRST_TOKEN: u64 = 1 << 40;
@@ -37,7 +40,7 @@ pub(super) struct Backups {
     fault_percent: u64,
     bucket: SimBucket,
     members: BTreeMap<NodeIndex, ShippingMember>,
-    bookmarks: BTreeMap<NodeIndex, Bookmark>,
+    bookmarks: BTreeMap<MemberId, Bookmark>,
     /// The recovery that each chain follows, which identifies its history.
     histories: BTreeMap<ChainId, Option<i64>>,
     next_token: u64,
@@ -55,6 +58,7 @@ struct ShippingMember {
 pub(super) enum BucketEvent {
     /// A call takes effect, even if its process has ended or has given up on it.
     Call {
+        caller: MemberId,
         call: BucketCall,
         reply_to: Option<u64>,
     },
@@ -71,9 +75,13 @@ impl Backups {
             object_bytes: *random.pick(&[2 << 10, 64 << 10]),
             queue_bytes_max: *random.pick(&[16 << 10, 16 << 20]),
             base_log_bytes: 256 << 10,
-            confirm_interval: Duration::from_secs(1),
+            check_interval: Duration::from_secs(5),
             ..Policy::new(interval, Duration::from_secs(*random.pick(&[0, 12, 30])))
         };
+        // This chain stands for the backup of a member that was removed long ago.
+        let (mut bucket, start) = (SimBucket::default(), Moment::default());
+        let ancient = ChainId::default().name(Object::Base(Position::default()));
+        bucket.execute(BucketCall::Put(ancient, Bytes::new()), start, start);
         Self {
             is_enabled: config.has_random_faults
                 && !matches!(
@@ -84,7 +92,7 @@ impl Backups {
             fault_percent: *random.pick(&[2, 10, 30]),
             random,
             policy,
-            bucket: SimBucket::with_ancient_chain(),
+            bucket,
             members: BTreeMap::new(),
             bookmarks: BTreeMap::new(),
             histories: BTreeMap::new(),
@@ -112,17 +120,16 @@ impl Simulation {
             return;
         };
         process.core.record_applied_entries();
-        let (checkpoint, bookmark) = (
-            Position::of_view(&process.view),
-            backups.bookmarks.get(&node_index).copied(),
-        );
-        let shipper = Shipper::new(
-            backups.policy,
-            (CLUSTER, node.id),
-            checkpoint,
-            bookmark,
-            backups.random.next_u64(),
-        );
+        let member = StartingMember {
+            cluster: CLUSTER,
+            member: node.id,
+            history: process.core.history().id(),
+            is_forced: false,
+            checkpoint: Position::of_view(&process.view),
+            bookmark: backups.bookmarks.get(&node.id).cloned().unwrap_or_default(),
+            random: backups.random.next_u64(),
+        };
+        let shipper = Shipper::new(backups.policy, member, on_both_clocks(self.now));
         backups.members.insert(
             node_index,
             ShippingMember {
@@ -173,8 +180,12 @@ impl Simulation {
 
     pub(super) fn handle_bucket_event(&mut self, event: BucketEvent) {
         match event {
-            BucketEvent::Call { call, reply_to } => {
-                let outcome = self.execute_bucket_call(call);
+            BucketEvent::Call {
+                caller,
+                call,
+                reply_to,
+            } => {
+                let outcome = self.execute_bucket_call(caller, call);
                 if let Some(boot) = reply_to {
                     self.schedule_bucket_event(30, BucketEvent::Reply { boot, outcome });
                 }
@@ -202,30 +213,37 @@ impl Simulation {
     }
 
     fn start_backup_action(&mut self, node_index: NodeIndex, action: Action) {
-        let (now, backups) = (self.now, &mut self.backups);
+        let (now, id, backups) = (self.now, self.nodes[node_index].id, &mut self.backups);
         let (Some(process), Some(member)) = (
             &mut self.nodes[node_index].process,
             backups.members.get_mut(&node_index),
         ) else {
             return;
         };
-        let (call, failure) = match action {
+        let call = match action {
             Action::Confirm => {
                 backups.next_token += 1;
                 let token = ReadToken(backups.next_token);
                 member.read = Some((token, now + READ_TIMEOUT));
                 return process.core.input(CoreInput::Read(token));
             }
-            Action::List(chain) => (BucketCall::List(chain), Outcome::ListingFailed),
-            Action::PutLog(name, records) => (
-                BucketCall::Put(name, format::encode_log(&name, records).concat().into()),
-                Outcome::Log(None),
-            ),
+            Action::Save(bookmark) => {
+                backups.bookmarks.insert(id, bookmark);
+                return member.shipper.finish(Outcome::Saved(true), now);
+            }
+            Action::List(chain) => BucketCall::List(chain),
+            Action::Claim(chain, run) => BucketCall::Claim(chain, run),
+            Action::Check(chain, _) => BucketCall::Check(chain),
+            Action::Survey(survey) => BucketCall::Survey(survey),
+            Action::CleanUp(cleanups) => BucketCall::CleanUp(cleanups),
+            Action::PutLog(name, records) => {
+                BucketCall::Put(name, format::encode_log(&name, records).concat().into())
+            }
             Action::PutBase => {
                 let state = process.core.applied_state();
                 let name = member.shipper.name_base(
                     Position::of_view(&state.read_view()),
-                    process.core.history().id(),
+                    process.core.history(),
                     on_both_clocks(now),
                 );
                 let Some(call) =
@@ -233,20 +251,17 @@ impl Simulation {
                 else {
                     return member.shipper.finish(Outcome::Base(None), now);
                 };
-                (call, Outcome::Base(None))
-            }
-            Action::Sweep(sweep, bookmark) => {
-                backups.bookmarks.insert(node_index, bookmark);
-                (BucketCall::Sweep(sweep), Outcome::Swept { broken: None })
+                call
             }
         };
         if let BucketCall::Put(name, content) = &call {
             self.check_shipped_object(name, content);
         }
-        self.send_bucket_call(node_index, call, failure);
+        self.send_bucket_call(node_index, call);
     }
 
-    fn send_bucket_call(&mut self, node_index: NodeIndex, call: BucketCall, outcome: Outcome) {
+    fn send_bucket_call(&mut self, node_index: NodeIndex, call: BucketCall) {
+        let (caller, outcome) = (self.nodes[node_index].id, call.failure());
         let ShippingMember {
             boot, outage_until, ..
         } = *self.shipping_member(node_index);
@@ -255,18 +270,33 @@ impl Simulation {
             return self.schedule_bucket_event(1_000, failure);
         }
         if self.is_recovering || !self.backups.random.chance(self.backups.fault_percent, 100) {
-            return self.schedule_bucket_event(30, BucketEvent::Call { call, reply_to });
+            return self.schedule_bucket_event(
+                30,
+                BucketEvent::Call {
+                    caller,
+                    call,
+                    reply_to,
+                },
+            );
         }
         match self.backups.random.below(10) {
             0..3 => {
                 self.count_event("bucket calls delayed");
-                return self.schedule_bucket_event(3_000, BucketEvent::Call { call, reply_to });
+                return self.schedule_bucket_event(
+                    3_000,
+                    BucketEvent::Call {
+                        caller,
+                        call,
+                        reply_to,
+                    },
+                );
             }
             3..6 => {
                 self.count_event("bucket calls that succeed unnoticed");
                 self.schedule_bucket_event(
                     5_000,
                     BucketEvent::Call {
+                        caller,
                         call,
                         reply_to: None,
                     },
@@ -282,29 +312,28 @@ impl Simulation {
         self.schedule_bucket_event(100, failure);
     }
 
-    fn execute_bucket_call(&mut self, call: BucketCall) -> Outcome {
-        let bucket = &mut self.backups.bucket;
-        match call {
-            BucketCall::Put(name, content) => bucket.put(name, content),
-            BucketCall::List(id) => Outcome::listed(&bucket.chain(id)),
-            BucketCall::Sweep(sweep) if !sweep.is_intact(&bucket.chain(sweep.chain)) => {
-                Outcome::Swept {
-                    broken: Some(sweep.chain),
+    fn execute_bucket_call(&mut self, caller: MemberId, call: BucketCall) -> Outcome {
+        let BucketCall::CleanUp(cleanups) = call else {
+            return self.backups.bucket.execute(call, self.now, self.now);
+        };
+        for cleanup in cleanups {
+            let before = self.backups.bucket.catalog();
+            // Some are interrupted.
+            let objects_max = *self.backups.random.pick(&[1, 5, usize::MAX, usize::MAX]);
+            self.backups.bucket.clean_up(&cleanup, objects_max);
+            match cleanup {
+                Cleanup::Delete {
+                    chain,
+                    is_whole,
+                    log_before,
+                    ..
+                } => {
+                    self.check_retention(caller, (chain, is_whole.then_some(log_before)), &before);
                 }
-            }
-            BucketCall::Sweep(sweep) => {
-                for (id, before) in bucket.catalog.clone() {
-                    if let Some(expired) = sweep.expired(id, &before) {
-                        // Some sweeps are interrupted.
-                        let objects_max =
-                            *self.backups.random.pick(&[1, 5, usize::MAX, usize::MAX]);
-                        self.backups.bucket.delete(id, &expired, objects_max);
-                        self.check_retention(sweep.chain, id, &before);
-                    }
-                }
-                Outcome::Swept { broken: None }
+                Cleanup::Keep(chain) => self.check_kept_chain(chain),
             }
         }
+        Outcome::CleanedUp(true)
     }
 
     fn schedule_bucket_event(&mut self, millis_max: u64, event: BucketEvent) {
@@ -312,5 +341,18 @@ impl Simulation {
         let millis_max = if self.is_recovering { 3 } else { millis_max };
         let delay = Duration::from_millis(self.backups.random.between(1, millis_max));
         self.schedule(delay, SimEvent::Bucket(Box::new(event)));
+    }
+}
+
+/// Returns `None` if a segment is damaged.
+fn encode_base(name: ObjectName, state: &Apply) -> Option<Bytes> {
+    let mut content = format::encode_header(&name);
+    let mut stream = SnapshotStreamEncoder::new(&BackendExport::new(state));
+    loop {
+        match stream.step().ok()? {
+            SendStep::Read(_) => {}
+            SendStep::Bytes(bytes) => content.extend_from_slice(&bytes),
+            SendStep::End => return Some(content.into()),
+        }
     }
 }

@@ -1,0 +1,76 @@
+//! Carries out what retention has decided.
+
+use std::io;
+
+use kvorum_backup::{ChainId, Cleanup, Marker, Object};
+use kvorum_proto::ids::LogIndex;
+
+use crate::bucket::{Bucket, BucketKind};
+use crate::deletion::delete_paths;
+
+/// Log objects that are listed and deleted at a time, and the number of such rounds. The next cleanup takes the rest.
+const BATCH_OBJECTS: usize = 20_000;
+const BATCHES_MAX: usize = 100;
+
+impl Bucket {
+    /// Makes one change.
+    ///
+    /// # Errors
+    /// A request failed.
+    pub async fn clean_up(&self, cleanup: Cleanup) -> io::Result<()> {
+        match cleanup {
+            Cleanup::Keep(chain) => self.put_marker(chain, Marker::Keep).await,
+            Cleanup::Delete {
+                chain,
+                bases,
+                log_before,
+                claims,
+                is_whole,
+            } => {
+                for base in bases {
+                    self.delete([chain.name(Object::Base(base)).to_string()])
+                        .await?;
+                }
+                self.delete_log(chain, log_before).await?;
+                self.delete(claims.into_iter().map(|it| Marker::Claim(it).path(chain)))
+                    .await?;
+                if is_whole {
+                    self.in_folder(move |folder| folder.remove_chain(chain))
+                        .await?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    async fn delete_log(&self, chain: ChainId, before: LogIndex) -> io::Result<()> {
+        for _ in 0..BATCHES_MAX {
+            let logs = self
+                .list_log(chain, LogIndex(0)..before, BATCH_OBJECTS)
+                .await?
+                .logs;
+            let names = logs
+                .iter()
+                .map(|log| chain.name(Object::Log(*log)).to_string());
+            self.delete(names).await?;
+            if logs.len() < BATCH_OBJECTS {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn delete<I: IntoIterator<Item = String>>(
+        &self,
+        names: I,
+    ) -> impl Future<Output = io::Result<()>> + use<'_, I> {
+        let paths: Vec<_> = names.into_iter().map(|name| self.path(&name)).collect();
+        async move {
+            match &self.kind {
+                _ if paths.is_empty() => Ok(()),
+                BucketKind::S3(s3) => s3.delete(paths).await,
+                BucketKind::Folder(_) => delete_paths(&self.store, paths).await,
+            }
+        }
+    }
+}

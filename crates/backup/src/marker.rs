@@ -1,0 +1,45 @@
+//! Objects that have no data, and are listed together with a chain's bases.
+
+use kvorum_proto::ids::LogIndex;
+
+use crate::name::{ChainId, Run};
+
+const KEEP: &str = "keep";
+
+/// A note in a chain's folder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Marker {
+    /// A process continues the chain. If the previous writer still runs, this tells it to leave.
+    Claim(Run),
+    /// The chain may have the only copy of writes, so no member deletes it.
+    Keep,
+}
+
+impl Marker {
+    /// The marker's path below the backup's URL.
+    pub fn path(self, chain: ChainId) -> String {
+        let folder = chain.base_folder();
+        match self {
+            // Readers of format 1 would miss the run's objects, and silently restore an older state. They take this
+            // name for the newest base, and then report its format.
+            Self::Claim(Run { id, parent, link }) => {
+                format!("{folder}/{:020}-0-{parent}-{id}", link.0 + 1)
+            }
+            Self::Keep => format!("{folder}/{KEEP}"),
+        }
+    }
+
+    /// The reverse of [`path`](Self::path).
+    pub fn parse(chain: ChainId, path: &str) -> Option<Self> {
+        let marker = match path.rsplit_once('/')?.1.split('-').collect::<Vec<_>>()[..] {
+            [KEEP] => Self::Keep,
+            [next, "0", parent, id] => Self::Claim(Run {
+                id: id.parse().ok()?,
+                parent: parent.parse().ok()?,
+                link: LogIndex(next.parse::<u64>().ok()?.checked_sub(1)?),
+            }),
+            _ => return None,
+        };
+        (marker.path(chain) == path).then_some(marker)
+    }
+}

@@ -1,0 +1,100 @@
+//! Clones and old copies of a member's disk, which have its IDs and its bookmark.
+
+use kvorum_e2e::folder::copy_recursively;
+use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use rustix::process::Signal;
+
+use super::setup::{Site, start_single_member};
+
+fn chains_that_restore(site: &Site, revision: i64) -> usize {
+    let restores = |span: &&serde_json::Value| {
+        let chain = span["chain"].as_str().expect("an ID");
+        site.backup(&format!("verify --chain {chain} --to-revision {revision}"))
+            .code
+            == Some(0)
+    };
+    site.spans().iter().filter(restores).count()
+}
+
+#[test]
+fn clone_and_original_get_a_chain_each() {
+    let Some((mut site, mut clone)) = start_single_member(&[]).zip(Site::new(&[Kvorum], None))
+    else {
+        return;
+    };
+    site.put_and_ship("real");
+    site.cluster.signal(0, Signal::STOP);
+    copy_recursively(
+        &site.cluster.data_directory(0),
+        &clone.cluster.data_directory(0),
+    );
+    clone.launch(&["--kvorum-backup-url", &site.url]);
+    let drilled = (0..3).fold(0, |_, _| clone.put_and_ship("drill"));
+    clone.cluster.kill(0);
+    site.cluster.signal(0, Signal::CONT);
+
+    // The original is idle, so only the clone's claim shows that there are two.
+    site.expect_log_line("a copy of this member has continued it");
+    site.expect_log_line("keeping a backup chain for good");
+    site.wait_for("the new chain", || site.spans().len() == 2);
+    site.wait_for("the marker", || {
+        site.backup("list").stderr.contains("never expires")
+    });
+    site.assert_fails("verify", &["choose one with --chain"]);
+    let real = (0..5).fold(0, |_, _| site.put_and_ship("real"));
+    site.cluster.kill(0);
+    assert_eq!(chains_that_restore(&site, real), 1);
+    assert_eq!(chains_that_restore(&site, drilled), 2);
+}
+
+#[test]
+fn member_from_an_old_disk_never_deletes_the_newer_chain() {
+    let Some(mut site) = start_single_member(&["--kvorum-backup-keep=1s"]) else {
+        return;
+    };
+    let (data, copy) = (
+        site.cluster.data_directory(0),
+        site.cluster.folder().join("copy"),
+    );
+    site.put_and_ship("old");
+    site.cluster.terminate(0);
+    copy_recursively(&data, &copy);
+    site.launch(&[]);
+    let lost = (0..5).fold(0, |_, _| site.put_and_ship("new"));
+    site.cluster.kill(0);
+    let chain = site.spans()[0]["chain"].as_str().expect("an ID").to_owned();
+
+    site.cluster.wipe_data(0);
+    copy_recursively(&copy, &data);
+    site.launch(&[]);
+    site.wait_for("the chain to be kept", || site.metric("kept_chains") == 1.0);
+    // Neither a restart nor a longer log makes the member forget.
+    (0..20).for_each(|_| _ = site.put_and_ship("other"));
+    site.cluster.restart(0);
+    site.put_and_ship("other");
+    let newest = site.files("base").pop().expect("a base");
+    site.wait_for("a whole period", || !newest.exists());
+    site.assert_restores(&format!("verify --chain {chain}"), lost);
+    assert!(site.doctor().contains("[kept-backup]"));
+}
+
+#[test]
+fn original_reports_a_copy_that_has_started_a_chain_of_its_own() {
+    let Some((mut site, mut clone)) = start_single_member(&[]).zip(Site::new(&[Kvorum], None))
+    else {
+        return;
+    };
+    site.cluster.terminate(0);
+    copy_recursively(
+        &site.cluster.data_directory(0),
+        &clone.cluster.data_directory(0),
+    );
+    site.launch(&[]);
+    let real = (0..9).fold(0, |_, _| site.put_and_ship("real"));
+    clone.launch(&["--kvorum-backup-url", &site.url]);
+    site.wait_for("the copy's chain to be reported", || {
+        site.metric("kept_chains") == 1.0
+    });
+    assert_eq!(site.metric("gaps_total"), 0.0);
+    assert_eq!(chains_that_restore(&site, real), 1);
+}

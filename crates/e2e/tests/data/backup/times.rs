@@ -1,0 +1,138 @@
+//! Exports to a time, and retention, when stamps are late or clocks are wrong.
+
+use std::fs;
+use std::time::UNIX_EPOCH;
+
+use kvorum_e2e::grpc::block_on;
+use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use kvorum_e2e::peers::third_party_file;
+
+use super::setup::{Site, start_single_member};
+
+/// An option for the present moment.
+fn to_now() -> String {
+    let now = UNIX_EPOCH.elapsed().expect("after 1970");
+    format!("--to-time=@{}.{:09}", now.as_secs(), now.subsec_nanos())
+}
+
+fn fake_clock(site: &mut Site, member: usize, offset: &str) -> Option<()> {
+    let library = third_party_file("faketime", "libfaketimeMT.so.1")?;
+    set_clock(site, offset);
+    for (name, value) in [
+        ("LD_PRELOAD", library.into_os_string()),
+        (
+            "FAKETIME_TIMESTAMP_FILE",
+            site.cluster.folder().join("offset").into(),
+        ),
+        ("FAKETIME_NO_CACHE", "1".into()),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
+    ] {
+        site.cluster.set_variable(member, name, value);
+    }
+    Some(())
+}
+
+fn set_clock(site: &Site, offset: &str) {
+    // libfaketime may read the file at any time.
+    let [next, file] = ["next", "offset"].map(|name| site.cluster.folder().join(name));
+    fs::write(&next, offset)
+        .and_then(|()| fs::rename(next, file))
+        .expect("a writable folder");
+}
+
+#[test]
+fn export_warns_of_writes_that_were_stamped_at_a_restart() {
+    let Some(mut site) = start_single_member(&[]) else {
+        return;
+    };
+    let shipped = site.put_and_ship("before");
+    site.cluster.kill(0);
+    site.launch(&["--kvorum-backup-interval=1h"]);
+    block_on(async { site.client().put("key", "wanted").await }).expect("put");
+    let time = to_now();
+    site.cluster.kill(0);
+    site.launch(&["--kvorum-backup-interval=1ms"]);
+    site.put_and_ship("mistake");
+    let output = site.assert_restores(&format!("verify {time}"), shipped);
+    let warning = format!("revision {} is left out, but may be older", shipped + 1);
+    assert!(output.stderr.contains(&warning), "{output:?}");
+    assert_eq!((site.spans().len(), site.metric("gaps_total")), (1, 0.0));
+}
+
+#[test]
+fn members_with_different_clocks_have_one_history() {
+    let Some(mut site) = Site::new(&[Kvorum; 2], None) else {
+        return;
+    };
+    if fake_clock(&mut site, 1, "+20").is_none() {
+        return;
+    }
+    let url = site.url.clone();
+    site.cluster.add_flags(1, &["--kvorum-backup-url", &url]);
+    site.launch(&[]);
+    site.wait_for("both chains", || site.spans().len() == 2);
+    let revision = site.put_and_ship("a");
+    site.wait_for("both chains", || {
+        site.spans().iter().all(|it| it["toRevision"] == revision)
+    });
+    site.assert_restores("verify --max-age=1h", revision);
+    let output = site.assert_restores(&format!("verify {}", to_now()), revision);
+    assert!(output.stderr.contains("so a clock was wrong"), "{output:?}");
+}
+
+#[test]
+fn clock_that_is_ahead_for_a_moment_neither_deletes_nor_stops_retention() {
+    let Some(mut site) = Site::new(&[Kvorum], None) else {
+        return;
+    };
+    if fake_clock(&mut site, 0, "+0").is_none() {
+        return;
+    }
+    site.launch(&["--kvorum-backup-keep=1h"]);
+    let early = site.put_and_ship("a");
+    site.put_and_ship("b");
+    for (count, offset) in [(2, "+30d"), (3, "+60d")] {
+        set_clock(&site, offset);
+        site.wait_for("a base", || site.files("base").len() == count);
+    }
+    site.assert_fails("verify --max-age=1h", &["which is in the future"]);
+    // A start surveys the bucket at once.
+    site.cluster.restart(0);
+    site.put_and_ship("c");
+    site.cluster.terminate(0);
+    site.assert_restores(&format!("verify --to-revision={early}"), early);
+
+    set_clock(&site, "+0");
+    let future = site.files("base");
+    site.launch(&["--kvorum-backup-keep=1s"]);
+    site.wait_for("the bases to expire", || {
+        !future.iter().any(|it| it.exists())
+    });
+}
+
+#[test]
+fn clock_that_was_wrong_is_reported_and_makes_no_second_history() {
+    let Some(mut site) = Site::new(&[Kvorum], None) else {
+        return;
+    };
+    if fake_clock(&mut site, 0, "+10m").is_none() {
+        return;
+    }
+    site.launch(&[]);
+    site.cluster.terminate(0);
+    set_clock(&site, "+0");
+    fs::remove_file(site.cluster.data_directory(0).join("member/state/backup"))
+        .expect("a bookmark");
+    site.launch(&[]);
+    site.put_and_ship("wanted");
+    let time = to_now();
+    site.put_and_ship("mistake");
+    set_clock(&site, "-2d");
+    let last = site.put_and_ship("later");
+    let output = site.assert_restores(&format!("verify {time}"), last);
+    assert!(
+        output.stderr.contains("may be newer than that time"),
+        "{output:?}"
+    );
+    assert_eq!(site.metric("kept_chains"), 0.0);
+}

@@ -1,0 +1,109 @@
+//! Checks the continuous backup.
+
+use crate::Severity::{Note, Warn};
+use crate::finding::text;
+use crate::upkeep::BackupFailure;
+use crate::{ClusterFacts, Finding, MemberFacts, Seconds, Text};
+
+const STALE_SECONDS: f64 = 300.0;
+/// Shorter failures are made up for by retries.
+const FAILING_SECONDS: f64 = 5.0;
+const LOSS_SECONDS: f64 = 3_600.0;
+
+/// A member's own backup is broken, even if another member's works.
+pub(super) fn failing(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    let upkeep = member.upkeep()?;
+    let failure = upkeep.backup_failure.as_ref();
+    let is_reported = |it: &&BackupFailure| it.seconds >= FAILING_SECONDS || it.cause == "missing";
+    let Some(failure) = failure.filter(is_reported) else {
+        let age = Seconds(upkeep.backup_loss_age.filter(|age| *age < LOSS_SECONDS)?);
+        let summary = text!(
+            "The backup of {member} lost objects or had a second writer {age} ago.",
+            "{member} 的备份于 {age:#}前丢失了对象或出现了第二个写入者。"
+        );
+        let remedy = text!(
+            "The member has started a new chain, and its log says why. Earlier states may be gone; `etcdutl backup \
+             list` shows what is left.",
+            "该成员已开始新的备份链，其日志说明了原因。较早的状态可能已丢失；`etcdutl backup list` 可显示剩余内容。"
+        );
+        return Some(Finding::new(Warn, summary, remedy));
+    };
+    let age = Seconds(failure.seconds);
+    let (Text { english, chinese }, remedy) = explain(&failure.cause);
+    let summary = match &*failure.request {
+        "cleanup" | "survey" => text!(
+            "{member} has not deleted old backups for {age}: {english}.",
+            "{member} 已有 {age:#}未能删除旧备份：{chinese}。"
+        ),
+        _ => text!(
+            "The backup of {member} has been failing for {age}: {english}.",
+            "{member} 的备份已持续失败 {age:#}：{chinese}。"
+        ),
+    };
+    Some(Finding::new(Warn, summary, remedy))
+}
+
+/// The meaning of a value of the label `cause`, and its remedy.
+fn explain(cause: &str) -> (Text, Text) {
+    let see_log = text!(
+        "The log line \"backup request failed\" has the details.",
+        "日志行 \"backup request failed\" 给出了详情。"
+    );
+    let meaning = match cause {
+        "credentials" => text!("the credentials are rejected", "凭据被拒绝"),
+        "permission" => text!("a permission is missing", "缺少权限"),
+        "clock" => text!(
+            "its clock differs from the server's",
+            "其时钟与服务器不一致"
+        ),
+        "no-bucket" => text!("the bucket does not exist", "存储桶不存在"),
+        "folder" => text!("the folder is missing or unusable", "目录不存在或不可用"),
+        "no-space" => text!("there is no space", "空间不足"),
+        "certificate" => text!("the server's certificate is rejected", "服务器证书被拒绝"),
+        "unreachable" => text!("the storage does not answer", "存储没有响应"),
+        "missing" => {
+            let remedy = text!(
+                "The member starts a new chain by itself. Find out what deletes or hides the objects.",
+                "该成员会自动开始新的备份链。请查明是什么删除或隐藏了这些对象。"
+            );
+            return (
+                text!("stored objects are missing", "已存储的对象丢失"),
+                remedy,
+            );
+        }
+        _ => text!("requests fail", "请求失败"),
+    };
+    (meaning, see_log)
+}
+
+pub(super) fn kept(cluster: &ClusterFacts) -> Option<Finding> {
+    let counts = cluster
+        .members
+        .iter()
+        .filter_map(|it| Some(it.upkeep()?.kept_backup_chains));
+    let count = counts.max().filter(|count| *count > 0)?;
+    let summary = text!(
+        "Backup chains that never expire: {count}.",
+        "永不过期的备份链：{count} 条。"
+    );
+    let remedy = text!(
+        "They may have the only copy of writes, as after a recovery or a start from an old disk. The log names \
+         their folders. If the cluster has the right data, export what you need, and then delete those.",
+        "它们可能包含某些写入的唯一副本，例如在恢复或从旧磁盘启动之后。日志中有其目录名。如果集群的数据正确，请先导出所需数据，再删除这些目录。"
+    );
+    Some(Finding::new(Note, summary, remedy))
+}
+
+pub(super) fn stale(cluster: &ClusterFacts) -> Option<Finding> {
+    let backup = cluster.backup().filter(|it| it.age > STALE_SECONDS)?;
+    let age = Seconds(backup.age);
+    let summary = text!(
+        "The backup has made no progress for {age}.",
+        "备份已有 {age:#}没有进展。"
+    );
+    let remedy = text!(
+        "Check the bucket and its credentials. The log line \"backup request failed\" has the cause.",
+        "请检查存储桶及其凭据。日志行 \"backup request failed\" 给出了原因。"
+    );
+    Some(Finding::new(Warn, summary, remedy))
+}
