@@ -104,7 +104,10 @@ fn is_foreign_wal<V: Vfs>(
     }
     match (stamp(saved.in_member), stamp(saved.in_wal)) {
         // The member has once started without its volumes. One that joins may save its ID before its first entries.
-        (Some(Known(_)), None | Some(Provisional(_))) if !is_used(log) => is_founder(log),
+        (Some(Known(_)), None) if !is_used(log) => is_founder(log),
+        (Some(Known(_)), Some(Provisional(_))) if !is_used(log) => {
+            log.entries.is_empty() || is_founder(log)
+        }
         _ if !is_used(log) => false,
         // A crash during a recovery can leave the copy one timeline behind.
         (Some(Known(state)), Some(Known(log))) => {

@@ -51,7 +51,9 @@ impl RecoveryToken {
         let position = crc32c::crc32c(parts.map(u64::to_be_bytes).as_flattened());
         // Spread over all digits, so that nobody takes the next token for a typing error.
         let refusals = (history.refused_recoveries as u32).wrapping_mul(0x9e37_79b9);
-        Self(position ^ refusals)
+        // A cluster that is founded again may reach the same position, with no memory of refusals.
+        let id = history.stamp.id().map(|id| id.to_bits().to_be_bytes());
+        Self(position ^ refusals ^ id.map_or(0, |id| crc32c::crc32c(&id)))
     }
 }
 

@@ -18,6 +18,7 @@ use kvorum_storage::wal::{BackgroundExecutor, WalExecutor, WalJob, WalJobLane, W
 use prost::Message as _;
 
 use super::Site;
+use super::checks::read_volume;
 use super::host::{HostIndex, Truth, founder, host_at, url};
 use crate::disk::Disk;
 
@@ -349,7 +350,12 @@ impl Site {
         }
         // A founder that dies at once may not have saved which founding it took part in. No client has written yet.
         let saved = host.files().load().ok().and_then(SavedHistory::best);
-        if saved.is_some_and(|it| matches!(it.stamp, HistoryStamp::Provisional(_))) {
+        let is_provisional =
+            saved.is_some_and(|it| matches!(it.stamp, HistoryStamp::Provisional(_)));
+        // After a snapshot it would not apply the first request again.
+        if is_provisional
+            && read_volume(host, &host.mounted).is_none_or(|(_, log)| log.snapshot.term() <= 1)
+        {
             (host.mounted.truth)
                 .take_if(|truth| !self.writes.has_any_in(*truth) && truth.timeline == 0);
         }

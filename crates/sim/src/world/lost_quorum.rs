@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kvorum_member::apply::{Apply, ApplyInput, LocalIdentity};
 use kvorum_member::recovery::{
-    PeerAnswer, PeerPosition, REVISION_BUMP, RecoveryError, RecoveryToken, Survivor,
+    PeerAnswer, PeerPosition, RecoveryError, RecoveryToken, Survivor, revision_after_recovery,
 };
 use kvorum_mvcc::HistoryPageLimits;
 use kvorum_proto::ids::{MemberId, RequestId};
@@ -261,7 +261,7 @@ impl Simulation {
         }
         let survivor = Survivor::load(&files, wal.recovered.clone())?;
         let answers = self.ask_peers(&survivor);
-        // Before 2026, so that the revision rises by exactly the minimum.
+        // Before 2026, so that the revision does not depend on the moment.
         survivor.recover(&files, wal, &answers, self.now.0)?;
         *is_done = true;
         Ok(true)
@@ -279,7 +279,8 @@ impl Simulation {
         self.violations
             .extend(checkers::check_history(&self.history));
         let kept = self.publish_kept_log(&plan.entries);
-        self.restart_clients(kept + REVISION_BUMP);
+        let expected = revision_after_recovery(kept, self.now.0);
+        self.restart_clients(expected);
         // No member ever applies the entries that the recovery added.
         let end = last_index(&read_log(&self.nodes[plan.node_index].disk));
         plan.entries.resize(end as usize, Entry::default());
@@ -291,7 +292,7 @@ impl Simulation {
             .process
             .as_ref()
             .map(|it| it.published);
-        if (plan.revision, revision) != (kept, Some(kept + REVISION_BUMP)) {
+        if (plan.revision, revision) != (kept, Some(expected)) {
             let details = format!(
                 "announced revision {}, the log has {kept}, and the member {revision:?}",
                 plan.revision

@@ -12,7 +12,7 @@ use kvorum_member::core::Core;
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::lease::LeaseDeadlines;
 use kvorum_member::official::read_history;
-use kvorum_member::recovery::{PeerAnswer, REVISION_BUMP, RecoveryToken, Survivor};
+use kvorum_member::recovery::{PeerAnswer, RecoveryToken, Survivor, revision_after_recovery};
 use kvorum_member::repair::{self, Defect, IncomingState, RepairPlan, RepairRecords};
 use kvorum_proto::ids::{ClusterId, LogIndex};
 use kvorum_proto::raftpb::HardState;
@@ -226,7 +226,10 @@ fn recovery_survives_a_fault_at_every_disk_call() -> Outcome {
         recover,
         |disk| {
             let core = start(replica, disk)?;
-            let (keys, revision) = (core.applied_state().read_view().keys, 3 + REVISION_BUMP);
+            let (keys, revision) = (
+                core.applied_state().read_view().keys,
+                revision_after_recovery(3, Duration::ZERO),
+            );
             assert_eq!(
                 (keys.current_revision(), keys.compact_revision()),
                 (revision, revision)

@@ -441,8 +441,13 @@ impl Consensus {
     /// An etcd follower is not told about a rejected proposal and its client times out, so the limit
     /// is generous. Proposals that arrive during a leadership transfer go to the next leader.
     fn on_forwarded_proposals(&mut self, mut message: eraftpb::Message) {
-        let entries: Vec<_> = message.take_entries().into();
         let from = MemberId(message.from);
+        // It may have joined another history with the same IDs. No member could apply its request to publish its name.
+        if self.node.raft.prs().get(from.0).is_none() {
+            tracing::debug!(%from, "dropped a proposal from a peer that is not a member");
+            return;
+        }
+        let entries: Vec<_> = message.take_entries().into();
         let mut proposers =
             refusals::decode_ids(&message.context).map(|id| Proposer::Follower(from, id));
         for mut entry in entries {

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use super::super::{ConsensusOutput, UNAPPLIED_BYTES_MAX};
+use super::super::{ConsensusInput, ConsensusOutput, UNAPPLIED_BYTES_MAX};
 use super::cluster::RaftTestCluster;
 use super::member::{PausableComponent, TestMember, config};
 
@@ -56,4 +56,24 @@ fn overloaded_leader_accepts_proposals_after_stepping_down() {
     cluster.members[old].resume(PausableComponent::Network);
     assert_ne!(cluster.elect_leader(), old);
     assert_eq!(count_accepted(&mut cluster.members[old], 1), 1);
+}
+
+/// A stranger's request to publish its name would stop every member that applies it.
+#[test]
+fn leader_takes_proposals_only_from_members() {
+    let mut cluster = RaftTestCluster::new(3);
+    let leader = cluster.elect_leader();
+    let follower = (leader + 1) % 3;
+    let is_applied = [9, follower as u64 + 1].map(|from| {
+        cluster.members[follower].propose(from, b"request");
+        cluster.members[follower].sync_until_idle();
+        for mut message in cluster.take_sent_messages() {
+            message.from = Some(from);
+            cluster.members[leader].input(ConsensusInput::Message(Box::new(message)));
+        }
+        cluster.run_until_idle();
+        let applied = &cluster.members[leader].applied;
+        applied.iter().any(|entry| entry.data() == b"request")
+    });
+    assert_eq!(is_applied, [false, true]);
 }
