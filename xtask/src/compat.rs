@@ -80,7 +80,10 @@ fn tests_by_subject(list: &str) -> BTreeMap<&str, Vec<&str>> {
 
 /// `on_each_server!` turns a function into a module with one test per server. Only the run on Kvorum counts.
 fn test_function_name(path: &str) -> &str {
-    let path = path.strip_suffix("::kvorum").unwrap_or(path);
+    let mut variants = ["::kvorum", "::seaweedfs"].into_iter();
+    let path = variants
+        .find_map(|it| path.strip_suffix(it))
+        .unwrap_or(path);
     path.rsplit([':', ' ']).next().unwrap_or(path)
 }
 

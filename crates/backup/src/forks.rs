@@ -2,12 +2,17 @@
 
 use std::time::Duration;
 
+use kvorum_proto::ids::LogIndex;
+
 use crate::catalog::{Catalog, Chain};
 use crate::name::{ChainId, Object, Position};
 use crate::source::{ObjectSource, read_records};
 
 /// Clocks that differ by more may look like different histories, if nothing else compares the chains.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(5);
+
+/// Each election leaves one. A comparison looks back over this many.
+const EMPTY_ENTRIES_MAX: usize = 16;
 
 type Named<'a> = (&'a ChainId, &'a Chain);
 
@@ -37,7 +42,7 @@ fn are_different(one: Named<'_>, other: Named<'_>, source: &impl ObjectSource) -
     if one.0.cluster != other.0.cluster || is_same_history == Some(false) {
         return true;
     }
-    let ends = [(one, other), (other, one)].map(|(it, other)| has_same_end(it.1, other, source));
+    let ends = [(one, other), (other, one)].map(|(it, other)| has_same_end(it, other, source));
     if ends.iter().any(Option::is_some) {
         return ends.contains(&Some(false));
     }
@@ -76,16 +81,25 @@ fn starts_behind((id, chain): Named<'_>, other: &Chain) -> bool {
     first.is_some() && earlier.map(|at| at.index).max() > first
 }
 
-/// Whether `other` has the entry with which `chain` ends; `None` if that shows nothing.
-fn has_same_end(chain: &Chain, (id, other): Named<'_>, source: &impl ObjectSource) -> Option<bool> {
-    let end = chain.logs.last()?;
-    let mut logs = other.logs.iter();
-    let range = logs.rfind(|log| log.contains(end.last.index))?;
-    let records = read_records(source, id.name(Object::Log(*range)))?;
-    let record = &records[(end.last.index.0 - range.first.0) as usize];
-    // Every history has empty entries.
-    let is_same = record.sum() == end.sum;
-    (!is_same || !record.applied.entry.data().is_empty()).then_some(is_same)
+/// Whether `other` has the entries with which `one` ends; `None` if that shows nothing.
+fn has_same_end(one: Named<'_>, other: Named<'_>, source: &impl ObjectSource) -> Option<bool> {
+    let record_at = |(id, chain): Named<'_>, index: LogIndex| {
+        let range = chain.logs.iter().rfind(|log| log.contains(index))?;
+        let records = read_records(source, id.name(Object::Log(*range)))?;
+        records.into_iter().nth((index.0 - range.first.0) as usize)
+    };
+    let end = one.1.logs.last()?;
+    let (mut index, mut sum) = (end.last.index, end.sum);
+    for _ in 0..EMPTY_ENTRIES_MAX {
+        let theirs = record_at(other, index)?;
+        // Every history has empty entries, so the one before decides.
+        if theirs.sum() != sum || !theirs.applied.entry.data().is_empty() {
+            return Some(theirs.sum() == sum);
+        }
+        index = LogIndex(index.0 - 1);
+        sum = record_at(one, index)?.sum();
+    }
+    None
 }
 
 /// In one log, terms never fall and each entry adds at most one revision.

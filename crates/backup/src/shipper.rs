@@ -233,7 +233,14 @@ impl Shipper {
             if !self.is_drained() {
                 return None;
             }
-            self.chain.started = self.newest_read?.asked.wall;
+            // A lagging member starts several chains after one read, and has too few random bits to tell them apart.
+            let (read_at, previous) = (self.newest_read?.asked.wall, self.chain.started);
+            let is_taken = read_at <= previous && previous.since(read_at) < Duration::from_secs(10);
+            self.chain.started = if is_taken {
+                WallTime(previous.0 + 1)
+            } else {
+                read_at
+            };
             self.chain.random = self.take_random();
             if let Some(history) = history {
                 self.chain.name_history(history);
