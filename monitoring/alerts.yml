@@ -178,12 +178,33 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} could not continue its backup chain."
       - alert: KvorumLowMemory
-        expr: kvorum_memory_used_bytes / (kvorum_memory_limit_bytes > 0) > 0.7
+        expr: (kvorum_memory_used_bytes + kvorum_memory_reserved_bytes or kvorum_memory_used_bytes) / (kvorum_memory_limit_bytes > 0) > 0.7
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} uses over 70 % of its memory limit."
+          summary: "{{ $labels.instance }} needs over 70 % of its memory limit."
+      - alert: KvorumMemoryFull
+        expr: kvorum_memory_full_seconds > 30
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} is out of memory, and holds back writes."
+      - alert: KvorumPrefixNearQuota
+        expr: kvorum_prefix_quota_used / kvorum_prefix_quota_limit > 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The prefix {{ $labels.prefix }} uses over 80 % of its {{ $labels.resource }} on {{ $labels.instance }}."
+      - alert: KvorumQuotaFileInvalid
+        expr: kvorum_quota_file_invalid == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot reload its quota file."
       - alert: KvorumOverloaded
         expr: increase(kvorum_overload_refused_total[5m]) > 0
         for: 0s

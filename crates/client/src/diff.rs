@@ -16,8 +16,10 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::kv::KeyRange;
 
-/// etcd counts all remaining keys for each page, so small pages make a large range slow.
-const LISTED_KEYS_PER_PAGE: i64 = 5000;
+/// A member counts all remaining keys for each page, so a larger range gets larger pages instead of more.
+const PAGES_PER_RANGE: i64 = 40;
+const PAGE_KEYS_MIN: i64 = 5000;
+const PAGE_KEYS_MAX: i64 = 200_000;
 /// The number of keys whose values are fetched at once.
 const FETCHED_KEYS_MAX: usize = 64;
 /// Kvorum keeps v2 data under this prefix and hides it, but official members of a mixed cluster list it.
@@ -183,6 +185,7 @@ struct Listing {
     source: RangeAt,
     page: VecDeque<KeyValue>,
     next_page_start: Option<Bytes>,
+    page_keys: i64,
 }
 
 impl Listing {
@@ -190,6 +193,7 @@ impl Listing {
         Self {
             next_page_start: Some(source.range.key.clone()),
             page: VecDeque::new(),
+            page_keys: PAGE_KEYS_MIN,
             source,
         }
     }
@@ -202,11 +206,12 @@ impl Listing {
                 key: start.clone(),
                 range_end: self.source.range.range_end.clone(),
                 revision: self.source.revision,
-                limit: LISTED_KEYS_PER_PAGE,
+                limit: self.page_keys,
                 keys_only: true,
                 ..RangeRequest::default()
             };
             let page = self.source.client.range(&request).await?;
+            self.page_keys = (page.count / PAGES_PER_RANGE).clamp(self.page_keys, PAGE_KEYS_MAX);
             // The next page may go to a Kvorum member, which denies a range that begins in the reserved keys.
             let last = page
                 .kvs

@@ -273,8 +273,17 @@ fn set_flag_from_yaml(
         }
         FlagValueType::Int(field) => *field(config) = expect_integer(key, "an integer", node)?,
         FlagValueType::Duration(field) => {
-            *field(config) =
-                GoDuration::from_nanos(expect_integer(key, "a number of nanoseconds", node)?);
+            // etcd takes only numbers. Our own keys also take what their flags do.
+            let written = node
+                .scalar_text()
+                .filter(|_| key.starts_with("kvorum-"))
+                .and_then(GoDuration::parse);
+            *field(config) = match written {
+                Some(duration) => duration,
+                None => {
+                    GoDuration::from_nanos(expect_integer(key, "a number of nanoseconds", node)?)
+                }
+            };
         }
         // Values from a fixed set of choices are validated later, to produce etcd's error message for files.
         FlagValueType::Text(field) | FlagValueType::Choice(_, field) => {

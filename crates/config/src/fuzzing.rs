@@ -35,11 +35,12 @@ pub fn fuzz_flags(bytes: &[u8]) -> bool {
         .is_ok()
 }
 
-/// Parses the contents of a configuration file.
+/// Parses the contents of a configuration file, also as a quota file.
 ///
 /// # Panics
 /// If an accepted configuration breaks the guarantees of [`crate::parse`].
 pub fn fuzz_file(bytes: &[u8]) -> bool {
+    let _ = crate::quota_file::parse(bytes);
     let (mut config, mut lines) = (Config::defaults(), Vec::new());
     let Ok(read) = file::apply_config_text(bytes, &mut config) else {
         return false;

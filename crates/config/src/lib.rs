@@ -32,12 +32,13 @@ pub mod fuzzing;
 mod gates;
 mod go_runtime;
 mod help;
-mod memory_limit;
 mod names;
 mod problem;
+mod quota_file;
 mod retired;
 mod secrets;
 mod settings;
+mod size;
 mod sources;
 mod spelling;
 mod startup;
@@ -62,6 +63,7 @@ pub use gates::{FeatureGate, FeatureGates, FeatureStage, GateError};
 pub use help::help_text;
 pub use kvorum_go::GoDuration;
 pub use problem::Problem;
+pub use quota_file::{QuotaFileError, read_quota_file};
 pub use settings::{
     Config, DiscoveryConfig, QUOTA_BYTES_DEFAULT, ServerTlsFlags, TracingConfig, V2ProxyConfig,
 };

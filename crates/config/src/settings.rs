@@ -169,6 +169,10 @@ pub struct Config {
     pub kvorum_checkpoint_pause: GoDuration,
     /// The memory limit in bytes; 0 for none, and `None` to ask the operating system.
     pub kvorum_memory_limit: Option<u64>,
+    /// The minimum age of history that gives way when the member is nearly full; 0 if none does.
+    pub kvorum_compact_when_full: GoDuration,
+    /// The file with the limits per prefix; empty for none.
+    pub kvorum_quota_file: OsString,
     /// Compare the digests of applied entries with the peers.
     pub kvorum_digest: bool,
     /// Who may open the dashboard: `local`, `on` or `off`.

@@ -22,7 +22,7 @@ use tempfile::TempDir;
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 21] = [
+const OWN_FLAGS: [&str; 23] = [
     "kvorum-audit-log",
     "kvorum-audit-exclude",
     "kvorum-backup-url",
@@ -32,6 +32,8 @@ const OWN_FLAGS: [&str; 21] = [
     "kvorum-check",
     "kvorum-checkpoint-pause",
     "kvorum-memory-limit",
+    "kvorum-compact-when-full",
+    "kvorum-quota-file",
     "kvorum-digest",
     "kvorum-dashboard",
     "kvorum-disk-timeout",

@@ -75,6 +75,12 @@ pub(super) fn validate_config(config: &Config, lines: &mut Vec<LogLine>) -> Vec<
         auto_compaction_retention(config),
         "set --auto-compaction-retention to a number, or to a duration such as 30m",
     );
+    if config.kvorum_compact_when_full.nanos() < 0 {
+        found.add(
+            "--kvorum-compact-when-full must not be negative",
+            "set it to the age of the history to keep, such as 5m, or to 0",
+        );
+    }
     warn_about_large_limits(config, lines);
     found.0
 }

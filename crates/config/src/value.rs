@@ -139,7 +139,7 @@ impl FlagValueType {
                 *field(config) =
                     GoDuration::parse(word).ok_or_else(|| NumberError::Syntax.flag_error_text())?;
             }
-            Self::MemoryLimit(field) => *field(config) = super::memory_limit::parse(word)?,
+            Self::MemoryLimit(field) => *field(config) = super::size::parse_memory_limit(word)?,
             Self::Text(field) => *field(config) = text.to_owned(),
             Self::Choice(valid, field) => {
                 if !valid.contains(&word) {

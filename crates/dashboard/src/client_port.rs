@@ -55,7 +55,7 @@ const FILES: [(&str, &str, &str); 4] = [
 ];
 
 /// The calls under `/dashboard/api/`. No other call is served.
-const CALLS: [&str; 15] = [
+const CALLS: [&str; 16] = [
     "login",
     "overview",
     "latency",
@@ -65,6 +65,7 @@ const CALLS: [&str; 15] = [
     "keys",
     "search",
     "largest",
+    "quotas",
     "value",
     "history",
     "watch",
@@ -231,6 +232,7 @@ impl DashboardRouter {
                     .await
             }
             "largest" => keys::largest_folders(&viewer, scans, parse_json_body(body)?).await,
+            "quotas" => keys::prefix_quotas(&viewer),
             "value" => {
                 lookups
                     .run(values::read_value, &viewer, parse_json_body(body)?)

@@ -17,6 +17,7 @@
 //! | `KVORUM_E2E_FAULTS` | repetitions of each cluster fault; default 1. With 2 or more, official members are tested too |
 //! | `KVORUM_E2E_SOAK_MINUTES` | length of the soak, with one fault per minute; by default each fault occurs once, briefly |
 //! | `KVORUM_E2E_SEEDS` | number of random histories to compare with etcd |
+//! | `KVORUM_E2E_MEMORY_SEEDS` | seeds of the random test of the memory limit, such as `0..10` |
 //! | `KVORUM_E2E_SEED` | seed of a single history to rerun, or of the soak |
 
 pub mod certificates;
@@ -28,6 +29,7 @@ pub mod hosts;
 pub mod http;
 pub mod hung_disk;
 pub mod machine_time;
+pub mod memory_guard;
 pub mod name_server;
 pub mod network;
 pub mod official;

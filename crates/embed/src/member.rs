@@ -46,7 +46,14 @@ pub(crate) fn bootstrap_and_start_member(
         serve_peer_ports,
     }: Networking<'_>,
 ) -> anyhow::Result<(RunningMember, Option<Backup>)> {
-    let backup = BackupSettings::from_config(config)?;
+    let (backup, memory) = (
+        BackupSettings::from_config(config)?,
+        MemoryPlan::new(config),
+    );
+    // Before anything is written, and before the member waits for its peers.
+    if !config.kvorum_quota_file.is_empty() {
+        kvorum_config::read_quota_file(Path::new(&config.kvorum_quota_file))?;
+    }
     let authenticator = Arc::new(Authenticator::open(config, Arc::clone(metrics))?);
     clients.spawn(Arc::clone(&authenticator).reload_jwt_keys_periodically());
     let insight = Arc::new(Insight {
@@ -87,10 +94,11 @@ pub(crate) fn bootstrap_and_start_member(
             message_bytes_max: config.max_request_bytes as usize + watch::FRAGMENT_OVERHEAD_BYTES,
             progress_interval: config.watch_progress_notify_interval.to_duration(),
             leaderless_max: 3 * election_timeout,
+            watcher_bytes_max: memory.watcher_bytes_max(),
             seed: identity.member.0,
         },
         member: MemberSettings {
-            memory: MemoryPlan::new(config),
+            memory,
             quota: Quota::from_flag(config.quota_backend_bytes),
             request_timeout: bootstrap::request_timeout(config),
             election_timeout,
@@ -113,7 +121,7 @@ pub(crate) fn bootstrap_and_start_member(
             state_directory: config.member_directory().join("state"),
             dialer,
             read_timeout: config.raft_read_timeout.to_duration(),
-            outbox_bytes_max: kvorum_runtime::peer::OUTBOX_BYTES_MAX,
+            outbox_bytes_max: kvorum_runtime::peer::OUTBOX_BYTES_MAX.min(memory.queue_bytes_max()),
             runtime: peers,
         },
         entry_sink: backup.as_ref().map(Backup::entry_sink),

@@ -15,6 +15,7 @@ use kvorum_runtime::cluster::{leader_transfer, versions};
 use kvorum_runtime::disk::data_directory::{self, DataDirectory};
 use kvorum_runtime::disk::defects::DefectRecorder;
 use kvorum_runtime::disk::disk_space::{self, DiskSpaceMonitor};
+use kvorum_runtime::memory::MemoryPlan;
 use kvorum_runtime::{RunningMember, StopReason, bootstrap};
 use kvorum_threads::ThreadGroup;
 use kvorum_traces::Tracer;
@@ -158,7 +159,11 @@ fn open_and_serve(
         certificates,
         Arc::clone(&metrics),
     ));
-    let disk = DiskSpaceMonitor::open(&directory.state_path(), &config.wal_directory())?;
+    let disk = DiskSpaceMonitor::open(
+        &directory.state_path(),
+        &config.wal_directory(),
+        MemoryPlan::new(&config),
+    )?;
     let networking = Networking {
         clients: Handle::current(),
         peers: peers.handle().clone(),
@@ -231,6 +236,8 @@ async fn serve(
         upkeep::run_startup_defrag_and_corruption_check(config, &member, has_restarted).await?;
         publish::publish_member_attributes_and_initial_version(config, &member).await;
         admission.confirm_membership();
+        // The member has caught up by now, so the first measurement is current.
+        kvorum_runtime::enforce_quota_file(&member, config)?;
         server.start_serving_grpc_and_v2();
         owner.stages.send_replace(Stage::Ready);
         admission.finish(&member).await;

@@ -1,18 +1,23 @@
 //! Optional checks and maintenance, at startup and in the background.
 
 use kvorum_config::{Config, FeatureGate};
-use kvorum_runtime::MemberHandle;
+use kvorum_runtime::cluster::compact_when_full::compact_when_full;
 use kvorum_runtime::cluster::corruption::{self, DataInconsistencyError};
 use kvorum_runtime::cluster::{auto_compaction, leader_transfer, promotion, versions};
 use kvorum_runtime::disk::defects::DefectRecorder;
 use kvorum_runtime::peer_port::PeerPortGuard;
+use kvorum_runtime::{MemberHandle, memory_monitor};
 use tokio::sync::oneshot;
 use tracing::info;
 
 /// Starts the tasks that run for as long as the member does.
 pub(crate) fn spawn_background_tasks(config: &Config, member: &MemberHandle) -> anyhow::Result<()> {
-    let monitored = member.clone();
-    tokio::spawn(async move { monitored.memory().run().await });
+    memory_monitor::spawn_monitor_thread(member.clone(), config)?;
+    tokio::spawn(kvorum_threads::free_memory::wake_workers_periodically());
+    let age_min = config.kvorum_compact_when_full.to_duration();
+    if !age_min.is_zero() {
+        tokio::spawn(compact_when_full(member.clone(), age_min));
+    }
     spawn_version_and_corruption_monitors(config, member);
     if let Some(retention) = kvorum_config::auto_compaction_retention(config)? {
         tokio::spawn(auto_compaction::run_auto_compaction(

@@ -69,6 +69,19 @@ fn gauges(cluster: &mut ClusterFacts, index: usize, samples: &str) {
     live(cluster, index).upkeep = Upkeep::from_metrics(&MetricsPage(page), NOW);
 }
 
+/// Limits of 10 MiB and 10 keys, with this use.
+fn prefixes(cluster: &mut ClusterFacts, index: usize, [mib, keys]: [u64; 2]) {
+    let rows = [
+        ("/a/", "bytes", mib << 20, 10 << 20),
+        ("/b/", "keys", keys, 10),
+    ];
+    let samples = rows.map(|(prefix, resource, used, limit)| {
+        let labels = format!(r#"{{prefix="{prefix}",resource="{resource}"}}"#);
+        format!("prefix_quota_used{labels} {used};prefix_quota_limit{labels} {limit}")
+    });
+    gauges(cluster, index, &samples.join(";"));
+}
+
 /// m1 does not answer the leader, and m2 answers slowly.
 fn slow_down(cluster: &mut ClusterFacts, heartbeat: f32) {
     let leader = live(cluster, 0);
@@ -134,7 +147,15 @@ const CASES: &[Case] = &[
     (|c| live(c, 1).space.size = 84e7, "Warn Space is running out: 84 % of the quota is used."),
     (|c| live(c, 1).space.lasts = Some(32_000.0), "Warn Space lasts about 9 hours."),
     (|c| live(c, 1).space.disk_free = 2e8, "Warn The disk of m1 has 191 MiB left."),
-    (|c| gauges(c, 1, "memory_used_bytes 75;memory_limit_bytes 1e+02"), "Warn m1 uses 75 % of its memory limit."),
+    (|c| gauges(c, 1, "memory_used_bytes 75;memory_limit_bytes 1e+02"), "Warn m1 needs 75 % of its memory limit."),
+    (|c| gauges(c, 1, "memory_used_bytes 50;memory_reserved_bytes 35;memory_limit_bytes 100;memory_full_seconds 1"), "Warn m1 needs 85 % of its memory limit."),
+    (|c| gauges(c, 1, "memory_used_bytes 95;memory_limit_bytes 100;memory_full_seconds 2"), "Fail m1 is out of memory: it refuses writes that add data."),
+    (|c| gauges(c, 1, r#"compact_when_full_timestamp_seconds{cause="quota"} 9;compact_when_full_timestamp_seconds{cause="disk"} 99990"#),
+        "Note m1 compacted the oldest history 10 s ago, because its disk was nearly full."),
+    (|c| (0..3).for_each(|it| prefixes(c, it, [1, 2])), "Note The prefix /b/ has 2 of 10 keys."),
+    (|c| (0..3).for_each(|it| prefixes(c, it, [10, 9])), "Warn The prefix /a/ uses 10.0 of 10.0 MiB. Warn The prefix /b/ has 9 of 10 keys."),
+    (|c| (0..2).for_each(|it| prefixes(c, it, [2, 1])), "Warn m2 and m0 have different limits for prefixes. Note The prefix /a/ uses 2.0 of 10.0 MiB."),
+    (|c| gauges(c, 1, "quota_file_invalid 1"), "Warn m1 cannot reload its quota file, and keeps the previous limits."),
     (|c| gauges(c, 1, "memory_used_bytes 75;memory_limit_bytes 0"), ""),
     (|c| gauges(c, 1, r#"certificate_expiry_days{file="a"} 31"#), ""),
     (|c| { gauges(c, 0, r#"certificate_expiry_days{file="a"} 99;certificate_expiry_days{file="b c"} 29"#); gauges(c, 1, "certificate_expiry_days -0.5"); },

@@ -1,5 +1,7 @@
 //! A member's certificates, memory, backup and automatic actions, as its metrics show them.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::MetricsPage;
@@ -10,8 +12,16 @@ use crate::MetricsPage;
 pub struct Upkeep {
     /// Until the first certificate expires; negative afterwards.
     pub(crate) certificate_days: Option<f64>,
-    /// The used share of the memory limit.
+    /// The share of the memory limit that is used or kept free for the data.
     pub(crate) memory_share: Option<f64>,
+    /// How long writes have been held back for lack of memory.
+    pub(crate) memory_full_seconds: f64,
+    /// Cause and age of the last compaction for `--kvorum-compact-when-full`.
+    pub(crate) full_compaction: Option<(String, f64)>,
+    pub(crate) fullest_prefixes: Vec<PrefixUse>,
+    /// Equal on members with the same limits for prefixes, and 0 without any.
+    pub(crate) prefix_limits_hash: u32,
+    pub(crate) is_quota_file_invalid: bool,
     pub(crate) backup: Option<BackupState>,
     pub(crate) backup_failure: Option<BackupFailure>,
     pub(crate) backup_loss_age: Option<f64>,
@@ -27,6 +37,60 @@ pub struct Upkeep {
     /// `None` unless the member is a read replica.
     pub(crate) replica_serves: Option<bool>,
     pub(crate) known_replicas: usize,
+}
+
+/// The use of one limit of the quota file.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PrefixUse {
+    pub(crate) prefix: String,
+    /// `bytes` or `keys`.
+    pub(crate) resource: String,
+    pub(crate) used: f64,
+    pub(crate) limit: f64,
+}
+
+impl PrefixUse {
+    /// The file may have thousands of rows, and members exchange their reports every few seconds.
+    const REPORTED_MAX: usize = 10;
+    const LABELS: [&str; 2] = ["prefix", "resource"];
+
+    fn fullest(page: &MetricsPage) -> Vec<Self> {
+        let limits = BTreeMap::from_iter(page.series("kvorum_prefix_quota_limit", Self::LABELS));
+        let with_limit = |(labels, used): ([&str; 2], f64)| {
+            let [prefix, resource] = labels.map(str::to_owned);
+            let limit = *limits.get(&labels)?;
+            Some(Self {
+                prefix,
+                resource,
+                used,
+                limit,
+            })
+        };
+        let mut uses = Vec::from_iter(
+            page.series("kvorum_prefix_quota_used", Self::LABELS)
+                .filter_map(with_limit),
+        );
+        uses.sort_by(|one, other| other.share().total_cmp(&one.share()));
+        uses.truncate(Self::REPORTED_MAX);
+        uses
+    }
+
+    fn hash_of_limits(page: &MetricsPage) -> u32 {
+        let limits = page.series("kvorum_prefix_quota_limit", Self::LABELS);
+        let hash = |(labels, limit): ([&str; 2], f64)| {
+            crc32c::crc32c(format!("{labels:?}{limit}").as_bytes())
+        };
+        limits.map(hash).fold(0, u32::wrapping_add)
+    }
+
+    pub(crate) fn share(&self) -> f64 {
+        if self.limit > 0.0 {
+            self.used / self.limit
+        } else {
+            1.0
+        }
+    }
 }
 
 /// How far a continuous backup has come.
@@ -78,9 +142,18 @@ impl Upkeep {
         let admission = |kind| age("kvorum_admission_timestamp_seconds", "kind", kind);
         let memory =
             positive("kvorum_memory_used_bytes").zip(positive("kvorum_memory_limit_bytes"));
+        let reserved = positive("kvorum_memory_reserved_bytes").unwrap_or(0.0);
+        let compactions = page.series("kvorum_compact_when_full_timestamp_seconds", ["cause"]);
         Some(Self {
             certificate_days: page.first_expiry().map(|(_, days)| days),
-            memory_share: memory.map(|(used, limit)| used / limit),
+            memory_share: memory.map(|(used, limit)| (used + reserved) / limit),
+            memory_full_seconds: positive("kvorum_memory_full_seconds").unwrap_or(0.0),
+            full_compaction: compactions
+                .max_by(|one, other| one.1.total_cmp(&other.1))
+                .map(|([cause], time)| (cause.to_owned(), now - time)),
+            fullest_prefixes: PrefixUse::fullest(page),
+            prefix_limits_hash: PrefixUse::hash_of_limits(page),
+            is_quota_file_invalid: positive("kvorum_quota_file_invalid").is_some(),
             backup: positive("kvorum_backup_enabled").map(|_| BackupState {
                 age: positive("kvorum_backup_age_seconds").unwrap_or(0.0),
                 revision: positive("kvorum_backup_revision").unwrap_or(0.0) as i64,

@@ -55,6 +55,25 @@ pub(crate) fn encode_stream_reply_as_json_line(
     Ok(line.into())
 }
 
+/// Like [`encode_stream_reply_as_json_line`], as the client reads. A chunk may be empty.
+pub(crate) fn json_line_in_chunks(
+    message: &'static Message,
+    reply: ReplyBody,
+) -> impl Iterator<Item = Bytes> + Send {
+    let (length, source) = reply.into_chunks();
+    let mut encoder = Some(ChunkedJsonEncoder::new(message, length, source));
+    let rest = std::iter::from_fn(move || {
+        if encoder.take_if(|it| it.is_finished()).is_some() {
+            return Some(Bytes::from_static(b"}\n"));
+        }
+        // After an error the JSON stays unfinished, so the client cannot mistake it for the whole reply.
+        let chunk = encoder.as_mut()?.next_chunk().map_err(internal_error).ok();
+        encoder.take_if(|_| chunk.is_none());
+        chunk
+    });
+    std::iter::once(Bytes::from_static(br#"{"result":"#)).chain(rest)
+}
+
 /// The JSON error line that ends a failed stream.
 pub(crate) fn error_line(status: &Status) -> Bytes {
     format!("{{\"error\":{}}}\n", status_json(status)).into()

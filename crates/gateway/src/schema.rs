@@ -84,6 +84,8 @@ impl Kind {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Label {
     Single,
+    /// The field's default value differs from its absence.
+    Optional,
     Repeated,
     /// The field is part of the oneof with this full name.
     OneOf(&'static str),

@@ -5,12 +5,13 @@
 
 use std::future::ready;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{self, Context, Poll};
 
 use bytes::Bytes;
 use kvorum_transport::{
-    BodyChunkSource, Code, OutgoingHttpBody, Status, StreamEvent, StreamingCall,
-    StreamingHttpResponse,
+    BodyChunkSource, Code, HTTP_RESPONSE_BUFFER_BYTES, OutgoingHttpBody, ReplyBody, Status,
+    StreamEvent, StreamingCall, StreamingHttpResponse,
 };
 
 use crate::requests::JsonRequestReader;
@@ -19,6 +20,13 @@ use crate::schema::Route;
 
 const EMPTY_WATCH: &str =
     r#"no watch request in the body; expected {"create_request":{"key":"BASE64"}}"#;
+
+/// Larger replies wait for memory before they are converted.
+const SMALL_REPLY_BYTES_MAX: usize = 64 << 10;
+
+/// Larger replies are converted while they are sent, in several HTTP chunks. An event with the largest default value
+/// and its predecessor stays below.
+const ONE_CHUNK_REPLY_BYTES_MAX: usize = 4 << 20;
 
 /// Responds once the call has its first reply, so that an early error gets its own HTTP status. `requests` is `None`
 /// if the call has its only request already.
@@ -33,6 +41,7 @@ pub(crate) async fn streaming_response(
         requests,
         accepts_requests: true,
         needs_request: route.is_watch(),
+        rest_of_line: None,
     });
     match stream.next_line().await {
         Err(status) => responses::stream_error(&status).into(),
@@ -43,7 +52,7 @@ pub(crate) async fn streaming_response(
     }
 }
 
-/// One JSON line of a streamed response. `None` is the regular end of a stream.
+/// One JSON line of a streamed response, or a part of a long one. `None` is the regular end of a stream.
 type LineResult = Result<Option<Bytes>, Status>;
 
 struct JsonStreamingCall {
@@ -54,11 +63,22 @@ struct JsonStreamingCall {
     accepts_requests: bool,
     /// This is a watch before its first request. The service would ignore an empty one and stay silent forever.
     needs_request: bool,
+    /// The remaining chunks of a large reply.
+    rest_of_line: Option<Box<dyn Iterator<Item = Bytes> + Send>>,
 }
 
 impl JsonStreamingCall {
     async fn next_line(&mut self) -> LineResult {
         loop {
+            if let Some(rest) = &mut self.rest_of_line {
+                tokio::task::coop::consume_budget().await;
+                match rest.next() {
+                    Some(chunk) if chunk.is_empty() => {}
+                    Some(chunk) => return Ok(Some(chunk)),
+                    None => self.rest_of_line = None,
+                }
+                continue;
+            }
             let event = match &mut self.requests {
                 Some(requests) if self.accepts_requests => tokio::select! {
                     biased;
@@ -74,16 +94,42 @@ impl JsonStreamingCall {
             };
             match event {
                 StreamEvent::Reply(reply) => {
-                    return responses::encode_stream_reply_as_json_line(
-                        self.route.response,
-                        &reply,
-                    )
-                    .map(Some);
+                    if let Some(line) = self.begin_line(reply).await? {
+                        return Ok(Some(line));
+                    }
                 }
                 StreamEvent::Ready => self.accepts_requests = true,
                 StreamEvent::End(result) => return result.map(|()| None),
             }
         }
+    }
+
+    /// Returns the whole line, or leaves it in `rest_of_line`.
+    async fn begin_line(&mut self, reply: ReplyBody) -> LineResult {
+        let (message, length) = (self.route.response, reply.wire_len());
+        let is_small = length <= SMALL_REPLY_BYTES_MAX;
+        let is_whole = is_small || (self.route.is_watch() && length <= ONE_CHUNK_REPLY_BYTES_MAX);
+        let memory = match reply.reservation() {
+            Some(memory) => Some(Arc::clone(memory)),
+            None if is_small => None,
+            // It is held twice while it is converted, and base64 adds a third.
+            None if is_whole => Some(Arc::new(self.call.reserve(3 * length).await)),
+            None => Some(Arc::new(
+                self.call.reserve(HTTP_RESPONSE_BUFFER_BYTES).await,
+            )),
+        };
+        let hold = move |chunk| match &memory {
+            Some(memory) => memory.attach_to(chunk),
+            None => chunk,
+        };
+        if is_whole {
+            let line = responses::encode_stream_reply_as_json_line(message, &reply.into_message())?;
+            return Ok(Some(hold(line)));
+        }
+        self.rest_of_line = Some(Box::new(
+            responses::json_line_in_chunks(message, reply).map(hold),
+        ));
+        Ok(None)
     }
 
     fn forward_request(&mut self, request: Option<Bytes>) -> Result<(), Status> {
@@ -102,7 +148,7 @@ impl JsonStreamingCall {
 
 type NextLineFuture = Pin<Box<dyn Future<Output = (LineResult, Box<JsonStreamingCall>)> + Send>>;
 
-/// The body of a stream. Each line is exactly one HTTP chunk, because clients such as etcd3gw parse chunks, not lines.
+/// The body of a stream. Each line but the longest is exactly one HTTP chunk, because clients such as etcd3gw parse chunks, not lines.
 struct JsonLinesBody(Option<NextLineFuture>);
 
 impl BodyChunkSource for JsonLinesBody {

@@ -1,14 +1,19 @@
 //! The newest revisions that changed a key or range.
 //!
-//! The index is ordered by key, so one page takes a scan of the whole range. A revision is one item however many keys
-//! it changed, so a large delete does not hide what came before it.
+//! The index finds them fastest in a range with few keys, and the log in one with many of the store's changes. Both
+//! searches take turns until one ends, so a page costs at most twice the cheaper one. A revision is one item however
+//! many keys it changed, so a large delete does not hide what came before it.
 
-use std::collections::BTreeMap;
+mod search;
 
-use kvorum_mvcc::{ChangeMeta, StoreReadError, View};
+use kvorum_mvcc::{StoreReadError, View};
 use kvorum_proto::kvorumpb::{Change, HistoryRequest, HistoryResponse};
 
+use self::search::{Found, IndexSearch, LogSearch};
 use crate::span::KeyInterval;
+
+/// The first turn of a search visits one key, and each further one twice as many, up to this.
+const TURN_KEYS_MAX: u64 = 256;
 
 const PAGE_REVISIONS_MAX: usize = 1000;
 
@@ -18,18 +23,11 @@ const PAGE_BYTES_MAX: u64 = 1 << 20;
 /// The search for one page of history.
 pub struct HistoryScan {
     view: View,
-    remaining: KeyInterval,
-    up_to: i64,
     limit: usize,
     keys_only: bool,
-    /// The newest revisions so far: one more than `limit`, to tell where the next page starts.
-    found: BTreeMap<i64, FoundRevision>,
-}
-
-struct FoundRevision {
-    first: ChangeMeta,
-    puts: u64,
-    deletes: u64,
+    index: IndexSearch,
+    log: LogSearch,
+    turn_keys: u64,
 }
 
 impl HistoryScan {
@@ -43,16 +41,18 @@ impl HistoryScan {
             Err(StoreReadError::Compacted { requested, .. }) => requested,
             resolved => resolved?,
         };
+        let range = KeyInterval::from_wire(&request.key, &request.range_end);
+        let limit = match request.limit as usize {
+            0 => PAGE_REVISIONS_MAX,
+            limit => limit.min(PAGE_REVISIONS_MAX),
+        };
         Ok(Self {
             view,
-            remaining: KeyInterval::from_wire(&request.key, &request.range_end),
-            up_to,
-            limit: match request.limit as usize {
-                0 => PAGE_REVISIONS_MAX,
-                limit => limit.min(PAGE_REVISIONS_MAX),
-            },
+            limit,
             keys_only: request.keys_only,
-            found: BTreeMap::new(),
+            index: IndexSearch::new(range.clone(), up_to, limit),
+            log: LogSearch::new(range, up_to, limit),
+            turn_keys: 1,
         })
     }
 
@@ -64,42 +64,25 @@ impl HistoryScan {
         &mut self,
         mut is_step_over: impl FnMut() -> bool,
     ) -> Result<Option<HistoryResponse>, StoreReadError> {
-        let interval = self.remaining.interval();
-        for (key, changes) in self.view.kept_changes(&interval, self.up_to) {
-            if is_step_over() {
-                self.remaining.start = key.to_bytes();
-                return Ok(None);
+        while !is_step_over() {
+            if self.index.advance(&self.view, self.turn_keys) {
+                return self.read_page(&self.index.found).map(Some);
             }
-            for change in changes {
-                let revision = change.mod_revision().main;
-                let found = self.found.entry(revision).or_insert(FoundRevision {
-                    first: change,
-                    puts: 0,
-                    deletes: 0,
-                });
-                found.puts += u64::from(!change.is_tombstone());
-                found.deletes += u64::from(change.is_tombstone());
-                if self.found.len() > self.limit + 1
-                    && self
-                        .found
-                        .pop_first()
-                        .is_some_and(|(oldest, _)| oldest == revision)
-                {
-                    // The key's other changes are older still.
-                    break;
-                }
+            if self.log.advance(&self.view, self.turn_keys)? {
+                return self.read_page(&self.log.found).map(Some);
             }
+            self.turn_keys = (2 * self.turn_keys).min(TURN_KEYS_MAX);
         }
-        self.read_page().map(Some)
+        Ok(None)
     }
 
-    fn read_page(&self) -> Result<HistoryResponse, StoreReadError> {
+    fn read_page(&self, found: &Found) -> Result<HistoryResponse, StoreReadError> {
         let mut page = HistoryResponse {
             compact_revision: self.view.compact_revision().max(0),
             ..HistoryResponse::default()
         };
         let mut bytes = 0;
-        for (&revision, found) in self.found.iter().rev() {
+        for (&revision, found) in found.revisions.iter().rev() {
             if page.changes.len() == self.limit || bytes >= PAGE_BYTES_MAX {
                 page.next_revision = revision;
                 break;

@@ -28,7 +28,7 @@ pub use recorder::Recorder;
 pub use span::{KeyInterval, KeySpanSet, key_spans_readable_by};
 pub use state::Insight;
 pub use traffic::{Counts, RECORDINGS_MAX, Recording, Traffic, WatchMeter};
-pub use usage::usage_step;
+pub use usage::{quotas_concerning, usage_step};
 pub use worker::{SCAN_STEP, SerialWorker, step_timer};
 
 /// A panic stops the member, so a poisoned lock guards nothing that is still needed.

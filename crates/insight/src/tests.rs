@@ -39,7 +39,10 @@ fn for_random_stores(check: impl Fn(&View, &[KvRecord], &mut Rng)) {
             }
             store.compact_step(5).unwrap();
             // The earlier view shares histories with the store, and must not show the last write.
-            let records: Vec<_> = earlier.records().map(Result::unwrap).collect();
+            let mut records: Vec<_> = earlier.records().map(Result::unwrap).collect();
+            records.retain(|it| {
+                !it.is_tombstone() || it.mod_revision().main > earlier.compact_revision()
+            });
             check(&earlier, &records, random);
         }
     }
@@ -96,7 +99,7 @@ fn usage_in_steps_equals_the_sum_of_records() {
         if request.prefix.is_empty() {
             assert_eq!(
                 STORE_BASE_BYTES + total.live_bytes + total.history_bytes,
-                view.sizes().in_use_bytes
+                view.quota_bytes()
             );
         }
     });
@@ -106,11 +109,14 @@ fn usage_in_steps_equals_the_sum_of_records() {
 fn history_pages_list_each_kept_revision_once() {
     for_random_stores(|view, records, random| {
         let key = random_key(random, 2);
-        let mut expected = BTreeMap::<_, (u64, u64)>::new();
+        let mut expected = BTreeMap::new();
         for record in records.iter().filter(|it| it.key().starts_with(&key)) {
-            let (puts, deletes) = expected
+            let (puts, deletes, first) = expected
                 .entry(Reverse(record.mod_revision().main))
-                .or_default();
+                .or_insert((0_u64, 0_u64, record.to_key_value()));
+            if record.key() <= &first.key[..] {
+                *first = record.to_key_value();
+            }
             *(if record.is_tombstone() { deletes } else { puts }) += 1;
         }
         let mut request = HistoryRequest {
@@ -126,8 +132,8 @@ fn history_pages_list_each_kept_revision_once() {
             let page = steps.flatten().next().unwrap();
             listed.extend(
                 page.changes
-                    .iter()
-                    .map(|it| (Reverse(it.revision), (it.puts, it.deletes))),
+                    .into_iter()
+                    .map(|it| (Reverse(it.revision), (it.puts, it.deletes, it.kv.unwrap()))),
             );
             request.revision = page.next_revision;
             if request.revision == 0 {
@@ -136,6 +142,40 @@ fn history_pages_list_each_kept_revision_once() {
         }
         assert_eq!(listed, Vec::from_iter(expected));
     });
+}
+
+#[test]
+fn whole_history_takes_turns_in_proportion_to_its_size() {
+    let count_turns = |revisions: usize| {
+        let mut store = Store::new();
+        for revision in 0..revisions {
+            let mut txn = store.begin();
+            for key in 0..20 {
+                _ = txn.put(format!("/{revision}/{key}").as_bytes(), b"", LeaseId(0));
+            }
+            drop(txn.finish());
+        }
+        let mut request = HistoryRequest {
+            key: "/".into(),
+            range_end: "0".into(),
+            limit: 50,
+            ..HistoryRequest::default()
+        };
+        let mut turns = 0;
+        loop {
+            let mut scan = HistoryScan::new(store.view(), &request).unwrap();
+            let page = scan.step(|| {
+                turns += 1;
+                false
+            });
+            request.revision = page.unwrap().unwrap().next_revision;
+            if request.revision == 0 {
+                return turns;
+            }
+        }
+    };
+    let (few, many) = (count_turns(200), count_turns(2000));
+    assert!(many < 13 * few, "{few} and {many}");
 }
 
 #[test]

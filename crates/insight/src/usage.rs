@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kvorum_mvcc::View;
 use kvorum_proto::folders::{Folders, UsageTally};
-use kvorum_proto::kvorumpb::{UsageRequest, UsageResponse, UsageRow};
+use kvorum_proto::kvorumpb::{PrefixQuota, UsageRequest, UsageResponse, UsageRow};
 
 use crate::span::{KeyInterval, KeySpanSet};
 
@@ -40,4 +40,15 @@ pub fn usage_step(
         }
     }
     tally.into_step(Bytes::new())
+}
+
+/// The limits that apply to any of `keys`. Whoever may read a key may know why it cannot be written.
+pub fn quotas_concerning(mut quotas: Vec<PrefixQuota>, keys: &KeySpanSet) -> Vec<PrefixQuota> {
+    quotas.retain(|quota| {
+        !keys
+            .intersect(&KeyInterval::prefix(&quota.prefix))
+            .ranges()
+            .is_empty()
+    });
+    quotas
 }

@@ -31,7 +31,7 @@ impl SerialWorker {
     }
 }
 
-/// Starts a step. Called before each key, the result tells whether the step is over; never at the first key.
+/// Starts a step. Called before each key or few keys, the result tells whether the step is over; never at first.
 pub fn step_timer() -> impl FnMut() -> bool {
     let (started, mut keys) = (Instant::now(), 0_u32);
     move || {

@@ -82,7 +82,10 @@ pub use messages::{CoreInput, CoreOutput};
 const COMPACT_STEP_RECORDS: usize = 500;
 
 /// Default number of keys visited or KiB read per apply step. A full batch of plain puts fits.
-const APPLY_SLICE_COST: usize = 4096;
+pub const APPLY_SLICE_COST: usize = 4096;
+
+/// An idle member keeps at least this much of its log in memory.
+const IDLE_LOG_BYTES_MIN: u64 = 256 << 10;
 
 /// The revision of a store that nothing was written to.
 const EMPTY_REVISION: i64 = 1;
@@ -143,6 +146,7 @@ pub struct Core {
     /// Segments still being written for a state that a snapshot has replaced.
     orphans: BTreeSet<SegmentId>,
     segment_bytes: u64,
+    segment_records: u64,
     /// The WAL's last index and buffered bytes at the previous tick, if anything was buffered.
     unflushed_at_last_tick: Option<(LogIndex, usize)>,
     /// The ticket of the last durable WAL append.
@@ -272,6 +276,7 @@ impl Core {
             writing: BTreeSet::new(),
             orphans: BTreeSet::new(),
             segment_bytes: 0,
+            segment_records: u64::MAX,
             unflushed_at_last_tick: None,
             durable: AppendTicket::default(),
             adopting: VecDeque::new(),
@@ -307,6 +312,21 @@ impl Core {
     /// Limits the work of one apply step; see [`Apply::set_slice_cost`].
     pub fn set_apply_slice_cost(&mut self, cost_max: usize) {
         self.apply.set_slice_cost(cost_max);
+    }
+
+    /// See [`Consensus::set_memory_critical`].
+    pub fn set_memory_critical(&mut self, is_critical: bool) {
+        self.consensus.set_memory_critical(is_critical);
+    }
+
+    /// Frees what a member keeps only for speed. Meant for one that has applied nothing for a while.
+    pub fn release_idle_memory(&mut self) {
+        // A follower gets a small store faster as a snapshot.
+        let store_bytes = self.apply.read_view().keys.quota_bytes();
+        self.consensus
+            .trim_idle_log(store_bytes.max(IDLE_LOG_BYTES_MIN));
+        self.apply.store_mut().release_spare_memory();
+        self.queues.lease.shrink_to_fit();
     }
 
     /// Returns a finished WAL job so that its buffers can be reused.

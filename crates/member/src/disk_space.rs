@@ -120,6 +120,13 @@ impl SpaceRequirements {
         }
     }
 
+    /// Whether history should give way, because the store would soon make the disk tight. Other files do not get it
+    /// compacted any sooner.
+    #[must_use]
+    pub fn is_filling(self, free_bytes: u64, total_bytes: u64, stored_bytes: u64) -> bool {
+        free_bytes < 2 * self.free.bytes + (total_bytes / 8).min(stored_bytes / 2)
+    }
+
     fn is_tight(self, free: FreeBytesAndInodes) -> bool {
         !free.is_at_least(FreeBytesAndInodes {
             bytes: 2 * self.free.bytes,

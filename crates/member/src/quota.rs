@@ -110,6 +110,19 @@ pub fn txn_cost(txn: &TxnRequest) -> u64 {
     branch_cost(&txn.success).max(branch_cost(&txn.failure))
 }
 
+/// The most that a transaction writes beyond its own size, through puts that keep the value. `value_bytes` looks one up.
+pub fn copied_value_bytes(txn: &TxnRequest, value_bytes: &impl Fn(&[u8]) -> u64) -> u64 {
+    let branch_bytes = |ops: &[RequestOp]| -> u64 {
+        let bytes = ops.iter().map(|op| match &op.request {
+            Some(Request::RequestPut(put)) if put.ignore_value => value_bytes(&put.key),
+            Some(Request::RequestTxn(nested)) => copied_value_bytes(nested, value_bytes),
+            _ => 0,
+        });
+        bytes.sum()
+    };
+    branch_bytes(&txn.success).max(branch_bytes(&txn.failure))
+}
+
 /// The request that clears a member's `NOSPACE` alarm.
 pub fn clear_nospace_request(member: MemberId) -> AlarmRequest {
     AlarmRequest {

@@ -9,6 +9,7 @@ use kvorum_v2_store::LegacyStore;
 use crate::alarm::Alarms;
 use crate::auth::AuthStore;
 use crate::cluster::{DowngradeStatus, Membership, Version};
+use crate::lease::LeaseTableSize;
 
 /// The replicated state without leases, at one applied entry. Never changes and is cheap to clone.
 #[derive(Clone, Debug)]
@@ -21,6 +22,8 @@ pub struct ReadView {
     pub term: Term,
     /// The replicated state other than keys and leases.
     pub cluster: Arc<ClusterState>,
+    /// The size of the lease table, which only the core can read.
+    pub leases: LeaseTableSize,
 }
 
 impl ReadView {

@@ -197,7 +197,16 @@ metrics! {
     heavy_reads: Counter => "kvorum_heavy_reads_total", "Reads that were too large for a connection's task and went to the pool.";
     memory_limit: Gauge => "kvorum_memory_limit_bytes", "The memory limit in effect; 0 if there is none.";
     memory_pool: Gauge["pool"] => "kvorum_memory_pool_bytes", "Memory reserved for heavy reads and large requests, and held by unsent replies.";
-    memory_used: Gauge => "kvorum_memory_used_bytes", "Resident memory of the process without mapped files.";
+    memory_used: Gauge => "kvorum_memory_used_bytes", "Resident memory of the process without mapped files, plus its files on a tmpfs.";
+    memory_reserved: Gauge => "kvorum_memory_reserved_bytes", "Memory that is kept free, so that all data can be deleted, compacted or replaced by a snapshot.";
+    memory_full: Gauge => "kvorum_memory_full_seconds", "How long writes that add data have been held back for lack of memory; 0 if they are not.";
+    full_compactions: Counter["cause"] => "kvorum_compact_when_full_total", "Compactions that this member proposed because its quota, memory or disk was nearly full.";
+    full_compaction_time: Gauge["cause"] => "kvorum_compact_when_full_timestamp_seconds", "Unix time of the last such compaction.";
+    prefix_quota_used: Gauge["prefix", "resource"] => "kvorum_prefix_quota_used", "Bytes or keys in use below a prefix of the quota file.";
+    prefix_quota_limit: Gauge["prefix", "resource"] => "kvorum_prefix_quota_limit", "The limit on them.";
+    prefix_quota_refused: Counter => "kvorum_prefix_quota_refused_total", "Writes refused because of the limit of a prefix.";
+    quota_file_invalid: Gauge => "kvorum_quota_file_invalid", "1 while the quota file cannot be reloaded, so that its previous limits apply.";
+    watchers_refused: Counter => "kvorum_watchers_refused_total", "Watchers refused because watchers have used up their share of the memory limit.";
     overload_refused: Counter => "kvorum_overload_refused_total", "Requests refused for lack of memory.";
     overload_stalled: Counter => "kvorum_overload_stalled_calls_total", "Calls ended because their client stopped reading or sending while memory was short.";
     overload_waiting: Gauge["pool"] => "kvorum_overload_waiting", "Requests that wait for memory or a thread.";

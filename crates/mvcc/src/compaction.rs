@@ -8,6 +8,10 @@
 //! identifies, through the index, the older change that it supersedes. The only other changes that can die
 //! are tombstones exactly at the previous compaction, so unchanged keys cost nothing.
 //!
+//! The tombstones at C *linger*: watchers and snapshots need them until the next compaction. The index lets go of
+//! them, and only the log keeps them. Otherwise a store that was emptied by one delete would keep all its memory until
+//! another write and another compaction.
+//!
 //! Before removing anything, the pass hashes the history up to C. To avoid reading every file, segment hashes
 //! are cached between compactions, and a first scan invalidates those of segments that are about to lose
 //! records. Passes run one at a time, in order.
@@ -301,8 +305,8 @@ impl Store {
         Ok(visited.len())
     }
 
-    /// Removes the key's changes before `record`, and `record` itself if it is a tombstone below `compacted`.
-    /// Returns their number.
+    /// Removes the key's changes before `record`, and `record` itself if it is a tombstone.
+    /// Returns their number, without a tombstone that lingers.
     fn remove_superseded_changes(
         &mut self,
         record: &KvRecord,
@@ -313,11 +317,30 @@ impl Store {
         if at.main == previous && !record.is_tombstone() {
             return 0;
         }
-        let inclusive = record.is_tombstone() && at.main < compacted;
+        let (index, key) = (&mut self.view.index, record.key());
+        let before = Revision {
+            sub: at.sub - 1,
+            ..at
+        };
         let mut dead: Vec<ChangeMeta> = Vec::new();
-        self.view
-            .index
-            .remove_changes_before(record.key(), at, inclusive, |change| dead.push(*change));
+        if at.main == previous && index.floor(key, Revision::end_of(previous)).is_none() {
+            // It has lingered in the log alone.
+            dead.push(record.change_meta());
+        } else {
+            // If the key changed twice in this revision, only the index can tell which change is the last.
+            let has_changed_twice = || {
+                let [earlier, last] =
+                    [before, Revision::end_of(at.main)].map(|it| index.floor(key, it));
+                earlier.is_some_and(|it| it.mod_revision().main == at.main)
+                    || last.is_some_and(|it| it.mod_revision() != at)
+            };
+            let inclusive = record.is_tombstone() && (at.main < compacted || !has_changed_twice());
+            index.remove_changes_before(key, at, inclusive, |change| {
+                if change.mod_revision() != at || at.main < compacted {
+                    dead.push(*change);
+                }
+            });
+        }
         dead.iter().for_each(|change| self.mark_record_dead(change));
         dead.len() as u64
     }
@@ -333,9 +356,8 @@ impl Store {
             .log
             .bytes_freed_by_compacting(view.compacted + 1..=revision)?;
         let lingering = tombstone_bytes_at_revision(view, revision)?;
-        view.sizes
-            .shrink(passed + self.lingering_tombstone_bytes - lingering);
-        self.lingering_tombstone_bytes = lingering;
+        view.sizes.shrink(passed + view.lingering_bytes - lingering);
+        view.lingering_bytes = lingering;
         Ok(())
     }
 }

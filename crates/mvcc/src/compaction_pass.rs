@@ -36,6 +36,11 @@ pub(crate) enum CompactionStage {
 }
 
 impl CompactionPass {
+    /// Whether the removal has gone past this record.
+    pub(crate) fn has_passed(&self, at: Revision) -> bool {
+        matches!(self.stage, CompactionStage::Remove { next, .. } if at < next)
+    }
+
     pub(crate) fn is_invalidating_hashes(&self) -> bool {
         matches!(self.stage, CompactionStage::InvalidateHashes { .. })
     }

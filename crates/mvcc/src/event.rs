@@ -21,11 +21,16 @@ impl KeyEvent {
     }
 }
 
-/// All changes of one store revision, in the order they were made. Never empty.
+/// A write keeps at most this many of its events. The others can be read from the history.
+pub const BATCH_EVENTS_MAX: usize = 4096;
+
+/// The changes of one store revision, in the order they were made. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventBatch {
     /// The store revision that the changes share.
     pub revision: i64,
     /// The revision's events, in sub revision order.
     pub events: SmallList<KeyEvent>,
+    /// The number of further events, which only the history has.
+    pub omitted: usize,
 }

@@ -11,7 +11,7 @@ use thiserror::Error;
 
 use crate::compaction_pass::CompactionPass;
 use crate::hash::{RecentCompactionHashes, SegmentHash};
-use crate::index::{IndexLoader, KeyHistory, KeyIndex};
+use crate::index::{IndexLoader, IndexTotals, KeyHistory, KeyIndex};
 use crate::record_log::RecordLog;
 use crate::segment_encoder::SegmentEncoder;
 use crate::segment_tracker::LiveDataSize;
@@ -150,16 +150,13 @@ impl Store {
         while let Some(history) = rows.next_key_history()? {
             keys.push(&rows.key, history);
         }
-        let index = KeyIndex::from_loader(keys);
+        let index = KeyIndex::from_loader(keys, rows.totals);
         let held = STORE_BASE_BYTES + rows.in_use_bytes;
         let counted = image.sizes.in_use_bytes;
         if held != counted {
             return Err(StoreRestoreError::SizeMismatch { held, counted });
         }
-        let mut store = Store {
-            lingering_tombstone_bytes: rows.lingering_tombstone_bytes,
-            ..Store::default()
-        };
+        let mut store = Store::default();
         let ids = segments.iter().map(Segment::id);
         store.segments.live = ids.zip(rows.live).collect();
         for kept in &image.segment_hashes {
@@ -177,6 +174,7 @@ impl Store {
             compacted: image.compact_revision,
             compaction_hashes: RecentCompactionHashes::from_finished_hashes(&image.hashes),
             sizes: image.sizes,
+            lingering_bytes: rows.lingering_tombstone_bytes,
         };
         Ok(store)
     }
@@ -249,6 +247,9 @@ struct KeyHistoryRebuilder {
     live: Vec<LiveDataSize>,
     in_use_bytes: u64,
     lingering_tombstone_bytes: u64,
+    /// Whether `key` has several changes in the compacted revision.
+    has_changed_twice: bool,
+    totals: IndexTotals,
 }
 
 impl KeyHistoryRebuilder {
@@ -263,6 +264,8 @@ impl KeyHistoryRebuilder {
             live: vec![LiveDataSize::default(); segments.len()],
             in_use_bytes: 0,
             lingering_tombstone_bytes: 0,
+            has_changed_twice: false,
+            totals: IndexTotals::default(),
         })
     }
 
@@ -286,6 +289,9 @@ impl KeyHistoryRebuilder {
             let change = ChangeMeta::from_key_row(&row);
             let main = change.mod_revision().main;
             if main <= self.compacted {
+                let before = self.changes.last();
+                self.has_changed_twice =
+                    before.is_some_and(|(it, _)| it.mod_revision().main == main);
                 // Only the newest compacted change survives; see `KeyHistory::survives_compaction`.
                 self.changes.clear();
             }
@@ -305,9 +311,17 @@ impl KeyHistoryRebuilder {
             self.in_use_bytes += change.quota_bytes();
             if change.is_tombstone() && change.mod_revision().main == self.compacted {
                 self.lingering_tombstone_bytes += change.quota_bytes();
+                // The index lets go of it, as in a compaction.
+                if !self.has_changed_twice {
+                    continue;
+                }
             }
+            self.totals.changes += 1;
             match &mut history {
-                None => history = Some(KeyHistory::new(*change)),
+                None => {
+                    history = Some(KeyHistory::new(*change));
+                    self.totals.key_bytes += self.key.len() as u64;
+                }
                 Some(history) => history.push(*change),
             }
         }

@@ -1,4 +1,4 @@
-//! Lists the changes that the store keeps, key by key, from the index alone.
+//! Lists the changes that the store keeps: key by key from the index, or in order from the log.
 
 use kvorum_storage::segment::SegmentDamage;
 
@@ -7,7 +7,8 @@ use crate::{ChangeMeta, Interval, KeyRef, KvRecord, Revision, View};
 impl View {
     /// The keys of an interval, deleted ones included, each with its changes up to a revision, newest first.
     ///
-    /// Changes that a running compaction has yet to remove are left out, so a key may have none.
+    /// Changes that a running compaction has yet to remove are left out, so a key may have none. So are the
+    /// tombstones at the compacted revision.
     pub fn kept_changes<'a>(
         &'a self,
         interval: &'a Interval,
@@ -24,11 +25,27 @@ impl View {
                 })
             };
             let is_kept = move |change: &ChangeMeta| {
-                history.survives_compaction(change.mod_revision(), change.is_tombstone(), compacted)
+                let at = change.mod_revision();
+                at.main > compacted
+                    || (!change.is_tombstone() && history.survives_compaction(at, false, compacted))
             };
             let changes = std::iter::successors(history.floor(newest), older);
             (key, changes.take_while(is_kept))
         })
+    }
+
+    /// The same changes as [`View::kept_changes`] lists, but of all keys, from `start` on and oldest first.
+    pub fn kept_changes_from(
+        &self,
+        start: Revision,
+    ) -> impl Iterator<Item = Result<(KvRecord, ChangeMeta), SegmentDamage>> {
+        let with_change = |record: KvRecord| {
+            let change = record.change_meta();
+            let lingers = change.is_tombstone() && change.mod_revision().main <= self.compacted;
+            (!lingers && !record.key().is_empty()).then_some((record, change))
+        };
+        self.records_from(start)
+            .filter_map(move |record| record.map(with_change).transpose())
     }
 
     /// Reads the record of a change that [`View::kept_changes`] returned for this view.

@@ -1,7 +1,5 @@
 //! Encodes new segments off the writer's thread.
 
-use std::ops::Bound;
-
 use bytes::Bytes;
 use kvorum_storage::segment::{
     MergedKeyTables, Segment, SegmentBuilder, SegmentChunk, SegmentDamage, SegmentId,
@@ -10,7 +8,8 @@ use kvorum_storage::segment::{
 
 use crate::Revision;
 use crate::index::KeyIndex;
-use crate::record_log::{self, InMemoryRecords, RecordLog, RunRecords};
+use crate::packed_encoder::PackedRunEncoder;
+use crate::record_log::{InMemoryRecords, RecordLog, RunRecords};
 
 /// Bytes charged to a segment merge's work budget for scanning one key table row.
 const KEY_ROW_BYTES: usize = 64;
@@ -31,6 +30,8 @@ enum SegmentSource {
         next: Revision,
         builder: Option<Box<SegmentBuilder>>,
     },
+    /// Likewise, for a run with a large revision.
+    PackedRun(Box<PackedRunEncoder>),
     /// Merges the live records of several existing segments.
     Merge(Box<LiveRecordMerge>),
     /// Copies an existing segment file under a new ID.
@@ -45,13 +46,13 @@ enum SegmentSource {
 /// Merges segments in two passes: the first scans the key tables for live changes, the second copies them.
 #[derive(Debug)]
 struct LiveRecordMerge {
-    /// The key index as of the start of the segment merge.
-    index: KeyIndex,
+    /// The key index as of the start of the segment merge, until the changes are marked. It keeps old leaves alive.
+    index: Option<KeyIndex>,
+    compacted: i64,
     /// Whether the merge includes the oldest segment. Only then can compacted tombstones be dropped.
     is_oldest: bool,
     /// The key table scan, while it is in progress.
     rows: Option<MergedKeyTables>,
-    marking_done: bool,
     /// One bit per change in the source segments, in order: whether the merge keeps it.
     kept: Vec<u64>,
     /// The index in `kept` of each source segment's first change.
@@ -63,20 +64,23 @@ struct LiveRecordMerge {
 
 impl SegmentEncoder {
     pub(crate) fn from_run(id: SegmentId, records: InMemoryRecords) -> Self {
-        SegmentEncoder {
-            id,
-            source: SegmentSource::Run {
+        let source = match records.packed() {
+            Some(packed) => {
+                SegmentSource::PackedRun(Box::new(PackedRunEncoder::new(id, packed.clone())))
+            }
+            None => SegmentSource::Run {
                 records,
                 next: Revision::default(),
-                builder: Some(Box::new(SegmentBuilder::new(id))),
+                builder: None,
             },
-        }
+        };
+        SegmentEncoder { id, source }
     }
 
     pub(crate) fn merging_segments(
         id: SegmentId,
         sources: Vec<Segment>,
-        index: KeyIndex,
+        (index, compacted): (KeyIndex, i64),
         is_oldest: bool,
     ) -> Self {
         let mut changes = 0;
@@ -86,10 +90,10 @@ impl SegmentEncoder {
         });
         let first_rows = first_rows.collect();
         let merge = LiveRecordMerge {
-            index,
+            index: Some(index),
+            compacted,
             is_oldest,
             rows: None,
-            marking_done: false,
             kept: vec![0; changes.div_ceil(64)],
             first_rows,
             copied: 0,
@@ -142,7 +146,14 @@ impl SegmentEncoder {
                 records,
                 next,
                 builder,
-            } => Ok(encode_run_chunk(records, next, builder, budget_bytes)),
+            } => Ok(encode_run_chunk(
+                self.id,
+                records,
+                next,
+                builder,
+                budget_bytes,
+            )),
+            SegmentSource::PackedRun(run) => Ok(run.next_chunk(budget_bytes)),
             SegmentSource::Merge(merge) => merge.next_chunk(budget_bytes),
             SegmentSource::File { scrub, parts } => {
                 verify_then_copy_chunk(scrub, parts, budget_bytes)
@@ -153,8 +164,8 @@ impl SegmentEncoder {
 
 impl LiveRecordMerge {
     fn next_chunk(&mut self, budget_bytes: usize) -> Result<SegmentChunk, SegmentDamage> {
-        if !self.marking_done {
-            self.mark_changes_to_keep(budget_bytes)?;
+        if let Some(index) = self.index.take() {
+            self.mark_changes_to_keep(index, budget_bytes)?;
             return Ok(SegmentChunk::Chunk(Bytes::new()));
         }
         let (kept, copied) = (&self.kept, &mut self.copied);
@@ -165,7 +176,11 @@ impl LiveRecordMerge {
     }
 
     /// Marks the changes that the merge keeps: live ones, and compacted tombstones that are still needed.
-    fn mark_changes_to_keep(&mut self, budget_bytes: usize) -> Result<(), SegmentDamage> {
+    fn mark_changes_to_keep(
+        &mut self,
+        index: KeyIndex,
+        budget_bytes: usize,
+    ) -> Result<(), SegmentDamage> {
         let sources = self.merge.sources();
         let mut rows = match self.rows.take() {
             Some(rows) => rows,
@@ -173,40 +188,45 @@ impl LiveRecordMerge {
         };
         for _ in 0..budget_bytes / KEY_ROW_BYTES + 1 {
             let Some(row) = rows.advance()? else {
-                self.marking_done = true;
+                let kept = self.kept.iter().map(|bits| bits.count_ones() as usize);
+                self.merge.expect_changes(kept.sum());
                 return Ok(());
             };
-            let is_needed = row.version == 0 && !self.is_oldest;
-            if is_needed || self.index.contains(rows.key(), row.revision.into()) {
+            let (at, is_tombstone) = (row.revision.into(), row.version == 0);
+            let is_needed = is_tombstone && !self.is_oldest;
+            if is_needed
+                || index.change_survives_compaction(rows.key(), at, is_tombstone, self.compacted)
+            {
                 let source = rows.segment_index();
                 let number = self.first_rows[source] + sources[source].lower_bound(row.revision);
                 self.kept[number / 64] |= 1 << (number % 64);
             }
         }
-        self.rows = Some(rows);
+        (self.index, self.rows) = (Some(index), Some(rows));
         Ok(())
     }
 }
 
 fn encode_run_chunk(
+    id: SegmentId,
     records: &InMemoryRecords,
     next: &mut Revision,
     builder: &mut Option<Box<SegmentBuilder>>,
     budget_bytes: usize,
 ) -> SegmentChunk {
+    if *next == Revision::default() {
+        *builder = Some(Box::new(SegmentBuilder::with_capacity(id, records.len())));
+    }
     let building = builder
         .as_mut()
         .expect("segment encoder called after its last chunk");
-    if *next == Revision::default() {
-        building.reserve(records.totals().entries as usize);
-    }
     let end = building.file_bytes_before_tables() + budget_bytes.max(1) as u64;
-    for (at, logged) in records.iter_ascending(Bound::Included(next)) {
+    for logged in records.entries_from(*next) {
         if building.file_bytes_before_tables() >= end {
-            *next = *at;
+            *next = logged.record.mod_revision();
             return SegmentChunk::Chunk(building.take_chunk());
         }
-        building.push(&record_log::to_segment_entry(logged));
+        building.push(&logged.to_segment_entry());
     }
     let whole = builder.take().map(|builder| builder.finish());
     SegmentChunk::Last(whole.unwrap_or_default())

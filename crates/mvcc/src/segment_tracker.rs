@@ -59,6 +59,8 @@ pub(crate) struct SegmentTracker {
     pub(crate) next_id: u64,
     /// Encoded bytes at which the active run is sealed; `None` for never.
     pub(crate) seal_bytes: Option<u64>,
+    /// Number of records at which the active run is sealed too.
+    pub(crate) seal_records: u64,
     /// Encoded size of the records that are not yet sealed into a segment.
     pub(crate) active_bytes: u64,
     /// The live data size of the records that are not yet sealed into a segment.
@@ -84,6 +86,7 @@ impl Default for SegmentTracker {
         SegmentTracker {
             next_id: 1,
             seal_bytes: None,
+            seal_records: u64::MAX,
             active_bytes: 0,
             active_live: LiveDataSize::default(),
             live: BTreeMap::new(),
@@ -147,5 +150,6 @@ impl SegmentTracker {
     pub(crate) fn is_active_run_full(&self) -> bool {
         self.seal_bytes
             .is_some_and(|bytes| self.active_bytes >= bytes)
+            || self.active_live.changes >= self.seal_records
     }
 }

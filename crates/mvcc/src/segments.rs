@@ -27,6 +27,13 @@ use crate::store::Store;
 /// twice [`HISTORY_SEGMENT_BYTES`] each.
 pub const UNWRITTEN_RUNS_MAX: usize = 4;
 
+/// The memory that a record takes beyond its size, in its run and while that is written.
+pub const RUN_RECORD_BYTES: u64 = 200;
+
+/// A merge reads at most this many times the records of a full run, unless a single segment has more. It needs 16
+/// bytes of memory for each.
+const MERGE_RUNS_MAX: u64 = 16;
+
 /// A segment is merged when its live share falls below this percentage.
 const LIVE_PERCENT_MIN: u64 = 70;
 
@@ -57,6 +64,11 @@ impl Store {
     /// default the history stays in memory until [`Store::seal_active_run`].
     pub fn set_flush_threshold_bytes(&mut self, bytes: u64) {
         self.segments.seal_bytes = Some(bytes.max(1));
+    }
+
+    /// Also seals runs at this many records. Each costs about [`RUN_RECORD_BYTES`] of memory beyond its size.
+    pub fn set_flush_threshold_records(&mut self, records: u64) {
+        self.segments.seal_records = records.max(1);
     }
 
     /// Makes new segment IDs start at `id` or above, to avoid files that no checkpoint lists.
@@ -172,8 +184,8 @@ impl Store {
         let is_oldest = ids.first().copied() == first;
         tracing::debug!(segment = %id, sources = ids.len(), "starting to merge segment files");
         self.segments.running_merge = Some(RunningMerge { id, sources: ids });
-        let image =
-            SegmentEncoder::merging_segments(id, sources, self.view.index.clone(), is_oldest);
+        let index = (self.view.index.clone(), self.view.compacted);
+        let image = SegmentEncoder::merging_segments(id, sources, index, is_oldest);
         self.segments.jobs.push_back(StoreJob::Write(image));
         true
     }
@@ -241,15 +253,24 @@ impl Store {
             candidate.needed_bytes * 100 < candidate.segment.stored_bytes() * LIVE_PERCENT_MIN
         };
         let seal_bytes = self.segments.seal_bytes.unwrap_or(HISTORY_SEGMENT_BYTES);
-        let small = |candidate: &MergeCandidate<'_>| candidate.needed_bytes < seal_bytes / 2;
+        let records_max = self.segments.seal_records.saturating_mul(MERGE_RUNS_MAX);
+        let records = |candidate: &MergeCandidate<'_>| candidate.segment.change_count() as u64;
+        // Enough small segments must fit into one merge, or it would repeat without a gain.
+        let small = |candidate: &MergeCandidate<'_>| {
+            candidate.needed_bytes < seal_bytes / 2
+                && records(candidate) <= records_max / SMALL_SEGMENTS_MIN as u64
+        };
         let group = find_adjacent_merge_candidates(&candidates, mostly_dead, 1)
             .or_else(|| find_adjacent_merge_candidates(&candidates, small, SMALL_SEGMENTS_MIN))?;
-        Some(
-            group
-                .iter()
-                .map(|candidate| candidate.segment.clone())
-                .collect(),
-        )
+        let (mut sources, mut total) = (Vec::new(), 0);
+        for candidate in group {
+            total += records(candidate);
+            if total > records_max && !sources.is_empty() {
+                break;
+            }
+            sources.push(candidate.segment.clone());
+        }
+        Some(sources)
     }
 }
 

@@ -32,8 +32,6 @@ pub struct Store {
     pub(crate) view: View,
     /// Compactions whose records are not all removed yet, oldest first.
     pub(crate) passes: VecDeque<CompactionPass>,
-    /// Bytes of tombstones exactly at the compacted revision; the next compaction frees them.
-    pub(crate) lingering_tombstone_bytes: u64,
     pub(crate) counts: StoreCounters,
     /// Empty buffer for the events of the next transaction.
     pub(crate) event_buffer: Vec<KeyEvent>,
@@ -106,9 +104,13 @@ impl Store {
             frees_bytes += change.quota_bytes();
         }
         view.sizes.grow(change.quota_bytes());
+        // A run is sealed only between revisions, so a large one overfills it.
+        if self.segments.is_active_run_full() {
+            view.log.pack_active_run(key.len());
+        }
+        view.log.append(record.clone(), frees_bytes);
         self.segments
             .add_record_to_active_run_size(&change, record.encoded().len());
-        view.log.append(record.clone(), frees_bytes);
         record
     }
 
@@ -173,10 +175,12 @@ impl Store {
         }
     }
 
-    /// All changes in the index, each with whether it survives the last compaction.
+    /// All changes that are not removed yet, each with whether it survives the last compaction.
     fn changes_with_compaction_survival(&self) -> impl Iterator<Item = (ChangeMeta, bool)> {
         let compacted = self.view.compacted;
-        self.view.index.iter().flat_map(move |(_, history)| {
+        let lingering = self.unindexed_tombstones();
+        let lingering = lingering.map(move |it| (it, it.mod_revision().main == compacted));
+        lingering.chain(self.view.index.iter().flat_map(move |(_, history)| {
             let changes = history.changes().into_iter();
             changes.map(move |change| {
                 let (at, is_tombstone) = (change.mod_revision(), change.is_tombstone());
@@ -185,7 +189,31 @@ impl Store {
                     history.survives_compaction(at, is_tombstone, compacted),
                 )
             })
-        })
+        }))
+    }
+
+    /// The tombstones that linger in the log alone, or did until a compaction that has yet to reach them.
+    fn unindexed_tombstones(&self) -> impl Iterator<Item = ChangeMeta> {
+        let pass = self.passes.front();
+        let revisions = pass.map_or(vec![self.view.compacted], |it| {
+            vec![it.previous, it.compacted]
+        });
+        let records = revisions.into_iter().flat_map(|revision| {
+            let records = self.view.log.iter_from(crate::Revision::start_of(revision));
+            let records = records
+                .map(|it| it.expect("cannot check store invariants: a segment file is damaged"));
+            records.take_while(move |it| it.mod_revision().main == revision)
+        });
+        let is_unindexed = move |record: &KvRecord| {
+            let at = record.mod_revision();
+            let is_gone = pass.is_some_and(|it| at.main == it.previous && it.has_passed(at));
+            let newest = self
+                .view
+                .index
+                .floor(record.key(), crate::Revision::end_of(at.main));
+            record.is_tombstone() && !is_gone && newest.is_none()
+        };
+        records.filter(is_unindexed).map(|it| it.change_meta())
     }
 
     fn check_compacted_changes_removed(&self) {
@@ -220,7 +248,7 @@ impl Store {
             .filter(|change| change.is_tombstone() && change.mod_revision().main == compacted);
         let lingering: u64 = lingering.map(|change| change.quota_bytes()).sum();
         assert_eq!(
-            self.lingering_tombstone_bytes, lingering,
+            self.view.lingering_bytes, lingering,
             "the tracked size of the tombstones at the compacted revision is wrong"
         );
     }

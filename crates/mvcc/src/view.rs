@@ -30,6 +30,8 @@ pub struct View {
     pub(crate) compacted: i64,
     pub(crate) compaction_hashes: RecentCompactionHashes,
     pub(crate) sizes: DbSize,
+    /// Bytes of tombstones exactly at the compacted revision; the next compaction frees them.
+    pub(crate) lingering_bytes: u64,
 }
 
 /// A record in the form that etcd's database file stores.
@@ -59,6 +61,8 @@ pub struct HistoryPageLimits {
     pub revisions_max: usize,
     /// A history page ends once its encoded key-value pairs reach this many bytes.
     pub bytes_max: usize,
+    /// A history page ends before a revision with more events than this, even if it is empty then.
+    pub revision_events_max: usize,
 }
 
 /// A page of the store's history: the events of consecutive revisions.
@@ -69,6 +73,13 @@ pub struct HistoryPage {
     /// The revision at which the next history page starts. Above the current revision if this page is the
     /// last.
     pub next_revision: i64,
+}
+
+impl HistoryPage {
+    /// The revision that ended this page of `view` before it had a batch, because it has too many events.
+    pub fn large_revision(&self, view: &View) -> Option<i64> {
+        Some(self.next_revision).filter(|next| self.batches.is_empty() && *next <= view.current)
+    }
 }
 
 impl Default for View {
@@ -82,6 +93,7 @@ impl Default for View {
             compacted: NEVER_COMPACTED,
             compaction_hashes: RecentCompactionHashes::default(),
             sizes: DbSize::default(),
+            lingering_bytes: 0,
         }
     }
 }
@@ -100,6 +112,25 @@ impl View {
     /// Logical size of the store.
     pub fn sizes(&self) -> DbSize {
         self.sizes
+    }
+
+    /// The size that counts against a quota. It leaves out the tombstones at the compacted revision, which only
+    /// another write can free.
+    pub fn quota_bytes(&self) -> u64 {
+        self.sizes.in_use_bytes - self.lingering_bytes
+    }
+
+    /// How much a compaction at `revision` would lower [`View::quota_bytes`].
+    ///
+    /// # Errors
+    ///
+    /// [`SegmentDamage`] if a segment is corrupt.
+    pub fn bytes_freed_by_compacting(&self, revision: i64) -> Result<u64, SegmentDamage> {
+        if revision <= self.compacted {
+            return Ok(0);
+        }
+        self.log
+            .bytes_freed_by_compacting(self.compacted + 1..=revision)
     }
 
     /// Number of keys in the index, including deleted keys that still have history.
@@ -188,7 +219,7 @@ impl View {
         std::iter::successors(floor(up_to.min(self.current)), move |newer| {
             floor(newer.mod_revision().main - 1)
         })
-        .filter(|change| !change.is_tombstone() || change.mod_revision().main >= self.compacted)
+        .filter(|change| !change.is_tombstone() || change.mod_revision().main > self.compacted)
     }
 
     /// Returns the key's current record, or `None` if the key does not exist.
@@ -222,6 +253,11 @@ impl View {
             .filter_map(|(key, history)| Some((key, history.live_at(self.current)?)))
     }
 
+    /// The number of existing keys in an interval.
+    pub fn count_live_keys(&self, interval: &Interval) -> u64 {
+        self.index.count_live(interval) as u64
+    }
+
     /// Returns the current pairs of an interval, ascending by key.
     pub fn live_records<'a>(
         &'a self,
@@ -252,6 +288,12 @@ impl View {
         while let Some(record) = lookahead {
             bytes += record.encoded().len();
             let revision = record.mod_revision().main;
+            if events.len() == bounds.revision_events_max {
+                return Ok(HistoryPage {
+                    batches,
+                    next_revision: revision,
+                });
+            }
             events.push(KeyEvent { record });
             lookahead = records.next().transpose()?;
             let next = lookahead.as_ref().map(|next| next.mod_revision().main);
@@ -261,6 +303,7 @@ impl View {
             batches.push(EventBatch {
                 revision,
                 events: events.drain(..).collect(),
+                omitted: 0,
             });
             let full = batches.len() >= bounds.revisions_max || bytes >= bounds.bytes_max;
             if let Some(next_revision) = next.filter(|_| full) {
@@ -283,12 +326,16 @@ impl View {
     ///
     /// [`SegmentDamage`] if its segment is corrupt.
     pub fn previous_pair(&self, event: &KeyEvent) -> Result<Option<KvRecord>, SegmentDamage> {
+        let change = self.previous_change(event);
+        change.map(|change| self.log.read(&change)).transpose()
+    }
+
+    pub(crate) fn previous_change(&self, event: &KeyEvent) -> Option<ChangeMeta> {
         let before = event.record.mod_revision().main - 1;
         if event.is_create() || before < self.compacted {
-            return Ok(None);
+            return None;
         }
-        let change = self.index.live_at(event.record.key(), before);
-        change.map(|change| self.log.read(&change)).transpose()
+        self.index.live_at(event.record.key(), before)
     }
 
     /// Returns all uncompacted records in revision order.
@@ -341,7 +388,8 @@ impl View {
             })
     }
 
-    fn records_from(
+    /// Like [`View::records`], from `start` on.
+    pub fn records_from(
         &self,
         start: Revision,
     ) -> impl Iterator<Item = Result<KvRecord, SegmentDamage>> {

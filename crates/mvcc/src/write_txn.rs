@@ -7,12 +7,15 @@ use kvorum_proto::ids::LeaseId;
 use crate::range::{self, PendingRange, RangeReply, RangeSource};
 use crate::store::Store;
 use crate::{
-    ChangeMeta, EventBatch, Interval, KeyEvent, KeyPath, KvRecord, PREFETCH_KEYS_MAX, Revision,
-    StoreReadError, View,
+    BATCH_EVENTS_MAX, ChangeMeta, EventBatch, Interval, KeyEvent, KeyPath, KvRecord,
+    PREFETCH_KEYS_MAX, Revision, StoreReadError, View,
 };
 
 /// Maximum capacity of the reused event buffer, in events.
 const EVENT_BUFFER_KEPT: usize = 128;
+
+/// With long keys, a write keeps fewer of its events: about this many bytes of them.
+const BATCH_KEY_BYTES_MAX: usize = 512 << 10;
 
 /// The changes of one request: one store revision, sub revisions from 0 in the order of the calls.
 /// Reads see the changes made so far.
@@ -23,6 +26,7 @@ const EVENT_BUFFER_KEPT: usize = 128;
 pub struct WriteTxn<'a> {
     store: &'a mut Store,
     events: Vec<KeyEvent>,
+    omitted: usize,
     operations: u64,
 }
 
@@ -31,12 +35,20 @@ pub struct WriteTxn<'a> {
 #[derive(Debug, Default)]
 pub struct SuspendedTxn {
     events: Vec<KeyEvent>,
+    omitted: usize,
     operations: u64,
 }
 
 impl Store {
     /// Continues a transaction.
-    pub fn resume(&mut self, SuspendedTxn { events, operations }: SuspendedTxn) -> WriteTxn<'_> {
+    pub fn resume(
+        &mut self,
+        SuspendedTxn {
+            events,
+            omitted,
+            operations,
+        }: SuspendedTxn,
+    ) -> WriteTxn<'_> {
         let last = events.last().map(|event| event.record.mod_revision());
         assert!(
             last.is_none_or(
@@ -47,6 +59,7 @@ impl Store {
         WriteTxn {
             store: self,
             events,
+            omitted,
             operations,
         }
     }
@@ -68,6 +81,7 @@ impl Store {
         WriteTxn {
             store: self,
             events,
+            omitted: 0,
             operations: 0,
         }
     }
@@ -84,9 +98,35 @@ impl WriteTxn<'_> {
         self.store.view.current
     }
 
-    /// The changes so far.
-    pub fn events(&self) -> &[KeyEvent] {
-        &self.events
+    /// The changes so far, without the first `skipped`.
+    pub fn records_after(&self, skipped: usize) -> impl Iterator<Item = KvRecord> {
+        let start = Revision {
+            main: self.revision(),
+            sub: skipped as i64,
+        };
+        let records = self
+            .store
+            .view
+            .log
+            .iter_from(start)
+            .take(self.change_count() - skipped);
+        records.map(|record| record.expect("an unfinished revision is in memory"))
+    }
+
+    fn change_count(&self) -> usize {
+        self.events.len() + self.omitted
+    }
+
+    fn push_event(&mut self, record: KvRecord) {
+        let key_bytes = self.events.len() * record.key().len();
+        if self.omitted == 0
+            && self.events.len() < BATCH_EVENTS_MAX
+            && key_bytes < BATCH_KEY_BYTES_MAX
+        {
+            self.events.push(KeyEvent { record });
+        } else {
+            self.omitted += 1;
+        }
     }
 
     /// Writes a pair and returns the lease that the key had before. Lease 0 means no lease.
@@ -106,7 +146,7 @@ impl WriteTxn<'_> {
         self.operations += 1;
         self.store.counts.puts += 1;
         self.store.counts.put_bytes += (key.len() + value.len()) as u64;
-        self.events.push(KeyEvent { record });
+        self.push_event(record);
         previous_lease
     }
 
@@ -134,7 +174,7 @@ impl WriteTxn<'_> {
             let record = self
                 .store
                 .append_record(key, |_, arena| KvRecord::tombstone(key, at, arena));
-            self.events.push(KeyEvent { record });
+            self.push_event(record);
         }
         deleted
     }
@@ -162,6 +202,7 @@ impl WriteTxn<'_> {
     pub fn suspend(mut self) -> SuspendedTxn {
         SuspendedTxn {
             events: std::mem::take(&mut self.events),
+            omitted: self.omitted,
             operations: self.operations,
         }
     }
@@ -176,6 +217,7 @@ impl WriteTxn<'_> {
         self.store.seal_if_full();
         let batch = (!events.is_empty()).then(|| EventBatch {
             revision,
+            omitted: self.omitted,
             events: match events.len() {
                 ..=EVENT_BUFFER_KEPT => events.drain(..).collect(),
                 _ => std::mem::take(&mut events).into(),
@@ -194,7 +236,7 @@ impl WriteTxn<'_> {
         }
         Revision {
             main: self.store.view.current,
-            sub: self.events.len() as i64,
+            sub: self.change_count() as i64,
         }
     }
 }

@@ -4,6 +4,7 @@ mod background;
 mod entry;
 mod leases;
 mod peers;
+mod prefix_quotas;
 mod proposals;
 mod reads;
 pub(crate) mod request_ids;
@@ -17,7 +18,7 @@ use kvorum_member::consensus::RaftStatus;
 use kvorum_member::core::{self, Core};
 use kvorum_member::quota::Quota;
 use kvorum_proto::ids::MemberId;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::peer::PeerLinks;
 use super::published_state::PublishedState;
@@ -26,10 +27,12 @@ use crate::commands::command_queue::CommandQueue;
 use crate::commands::renewal::Renewal;
 use crate::commands::turn::take_commands;
 use crate::member::request_ids::RequestIdGenerator;
-use crate::memory::{MemoryMonitor, MemoryPlan};
+use crate::memory::{MemoryGate, MemoryPlan};
 use crate::telemetry::forwarding::ForwardingFailures;
 use crate::telemetry::measure;
 use kvorum_transport::Turn;
+use prefix_quotas::SharedPrefixQuotas;
+pub use prefix_quotas::enforce_quota_file;
 
 /// Settings for requests and membership changes.
 #[derive(Clone, Copy, Debug)]
@@ -72,10 +75,14 @@ struct MemberHandleInner {
     request_ids: RequestIdGenerator,
     /// Whether the disk has no space for more data.
     is_disk_low: AtomicBool,
+    is_disk_filling: AtomicBool,
+    /// Signals a write to a store from which history should give way.
+    nearly_full: Notify,
+    prefix_quotas: SharedPrefixQuotas,
     diverged: AtomicBool,
     has_dispute: AtomicBool,
     state_sender: Arc<Semaphore>,
-    memory: MemoryMonitor,
+    memory: MemoryGate,
     hash_threads: Arc<Semaphore>,
     range_histograms: measure::RangeHistograms,
 }
@@ -95,7 +102,7 @@ impl MemberHandle {
         queue: Arc<CommandQueue>,
         request_ids: RequestIdGenerator,
         settings: MemberSettings,
-        memory: MemoryMonitor,
+        memory: MemoryGate,
         renewals: mpsc::UnboundedSender<Renewal>,
     ) -> Self {
         Self(Arc::new(MemberHandleInner {
@@ -107,6 +114,9 @@ impl MemberHandle {
             settings,
             request_ids,
             is_disk_low: AtomicBool::new(false),
+            is_disk_filling: AtomicBool::new(false),
+            nearly_full: Notify::new(),
+            prefix_quotas: SharedPrefixQuotas::default(),
             diverged: AtomicBool::new(false),
             has_dispute: AtomicBool::new(false),
             state_sender: Arc::new(Semaphore::new(1)),
@@ -124,8 +134,12 @@ impl MemberHandle {
 
     /// The memory limit and the budget of the clients.
     #[must_use]
-    pub fn memory(&self) -> &MemoryMonitor {
+    pub fn memory(&self) -> &MemoryGate {
         &self.0.memory
+    }
+
+    pub(crate) fn shared_prefix_quotas(&self) -> &SharedPrefixQuotas {
+        &self.0.prefix_quotas
     }
 
     /// The storage quota.

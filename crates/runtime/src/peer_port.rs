@@ -49,6 +49,7 @@ pub const ROUTES: &[&str] = &[
     "/downgrade/enabled",
     "/kvorum/join",
     "/kvorum/leases",
+    "/kvorum/memory-full",
     "/kvorum/snapshot",
     "/kvorum/state",
     "/kvorum/position",
@@ -137,6 +138,14 @@ impl PeerPortHandler {
             "/version" => {
                 let reply = self.common.handle(request);
                 Box::pin(async move { reply.await.into() })
+            }
+            peer::memory_notices::PATH => {
+                let response = peer::memory_notices::handle_notice(
+                    self.member.memory(),
+                    &self.links,
+                    &request,
+                );
+                Box::pin(async { response.into() })
             }
             peer::state::PATH => {
                 let (member, guard) = (self.member.clone(), self.guard);

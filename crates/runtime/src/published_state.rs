@@ -76,7 +76,7 @@ impl PublishedState {
             watch,
             insight,
             authenticator,
-            stored_bytes: AtomicU64::new(view.keys.sizes().in_use_bytes),
+            stored_bytes: AtomicU64::new(view.keys.quota_bytes()),
             is_learner: AtomicBool::new(is_learner(identity, &view)),
             view: ArcSwap::from_pointee(view),
             term: AtomicU64::new(0),
@@ -323,7 +323,7 @@ impl PublishedState {
             self.watch
                 .permissions_changed(Arc::clone(&view.cluster.auth));
         }
-        let stored = view.keys.sizes().in_use_bytes;
+        let stored = view.keys.quota_bytes();
         let is_learner = is_learner(self.identity, &view);
         self.is_learner.store(is_learner, Ordering::Relaxed);
         self.stored_bytes.store(stored, Ordering::Relaxed);
@@ -373,6 +373,7 @@ mod tests {
             applied: LogIndex(1),
             term: Term(1),
             cluster: Arc::new(ClusterState::default()),
+            leases: kvorum_member::lease::LeaseTableSize::default(),
         };
         let identity = MemberIdentity {
             cluster: ClusterId(1),

@@ -29,7 +29,7 @@ use crate::disk::wal_threads::WalThreads;
 use crate::driver::core_driver::SharedCoreDriver;
 use crate::driver::core_thread::{CoreSettings, CoreThread, EntrySink, StopReason};
 use crate::member::request_ids::RequestIdGenerator;
-use crate::memory::MemoryMonitor;
+use crate::memory::MemoryGate;
 use crate::peer::{Dialer, LocalMemberContext, PeerLinks};
 use crate::running::receive::SnapshotInstaller;
 use kvorum_metrics::Metrics;
@@ -124,13 +124,20 @@ impl RunningMember {
             state,
         } = bootstrapped;
         let must_compare_histories = core.require_history_check();
+        let (run_bytes, run_records) = options.member.memory.run_limits();
+        core.set_flush_threshold_bytes(run_bytes);
+        core.set_flush_threshold_records(run_records);
+        core.set_apply_slice_cost(options.member.memory.apply_slice_cost());
         let clock = MonotonicClock::start();
         let queue = Arc::new(CommandQueue::default());
         let (watch, watchers) = watch_thread::create_watch_channel();
         let view = core.applied_state().read_view();
         let revision = view.keys.current_revision();
-        let memory = MemoryMonitor::new(options.member.memory, Arc::clone(&options.metrics));
-        let unsent = Arc::clone(memory.budget().unsent());
+        let memory = MemoryGate::new(options.member.memory, Arc::clone(&options.metrics));
+        let (unsent, memory_pressure) = (
+            Arc::clone(memory.budget().unsent()),
+            Arc::clone(memory.pressure()),
+        );
         watchers.start(
             options.watch,
             &view,
@@ -182,6 +189,7 @@ impl RunningMember {
             queue: Arc::clone(&queue),
             serves_v2: member.settings().serves_v2,
             local,
+            run_bytes,
             executor: receiving,
             directory: options.peers.state_directory,
         };
@@ -194,6 +202,7 @@ impl RunningMember {
                 .with_history(published.shared_history()),
             read_timeout: options.peers.read_timeout,
             outbox_bytes_max: options.peers.outbox_bytes_max,
+            is_memory_full: member.memory().subscribe_to_fullness(),
             snapshot_installer: Some(Arc::new(installer)),
             latency,
             runtime: runtime.clone(),
@@ -208,7 +217,7 @@ impl RunningMember {
             (published, queue),
             links.clone(),
             clock,
-            options.settings,
+            (options.settings, memory_pressure),
             (wal_threads, state),
             options.entry_sink,
         );

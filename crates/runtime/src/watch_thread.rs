@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use bytes::{BufMut, Bytes};
+use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_auth::CallUser;
 use kvorum_insight::WatchMeter;
 use kvorum_member::apply::{ReadView, RequestError};
@@ -27,12 +27,12 @@ use kvorum_mvcc::watch::{
 };
 use kvorum_proto::etcdserverpb::WatchCreateRequest;
 use kvorum_proto::ids::Moment;
-use kvorum_threads::JoinHandle;
+use kvorum_threads::{JoinHandle, free_memory};
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::MonotonicClock;
 use crate::commands::waiters::SequentialIdMap;
-use crate::errors::to_grpc_status;
+use crate::errors::{stop_on_damage, to_grpc_status};
 use crate::telemetry::measure;
 use kvorum_metrics::Metrics;
 use kvorum_transport::{
@@ -53,7 +53,7 @@ const _: () = assert!(UNCHECKED_MESSAGES_MAX <= STREAM_QUEUED_MESSAGES_MAX / 8);
 const _: () = assert!(UNCHECKED_BYTES_MAX <= STREAM_QUEUED_BYTES_MAX / 8);
 
 /// How long the watch thread sleeps if it has no deadline.
-const SLEEP_MAX: Duration = Duration::from_secs(60);
+const SLEEP_MAX: Duration = free_memory::IDLE_INTERVAL;
 
 /// How often the watch thread checks whether there is memory to resume catching up.
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -198,6 +198,7 @@ impl WatchHandle {
 /// Lets a [`WatchHandle`] be created before the watch hub's first view exists.
 pub(super) struct UnstartedWatchThread {
     commands: Receiver<WatchCommand>,
+    open_streams: Arc<AtomicUsize>,
 }
 
 #[must_use]
@@ -208,7 +209,11 @@ pub(super) fn create_watch_channel() -> (WatchHandle, UnstartedWatchThread) {
         next_stream: Arc::new(AtomicU64::new(1)),
         streams: Arc::default(),
     };
-    (handle, UnstartedWatchThread { commands: receiver })
+    let thread = UnstartedWatchThread {
+        commands: receiver,
+        open_streams: Arc::clone(&handle.streams),
+    };
+    (handle, thread)
 }
 
 impl UnstartedWatchThread {
@@ -231,6 +236,7 @@ impl UnstartedWatchThread {
             clock,
             metrics,
             streams: SequentialIdMap::default(),
+            open_streams: self.open_streams,
             streams_to_check: Vec::new(),
             refuses_clients: false,
             unsent,
@@ -263,6 +269,7 @@ struct WatchThread {
     clock: MonotonicClock,
     metrics: Arc<Metrics>,
     streams: SequentialIdMap<StreamId, WatchStreamState>,
+    open_streams: Arc<AtomicUsize>,
     streams_to_check: Vec<StreamId>,
     refuses_clients: bool,
     unsent: Arc<MemoryMeter>,
@@ -272,6 +279,11 @@ struct WatchThread {
 impl WatchThread {
     fn run_command_loop(&mut self, commands: &Receiver<WatchCommand>) {
         loop {
+            // A stream that is counted may have taken its view already, and then needs the events since.
+            if self.open_streams.load(Ordering::SeqCst) == 0 {
+                self.hub.release_memory_if_unused();
+            }
+            free_memory::release_if_due();
             let sleep = match self.hub.next_deadline() {
                 _ if self.hub.has_catch_up_work() && self.unsent.is_full() => MEMORY_POLL_INTERVAL,
                 _ if self.hub.has_catch_up_work() => Duration::ZERO,
@@ -283,6 +295,7 @@ impl WatchThread {
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
+            self.hub.set_memory_left(self.unsent.free_bytes() / 2);
             let mut taken = 0;
             while let Some(command) = next {
                 if !self.handle_command(command) {
@@ -454,11 +467,11 @@ impl WatchThread {
                 sink.send(LastMessageCache::get_or_encode(cache, message));
             }
             WatchDestination::Internal(sender) => {
-                let mut whole = Vec::with_capacity(bytes);
-                whole.put_slice(&message.head);
-                whole.put_slice(&message.body);
+                let whole = message
+                    .to_bytes()
+                    .unwrap_or_else(|damage| stop_on_damage(damage));
                 // Ignore send errors: an internal watch consumer that has exited closes its own stream.
-                let _ = sender.send(whole.into());
+                let _ = sender.send(whole);
             }
         }
         let now = Instant::now();
@@ -567,6 +580,13 @@ struct LastMessageCache {
 
 impl LastMessageCache {
     fn get_or_encode(last: &mut Option<Self>, message: &EncodedWatchResponse) -> ReplyBody {
+        if let Some(events) = &message.deferred {
+            let chunks = events
+                .chunks()
+                .map(|chunk| chunk.unwrap_or_else(|damage| stop_on_damage(damage)));
+            let chunks = std::iter::once(message.head.clone()).chain(chunks);
+            return ReplyBody::from_lazy_chunks(message.encoded_len(), chunks);
+        }
         let is_same = |a: &Bytes, b: &Bytes| a.as_ptr() == b.as_ptr() && a.len() == b.len();
         if let Some(last) = last
             && is_same(&last.head, &message.head)
@@ -575,10 +595,8 @@ impl LastMessageCache {
         {
             return body;
         }
-        let body = ReplyBody::encode(message.encoded_len(), |out| {
-            out.put_slice(&message.head);
-            out.put_slice(&message.body);
-        });
+        let put_head = |out: &mut BytesMut| out.put_slice(&message.head);
+        let body = ReplyBody::encode_with_tail(message.head.len(), put_head, message.body.clone());
         *last = body.try_clone().map(|body| Self {
             head: message.head.clone(),
             rest: message.body.clone(),

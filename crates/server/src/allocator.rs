@@ -5,11 +5,29 @@
 
 #![allow(unsafe_code)] // The `mimalloc` crate has no safe interface for options and purges.
 
-use std::ffi::c_long;
+use std::ffi::{c_long, c_void};
+use std::ptr::null_mut;
 use std::time::Duration;
 use std::{io, thread};
 
-use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t, mi_thread_init};
+use libmimalloc_sys::{
+    mi_block_visit_fun, mi_collect, mi_heap_area_t, mi_heap_t, mi_option_set_default, mi_option_t,
+    mi_thread_init,
+};
+use rustix::mm::{Advice, madvise};
+use rustix::param::page_size;
+use rustix::thread::transparent_huge_pages_are_disabled;
+
+// The bindings lack the functions for one thread's heap.
+unsafe extern "C" {
+    fn mi_theap_get_default() -> *mut c_void;
+    fn mi_theap_visit_blocks(
+        heap: *const c_void,
+        visit_blocks: bool,
+        visitor: mi_block_visit_fun,
+        argument: *mut c_void,
+    ) -> bool;
+}
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -26,6 +44,8 @@ const PURGE_DELAY_MILLISECONDS: c_long = 3_600_000;
 /// Moves purging to a thread of its own. Call it before starting any other thread.
 pub(crate) fn purge_in_background() -> io::Result<()> {
     postpone_automatic_purges();
+    kvorum_runtime::memory_monitor::set_release_hook(purge);
+    kvorum_runtime::memory_monitor::set_thread_release_hook(release_thread_memory);
     spawn_purge_thread(PURGE_INTERVAL)
 }
 
@@ -34,14 +54,56 @@ fn postpone_automatic_purges() {
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MILLISECONDS) };
 }
 
+/// Hands the calling thread's empty pages to the next purge, and returns the unused ends of the others.
+fn release_thread_memory() {
+    // SAFETY: Any thread may call this at any time; it releases only memory that is free.
+    unsafe { mi_collect(false) };
+    // It would split huge pages, and a process that has them is large anyway.
+    if transparent_huge_pages_are_disabled() == Ok(true) {
+        // SAFETY: The heap is the caller's own, and the visitor neither allocates nor frees.
+        unsafe {
+            mi_theap_visit_blocks(
+                mi_theap_get_default(),
+                false,
+                Some(release_page_end),
+                null_mut(),
+            )
+        };
+    }
+}
+
+/// A page of the allocator is often made from memory that was used before, and is then resident beyond its last block.
+unsafe extern "C" fn release_page_end(
+    _: *const mi_heap_t,
+    page: *const mi_heap_area_t,
+    _: *mut c_void,
+    _: usize,
+    _: *mut c_void,
+) -> bool {
+    // SAFETY: The allocator passes a valid description.
+    let page = unsafe { &*page };
+    let start = (page.blocks.addr() + page.committed).next_multiple_of(page_size());
+    let bytes =
+        (page.blocks.addr() + page.reserved).saturating_sub(start) / page_size() * page_size();
+    if bytes > 0 {
+        // SAFETY: No block lies beyond `committed`, and only this thread can put one there.
+        let _ = unsafe { madvise(page.blocks.with_addr(start), bytes, Advice::LinuxDontNeed) };
+    }
+    true
+}
+
+fn purge() {
+    // SAFETY: Any thread may call this at any time. Without it, `mi_collect` may do nothing.
+    unsafe { mi_thread_init() };
+    // SAFETY: Any thread may call this at any time; it releases only memory that is free.
+    unsafe { mi_collect(true) };
+}
+
 fn spawn_purge_thread(interval: Duration) -> io::Result<()> {
     let purge_forever = move || {
-        // SAFETY: Any thread may call this at any time. Without it, `mi_collect` may do nothing.
-        unsafe { mi_thread_init() };
         loop {
             thread::sleep(interval);
-            // SAFETY: Any thread may call this at any time; it releases only memory that is free.
-            unsafe { mi_collect(true) };
+            purge();
         }
     };
     let builder = thread::Builder::new().name("purge".to_owned());

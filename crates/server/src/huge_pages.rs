@@ -4,6 +4,9 @@
 //! misses. An idle member uses less than 2 MB, but spread over five size classes, so with huge pages it would
 //! hold 10 MB. They are therefore disabled at startup and re-enabled later. The kernel then gradually
 //! collapses existing pages.
+//!
+//! It also collapses a range of which one page is in use, and so takes back what the allocator has returned. Huge pages
+//! are therefore off again in a process that has shrunk, or that has used much of its memory limit.
 
 use std::fs;
 use std::time::Duration;
@@ -19,37 +22,45 @@ const HUGE_PAGE_THRESHOLD_BYTES: u64 = 16 << 20;
 const CHECK_INTERVAL_INITIAL: Duration = Duration::from_millis(20);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// Exists while huge pages are disabled because the process is still small.
+/// Huge pages are disabled above the memory limit divided by this.
+const LIMIT_DIVISOR: u64 = 4;
+
+/// Exists if this process decides about huge pages.
 #[derive(Debug)]
-#[must_use = "huge pages stay disabled unless `enable_if_process_grew` is called"]
-pub(crate) struct DeferredHugePages(());
+#[must_use = "huge pages stay disabled unless `follow_process_size` is called"]
+pub(crate) struct DeferredHugePages {
+    are_enabled: bool,
+}
 
 impl DeferredHugePages {
     /// Disables huge pages. Returns `None` if that is unsupported, or if they were already disabled and must
     /// stay so.
     pub(crate) fn disable_for_now() -> Option<Self> {
         let was_enabled = !transparent_huge_pages_are_disabled().ok()?;
-        (was_enabled && disable_transparent_huge_pages(true).is_ok()).then_some(Self(()))
+        (was_enabled && disable_transparent_huge_pages(true).is_ok())
+            .then_some(Self { are_enabled: false })
     }
 
-    /// Waits until the process has outgrown the threshold, and then re-enables huge pages.
-    pub(crate) fn enable_once_process_grows(mut self) {
+    /// Calls [`DeferredHugePages::adjust`] forever.
+    pub(crate) fn follow_process_size(mut self, limit_bytes: u64) {
         let mut interval = CHECK_INTERVAL_INITIAL;
-        while let Some(still_deferred) = self.enable_if_process_grew() {
-            self = still_deferred;
+        loop {
+            self.adjust(limit_bytes);
             std::thread::sleep(interval);
             interval = (interval * 2).min(CHECK_INTERVAL_MAX);
         }
     }
 
-    /// Re-enables huge pages and returns `None` if the process has outgrown the threshold.
-    pub(crate) fn enable_if_process_grew(self) -> Option<Self> {
-        if anonymous_resident_bytes() <= HUGE_PAGE_THRESHOLD_BYTES {
-            return Some(self);
+    /// Enables huge pages if the process is large, but far from `limit_bytes`, and disables them otherwise.
+    pub(crate) fn adjust(&mut self, limit_bytes: u64) {
+        // Their overhead alone would take a small limit's share.
+        let bytes_max = (limit_bytes / LIMIT_DIVISOR).saturating_sub(2 * HUGE_PAGE_THRESHOLD_BYTES);
+        let are_wanted =
+            (HUGE_PAGE_THRESHOLD_BYTES..bytes_max).contains(&anonymous_resident_bytes());
+        if std::mem::replace(&mut self.are_enabled, are_wanted) != are_wanted {
+            // A failure only affects performance.
+            let _ = disable_transparent_huge_pages(!are_wanted);
         }
-        // Failing to enable huge pages only affects performance.
-        let _ = disable_transparent_huge_pages(false);
-        None
     }
 }
 

@@ -8,6 +8,7 @@ use kvorum_embed::binary::{Host, Opened, downgrade_target};
 use kvorum_embed::{Server, StopReason};
 use kvorum_member::cluster::Version;
 use kvorum_runtime::bootstrap::{MemberStartError, NewMemberError};
+use kvorum_runtime::memory::MemoryPlan;
 
 use crate::huge_pages::DeferredHugePages;
 use crate::signals::{StopSignal, StopSignalListener, exit_on_stop_signal_if_init};
@@ -32,7 +33,8 @@ pub(crate) fn run_member_and_flush_logs(
 ) -> anyhow::Result<ExitReason> {
     if let Some(deferred) = deferred_huge_pages {
         let thread = std::thread::Builder::new().name("huge-pages".to_owned());
-        thread.spawn(|| deferred.enable_once_process_grows())?;
+        let limit_bytes = MemoryPlan::new(config).percent(100);
+        thread.spawn(move || deferred.follow_process_size(limit_bytes))?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()

@@ -73,6 +73,7 @@ fn check_member(checked: CheckedConfig) -> Report {
         problems.extend(founding_members_problem(&config, invalid));
         problems.extend(auth_token_problem(&config));
         problems.extend(audit_log_problem(&config));
+        problems.extend(quota_file_problem(&config));
         problems.extend(tracing_problem(&config));
         problems.extend(backup_problem(&config, &mut report));
         problems.extend(v2_emulation_problem(&config));
@@ -143,6 +144,17 @@ fn log_output_problems(config: &Config) -> Vec<Problem> {
         ))
     };
     outputs.iter().filter_map(problem).collect()
+}
+
+fn quota_file_problem(config: &Config) -> Option<Problem> {
+    if config.kvorum_quota_file.is_empty() {
+        return None;
+    }
+    let error = kvorum_config::read_quota_file(Path::new(&config.kvorum_quota_file)).err()?;
+    Some(Problem::new(
+        error.to_string(),
+        "correct the file, or leave out the flag",
+    ))
 }
 
 fn audit_log_problem(config: &Config) -> Option<Problem> {

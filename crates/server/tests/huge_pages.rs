@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // Test code.
 
+#[expect(dead_code, reason = "its loop never ends")]
 #[path = "../src/huge_pages.rs"]
 mod huge_pages;
 
@@ -11,19 +12,22 @@ use rustix::thread::transparent_huge_pages_are_disabled;
 const GROWTH_BYTES: usize = 64 << 20;
 
 #[test]
-fn huge_pages_are_enabled_after_process_grows() {
-    let deferred = DeferredHugePages::disable_for_now().unwrap();
+fn huge_pages_are_enabled_only_in_a_large_process_far_from_its_limit() {
+    let mut deferred = DeferredHugePages::disable_for_now().unwrap();
     assert!(transparent_huge_pages_are_disabled().unwrap());
     assert!(
         DeferredHugePages::disable_for_now().is_none(),
         "huge pages are already disabled"
     );
 
-    let deferred = deferred.enable_if_process_grew().unwrap();
-    assert!(transparent_huge_pages_are_disabled().unwrap());
-
-    let grown = vec![1_u8; GROWTH_BYTES];
-    deferred.enable_once_process_grows();
-    assert!(!transparent_huge_pages_are_disabled().unwrap());
-    drop(std::hint::black_box(grown));
+    let mut are_enabled = |limit_bytes| {
+        deferred.adjust(limit_bytes);
+        !transparent_huge_pages_are_disabled().unwrap()
+    };
+    assert!(!are_enabled(u64::MAX));
+    let grown = std::hint::black_box(vec![1_u8; GROWTH_BYTES]);
+    assert!(!are_enabled(256 << 20));
+    assert!(are_enabled(u64::MAX));
+    drop(grown);
+    assert!(!are_enabled(u64::MAX));
 }

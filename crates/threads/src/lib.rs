@@ -7,6 +7,8 @@
 //! A panic hook marks the group as failed. Unlike `catch_unwind`, it also sees the panics that tokio catches, and it
 //! runs before the stack unwinds: whoever finds a poisoned lock belongs to a member that is already stopping.
 
+pub mod free_memory;
+
 use std::any::Any;
 use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe, Location};
@@ -70,6 +72,7 @@ impl ThreadGroup {
         builder
             .worker_threads(workers)
             .on_thread_start(move || group.enter())
+            .on_thread_park(free_memory::release_if_due)
             .on_thread_stop(|| CURRENT.set(None))
             .enable_all();
         builder
@@ -209,6 +212,7 @@ pub async fn stopping() {
 
 /// Sleeps for `time`, or until [`is_stopping`] is true.
 pub fn sleep(time: Duration) {
+    free_memory::release_if_due();
     let Some(ThreadGroup(group)) = ThreadGroup::current() else {
         return thread::sleep(time);
     };

@@ -1,8 +1,10 @@
 //! An encoded reply message, ready to be written.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Code, Status};
+use super::{Code, Reservation, Status};
 use crate::{arena, gzip};
 
 /// Length of the prefix before each gRPC message: one flag byte, four bytes of big-endian length.
@@ -33,6 +35,7 @@ pub struct ReplyBody {
 pub(super) struct LazyChunks {
     remaining_bytes: usize,
     chunks: Box<dyn Iterator<Item = Bytes> + Send>,
+    memory: Option<Arc<Reservation>>,
 }
 
 impl LazyChunks {
@@ -118,6 +121,7 @@ impl ReplyBody {
             lazy_chunks: Some(LazyChunks {
                 remaining_bytes: bytes,
                 chunks: Box::new(chunks),
+                memory: None,
             }),
             head_in_arena: false,
         }
@@ -213,11 +217,7 @@ impl ReplyBody {
     /// The reply's length in bytes, including the gRPC prefix.
     #[must_use]
     pub fn wire_len(&self) -> usize {
-        let rest = self
-            .lazy_chunks
-            .as_ref()
-            .map_or(0, LazyChunks::remaining_bytes);
-        self.head.len() + self.tail.len() + rest
+        self.head.len() + self.tail.len() + self.lazy_len()
     }
 
     /// The reply message without its gRPC prefix.
@@ -251,14 +251,30 @@ impl ReplyBody {
     }
 
     /// Keeps `memory` reserved until the reply's chunks are dropped.
-    pub(super) fn holding(self, memory: impl Send + 'static) -> Self {
-        let (length, chunks) = self.into_chunks();
-        Self::from_lazy_chunks(
-            length,
-            chunks.inspect(move |_| {
-                let _held = &memory;
-            }),
-        )
+    #[must_use]
+    pub fn holding(self, memory: Reservation) -> Self {
+        let (memory, (length, chunks)) = (Arc::new(memory), self.into_chunks());
+        let held = Arc::clone(&memory);
+        let mut body =
+            Self::from_lazy_chunks(length, chunks.map(move |chunk| held.attach_to(chunk)));
+        body.lazy_chunks
+            .as_mut()
+            .expect("it was just made lazy")
+            .memory = Some(memory);
+        body
+    }
+
+    /// The memory that the reply is [holding](ReplyBody::holding).
+    #[must_use]
+    pub fn reservation(&self) -> Option<&Arc<Reservation>> {
+        self.lazy_chunks.as_ref()?.memory.as_ref()
+    }
+
+    /// The bytes that are not encoded yet, and so take no memory.
+    pub(super) fn lazy_len(&self) -> usize {
+        self.lazy_chunks
+            .as_ref()
+            .map_or(0, LazyChunks::remaining_bytes)
     }
 
     /// Returns a clone of the reply that shares its buffers, or `None` if the reply is encoded lazily.

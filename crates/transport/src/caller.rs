@@ -16,7 +16,7 @@ use super::routes::GrpcRouteTable;
 use super::service::run_turn;
 use super::stream::{NextStreamOutput, StreamReplyReceiver};
 use super::{Call, Code, Metadata, MethodKind, RemoteClient, ReplyBody};
-use super::{ClientBudget, HTTP_RESPONSE_BUFFER_BYTES, ReadOutcome};
+use super::{ClientBudget, ClientKey, HTTP_RESPONSE_BUFFER_BYTES, ReadOutcome, Reservation};
 use super::{ReplySink, RequestStream, Service, Status, StreamSink};
 use kvorum_metrics::{CallStartTime, GrpcMetrics, Metrics};
 
@@ -147,6 +147,7 @@ impl InProcessCaller {
         let call_metrics = CallMetricsGuard::new(&self.0.metrics, index);
         let replies = StreamSink::new(Arc::clone(&output.state));
         Ok(StreamingCall {
+            client: ClientKey::new(None, &call.peer),
             handler: self.0.service.start_stream(call, replies),
             callee: Arc::clone(&self.0),
             kind,
@@ -268,7 +269,7 @@ impl Drop for PendingReply {
 #[derive(Debug)]
 pub enum StreamEvent {
     /// A reply message from the service.
-    Reply(Bytes),
+    Reply(ReplyBody),
     /// All requests have been passed to the service; more can be sent.
     Ready,
     /// The streaming call has ended with this status.
@@ -277,6 +278,7 @@ pub enum StreamEvent {
 
 /// An in-process streaming call. Dropping it cancels it.
 pub struct StreamingCall {
+    client: ClientKey,
     callee: Arc<RoutedService>,
     handler: Box<dyn RequestStream>,
     kind: MethodKind,
@@ -312,6 +314,12 @@ impl StreamingCall {
             self.forward_requests();
         }
         self.requests.is_empty()
+    }
+
+    /// Waits for the memory to convert a large reply.
+    pub fn reserve(&self, bytes: usize) -> impl Future<Output = Reservation> + Send + use<> {
+        let (budget, client) = (Arc::clone(&self.callee.budget), self.client.clone());
+        async move { budget.reserve_for_read(client, bytes).await }
     }
 
     /// Half-closes the call: no more requests, but replies still arrive.
@@ -365,7 +373,7 @@ impl StreamingCall {
                     }
                     let metrics = &self.callee.metrics;
                     metrics.record_message_sent(self.call_metrics.index, body.wire_len());
-                    return Poll::Ready(StreamEvent::Reply(body.into_message()));
+                    return Poll::Ready(StreamEvent::Reply(body));
                 }
                 NextStreamOutput::Finish(result) => return Poll::Ready(StreamEvent::End(result)),
                 NextStreamOutput::Nothing => {}

@@ -794,9 +794,10 @@ impl Http2ServerConnection {
     /// Takes and returns memory after a flush. Returns whether there may be more to send.
     fn poll_budget(&mut self, cx: &mut Context<'_>) -> bool {
         let has_replied = !self.heavy_reads.is_empty() && self.poll_heavy_reads(cx);
-        let unsent_bytes = self.http2.unsent_bytes();
+        let (unsent_bytes, lazy_bytes) =
+            (self.http2.unsent_bytes(), self.http2.lazy_stream_bytes());
         self.unsent_charge
-            .set(unsent_bytes - self.unsent_heavy_bytes());
+            .set(unsent_bytes - self.unsent_heavy_bytes() - lazy_bytes);
         has_replied || (self.needs_stall_check || unsent_bytes > 0) && self.poll_stall_check(cx)
     }
 

@@ -2,6 +2,7 @@
 
 mod budgeting;
 mod input;
+mod pacing;
 mod splitter;
 
 use std::convert::Infallible;
@@ -29,6 +30,7 @@ use super::{
 };
 use budgeting::{WriteStallGuard, wait_for_request_memory};
 use input::SplittingSocket;
+use pacing::PacedChunks;
 use splitter::HEAD_BYTES_MAX;
 
 /// Requests with more header lines get status 431.
@@ -74,8 +76,9 @@ pub(super) async fn serve_connection(
         let flusher = flusher.clone();
         async move {
             let mut answer = reply.await;
-            if let OutgoingHttpBody::Chunked(chunks) = &mut answer.body {
+            if let OutgoingHttpBody::Chunked(mut chunks) = answer.body {
                 chunks.set_flusher(flusher);
+                answer.body = OutgoingHttpBody::Chunked(Box::new(PacedChunks::new(chunks)));
             }
             if let Some((io, upgrades, socket)) = upgrade
                 && let OutgoingHttpBody::WebSocket(session) = answer.body
@@ -91,6 +94,8 @@ pub(super) async fn serve_connection(
         .timer(TokioTimer::new())
         .header_read_timeout(settings.header_timeout)
         .max_buf_size(HEAD_BYTES_MAX)
+        // Otherwise responses are copied into a buffer that stays as large as the largest of them.
+        .writev(true)
         .max_headers(HEADER_LINES_MAX)
         .title_case_headers(true)
         .half_close(true)

@@ -34,6 +34,7 @@ pub mod completion;
 mod config;
 mod connection;
 mod dial;
+mod fair_pool;
 mod flusher;
 mod frames;
 mod framing;
@@ -82,8 +83,7 @@ pub use kvorum_proto::grpc::Code;
 
 pub use body::{REPLY_BYTES_MAX, ReplyBody};
 pub use budget::{
-    BudgetLimits, ClientBudget, ClientKey, HTTP_RESPONSE_BUFFER_BYTES, HeavyRead, MemoryMeter,
-    ReadOutcome, Reservation,
+    BudgetLimits, ClientBudget, HTTP_RESPONSE_BUFFER_BYTES, HeavyRead, MemoryMeter, ReadOutcome,
 };
 pub use caller::{CallContext, InProcessCaller, StreamEvent, StreamingCall};
 pub use config::{
@@ -91,6 +91,7 @@ pub use config::{
     TransportSettings,
 };
 pub use dial::{HttpConnection, HttpDialer, IncomingResponse, OutgoingRequest, is_proxied};
+pub use fair_pool::{ClientKey, Reservation};
 pub use flusher::ConnectionFlusher;
 pub use gate::ReadinessGate;
 pub use http_body::{BodyChunkSource, HttpBody, OutgoingHttpBody, ReadBodyError, WebSocketSession};

@@ -140,7 +140,12 @@ async fn accept_loop(listener: Listener, endpoint: Arc<ListenerContext>) {
     let mut connections = JoinSet::new();
     let mut stop = endpoint.stop.clone();
     loop {
+        let budget = &endpoint.settings.budget;
+        let is_crowded = connections.len() >= budget.limits.connections_while_short;
         let accepted = async {
+            while is_crowded && budget.is_short() {
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
             let permit = Arc::clone(&permits).acquire_owned().await;
             (permit, listener.accept().await)
         };

@@ -59,6 +59,8 @@ pub(super) struct StreamState {
 struct ReplyQueue {
     messages: VecDeque<ReplyBody>,
     bytes: usize,
+    /// The part of `bytes` that is not encoded yet.
+    lazy_bytes: usize,
     charge: Charge,
     /// The size of the message that was taken last, until the next is asked for.
     sending_bytes: usize,
@@ -73,6 +75,7 @@ impl ReplyQueue {
         Self {
             messages: VecDeque::new(),
             bytes: 0,
+            lazy_bytes: 0,
             charge: Charge::new(meter),
             sending_bytes: 0,
             finished: None,
@@ -83,7 +86,7 @@ impl ReplyQueue {
 
     fn set_bytes(&mut self, bytes: usize) {
         self.bytes = bytes;
-        self.charge.set(bytes);
+        self.charge.set(bytes - self.lazy_bytes);
     }
 
     fn is_held_back(&self) -> bool {
@@ -165,6 +168,7 @@ impl StreamState {
         if let Some(body) = outbox.messages.pop_front() {
             outbox.sending_bytes = body.wire_len();
             let left = outbox.bytes - outbox.sending_bytes;
+            outbox.lazy_bytes -= body.lazy_len();
             outbox.set_bytes(left);
             return NextStreamOutput::Message(body);
         }
@@ -202,6 +206,7 @@ impl StreamState {
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
         let mut outbox = self.lock();
+        outbox.lazy_bytes = 0;
         outbox.set_bytes(0);
         let messages = std::mem::take(&mut outbox.messages);
         drop(outbox);
@@ -273,6 +278,7 @@ impl StreamSink {
     /// Queues one reply. Nothing happens if the stream is finished or closed.
     pub fn send(&self, body: ReplyBody) {
         self.inner.state.update_queue_and_wake(|outbox| {
+            outbox.lazy_bytes += body.lazy_len();
             outbox.set_bytes(outbox.bytes + body.wire_len());
             // A slow reader must not keep shared arena blocks alive.
             let waits = outbox.bytes > SHARED_QUEUED_BYTES_MAX;

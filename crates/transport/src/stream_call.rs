@@ -30,6 +30,7 @@ pub(super) struct Http2StreamingCall {
     ended: bool,
     messages: u64,
     half_close_delivered: bool,
+    reserves_memory: bool,
     /// Set when the transport fails the call before the service has finished it.
     failure: Option<Status>,
     metrics: Arc<GrpcMetrics>,
@@ -63,6 +64,7 @@ impl Http2StreamingCall {
             ended: parts.ended,
             messages: 0,
             half_close_delivered: false,
+            reserves_memory: false,
             failure: None,
             started: parts.metrics.record_call_started(parts.index),
             metrics: parts.metrics,
@@ -72,6 +74,11 @@ impl Http2StreamingCall {
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.deadline
+    }
+
+    /// Whether its replies hold reservations, which others may be waiting for.
+    pub(super) fn reserves_memory(&self) -> bool {
+        self.reserves_memory
     }
 
     /// Ends the call with `status`; replies still queued are dropped.
@@ -182,6 +189,7 @@ impl Http2StreamingCall {
                     }
                     self.metrics
                         .record_message_sent(self.index, body.wire_len());
+                    self.reserves_memory |= body.reservation().is_some();
                     http2.send_stream_reply(self.stream, body);
                 }
                 NextStreamOutput::Finish(result) => {

@@ -5,8 +5,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::budget::{Charge, Reservation};
+use super::budget::Charge;
 use super::completion::ReplyObserver;
+use super::fair_pool::Reservation;
 use super::framing::MessageDecoder;
 use super::head::ParsedHeaders;
 use super::{Code, GrpcMethod, Status, arena};

@@ -89,6 +89,11 @@ networkPolicy:
   clientsFrom: []
   metricsFrom: []
 
+# When a member is nearly full, history older than this gives way, such as 1h; 0 for never.
+# Unset, it is 5m for `helm install`, and `helm upgrade` keeps what the members have.
+# `helm template`, which Argo CD uses, always counts as an installation.
+compactWhenFull: ""
+
 # Additional server flags, such as --auto-compaction-retention=1h.
 extraArgs: []
 

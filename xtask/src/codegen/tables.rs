@@ -33,8 +33,9 @@ pub(super) fn render_route_and_message_tables(routes: &[Route]) -> Result<String
     }
     out += "];\n";
     for message in api::messages_used_by(routes) {
+        let oneofs = message.oneofs().filter(|oneof| !oneof.is_synthetic());
         ensure!(
-            message.fields().len() <= 64 && message.oneofs().len() <= 1,
+            message.fields().len() <= 64 && oneofs.count() <= 1,
             "protobuf message {}: the gateway supports at most 64 fields and one oneof",
             message.full_name()
         );
@@ -72,6 +73,7 @@ fn render_field(field: &FieldDescriptor) -> Result<String> {
         ),
     };
     let label = match field.containing_oneof() {
+        Some(oneof) if oneof.is_synthetic() => "Optional".to_owned(),
         Some(oneof) => format!("OneOf({:?})", oneof.full_name()),
         None if field.is_list() => "Repeated".to_owned(),
         None => "Single".to_owned(),

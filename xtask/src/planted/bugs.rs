@@ -477,8 +477,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "mvcc/src/watch/live.rs",
         drill: None,
         change: (
-            "self.deliver_to_target(matched[0].0, &mut page, &event_indices, &mut blocked)?;",
-            "if BUG { for index in &event_indices { self.deliver_to_target(matched[0].0, &mut page, &[*index], &mut blocked)?; } } else { self.deliver_to_target(matched[0].0, &mut page, &event_indices, &mut blocked)?; }",
+            "event_indices.extend(matched.iter().map(|(_, index)| *index));",
+            "event_indices.extend(matched.iter().map(|(_, index)| *index)); if BUG { let last = event_indices.split_off(event_indices.len() - 1); for index in std::mem::replace(&mut event_indices, last) { self.deliver_to_target(matched[0].0, MatchedEvents::InPage(&mut page, &[index]))?; } }",
         ),
     },
     Bug {
@@ -486,8 +486,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "mvcc/src/compaction.rs",
         drill: None,
         change: (
-            "let inclusive = record.is_tombstone() && at.main < compacted;",
-            "let inclusive = (BUG || record.is_tombstone()) && at.main < compacted;",
+            "let inclusive = record.is_tombstone() && ",
+            "let inclusive = (BUG && at.main < compacted) || record.is_tombstone() && ",
         ),
     },
     Bug {
@@ -558,8 +558,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "mvcc/src/segment_encoder.rs",
         drill: None,
         change: (
-            "let is_needed = row.version == 0 && !self.is_oldest;",
-            "let is_needed = !BUG && row.version == 0 && !self.is_oldest;",
+            "let is_needed = is_tombstone && !self.is_oldest;",
+            "let is_needed = !BUG && is_tombstone && !self.is_oldest;",
         ),
     },
     Bug {
@@ -567,8 +567,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "mvcc/src/segment_encoder.rs",
         drill: None,
         change: (
-            "self.marking_done = true;",
-            "self.marking_done = true;\n                if BUG && let Some(last) = self.kept.last_mut() {\n                    *last = 0;\n                }",
+            "let kept = self.kept.iter()",
+            "if BUG && let Some(last) = self.kept.last_mut() {\n                    *last = 0;\n                }\n                let kept = self.kept.iter()",
         ),
     },
     Bug {

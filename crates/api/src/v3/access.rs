@@ -8,10 +8,10 @@ use bytes::Bytes;
 use kvorum_auth::CallUser;
 use kvorum_member::apply::{ReadView, RequestError};
 use kvorum_member::auth::PermissionChecker;
-use kvorum_member::quota::request_cost;
+use kvorum_member::quota::{copied_value_bytes, request_cost};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_runtime::MemberHandle;
-use kvorum_transport::{Call, ReplySink, Turn};
+use kvorum_transport::{Call, ReplySink, Status, Turn};
 
 use super::caller::{auth_token, identify_caller};
 use super::{GrpcApi, audit, to_grpc_status};
@@ -83,6 +83,9 @@ pub(super) fn authorize_and_propose(
         if !api.member.memory().admits_write(|| request_cost(payload)) {
             return propose_when_memory_allows(api, call, payload.clone(), reply);
         }
+        if let Err(exceeded) = check_size_limits(api, payload) {
+            return reply.send(Err(exceeded));
+        }
         return api
             .member
             .propose(turn, user.principal(), (payload, message), limit, reply);
@@ -93,6 +96,26 @@ pub(super) fn authorize_and_propose(
     resume_after_catching_up(api, reply, move |api, turn, reply| {
         propose_unless_denied(api, turn, &call, &payload, reply);
     });
+}
+
+#[inline]
+fn check_size_limits(api: &GrpcApi, payload: &Payload) -> Result<(), Status> {
+    // One revision stays in memory until it is complete, however small its request was.
+    if let Payload::Txn(txn) = payload {
+        let value_bytes = |key: &[u8]| {
+            let pair = api
+                .member
+                .with_read_view(|view| view.keys.key_metadata(key));
+            pair.map_or(0, |pair| pair.stored_bytes())
+        };
+        let copied = copied_value_bytes(txn, &value_bytes);
+        if copied > api.limits.request_bytes_max as u64
+            && copied > api.member.memory().plan().copied_bytes_max()
+        {
+            return Err(to_grpc_status(RequestError::RequestTooLarge));
+        }
+    }
+    api.member.admit_to_prefix_quotas(payload)
 }
 
 #[cold]
@@ -122,9 +145,12 @@ fn propose_unless_denied(
 ) {
     let limit = api.limits.request_bytes_max;
     match authorize_proposal(&api.member, call, payload) {
-        Ok(user) => api
-            .member
-            .propose(turn, user.principal(), (payload, None), limit, reply),
+        Ok(user) => match check_size_limits(api, payload) {
+            Ok(()) => api
+                .member
+                .propose(turn, user.principal(), (payload, None), limit, reply),
+            Err(exceeded) => reply.send(Err(exceeded)),
+        },
         Err(error) => reply.send(Err(audit::deny_proposal(&api.member, call, payload, error))),
     }
 }

@@ -101,6 +101,14 @@ async fn hash_password_and_propose(
     if !rpc.is_read() {
         audit::record_allowed(member, call);
     }
+    // Passwords can be changed and rights revoked however full the member is.
+    if let Payload::AuthUserAdd(_)
+    | Payload::AuthUserGrantRole(_)
+    | Payload::AuthRoleAdd(_)
+    | Payload::AuthRoleGrantPermission(_) = request
+    {
+        member.memory().wait_to_write(1).await?;
+    }
     let passwords = &member.authenticator().passwords;
     match &mut request {
         Payload::AuthUserAdd(add) => {

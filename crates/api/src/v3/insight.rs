@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_insight::{
-    HistoryScan, KeyInterval, RECORDINGS_MAX, key_spans_readable_by, step_timer, usage_step,
+    HistoryScan, KeyInterval, KeySpanSet, RECORDINGS_MAX, key_spans_readable_by, quotas_concerning,
+    step_timer, usage_step,
 };
-use kvorum_member::apply::RequestError;
+use kvorum_member::apply::{ReadView, RequestError};
 use kvorum_member::check;
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::kvorumpb::{
-    HistoryRequest, HistoryResponse, TopRequest, UsageRequest, UsageResponse,
+    HistoryRequest, HistoryResponse, QuotasRequest, QuotasResponse, TopRequest, UsageRequest,
+    UsageResponse,
 };
 use kvorum_runtime::MemberHandle;
 use kvorum_transport::{Call, Code, ReplySink, Status};
@@ -44,21 +46,42 @@ fn read_usage(
     request: &UsageRequest,
 ) -> Result<UsageResponse, RequestError> {
     let view = member.read_view();
-    let (user, store) = (
-        caller::identify_caller(member, call, &view)?,
-        &view.cluster.auth,
-    );
-    let asked = KeyInterval::prefix(&request.prefix);
-    let readable = key_spans_readable_by(store, user.principal()).intersect(&asked);
-    // With nothing readable, this gives the error of a range, such as for an outdated token.
-    let first = readable.ranges().first().unwrap_or(&asked);
-    access::authorize_read(member, call, &view, |it| {
-        it.check_read(&first.start, &first.end)
-    })?;
+    let readable = readable_below(member, call, &view, &request.prefix)?;
     Ok(UsageResponse {
         header: Some(member.response_header(view.keys.current_revision())),
         ..usage_step(&view.keys, &readable, request, step_timer())
     })
+}
+
+/// The keys with `prefix` that the caller may read. Fails if there are none.
+fn readable_below(
+    member: &MemberHandle,
+    call: &Call,
+    view: &ReadView,
+    prefix: &Bytes,
+) -> Result<KeySpanSet, RequestError> {
+    let user = caller::identify_caller(member, call, view)?;
+    let asked = KeyInterval::prefix(prefix);
+    let readable = key_spans_readable_by(&view.cluster.auth, user.principal()).intersect(&asked);
+    // With nothing readable, this gives the error of a range, such as for an outdated token.
+    let first = readable.ranges().first().unwrap_or(&asked);
+    access::authorize_read(member, call, view, |it| {
+        it.check_read(&first.start, &first.end)
+    })?;
+    Ok(readable)
+}
+
+pub(super) fn quotas(api: &GrpcApi, call: &Call, message: Bytes, reply: ReplySink) {
+    let request: QuotasRequest = decode_or_reject!(message, reply);
+    let (member, view) = (&api.member, api.member.read_view());
+    let asked = readable_below(member, call, &view, &request.prefix)
+        .map_err(|error| audit::deny(member, call, &request.prefix, error));
+    reply.send(asked.and_then(|asked| {
+        ok_response(&QuotasResponse {
+            header: Some(member.response_header(view.keys.current_revision())),
+            quotas: quotas_concerning(member.prefix_quotas(), &asked),
+        })
+    }));
 }
 
 pub(super) fn history(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply: ReplySink) {

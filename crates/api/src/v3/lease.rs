@@ -11,16 +11,15 @@ use kvorum_member::core::CoreInput;
 use kvorum_member::{check, lease};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseRevokeRequest, LeaseStatus, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use kvorum_proto::ids::LeaseId;
 
 use super::{
-    GrpcApi, access, audit, decode, decode_or_reject, ok_response, to_grpc_status, traffic,
+    GrpcApi, access, audit, decode, decode_or_reject, lease_lists, ok_response, to_grpc_status,
+    traffic,
 };
-use kvorum_runtime::cluster::lease_forwarding;
 use kvorum_runtime::{LeaseResult, LeaseResultSink, LeaseWaiter};
 use kvorum_transport::{
     Call, ReplyBody, ReplySink, RequestPermit, RequestStream, Status, StreamSink, Turn,
@@ -65,11 +64,11 @@ pub(super) fn time_to_live(
 ) {
     let request: LeaseTimeToLiveRequest = decode_or_reject!(message, reply);
     let id = LeaseId(request.id);
-    if !api.member.is_leader() {
-        return forward_time_to_live_to_leader(api, call, request, reply);
+    if request.keys || !api.member.is_leader() {
+        return lease_lists::time_to_live_in_task(api, call, request, reply);
     }
     let member = api.member.clone();
-    let respond = move |ttl: Result<lease::LeaseOutput, RequestError>, keys: Vec<Bytes>| {
+    let respond = move |ttl: Result<lease::LeaseOutput, RequestError>| {
         let (ttl, granted) = match ttl {
             Ok(lease::LeaseOutput::TimeToLive {
                 ttl_seconds,
@@ -79,82 +78,20 @@ pub(super) fn time_to_live(
             Ok(_) => return Err(to_grpc_status(RequestError::LeaderChanged)),
             Err(error) => return Err(to_grpc_status(error)),
         };
-        access::authorize(&member, &call, |it| it.check_read_each(&keys))
+        access::authorize(&member, &call, |it| it.check_read_each(&[] as &[Bytes]))
             .map_err(to_grpc_status)?;
         ok_response(&LeaseTimeToLiveResponse {
             header: Some(member.response_header(member.keys_view().current_revision())),
             id: id.0,
             ttl,
             granted_ttl: granted,
-            keys,
+            keys: Vec::new(),
         })
     };
-    let member = api.member.clone();
     let make_input = |token, id| CoreInput::TimeToLive { token, id };
-    let callback = move |ttl| {
-        if !request.keys {
-            return reply.compute_and_send_in_caller_task(move || respond(ttl, Vec::new()));
-        }
-        member.inspect_core(move |core, _| {
-            let grant = core.applied_state().grants().lease(id);
-            let keys = grant
-                .map(|grant| grant.keys().map(Bytes::copy_from_slice).collect())
-                .unwrap_or_default();
-            reply.compute_and_send_in_caller_task(move || respond(ttl, keys));
-        });
-    };
+    let callback = move |ttl| reply.compute_and_send_in_caller_task(move || respond(ttl));
     let waiter = LeaseWaiter::Callback(Box::new(callback));
     api.member.queue_lease_request(turn, id, make_input, waiter);
-}
-
-fn forward_time_to_live_to_leader(
-    api: &Arc<GrpcApi>,
-    call: Call,
-    request: LeaseTimeToLiveRequest,
-    reply: ReplySink,
-) {
-    let member = api.member.clone();
-    api.respond_from_task(reply, async move {
-        let mut response = lease_forwarding::time_to_live(&member, request)
-            .await
-            .map_err(to_grpc_status)?;
-        access::authorize(&member, &call, |it| it.check_read_each(&response.keys))
-            .map_err(to_grpc_status)?;
-        response.header = Some(member.response_header(member.keys_view().current_revision()));
-        ok_response(&response)
-    });
-}
-
-pub(super) fn list_leases(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply: ReplySink) {
-    let _request: LeaseLeasesRequest = decode_or_reject!(message, reply);
-    let member = api.member.clone();
-    let user = access::authorize(&member, &call, |_| Ok(()));
-    api.member.inspect_core(move |core, _| {
-        let store = &core.applied_state().cluster().auth;
-        let keys = core
-            .applied_state()
-            .grants()
-            .iter()
-            .flat_map(|(_, it)| it.keys());
-        if let Err(denied) = user.and_then(|it| {
-            store
-                .permission_checker(it.principal())
-                .check_read_each(keys)
-                .inspect_err(|error| audit::record_if_denied(&member, &call, &[], *error))
-        }) {
-            return reply.send(Err(to_grpc_status(denied)));
-        }
-        let leases = core.leases().lease_ids_by_expiry();
-        let header =
-            member.response_header(core.applied_state().read_view().keys.current_revision());
-        reply.compute_and_send_in_caller_task(move || {
-            let leases = leases.iter().map(|id| LeaseStatus { id: id.0 }).collect();
-            ok_response(&LeaseLeasesResponse {
-                header: Some(header),
-                leases,
-            })
-        });
-    });
 }
 
 /// A lease keep-alive stream. Requests are pipelined, and responses are sent in request order.

@@ -43,6 +43,7 @@ pub(super) enum Rpc {
     HealthWatch,
     Usage,
     History,
+    Quotas,
     Top,
     Report,
 }
@@ -116,6 +117,7 @@ impl Rpc {
             | Self::Status
             | Self::Usage
             | Self::History
+            | Self::Quotas
             | Self::Alarm => AllowedCallers::Identified,
             Self::Compact
             | Self::MemberAdd
@@ -235,6 +237,7 @@ methods! {
         "Usage" Unary Rpc::Usage;
         "History" Unary Rpc::History;
         "Top" Unary Rpc::Top;
+        "Quotas" Unary Rpc::Quotas;
         "Report" Unary Rpc::Report;
     }
 }

@@ -15,6 +15,7 @@ mod insight;
 mod kv;
 mod leaderless;
 mod lease;
+mod lease_lists;
 mod maintenance;
 mod methods;
 mod quarantine;
@@ -82,6 +83,7 @@ pub fn create_services(
     member: MemberHandle,
     metrics: Arc<Metrics>,
 ) -> Arc<dyn Service> {
+    let snapshots_max = member.memory().plan().snapshots_max();
     Arc::new(GrpcDispatcher(Arc::new(GrpcApi {
         member,
         limits: RequestLimits {
@@ -92,7 +94,7 @@ pub fn create_services(
         health: health::GrpcHealthService::default(),
         metrics,
         tasks: Handle::current(),
-        snapshots: Arc::new(Semaphore::new(snapshot::CONCURRENT_SNAPSHOTS_MAX)),
+        snapshots: Arc::new(Semaphore::new(snapshots_max)),
         queue_orders: recipes::QueueOrders::default(),
         cached_call_counter: OnceLock::new(),
     })))
@@ -144,7 +146,11 @@ impl Service for GrpcDispatcher {
         let api = &self.0;
         let admitted = api
             .check_call_preconditions(&call, "stream")
-            .and_then(|()| api.check_allowed_on_learner(RPCS[call.index], None));
+            .and_then(|()| api.check_allowed_on_learner(RPCS[call.index], None))
+            .and_then(|()| match api.member.memory().budget().admits_stream() {
+                true => Ok(()),
+                false => Err(to_grpc_status(api.member.memory().refuse())),
+            });
         if let Err(refused) = admitted {
             replies.finish(Err(refused));
             return Box::new(IgnoresRequests);
@@ -179,7 +185,7 @@ impl GrpcApi {
             Rpc::LeaseGrant => lease::grant(api, turn, call, message, reply),
             Rpc::LeaseRevoke => lease::revoke(api, turn, call, message, reply),
             Rpc::LeaseTimeToLive => lease::time_to_live(api, turn, call, message, reply),
-            Rpc::LeaseLeases => lease::list_leases(api, call, message, reply),
+            Rpc::LeaseLeases => lease_lists::list_leases(api, call, message, reply),
             Rpc::MemberAdd => cluster::member_add(api, message, reply),
             Rpc::MemberRemove => cluster::member_remove(api, message, reply),
             Rpc::MemberUpdate => cluster::member_update(api, message, reply),
@@ -203,6 +209,7 @@ impl GrpcApi {
             Rpc::HealthCheck => api.health.check(message, reply),
             Rpc::HealthList => api.health.list(reply),
             Rpc::Usage => insight::usage(api, call, message, reply),
+            Rpc::Quotas => insight::quotas(api, &call, message, reply),
             Rpc::History => insight::history(api, call, message, reply),
             Rpc::Top => insight::top(api, message, reply),
             Rpc::Report => {

@@ -1,15 +1,16 @@
 //! Streams a range in pages from a single revision, at the client's pace.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_insight::Counts;
 use kvorum_member::check;
 use kvorum_mvcc::range::{RangePage, RangePageIter, RangeStreamError};
 use kvorum_proto::etcdserverpb::{RangeRequest, ResponseHeader};
+use kvorum_runtime::errors::stop_on_damage;
 use kvorum_transport::{
-    Call, ClientKey, Code, ReplyBody, RequestPermit, RequestStream, Status, StreamSink, Turn,
+    Call, ClientKey, Code, HTTP_RESPONSE_BUFFER_BYTES, ReplyBody, RequestPermit, RequestStream,
+    Status, StreamSink, Turn,
 };
 use prost::Message as _;
 use prost::encoding::WireType;
@@ -19,8 +20,8 @@ use tokio::task::AbortHandle;
 use super::reads::ReadRequest as _;
 use super::{GrpcApi, access, decode, to_grpc_status, traffic};
 
-/// How often a heavy stream checks whether there is memory for its next page.
-const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A page is at most about this much larger than the previous one, unless the values grow.
+const PAGE_GROWTH: usize = 2;
 
 pub(super) struct RangeStream {
     sender: Arc<PageSender>,
@@ -81,36 +82,40 @@ impl PageSender {
         request.authorize(member, &self.call, &view)?;
         let header = member.response_header(view.keys.current_revision());
         let is_heavy = request.is_heavy(&view.keys);
-        let pages = RangePageIter::new(view.keys, &request, self.api.limits.request_bytes_max)
+        let mut pages = RangePageIter::new(view.keys, &request, self.api.limits.request_bytes_max)
             .map_err(stream_error_to_status)?;
-        let mut pages = pages.map(move |page| page.map(|page| encode_page(&page, &header)));
         let client = ClientKey::new(
             access::user_name(member, &self.call).as_deref(),
             &self.call.peer,
         );
         let budget = member.memory().budget();
-        loop {
+        let mut buffer_bytes = 0;
+        while let Some(page_bytes) = pages.next_page_memory_bytes() {
             while self.replies.capacity().is_exhausted() {
                 self.capacity_freed.notified().await;
             }
-            let page;
+            let (page, mut memory);
             if is_heavy {
-                // The reservation limits how many streams pass the check below at once.
-                let _memory = budget
-                    .reserve_for_read(client.clone(), self.api.limits.request_bytes_max)
-                    .await;
-                // The meter only counts bytes and wakes no waiters, so poll it.
-                while budget.unsent().is_full() {
-                    tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
-                }
-                (page, pages) = budget
-                    .run_in_pool(client.clone(), move || (pages.next(), pages))
-                    .await;
+                memory = Some(
+                    budget
+                        .reserve_for_read(client.clone(), page_bytes + buffer_bytes)
+                        .await,
+                );
+                let work = move || (pages.next(), pages, memory);
+                (page, pages, memory) = budget.run_in_pool(client.clone(), work).await;
             } else {
-                page = pages.next();
+                (page, memory) = (pages.next(), None);
             }
-            let Some(page) = page else { return Ok(()) };
-            let page = page.map_err(|damage| to_grpc_status(damage.into()))?;
+            let page = page.expect("a page was announced");
+            let page = encode_page(
+                page.map_err(|damage| to_grpc_status(damage.into()))?,
+                &header,
+            );
+            let page = match memory {
+                Some(memory) => page.holding(memory),
+                None => page,
+            };
+            buffer_bytes = HTTP_RESPONSE_BUFFER_BYTES.min(PAGE_GROWTH * page.wire_len());
             traffic::count(
                 member,
                 &self.call,
@@ -119,22 +124,23 @@ impl PageSender {
             );
             self.replies.send(page);
         }
+        Ok(())
     }
 }
 
-fn encode_page(page: &RangePage, header: &ResponseHeader) -> ReplyBody {
+fn encode_page(page: RangePage, header: &ResponseHeader) -> ReplyBody {
     let header = page.last.then(|| header.encode_to_vec());
-    let reply = page.reply.encode(header.as_deref());
+    let (mut front, length) = (Vec::new(), page.reply.encoded_len(header.as_deref()));
     // RangeStreamResponse has one field, the response, with number 1.
-    ReplyBody::encode(reply.len() + RESPONSE_FRAME_BYTES_MAX, |out| {
-        prost::encoding::encode_key(1, WireType::LengthDelimited, out);
-        prost::encoding::encode_varint(reply.len() as u64, out);
-        out.extend_from_slice(&reply);
-    })
+    prost::encoding::encode_key(1, WireType::LengthDelimited, &mut front);
+    prost::encoding::encode_varint(length as u64, &mut front);
+    let chunks = page.reply.into_chunks(header.as_deref());
+    let chunks = chunks.map(|chunk| chunk.unwrap_or_else(|damage| stop_on_damage(damage)));
+    ReplyBody::from_lazy_chunks(
+        front.len() + length,
+        std::iter::once(front.into()).chain(chunks),
+    )
 }
-
-/// Maximum size of a field's tag and length prefix.
-const RESPONSE_FRAME_BYTES_MAX: usize = 11;
 
 fn stream_error_to_status(error: RangeStreamError) -> Status {
     match error {

@@ -54,8 +54,6 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 const TRANSFER_MAX: Duration = Duration::from_secs(60 * 60);
 /// How often to check whether a snapshot stream has closed, once it has stopped sending notifications.
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Maximum number of concurrent snapshot streams. Further requests are rejected.
-pub(super) const CONCURRENT_SNAPSHOTS_MAX: usize = 16;
 
 pub(super) struct SnapshotStream {
     api: Arc<GrpcApi>,

@@ -6,7 +6,9 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_insight::{KeyInterval, KeySpanSet, SCAN_STEP, step_timer, usage_step};
+use kvorum_insight::{
+    KeyInterval, KeySpanSet, SCAN_STEP, quotas_concerning, step_timer, usage_step,
+};
 use kvorum_mvcc::View;
 use kvorum_proto::folders::UsageTally;
 use kvorum_proto::kvorumpb::{UsageRequest, UsageResponse};
@@ -148,6 +150,15 @@ pub(crate) async fn largest_folders(
         json!({ "key": to_base64(row.prefix), "count": row.keys, "size": row.live_bytes, "history": row.history_bytes })
     });
     Ok(json!({ "folders": folders.collect::<Value>() }))
+}
+
+/// The rows of the quota file that concern the viewer.
+pub(crate) fn prefix_quotas(viewer: &DashboardUserContext) -> Result<Value, Status> {
+    let readable = viewer.readable_key_spans(&KeyInterval::prefix(b""))?;
+    let quotas = quotas_concerning(viewer.member.prefix_quotas(), &readable).into_iter().map(|row| {
+        json!({ "key": to_base64(row.prefix), "bytes": row.bytes, "bytesMax": row.bytes_max, "keys": row.keys, "keysMax": row.keys_max })
+    });
+    Ok(json!({ "quotas": quotas.collect::<Value>() }))
 }
 
 fn measure_step(

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use kvorum_insight::{KeyInterval, SCAN_STEP};
-use kvorum_mvcc::{HistoryPageLimits, StoreReadError};
+use kvorum_mvcc::{KeyEvent, Revision, StoreReadError};
 use kvorum_transport::Status;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -19,11 +19,6 @@ const PAGE_CHANGES_MAX: usize = 50;
 
 /// Maximum number of watch events per poll. The dashboard page polls twice a second.
 const WATCH_EVENTS_MAX: usize = 50;
-
-const HISTORY_BATCH: HistoryPageLimits = HistoryPageLimits {
-    revisions_max: 1000,
-    bytes_max: 1 << 20,
-};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -99,18 +94,26 @@ pub(crate) fn poll_events(
         view.current_revision() + 1
     };
     let (mut newest, mut count, started) = (VecDeque::new(), 0_u64, Instant::now());
-    while next <= view.current_revision() && started.elapsed() < SCAN_STEP {
-        let history = view
-            .history_page(next, HISTORY_BATCH)
-            .map_err(to_dashboard_status)?;
-        next = history.next_revision;
-        let events = history.batches.iter().flat_map(|batch| batch.events.iter());
-        for event in events.filter(|event| spans.contains(event.record.key())) {
+    view.resolve_read_revision(next.min(view.current_revision()))
+        .map_err(to_dashboard_status)?;
+    let mut records = view.records_from(Revision::start_of(next));
+    next = loop {
+        let record = records.next().transpose();
+        let Some(record) = record.map_err(|it| to_dashboard_status(StoreReadError::from(it)))?
+        else {
+            break next.max(view.current_revision() + 1);
+        };
+        let revision = record.mod_revision().main;
+        if revision > next && started.elapsed() > SCAN_STEP {
+            break revision;
+        }
+        next = revision;
+        if spans.contains(record.key()) {
             count += 1;
             newest.truncate(WATCH_EVENTS_MAX - 1);
-            newest.push_front(event.clone());
+            newest.push_front(KeyEvent { record });
         }
-    }
+    };
     let (mut events, mut bytes) = (Vec::new(), 0);
     for event in &newest {
         let previous = view

@@ -250,10 +250,11 @@ impl ClusterHealthMonitor {
         MemberStatusReport {
             leases,
             upkeep: Upkeep::from_metrics(&metrics, now.as_secs_f64()),
-            compacts_automatically: matches!(
-                kvorum_config::auto_compaction_retention(&self.config),
-                Ok(Some(_))
-            ),
+            compacts_automatically: !self.config.kvorum_compact_when_full.to_duration().is_zero()
+                || matches!(
+                    kvorum_config::auto_compaction_retention(&self.config),
+                    Ok(Some(_))
+                ),
             heartbeat_interval: self.config.heartbeat_interval_ms as f32 / 1000.0,
             election_timeout: self.config.election_timeout_ms as f32 / 1000.0,
             ..self.lock_sampler().status_report(&self.member)

@@ -116,6 +116,9 @@ export interface Replies {
   keys: Listing;
   search: Listing;
   largest: Read & { folders: { key: string; count: number; size: number; history: number }[] };
+  quotas: Read & {
+    quotas: { key: string; bytes: number; bytesMax: number | null; keys: number; keysMax: number | null }[];
+  };
   value: Read & { pair: Pair | null };
   history: Read & { changes: { modified: number; version: number }[]; next: number | null; compacted: number };
   watch: Read & { events: Event[]; count: number; next: number };

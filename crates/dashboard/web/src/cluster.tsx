@@ -29,13 +29,18 @@ export function Problem({ member }: { member: Member }) {
 }
 
 export function Usage({ space }: Pick<Live, "space">) {
+  return <Share used={space.size} limit={space.quota > 0 ? space.quota : null} format={size} />;
+}
+
+/** An amount, and its limit if it has one. */
+export function Share({ used, limit, format }: { used: number; limit: number | null; format: (n: number) => string }) {
   return (
     <>
-      {size(space.size)}
-      {space.quota > 0 && (
+      {format(used)}
+      {limit !== null && (
         <>
-          <small> / {size(space.quota)}</small>
-          <progress aria-label={t("quota")} value={space.size} max={space.quota} />
+          <small> / {format(limit)}</small>
+          <progress aria-label={t("quota")} value={used} max={limit} />
         </>
       )}
     </>

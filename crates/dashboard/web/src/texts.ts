@@ -120,6 +120,8 @@ const TEXTS = {
   forecast: ["Full in", "预计写满"],
   noTrend: ["no steady growth", "无持续增长"],
   compaction: ["Last compaction", "上次压缩"],
+  prefixQuotas: ["Limits per prefix", "前缀上限"],
+  withHistory: ["Size with history", "大小（含历史）"],
   largest: ["Largest folders", "最大的目录"],
   current: ["Current values", "当前值"],
   backup: ["Backup", "备份"],

@@ -164,7 +164,7 @@ fn unread_http_listings_make_way_for_other_clients() {
         );
         http::send_raw_http(server.port(), put.as_bytes()).unwrap();
     }
-    let _unread = [(); 40].map(|()| {
+    let _unread = [(); 120].map(|()| {
         let mut socket = TcpStream::connect(("127.0.0.1", server.port())).unwrap();
         socket
             .write_all(b"GET /v2/keys/d HTTP/1.0\r\n\r\n")

@@ -5,6 +5,7 @@ mod bolt_files;
 mod damage;
 mod disks;
 mod kill;
+mod limits;
 mod log_exchange;
 mod official_data;
 mod official_members;

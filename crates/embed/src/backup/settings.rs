@@ -8,9 +8,13 @@ use anyhow::{Context as _, anyhow, ensure};
 use kvorum_backup::Policy;
 use kvorum_backup_store::{Bucket, Location, Recipients, describe_key_path};
 use kvorum_config::Config;
+use kvorum_runtime::memory::MemoryPlan;
 use tokio::time::timeout;
 
 use super::bookmark::BookmarkFile;
+
+/// A full queue holds at least this many log objects, so that uploads start long before it is full.
+const OBJECTS_PER_QUEUE: usize = 8;
 
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 const KEEP_MIN: Duration = Duration::from_secs(1);
@@ -64,6 +68,12 @@ impl BackupSettings {
             })?
             .unwrap_or_default();
         let mut policy = Policy::new(interval, keep);
+        policy.queue_bytes_max = policy
+            .queue_bytes_max
+            .min(MemoryPlan::new(config).queue_bytes_max());
+        policy.object_bytes = policy
+            .object_bytes
+            .min(policy.queue_bytes_max / OBJECTS_PER_QUEUE);
         if matches!(location, Location::Folder(_)) {
             policy.check_interval = FOLDER_CHECK_INTERVAL;
         }

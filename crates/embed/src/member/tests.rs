@@ -153,7 +153,9 @@ fn grpc_services_can_be_called_in_process() {
             .expect("open watch stream");
         watch.send(create.encode_to_vec().into());
         let mut next = async || match watch.next().await {
-            StreamEvent::Reply(reply) => WatchResponse::decode(reply).expect("valid response"),
+            StreamEvent::Reply(reply) => {
+                WatchResponse::decode(reply.into_message()).expect("valid response")
+            }
             other => panic!("{other:?}"),
         };
         assert!(next().await.created);

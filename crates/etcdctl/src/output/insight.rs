@@ -8,7 +8,7 @@ use chrono::{DateTime, Local};
 use kvorum_cli::json::{self, ObjectBuilder};
 use kvorum_cli::{CommandError, go, print_text};
 use kvorum_proto::kvorumpb::top_request::Grouping;
-use kvorum_proto::kvorumpb::{Author, Change, HistoryResponse, TopRequest, UsageRow};
+use kvorum_proto::kvorumpb::{Author, Change, HistoryResponse, PrefixQuota, TopRequest, UsageRow};
 
 use super::Printer;
 use super::changes::ChangePrinter;
@@ -57,7 +57,13 @@ impl InsightPrinter {
         self.0.is_json
     }
 
-    pub(crate) fn print_usage(&self, rows: &[UsageRow], total: &UsageRow, sizes: KnownSizes) {
+    pub(crate) fn print_usage(
+        &self,
+        rows: &[UsageRow],
+        total: &UsageRow,
+        quotas: &[PrefixQuota],
+        sizes: KnownSizes,
+    ) {
         if self.is_json() {
             let to_json = |row: &UsageRow| {
                 ObjectBuilder::new()
@@ -75,7 +81,12 @@ impl InsightPrinter {
             return print_json(
                 ObjectBuilder::new()
                     .raw_field("rows", list)
-                    .raw_field("total", to_json(total)),
+                    .raw_field("total", to_json(total))
+                    .raw_field_unless(
+                        quotas.is_empty(),
+                        "quotas",
+                        json::array(quotas.iter().map(quota_to_json)),
+                    ),
             );
         }
         let cells = |row: &UsageRow, name: String| {
@@ -116,6 +127,25 @@ impl InsightPrinter {
             }
             KnownSizes::LiveAndHistory => "",
         });
+        if !quotas.is_empty() {
+            self.print_quotas(quotas);
+        }
+    }
+
+    fn print_quotas(&self, quotas: &[PrefixQuota]) {
+        let cell = |used, limit: Option<u64>, format: fn(u64) -> String| match limit {
+            Some(limit) => format!("{} of {}", format(used), format(limit)),
+            None => format(used),
+        };
+        let mut table = vec![headings(["KEYS", "WITH HISTORY", "LIMITED PREFIX"])];
+        table.extend(quotas.iter().map(|row| {
+            vec![
+                cell(row.keys, row.keys_max, format_count),
+                cell(row.bytes, row.bytes_max, format_bytes),
+                self.0.format_key(&row.prefix),
+            ]
+        }));
+        print_text(&format!("\n{}", render_columns(&table, 2)));
     }
 
     /// `searched_from` is set after a search with etcd's API.
@@ -264,6 +294,24 @@ impl InsightPrinter {
 
 fn headings<const N: usize>(names: [&str; N]) -> Vec<String> {
     names.map(str::to_owned).into()
+}
+
+fn quota_to_json(row: &PrefixQuota) -> String {
+    ObjectBuilder::new()
+        .bytes_field("prefix", &row.prefix)
+        .raw_field("bytes", row.bytes)
+        .raw_field_unless(
+            row.bytes_max.is_none(),
+            "bytes_max",
+            row.bytes_max.unwrap_or(0),
+        )
+        .raw_field("keys", row.keys)
+        .raw_field_unless(
+            row.keys_max.is_none(),
+            "keys_max",
+            row.keys_max.unwrap_or(0),
+        )
+        .finish()
 }
 
 fn print_json(object: ObjectBuilder) {

@@ -5,7 +5,7 @@ use crate::finding::{DAY_SECONDS, text};
 use crate::{ClusterFacts, Finding, MemberFacts, Seconds};
 
 /// An action is reported for a day, so that one at night is seen in the morning.
-fn if_recent(age: Option<f64>) -> Option<Seconds> {
+pub(super) fn if_recent(age: Option<f64>) -> Option<Seconds> {
     age.filter(|age| *age < DAY_SECONDS).map(Seconds)
 }
 

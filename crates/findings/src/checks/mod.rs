@@ -4,6 +4,7 @@ mod actions;
 mod agreement;
 mod availability;
 mod backup;
+mod limits;
 mod resources;
 mod setup;
 
@@ -51,6 +52,7 @@ pub const CHECKS: &[Check] = &[
     check("electing", Needs::Nothing, Cluster(availability::electing)),
     check("corrupt", Needs::Status, Several(availability::corrupt)),
     check("no-space", Needs::Status, Cluster(resources::no_space)),
+    check("no-memory", Needs::Upkeep, EachMember(limits::no_memory)),
     check("stalled-disk", Needs::Upkeep, EachMember(resources::stalled_disk)),
     check("unreachable", Needs::Nothing, EachMember(availability::unreachable)),
     check("isolated", Needs::Status, EachMember(availability::isolated)),
@@ -60,7 +62,9 @@ pub const CHECKS: &[Check] = &[
     check("slow-writes", Needs::FullReport, Cluster(resources::slow_writes)),
     check("low-space", Needs::Status, Cluster(resources::low_space)),
     check("low-disk", Needs::Upkeep, EachMember(resources::low_disk)),
-    check("low-memory", Needs::Upkeep, EachMember(resources::low_memory)),
+    check("low-memory", Needs::Upkeep, EachMember(limits::low_memory)),
+    check("prefix-quota", Needs::Upkeep, Several(limits::prefix_quotas)),
+    check("quota-file", Needs::Upkeep, EachMember(limits::quota_file)),
     check("stale-backup", Needs::Upkeep, Cluster(backup::stale)),
     check("failing-backup", Needs::Upkeep, EachMember(backup::failing)),
     check("kept-backup", Needs::Upkeep, Cluster(backup::kept)),
@@ -68,6 +72,7 @@ pub const CHECKS: &[Check] = &[
     check("repaired", Needs::Upkeep, EachMember(actions::repaired)),
     check("replaced", Needs::Upkeep, EachMember(actions::replaced)),
     check("joined", Needs::Upkeep, EachMember(actions::joined)),
+    check("compacted", Needs::Upkeep, Cluster(limits::compacted_when_full)),
     check("force-new-cluster", Needs::Flags, EachMember(setup::force_new_cluster)),
     check("no-fsync", Needs::Flags, EachMember(setup::no_fsync)),
     check("open-peer-port", Needs::Users, Cluster(setup::open_peer_port)),

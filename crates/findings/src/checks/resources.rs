@@ -1,4 +1,4 @@
-//! Checks of disks, network, quota and memory. The thresholds match `monitoring/alerts.yml`.
+//! Checks of disks, network and quota. The thresholds match `monitoring/alerts.yml`.
 
 use crate::Severity::{Fail, Warn};
 use crate::finding::{DAY_SECONDS, text};
@@ -9,7 +9,6 @@ pub(super) const MIB: f64 = 1_048_576.0;
 const SLOW_SECONDS: f32 = 30.0;
 const LOW_SPACE_SHARE: f64 = 0.8;
 const LOW_DISK_MIB: f64 = 512.0;
-const LOW_MEMORY_SHARE: f64 = 0.7;
 const UNCOMPACTED_REVISIONS: i64 = 10_000;
 
 pub(super) fn no_space(cluster: &ClusterFacts) -> Option<Finding> {
@@ -130,23 +129,6 @@ pub(super) fn low_disk(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding
         );
         Finding::new(Warn, summary, remedy)
     })
-}
-
-pub(super) fn low_memory(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
-    let percent = 100.0
-        * member
-            .upkeep()?
-            .memory_share
-            .filter(|it| *it > LOW_MEMORY_SHARE)?;
-    let summary = text!(
-        "{member} uses {percent:.0} % of its memory limit.",
-        "{member} 已使用内存上限的 {percent:.0}%。"
-    );
-    let remedy = text!(
-        "Raise the limit, compact, or find the heaviest client:",
-        "请调高上限、压缩历史，或找出负载最重的客户端："
-    );
-    Some(Finding::new(Warn, summary, remedy).with_command("top"))
 }
 
 pub(super) fn no_compaction(cluster: &ClusterFacts) -> Option<Finding> {

@@ -49,6 +49,7 @@ static ROUTES: &[Route] = &[
     Route { path: "/v3/kvorum/usage", method: "/kvorumpb.Insight/Usage", kind: MethodKind::Unary, request: &KVORUMPB_USAGEREQUEST, response: &KVORUMPB_USAGERESPONSE },
     Route { path: "/v3/kvorum/history", method: "/kvorumpb.Insight/History", kind: MethodKind::Unary, request: &KVORUMPB_HISTORYREQUEST, response: &KVORUMPB_HISTORYRESPONSE },
     Route { path: "/v3/kvorum/top", method: "/kvorumpb.Insight/Top", kind: MethodKind::Unary, request: &KVORUMPB_TOPREQUEST, response: &KVORUMPB_TOPRESPONSE },
+    Route { path: "/v3/kvorum/quotas", method: "/kvorumpb.Insight/Quotas", kind: MethodKind::Unary, request: &KVORUMPB_QUOTASREQUEST, response: &KVORUMPB_QUOTASRESPONSE },
     Route { path: "/v3/election/campaign", method: "/v3electionpb.Election/Campaign", kind: MethodKind::Unary, request: &V3ELECTIONPB_CAMPAIGNREQUEST, response: &V3ELECTIONPB_CAMPAIGNRESPONSE },
     Route { path: "/v3/election/proclaim", method: "/v3electionpb.Election/Proclaim", kind: MethodKind::Unary, request: &V3ELECTIONPB_PROCLAIMREQUEST, response: &V3ELECTIONPB_PROCLAIMRESPONSE },
     Route { path: "/v3/election/leader", method: "/v3electionpb.Election/Leader", kind: MethodKind::Unary, request: &V3ELECTIONPB_LEADERREQUEST, response: &V3ELECTIONPB_LEADERRESPONSE },
@@ -593,6 +594,23 @@ static KVORUMPB_HISTORYRESPONSE: Message = Message(&[
     Field { number: 2, name: "changes", json_name: "changes", kind: Kind::Message(&KVORUMPB_CHANGE), label: Label::Repeated },
     Field { number: 3, name: "next_revision", json_name: "nextRevision", kind: Kind::Int64, label: Label::Single },
     Field { number: 4, name: "compact_revision", json_name: "compactRevision", kind: Kind::Int64, label: Label::Single },
+]);
+
+static KVORUMPB_PREFIXQUOTA: Message = Message(&[
+    Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, label: Label::Single },
+    Field { number: 2, name: "bytes", json_name: "bytes", kind: Kind::Uint64, label: Label::Single },
+    Field { number: 3, name: "bytes_max", json_name: "bytesMax", kind: Kind::Uint64, label: Label::Optional },
+    Field { number: 4, name: "keys", json_name: "keys", kind: Kind::Uint64, label: Label::Single },
+    Field { number: 5, name: "keys_max", json_name: "keysMax", kind: Kind::Uint64, label: Label::Optional },
+]);
+
+static KVORUMPB_QUOTASREQUEST: Message = Message(&[
+    Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, label: Label::Single },
+]);
+
+static KVORUMPB_QUOTASRESPONSE: Message = Message(&[
+    Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), label: Label::Single },
+    Field { number: 2, name: "quotas", json_name: "quotas", kind: Kind::Message(&KVORUMPB_PREFIXQUOTA), label: Label::Repeated },
 ]);
 
 static KVORUMPB_TOPREQUEST: Message = Message(&[

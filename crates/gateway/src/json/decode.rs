@@ -91,7 +91,9 @@ impl<'a> JsonToProtobuf<'a> {
                     );
                     return Err(self.error_at_token(key, &text));
                 }
-                Label::OneOf(_) | Label::Single => self.decode_field_value(field, value)?,
+                Label::OneOf(_) | Label::Single | Label::Optional => {
+                    self.decode_field_value(field, value)?;
+                }
             }
         }
         self.depth -= 1;

@@ -26,6 +26,7 @@ impl WatchMeter {
             let key = parts
                 .into_iter()
                 .find_map(|part| PATH_TO_KEY.into_iter().try_fold(part, first_field));
+            let key = response.deferred.as_ref().map(|it| it.first_key()).or(key);
             let client = |name: &mut Vec<u8>| name.extend_from_slice(&self.client);
             self.traffic.count(
                 client,

@@ -12,6 +12,9 @@ use super::{ApplyEffect, ApplyResponse, RequestError};
 use kvorum_mvcc::{CompactError, FinishedCompaction};
 use kvorum_storage::segment::SegmentDamage;
 
+/// A compaction publishes its progress after visiting this many records, so that no reader keeps them all alive.
+const UNPUBLISHED_RECORDS_MAX: usize = 16_384;
+
 /// Makes history before the requested revision unreadable.
 pub(super) fn apply_compaction(
     state: &mut ReplicatedState,
@@ -45,6 +48,8 @@ pub(super) fn apply_compaction(
 pub(super) struct PendingCompactions {
     /// Whether compacted records are waiting to be removed.
     pub(super) pending: bool,
+    /// The records visited since this compaction last published a view.
+    unpublished_records: usize,
     /// Physical compactions proposed by this member, in ascending revision order.
     waiting: Vec<(i64, RequestId, ApplyResponse)>,
 }
@@ -66,23 +71,26 @@ impl PendingCompactions {
     ) -> Result<Vec<ApplyEffect>, SegmentDamage> {
         let step = state.store.compact_step(records_max)?;
         self.pending = step.pending;
-        let Some(finished) = step.finished else {
+        self.unpublished_records = self.unpublished_records.saturating_add(records_max);
+        if step.finished.is_none() && self.unpublished_records < UNPUBLISHED_RECORDS_MAX {
             return Ok(Vec::new());
+        }
+        self.unpublished_records = 0;
+        // Publish a new view, because the old one keeps the removed records in memory.
+        let mut effects = vec![ApplyEffect::Published(state.read_view().into())];
+        let Some(finished) = step.finished else {
+            return Ok(effects);
         };
         let FinishedCompaction {
             revision,
             removed,
             hash,
         } = finished;
-        // Publish a new view, because the old one keeps the removed records in memory.
-        let mut effects = vec![
-            ApplyEffect::Published(state.read_view().into()),
-            ApplyEffect::CompactionFinished {
-                revision,
-                records: removed,
-                hash,
-            },
-        ];
+        effects.push(ApplyEffect::CompactionFinished {
+            revision,
+            records: removed,
+            hash,
+        });
         let done = self
             .waiting
             .partition_point(|(waits_for, ..)| *waits_for <= revision);

@@ -4,7 +4,7 @@
 //! equal on all healthy members, including those whose state came from different official members; see
 //! `docs/design/digest.md`. Any change here needs a new [`DIGEST_SCHEME`](crate::divergence::DIGEST_SCHEME).
 
-use kvorum_mvcc::KeyEvent;
+use kvorum_mvcc::{KvRecord, Revision};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::{LeaseId, MemberId, RequestId};
 
@@ -84,7 +84,17 @@ impl ReplicatedState {
         for effect in effects {
             if let ApplyEffect::Events(batch) = effect {
                 for event in &batch.events[..] {
-                    state = mix_hash(state, event_checksum(event).into());
+                    state = mix_hash(state, record_checksum(&event.record).into());
+                }
+                if batch.omitted > 0 {
+                    let rest = Revision {
+                        main: batch.revision,
+                        sub: batch.events.len() as i64,
+                    };
+                    for record in self.store.borrow_view().records_from(rest) {
+                        let record = record.expect("a new revision is in memory");
+                        state = mix_hash(state, record_checksum(&record).into());
+                    }
                 }
             }
         }
@@ -119,8 +129,8 @@ impl ReplicatedState {
     }
 }
 
-pub(super) fn event_checksum(event: &KeyEvent) -> u32 {
-    crc32c::crc32c(event.record.encoded())
+pub(super) fn record_checksum(record: &KvRecord) -> u32 {
+    crc32c::crc32c(record.encoded())
 }
 
 /// Mixes a number into a running hash. Unlike a CRC it is not linear, so equal errors in two entries do not

@@ -116,7 +116,8 @@ impl Journal {
         entry.id = id;
         for effect in effects {
             if let ApplyEffect::Events(batch) = effect {
-                (entry.revision, entry.event_count) = (batch.revision, batch.events.len());
+                (entry.revision, entry.event_count) =
+                    (batch.revision, batch.events.len() + batch.omitted);
                 if let Some(events_max @ 1..) = self.events_max {
                     entry.events = batch.events.iter().take(events_max).cloned().collect();
                 }

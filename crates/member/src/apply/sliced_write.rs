@@ -6,7 +6,7 @@ use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::{RequestOp, TxnRequest};
 use kvorum_proto::ids::LeaseId;
 
-use super::entry_digest::event_checksum;
+use super::entry_digest::record_checksum;
 use super::reply_budget::ReplyBudget;
 use super::response::{TxnOpResult, TxnResult};
 use super::sliced_txn::SlicedTxn;
@@ -81,8 +81,9 @@ impl SlicedWrite {
                 Ok(is_done.then_some(ApplyResponse::LeaseRevoke { revision }))
             }
         };
-        let new_events = &writer.txn().events()[self.checksums.len()..];
-        self.checksums.extend(new_events.iter().map(event_checksum));
+        let written = writer.txn().records_after(self.checksums.len());
+        self.checksums
+            .extend(written.map(|record| record_checksum(&record)));
         let Some(result) = result.transpose() else {
             self.txn = writer.suspend();
             return None;

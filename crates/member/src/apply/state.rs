@@ -46,6 +46,7 @@ impl ReplicatedState {
             applied: self.applied,
             term: self.term,
             cluster: Arc::clone(&self.cluster),
+            leases: self.grants.size(),
         }
     }
 

@@ -1,10 +1,13 @@
 //! A write transaction over keys and their lease attachments.
 
 use bytes::Bytes;
-use kvorum_mvcc::{EventBatch, Interval, SuspendedTxn, View, WriteTxn};
+use kvorum_mvcc::{EventBatch, Interval, IntervalEnd, SuspendedTxn, View, WriteTxn};
 use kvorum_proto::ids::LeaseId;
 
 use crate::lease::LeaseTable;
+
+/// A delete copies its keys out of the index first: at a time, this many of them, or of their KiB.
+const COPIED_COST_MAX: usize = 512;
 
 /// Writes keys and keeps their lease attachments in sync.
 #[derive(Debug)]
@@ -45,6 +48,19 @@ impl<'a> KvWriter<'a> {
 
     /// Returns the number of deleted keys.
     pub(super) fn delete_part(&mut self, interval: &Interval) -> usize {
+        if interval.end == IntervalEnd::Single {
+            return self.delete_at_once(interval);
+        }
+        let (mut rest, mut count) = (Some(interval.clone()), 0);
+        while let Some(keys) = rest {
+            let split = self.view().split_by_cost(&keys, COPIED_COST_MAX, false);
+            count += self.delete_at_once(&split.head);
+            rest = split.tail;
+        }
+        count
+    }
+
+    fn delete_at_once(&mut self, interval: &Interval) -> usize {
         let deleted = self.txn.delete_part(interval);
         for (key, change) in &deleted {
             if change.lease() != LeaseId(0) {

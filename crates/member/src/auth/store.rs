@@ -74,6 +74,15 @@ impl AuthStore {
         self.status
     }
 
+    /// About the size of all users and roles when they are encoded. Visits each of them.
+    pub fn encoded_bytes(&self) -> u64 {
+        let users = self.users.iter().map(|(_, user)| user.encoded_len());
+        let roles = (self.roles.iter()).map(|(name, role)| {
+            name.len() + role.permissions().map(Message::encoded_len).sum::<usize>()
+        });
+        users.chain(roles).sum::<usize>() as u64
+    }
+
     /// Returns the user with this name.
     pub fn user(&self, name: &str) -> Option<&StoredUser> {
         self.users.get(name.as_bytes()).map(|user| &**user)

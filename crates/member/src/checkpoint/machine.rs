@@ -11,7 +11,10 @@ use kvorum_storage::wal::AppendTicket;
 
 use super::seal::CapturedCheckpoint;
 
-/// A checkpoint is due when `entries_min` and at least one of the other two thresholds are reached.
+/// The memory that an entry takes at startup beyond its data.
+const REPLAYED_ENTRY_BYTES: u64 = 200;
+
+/// A checkpoint is due when `entries_min` and at least one of the next two thresholds are reached, or `replay_bytes_max`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointPolicy {
     /// Minimum number of entries between checkpoints (`--snapshot-count`).
@@ -20,6 +23,8 @@ pub struct CheckpointPolicy {
     pub log_bytes_max: u64,
     /// A checkpoint is due this long after the last one started. Limits checkpoint overhead under load.
     pub interval: Duration,
+    /// The memory that the entries since the checkpoint may take at the next start, however few they are.
+    pub replay_bytes_max: u64,
 }
 
 impl Default for CheckpointPolicy {
@@ -29,6 +34,7 @@ impl Default for CheckpointPolicy {
             entries_min: 10_000,
             log_bytes_max: 32 << 20,
             interval: Duration::from_secs(5),
+            replay_bytes_max: u64::MAX,
         }
     }
 }
@@ -102,7 +108,9 @@ impl Checkpointer {
         let entries = applied.0.saturating_sub(self.last.0);
         let is_time = self.log_bytes >= self.policy.log_bytes_max
             || self.not_before.is_none_or(|moment| moment <= now);
-        let is_due = entries >= self.policy.entries_min && is_time;
+        let replay_bytes = self.log_bytes + entries * REPLAYED_ENTRY_BYTES;
+        let is_due = (entries >= self.policy.entries_min && is_time)
+            || replay_bytes >= self.policy.replay_bytes_max;
         matches!(self.phase, CheckpointPhase::Idle) && entries > 0 && (is_due || self.is_requested)
     }
 

@@ -52,6 +52,10 @@ impl CommitQueue {
         self.waiting.extend(counted);
     }
 
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.waiting.shrink_to_fit();
+    }
+
     /// The next batch of committed entries, if there is one and flow control allows it.
     pub(super) fn next_batch(&mut self) -> Option<Vec<raftpb::Entry>> {
         if self.unconfirmed_bytes >= self.credit_bytes || self.waiting.is_empty() {

@@ -52,6 +52,7 @@ pub struct Consensus {
     /// Forwarded proposals that were refused since the last poll, by follower.
     refused: BTreeMap<MemberId, Vec<RequestId>>,
     retention: LogRetention,
+    is_memory_critical: bool,
     disk: DiskHealth,
     /// The member that was last asked to take over because of the disk.
     last_successor: Option<MemberId>,
@@ -254,6 +255,7 @@ impl Consensus {
             submitted: SubmittedProposals::default(),
             refused: BTreeMap::new(),
             retention: LogRetention::default(),
+            is_memory_critical: false,
             disk: DiskHealth::new(&config),
             last_successor: None,
             leader_support: LeaderSupport::default(),

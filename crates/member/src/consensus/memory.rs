@@ -138,6 +138,10 @@ impl MemoryLog {
         self.trim(self.trimmed_index + count);
     }
 
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.entries.shrink_to_fit();
+    }
+
     /// The index of the last entry trimmed from memory, or 0.
     pub(super) fn trimmed_index(&self) -> u64 {
         self.trimmed_index

@@ -21,6 +21,12 @@ impl Core {
         self.apply.store_mut().set_flush_threshold_bytes(bytes);
     }
 
+    /// Also writes a segment at this many key changes.
+    pub fn set_flush_threshold_records(&mut self, records: u64) {
+        self.segment_records = records;
+        self.apply.store_mut().set_flush_threshold_records(records);
+    }
+
     /// The index from which a restart would replay the log.
     pub fn last_checkpoint(&self) -> LogIndex {
         self.checkpoints.last_durable_index()
@@ -153,9 +159,8 @@ impl Core {
         if !old.is_empty() {
             self.submit_state_job(StateJob::Store(StoreJob::Remove(old)));
         }
-        self.apply
-            .store_mut()
-            .set_flush_threshold_bytes(self.segment_bytes);
+        self.set_flush_threshold_bytes(self.segment_bytes);
+        self.set_flush_threshold_records(self.segment_records);
         self.route_wal_outputs();
         let token = ReadToken(INSTALLED_TOKENS | index.0);
         self.queues

@@ -37,6 +37,7 @@ const POLICY: checkpoint::CheckpointPolicy = checkpoint::CheckpointPolicy {
     entries_min: u64::MAX,
     log_bytes_max: u64::MAX,
     interval: Duration::ZERO,
+    replay_bytes_max: u64::MAX,
 };
 const OPTIONS: WalOptions = WalOptions {
     file_bytes: 4096,

@@ -38,7 +38,8 @@ impl AttachedKeys {
             .map(AsRef::as_ref)
     }
 
-    pub(super) fn insert(&mut self, key: &[u8]) {
+    /// Returns whether the key is new.
+    pub(super) fn insert(&mut self, key: &[u8]) -> bool {
         match self {
             Self::Set(None) => *self = Self::One(key.into()),
             Self::One(only) if **only != *key => {
@@ -46,15 +47,18 @@ impl AttachedKeys {
                 *self = Self::Set(Some(Box::new(both)));
             }
             Self::Set(Some(set)) if !set.contains(key) => _ = set.insert(key.into()),
-            Self::One(_) | Self::Set(Some(_)) => {}
+            Self::One(_) | Self::Set(Some(_)) => return false,
         }
+        true
     }
 
-    pub(super) fn remove(&mut self, key: &[u8]) {
+    /// Returns whether the key was attached.
+    pub(super) fn remove(&mut self, key: &[u8]) -> bool {
         match self {
             Self::One(only) if **only == *key => *self = Self::default(),
-            Self::Set(Some(set)) => _ = set.remove(key),
-            Self::One(_) | Self::Set(None) => {}
+            Self::Set(Some(set)) => return set.remove(key),
+            Self::One(_) | Self::Set(None) => return false,
         }
+        true
     }
 }

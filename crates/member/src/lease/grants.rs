@@ -7,6 +7,12 @@ use kvorum_proto::ids::LeaseId;
 use super::attached_keys::AttachedKeys;
 use super::messages::{LeaseInput, RestoredLease};
 
+/// The memory of a lease in the table, and of its deadline.
+const LEASE_BYTES: u64 = 200;
+
+/// The memory of an attached key beyond its own bytes. It also covers the larger history of a leased key that is deleted.
+const ATTACHED_KEY_BYTES: u64 = 96;
+
 /// A granted lease and its attached keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredLease {
@@ -22,6 +28,11 @@ impl StoredLease {
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
         self.keys.iter()
     }
+
+    /// About the memory of the attached keys, or of a copy of them.
+    pub fn key_bytes(&self) -> u64 {
+        self.keys().map(attached_bytes).sum()
+    }
 }
 
 /// All leases and their attached keys.
@@ -30,6 +41,17 @@ impl StoredLease {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseTable {
     leases: BTreeMap<LeaseId, StoredLease>,
+    /// The estimated memory of all attached keys.
+    key_bytes: u64,
+}
+
+/// The size of a [`LeaseTable`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaseTableSize {
+    /// The number of leases.
+    pub leases: usize,
+    /// About the memory of the table and its deadlines.
+    pub memory_bytes: u64,
 }
 
 impl LeaseTable {
@@ -63,6 +85,14 @@ impl LeaseTable {
         self.leases.len()
     }
 
+    /// The number of leases, and their memory.
+    pub fn size(&self) -> LeaseTableSize {
+        LeaseTableSize {
+            leases: self.len(),
+            memory_bytes: self.len() as u64 * LEASE_BYTES + self.key_bytes,
+        }
+    }
+
     /// Whether there is no lease.
     pub fn is_empty(&self) -> bool {
         self.leases.is_empty()
@@ -93,20 +123,33 @@ impl LeaseTable {
 
     /// Removes a lease and returns it. The caller must delete its keys.
     pub fn revoke(&mut self, id: LeaseId) -> Option<StoredLease> {
-        self.leases.remove(&id)
+        let lease = self.leases.remove(&id)?;
+        self.key_bytes -= lease.key_bytes();
+        Some(lease)
     }
 
     /// Moves a key from its `previous` lease to the `new` one. Lease 0 means none.
     pub fn move_key(&mut self, key: &[u8], previous: LeaseId, new: LeaseId) {
         if previous != new
-            && let Some(lease) = self.leases.get_mut(&previous)
+            && self
+                .leases
+                .get_mut(&previous)
+                .is_some_and(|it| it.keys.remove(key))
         {
-            lease.keys.remove(key);
+            self.key_bytes -= attached_bytes(key);
         }
-        if let Some(lease) = self.leases.get_mut(&new) {
-            lease.keys.insert(key);
+        if self
+            .leases
+            .get_mut(&new)
+            .is_some_and(|it| it.keys.insert(key))
+        {
+            self.key_bytes += attached_bytes(key);
         }
     }
+}
+
+fn attached_bytes(key: &[u8]) -> u64 {
+    ATTACHED_KEY_BYTES + key.len() as u64
 }
 
 #[cfg(test)]
@@ -142,6 +185,6 @@ mod tests {
         assert_eq!(Vec::from_iter(revoked.keys()), [b"a", b"b", b"c"]);
         assert_eq!(grants.revoke(LeaseId(7)), None);
         assert!(!grants.set_remaining_ttl(LeaseId(7), 1));
-        assert!(grants.is_empty());
+        assert_eq!(grants.size(), LeaseTableSize::default());
     }
 }

@@ -19,7 +19,7 @@ pub use deadlines::{
     CHECK_INTERVAL, EXPIRED_PER_CHECK_MAX, LeaseCounters, LeaseDeadlines, REVOKE_RETRY,
     REVOKES_IN_FLIGHT_MAX,
 };
-pub use grants::{LeaseTable, StoredLease};
+pub use grants::{LeaseTable, LeaseTableSize, StoredLease};
 pub use messages::{LeadershipCheckId, LeaseInput, LeaseOutput, LeaseRequestToken, RestoredLease};
 
 use std::time::Duration;

@@ -41,7 +41,11 @@ pub(crate) trait KeyList: Clone + Debug + Default {
     fn clone_with_capacity(&self, capacity: usize) -> Self;
 
     /// Whether the keys take too many bytes for one leaf.
-    fn exceeds_byte_limit(&self) -> bool;
+    fn exceeds_byte_limit(&self) -> bool {
+        self.exceeds_percent_of_byte_limit(100)
+    }
+
+    fn exceeds_percent_of_byte_limit(&self, percent: usize) -> bool;
 
     fn owned_key_at(&self, at: usize) -> Self::Owned;
 
@@ -134,7 +138,7 @@ impl<K: Ord + Copy + Debug> KeyList for Vec<K> {
         to_vec_with_capacity(self, capacity)
     }
 
-    fn exceeds_byte_limit(&self) -> bool {
+    fn exceeds_percent_of_byte_limit(&self, _: usize) -> bool {
         false
     }
 

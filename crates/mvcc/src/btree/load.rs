@@ -8,7 +8,7 @@ use super::leaf_version::LeafVersion;
 use super::node::{
     BTreeNode, CHILDREN_MAX, ChildLink, InnerNode, LEAF_ENTRIES_MAX, Leaf, count_and_weigh,
 };
-use super::node_pool::NodePool;
+use super::node_pool::{NodePool, capacity_of_copies};
 use super::{CountAndWeight, CowBTree, Weighted};
 
 /// A node and the separator from its left neighbour (`None` for the leftmost node).
@@ -17,7 +17,11 @@ struct Subtree<Ks: KeyList, V> {
     child: ChildLink<Ks, V>,
 }
 
-/// Builds a tree from strictly ascending entries. Only the last node of each level is partly filled.
+/// Leaves are filled to these levels in turn, as random inserts would leave them. Full ones would all split at the
+/// next inserts, and the allocator could not reuse so many blocks of one size for the halves.
+const FILL_PERCENTS: [usize; 12] = [53, 56, 59, 62, 65, 68, 72, 76, 80, 85, 90, 96];
+
+/// Builds a tree from strictly ascending entries.
 pub(crate) struct BulkLoader<Ks: KeyList, V> {
     leaves: Vec<Subtree<Ks, V>>,
     previous_leaf_keys: Option<Arc<Ks>>,
@@ -39,12 +43,12 @@ impl<Ks: KeyList, V> Default for BulkLoader<Ks, V> {
 
 impl<Ks: KeyList, V: Clone + Weighted> BulkLoader<Ks, V> {
     pub(crate) fn push(&mut self, key: &Ks::Key, value: V) {
-        if self.values.is_empty() {
-            self.values.reserve_exact(LEAF_ENTRIES_MAX);
-        }
         self.keys.push(key);
         self.values.push(value);
-        if self.values.len() == LEAF_ENTRIES_MAX || self.keys.exceeds_byte_limit() {
+        let percent = FILL_PERCENTS[self.leaves.len() % FILL_PERCENTS.len()];
+        if 100 * self.values.len() >= percent * LEAF_ENTRIES_MAX
+            || self.keys.exceeds_percent_of_byte_limit(percent)
+        {
             self.finish_leaf();
         }
     }
@@ -74,8 +78,9 @@ impl<Ks: KeyList, V: Clone + Weighted> BulkLoader<Ks, V> {
 
     fn finish_leaf(&mut self) {
         let keys = Arc::new(self.keys.take_exact_size());
-        let mut values = std::mem::take(&mut self.values);
-        values.shrink_to_fit();
+        // Copies of the leaf can then reuse each other's blocks. The allocator would not move one that shrinks.
+        let mut values = Vec::with_capacity(capacity_of_copies(self.values.len()));
+        values.append(&mut self.values);
         let before = self.previous_leaf_keys.replace(Arc::clone(&keys));
         let separator = before.map(|before| before.separator_before(&keys));
         let sum = count_and_weigh(&values);

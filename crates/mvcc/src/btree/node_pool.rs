@@ -39,6 +39,11 @@ const fn size_class_ceil(capacity: usize) -> usize {
     capacity.saturating_sub(1).div_ceil(GROWTH_STEP)
 }
 
+/// The capacity that the copies of a node with `entries` get.
+pub(super) const fn capacity_of_copies(entries: usize) -> usize {
+    size_class_capacity(size_class_ceil(entries))
+}
+
 /// A tree's reusable nodes. Allocated on first use.
 #[derive(Debug)]
 pub(super) struct NodePool<Ks: KeyList, V>(Option<Box<PooledNodes<Ks, V>>>);

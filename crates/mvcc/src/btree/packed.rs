@@ -23,7 +23,7 @@ use bytes::Bytes;
 use kvorum_storage::cpu_cache;
 use kvorum_storage::segment::common_prefix_len;
 
-use super::keys::{GROWTH_STEP, KeyList, insert_at};
+use super::keys::{GROWTH_STEP, KeyList, insert_at, to_vec_with_capacity};
 
 /// A leaf splits above this many key bytes, even if it has few keys.
 const KEY_BYTES_MAX: usize = 8 * 1024;
@@ -282,12 +282,17 @@ impl KeyList for PackedKeys {
     }
 
     fn clone_with_capacity(&self, _: usize) -> Self {
-        // The length of future keys is unknown, so the cloned key list gets no spare capacity.
-        self.clone()
+        // A copy is made for one insert, and the new key is probably about as long as its neighbours.
+        let usual_bytes = self.bytes.len() / self.len().max(1);
+        PackedKeys {
+            prefix_len: self.prefix_len,
+            ends: to_vec_with_capacity(&self.ends, self.len() + 1),
+            bytes: to_vec_with_capacity(&self.bytes, self.bytes.len() + usual_bytes + 8),
+        }
     }
 
-    fn exceeds_byte_limit(&self) -> bool {
-        self.bytes.len() > KEY_BYTES_MAX
+    fn exceeds_percent_of_byte_limit(&self, percent: usize) -> bool {
+        self.bytes.len() > KEY_BYTES_MAX * percent / 100
     }
 
     fn owned_key_at(&self, at: usize) -> Vec<u8> {

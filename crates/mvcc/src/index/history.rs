@@ -7,8 +7,9 @@
 //! Example: `put@2 put@5 delete@7 put@9` are the generations `{2, 5, 7t}` and `{9}`. At 6 the key
 //! is what 5 wrote, at 8 it is absent. A compaction at 7 leaves `{7t}` and `{9}`, at 8 only `{9}`.
 //!
-//! There are three representations:
+//! There are four representations:
 //! - Most keys have one change, stored inline in the index leaf in 32 bytes.
+//! - Its delete usually fits there too ([`DeletedPut`]), so deleting many keys allocates nothing for them.
 //! - A few changes are stored in an immutable array. Up to two plain overwrites follow inline as deltas (a
 //!   [`InlineDeltas`]), so only every third change replaces the array.
 //! - Longer histories use a [`ChangeBuffer`] with spare capacity, so most writes to a hot key neither allocate nor
@@ -23,6 +24,7 @@
 //! - a single change is stored in an array only if it does not fit inline.
 
 mod chunk;
+mod deleted;
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -33,6 +35,7 @@ use kvorum_storage::cpu_cache;
 use crate::btree::{CowBTree, Weighted};
 use crate::{ChangeMeta, Revision};
 use chunk::{ChangeBuffer, HistoryChunk};
+use deleted::DeletedPut;
 
 /// A key history with this many changes is converted from an array to chunks instead of growing.
 const ARRAY_CHANGES_MAX: usize = 16;
@@ -60,6 +63,8 @@ pub(crate) enum KeyHistory {
         stored_bytes: u32,
         sub: u16,
     },
+    /// One put and its tombstone.
+    Deleted(DeletedPut),
     /// An array of changes, followed by inline deltas.
     Array(Arc<[ChangeMeta]>, InlineDeltas),
     /// A key history that is too long for one array and is stored in chunks.
@@ -82,7 +87,7 @@ impl Weighted for KeyHistory {
     }
 
     fn is_reference_counted(&self) -> bool {
-        !matches!(self, Self::Inline { .. })
+        !matches!(self, Self::Inline { .. } | Self::Deleted(_))
     }
 
     fn is_clone_of(&self, other: &Self) -> bool {
@@ -258,7 +263,7 @@ impl KeyHistory {
     /// Starts loading the newest change into the CPU cache, or the header of its buffer.
     pub(super) fn prefetch_start(&self) {
         match self {
-            Self::Inline { .. } => {}
+            Self::Inline { .. } | Self::Deleted(_) => {}
             Self::Array(changes, _) => {
                 changes.last().into_iter().for_each(cpu_cache::prefetch);
             }
@@ -348,6 +353,7 @@ impl KeyHistory {
                 };
                 ChangeMeta::new(at, create, i64::from(*version), *lease, *stored_bytes)
             }
+            KeyHistory::Deleted(deleted) => deleted.changes()[1],
             KeyHistory::Array(changes, tail) => tail.newest(last_change(changes)),
             KeyHistory::Chunked { buffer, .. } => buffer.newest(),
         }
@@ -356,6 +362,7 @@ impl KeyHistory {
     fn ends_with_tombstone(&self) -> bool {
         match self {
             KeyHistory::Inline { version, .. } => *version == 0,
+            KeyHistory::Deleted(_) => true,
             KeyHistory::Array(..) => self.newest().is_tombstone(),
             KeyHistory::Chunked { is_deleted, .. } => *is_deleted,
         }
@@ -365,6 +372,7 @@ impl KeyHistory {
     pub(crate) fn floor(&self, at: Revision) -> Option<ChangeMeta> {
         match self {
             KeyHistory::Inline { .. } => Some(self.newest()).filter(|one| one.mod_revision() <= at),
+            KeyHistory::Deleted(deleted) => newest_at_or_below(&deleted.changes(), at),
             KeyHistory::Array(changes, tail) => {
                 let newer = tail.floor(last_change(changes), at);
                 newer.or_else(|| newest_at_or_below(changes, at))
@@ -418,8 +426,12 @@ impl KeyHistory {
             return true;
         }
         let newest = self.floor(Revision::end_of(compacted));
-        newest.is_some_and(|newest| newest.mod_revision() == at)
-            && (!is_tombstone || at.main == compacted)
+        let is_newest = |newest: ChangeMeta| newest.mod_revision() == at;
+        match is_tombstone {
+            // The index may have let go of it; see `crate::compaction`.
+            true => at.main == compacted && newest.is_none_or(is_newest),
+            false => newest.is_some_and(is_newest),
+        }
     }
 
     /// Appends a put to an existing key without changing `self`, so the index nodes above it need no copies.
@@ -440,8 +452,15 @@ impl KeyHistory {
             KeyHistory::Inline { .. } => {
                 *self = match InlineDeltas::default().try_append(&newest, &change) {
                     Some(tail) => KeyHistory::Array(Arc::from([newest]), tail),
-                    None => KeyHistory::from_array(Arc::from([newest, change])),
+                    None => match DeletedPut::try_new([newest, change]) {
+                        Some(deleted) => KeyHistory::Deleted(deleted),
+                        None => KeyHistory::from_array(Arc::from([newest, change])),
+                    },
                 };
+            }
+            KeyHistory::Deleted(deleted) => {
+                let [put, tombstone] = deleted.changes();
+                *self = KeyHistory::from_array(Arc::from([put, tombstone, change]));
             }
             KeyHistory::Array(changes, tail) => {
                 if let Some(longer) = tail.try_append(&newest, &change) {
@@ -540,6 +559,7 @@ impl KeyHistory {
     pub(crate) fn changes(&self) -> Vec<ChangeMeta> {
         match self {
             KeyHistory::Inline { .. } => vec![self.newest()],
+            KeyHistory::Deleted(deleted) => deleted.changes().to_vec(),
             KeyHistory::Array(changes, tail) => {
                 let newer = tail.decode_changes_after(last_change(changes));
                 changes.iter().copied().chain(newer).collect()
@@ -567,7 +587,7 @@ impl KeyHistory {
             "a key's changes must be in revision order"
         );
         match self {
-            KeyHistory::Inline { .. } => {}
+            KeyHistory::Inline { .. } | KeyHistory::Deleted(_) => {}
             KeyHistory::Array(array, tail) => {
                 assert!(
                     changes.len() > 1 || KeyHistory::try_inline(&array[0]).is_none(),

@@ -21,6 +21,14 @@ pub(crate) struct KeyIndex {
     keys: CowBTree<PackedKeys, KeyHistory>,
     /// Lookups try this path before they search.
     pub(crate) likely_path: Option<KeyPath>,
+    pub(crate) totals: IndexTotals,
+}
+
+/// What the index holds, beyond the counts in its tree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct IndexTotals {
+    pub(crate) key_bytes: u64,
+    pub(crate) changes: u64,
 }
 
 /// A change that was added to the key index.
@@ -35,10 +43,11 @@ pub(crate) struct AppendedChange {
 pub(crate) type IndexLoader = BulkLoader<PackedKeys, KeyHistory>;
 
 impl KeyIndex {
-    pub(crate) fn from_loader(loader: IndexLoader) -> Self {
+    pub(crate) fn from_loader(loader: IndexLoader, totals: IndexTotals) -> Self {
         KeyIndex {
             keys: loader.finish(),
             likely_path: None,
+            totals,
         }
     }
 
@@ -64,7 +73,7 @@ impl KeyIndex {
     }
 
     /// Whether a record survives a compaction at `compacted`. One that is missing from the index was removed
-    /// by an earlier compaction.
+    /// by an earlier compaction, unless it is a tombstone at `compacted`.
     pub(crate) fn survives_compaction(&self, record: &KvRecord, compacted: i64) -> bool {
         self.summary_survives_compaction(record.mod_revision(), &record.summary(), compacted)
     }
@@ -75,9 +84,26 @@ impl KeyIndex {
         summary: &RecordSummary<'_>,
         compacted: i64,
     ) -> bool {
-        let kept =
-            |history: &KeyHistory| history.survives_compaction(at, summary.is_tombstone, compacted);
-        at.main > compacted || self.history(summary.key).is_some_and(kept)
+        self.change_survives_compaction(summary.key, at, summary.is_tombstone, compacted)
+    }
+
+    pub(crate) fn change_survives_compaction(
+        &self,
+        key: &[u8],
+        at: Revision,
+        is_tombstone: bool,
+        compacted: i64,
+    ) -> bool {
+        at.main > compacted
+            || match self.history(key) {
+                Some(history) => history.survives_compaction(at, is_tombstone, compacted),
+                None => is_tombstone && at.main == compacted,
+            }
+    }
+
+    /// The key's newest change at or below `at`.
+    pub(crate) fn floor(&self, key: &[u8], at: Revision) -> Option<ChangeMeta> {
+        self.history(key)?.floor(at)
     }
 
     pub(crate) fn contains(&self, key: &[u8], at: Revision) -> bool {
@@ -104,13 +130,26 @@ impl KeyIndex {
         match existing {
             Some((history, newest)) if history.try_overwrite_in_place(&newest, &change) => {}
             Some(_) => _ = self.keys.update(key, |history| history.push(change)),
-            None => _ = self.keys.insert(key, KeyHistory::new(change)),
+            None => {
+                self.keys.insert(key, KeyHistory::new(change));
+                self.totals.key_bytes += key.len() as u64;
+            }
         }
+        self.totals.changes += 1;
         AppendedChange {
             record,
             change,
             previous,
         }
+    }
+
+    pub(crate) fn live_key_count(&self) -> i64 {
+        self.keys.totals().weight
+    }
+
+    pub(crate) fn release_node_pool(&mut self) {
+        // A clone has no pool.
+        self.keys = self.keys.clone();
     }
 
     /// Frees cached copies of index leaves, which keep compacted history alive.
@@ -124,7 +163,7 @@ impl KeyIndex {
         key: &[u8],
         at: Revision,
         inclusive: bool,
-        on_removed: impl FnMut(&ChangeMeta),
+        mut on_removed: impl FnMut(&ChangeMeta),
     ) {
         // Usually the key has no changes to remove. Check first, because an update copies shared tree nodes.
         let Some(history) = self.history(key) else {
@@ -143,10 +182,14 @@ impl KeyIndex {
             return;
         }
         let left = self.keys.update(key, |history| {
-            history.remove_before(at, inclusive, on_removed)
+            history.remove_before(at, inclusive, |change| {
+                self.totals.changes -= 1;
+                on_removed(change);
+            })
         });
         if left == Some(false) {
             self.keys.remove(key);
+            self.totals.key_bytes -= key.len() as u64;
         }
     }
 
@@ -204,7 +247,15 @@ impl KeyIndex {
 
     pub(crate) fn check_invariants(&self) {
         self.keys.check_invariants();
-        self.iter()
-            .for_each(|(_, history)| history.check_invariants());
+        let mut totals = IndexTotals::default();
+        for (key, history) in self.iter() {
+            history.check_invariants();
+            totals.key_bytes += key.len() as u64;
+            totals.changes += history.changes().len() as u64;
+        }
+        assert_eq!(
+            totals, self.totals,
+            "the key index's totals must match its keys"
+        );
     }
 }

@@ -13,13 +13,19 @@ use thiserror::Error;
 
 use super::plan::{KeyAndChange, RangePlan, ReturnedFields};
 use super::records::RangeRecords;
-use super::{RangeReply, count_keys};
+use super::{LazyRangeReply, RangeReply, count_keys};
 use crate::btree::KeyRef;
 use crate::interval::IntervalEnd;
-use crate::{Interval, KvRecord, SmallList, StoreReadError, View};
+use crate::{Interval, StoreReadError, View};
 
 /// Maximum number of keys in the first RangeStream response.
 pub const STREAM_FIRST_CHUNK_KEYS: usize = 10;
+
+/// Chunks of tiny pairs stop growing at this many keys, because each key takes memory until its chunk is sent.
+const CHUNK_KEYS_MAX: usize = 20_480;
+
+/// The memory that a key takes while its chunk is collected and sent.
+const CHUNK_KEY_BYTES: usize = 160;
 
 /// A request that cannot be streamed. The texts are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -36,10 +42,10 @@ pub enum RangeStreamError {
 }
 
 /// One response of a RangeStream call.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct RangePage {
     /// This chunk of the range result. `more` and `count` are set in the last chunk only.
-    pub reply: RangeReply,
+    pub reply: LazyRangeReply,
     /// Whether this is the last RangeStream response. Only that one carries a header.
     pub last: bool,
 }
@@ -93,6 +99,19 @@ impl RangePageIter {
         })
     }
 
+    /// About the memory that the next page holds until it is sent. `None` after the last page.
+    pub fn next_page_memory_bytes(&self) -> Option<usize> {
+        // Pairs without values are built from the index; others are read from their files as they are sent.
+        let built_bytes = match self.content {
+            ReturnedFields::Full => 0,
+            _ => self.chunk_bytes_target,
+        };
+        let keys = self.chunk_keys.min(self.remaining_limit);
+        self.unread_interval
+            .as_ref()
+            .map(|_| keys * CHUNK_KEY_BYTES + built_bytes)
+    }
+
     /// Reads at most `keys` pairs, and checks whether more follow.
     fn read_chunk(&self, rest: &Interval, keys: usize) -> Result<RangeChunk, SegmentDamage> {
         let live = self
@@ -109,7 +128,8 @@ impl RangePageIter {
         Ok(RangeChunk {
             more,
             unread_interval: found.last().map(|(key, _)| interval_after_key(*key, rest)),
-            records: RangeRecords::collect(&self.view, self.content, &found)?.read_all()?,
+            records: RangeRecords::collect(&self.view, self.content, &found)?,
+            keys: found.len(),
         })
     }
 
@@ -117,17 +137,17 @@ impl RangePageIter {
         if self.count_only {
             let count = count_keys(&self.view, &self.interval, self.revision)?;
             return Ok(RangePage {
-                reply: RangeReply::count_only(count),
+                reply: RangeReply::count_only(count).into(),
                 last: true,
             });
         }
         let keys = self.chunk_keys.min(self.remaining_limit);
         let chunk = self.read_chunk(rest, keys)?;
         if self.remaining_limit != usize::MAX {
-            self.remaining_limit -= chunk.records.len();
+            self.remaining_limit -= chunk.keys;
         }
         let last = !chunk.more || self.remaining_limit == 0;
-        let mut reply = RangeReply {
+        let mut reply = LazyRangeReply {
             records: chunk.records,
             more: false,
             count: 0,
@@ -144,7 +164,7 @@ impl RangePageIter {
 
     fn adjust_chunk_size(&mut self, bytes: usize) {
         if bytes < self.chunk_bytes_target / 2 {
-            self.chunk_keys = self.chunk_keys.saturating_mul(2);
+            self.chunk_keys = CHUNK_KEYS_MAX.min(2 * self.chunk_keys);
         } else if bytes > self.chunk_bytes_target.saturating_mul(2) {
             self.chunk_keys = (self.chunk_keys / 2).max(1);
         }
@@ -152,7 +172,8 @@ impl RangePageIter {
 }
 
 struct RangeChunk {
-    records: SmallList<KvRecord>,
+    records: RangeRecords,
+    keys: usize,
     more: bool,
     unread_interval: Option<Interval>,
 }

@@ -5,7 +5,8 @@
 
 use kvorum_storage::segment::SegmentDamage;
 
-use super::run::{ChecksumMode, InMemoryRecords, RecordSummaryIter, SealedRun};
+use super::memory::InMemoryRecords;
+use super::run::{ChecksumMode, RecordSummaryIter, SealedRun};
 use crate::Revision;
 use crate::record::RecordSummary;
 

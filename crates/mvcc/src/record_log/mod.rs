@@ -11,7 +11,10 @@
 //! - runs ascend without overlap, and no store revision spans two runs;
 //! - every index entry has its record in the run that covers its revision.
 
+mod entry;
 mod lengths;
+mod memory;
+mod packed;
 mod queue;
 mod run;
 
@@ -22,11 +25,14 @@ use kvorum_storage::segment::{Segment, SegmentDamage, SegmentId};
 
 use crate::record::RecordSummary;
 use crate::{ChangeMeta, KvRecord, Revision};
+use entry::RecordLogEntry;
 pub(crate) use lengths::LengthOrSummary;
 use lengths::RecordLengthIter;
+pub(crate) use memory::InMemoryRecords;
+pub(crate) use packed::PackedRecords;
 pub(crate) use queue::{LocatedRecord, RecordQueue};
+pub(crate) use run::RunRecords;
 use run::{ChecksumMode, RecordSummaryIter, RunIter, SealedRun};
-pub(crate) use run::{InMemoryRecords, RunRecords, to_segment_entry};
 
 /// Runs that a segment has replaced. Dropping them can take milliseconds, so it should happen off the
 /// writer's thread.
@@ -57,17 +63,19 @@ impl RecordLog {
             self.last_revision().is_none_or(|last| last < revision),
             "records must be appended in revision order"
         );
-        self.active.insert(
-            &revision,
-            run::RecordLogEntry {
-                record,
-                frees_bytes,
-            },
-        );
+        self.active.append(RecordLogEntry {
+            record,
+            frees_bytes,
+        });
+    }
+
+    /// Shrinks the active run, which must then be sealed before a record is removed.
+    pub(crate) fn pack_active_run(&mut self, key_bytes: usize) {
+        self.active.pack_if_worthwhile(key_bytes);
     }
 
     pub(crate) fn remove_from_active_run(&mut self, at: Revision) -> Option<KvRecord> {
-        self.active.remove(&at).map(|logged| logged.record)
+        self.active.remove(at)
     }
 
     /// Reads the full record that a key index entry refers to.
@@ -79,7 +87,7 @@ impl RecordLog {
         let at = change.mod_revision();
         match self.sealed.get(self.run_index_for(at)) {
             Some(sealed) => sealed.read(at),
-            None => Ok(run::record_at(&self.active, at).clone()),
+            None => Ok(self.active.read(at)),
         }
     }
 
@@ -88,7 +96,7 @@ impl RecordLog {
         let at = change.mod_revision();
         match self.sealed.get(self.run_index_for(at)) {
             Some(sealed) => sealed.borrow_encoded(at),
-            None => Ok(run::record_at(&self.active, at).encoded()),
+            None => Ok(self.active.borrow_encoded(at)),
         }
     }
 
@@ -107,7 +115,7 @@ impl RecordLog {
                 };
             }
         };
-        LocatedRecord::Memory(run::record_at(records, at).clone())
+        LocatedRecord::Memory(records.read(at))
     }
 
     /// Iterates over the records at or after `start`.
@@ -144,7 +152,7 @@ impl RecordLog {
         let start = Revision::end_of(revision);
         let sealed = self.sealed[self.run_index_for(start)..].iter();
         let sealed: i64 = sealed.map(|sealed| sealed.count_from(start)).sum();
-        sealed + run::count_from(&self.active, start)
+        sealed + self.active.count_from(start)
     }
 
     /// Bytes freed by compacting past the records with these revisions.
@@ -157,7 +165,7 @@ impl RecordLog {
         revisions: RangeInclusive<i64>,
     ) -> Result<u64, SegmentDamage> {
         let start = Revision::start_of(*revisions.start());
-        let mut sum = run::bytes_freed_by_compacting(&self.active, revisions.clone());
+        let mut sum = self.active.bytes_freed_by_compacting(revisions.clone());
         for sealed in &self.sealed[self.run_index_for(start)..] {
             sum += sealed.bytes_freed_by_compacting(revisions.clone())?;
         }
@@ -165,7 +173,7 @@ impl RecordLog {
     }
 
     pub(crate) fn last_revision(&self) -> Option<Revision> {
-        let active = self.active.last().map(|(revision, _)| *revision);
+        let active = self.active.last_revision();
         active.or_else(|| self.sealed.last().map(|sealed| sealed.last))
     }
 
@@ -193,6 +201,7 @@ impl RecordLog {
         let last = self
             .last_revision()
             .expect("cannot seal the in-memory records into a segment: there are none");
+        self.active.finish_packing();
         let records = std::mem::take(&mut self.active);
         Arc::make_mut(&mut self.sealed).push(SealedRun {
             last,
@@ -247,7 +256,7 @@ impl RecordLog {
         for sealed in self.sealed.iter() {
             if let RunRecords::Memory(records) = &sealed.records {
                 records.check_invariants();
-                let last = records.last().map(|(revision, _)| *revision);
+                let last = records.last_revision();
                 assert_eq!(
                     last,
                     Some(sealed.last),
@@ -265,9 +274,7 @@ impl RecordLog {
             );
             end = Some(sealed.last.main);
         }
-        let active = RunIter::from_records(&self.active, Revision::default()).next();
-        let active = active.and_then(Result::ok);
-        let first = active.map(|record| record.mod_revision().main);
+        let first = self.active.first_revision().map(|at| at.main);
         assert!(
             first.is_none() || end < first,
             "unsealed records must be newer than all sealed ones"

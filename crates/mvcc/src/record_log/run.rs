@@ -1,33 +1,15 @@
 //! A run: consecutive records, in memory or in a segment.
 
-use std::ops::{Bound, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use kvorum_storage::segment::{
-    ReadAhead, Segment, SegmentDamage, SegmentDamageKind, SegmentEntry, SegmentId, StoredChange,
+    ReadAhead, Segment, SegmentDamage, SegmentDamageKind, SegmentId, StoredChange,
 };
 
-use crate::btree::{CowBTree, Iter, Weighted};
+use super::memory::{InMemoryIter, InMemoryRecords};
 use crate::record::RecordSummary;
 use crate::{KvRecord, Revision};
-
-#[derive(Clone, Debug)]
-pub(crate) struct RecordLogEntry {
-    pub(super) record: KvRecord,
-    /// Logical bytes freed when this revision is compacted.
-    pub(super) frees_bytes: u64,
-}
-
-impl Weighted for RecordLogEntry {
-    const APPEND_ONLY: bool = true;
-
-    fn weight(&self) -> i64 {
-        self.frees_bytes as i64
-    }
-}
-
-/// Records in memory, ascending by revision.
-pub(crate) type InMemoryRecords = CowBTree<Vec<Revision>, RecordLogEntry>;
 
 /// A closed run: a sequence of records to which no more are appended.
 #[derive(Clone, Debug)]
@@ -58,10 +40,7 @@ impl SealedRun {
 
     pub(super) fn first_revision(&self) -> Revision {
         match &self.records {
-            RunRecords::Memory(records) => {
-                let first = records.iter_ascending(Bound::Unbounded).next();
-                first.map_or(self.last, |(revision, _)| *revision)
-            }
+            RunRecords::Memory(records) => records.first_revision().unwrap_or(self.last),
             RunRecords::File(segment) => segment.first_revision().into(),
         }
     }
@@ -69,7 +48,7 @@ impl SealedRun {
     /// Reads the record at `at`, which must be a revision from the key index.
     pub(super) fn read(&self, at: Revision) -> Result<KvRecord, SegmentDamage> {
         match &self.records {
-            RunRecords::Memory(records) => Ok(record_at(records, at).clone()),
+            RunRecords::Memory(records) => Ok(records.read(at)),
             RunRecords::File(segment) => read_from_segment(segment, at),
         }
     }
@@ -77,7 +56,7 @@ impl SealedRun {
     /// Like [`SealedRun::read`], but borrows the encoded record.
     pub(super) fn borrow_encoded(&self, at: Revision) -> Result<&[u8], SegmentDamage> {
         match &self.records {
-            RunRecords::Memory(records) => Ok(record_at(records, at).encoded()),
+            RunRecords::Memory(records) => Ok(records.borrow_encoded(at)),
             RunRecords::File(segment) => {
                 let row = segment.find_row_and_prefetch(at.into())?;
                 let stored = row.map(|row| segment.borrow_row(row)).transpose()?;
@@ -102,7 +81,7 @@ impl SealedRun {
 
     pub(super) fn count_from(&self, start: Revision) -> i64 {
         match &self.records {
-            RunRecords::Memory(records) => count_from(records, start),
+            RunRecords::Memory(records) => records.count_from(start),
             RunRecords::File(segment) => {
                 (segment.change_count() - segment.lower_bound(start.into())) as i64
             }
@@ -114,31 +93,10 @@ impl SealedRun {
         revisions: RangeInclusive<i64>,
     ) -> Result<u64, SegmentDamage> {
         match &self.records {
-            RunRecords::Memory(records) => Ok(bytes_freed_by_compacting(records, revisions)),
+            RunRecords::Memory(records) => Ok(records.bytes_freed_by_compacting(revisions)),
             RunRecords::File(segment) => segment.bytes_freed_by_compacting(revisions),
         }
     }
-}
-
-/// Returns the record at `at`, which must be a revision from the key index.
-pub(super) fn record_at(records: &InMemoryRecords, at: Revision) -> &KvRecord {
-    let logged = records.get(&at);
-    let logged = logged.expect("every change in the key index must have a stored record");
-    &logged.record
-}
-
-pub(super) fn count_from(records: &InMemoryRecords, start: Revision) -> i64 {
-    records.totals().entries - records.totals_before(Bound::Excluded(&start)).entries
-}
-
-pub(super) fn bytes_freed_by_compacting(
-    records: &InMemoryRecords,
-    revisions: RangeInclusive<i64>,
-) -> u64 {
-    let (first, last) = revisions.into_inner();
-    let mut sum = records.totals_before(Bound::Included(&Revision::end_of(last)));
-    sum -= records.totals_before(Bound::Excluded(&Revision::start_of(first)));
-    sum.weight as u64
 }
 
 /// Reads the record at `at`, which must be a revision from the key index.
@@ -169,21 +127,6 @@ pub(super) fn malformed_record_error(segment: &Segment, at: Revision) -> Segment
     }
 }
 
-pub(crate) fn to_segment_entry(logged: &RecordLogEntry) -> SegmentEntry<'_> {
-    let record = &logged.record;
-    let change = record.change_meta();
-    SegmentEntry {
-        revision: record.mod_revision().into(),
-        key: record.key(),
-        create_revision: change.create_revision(),
-        version: change.version(),
-        lease: change.lease().0,
-        stored_bytes: record.storage_encoding().len() as u32,
-        frees_bytes: logged.frees_bytes,
-        encoded: record.encoded(),
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChecksumMode {
     Verify,
@@ -194,7 +137,7 @@ pub(super) enum ChecksumMode {
 /// Summaries of one run's records, in order.
 #[derive(Debug)]
 pub(super) enum RecordSummaryIter<'a> {
-    Memory(Iter<'a, Vec<Revision>, RecordLogEntry>),
+    Memory(InMemoryIter<'a>),
     File {
         segment: &'a Segment,
         row: usize,
@@ -217,7 +160,7 @@ impl<'a> RecordSummaryIter<'a> {
     }
 
     pub(super) fn from_records(records: &'a InMemoryRecords) -> Self {
-        RecordSummaryIter::Memory(records.iter_ascending(Bound::Unbounded))
+        RecordSummaryIter::Memory(records.iter_from(Revision::default()))
     }
 }
 
@@ -226,10 +169,7 @@ impl<'a> Iterator for RecordSummaryIter<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         match self {
-            RecordSummaryIter::Memory(records) => {
-                let (at, logged) = records.next()?;
-                Some(Ok((*at, logged.record.summary())))
-            }
+            RecordSummaryIter::Memory(records) => records.next_summary().map(Ok),
             RecordSummaryIter::File {
                 segment,
                 row,
@@ -259,7 +199,7 @@ impl<'a> Iterator for RecordSummaryIter<'a> {
 /// Iterates over the records of one run in revision order.
 #[derive(Debug)]
 pub(super) enum RunIter<'a> {
-    Memory(Iter<'a, Vec<Revision>, RecordLogEntry>),
+    Memory(InMemoryIter<'a>),
     File {
         segment: &'a Segment,
         row: usize,
@@ -269,7 +209,7 @@ pub(super) enum RunIter<'a> {
 
 impl<'a> RunIter<'a> {
     pub(super) fn from_records(records: &'a InMemoryRecords, start: Revision) -> Self {
-        RunIter::Memory(records.iter_ascending(Bound::Included(&start)))
+        RunIter::Memory(records.iter_from(start))
     }
 }
 
@@ -278,7 +218,7 @@ impl Iterator for RunIter<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         match self {
-            RunIter::Memory(records) => records.next().map(|(_, logged)| Ok(logged.record.clone())),
+            RunIter::Memory(records) => records.next_record().map(Ok),
             RunIter::File {
                 segment,
                 row,

@@ -167,9 +167,9 @@ fn compact_rejects_compacted_and_future_revisions() {
 fn compaction_removes_only_unreadable_records() {
     let mut store = example_store();
     store.compact(5).expect("revision exists");
-    // `a@2` and `b@3` are removed. The tombstone `b@5` is exactly at the compaction and stays.
+    // `a@2` and `b@3` are removed. The tombstone `b@5` is exactly at the compaction, and stays in the log alone.
     assert_eq!(finish_compaction(&mut store), 2);
-    assert_eq!(store.view().indexed_key_count(), 3);
+    assert_eq!(store.view().indexed_key_count(), 2);
     store.compact(6).expect("revision exists");
     assert_eq!(finish_compaction(&mut store), 1);
     assert_eq!(store.view().indexed_key_count(), 2);
@@ -184,6 +184,7 @@ fn watch_from_compaction_revision_sees_delete_at_that_revision() {
     let bounds = HistoryPageLimits {
         revisions_max: 1,
         bytes_max: usize::MAX,
+        revision_events_max: usize::MAX,
     };
     let history = store.view().history_page(5, bounds).expect("5 can be read");
     assert_eq!(history.next_revision, 6);
@@ -315,7 +316,14 @@ fn range_stream_chunks_adapt_to_target_size() {
     let sizes = |target| -> Vec<usize> {
         let pages = RangePageIter::new(store.view(), &request, target).expect("can be streamed");
         pages
-            .map(|page| page.expect("undamaged").reply.records.len())
+            .map(|page| {
+                page.expect("undamaged")
+                    .reply
+                    .read_all()
+                    .unwrap()
+                    .records
+                    .len()
+            })
             .collect()
     };
     assert_eq!(sizes(1 << 20), [10, 20, 40, 30]);
@@ -337,7 +345,14 @@ fn range_stream_skips_no_key_between_chunks() {
     };
     let pages = RangePageIter::new(store.view(), &request, 1024).expect("can be streamed");
     let sizes: Vec<usize> = pages
-        .map(|page| page.expect("undamaged").reply.records.len())
+        .map(|page| {
+            page.expect("undamaged")
+                .reply
+                .read_all()
+                .unwrap()
+                .records
+                .len()
+        })
         .collect();
     assert_eq!(sizes, [10, 3]);
 }

@@ -80,7 +80,14 @@ fn large_list_returns_every_value_in_the_requested_order() {
 fn large_range_stream_returns_every_value() {
     let view = store_with_records_in_every_kind_of_run().view();
     let pages = RangePageIter::new(view, &all_keys_request(), 1 << 20).expect("a plain range");
-    let records = pages.flat_map(|page| page.expect("undamaged").reply.records.into_vec());
+    let records = pages.flat_map(|page| {
+        page.expect("undamaged")
+            .reply
+            .read_all()
+            .unwrap()
+            .records
+            .into_vec()
+    });
     assert!(
         records
             .map(|record| record.value_bytes())

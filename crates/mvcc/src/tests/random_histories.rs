@@ -316,14 +316,20 @@ fn assert_stream_matches_range(view: &View, request: &RangeRequest, revision: i6
         let Ok(pages) = RangePageIter::new(view.clone(), &request, target) else {
             return;
         };
-        let pages: Vec<RangePage> = pages.map(|page| page.expect("undamaged")).collect();
-        let (last, front) = pages.split_last().expect("there is a last message");
-        assert!(last.last && front.iter().all(|page| !page.last && page.reply.count == 0));
-        assert!(pages[0].reply.records.len() <= 10);
-        let mut joined = last.reply.clone();
+        let read = |page: RangePage| (page.last, page.reply.read_all().expect("undamaged"));
+        let pages: Vec<_> = pages.map(|page| read(page.expect("undamaged"))).collect();
+        let ((is_last, last), front) = pages.split_last().expect("there is a last message");
+        assert!(
+            *is_last
+                && front
+                    .iter()
+                    .all(|(is_last, page)| !is_last && page.count == 0)
+        );
+        assert!(pages[0].1.records.len() <= 10);
+        let mut joined = last.clone();
         joined.records = pages
             .iter()
-            .flat_map(|page| page.reply.records.to_vec())
+            .flat_map(|(_, page)| page.records.to_vec())
             .collect();
         let whole = view.range(&RangeRequest {
             sort_target: 0,
@@ -348,6 +354,7 @@ fn check_history(
     let bounds = HistoryPageLimits {
         revisions_max,
         bytes_max,
+        revision_events_max: usize::MAX,
     };
     let (mut next, mut batches) = (from, Vec::<EventBatch>::new());
     while next <= model.current {

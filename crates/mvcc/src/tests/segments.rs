@@ -191,6 +191,7 @@ fn flipped_segment_bit_is_detected_and_never_served() {
     let bounds = HistoryPageLimits {
         revisions_max: 100,
         bytes_max: usize::MAX,
+        revision_events_max: usize::MAX,
     };
     let history = |view: &View| view.history_page(2, bounds).map(|history| history.batches);
     let (mut at_open, mut at_read) = (0, 0);
@@ -341,6 +342,7 @@ fn corruption_stops_compaction_merge_and_watch_hub() {
     let mut intact = store_with_written_segments(&mut disk);
     let mut store = restore_with_corrupt_values(&disk, &mut intact);
     let config = WatchHubConfig {
+        watcher_bytes_max: usize::MAX,
         cluster: kvorum_proto::ids::ClusterId(1),
         member: kvorum_proto::ids::MemberId(2),
         message_bytes_max: 1024,

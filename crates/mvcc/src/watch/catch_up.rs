@@ -6,11 +6,11 @@ use std::ops::Bound;
 
 use kvorum_storage::segment::SegmentDamage;
 
-use crate::StoreReadError;
+use crate::{HistoryPage, StoreReadError};
 
+use super::body::{MatchedEvents, match_large_revision};
 use super::hub::WatchHub;
 use super::interface::WatchResponseKind;
-use super::live::PAGE_BOUNDS;
 use super::page::EventPage;
 use super::slab::SlabKey;
 use super::stream::{HubStream, WatcherState};
@@ -82,7 +82,13 @@ impl WatchHub {
         {
             Some(page) => page,
             None => match self.read_history_page(first) {
-                Ok(page) => page,
+                Ok(history) => match history.large_revision(&self.view) {
+                    None => EventPage::new(first, history.next_revision, &history.batches),
+                    Some(revision) => {
+                        let cost = self.send_large_revision(stream, revision);
+                        return cost.unwrap_or_else(|damage| self.stop_on_damage(damage));
+                    }
+                },
                 Err(StoreReadError::Damaged(damage)) => return self.stop_on_damage(damage),
                 Err(_) => return self.cancel_compacted_watchers(stream),
             },
@@ -116,26 +122,21 @@ impl WatchHub {
             end.canceled = true;
             end.compact_revision = compacted;
             self.remove_watcher(*slot);
-            self.send_response(stream, WatchResponseKind::Compacted, &end, None);
+            self.send_response(stream, WatchResponseKind::Compacted, &end);
         }
         lost.len()
     }
 
-    fn read_history_page(&self, from: i64) -> Result<EventPage, StoreReadError> {
+    fn read_history_page(&self, from: i64) -> Result<HistoryPage, StoreReadError> {
         assert!(
             !self.has_missed_revisions(),
             "the watch hub must process the revisions it missed before lagging watchers catch up"
         );
-        let mut bounds = PAGE_BOUNDS;
+        let mut bounds = self.page_limits();
         if self.uses_small_pages {
             bounds.bytes_max = SMALL_PAGE_BYTES_MAX;
         }
-        let history = self.view.history_page(from, bounds)?;
-        Ok(EventPage::new(
-            from,
-            history.next_revision,
-            &history.batches,
-        ))
+        self.view.history_page(from, bounds)
     }
 
     /// Selects the stream's most lagging watchers with a cursor below `next`.
@@ -159,16 +160,12 @@ impl WatchHub {
         group: &WatchersByTarget,
         page: &mut EventPage,
     ) -> Result<(), SegmentDamage> {
-        // Index only these watchers' key ranges, so that the cost does not depend on other watchers.
-        let mut index = IntervalIndex::new();
-        for (number, target) in group.keys().enumerate() {
-            index.insert(&self.targets[*target].interval, number);
-        }
+        let index = self.index_targets(group);
         let mut matched: Vec<Vec<usize>> = vec![Vec::new(); group.len()];
         for (event_index, key) in page.keys().enumerate() {
             index.for_each_containing(key, |number| matched[number].push(event_index));
         }
-        for (watchers, event_indices) in group.values().zip(&matched) {
+        for ((target, watchers), event_indices) in group.iter().zip(&matched) {
             let mut bodies = BTreeMap::new();
             for slot in watchers {
                 if !self.streams[stream].is_window_open() {
@@ -181,18 +178,56 @@ impl WatchHub {
                 let selection = watcher.selection;
                 let body = match bodies.entry((seen, selection)) {
                     Entry::Occupied(entry) => entry.into_mut(),
-                    Entry::Vacant(entry) => entry.insert(page.encode_events(
-                        &event_indices[seen..],
-                        selection,
-                        &self.view,
-                    )?),
+                    Entry::Vacant(entry) => {
+                        let mut unseen = MatchedEvents::InPage(page, &event_indices[seen..]);
+                        entry.insert(self.prepare_events(&mut unseen, *target, selection)?)
+                    }
                 };
                 if let Some(body) = body {
-                    self.send_events(*slot, body);
+                    self.send_events(*slot, body)?;
                 }
                 self.set_watcher_next_revision(*slot, page.next_revision());
             }
         }
         Ok(())
+    }
+
+    /// Like [`WatchHub::send_page_to_watchers`], for the next revision of the stream's most lagging watchers. Returns
+    /// the cost in events.
+    fn send_large_revision(
+        &mut self,
+        stream: SlabKey<HubStream>,
+        revision: i64,
+    ) -> Result<usize, SegmentDamage> {
+        let group = self.select_lagging_watchers(stream, revision + 1);
+        let (matched, cost) =
+            match_large_revision(&self.view, revision, &self.index_targets(&group))?;
+        for (number, (target, watchers)) in group.into_iter().enumerate() {
+            for slot in watchers {
+                if !self.streams[stream].is_window_open() {
+                    return Ok(cost);
+                }
+                if let Some(records) = matched.get(&number) {
+                    let (mut matched, filter) = (
+                        MatchedEvents::Among(records.clone()),
+                        self.watchers[slot].selection,
+                    );
+                    if let Some(mut body) = self.prepare_events(&mut matched, target, filter)? {
+                        self.send_events(slot, &mut body)?;
+                    }
+                }
+                self.set_watcher_next_revision(slot, revision + 1);
+            }
+        }
+        Ok(cost)
+    }
+
+    /// Numbers only these watchers' key ranges, so that the cost does not depend on other watchers.
+    fn index_targets(&self, group: &WatchersByTarget) -> IntervalIndex<usize> {
+        let mut index = IntervalIndex::new();
+        for (number, target) in group.keys().enumerate() {
+            index.insert(&self.targets[*target].interval, number);
+        }
+        index
     }
 }

@@ -32,33 +32,50 @@ pub(super) const SPLICE_BYTES_MAX: usize = 4096;
 
 /// The `events` field of one event in a `WatchResponse`, tag and length included.
 pub(super) fn encode_event_field(event: &KeyEvent, previous: Option<&KvRecord>) -> Bytes {
-    let kv = event.record.encoded();
-    let type_bytes = if event.is_delete() { TAG_BYTES + 1 } else { 0 };
-    let event_bytes =
-        type_bytes + bytes_field_len(kv) + previous.map_or(0, |p| bytes_field_len(p.encoded()));
-    let mut out =
-        Vec::with_capacity(TAG_BYTES + encoded_len_varint(event_bytes as u64) + event_bytes);
-    encode_key(field::EVENTS, WireType::LengthDelimited, &mut out);
-    encode_varint(event_bytes as u64, &mut out);
-    if event.is_delete() {
-        encode_key(field::TYPE, WireType::Varint, &mut out);
-        encode_varint(EventType::Delete as u64, &mut out);
-    }
-    put_bytes_field(field::KV, kv, &mut out);
-    if let Some(previous) = previous {
-        put_bytes_field(field::PREV_KV, previous.encoded(), &mut out);
-    }
+    let mut out = Vec::with_capacity(event_field_len(
+        event,
+        previous.map(|it| it.encoded().len()),
+    ));
+    put_event_field(event, previous, &mut out, |pair, out| out.put_slice(pair));
     Bytes::from(out)
 }
 
-fn bytes_field_len(bytes: &[u8]) -> usize {
-    TAG_BYTES + encoded_len_varint(bytes.len() as u64) + bytes.len()
+/// Appends the field to `out`, and leaves the bytes of each pair to `put_pair`.
+pub(super) fn put_event_field(
+    event: &KeyEvent,
+    previous: Option<&KvRecord>,
+    out: &mut Vec<u8>,
+    mut put_pair: impl FnMut(&Bytes, &mut Vec<u8>),
+) {
+    encode_key(field::EVENTS, WireType::LengthDelimited, out);
+    encode_varint(
+        event_len(event, previous.map(|it| it.encoded().len())) as u64,
+        out,
+    );
+    if event.is_delete() {
+        encode_key(field::TYPE, WireType::Varint, out);
+        encode_varint(EventType::Delete as u64, out);
+    }
+    for (number, pair) in [(field::KV, Some(&event.record)), (field::PREV_KV, previous)] {
+        if let Some(pair) = pair {
+            encode_key(number, WireType::LengthDelimited, out);
+            encode_varint(pair.encoded().len() as u64, out);
+            put_pair(pair.encoded(), out);
+        }
+    }
 }
 
-fn put_bytes_field(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
-    encode_key(number, WireType::LengthDelimited, out);
-    encode_varint(bytes.len() as u64, out);
-    out.put_slice(bytes);
+pub(super) fn event_field_len(event: &KeyEvent, previous_bytes: Option<usize>) -> usize {
+    field_len(event_len(event, previous_bytes))
+}
+
+fn event_len(event: &KeyEvent, previous_bytes: Option<usize>) -> usize {
+    let type_bytes = if event.is_delete() { TAG_BYTES + 1 } else { 0 };
+    type_bytes + field_len(event.record.encoded().len()) + previous_bytes.map_or(0, field_len)
+}
+
+fn field_len(content_bytes: usize) -> usize {
+    TAG_BYTES + encoded_len_varint(content_bytes as u64) + content_bytes
 }
 
 /// Encoded events, shared by all watchers that receive the same ones.
@@ -95,6 +112,10 @@ impl EncodedEvents {
             ends,
             cached_response: None,
         })
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
     }
 
     pub(super) fn event_count(&self) -> usize {
@@ -153,7 +174,7 @@ impl EncodedEvents {
 }
 
 /// Encoded size of `fragment = true`.
-const FRAGMENT_FLAG_BYTES: usize = TAG_BYTES + 1;
+pub(super) const FRAGMENT_FLAG_BYTES: usize = TAG_BYTES + 1;
 
 /// The events in one fragment of a watch response.
 #[derive(Debug)]

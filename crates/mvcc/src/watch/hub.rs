@@ -1,17 +1,19 @@
 //! The watch state machine: manages streams and watchers, and queues their responses.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::watch_create_request::FilterType;
 use kvorum_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use kvorum_proto::ids::{Moment, Term};
 use kvorum_storage::segment::SegmentDamage;
-use prost::Message as _;
 
-use crate::{Interval, View};
+use crate::{Interval, IntervalEnd, View};
 
-use super::encode::{self, EncodedEvents, EventFragment, HeadAndBody};
+use super::body::DeferralLimits;
+use super::deferred::DeferredEvents;
+use super::encode::{self, HeadAndBody};
 use super::interface::{
     EncodedWatchResponse, WatchHubConfig, WatchHubInput, WatchHubOutput, WatchHubStats,
     WatchResponseKind,
@@ -29,6 +31,11 @@ pub const FRAGMENT_OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// The `watch_id` of responses that concern no particular watcher.
 pub(super) const NO_WATCHER: i64 = -1;
+
+/// The memory of a watcher with a key range of its own, without the keys.
+const WATCHER_BYTES: usize = 550;
+
+const TOO_MANY_WATCHERS: &str = "etcdserver: too many watchers for the memory limit of this member";
 
 /// etcd's texts for rejected create requests.
 mod cancel_reasons {
@@ -64,6 +71,10 @@ pub struct WatchHub {
     /// The last history page read, cached for other streams that catch up from the same revision.
     pub(super) cached_page: Option<EventPage>,
     pub(super) uses_small_pages: bool,
+    pub(super) deferral: DeferralLimits,
+    pub(super) memory_left: usize,
+    /// The estimated memory of all watchers.
+    pub(super) watcher_bytes: usize,
     /// When each watch stream's next progress notification is due.
     pub(super) timers: BTreeSet<(Moment, SlabKey<HubStream>)>,
     /// Number of random jitter values drawn so far for progress timers.
@@ -92,6 +103,9 @@ impl WatchHub {
             last_served_stream: SlabKey::MIN,
             cached_page: None,
             uses_small_pages: false,
+            deferral: DeferralLimits::default(),
+            memory_left: usize::MAX,
+            watcher_bytes: 0,
             timers: BTreeSet::new(),
             draws: 0,
             outputs: VecDeque::new(),
@@ -144,6 +158,20 @@ impl WatchHub {
             self.counts.pending_events -= message.events;
         }
         output
+    }
+
+    /// Lets go of the store and of spare capacity, if no stream is open. A view must precede the next stream.
+    pub fn release_memory_if_unused(&mut self) {
+        if self.streams.len() == 0 && self.outputs.is_empty() && !self.stopped {
+            *self = Self {
+                term: self.term,
+                leader: self.leader,
+                now: self.now,
+                draws: self.draws,
+                counts: self.counts,
+                ..Self::new(self.config.clone(), View::default())
+            };
+        }
     }
 
     /// Returns statistics for metrics.
@@ -199,13 +227,13 @@ impl WatchHub {
         match self.validate_create_and_allocate_watch_id(slot, &request, denied) {
             Ok((id, interval)) => {
                 response.watch_id = id;
-                self.send_response(slot, WatchResponseKind::Control, &response, None);
+                self.send_response(slot, WatchResponseKind::Control, &response);
                 self.add_watcher(slot, id, interval, &request, current);
             }
             Err(reason) => {
                 response.canceled = true;
                 response.cancel_reason = reason;
-                self.send_response(slot, WatchResponseKind::Control, &response, None);
+                self.send_response(slot, WatchResponseKind::Control, &response);
             }
         }
     }
@@ -225,6 +253,10 @@ impl WatchHub {
         }
         let interval = interval_from_request(&request.key, &request.range_end)
             .ok_or_else(|| cancel_reasons::EMPTY_RANGE.to_owned())?;
+        if self.watcher_bytes + watcher_bytes(&interval) > self.config.watcher_bytes_max {
+            self.counts.refused_watchers += 1;
+            return Err(TOO_MANY_WATCHERS.to_owned());
+        }
         let id = (self.streams[stream].allocate_watch_id(request.watch_id))
             .ok_or_else(|| cancel_reasons::DUPLICATE_ID.to_owned())?;
         Ok((id, interval))
@@ -243,6 +275,7 @@ impl WatchHub {
             0 => (current + 1, current),
             requested => (requested, requested),
         };
+        self.watcher_bytes += watcher_bytes(&interval);
         let target = self.targets.acquire_for_watcher(interval);
         let watcher = self.watchers.insert(WatcherState {
             stream,
@@ -301,7 +334,7 @@ impl WatchHub {
         let mut response = self.new_response(self.view.current_revision(), id);
         response.canceled = true;
         response.cancel_reason = reason;
-        self.send_response(stream, WatchResponseKind::Control, &response, None);
+        self.send_response(stream, WatchResponseKind::Control, &response);
     }
 
     pub(super) fn remove_watcher(&mut self, slot: SlabKey<WatcherState>) {
@@ -309,6 +342,7 @@ impl WatchHub {
         self.set_watcher_next_revision(slot, i64::MAX);
         let watcher = self.watchers.remove(slot);
         self.targets[watcher.target].synced.remove(&slot);
+        self.watcher_bytes -= watcher_bytes(&self.targets[watcher.target].interval);
         self.targets.release_for_watcher(watcher.target);
         self.streams[watcher.stream].watchers.remove(&watcher.id);
     }
@@ -405,63 +439,30 @@ impl WatchHub {
         }
     }
 
-    /// Sends events to a watcher, fragmenting a large response if the watcher allows it.
-    pub(super) fn send_events(&mut self, slot: SlabKey<WatcherState>, body: &mut EncodedEvents) {
-        self.watchers[slot].idle = false;
-        let WatcherState {
-            stream,
-            id,
-            fragment,
-            ..
-        } = self.watchers[slot];
-        let mut head = self.new_response(self.live_revision, id);
-        if !fragment {
-            let message = body.encode_response(&head);
-            self.queue_encoded_response(
-                stream,
-                WatchResponseKind::Events,
-                body.event_count(),
-                message,
-            );
-            return;
-        }
-        let limit = self.config.message_bytes_max;
-        for part in body.split_into_fragments(head.encoded_len(), limit) {
-            head.fragment = part.fragment;
-            self.send_response(stream, WatchResponseKind::Events, &head, Some(part));
-        }
-    }
-
     pub(super) fn send_response(
         &mut self,
         slot: SlabKey<HubStream>,
         kind: WatchResponseKind,
         head: &WatchResponse,
-        fragment: Option<EventFragment>,
     ) {
-        let (events, bytes) = fragment.map_or((0, Bytes::new()), |fragment| {
-            (fragment.event_count, fragment.bytes)
-        });
-        self.queue_encoded_response(
-            slot,
-            kind,
-            events,
-            encode::encode_head_and_body(head, bytes),
-        );
+        let message = encode::encode_head_and_body(head, Bytes::new());
+        self.queue_encoded_response(slot, kind, 0, message, None);
     }
 
-    fn queue_encoded_response(
+    pub(super) fn queue_encoded_response(
         &mut self,
         slot: SlabKey<HubStream>,
         kind: WatchResponseKind,
         events: usize,
         (head, body): HeadAndBody,
+        deferred: Option<Arc<DeferredEvents>>,
     ) {
         let message = EncodedWatchResponse {
             stream: self.streams[slot].id,
             kind,
             head,
             body,
+            deferred,
             events,
         };
         self.counts.pending_events += events;
@@ -472,4 +473,12 @@ impl WatchHub {
         }
         self.outputs.push_back(WatchHubOutput::Message(message));
     }
+}
+
+fn watcher_bytes(keys: &Interval) -> usize {
+    let end = match &keys.end {
+        IntervalEnd::Before(end) => end.len(),
+        IntervalEnd::Single | IntervalEnd::Unbounded => 0,
+    };
+    WATCHER_BYTES + keys.start.len() + end
 }

@@ -1,5 +1,6 @@
 //! The watch hub's configuration, inputs and outputs.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use kvorum_storage::segment::SegmentDamage;
 
 use crate::{EventBatch, View};
 
+use super::deferred::DeferredEvents;
 use super::stream::{MessagesAndBytes, StreamId};
 
 /// Default interval between progress notifications.
@@ -32,6 +34,8 @@ pub struct WatchHubConfig {
     pub progress_interval: Duration,
     /// How long a stream that requires a leader survives without one. etcd uses three election timeouts.
     pub leaderless_max: Duration,
+    /// The memory that watchers may take; further ones are refused.
+    pub watcher_bytes_max: usize,
     /// Random seed for the jitter of progress notifications.
     pub seed: u64,
 }
@@ -111,7 +115,7 @@ pub enum WatchHubInput {
 }
 
 /// An output of the watch hub.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub enum WatchHubOutput {
     /// A response to send on a watch stream. Each stream's responses are in order.
     Message(EncodedWatchResponse),
@@ -124,8 +128,8 @@ pub enum WatchHubOutput {
     Damaged(SegmentDamage),
 }
 
-/// An encoded `WatchResponse`: `head`, then `body`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// An encoded `WatchResponse`: `head`, then `body` or `deferred`.
+#[derive(Clone, Debug)]
 pub struct EncodedWatchResponse {
     /// The stream to send the response on.
     pub stream: StreamId,
@@ -135,6 +139,8 @@ pub struct EncodedWatchResponse {
     pub head: Bytes,
     /// Large events, shared with other watchers' responses. Empty if they are in `head`.
     pub body: Bytes,
+    /// Events that are too large to encode before they are sent.
+    pub deferred: Option<Arc<DeferredEvents>>,
     /// Number of events in the response.
     pub events: usize,
 }
@@ -142,7 +148,20 @@ pub struct EncodedWatchResponse {
 impl EncodedWatchResponse {
     /// Size without framing, as counted by [`WatchHubInput::WindowFreed`].
     pub fn encoded_len(&self) -> usize {
-        self.head.len() + self.body.len()
+        self.head.len() + self.body.len() + self.deferred.as_ref().map_or(0, |it| it.bytes)
+    }
+
+    /// The whole response in one buffer.
+    ///
+    /// # Errors
+    ///
+    /// [`SegmentDamage`] if a segment is corrupt.
+    pub fn to_bytes(&self) -> Result<Bytes, SegmentDamage> {
+        let mut whole = [&self.head[..], &self.body[..]].concat();
+        for chunk in self.deferred.iter().flat_map(DeferredEvents::chunks) {
+            whole.extend_from_slice(&chunk?);
+        }
+        Ok(whole.into())
     }
 }
 
@@ -172,4 +191,6 @@ pub struct WatchHubStats {
     pub pending_events: usize,
     /// Total number of events sent.
     pub events_total: u64,
+    /// Total number of watchers that were refused for lack of memory.
+    pub refused_watchers: u64,
 }

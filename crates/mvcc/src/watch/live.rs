@@ -7,6 +7,7 @@ use kvorum_storage::segment::SegmentDamage;
 
 use crate::{EventBatch, HistoryPageLimits, StoreReadError, View};
 
+use super::body::{MatchedEvents, match_large_revision};
 use super::hub::WatchHub;
 use super::page::EventPage;
 use super::slab::SlabKey;
@@ -23,23 +24,35 @@ pub(super) const PAGE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of events and responses in one step of replaying revisions that the watch hub missed.
 const GAP_STEP_MAX: usize = 10_000;
 
-pub(super) const PAGE_BOUNDS: HistoryPageLimits = HistoryPageLimits {
-    revisions_max: PAGE_REVISIONS_MAX,
-    bytes_max: PAGE_BYTES_MAX,
-};
-
 impl WatchHub {
+    pub(super) fn page_limits(&self) -> HistoryPageLimits {
+        HistoryPageLimits {
+            revisions_max: PAGE_REVISIONS_MAX,
+            bytes_max: PAGE_BYTES_MAX,
+            revision_events_max: self.deferral.revision_events_max,
+        }
+    }
+
     /// Delivers the batches that directly follow the live revision. Any other is a duplicate or comes after a
     /// gap, in which case [`WatchHub::catch_up`] reads it from the history.
     pub(super) fn handle_event_batches(&mut self, batches: &[EventBatch], view: View) {
         self.update_view_if_newer(view);
         for batch in batches {
-            if batch.revision == self.live_revision + 1
-                && batch.revision <= self.view.current_revision()
+            if batch.revision != self.live_revision + 1
+                || batch.revision > self.view.current_revision()
             {
-                let result = self.deliver_to_synced_watchers(batch);
-                self.stop_if_damaged(result);
+                continue;
             }
+            let result =
+                if batch.omitted == 0 && batch.events.len() <= self.deferral.revision_events_max {
+                    self.deliver_to_synced_watchers(batch)
+                } else if batch.revision >= self.view.compact_revision() {
+                    self.deliver_large_revision(batch.revision).map(drop)
+                } else {
+                    // Its events are gone. As a gap, it cancels its watchers.
+                    continue;
+                };
+            self.stop_if_damaged(result);
         }
     }
 
@@ -49,11 +62,18 @@ impl WatchHub {
 
     /// Delivers one page of missed revisions. Returns the cost in events and responses.
     pub(super) fn replay_missed_revisions(&mut self) -> usize {
-        let history = match self.view.history_page(self.live_revision + 1, PAGE_BOUNDS) {
+        let history = match self
+            .view
+            .history_page(self.live_revision + 1, self.page_limits())
+        {
             Ok(history) => history,
             Err(StoreReadError::Damaged(damage)) => return self.stop_on_damage(damage),
             Err(_) => return self.skip_compacted_revisions(),
         };
+        if let Some(revision) = history.large_revision(&self.view) {
+            let cost = self.deliver_large_revision(revision);
+            return cost.unwrap_or_else(|damage| self.stop_on_damage(damage));
+        }
         let outputs_before = self.outputs.len();
         let mut events = 0;
         for batch in &history.batches {
@@ -91,7 +111,7 @@ impl WatchHub {
         self.live_revision = batch.revision;
         let mut matches: Vec<(SlabKey<WatchTarget>, usize)> = Vec::new();
         for (index, event) in batch.events.iter().enumerate() {
-            self.targets
+            (self.targets.by_key())
                 .for_each_containing(event.record.key(), |target| matches.push((target, index)));
         }
         if matches.is_empty() {
@@ -104,26 +124,32 @@ impl WatchHub {
             std::slice::from_ref(batch),
         );
         let mut event_indices = Vec::new();
-        let mut blocked = Vec::new();
         for matched in matches.chunk_by(|one, other| one.0 == other.0) {
             event_indices.clear();
             event_indices.extend(matched.iter().map(|(_, index)| *index));
-            self.deliver_to_target(matched[0].0, &mut page, &event_indices, &mut blocked)?;
-        }
-        for watcher in blocked {
-            self.set_watcher_next_revision(watcher, batch.revision);
+            self.deliver_to_target(
+                matched[0].0,
+                MatchedEvents::InPage(&mut page, &event_indices),
+            )?;
         }
         Ok(())
     }
 
-    /// Sends events to the synced watchers of one key range. Those with a full flow control window are added
-    /// to `blocked`.
+    /// Returns the cost in events.
+    fn deliver_large_revision(&mut self, revision: i64) -> Result<usize, SegmentDamage> {
+        self.live_revision = revision;
+        let (matched, cost) = match_large_revision(&self.view, revision, self.targets.by_key())?;
+        for (target, records) in matched {
+            self.deliver_to_target(target, MatchedEvents::Among(records))?;
+        }
+        Ok(cost)
+    }
+
+    /// Sends events to the synced watchers of one key range. Those with a full flow control window fall behind.
     fn deliver_to_target(
         &mut self,
         target: SlabKey<WatchTarget>,
-        page: &mut EventPage,
-        event_indices: &[usize],
-        blocked: &mut Vec<SlabKey<WatcherState>>,
+        mut matched: MatchedEvents<'_>,
     ) -> Result<(), SegmentDamage> {
         let watchers: Vec<_> = self.targets[target].synced.iter().copied().collect();
         let mut bodies = BTreeMap::new();
@@ -140,14 +166,14 @@ impl WatchHub {
             let body = match bodies.entry(selection) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
-                    entry.insert(page.encode_events(event_indices, selection, &self.view)?)
+                    entry.insert(self.prepare_events(&mut matched, target, selection)?)
                 }
             };
             let Some(body) = body else { continue };
             if self.streams[stream].is_window_open() {
-                self.send_events(slot, body);
+                self.send_events(slot, body)?;
             } else {
-                blocked.push(slot);
+                self.set_watcher_next_revision(slot, self.live_revision);
             }
         }
         Ok(())

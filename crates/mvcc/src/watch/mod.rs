@@ -17,7 +17,8 @@
 //!
 //! Watchers of the same keys share a **target**. Events are matched against targets: single keys in a map,
 //! ranges in an interval tree. An event is encoded at most twice, with and without its previous pair.
-//! Watchers that receive the same events share one response body.
+//! Watchers that receive the same events share one response body. A large one is encoded only while it is sent
+//! ([`DeferredEvents`]).
 //!
 //! # Example
 //!
@@ -40,7 +41,9 @@
 //! Source: etcd v3.7.1, `server/storage/mvcc/watchable_store.go` and
 //! `server/etcdserver/api/v3rpc/watch.go`.
 
+mod body;
 mod catch_up;
+mod deferred;
 mod encode;
 mod hub;
 mod interface;
@@ -56,6 +59,7 @@ mod targets;
 #[cfg(test)]
 mod tests;
 
+pub use deferred::DeferredEvents;
 pub use hub::{FRAGMENT_OVERHEAD_BYTES, WatchHub};
 pub use interface::{
     EncodedWatchResponse, PROGRESS_INTERVAL_DEFAULT, PROGRESS_INTERVAL_MIN, WatchHubConfig,

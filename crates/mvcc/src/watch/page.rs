@@ -1,9 +1,11 @@
 //! A page of watch events that caches their encodings, with and without `prev_kv`.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use kvorum_storage::segment::SegmentDamage;
 
-use crate::{EventBatch, KeyEvent, View};
+use crate::{EventBatch, KeyEvent, Revision, View};
 
 use super::encode::{self, EncodedEvents};
 
@@ -16,7 +18,7 @@ pub(super) struct EventFilter {
 }
 
 impl EventFilter {
-    fn matches(self, event: &KeyEvent) -> bool {
+    pub(super) fn matches(self, event: &KeyEvent) -> bool {
         if event.is_delete() {
             self.deletes
         } else {
@@ -31,6 +33,14 @@ struct EventWithCachedEncodings {
     event: KeyEvent,
     plain: Option<Bytes>,
     with_previous: Option<Bytes>,
+}
+
+/// The result of [`EventPage::encode_events`].
+pub(super) enum PageEncoding {
+    /// `None` if no event passes the filter.
+    Done(Option<EncodedEvents>),
+    /// The events are among these records.
+    TooLarge(RangeInclusive<Revision>),
 }
 
 /// The events of revisions `from..next`, in order.
@@ -86,7 +96,7 @@ impl EventPage {
         self.entries[index].revision
     }
 
-    /// Encodes the given events that pass the filter. Returns `None` if none do.
+    /// Encodes the given events that pass the filter, unless they exceed `bytes_max`.
     ///
     /// # Errors
     ///
@@ -96,34 +106,61 @@ impl EventPage {
         event_indices: &[usize],
         filter: EventFilter,
         view: &View,
-    ) -> Result<Option<EncodedEvents>, SegmentDamage> {
+        bytes_max: usize,
+    ) -> Result<PageEncoding, SegmentDamage> {
+        let (Some(first), Some(last)) = (event_indices.first(), event_indices.last()) else {
+            return Ok(PageEncoding::Done(None));
+        };
+        let [first, last] =
+            [first, last].map(|index| self.entries[*index].event.record.mod_revision());
+        // A live revision may be compacted already, and then exists only here. It has no previous pairs either.
+        let mut bytes_left = if first.main < view.compact_revision() {
+            usize::MAX
+        } else {
+            bytes_max
+        };
         let mut events = Vec::with_capacity(event_indices.len());
         for index in event_indices {
             let entry = &mut self.entries[*index];
-            if filter.matches(&entry.event) {
-                events.push(entry.encode_cached(filter.prev_kv, view)?);
+            if !filter.matches(&entry.event) {
+                continue;
             }
+            let Some(encoded) = entry.encode_cached(filter.prev_kv, view, bytes_left)? else {
+                return Ok(PageEncoding::TooLarge(first..=last));
+            };
+            bytes_left -= encoded.len();
+            events.push(encoded);
         }
-        Ok(EncodedEvents::concat(&events))
+        Ok(PageEncoding::Done(EncodedEvents::concat(&events)))
     }
 }
 
 impl EventWithCachedEncodings {
-    fn encode_cached(&mut self, with_prev_kv: bool, view: &View) -> Result<Bytes, SegmentDamage> {
+    /// Returns `None` if the event exceeds `bytes_max`.
+    fn encode_cached(
+        &mut self,
+        with_prev_kv: bool,
+        view: &View,
+        bytes_max: usize,
+    ) -> Result<Option<Bytes>, SegmentDamage> {
         let event = &self.event;
         // An event that creates a key has no previous pair, so its encoding is the same with and without
         // `prev_kv`.
-        if !with_prev_kv || event.is_create() {
-            let plain = self
-                .plain
-                .get_or_insert_with(|| encode::encode_event_field(event, None));
-            return Ok(plain.clone());
+        let needs_previous = with_prev_kv && !event.is_create();
+        let cached = match needs_previous {
+            true => &mut self.with_previous,
+            false => &mut self.plain,
+        };
+        if cached.is_none() {
+            let previous = match needs_previous {
+                true => view.previous_pair(event)?,
+                false => None,
+            };
+            let previous_bytes = previous.as_ref().map(|it| it.encoded().len());
+            if encode::event_field_len(event, previous_bytes) <= bytes_max {
+                *cached = Some(encode::encode_event_field(event, previous.as_ref()));
+            }
         }
-        if let Some(encoded) = &self.with_previous {
-            return Ok(encoded.clone());
-        }
-        let encoded = encode::encode_event_field(event, view.previous_pair(event)?.as_ref());
-        self.with_previous = Some(encoded.clone());
-        Ok(encoded)
+        Ok(cached.clone().filter(|encoded| encoded.len() <= bytes_max))
     }
 }

@@ -70,7 +70,7 @@ impl WatchHub {
             && watchers.all(|watcher| watcher.min_progress_revision <= self.live_revision);
         if synced {
             let notification = self.new_response(self.live_revision, NO_WATCHER);
-            self.send_response(slot, WatchResponseKind::Progress, &notification, None);
+            self.send_response(slot, WatchResponseKind::Progress, &notification);
         }
     }
 
@@ -112,7 +112,7 @@ impl WatchHub {
                 && watcher.min_progress_revision <= self.live_revision;
             if was_idle && synced && self.streams[stream].is_window_open() {
                 let notification = self.new_response(self.live_revision, self.watchers[slot].id);
-                self.send_response(stream, WatchResponseKind::Progress, &notification, None);
+                self.send_response(stream, WatchResponseKind::Progress, &notification);
             }
         }
         if needs_timer {

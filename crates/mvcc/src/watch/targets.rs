@@ -139,8 +139,8 @@ impl WatchTargets {
         }
     }
 
-    pub(super) fn for_each_containing(&self, key: &[u8], visit: impl FnMut(SlabKey<WatchTarget>)) {
-        self.index.for_each_containing(key, visit);
+    pub(super) fn by_key(&self) -> &IntervalIndex<SlabKey<WatchTarget>> {
+        &self.index
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (SlabKey<WatchTarget>, &WatchTarget)> {

@@ -48,6 +48,39 @@ pub struct UsageRow {
     pub history_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotasRequest {
+    /// List the limits that concern keys with this prefix; empty = all.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotasResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    /// In the order of their prefixes.
+    #[prost(message, repeated, tag = "2")]
+    pub quotas: ::prost::alloc::vec::Vec<PrefixQuota>,
+}
+/// A row of `--kvorum-quota-file`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrefixQuota {
+    /// The limits apply to all keys with this prefix.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// Size of the keys with their history, counted as for the store's quota.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// Limit on `bytes`, if there is one.
+    #[prost(uint64, optional, tag = "3")]
+    pub bytes_max: ::core::option::Option<u64>,
+    /// Number of existing keys.
+    #[prost(uint64, tag = "4")]
+    pub keys: u64,
+    /// Limit on `keys`, if there is one.
+    #[prost(uint64, optional, tag = "5")]
+    pub keys_max: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HistoryRequest {
     /// The key, or the start of the range.
     #[prost(bytes = "bytes", tag = "1")]

@@ -56,9 +56,13 @@ pub(super) fn wal_options(config: &Config) -> wal::WalOptions {
         0 => usize::MAX,
         files => usize::try_from(files).unwrap_or(usize::MAX),
     };
+    let (memory, defaults) = (MemoryPlan::new(config), wal::WalOptions::default());
+    // Files that are kept only for operators would take memory from the data.
+    let keeps_spare_files = !memory.is_on_tmpfs || max_wals == usize::MAX;
     wal::WalOptions {
-        max_wals,
-        ..wal::WalOptions::default()
+        max_wals: if keeps_spare_files { max_wals } else { 1 },
+        file_bytes: defaults.file_bytes.min(memory.wal_file_bytes_max()),
+        ..defaults
     }
 }
 
@@ -68,6 +72,7 @@ pub fn checkpoint_policy(config: &Config) -> CheckpointPolicy {
     CheckpointPolicy {
         entries_min: config.snapshot_count,
         interval: config.kvorum_checkpoint_pause.to_duration(),
+        replay_bytes_max: MemoryPlan::new(config).replay_bytes_max(),
         ..CheckpointPolicy::default()
     }
 }

@@ -90,7 +90,10 @@ async fn compact_and_log(member: &MemberHandle, retention: Retention, revision: 
     true
 }
 
-async fn propose_compaction(member: &MemberHandle, revision: i64) -> Result<(), RequestError> {
+pub(super) async fn propose_compaction(
+    member: &MemberHandle,
+    revision: i64,
+) -> Result<(), RequestError> {
     let request = CompactionRequest {
         revision,
         physical: false,

@@ -33,8 +33,7 @@ pub async fn time_to_live(
     retry_until_timeout(member, attempt).await
 }
 
-/// Reads a lease's remaining TTL locally. Used if this member became leader while the request was being
-/// forwarded.
+/// Reads a lease's remaining TTL on the leader.
 async fn local_time_to_live(
     member: &MemberHandle,
     request: &LeaseTimeToLiveRequest,

@@ -1,6 +1,7 @@
 //! Work on the cluster as a whole: membership, leadership, versions, compaction and corruption checks.
 
 pub mod auto_compaction;
+pub mod compact_when_full;
 pub mod corruption;
 pub(crate) mod keep_alives;
 mod leader_calls;

@@ -18,6 +18,7 @@ use kvorum_member::checkpoint::{JobObserver, StateJob, StateJobDone, StateJobExe
 use kvorum_mvcc::{ReplacedRuns, StoreJob};
 use kvorum_storage::checkpoint::CheckpointFileError;
 use kvorum_storage::vfs::Vfs;
+use kvorum_threads::free_memory;
 use tracing::{info, warn};
 
 use crate::commands::command::CoreCommand;
@@ -130,7 +131,7 @@ fn spawn_deallocation_thread() -> std::io::Result<Sender<ReplacedRuns>> {
     let (free, freed) = channel::<ReplacedRuns>();
     kvorum_threads::spawn("free", move || {
         lower_priority();
-        freed.into_iter().for_each(drop);
+        std::iter::from_fn(|| free_memory::recv(&freed)).for_each(drop);
     })?;
     Ok(free)
 }
@@ -146,7 +147,9 @@ struct CheckpointJobQueue {
 
 impl CheckpointJobQueue {
     fn next(&mut self) -> Option<StateJob> {
-        self.waiting.pop_front().or_else(|| self.jobs.recv().ok())
+        self.waiting
+            .pop_front()
+            .or_else(|| free_memory::recv(&self.jobs))
     }
 
     /// File removals need no disk space, so they may overtake other jobs.

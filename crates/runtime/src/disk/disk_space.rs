@@ -18,6 +18,7 @@ use tokio::runtime::Handle;
 use tracing::{info, warn};
 
 use crate::MemberHandle;
+use crate::memory::MemoryPlan;
 use recovery::NoSpaceRecoveryDriver;
 use segment_cleanup::RetiredSegmentCleaner;
 
@@ -37,6 +38,7 @@ pub struct DiskSpaceMonitor {
     /// Whether the previous run released its reserved disk space because free space was low.
     was_low: bool,
     previous_free_bytes: u64,
+    memory: MemoryPlan,
 }
 
 #[derive(Clone, Debug)]
@@ -46,6 +48,7 @@ struct FreeSpaceSample {
     free: FreeBytesAndInodes,
     needs: SpaceRequirements,
     is_cleaning_due: bool,
+    is_filling: bool,
 }
 
 impl DiskSpaceMonitor {
@@ -55,7 +58,7 @@ impl DiskSpaceMonitor {
     /// # Errors
     ///
     /// If free space cannot be read, or the reserve cannot be released.
-    pub fn open(state: &Path, log: &Path) -> io::Result<Self> {
+    pub fn open(state: &Path, log: &Path, memory: MemoryPlan) -> io::Result<Self> {
         let reserve = DiskReserve::new(OsVfs::default(), state);
         let is_held = reserve.is_allocated()?;
         let mut monitor = Self {
@@ -65,6 +68,7 @@ impl DiskSpaceMonitor {
             space: DiskSpaceTracker::new(is_held),
             was_low: !is_held && state.exists(),
             previous_free_bytes: 0,
+            memory,
         };
         if is_held {
             let sample = monitor.measure_free_space(0)?;
@@ -96,7 +100,10 @@ impl DiskSpaceMonitor {
         // The WAL directory does not exist before the first start.
         let log = disk(&self.wal_path).unwrap_or(state);
         let total = state.1.fieldwise_min(log.1);
-        let needs = SpaceRequirements::new(total, stored_bytes);
+        let mut needs = SpaceRequirements::new(total, stored_bytes);
+        if self.memory.is_on_tmpfs {
+            needs.reserve_bytes = needs.reserve_bytes.min(self.memory.percent(3));
+        }
         let is_log = log.0.bytes < state.0.bytes || log.0.files < state.0.files;
         Ok(FreeSpaceSample {
             path: if is_log {
@@ -108,6 +115,7 @@ impl DiskSpaceMonitor {
             free: state.0.fieldwise_min(log.0),
             needs,
             is_cleaning_due: false,
+            is_filling: needs.is_filling(state.0.bytes, state.1.bytes, stored_bytes),
         })
     }
 
@@ -174,7 +182,8 @@ fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMo
                 RETRY_DELAY
             }
         };
-        if monitor.space.is_tight() {
+        let are_files_short = monitor.memory.is_on_tmpfs && member.memory().pressure().is_tight();
+        if monitor.space.is_tight() || member.is_disk_filling() || are_files_short {
             cleaner.start_cleanup_if_due(member);
         }
         recovery.check_usage_and_recover(member, monitor.space.is_low());
@@ -191,6 +200,7 @@ fn publish_disk_space_to_core_and_metrics(
     let metrics = member.metrics();
     metrics.disk_free.set(sample.free.bytes as f64);
     metrics.disk_reserve.set(space.reserve_bytes() as f64);
+    member.set_disk_filling(sample.is_filling);
     member.set_disk_space_low(space.is_low());
     let is_tight = space.is_tight();
     let has_changed = is_tight != reporter.is_tight || space.is_low() != reporter.is_low;

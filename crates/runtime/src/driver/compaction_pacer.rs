@@ -43,6 +43,10 @@ impl CompactionPacer {
         self.next
     }
 
+    pub(crate) fn skip_pause(&mut self, now: Moment) {
+        self.next = now + Duration::from_nanos(1);
+    }
+
     pub(crate) fn schedule_next_slice(&mut self, now: Moment, removed_records: u64) {
         let divisor = if removed_records == 0 {
             SCAN_PAUSE_DIVISOR

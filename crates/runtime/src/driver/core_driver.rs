@@ -54,6 +54,7 @@ impl SharedCoreDriver {
             .lock_core()
             .and_then(|mut guard| guard.insert(core).run_first_iteration());
         while let Some(timeout) = sleep {
+            kvorum_threads::free_memory::release_if_due();
             let first = match commands.recv_timeout(timeout) {
                 Ok(command) => Some(command),
                 Err(RecvTimeoutError::Timeout) => None,

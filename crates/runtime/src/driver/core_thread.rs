@@ -6,6 +6,7 @@
 //! of syncs.
 
 mod cluster_log;
+mod idle_memory;
 mod outputs;
 mod stages;
 mod stalled_disk;
@@ -36,6 +37,7 @@ use crate::disk::checkpoint_threads::CheckpointThreads;
 use crate::disk::wal_threads::WalThreads;
 use crate::driver::compaction_pacer::CompactionPacer;
 use crate::driver::timeouts;
+use crate::memory::MemoryPressure;
 use crate::peer::{PeerLinks, PendingFlush};
 use crate::telemetry::heartbeats::LateHeartbeatDetector;
 use crate::telemetry::measure;
@@ -111,6 +113,8 @@ pub(crate) struct CoreThread {
     next_token: u64,
     next_tick: Moment,
     compaction: CompactionPacer,
+    memory_pressure: Arc<MemoryPressure>,
+    idleness: idle_memory::Idleness,
     leader: MemberId,
     /// When this member learned of the latest leader.
     leader_elected_at: Option<Instant>,
@@ -171,7 +175,7 @@ impl CoreThread {
         (published, queue): (Arc<PublishedState>, Arc<CommandQueue>),
         links: PeerLinks,
         clock: MonotonicClock,
-        settings: CoreSettings,
+        (settings, memory_pressure): (CoreSettings, Arc<MemoryPressure>),
         (wal_threads, checkpoint_threads): (WalThreads, CheckpointThreads),
         entry_sink: Option<EntrySink>,
     ) -> Self {
@@ -202,6 +206,8 @@ impl CoreThread {
             next_token: 0,
             next_tick: clock.now() + settings.tick,
             compaction,
+            memory_pressure,
+            idleness: idle_memory::Idleness::default(),
             leader: MemberId(0),
             leader_elected_at: None,
             heartbeats: LateHeartbeatDetector::default(),
@@ -417,6 +423,8 @@ impl CoreThread {
         if !self.proposals.is_empty() && !self.should_hold_proposals(now) {
             self.core.propose(&mut self.proposals);
         }
+        self.core
+            .set_memory_critical(self.memory_pressure.is_critical());
         self.tick_if_due(now);
         let mut apply_time = Duration::ZERO;
         while let Some(machine) = self.next_ready_machine(now, apply_time) {
@@ -467,8 +475,13 @@ impl CoreThread {
         );
         measure::record_compaction_step(self.published.metrics(), elapsed);
         let removed = self.core.applied_state().store_counters().compacted_records - before;
-        self.compaction
-            .schedule_next_slice(self.clock.now(), removed);
+        // Requests still get their turn between two slices.
+        match self.memory_pressure.is_tight() {
+            true => self.compaction.skip_pause(self.clock.now()),
+            false => self
+                .compaction
+                .schedule_next_slice(self.clock.now(), removed),
+        }
     }
 
     fn update_metrics(&mut self) {
@@ -495,6 +508,7 @@ impl CoreThread {
                 &self.core,
                 now.since(self.last_checkpoint_at),
             );
+            self.release_unused_memory();
         }
     }
 

@@ -22,7 +22,7 @@ const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl MemberHandle {
     /// Runs `query` on the core thread, between two steps. Returns `None` if the member is stopping.
-    pub(crate) async fn query_core<T: Send + 'static>(
+    pub async fn query_core<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Core) -> T + Send + 'static,
     ) -> Option<T> {

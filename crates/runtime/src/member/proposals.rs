@@ -8,6 +8,7 @@ use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;
 use kvorum_member::check;
 use kvorum_member::cluster::MembershipChange;
+use kvorum_member::compact_when_full::CompactWhenFull;
 use kvorum_member::core;
 use kvorum_member::quota::{self, Quota};
 use kvorum_proto::etcdserverpb::AlarmType;
@@ -156,7 +157,11 @@ impl MemberHandle {
             true => Quota::Bytes(0),
             false => self.0.settings.quota,
         };
-        quota::check(self.stored_bytes(), quota, quota::request_cost(payload)).is_ok()
+        let stored_bytes = self.stored_bytes();
+        if stored_bytes >= CompactWhenFull::threshold_bytes(quota) {
+            self.0.nearly_full.notify_one();
+        }
+        quota::check(stored_bytes, quota, quota::request_cost(payload)).is_ok()
     }
 
     fn add_proposal(
@@ -203,6 +208,20 @@ impl MemberHandle {
                 None
             }
         }
+    }
+
+    /// Waits for a proposal that finds the store near its quota.
+    pub(crate) async fn written_while_nearly_full(&self) {
+        self.0.nearly_full.notified().await;
+    }
+
+    /// Whether the disk will soon be low.
+    pub(crate) fn is_disk_filling(&self) -> bool {
+        self.0.is_disk_filling.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_disk_filling(&self, is_filling: bool) {
+        self.0.is_disk_filling.store(is_filling, Ordering::Relaxed);
     }
 
     /// Records whether disk space is low. If so, raises the cluster-wide NOSPACE alarm, since every member

@@ -1,11 +1,13 @@
-//! Keeps a member within `--kvorum-memory-limit`.
+//! Keeps a member within `--kvorum-memory-limit`; `docs/design/memory.md` has the reasons.
 //!
-//! Traffic gets fixed shares of the limit (`plan`). Data cannot be limited that way, because committed entries must be
-//! applied whoever proposed them. So near the limit the member stops proposing its own clients' writes (`monitor`).
+//! Traffic and buffers get shares of the limit (`plan`). Data cannot be limited that way, because committed entries must
+//! be applied whoever proposed them. So the member stops proposing its own clients' writes while there is still memory
+//! to delete, compact or replace all that it holds (`gate`).
 
-mod monitor;
+mod gate;
 mod plan;
-mod system;
+pub(crate) mod system;
 
-pub use monitor::MemoryMonitor;
+pub use gate::MemoryGate;
+pub(crate) use gate::MemoryPressure;
 pub use plan::MemoryPlan;

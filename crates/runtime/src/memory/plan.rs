@@ -1,7 +1,11 @@
 //! Divides the memory limit between its uses.
 
 use kvorum_config::Config;
+use kvorum_member::apply::ReadView;
 use kvorum_member::consensus::{CATCH_UP_BYTES_MAX, UNAPPLIED_BYTES_MAX};
+use kvorum_member::core::APPLY_SLICE_COST;
+use kvorum_mvcc::RUN_RECORD_BYTES;
+use kvorum_storage::segment::HISTORY_SEGMENT_BYTES;
 use kvorum_transport::BudgetLimits;
 
 use super::system;
@@ -12,12 +16,33 @@ const REQUEST_BYTES_MAX: u64 = 32 << 20;
 /// Writes above this size stop first, so that a flood of them does not hold up small ones.
 const SMALL_WRITE_BYTES_MAX: u64 = 16 << 10;
 
+/// Three parts of a backup's base, which cannot be smaller, and its compression.
+const BACKUP_BASE_BYTES: u64 = 16 << 20;
+
+/// The last tenth of the limit is for the kernel and for buffers, which need this much however small it is.
+const HEADROOM_BYTES_MIN: u64 = 12 << 20;
+
+/// Users and roles are encoded and decoded whole, for each checkpoint, snapshot and start.
+const AUTH_COPIES: u64 = 6;
+
+/// The buffers of one snapshot download.
+const SNAPSHOT_BYTES: u64 = 2 << 20;
+
+/// The memory of a leaf of the key index, with its keys.
+const LEAF_BYTES: u64 = 4 << 10;
+
+/// The memory of an open connection with TLS, and of a streaming call.
+const CONNECTION_BYTES: u64 = 32 << 10;
+const STREAM_BYTES: u64 = 4 << 10;
+
 /// A member's memory limit and its shares.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryPlan {
-    pub(super) limit_bytes: Option<u64>,
-
+    pub(crate) limit_bytes: Option<u64>,
     pub(super) workers: usize,
+    pub(super) has_backup: bool,
+    /// Whether the member's files are in memory too.
+    pub(crate) is_on_tmpfs: bool,
 }
 
 impl MemoryPlan {
@@ -27,12 +52,15 @@ impl MemoryPlan {
         let limit_bytes = config.kvorum_memory_limit.or_else(system::limit_bytes);
         Self {
             limit_bytes: limit_bytes.filter(|bytes| *bytes > 0),
-
             workers: config.worker_threads(),
+            has_backup: !config.kvorum_backup_url.is_empty(),
+            is_on_tmpfs: !system::tmpfs_directories(config).is_empty(),
         }
     }
 
-    pub(super) fn percent(&self, percent: u64) -> u64 {
+    /// This share of the limit in bytes; `u64::MAX` if there is no limit.
+    #[must_use]
+    pub fn percent(&self, percent: u64) -> u64 {
         self.limit_bytes
             .map_or(u64::MAX, |bytes| bytes / 100 * percent)
     }
@@ -46,8 +74,98 @@ impl MemoryPlan {
             request_bytes: self.percent(1).min(REQUEST_BYTES_MAX) as usize,
             waiting_request_bytes: self.percent(15) as usize,
             unsent_bytes: self.percent(20) as usize,
+            connections_while_short: (self.percent(10) / CONNECTION_BYTES) as usize,
+            streams_while_short: (self.percent(10) / STREAM_BYTES) as usize,
             ..BudgetLimits::default()
         }
+    }
+
+    /// A waiting write holds up to [`SMALL_WRITE_BYTES_MAX`]. Larger ones hold a part of `request_bytes` instead.
+    pub(super) fn waiting_writes_max(&self) -> usize {
+        (self.percent(5) / SMALL_WRITE_BYTES_MAX) as usize
+    }
+
+    /// The size of the values that one transaction may write again without sending them.
+    #[must_use]
+    pub fn copied_bytes_max(&self) -> u64 {
+        self.percent(3)
+    }
+
+    /// The number of snapshot downloads that may run at once.
+    #[must_use]
+    pub fn snapshots_max(&self) -> usize {
+        (self.percent(5) / SNAPSHOT_BYTES).clamp(2, 16) as usize
+    }
+
+    /// The memory of all watchers.
+    #[must_use]
+    pub fn watcher_bytes_max(&self) -> usize {
+        self.percent(20) as usize
+    }
+
+    /// The memory of the entries that wait for one peer, or for their upload to the backup.
+    #[must_use]
+    pub fn queue_bytes_max(&self) -> usize {
+        self.percent(8) as usize
+    }
+
+    /// The size and the number of records at which a run is sealed. Six runs can be in memory.
+    pub(crate) fn run_limits(&self) -> (u64, u64) {
+        (
+            self.percent(1).min(HISTORY_SEGMENT_BYTES),
+            self.percent(1) / RUN_RECORD_BYTES,
+        )
+    }
+
+    /// The work of one apply step. Each key that it writes may copy a leaf, which a view still shares.
+    pub(crate) fn apply_slice_cost(&self) -> usize {
+        ((self.percent(2) / LEAF_BYTES) as usize).clamp(256, APPLY_SLICE_COST)
+    }
+
+    /// A start reads one WAL file at a time, and holds the entries after the last two checkpoints.
+    pub(crate) fn wal_file_bytes_max(&self) -> u64 {
+        self.percent(if self.is_on_tmpfs { 3 } else { 10 })
+    }
+
+    pub(crate) fn replay_bytes_max(&self) -> u64 {
+        self.percent(if self.is_on_tmpfs { 3 } else { 8 })
+    }
+
+    /// The memory to keep free, so that the member can delete or compact all its data, or receive it as a snapshot.
+    pub(crate) fn reserved_bytes(&self, view: &ReadView, auth_bytes: u64) -> u64 {
+        // Merges and snapshots write new files before they remove the old ones.
+        let files = if self.is_on_tmpfs {
+            view.keys.quota_bytes()
+        } else {
+            0
+        };
+        let backup = if self.has_backup {
+            BACKUP_BASE_BYTES
+        } else {
+            0
+        };
+        let headroom = HEADROOM_BYTES_MIN.saturating_sub(self.percent(10));
+        view.keys.index_copy_bytes()
+            + view.leases.memory_bytes
+            + AUTH_COPIES * auth_bytes
+            + files
+            + backup
+            + headroom
+    }
+
+    /// From this need on, the member hurries to free memory.
+    pub(crate) fn tight_bytes(&self) -> u64 {
+        self.percent(70)
+    }
+
+    /// From this need on, the member stops its peers' writes, and drops entries that followers may lack.
+    pub(super) fn critical_bytes(&self) -> u64 {
+        self.percent(95)
+    }
+
+    /// The memory that clients may take on top of `needed_bytes`.
+    pub(super) fn spare_bytes(&self, needed_bytes: u64) -> usize {
+        self.percent(92).saturating_sub(needed_bytes) as usize
     }
 
     /// Leaves space for the large requests of seven members, so that they wait there instead of being refused here.
@@ -62,11 +180,11 @@ impl MemoryPlan {
         self.percent(12).min(CATCH_UP_BYTES_MAX)
     }
 
-    /// The most data that one write may add while the process uses `used_bytes`.
-    pub(super) fn write_bytes_max(&self, used_bytes: u64) -> u64 {
-        match used_bytes {
-            used if used >= self.percent(90) => 0,
-            used if used >= self.percent(80) => SMALL_WRITE_BYTES_MAX,
+    /// The most data that one write may add while the used and the reserved memory add up to `needed_bytes`.
+    pub(crate) fn write_bytes_max(&self, needed_bytes: u64) -> u64 {
+        match needed_bytes {
+            needed if needed >= self.percent(90) => 0,
+            needed if needed >= self.percent(80) => SMALL_WRITE_BYTES_MAX,
             _ => u64::MAX,
         }
     }

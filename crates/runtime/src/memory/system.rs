@@ -1,15 +1,54 @@
 //! Asks Linux how much memory the process has and may have.
 
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use kvorum_config::Config;
+
+/// `TMPFS_MAGIC` and `RAMFS_MAGIC` in `linux/magic.h`.
+const IN_MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// Resident memory that the kernel cannot reclaim, or 0 if it is unknown.
-pub(super) fn used_bytes() -> u64 {
+pub(crate) fn anonymous_bytes() -> u64 {
     kibibyte_field(&read(Path::new("/proc/self/status")), "RssAnon:").unwrap_or(0)
 }
 
+/// The member's directories whose files are in memory. None is inside another.
+pub(crate) fn tmpfs_directories(config: &Config) -> Vec<PathBuf> {
+    let (member, wal) = (config.member_directory(), config.wal_directory());
+    // A directory may not exist yet.
+    let is_in_memory = |directory: &PathBuf| {
+        let mut parents = directory.ancestors().chain([Path::new(".")]);
+        let disk = parents.find_map(|path| rustix::fs::statfs(path).ok());
+        disk.is_some_and(|disk| IN_MEMORY_FILE_SYSTEMS.contains(&(disk.f_type as u32)))
+    };
+    let mut directories = Vec::from_iter([member, wal].into_iter().filter(is_in_memory));
+    directories.sort();
+    directories.dedup_by(|inner, outer| inner.starts_with(outer));
+    directories
+}
+
+/// The space of the files in a directory and below it, on the same file system.
+pub(crate) fn file_bytes(directory: &Path) -> u64 {
+    let device = fs::metadata(directory).map(|it| it.dev()).ok();
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let sizes = entries.filter_map(|entry| {
+        let file = entry
+            .metadata()
+            .ok()
+            .filter(|it| Some(it.dev()) == device)?;
+        Some(if file.is_dir() {
+            file_bytes(&entry.path())
+        } else {
+            512 * file.blocks()
+        })
+    });
+    sizes.sum()
+}
+
 /// The lowest limit of the process's cgroup and its parents, or else the physical memory.
-pub(super) fn limit_bytes() -> Option<u64> {
+pub(crate) fn limit_bytes() -> Option<u64> {
     lowest_limit(read)
 }
 
@@ -23,7 +62,7 @@ fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
             [_, "", group] => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..], group),
             [_, "memory", group] => (
                 "/sys/fs/cgroup/memory",
-                &["memory.limit_in_bytes"][..],
+                &["memory.limit_in_bytes", "memory.stat"][..],
                 group,
             ),
             _ => continue,
@@ -33,10 +72,18 @@ fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
             let texts = files
                 .iter()
                 .map(|file| read(&Path::new(mount).join(group).join(file)));
-            limits.extend(texts.filter_map(|text| text.trim().parse::<u64>().ok()));
+            limits.extend(texts.filter_map(|text| limit_in_file(&text)));
         }
     }
     limits.into_iter().min()
+}
+
+fn limit_in_file(text: &str) -> Option<u64> {
+    // In cgroup v1, `memory.stat` also has the limit of parents that a container cannot see.
+    let inherited = text
+        .lines()
+        .find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    inherited.unwrap_or(text).trim().parse().ok()
 }
 
 fn read(path: &Path) -> String {
@@ -58,6 +105,12 @@ mod tests {
             ("0::/a/b", "a/b/memory.max", "500\n", 500),
             ("0::/a/b", "a/memory.high", "500\n", 500),
             ("0::/", "memory.max", "max\n", 2048),
+            (
+                "4:memory:/task/1",
+                "memory/memory.stat",
+                "rss 7\nhierarchical_memory_limit 500\n",
+                500,
+            ),
             ("0::/a", "other/memory.max", "500\n", 2048),
             (
                 "4:memory:/docker/1\n0::/",

@@ -30,6 +30,10 @@ use kvorum_transport::HttpConnection;
 /// Reading from a peer pauses while this many bytes from it are waiting for the core thread.
 const INBOUND_BYTES_MAX: usize = 64 * 1024 * 1024;
 
+fn inbound_bytes_max(local: &LocalMemberContext) -> usize {
+    INBOUND_BYTES_MAX.min(local.outbox_bytes_max)
+}
+
 /// Charged against [`INBOUND_BYTES_MAX`] per message, in addition to its entries.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
 
@@ -94,7 +98,7 @@ impl PeerLink {
             unsent: Mutex::default(),
             pipeline,
             inbound_stream_count: AtomicUsize::new(0),
-            inbound_capacity: Arc::new(Semaphore::new(INBOUND_BYTES_MAX)),
+            inbound_capacity: Arc::new(Semaphore::new(inbound_bytes_max(local))),
             is_listed: AtomicBool::new(false),
             tasks: Mutex::default(),
         }
@@ -314,7 +318,7 @@ impl PeerLink {
         }
         let entries = message.entries.iter().map(|entry| entry.data().len());
         let bytes = MESSAGE_OVERHEAD_BYTES + entries.sum::<usize>();
-        let permits = bytes.min(INBOUND_BYTES_MAX) as u32;
+        let permits = bytes.min(inbound_bytes_max(&self.local)) as u32;
         let permit = Arc::clone(&self.inbound_capacity).acquire_many_owned(permits);
         // The semaphore is never closed.
         let Ok(permit) = permit.await else { return };

@@ -38,6 +38,7 @@ pub(crate) mod history;
 pub(crate) mod leases;
 mod link;
 mod link_tasks;
+pub(crate) mod memory_notices;
 mod outbox;
 mod pipeline;
 mod pool;
@@ -95,8 +96,10 @@ pub(crate) struct LocalMemberContext {
     pub(crate) dialer: Dialer,
     /// A Raft stream is closed after being idle this long (`--raft-read-timeout`).
     pub(crate) read_timeout: Duration,
-    /// Maximum bytes of appends queued per peer.
+    /// Maximum bytes of appends queued per peer, in either direction.
     pub(crate) outbox_bytes_max: usize,
+    /// Whether this member has no memory for more data.
+    pub(crate) is_memory_full: tokio::sync::watch::Receiver<bool>,
     pub(crate) snapshot_installer: Option<Arc<dyn InstallSnapshot>>,
     /// The WAL write latency, used to throttle outgoing snapshots.
     pub(crate) latency: WalLatency,

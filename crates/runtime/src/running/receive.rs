@@ -16,7 +16,6 @@ use kvorum_member::{core, official};
 use kvorum_proto::ids::LogIndex;
 use kvorum_proto::raftpb;
 use kvorum_storage::bolt::ReadAt;
-use kvorum_storage::segment::HISTORY_SEGMENT_BYTES;
 use kvorum_storage::vfs::OsVfs;
 use tokio::sync::mpsc;
 use tracing::{error, info, warn};
@@ -33,6 +32,7 @@ pub(crate) struct SnapshotInstaller {
     pub(crate) queue: Arc<CommandQueue>,
     pub(crate) serves_v2: bool,
     pub(crate) local: LocalIdentity,
+    pub(crate) run_bytes: u64,
     pub(crate) executor: StateJobExecutor<OsVfs>,
     pub(crate) directory: PathBuf,
 }
@@ -61,13 +61,8 @@ impl InstallSnapshot for SnapshotInstaller {
     ) -> Result<bool, SnapshotRejection> {
         let file = File::open(file).map_err(|error| error.to_string())?;
         let (file, index) = (ReceivedDatabaseFile(file), snapshot_index(&message));
-        let state = checkpoint::import_snapshot(
-            &self.executor,
-            file,
-            index,
-            self.local,
-            HISTORY_SEGMENT_BYTES,
-        );
+        let state =
+            checkpoint::import_snapshot(&self.executor, file, index, self.local, self.run_bytes);
         let Some(mut state) =
             state.map_err(|error| self.reject_snapshot_and_stop_if_disk_failed(&error))?
         else {

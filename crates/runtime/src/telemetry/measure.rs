@@ -399,4 +399,5 @@ pub(crate) fn update_watch_gauges(metrics: &Metrics, counts: &WatchHubStats) {
     metrics.slow_watchers.set(counts.slow_watchers as f64);
     metrics.pending_events.set(counts.pending_events as f64);
     metrics.events.raise_to(counts.events_total);
+    metrics.watchers_refused.raise_to(counts.refused_watchers);
 }

@@ -316,6 +316,7 @@ impl Simulation {
         let everything = HistoryPageLimits {
             revisions_max: usize::MAX,
             bytes_max: usize::MAX,
+            revision_events_max: usize::MAX,
         };
         let mut revision = 1;
         self.history.published.clear();

@@ -313,6 +313,7 @@ impl Simulation {
         let everything = HistoryPageLimits {
             revisions_max: usize::MAX,
             bytes_max: usize::MAX,
+            revision_events_max: usize::MAX,
         };
         let history = view.keys.history_page(from, everything);
         process.view = view;

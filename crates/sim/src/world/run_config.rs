@@ -308,6 +308,7 @@ impl RunConfig {
                 entries_min: *files.pick(&[3, 30, 300]),
                 log_bytes_max: *files.pick(&[1 << 10, 64 << 10]),
                 interval: Duration::from_millis(files.between(0, 2_000)),
+                replay_bytes_max: 256 << 10,
             },
             segment_bytes: *files.pick(&[200, 2 << 10, 20 << 10]),
         };
@@ -443,6 +444,7 @@ impl RunConfig {
                     entries_min: 25,
                     log_bytes_max: u64::MAX,
                     interval: Duration::ZERO,
+                    ..CheckpointPolicy::default()
                 },
                 segment_bytes: 2 << 10,
             },

@@ -491,7 +491,7 @@ impl Simulation {
                 sent: gone,
             },
         );
-        let bytes = [&message.head[..], &message.body[..]].concat().into();
+        let bytes = message.to_bytes().expect("the hub has read these records");
         match self.watch_clients[client].handle_message(&bytes, &mut self.history) {
             Ok(Some(again)) => self.create_watcher(client, id, again),
             Ok(None) => {}

@@ -84,6 +84,7 @@ enum SimSnapshotFormat {
 }
 
 /// A database is encoded lazily, when its first chunk is sent.
+#[expect(clippy::large_enum_variant, reason = "there is one per transfer")]
 enum SnapshotPayload {
     Sized {
         state: BackendExport,

@@ -64,8 +64,13 @@ impl KeyTableWriter {
         self.last_key.extend_from_slice(&key[shared..]);
     }
 
-    pub(super) fn finish(self) -> Vec<u8> {
-        self.bytes
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Returns the bytes encoded since the last call.
+    pub(super) fn take(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.bytes)
     }
 }
 
@@ -213,7 +218,7 @@ mod tests {
             };
             writer.push(key.as_bytes(), &row);
         }
-        let table = Bytes::from(writer.finish());
+        let table = Bytes::from(writer.take());
         let [first, last] = [1, 3].map(|main| ChangeRevision { main, sub: 0 });
         let mut cursor = KeyTableCursor::new(SegmentId(1), first..=last, table.len() as u64, table);
         cursor.advance().and_then(|_| cursor.advance()).is_ok()

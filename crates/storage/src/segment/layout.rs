@@ -78,8 +78,12 @@ pub(super) struct RevisionTableWriter {
 }
 
 impl RevisionTableWriter {
-    pub(super) fn reserve(&mut self, rows: usize) {
-        self.rows.reserve_exact(rows * ROW_BYTES);
+    pub(super) fn with_capacity(rows: usize) -> Self {
+        let bytes = rows * ROW_BYTES + freed_bytes_table_len(rows) * SUM_BYTES;
+        Self {
+            rows: Vec::with_capacity(bytes),
+            ..Self::default()
+        }
     }
 
     pub(super) fn push(&mut self, revision: ChangeRevision, offset: u64, frees_bytes: u64) {
@@ -112,35 +116,10 @@ impl RevisionTableWriter {
         Some(i64::from_le_bytes(*bytes))
     }
 
-    /// Returns the encoded revision table and the running totals of freed bytes.
-    fn finish(mut self) -> (Vec<u8>, Vec<u8>) {
-        self.sums.put_u64_le(self.frees_bytes);
-        (self.rows, self.sums)
+    /// Returns the encoded revision table, followed by the running totals of freed bytes.
+    pub(super) fn finish(mut self) -> Vec<u8> {
+        self.rows.extend_from_slice(&self.sums);
+        self.rows.put_u64_le(self.frees_bytes);
+        self.rows
     }
-}
-
-/// Encodes the segment's footer: revision table, running totals of freed bytes, key table, trailer.
-pub(super) fn encode_footer(
-    id: SegmentId,
-    frames_end: u64,
-    rows: RevisionTableWriter,
-    keys: &[u8],
-    stored_bytes: u64,
-) -> BytesMut {
-    let count = rows.count() as u64;
-    let (rows, sums) = rows.finish();
-    let keys_offset = frames_end + (rows.len() + sums.len()) as u64;
-    let length = rows.len() + sums.len() + keys.len() + TRAILER_BYTES;
-    let mut out = BytesMut::with_capacity(length);
-    out.put_slice(&rows);
-    out.put_slice(&sums);
-    out.put_slice(keys);
-    out.put_u64_le(count);
-    out.put_u64_le(frames_end);
-    out.put_u64_le(keys_offset);
-    out.put_u64_le(stored_bytes);
-    let checksum = crc32c::crc32c_append(crc32c::crc32c(&encode_header(id)), &out);
-    out.put_u32_le(checksum);
-    out.put_slice(&END_MAGIC);
-    out
 }

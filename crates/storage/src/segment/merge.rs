@@ -1,14 +1,15 @@
 //! Merges adjacent segments, keeping only selected changes.
 //!
 //! The new file is produced in bounded steps: first the frames, copied verbatim, then the tables. Memory use
-//! is 16 bytes per kept change, one bit per source change, and the new key table.
+//! is 16 bytes per kept change, and one bit per source change.
 
 use bytes::{Bytes, BytesMut};
 
-use super::keys::KeyTableWriter;
 use super::layout::{self, HEADER_BYTES, RevisionTableWriter};
 use super::read_ahead::ReadAhead;
-use super::{ChangeRevision, KeyTableRow, MergedKeyTables, Segment, SegmentDamage, SegmentId};
+use super::{
+    ChangeRevision, KeyTableRow, MergedKeyTables, Segment, SegmentDamage, SegmentFooter, SegmentId,
+};
 
 /// Key table rows to merge per KiB of step budget.
 const KEY_ROWS_PER_KIB: usize = 16;
@@ -36,8 +37,7 @@ pub struct SegmentMerger {
     read_ahead: ReadAhead,
     offset: u64,
     rows: RevisionTableWriter,
-    keys: Option<(MergedKeyTables, KeyTableWriter)>,
-    stored_bytes: u64,
+    keys: Option<(MergedKeyTables, SegmentFooter)>,
     out: BytesMut,
 }
 
@@ -70,7 +70,6 @@ impl SegmentMerger {
             offset: HEADER_BYTES as u64,
             rows: RevisionTableWriter::default(),
             keys: None,
-            stored_bytes: 0,
             out,
         }
     }
@@ -93,42 +92,42 @@ impl SegmentMerger {
     /// # Errors
     ///
     /// [`SegmentDamage`] if a source is corrupt. The merge must be abandoned.
-    ///
-    /// # Panics
-    ///
-    /// If the merge has already finished.
     pub fn next_chunk(
         &mut self,
         budget_bytes: usize,
         mut keep: impl FnMut(ChangeRevision) -> bool,
     ) -> Result<SegmentChunk, SegmentDamage> {
+        if self.keys.is_some() {
+            return self.merge_key_tables((budget_bytes / 1024 + 1) * KEY_ROWS_PER_KIB);
+        }
         let mut visited = 0;
         while visited < budget_bytes.max(1) && self.source < self.sources.len() {
             visited += self.copy_next_row_if_kept(&mut keep)?;
         }
-        if self.source < self.sources.len() {
+        let has_rows_left = self.source < self.sources.len();
+        if self.rows.count() == 0 {
             // Hold the header back until a change is kept, so that an empty merge creates no file.
-            let ready = self
-                .rows
-                .first_main_revision()
-                .map_or(0, |_| self.out.len());
-            return Ok(SegmentChunk::Chunk(self.out.split_to(ready).freeze()));
+            return Ok(match has_rows_left {
+                true => SegmentChunk::Chunk(Bytes::new()),
+                false => SegmentChunk::Empty,
+            });
         }
-        let Some(first_main) = self.rows.first_main_revision() else {
-            return Ok(SegmentChunk::Empty);
-        };
-        if self.keys.is_none() {
-            for source in &self.sources {
-                source.prefetch(source.tables_byte_range());
-            }
-            let merged = MergedKeyTables::new(&self.sources)?;
-            self.keys = Some((merged, KeyTableWriter::new(first_main)));
-        }
-        let rows_max = (budget_bytes / 1024 + 1) * KEY_ROWS_PER_KIB;
-        if !self.merge_key_tables(rows_max)? {
+        if has_rows_left || !self.out.is_empty() {
             return Ok(SegmentChunk::Chunk(self.out.split().freeze()));
         }
-        self.finish()
+        for source in &self.sources {
+            source.prefetch(source.tables_byte_range());
+        }
+        let (footer, revisions) =
+            SegmentFooter::begin(self.id, self.offset, std::mem::take(&mut self.rows));
+        self.keys = Some((MergedKeyTables::new(&self.sources)?, footer));
+        Ok(SegmentChunk::Chunk(revisions))
+    }
+
+    /// Says how many changes will be kept, before the first step, so that their table is not copied as it grows.
+    pub fn expect_changes(&mut self, changes: usize) {
+        assert_eq!(self.rows.count(), 0, "the merge has already begun");
+        self.rows = RevisionTableWriter::with_capacity(changes);
     }
 
     /// Copies the next change to the merged segment if it is kept. Returns the bytes to charge against the
@@ -161,35 +160,24 @@ impl SegmentMerger {
         Ok(cost)
     }
 
-    /// Merges up to `rows_max` key table rows. Returns whether all rows are done.
-    fn merge_key_tables(&mut self, rows_max: usize) -> Result<bool, SegmentDamage> {
-        let Some((merged, keys)) = &mut self.keys else {
-            return Ok(false);
-        };
+    /// Merges up to `rows_max` key table rows.
+    fn merge_key_tables(&mut self, rows_max: usize) -> Result<SegmentChunk, SegmentDamage> {
+        let (mut merged, mut footer) = self.keys.take().expect("the frames are finished");
         for _ in 0..rows_max {
             let Some(row) = merged.advance()? else {
-                return Ok(true);
+                // Verify the tables again, or the new checksum would hide corruption since they were opened.
+                for source in &self.sources {
+                    source.verify_table_checksum()?;
+                }
+                return Ok(SegmentChunk::Last(footer.finish()));
             };
             if is_row_kept(&self.sources, &self.kept, merged.segment_index(), &row) {
-                keys.push(merged.key(), &row);
-                self.stored_bytes += u64::from(row.stored_bytes);
+                footer.push(merged.key(), &row);
             }
         }
-        Ok(false)
-    }
-
-    fn finish(&mut self) -> Result<SegmentChunk, SegmentDamage> {
-        // Verify the tables again, or the new checksum would hide corruption since they were opened.
-        for source in &self.sources {
-            source.verify_table_checksum()?;
-        }
-        let keys = self.keys.take().map(|(_, keys)| keys.finish());
-        let keys = keys.expect("a segment merge must merge the key tables before it finishes");
-        let rows = std::mem::take(&mut self.rows);
-        let footer = layout::encode_footer(self.id, self.offset, rows, &keys, self.stored_bytes);
-        let mut out = self.out.split();
-        out.unsplit(footer);
-        Ok(SegmentChunk::Last(out.freeze()))
+        let chunk = footer.take_chunk();
+        self.keys = Some((merged, footer));
+        Ok(SegmentChunk::Chunk(chunk))
     }
 }
 

@@ -41,6 +41,8 @@
 
 mod build;
 mod error;
+mod footer;
+mod frames;
 mod key_order;
 mod keys;
 mod layout;
@@ -59,6 +61,8 @@ use bytes::Bytes;
 
 pub use build::SegmentBuilder;
 pub use error::{SegmentDamage, SegmentDamageKind};
+pub use footer::SegmentFooter;
+pub use frames::SegmentFrames;
 pub use keys::{KeyTableCursor, KeyTableRow, common_prefix_len};
 pub use merge::{SegmentChunk, SegmentMerger};
 pub use merged_keys::MergedKeyTables;
@@ -126,6 +130,20 @@ pub struct SegmentEntry<'a> {
     pub frees_bytes: u64,
     /// The `mvccpb.KeyValue` bytes; field 1, the key, comes first.
     pub encoded: &'a [u8],
+}
+
+impl SegmentEntry<'_> {
+    /// The change's row in the key table.
+    #[must_use]
+    pub fn key_row(&self) -> KeyTableRow {
+        KeyTableRow {
+            revision: self.revision,
+            create_revision: self.create_revision,
+            version: self.version,
+            lease: self.lease,
+            stored_bytes: self.stored_bytes,
+        }
+    }
 }
 
 /// A change read from a segment.

@@ -12,14 +12,16 @@ const TIGHT_DIVISOR: usize = 6;
 /// The sum of all charges against one capacity.
 #[derive(Debug)]
 pub struct MemoryMeter {
-    capacity: usize,
+    capacity: AtomicUsize,
     bytes: AtomicUsize,
+    owners: AtomicUsize,
 }
 
 impl MemoryMeter {
     pub(crate) fn new(capacity: usize) -> Arc<Self> {
         Arc::new(Self {
-            capacity,
+            capacity: AtomicUsize::new(capacity),
+            owners: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
         })
     }
@@ -28,16 +30,35 @@ impl MemoryMeter {
         self.bytes.load(Ordering::Relaxed)
     }
 
+    fn capacity(&self) -> usize {
+        self.capacity.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_capacity(&self, capacity: usize) {
+        self.capacity.store(capacity, Ordering::Relaxed);
+    }
+
+    /// The number of [`Charge`]s, whatever their size.
+    pub(super) fn owners(&self) -> usize {
+        self.owners.load(Ordering::Relaxed)
+    }
+
+    /// The unused capacity.
+    #[must_use]
+    pub fn free_bytes(&self) -> usize {
+        self.capacity().saturating_sub(self.bytes())
+    }
+
     /// Whether buffers should be kept small.
     #[must_use]
     pub fn is_tight(&self) -> bool {
-        self.bytes() > self.capacity / TIGHT_DIVISOR
+        self.bytes() > self.capacity() / TIGHT_DIVISOR
     }
 
     /// Whether the capacity is used up.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.bytes() > self.capacity
+        self.bytes() > self.capacity()
     }
 }
 
@@ -49,6 +70,7 @@ pub(crate) struct Charge {
 
 impl Charge {
     pub(crate) fn new(meter: &Arc<MemoryMeter>) -> Self {
+        meter.owners.fetch_add(1, Ordering::Relaxed);
         Self {
             meter: Arc::clone(meter),
             bytes: 0,
@@ -69,5 +91,6 @@ impl Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         self.set(0);
+        self.meter.owners.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -3,26 +3,27 @@
 //! Heavy reads and large requests reserve what they need first, and wait for it in a fair queue. Everything else never
 //! queues: its unsent replies are only counted, and all send buffers shrink when they add up.
 
-mod fair_queue;
 mod meter;
-mod pool;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kvorum_metrics::{Counter, Metrics};
 
+use crate::fair_pool::{ClientKey, FairPool, Reservation};
 use crate::{RemoteClient, ReplyBody, Status};
 pub(crate) use meter::Charge;
 pub use meter::MemoryMeter;
-use pool::FairPool;
-pub use pool::{ClientKey, Reservation};
 
 /// Larger requests reserve their memory before they are received.
 pub(crate) const SMALL_REQUEST_BYTES_MAX: usize = 16 << 10;
 
 /// Memory that an HTTP response may occupy between its encoder and the socket.
-pub const HTTP_RESPONSE_BUFFER_BYTES: usize = 3 << 19;
+pub const HTTP_RESPONSE_BUFFER_BYTES: usize = 512 << 10;
+
+/// While the process is short of memory, a pool keeps this fraction of its size, so that clients still get served.
+const SHRUNK_POOL_DIVISOR: usize = 6;
 
 /// The sizes of a [`ClientBudget`]. The default has no memory limits.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +38,10 @@ pub struct BudgetLimits {
     pub waiting_request_bytes: usize,
     /// Memory for other replies and watch events that clients have not read yet.
     pub unsent_bytes: usize,
+    /// While the process is short of memory, a port accepts no more connections than this.
+    pub connections_while_short: usize,
+    /// Likewise for the streaming calls and HTTP/2 connections of all ports.
+    pub streams_while_short: usize,
     /// A transfer that makes no progress for this long is ended if others need its memory.
     pub stall_timeout: Duration,
 }
@@ -49,6 +54,8 @@ impl Default for BudgetLimits {
             request_bytes: usize::MAX,
             waiting_request_bytes: usize::MAX,
             unsent_bytes: usize::MAX,
+            connections_while_short: usize::MAX,
+            streams_while_short: usize::MAX,
             stall_timeout: Duration::from_secs(10),
         }
     }
@@ -80,6 +87,7 @@ pub struct ClientBudget {
     pub(crate) requests: FairPool,
     pub(crate) waiting_requests: Arc<MemoryMeter>,
     unsent: Arc<MemoryMeter>,
+    is_short: AtomicBool,
     heavy_reads: Counter,
     stalls: Counter,
 }
@@ -95,6 +103,7 @@ impl ClientBudget {
             requests: FairPool::new(limits.request_bytes),
             waiting_requests: MemoryMeter::new(limits.waiting_request_bytes),
             unsent: MemoryMeter::new(limits.unsent_bytes),
+            is_short: AtomicBool::new(false),
             heavy_reads: Counter::default(),
             stalls: Counter::default(),
         }
@@ -104,6 +113,34 @@ impl ClientBudget {
     #[must_use]
     pub fn unsent(&self) -> &Arc<MemoryMeter> {
         &self.unsent
+    }
+
+    /// Shrinks the pools so that together they grow by at most `bytes`, which is all that the process can spare.
+    pub fn set_spare_bytes(&self, bytes: usize) {
+        let capacity = |size: usize, used: usize| {
+            used.saturating_add(bytes / 2)
+                .clamp(size / SHRUNK_POOL_DIVISOR, size)
+        };
+        // A pool that is larger than its minimum must drain when there is nothing to spare.
+        let kept = |used: usize| if bytes == 0 { 0 } else { used };
+        self.reads
+            .set_capacity(capacity(self.limits.read_bytes, kept(self.reads.held())));
+        self.unsent.set_capacity(capacity(
+            self.limits.unsent_bytes,
+            kept(self.unsent.bytes()),
+        ));
+        self.is_short.store(bytes == 0, Ordering::Relaxed);
+    }
+
+    /// Whether the process has no memory to spare.
+    pub(crate) fn is_short(&self) -> bool {
+        self.is_short.load(Ordering::Relaxed)
+    }
+
+    /// Whether there is memory for another streaming call.
+    #[must_use]
+    pub fn admits_stream(&self) -> bool {
+        !self.is_short() || self.unsent.owners() <= self.limits.streams_while_short
     }
 
     /// Waits until a heavy read may use `bytes` of memory.
@@ -151,7 +188,12 @@ impl ClientBudget {
 
     /// Whether unread replies keep other clients waiting.
     pub(crate) fn needs_reply_memory(&self) -> bool {
-        self.unsent.is_full() || self.reads.waiters() > 0
+        self.needs_unsent_memory() || self.reads.waiters() > 0
+    }
+
+    /// A reply that is encoded while it is sent counts little, but may keep an old state of the store alive.
+    pub(crate) fn needs_unsent_memory(&self) -> bool {
+        self.unsent.is_full() || self.is_short()
     }
 
     pub(crate) fn record_stalled_calls(&self, peer: &RemoteClient, calls: usize) {

@@ -53,8 +53,10 @@ impl Http2ServerConnection {
                 self.needs_stall_check |= awaiting.memory.is_some();
                 false
             }
-            Some(CallState::Streaming(_)) => is_unread && budget.unsent().is_full(),
-            Some(CallState::Draining | CallState::Page(_)) => {
+            Some(CallState::Streaming(call)) if !call.reserves_memory() => {
+                is_unread && budget.needs_unsent_memory()
+            }
+            Some(CallState::Streaming(_) | CallState::Draining | CallState::Page(_)) => {
                 is_unread && budget.needs_reply_memory()
             }
             None => false,

@@ -31,7 +31,7 @@ mod streams;
 mod tests;
 mod window;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::frames::{self, ErrorCode};
@@ -159,6 +159,8 @@ pub(super) struct Http2Session<C> {
     /// Streams whose send buffer has emptied since the last `take_drained_streams`.
     drained: Vec<u32>,
     unsent_bytes: usize,
+    /// The streaming calls whose current reply is encoded while it is sent.
+    lazy_streams: BTreeSet<u32>,
     /// The part of `unsent_bytes` that belongs to complete responses, as opposed to open streams.
     unsent_final_bytes: usize,
     /// The receive window with which each new stream starts.
@@ -205,6 +207,7 @@ impl<C> Http2Session<C> {
             send_queue: VecDeque::new(),
             drained: Vec::new(),
             unsent_bytes: 0,
+            lazy_streams: BTreeSet::new(),
             unsent_final_bytes: 0,
             stream_window,
             settings_received: false,

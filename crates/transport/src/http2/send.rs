@@ -9,6 +9,9 @@ use super::{FrameOutbox, Http2Session};
 /// HTTP status "Request Header Fields Too Large".
 const TOO_LARGE: u16 = 431;
 
+/// About the memory of a reply that is encoded while it is sent.
+const LAZY_CHUNK_BYTES: usize = 64 << 10;
+
 impl<C> Http2Session<C> {
     /// Sends a unary reply. Returns the call's state, or `None` if the stream stays open because flow control
     /// blocks part of the reply.
@@ -84,6 +87,11 @@ impl<C> Http2Session<C> {
     }
 
     pub(crate) fn send_stream_reply(&mut self, stream: u32, body: ReplyBody) {
+        if body.lazy_len() > 0 {
+            self.lazy_streams.insert(stream);
+        } else if !self.lazy_streams.is_empty() {
+            self.lazy_streams.remove(&stream);
+        }
         let body = self.start_response_and_compress(stream, body);
         self.send_or_buffer(stream, body);
     }
@@ -139,6 +147,20 @@ impl<C> Http2Session<C> {
     /// Whether the stream's send buffer is empty.
     pub(crate) fn is_send_buffer_empty(&self, stream: u32) -> bool {
         self.buffered_bytes(stream) == 0
+    }
+
+    /// The part of the unsent bytes that streaming calls have yet to encode.
+    pub(crate) fn lazy_stream_bytes(&mut self) -> usize {
+        let mut sum = 0;
+        self.lazy_streams.retain(|stream| {
+            let bytes = self
+                .streams
+                .get(*stream)
+                .map_or(0, super::Http2Stream::buffered_bytes);
+            sum += bytes.saturating_sub(LAZY_CHUNK_BYTES);
+            bytes > 0
+        });
+        sum
     }
 
     pub(crate) fn buffered_bytes(&self, stream: u32) -> usize {

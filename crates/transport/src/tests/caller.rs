@@ -143,7 +143,9 @@ fn in_process_streams_deliver_replies_and_final_status() {
             .open_stream("/test.Echo/Bidi", default_context())
             .unwrap();
         assert!(stream.send(Bytes::from_static(b"one")));
-        assert!(matches!(stream.next().await, StreamEvent::Reply(reply) if reply == "one"));
+        assert!(
+            matches!(stream.next().await, StreamEvent::Reply(reply) if reply.try_clone().unwrap().into_message() == "one")
+        );
         stream.close_send();
         assert!(matches!(stream.next().await, StreamEvent::End(Ok(()))));
         let mut stream = caller

@@ -4,6 +4,17 @@
 {{- if eq (.Values.membership | default $default) "automatic" }}true{{ end }}
 {{- end }}
 
+{{/* The minimum age for --kvorum-compact-when-full; empty for none. An upgrade never turns it on. */}}
+{{- define "kvorum.compactWhenFull" -}}
+{{- $age := toString .Values.compactWhenFull | trimSuffix "<nil>" }}
+{{- if and (not $age) .Release.IsInstall }}
+{{- $age = "5m" }}
+{{- else if not $age }}
+{{- $age = lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "metadata" "annotations" "kvorum/compact-when-full" "" }}
+{{- end }}
+{{- if and (ne $age "0") (toString .Values.image.tag | contains "kvorum0.1." | not) }}{{ $age }}{{ end }}
+{{- end }}
+
 {{/* Rejects combinations of values. values.schema.json checks each by itself. */}}
 {{- define "kvorum.checkValues" -}}
 {{- $automatic := include "kvorum.isAutomatic" . }}

@@ -3,6 +3,7 @@
 {{- /* `helm upgrade --reuse-values` omits the defaults of values that the previous chart did not have. */}}
 {{- $backup := .Values.backup | default dict }}
 {{- $restore := .Values.restore | default dict }}
+{{- $compactWhenFull := include "kvorum.compactWhenFull" . }}
 {{- $scheme := include "kvorum.scheme" . }}
 {{- $domain := include "kvorum.domain" . -}}
 apiVersion: apps/v1
@@ -10,9 +11,14 @@ kind: StatefulSet
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "kvorum.labels" . | nindent 4 }}
-  {{- if $automatic }}
+  {{- if or $automatic $compactWhenFull }}
   annotations:
+    {{- if $automatic }}
     kvorum/bootstrap: {{ include "kvorum.bootstrapState" . }}
+    {{- end }}
+    {{- with $compactWhenFull }}
+    kvorum/compact-when-full: {{ quote . }}
+    {{- end }}
   {{- end }}
 spec:
   serviceName: {{ .Release.Name }}-headless
@@ -97,6 +103,9 @@ spec:
             {{- if $backup.recipients }}
             - --kvorum-backup-recipients=/etc/kvorum/backup/recipients
             {{- end }}
+            {{- end }}
+            {{- with $compactWhenFull }}
+            - --kvorum-compact-when-full={{ . }}
             {{- end }}
             {{- range .Values.extraArgs }}
             - {{ quote . }}

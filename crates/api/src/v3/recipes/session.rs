@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kvorum_auth::CallUser;
 use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;
+use kvorum_member::quota::request_cost;
 use kvorum_mvcc::View;
 use kvorum_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
@@ -66,7 +67,14 @@ impl RecipeCallContext {
         let proposed = reserved::exclude_from_write(member, &mut payload)
             .map_err(recipe_error_status)
             .and(self.principal())
-            .map(|user| member.propose_as(user, payload));
+            .and_then(|user| {
+                member
+                    .memory()
+                    .check_write(request_cost(&payload))
+                    .map_err(recipe_error_status)?;
+                member.admit_to_prefix_quotas(&payload)?;
+                Ok(member.propose_as(user, payload))
+            });
         async move { proposed?.await.map_err(recipe_error_status) }
     }
 

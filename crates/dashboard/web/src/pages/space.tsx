@@ -1,4 +1,4 @@
-import { nameOf, type PageProps, Problem, Usage } from "../cluster";
+import { nameOf, type PageProps, Problem, Share, Usage } from "../cluster";
 import { count, dateTime, duration, size } from "../format";
 import { useCall } from "../poll";
 import { t } from "../texts";
@@ -49,9 +49,28 @@ export function Space({ cluster }: PageProps) {
           ]}
         />
       </Card>
+      <PrefixQuotas />
       <LargestFolders />
     </>
   );
+}
+
+const QUOTA_INTERVAL_SECONDS = 5;
+
+function PrefixQuotas() {
+  const quotas = useCall("quotas", {}, QUOTA_INTERVAL_SECONDS).data?.quotas;
+  return quotas?.length ? (
+    <Card title={t("prefixQuotas")}>
+      <Table
+        rows={quotas}
+        columns={[
+          [t("prefix"), (it) => <KeyLink wire={it.key} as="prefix" />],
+          [t("withHistory"), (it) => <Share used={it.bytes} limit={it.bytesMax} format={size} />],
+          [t("keys"), (it) => <Share used={it.keys} limit={it.keysMax} format={count} />],
+        ]}
+      />
+    </Card>
+  ) : null;
 }
 
 /** Each call scans the whole index. */

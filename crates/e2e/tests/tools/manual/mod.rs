@@ -40,6 +40,7 @@ pages! {
     members_page_works: "members.md", shell_with_lab;
     migrate_page_works: "migrate.md", shell_with_official_etcd;
     monitor_page_works: "monitor.md", shell_with_promtool;
+    quotas_page_works: "quotas.md", shell_with_lab;
     replicas_page_works: "replicas.md", shell_with_lab;
     tls_page_works: "tls.md", shell_with_lab;
     troubleshoot_page_works: "troubleshoot.md", shell_with_lab;

@@ -54,8 +54,8 @@ fn doctor_follows_a_cluster_into_quorum_loss(subject: ServerUnderTest) {
         return;
     };
     let coverage = match subject {
-        Kvorum => "27 checks passed.",
-        _ => "SKIP On n0, n1, n2 (etcd 3.7.1): other-history, stalled-disk, certificate",
+        Kvorum => "31 checks passed.",
+        _ => "SKIP On n0, n1, n2 (etcd 3.7.1): other-history, no-memory, stalled-disk",
     };
     wait_for_findings(&cluster, "", "", 0, coverage);
     let dead = format!("--endpoints=127.0.0.1:{}", free_port());

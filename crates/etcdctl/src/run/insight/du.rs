@@ -5,10 +5,12 @@ use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::{Client, Error, KeyRange};
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::folders::{Folders, UsageTally};
-use kvorum_proto::kvorumpb::{UsageRequest, UsageResponse, UsageRow};
+use kvorum_proto::kvorumpb::{
+    PrefixQuota, QuotasRequest, QuotasResponse, UsageRequest, UsageResponse, UsageRow,
+};
 use prost::Message as _;
 
-use super::members::{Connections, Target};
+use super::members::{Connections, Target, is_unimplemented};
 use super::{RESERVED_PREFIX, u32_flag};
 use crate::failure::from_client_error;
 use crate::output::insight::{InsightPrinter, KnownSizes};
@@ -39,11 +41,14 @@ pub(crate) async fn du(mut line: ParsedArgs) -> Result<(), CommandError> {
         cursor: Bytes::new(),
     };
     let mut members = Connections::open(Target::list(&settings, &[])?);
-    let (tally, sizes) = match members
-        .first_answer(async |client| ask_member(client, request.clone()).await)
-        .await?
-    {
-        Some(tally) => (tally, KnownSizes::LiveAndHistory),
+    let ask = async |client: &Client| {
+        Ok((
+            ask_member(client, request.clone()).await?,
+            ask_quotas(client, &request.prefix).await?,
+        ))
+    };
+    let (tally, quotas, sizes) = match members.first_answer(ask).await? {
+        Some((tally, quotas)) => (tally, quotas, KnownSizes::LiveAndHistory),
         None => {
             let sizes = if line.bool_flag("scan") {
                 KnownSizes::Live
@@ -55,12 +60,13 @@ pub(crate) async fn du(mut line: ParsedArgs) -> Result<(), CommandError> {
                 download_keys(&client, &request, sizes)
                     .await
                     .map_err(from_client_error)?,
+                Vec::new(),
                 sizes,
             )
         }
     };
     let (rows, total) = tally.into_largest();
-    printer.print_usage(&rows, &total, sizes);
+    printer.print_usage(&rows, &total, &quotas, sizes);
     Ok(())
 }
 
@@ -75,6 +81,20 @@ async fn ask_member(client: &Client, mut request: UsageRequest) -> Result<UsageT
             return Ok(tally);
         }
         request.cursor = step.cursor;
+    }
+}
+
+async fn ask_quotas(client: &Client, prefix: &Bytes) -> Result<Vec<PrefixQuota>, Error> {
+    let request = QuotasRequest {
+        prefix: prefix.clone(),
+    };
+    match client
+        .call_method("/kvorumpb.Insight/Quotas", &request)
+        .await
+    {
+        Ok(QuotasResponse { quotas, .. }) => Ok(quotas),
+        Err(error) if is_unimplemented(&error) => Ok(Vec::new()),
+        Err(error) => Err(error),
     }
 }
 

@@ -6,6 +6,21 @@ use std::path::Path;
 
 use super::hosts::Member;
 
+const COMPACT_WHEN_FULL: &str = "ETCD_KVORUM_COMPACT_WHEN_FULL=";
+
+/// The line that lets history give way. A member that joins copies it from `founder_settings`, because one member
+/// with that line compacts the history of all.
+pub(super) fn compaction_setting(founder_settings: Option<&[u8]>) -> Vec<u8> {
+    let Some(settings) = founder_settings else {
+        return format!("{COMPACT_WHEN_FULL}5m\n").into();
+    };
+    let mut lines = settings
+        .split(|byte| *byte == b'\n')
+        .map(<[u8]>::trim_ascii);
+    let line = lines.rfind(|line| line.starts_with(COMPACT_WHEN_FULL.as_bytes()));
+    line.map_or_else(Vec::new, |line| [line, b"\n"].concat())
+}
+
 /// `directory` is where the member finds its files. Without a `token`, it joins a running cluster.
 pub(super) fn member_settings(
     member: &Member,
@@ -90,4 +105,26 @@ fn assignment(prefix: &str, name: &str, value: impl AsRef<OsStr>) -> Vec<u8> {
         b"\n",
     ]
     .concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn added_member_compacts_only_if_the_founder_does() {
+        assert_eq!(
+            compaction_setting(None),
+            b"ETCD_KVORUM_COMPACT_WHEN_FULL=5m\n"
+        );
+        let edited = b"ETCD_NAME=a\r\nETCD_KVORUM_COMPACT_WHEN_FULL=1h\r\n";
+        assert_eq!(
+            compaction_setting(Some(edited)),
+            b"ETCD_KVORUM_COMPACT_WHEN_FULL=1h\n"
+        );
+        assert_eq!(
+            compaction_setting(Some(b"#ETCD_KVORUM_COMPACT_WHEN_FULL=5m\n")),
+            b""
+        );
+    }
 }

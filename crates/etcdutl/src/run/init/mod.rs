@@ -184,6 +184,11 @@ impl Setup {
         added: &[Member],
         token: Option<&str>,
     ) -> Result<(), CommandError> {
+        // The directory may have been moved to its host.
+        let founder_settings = self.members.first().map(|it| {
+            fs::read(self.member_directory(it).join(MEMBER_SETTINGS)).unwrap_or_default()
+        });
+        let compaction = environment::compaction_setting(founder_settings.as_deref());
         self.members.extend_from_slice(added);
         hosts::check_cluster(&self.members).map_err(CommandError::bad_arguments)?;
         let mut member_file = self.member_file.trim_end().to_owned() + "\n";
@@ -199,7 +204,11 @@ impl Setup {
                 ("peer-ca.pem", self.peer_ca.certificate_pem.clone()),
                 (
                     MEMBER_SETTINGS,
-                    environment::member_settings(member, &self.members, &installed, token),
+                    [
+                        environment::member_settings(member, &self.members, &installed, token),
+                        compaction.clone(),
+                    ]
+                    .concat(),
                 ),
             ] {
                 self.files

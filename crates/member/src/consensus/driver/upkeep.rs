@@ -7,6 +7,9 @@ use super::super::disk_health::DiskAction;
 use super::super::{CATCH_UP_BYTES_ALONE, ConsensusOutput};
 use super::Consensus;
 
+/// The log shrinks by this factor while memory is critical.
+const CRITICAL_LOG_DIVISOR: u64 = 8;
+
 impl Consensus {
     pub(super) fn check_disk(&mut self) {
         let mut status = self.status();
@@ -61,6 +64,28 @@ impl Consensus {
         }
     }
 
+    /// Drops the oldest applied entries beyond `bytes_max`, unless a follower still needs some.
+    pub fn trim_idle_log(&mut self, bytes_max: u64) {
+        self.track_followers();
+        let (applied, trimmed) = (
+            self.node.raft.raft_log.applied,
+            self.node.store().trimmed_index(),
+        );
+        let needed = self.retention.needed_after(self.now, trimmed, &self.config);
+        if needed.is_none_or(|index| index >= applied) {
+            self.node.mut_store().trim_to_bytes(bytes_max);
+        }
+        self.node.mut_store().shrink_to_fit();
+        self.flow.shrink_to_fit();
+    }
+
+    /// While set, the log in memory is short, even if followers then need a snapshot.
+    pub fn set_memory_critical(&mut self, is_critical: bool) {
+        if !std::mem::replace(&mut self.is_memory_critical, is_critical) && is_critical {
+            self.trim_log();
+        }
+    }
+
     pub(super) fn trim_log(&mut self) {
         let applied = self.node.raft.raft_log.applied;
         let trimmed = self.node.store().trimmed_index();
@@ -72,7 +97,9 @@ impl Consensus {
             let index = needed.unwrap_or(applied).min(applied - keep);
             self.node.mut_store().trim(index);
         }
-        let bytes_max = if self.node.store().is_single_member() {
+        let bytes_max = if self.is_memory_critical {
+            self.config.catch_up_bytes_max / CRITICAL_LOG_DIVISOR
+        } else if self.node.store().is_single_member() {
             self.config.catch_up_bytes_max.min(CATCH_UP_BYTES_ALONE)
         } else {
             self.config.catch_up_bytes_max

@@ -161,6 +161,7 @@ fn checkpoints_follow_entry_time_and_size_thresholds() {
             entries_min: 10,
             log_bytes_max: 4000,
             interval: Duration::from_secs(3),
+            ..checkpoint::CheckpointPolicy::default()
         });
     let checkpoint_index = |fixture: &CoreFixture| fixture.core.last_checkpoint().0;
     fixture.put_numbered_keys(0..7);

@@ -44,6 +44,7 @@ pub(super) enum DecodedOutput {
 impl WatchHarness {
     pub(super) fn new() -> Self {
         let config = WatchHubConfig {
+            watcher_bytes_max: usize::MAX,
             cluster: ClusterId(1),
             member: MemberId(2),
             message_bytes_max: REQUEST_BYTES_MAX + FRAGMENT_OVERHEAD_BYTES,
@@ -145,7 +146,8 @@ impl DecodedOutput {
             WatchHubOutput::NoLeader { stream } => Self::NoLeader { stream: stream.0 },
             WatchHubOutput::Damaged(damage) => panic!("{damage}"),
             WatchHubOutput::Message(message) => {
-                let bytes = [&message.head[..], &message.body[..]].concat();
+                let bytes = message.to_bytes().unwrap();
+                assert_eq!(bytes.len(), message.encoded_len());
                 let response = WatchResponse::decode(&bytes[..]).unwrap();
                 assert_eq!(response.events.len(), message.events);
                 assert_eq!(

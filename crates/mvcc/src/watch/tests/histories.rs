@@ -14,6 +14,7 @@ use kvorum_proto::mvccpb::{Event, KeyValue};
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, proptest};
 
+use super::super::body::DeferralLimits;
 use super::super::{MessagesAndBytes, StreamId, WatchHubInput, WatchResponseKind};
 use super::harness::{DecodedOutput, WatchHarness, WriteOp};
 use super::steps::{HubAction, STREAMS, action_strategy};
@@ -466,6 +467,20 @@ proptest! {
     #[test]
     fn watchers_receive_all_events_once_and_in_order(steps in vec(action_strategy(), 1..120)) {
         let mut run = WatchModelChecker::new();
+        for step in steps {
+            run.apply_action(step);
+        }
+        run.drain_and_assert_nothing_missing();
+    }
+
+    #[test]
+    fn deferred_events_are_the_same(
+        steps in vec(action_strategy(), 1..120),
+        revision_events_max in 0..4_usize,
+        bytes_max in 0..300_usize,
+    ) {
+        let mut run = WatchModelChecker::new();
+        run.world.hub.deferral = DeferralLimits { revision_events_max, bytes_min: 0, bytes_max };
         for step in steps {
             run.apply_action(step);
         }

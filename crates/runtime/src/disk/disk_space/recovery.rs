@@ -100,7 +100,7 @@ fn read_usage_and_alarms(
         let usage = QuotaUsage {
             quota: member.quota(),
             total_bytes: sizes.total_bytes,
-            in_use_bytes: sizes.in_use_bytes,
+            in_use_bytes: view.keys.quota_bytes(),
             has_alarm: alarms.contains(&member.identity().member),
             is_alarm_raised: !alarms.is_empty(),
             is_disk_short,

@@ -1,12 +1,11 @@
 //! Frees the space held by retired segments.
 //!
-//! A segment is deleted once no checkpoint lists it and no view reads from it. Normally later writes bring
-//! about both, but a member with a full disk accepts no writes.
+//! A segment is deleted once no checkpoint lists it. Normally later writes bring that about,
+//! but a member with a full disk accepts no writes.
 
 use std::time::{Duration, Instant};
 
 use kvorum_member::core;
-use kvorum_mvcc::watch;
 use kvorum_proto::etcdserverpb::AlarmRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use tokio::sync::oneshot;
@@ -52,8 +51,4 @@ async fn release_retired_segments(member: MemberHandle) {
         let _ = timeout(PROPOSAL_TIMEOUT, is_done).await;
         member.send_core_input(core::CoreInput::Checkpoint);
     }
-    // Watchers hold the view of the last event, which pins its segments.
-    let view = member.keys_view();
-    let newer = watch::WatchHubInput::Compacted { view };
-    member.watch_handle().send_hub_input(newer, None);
 }

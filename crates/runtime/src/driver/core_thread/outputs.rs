@@ -13,6 +13,7 @@ use kvorum_proto::raftpb;
 use kvorum_transport::completion;
 use tracing::{info, warn};
 
+use super::idle_memory::Idleness;
 use super::{CoreThread, cluster_log};
 use crate::commands::waiters::{PendingProposal, ProposalWaiter};
 use crate::errors::to_grpc_status;
@@ -63,6 +64,7 @@ impl CoreThread {
                 core::CoreOutput::StateJob(job) => self.checkpoint_threads.submit_job(*job),
                 core::CoreOutput::Publish(view) => {
                     self.has_unreported_view = true;
+                    self.idleness = Idleness::default();
                     self.published.publish_view(view);
                 }
                 core::CoreOutput::Reply { id, result } => {

@@ -218,6 +218,7 @@ impl Simulation {
         let everything = HistoryPageLimits {
             revisions_max: usize::MAX,
             bytes_max: usize::MAX,
+            revision_events_max: usize::MAX,
         };
         let page = keys
             .history_page(first, everything)

@@ -80,7 +80,13 @@ impl Model {
                 &json_of(&self.endpoints[0], "endpoint status")[0]["Status"]["dbSizeInUse"];
             let [live, history] = ["live_bytes", "history_bytes"]
                 .map(|it| usage["total"][it].as_u64().expect("a size"));
-            assert_eq!(*in_use, EMPTY_STORE_BYTES + live + history);
+            // Watchers still need the tombstones at the compacted revision.
+            const TOMBSTONE_BYTES: u64 = 86;
+            let lingering = self.revisions[self.compacted]
+                .values()
+                .filter(|it| it.is_none());
+            let lingering = lingering.count() as u64 * TOMBSTONE_BYTES;
+            assert_eq!(*in_use, EMPTY_STORE_BYTES + live + history + lingering);
         }
     }
 
@@ -98,7 +104,8 @@ impl Model {
                         .iter()
                         .any(|it| it.contains_key(key))
                 };
-                revision >= self.compacted
+                revision > self.compacted
+                    || revision == self.compacted && (value.is_some() || !self.has_insight)
                     || value.is_some() && !is_replaced() && (self.has_insight || !is_prefix)
             };
             let changes = self.revisions[revision].iter();

@@ -1,18 +1,27 @@
-//! The value of `--kvorum-memory-limit`.
+//! Sizes with a unit.
 
 /// A smaller limit most likely lacks its unit.
 const LIMIT_BYTES_MIN: u64 = 64 << 20;
 
-/// Parses a size such as `1.5GiB`, `512Mi` or `2 GB` into bytes. `auto` gives `None`.
+/// Parses the value of `--kvorum-memory-limit`. `auto` gives `None`.
+pub(super) fn parse_memory_limit(text: &str) -> Result<Option<u64>, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "" | "auto" => Ok(None),
+        "off" => Ok(Some(0)),
+        _ => match parse_size(text)? {
+            bytes @ 1..LIMIT_BYTES_MIN => {
+                Err(format!("{bytes} bytes is less than the minimum of 64MiB"))
+            }
+            bytes => Ok(Some(bytes)),
+        },
+    }
+}
+
+/// Parses a size such as `1.5GiB`, `512Mi` or `2 GB` into bytes.
 ///
 /// `G` alone is decimal, as in Kubernetes. Someone who means Docker's binary `g` gets a limit that errs on the safe side.
-pub(super) fn parse(text: &str) -> Result<Option<u64>, String> {
-    let lower = text.to_ascii_lowercase();
-    match lower.as_str() {
-        "" | "auto" => return Ok(None),
-        "off" => return Ok(Some(0)),
-        _ => {}
-    }
+pub(super) fn parse_size(text: &str) -> Result<u64, String> {
+    let lower = text.trim().to_ascii_lowercase();
     let number = lower.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = &lower[number.len()..];
     let number = number.trim().replace('_', "").parse::<f64>().ok();
@@ -29,18 +38,15 @@ pub(super) fn parse(text: &str) -> Result<Option<u64>, String> {
         "ti" => 1 << 40,
         _ => return Err(format!("unknown unit {unit:?}")),
     };
-    match (number * factor as f64) as u64 {
+    match (number * factor as f64).ceil() as u64 {
         u64::MAX => Err("too large".to_owned()),
-        bytes @ ..LIMIT_BYTES_MIN if number > 0.0 => {
-            Err(format!("{bytes} bytes is less than the minimum of 64MiB"))
-        }
-        bytes => Ok(Some(bytes)),
+        bytes => Ok(bytes),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::parse;
+    use super::parse_memory_limit as parse;
 
     #[test]
     fn sizes_are_read_as_people_type_them() {

@@ -71,6 +71,11 @@ impl<C: Clone + Ord> FairQueue<C> {
         }
     }
 
+    /// Takes back no grant.
+    pub(super) fn set_capacity(&mut self, capacity: usize) {
+        self.capacity = capacity.max(1);
+    }
+
     pub(super) fn held(&self) -> usize {
         self.held
     }

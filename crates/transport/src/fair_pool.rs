@@ -1,13 +1,16 @@
 //! Shares a [`FairQueue`] between threads, and wakes the clients whose turn has come.
 
+mod fair_queue;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::fair_queue::{FairQueue, Ticket};
 use crate::RemoteClient;
+use fair_queue::{FairQueue, Ticket};
 
 /// The unit of fairness: a user, else a certificate name, else a connection.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +44,7 @@ struct PoolState {
 }
 
 impl FairPool {
-    pub(super) fn new(capacity: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         Self(Arc::new(Mutex::new(PoolState {
             queue: FairQueue::new(capacity),
             waiters: BTreeMap::new(),
@@ -77,6 +80,12 @@ impl FairPool {
         reservation
     }
 
+    pub(crate) fn set_capacity(&self, capacity: usize) {
+        let mut state = self.lock();
+        state.queue.set_capacity(capacity);
+        grant_waiting_claims(state);
+    }
+
     pub(crate) fn held(&self) -> usize {
         self.lock().queue.held()
     }
@@ -103,11 +112,32 @@ impl Drop for Reservation {
         let now = state.epoch.elapsed();
         let _canceled = state.waiters.remove(&self.ticket);
         state.queue.release(self.ticket, now);
-        let mut granted = Vec::new();
-        while let Some(ticket) = state.queue.poll_grant(now) {
-            granted.extend(state.waiters.remove(&ticket));
-        }
-        drop(state);
-        granted.into_iter().for_each(|on_grant| on_grant());
+        grant_waiting_claims(state);
     }
+}
+
+impl Reservation {
+    /// Makes `bytes` keep this reservation alive, in whatever buffer they wait.
+    #[must_use]
+    pub fn attach_to(self: &Arc<Self>, bytes: Bytes) -> Bytes {
+        struct Reserved(
+            Bytes,
+            #[expect(dead_code, reason = "it is only dropped")] Arc<Reservation>,
+        );
+        impl AsRef<[u8]> for Reserved {
+            fn as_ref(&self) -> &[u8] {
+                &self.0
+            }
+        }
+        Bytes::from_owner(Reserved(bytes, Arc::clone(self)))
+    }
+}
+
+fn grant_waiting_claims(mut state: MutexGuard<'_, PoolState>) {
+    let (mut granted, now) = (Vec::new(), state.epoch.elapsed());
+    while let Some(ticket) = state.queue.poll_grant(now) {
+        granted.extend(state.waiters.remove(&ticket));
+    }
+    drop(state);
+    granted.into_iter().for_each(|on_grant| on_grant());
 }

@@ -1,0 +1,120 @@
+//! Kills members that exceed a memory limit, as a container runtime would.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::cluster::TestCluster;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(3);
+
+/// Enforces one limit on each member of a cluster. Drop it after the cluster, because only empty cgroups can be removed.
+pub struct MemoryGuard {
+    cgroups: Vec<PathBuf>,
+    peak_bytes: Arc<AtomicU64>,
+}
+
+impl MemoryGuard {
+    /// Puts each member into a cgroup, whose limit it must find by itself. Where none can be made, the member gets
+    /// `--kvorum-memory-limit`. In both cases a thread watches its memory. Call it before the first start.
+    pub fn new(cluster: &mut TestCluster, limit_bytes: u64) -> Self {
+        let mut cgroups = Vec::new();
+        for index in 0..cluster.size() {
+            let name = format!(
+                "kvorum-test-{}-{}",
+                std::process::id(),
+                cluster.client_port(index)
+            );
+            match create_cgroup(&name, limit_bytes) {
+                Some(cgroup) => {
+                    let procs = cgroup.join("cgroup.procs").display().to_string();
+                    cluster.set_wrapper_command(
+                        index,
+                        &["sh", "-c", r#"echo $$ > "$0" && exec "$@""#, &procs],
+                    );
+                    cgroups.push(cgroup);
+                }
+                None => {
+                    cluster.add_flags(index, &[&format!("--kvorum-memory-limit={limit_bytes}")]);
+                }
+            }
+        }
+        let peak_bytes = Arc::new(AtomicU64::new(0));
+        let (pids, peak) = (cluster.member_pids(), Arc::downgrade(&peak_bytes));
+        std::thread::spawn(move || {
+            while let Some(peak) = peak.upgrade() {
+                // The lock keeps a process from being reaped, so its ID is not reused.
+                for &pid in pids
+                    .lock()
+                    .expect("no test thread panics with the lock")
+                    .values()
+                {
+                    let bytes = anonymous_bytes(pid);
+                    peak.fetch_max(bytes, Ordering::Relaxed);
+                    if let Some(pid) = Pid::from_raw(pid as i32).filter(|_| bytes > limit_bytes) {
+                        let _ = kill_process(pid, Signal::KILL);
+                    }
+                }
+                std::thread::sleep(POLL_INTERVAL);
+            }
+        });
+        Self {
+            cgroups,
+            peak_bytes,
+        }
+    }
+
+    /// The most memory that any member has used since the last call.
+    pub fn take_peak_bytes(&self) -> u64 {
+        self.peak_bytes.swap(0, Ordering::Relaxed)
+    }
+}
+
+impl Drop for MemoryGuard {
+    fn drop(&mut self) {
+        for cgroup in &self.cgroups {
+            let _ = fs::remove_dir(cgroup);
+        }
+    }
+}
+
+/// The resident memory of a process without mapped files; 0 once it has exited.
+pub fn anonymous_bytes(pid: u32) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let kib = status.lines().find_map(|line| {
+        line.strip_prefix("RssAnon:")?
+            .trim_end_matches("kB")
+            .trim()
+            .parse::<u64>()
+            .ok()
+    });
+    kib.unwrap_or(0) << 10
+}
+
+/// Creates it below the test's own, whose limits thus still apply.
+fn create_cgroup(name: &str, limit_bytes: u64) -> Option<PathBuf> {
+    let own = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let find = |marker: &str| {
+        own.lines()
+            .find_map(|line| Some(line.split_once(marker)?.1))
+    };
+    let (parent, file) = match find(":memory:/") {
+        Some(path) => (
+            Path::new("/sys/fs/cgroup/memory").join(path),
+            "memory.limit_in_bytes",
+        ),
+        None => (Path::new("/sys/fs/cgroup").join(find("::/")?), "memory.max"),
+    };
+    let cgroup = parent.join(name);
+    fs::create_dir(&cgroup).ok()?;
+    let limit = cgroup.join(file);
+    if limit.exists() && fs::write(limit, limit_bytes.to_string()).is_ok() {
+        return Some(cgroup);
+    }
+    let _ = fs::remove_dir(cgroup);
+    None
+}

@@ -1,0 +1,229 @@
+//! A single member at its memory limit.
+
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::block_on;
+use kvorum_e2e::memory_guard::{MemoryGuard, anonymous_bytes};
+use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use kvorum_proto::etcdserverpb::request_op::Request;
+use kvorum_proto::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleAddResponse, PutRequest, RequestOp, TxnRequest, TxnResponse,
+    WatchResponse,
+};
+
+use super::{MIB, WATCH, connect, metric, own_etcdctl, put_all, wait_for_finding, watch_prefix};
+
+fn start(flags: &[&str]) -> Option<(MemoryGuard, TestCluster)> {
+    let mut cluster =
+        TestCluster::new_unstarted(&[Kvorum], &[flags, &["--unsafe-no-fsync"]].concat())?;
+    let guard = MemoryGuard::new(&mut cluster, 64 * MIB);
+    cluster.launch_all();
+    Some((guard, cluster))
+}
+
+/// Keys stay in memory, unlike values.
+fn long_keys(batch: usize) -> impl Iterator<Item = String> {
+    (0..10).map(move |number| format!("/{batch}/{number:x<1000}"))
+}
+
+#[test]
+fn remedies_of_doctor_free_a_full_member() {
+    let Some((_guard, cluster)) = start(&[]) else {
+        return;
+    };
+    cluster.put("first", "write");
+    let new_bytes = anonymous_bytes(cluster.pid(0));
+    block_on(async {
+        let client = connect(&cluster, 0).await;
+        let mut batch = 0;
+        while put_all(&client, long_keys(batch), 0, 0).await.is_ok() {
+            batch += 1;
+        }
+    });
+    let report = wait_for_finding(&cluster, "refuses writes that add data. [no-memory]");
+    assert_eq!(report.code, Some(2));
+    let (_, command) = report.stdout.split_once("etcdctl ").expect("a command");
+    let command = command.lines().next().unwrap();
+    assert!(command.contains("compaction"), "{command}");
+    assert_eq!(own_etcdctl(&cluster, command).code, Some(0));
+    wait_for_finding(&cluster, "delete keys and run doctor again");
+    let deleted = cluster.etcdctl_ok(&["del", "--prefix", "/", "-w", "json"]);
+    let deleted: serde_json::Value = serde_json::from_str(&deleted).unwrap();
+    // No put has moved the revision past the tombstones.
+    cluster.etcdctl_ok(&["compaction", &deleted["header"]["revision"].to_string()]);
+    cluster.etcdctl_ok(&[
+        "put",
+        "again",
+        &"v".repeat(100_000),
+        "--command-timeout=10s",
+    ]);
+    cluster.poll_until("the memory to be returned", || {
+        (anonymous_bytes(cluster.pid(0)) <= new_bytes + 10 * MIB).then_some(())
+    });
+}
+
+#[test]
+fn members_admit_no_more_than_the_smallest_can_hold() {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[Kvorum; 3], &["--unsafe-no-fsync"]) else {
+        return;
+    };
+    let _guard = MemoryGuard::new(&mut cluster, 128 * MIB);
+    cluster.add_flags(2, &["--kvorum-memory-limit=64MiB"]);
+    cluster.launch_all();
+    block_on(async {
+        let (client, mut batch) = (connect(&cluster, 0).await, 0);
+        while put_all(&client, long_keys(batch), 0, 0).await.is_ok() {
+            batch += 1;
+        }
+    });
+    assert!(metric(&cluster, 2, "kvorum_memory_used_bytes") < (58 * MIB) as f64);
+    assert!(metric(&cluster, 0, "kvorum_memory_full_seconds") == 0.0);
+    cluster.kill(2);
+    cluster.wait_for_leader();
+    cluster.put("the others", "have memory");
+}
+
+#[test]
+fn transaction_that_copies_many_large_values_is_refused() {
+    let Some((_guard, cluster)) = start(&[]) else {
+        return;
+    };
+    block_on(async {
+        let client = connect(&cluster, 0).await;
+        let mut success = Vec::new();
+        for key in (0..100).map(|it| format!("/{it}")) {
+            client.put_value_of_size(&key, 1_000_000).await.unwrap();
+            let put = PutRequest {
+                key: key.into(),
+                ignore_value: true,
+                ..PutRequest::default()
+            };
+            success.push(RequestOp {
+                request: Some(Request::RequestPut(put)),
+            });
+        }
+        let mut txn = TxnRequest {
+            success,
+            ..TxnRequest::default()
+        };
+        let refusal = client
+            .call::<TxnResponse>("etcdserverpb.KV/Txn", &txn)
+            .await
+            .unwrap_err();
+        assert!(
+            refusal.to_string().ends_with("request is too large"),
+            "{refusal}"
+        );
+        txn.success.truncate(2);
+        client
+            .call::<TxnResponse>("etcdserverpb.KV/Txn", &txn)
+            .await
+            .unwrap();
+    });
+}
+
+#[test]
+fn member_restarts_with_all_the_roles_that_it_has_accepted() {
+    let Some((_guard, mut cluster)) = start(&[]) else {
+        return;
+    };
+    block_on(async {
+        let client = connect(&cluster, 0).await;
+        for number in 0.. {
+            let add = AuthRoleAddRequest {
+                name: format!("{number:x<12000}"),
+            };
+            if let Err(refusal) = client
+                .call::<AuthRoleAddResponse>("etcdserverpb.Auth/RoleAdd", &add)
+                .await
+            {
+                assert!(
+                    refusal.to_string().ends_with("too many requests"),
+                    "{refusal}"
+                );
+                break;
+            }
+        }
+    });
+    cluster.restart(0);
+    let file = cluster.folder().join("saved.db").display().to_string();
+    cluster.etcdctl_ok(&["snapshot", "save", &file]);
+}
+
+#[test]
+fn watchers_beyond_their_share_are_refused() {
+    let Some((_guard, cluster)) = start(&[]) else {
+        return;
+    };
+    block_on(async {
+        let client = connect(&cluster, 0).await;
+        let mut stream = client.start_call(WATCH, &[]).await.unwrap();
+        let refusal = 'creating: loop {
+            (0..500).for_each(|it| {
+                stream
+                    .send(&watch_prefix(&format!("/{it}"), 0, false))
+                    .unwrap();
+            });
+            for _ in 0..500 {
+                let response: WatchResponse = stream.next().await.unwrap().unwrap();
+                if response.canceled {
+                    break 'creating response.cancel_reason;
+                }
+            }
+        };
+        assert!(refusal.contains("memory"), "{refusal}");
+        client.put_value_of_size("other", 100).await.unwrap();
+    });
+    assert!(metric(&cluster, 0, "kvorum_watchers_refused_total") > 0.0);
+}
+
+#[test]
+fn history_gives_way_to_memory() {
+    let Some((_guard, cluster)) = start(&["--kvorum-compact-when-full=100ms"]) else {
+        return;
+    };
+    block_on(async {
+        let client = connect(&cluster, 0).await;
+        for round in 0..20 {
+            for batch in 0..400 {
+                put_all(&client, long_keys(400 * round + batch), 0, 0)
+                    .await
+                    .unwrap();
+            }
+            cluster.etcdctl_ok(&["del", "--prefix", "/"]);
+        }
+    });
+    wait_for_finding(&cluster, "because its memory was nearly full");
+}
+
+#[test]
+fn data_on_a_tmpfs_counts() {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[Kvorum], &[]) else {
+        return;
+    };
+    let directory = tempfile::tempdir_in("/dev/shm").expect("Linux has this tmpfs");
+    cluster.add_flags(0, &["--data-dir", &directory.path().display().to_string()]);
+    let _guard = MemoryGuard::new(&mut cluster, 128 * MIB);
+    cluster.launch_all();
+    block_on(async {
+        let (client, mut stored) = (connect(&cluster, 0).await, 0);
+        let refusal = loop {
+            match client
+                .put_value_of_size(&format!("/{stored}"), 100_000)
+                .await
+            {
+                Ok(_) => stored += 1,
+                Err(refusal) => break refusal.to_string(),
+            }
+            assert!(stored < 1000, "the files do not count");
+        };
+        assert!(
+            refusal.ends_with("too many requests") && stored > 100,
+            "{stored}: {refusal}"
+        );
+        let deleted = cluster.etcdctl_ok(&["del", "--prefix", "/", "-w", "json"]);
+        let deleted: serde_json::Value = serde_json::from_str(&deleted).unwrap();
+        cluster.etcdctl_ok(&["compaction", &deleted["header"]["revision"].to_string()]);
+        client.put_value_of_size("again", 100_000).await.unwrap();
+    });
+    cluster.kill(0);
+}

@@ -1,0 +1,133 @@
+//! `--kvorum-quota-file` stops one tenant, and no other.
+
+use std::fs;
+
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcError, block_on};
+use kvorum_e2e::http;
+use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+
+use super::{connect, metric, own_etcdctl, wait_for_finding};
+
+const RULES: &str = "- {prefix: /a/, bytes: 1MiB}\n- {prefix: /b/, keys: 2}\n";
+
+fn start(size: usize) -> Option<TestCluster> {
+    let flags = [
+        "--kvorum-quota-file=quotas.yaml",
+        "--quota-backend-bytes=16777216",
+        "--unsafe-no-fsync",
+        "--bcrypt-cost=4",
+    ];
+    let mut cluster = TestCluster::new_unstarted(&vec![Kvorum; size], &flags)?;
+    write_rules(&cluster, RULES);
+    cluster.launch_all();
+    Some(cluster)
+}
+
+fn write_rules(cluster: &TestCluster, rules: &str) {
+    fs::write(cluster.folder().join("quotas.yaml"), rules).expect("the folder is writable");
+}
+
+#[test]
+fn tenant_at_its_limit_fails_no_write_of_another() {
+    let Some(mut cluster) = start(3) else {
+        return;
+    };
+    block_on(async {
+        let clients = [
+            connect(&cluster, 0).await,
+            connect(&cluster, 1).await,
+            connect(&cluster, 2).await,
+        ];
+        let mut refusal = None;
+        for client in clients.iter().cycle().take(600) {
+            let (greedy, modest) = tokio::join!(
+                client.put_value_of_size("/a/object", 50_000),
+                client.put_value_of_size("/b/object", 100)
+            );
+            modest.unwrap();
+            refusal = greedy.err();
+        }
+        let Some(RawGrpcError::Status { code: 8, message }) = refusal else {
+            panic!("{refusal:?}");
+        };
+        let used = message
+            .strip_prefix(r#"etcdserver: quota of prefix "/a/" exceeded: "#)
+            .unwrap();
+        let used: u64 = used
+            .strip_suffix(" of 1048576 bytes in use, history included")
+            .unwrap()
+            .parse()
+            .unwrap();
+        // Each of three members may admit the whole limit before it learns of the others' writes.
+        assert!((990_000..3 << 20).contains(&used), "{used}");
+    });
+    assert_eq!(cluster.etcdctl_ok(&["alarm", "list"]), "");
+    assert_eq!(
+        wait_for_finding(&cluster, "of 1.0 MiB. [prefix-quota]").code,
+        Some(1)
+    );
+    let usage = own_etcdctl(&cluster, "du").stdout;
+    assert!(
+        usage.contains(" of 1.0 MiB  /a/") && usage.contains("1 of 2  "),
+        "{usage}"
+    );
+    let request = "POST /dashboard/api/quotas HTTP/1.0\r\nHost: localhost\r\nX-Kvorum-Dashboard: 1\r\nContent-Length: 2\r\n\r\n{}";
+    let page = http::send_raw_http(cluster.client_port(0), request.as_bytes())
+        .and_then(|it| http::parse_response(&it))
+        .unwrap();
+    assert!(page.body.contains(r#""bytesMax":1048576"#), "{}", page.body);
+
+    cluster.restart(0);
+    let large = "x".repeat(100_000);
+    let put = |cluster: &TestCluster| cluster.etcdctl_on(0, &["put", "/a/object", &large]);
+    assert!(put(&cluster).stderr.contains("quota of prefix"));
+    let deleted = cluster.etcdctl_ok(&["del", "/a/object", "-w", "json"]);
+    let deleted: serde_json::Value = serde_json::from_str(&deleted).unwrap();
+    cluster.etcdctl_ok(&["compaction", &deleted["header"]["revision"].to_string()]);
+    cluster.poll_until("room below the prefix", || {
+        (put(&cluster).code == Some(0)).then_some(())
+    });
+}
+
+#[test]
+fn file_is_reloaded_unless_it_is_broken() {
+    let Some(cluster) = start(1) else {
+        return;
+    };
+    let is_refused = |key| {
+        cluster
+            .etcdctl(&["put", key, "v"])
+            .stderr
+            .contains("2 of 2 keys in use")
+    };
+    assert_eq!(
+        ["/b/1", "/b/2", "/b/3", "/b/1"].map(is_refused),
+        [false, false, true, false]
+    );
+    write_rules(&cluster, "- {prefix: /b/, kes: 3}\n");
+    wait_for_finding(&cluster, "keeps the previous limits. [quota-file]");
+    assert!(is_refused("/b/3"));
+    write_rules(&cluster, "- {prefix: /b/, keys: 3}\n");
+    cluster.poll_until("the new limit", || (!is_refused("/b/3")).then_some(()));
+    assert!(metric(&cluster, 0, "kvorum_quota_file_invalid") < 1.0);
+}
+
+#[test]
+fn users_see_only_the_limits_of_their_keys() {
+    let Some(cluster) = start(1) else {
+        return;
+    };
+    for words in [
+        "user add root:pass",
+        "user add ann:pass",
+        "role add a",
+        "role grant-permission a read /a/ --prefix",
+        "user grant-role ann a",
+        "auth enable",
+    ] {
+        cluster.etcdctl_ok(&Vec::from_iter(words.split(' ')));
+    }
+    let usage = own_etcdctl(&cluster, "du --user=ann:pass").stdout;
+    assert!(usage.contains("/a/") && !usage.contains("/b/"), "{usage}");
+}

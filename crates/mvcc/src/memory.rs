@@ -1,0 +1,43 @@
+//! Estimates the memory that the store may need at short notice.
+
+use crate::{Store, View};
+
+/// The memory of an indexed key beyond its own bytes. Deleting one needs the most: a copy of its place in a leaf, and a
+/// row for its tombstone.
+const KEY_BYTES: u64 = 72;
+
+/// The memory of each further change of a key, also in the least compact form of its history.
+const CHANGE_BYTES: u64 = 48;
+
+/// Longer keys count for more, because the buffers that hold some of them at a time are no longer small.
+const SHORT_KEY_BYTES_MAX: u64 = 1024;
+
+impl View {
+    /// About the size of a second key index, in bytes. That is what it takes to delete all keys at once, to compact
+    /// while readers hold the old index, or to receive a snapshot.
+    ///
+    /// What a running compaction has yet to remove does not count.
+    pub fn index_copy_bytes(&self) -> u64 {
+        let (indexed, live) = (
+            self.index.len_including_deleted() as u64,
+            self.index.live_key_count() as u64,
+        );
+        let totals = self.index.totals;
+        // Each deleted key and each older change that survives has a successor above the compacted revision.
+        let recent = self.log.count_records_above_revision(self.compacted) as u64;
+        let keys = live + (indexed - live).min(recent);
+        let changes = (totals.changes - indexed).min(recent);
+        // A deleted key's tombstone needs no memory of its own.
+        let changes = changes.saturating_sub(keys - live);
+        let key_bytes = totals.key_bytes.div_ceil(indexed.max(1));
+        let long_key_bytes = key_bytes.saturating_sub(SHORT_KEY_BYTES_MAX) / 2;
+        keys * (KEY_BYTES + key_bytes + long_key_bytes) + changes * CHANGE_BYTES
+    }
+}
+
+impl Store {
+    /// Frees the index nodes that are kept for the next writes.
+    pub fn release_spare_memory(&mut self) {
+        self.view.index.release_node_pool();
+    }
+}

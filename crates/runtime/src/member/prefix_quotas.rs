@@ -1,0 +1,165 @@
+//! Applies `--kvorum-quota-file`: reloads it, measures the use of its prefixes, and checks writes against them.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use kvorum_config::{Config, read_quota_file};
+use kvorum_member::prefix_quota::PrefixQuotas;
+use kvorum_metrics::Metrics;
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use kvorum_proto::kvorumpb::PrefixQuota;
+use kvorum_transport::{Code, Status};
+use tracing::{info, warn};
+
+use super::MemberHandle;
+use crate::errors::stop_on_damage;
+
+/// Writes through other members count after this time at the latest.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A changed file is applied once two reads in a row agree, so that one that is being written lifts no limit.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The limits with their use, as writes see them. Unset without the flag.
+#[derive(Default)]
+pub(crate) struct SharedPrefixQuotas(OnceLock<Mutex<PrefixQuotas>>);
+
+impl SharedPrefixQuotas {
+    fn lock(&self) -> Option<MutexGuard<'_, PrefixQuotas>> {
+        // After a panic the member is stopping.
+        Some(self.0.get()?.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl MemberHandle {
+    /// Counts a client's write against the limits of its prefixes.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` if it would exceed one.
+    #[inline]
+    pub fn admit_to_prefix_quotas(&self, request: &Payload) -> Result<(), Status> {
+        let Some(mut quotas) = self.shared_prefix_quotas().lock() else {
+            return Ok(());
+        };
+        let admitted = self.with_read_view(|view| quotas.admit(request, &view.keys));
+        admitted.map_err(|exceeded| {
+            self.metrics().prefix_quota_refused.increment();
+            Status::new(Code::ResourceExhausted, exceeded.to_string())
+        })
+    }
+
+    /// The rows of `--kvorum-quota-file`, with their use.
+    #[must_use]
+    pub fn prefix_quotas(&self) -> Vec<PrefixQuota> {
+        let quotas = self.shared_prefix_quotas().lock();
+        quotas.map_or_else(Vec::new, |quotas| quotas.rows().cloned().collect())
+    }
+}
+
+/// Puts the file's limits into force, and starts the thread that keeps them current. Does nothing without the flag.
+///
+/// # Errors
+/// The file is invalid, or the thread cannot be started.
+pub fn enforce_quota_file(member: &MemberHandle, config: &Config) -> io::Result<()> {
+    if config.kvorum_quota_file.is_empty() {
+        return Ok(());
+    }
+    let path = PathBuf::from(&config.kvorum_quota_file);
+    let rows = read_quota_file(&path).map_err(io::Error::other)?;
+    info!(path = %path.display(), prefixes = rows.len(), "loaded the quota file");
+    let mut keeper = QuotaKeeper {
+        member: member.clone(),
+        path,
+        quotas: PrefixQuotas::new(rows.clone()),
+        last_read: Ok(rows.clone()),
+        handled: Ok(rows),
+    };
+    // A restart must not let a full prefix grow, so this comes before the first client.
+    keeper.measure();
+    let _ = member
+        .shared_prefix_quotas()
+        .0
+        .set(Mutex::new(keeper.quotas.clone()));
+    kvorum_threads::spawn("quota", move || keeper.run()).map(drop)
+}
+
+struct QuotaKeeper {
+    member: MemberHandle,
+    path: PathBuf,
+    /// As measured, without the writes that were admitted since.
+    quotas: PrefixQuotas,
+    last_read: Result<Vec<PrefixQuota>, String>,
+    /// The content that was last applied or reported.
+    handled: Result<Vec<PrefixQuota>, String>,
+}
+
+impl QuotaKeeper {
+    fn run(mut self) {
+        let mut next_reload = Instant::now() + RELOAD_INTERVAL;
+        while !self.member.is_stopping() && !kvorum_threads::is_stopping() {
+            kvorum_threads::sleep(MEASURE_INTERVAL);
+            if Instant::now() >= next_reload {
+                next_reload = Instant::now() + RELOAD_INTERVAL;
+                self.reload_if_changed();
+            }
+            self.measure();
+        }
+    }
+
+    fn reload_if_changed(&mut self) {
+        let read = read_quota_file(&self.path).map_err(|error| error.to_string());
+        if std::mem::replace(&mut self.last_read, read.clone()) != read || self.handled == read {
+            return;
+        }
+        let metrics = self.member.metrics();
+        metrics
+            .quota_file_invalid
+            .set(f64::from(u8::from(read.is_err())));
+        match &read {
+            Ok(rows) => {
+                info!(path = %self.path.display(), prefixes = rows.len(), "reloaded the quota file");
+                self.quotas = PrefixQuotas::new(rows.clone());
+                metrics.prefix_quota_used.clear();
+                metrics.prefix_quota_limit.clear();
+            }
+            Err(error) => warn!(
+                error,
+                "cannot reload the quota file; the previous limits stay in force"
+            ),
+        }
+        self.handled = read;
+    }
+
+    fn measure(&mut self) {
+        let has_changed = self.quotas.measure(&self.member.keys_view());
+        if has_changed.unwrap_or_else(|damage| stop_on_damage(damage)) {
+            update_metrics(self.member.metrics(), &self.quotas);
+        }
+        // Also without a change, because an admitted write may have failed.
+        if let Some(mut shared) = self.member.shared_prefix_quotas().lock() {
+            shared.clone_from(&self.quotas);
+        }
+    }
+}
+
+fn update_metrics(metrics: &Metrics, quotas: &PrefixQuotas) {
+    for row in quotas.rows() {
+        let prefix = String::from_utf8_lossy(&row.prefix);
+        for (resource, used, limit) in [
+            ("bytes", row.bytes, row.bytes_max),
+            ("keys", row.keys, row.keys_max),
+        ] {
+            let Some(limit) = limit else { continue };
+            metrics
+                .prefix_quota_used
+                .with_labels(&[&prefix, resource])
+                .set(used as f64);
+            metrics
+                .prefix_quota_limit
+                .with_labels(&[&prefix, resource])
+                .set(limit as f64);
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The thread that measures the memory of the process.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use kvorum_config::Config;
+use tracing::{info, warn};
+
+use crate::MemberHandle;
+use crate::memory::system;
+pub use kvorum_threads::free_memory::set_hook as set_thread_release_hook;
+
+/// The next measurement comes before memory can run short at this rate of growth.
+const GROWTH_BYTES_PER_MILLISECOND: u64 = 2 << 20;
+const INTERVAL_MIN: Duration = Duration::from_millis(20);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// Measuring takes at most one part in this many of the time, also with thousands of files on a tmpfs.
+const IDLE_FACTOR: u32 = 10;
+
+/// Memory that is released has to be faulted in again, so it is not done more often.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(100);
+
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+static RELEASE_HOOK: OnceLock<fn()> = OnceLock::new();
+
+/// Names a function that makes the allocator return its free memory to the OS. A member calls it when memory is tight.
+/// Only the first call has an effect.
+pub fn set_release_hook(release: fn()) {
+    let _ = RELEASE_HOOK.set(release);
+}
+
+/// Measures once, and then on a thread of its own, because the load that takes the memory also saturates the runtime.
+///
+/// # Errors
+/// The thread cannot be started.
+pub fn spawn_monitor_thread(member: MemberHandle, config: &Config) -> io::Result<()> {
+    let now = Instant::now();
+    let mut monitor = MemoryMonitor {
+        member,
+        tmpfs_directories: system::tmpfs_directories(config),
+        next_release: now,
+        next_warning: now,
+        refuses_since: None,
+        auth_size: (0, 0),
+    };
+    let limit_bytes = monitor.member.memory().plan().limit_bytes.unwrap_or(0);
+    info!(limit_bytes, "set the memory limit");
+    if !monitor.tmpfs_directories.is_empty() {
+        info!(directories = ?monitor.tmpfs_directories, "files on a tmpfs count against the memory limit");
+    }
+    let mut pause = monitor.measure();
+    let run = move || {
+        while !monitor.member.is_stopping() && !kvorum_threads::is_stopping() {
+            kvorum_threads::sleep(pause);
+            pause = monitor.measure();
+        }
+    };
+    kvorum_threads::spawn("memory", run).map(drop)
+}
+
+struct MemoryMonitor {
+    member: MemberHandle,
+    tmpfs_directories: Vec<PathBuf>,
+    next_release: Instant,
+    next_warning: Instant,
+    refuses_since: Option<Instant>,
+    /// An auth revision, and the size of its users and roles.
+    auth_size: (u64, u64),
+}
+
+impl MemoryMonitor {
+    /// Returns the time until the next measurement.
+    fn measure(&mut self) -> Duration {
+        let (started, plan) = (Instant::now(), self.member.memory().plan());
+        let reserved_bytes = self.member.with_read_view(|view| {
+            let auth = &view.cluster.auth;
+            if self.auth_size.0 != auth.status().revision {
+                self.auth_size = (auth.status().revision, auth.encoded_bytes());
+            }
+            plan.reserved_bytes(view, self.auth_size.1)
+        });
+        let file_bytes: u64 = self
+            .tmpfs_directories
+            .iter()
+            .map(|it| system::file_bytes(it))
+            .sum();
+        let took = started.elapsed();
+        let mut used_bytes = system::anonymous_bytes() + file_bytes;
+        if used_bytes + reserved_bytes >= plan.tight_bytes()
+            && started >= self.next_release
+            && let Some(release) = RELEASE_HOOK.get()
+        {
+            release();
+            self.next_release = Instant::now() + RELEASE_INTERVAL;
+            used_bytes = system::anonymous_bytes() + file_bytes;
+        }
+        let needed_bytes = used_bytes + reserved_bytes;
+        self.member.memory().record_need(needed_bytes);
+        self.report(used_bytes, reserved_bytes, started);
+        let headroom = match self.member.memory().full_peer() {
+            Some(_) => 0,
+            None => plan.tight_bytes().saturating_sub(needed_bytes),
+        };
+        let interval = Duration::from_millis(headroom / GROWTH_BYTES_PER_MILLISECOND);
+        interval
+            .clamp(INTERVAL_MIN, INTERVAL_MAX)
+            .max(IDLE_FACTOR * took)
+    }
+
+    fn report(&mut self, used_bytes: u64, reserved_bytes: u64, now: Instant) {
+        let (metrics, plan) = (self.member.metrics(), self.member.memory().plan());
+        metrics.memory_used.set(used_bytes as f64);
+        metrics.memory_reserved.set(reserved_bytes as f64);
+        let refuses = plan.write_bytes_max(used_bytes + reserved_bytes) < u64::MAX;
+        self.refuses_since = refuses.then(|| self.refuses_since.unwrap_or(now));
+        let refused_for = self
+            .refuses_since
+            .map_or(Duration::ZERO, |since| now - since);
+        metrics.memory_full.set(refused_for.as_secs_f64());
+        if refuses && now >= self.next_warning {
+            self.next_warning = now + WARNING_INTERVAL;
+            warn!(
+                used_bytes,
+                reserved_bytes,
+                limit_bytes = plan.limit_bytes,
+                remedy = "delete keys and compact, or give the member more memory (--kvorum-memory-limit)",
+                "memory is near its limit; writes that add data may wait or be refused"
+            );
+        } else if let Some(peer) = self.member.memory().full_peer()
+            && now >= self.next_warning
+        {
+            self.next_warning = now + WARNING_INTERVAL;
+            warn!(
+                remote_peer_id = %peer,
+                remedy = "delete keys and compact, or give that member more memory",
+                "a peer's memory is full; writes that add data may wait or be refused"
+            );
+        }
+    }
+}
