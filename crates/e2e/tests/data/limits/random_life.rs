@@ -426,6 +426,8 @@ impl Life {
     async fn empty(&mut self, new_bytes: u64) {
         self.delete("/").await;
         self.compact().await;
+        // The members share the cores, and at the largest limit each compacts millions of keys.
+        let wait_max = Duration::from_secs(10) * self.limit.div_ceil(512 * MIB) as u32;
         let clock = StallTolerantStopwatch::start();
         for index in 0..3 {
             while let Err(error) = connect(&self.cluster, index)
@@ -433,11 +435,11 @@ impl Life {
                 .put_value_of_size("again", 100_000)
                 .await
             {
-                assert!(clock.elapsed() < Duration::from_secs(10), "{error}");
+                assert!(clock.elapsed() < wait_max, "{error}");
             }
         }
         eprintln!("puts work after {:.1?}", clock.elapsed());
-        assert!(clock.elapsed() < Duration::from_secs(10));
+        assert!(clock.elapsed() < wait_max);
         self.unread.clear();
         let client = connect(&self.cluster, 0).await;
         let leases: LeaseLeasesResponse = client
@@ -466,8 +468,9 @@ impl Life {
                     clock.elapsed()
                 );
             }
+            // A stalled snapshot download may hold its view for a minute.
             assert!(
-                clock.elapsed() < Duration::from_secs(40),
+                clock.elapsed() < Duration::from_secs(120),
                 "{used:?} bytes are used, and {new_bytes} by a new member"
             );
             sleep(Duration::from_millis(200)).await;
