@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_secs(5);
 const SAMPLES_PER_AGE: u32 = 32;
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// What is nearly full.
+/// The resource that is nearly full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FullResource {
     /// `--quota-backend-bytes`.

@@ -143,6 +143,7 @@ async fn accept_loop(listener: Listener, endpoint: Arc<ListenerContext>) {
         let budget = &endpoint.settings.budget;
         let is_crowded = connections.len() >= budget.limits.connections_while_short;
         let accepted = async {
+            // Each connection takes memory, so new ones stay in the backlog.
             while is_crowded && budget.is_short() {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }

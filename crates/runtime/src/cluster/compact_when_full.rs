@@ -44,6 +44,7 @@ pub async fn compact_when_full(member: MemberHandle, age_min: Duration) {
         {
             compact_and_report(&member, due, age_min).await;
         }
+        // Otherwise each write to a nearly full store would cause a look.
         sleep(INTERVAL_MIN).await;
         let _ = timeout(interval - INTERVAL_MIN, member.written_while_nearly_full()).await;
     }
