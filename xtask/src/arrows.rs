@@ -33,6 +33,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "kvorum-backup-store",
         &["kvorum-go", "kvorum-proto", "kvorum-backup", "kvorum-net"],
     ),
+    ("kvorum-snapshot", &["kvorum-storage", "kvorum-member"]),
     ("kvorum-logging", &[]),
     ("kvorum-metrics", &["kvorum-proto", "kvorum-logging"]),
     (
@@ -58,6 +59,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-insight",
         &[
+            "kvorum-go",
             "kvorum-logging",
             "kvorum-member",
             "kvorum-metrics",
@@ -131,6 +133,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-pages",
         &[
+            "kvorum-config",
             "kvorum-gateway",
             "kvorum-member",
             "kvorum-metrics",
@@ -161,6 +164,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-embed",
         &[
+            "kvorum-cli",
+            "kvorum-snapshot",
+            "kvorum-storage",
             "kvorum-insight",
             "kvorum-backup",
             "kvorum-backup-store",
@@ -244,6 +250,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-etcdutl",
         &[
+            "kvorum-snapshot",
             "kvorum-backup",
             "kvorum-backup-store",
             "kvorum-cli",

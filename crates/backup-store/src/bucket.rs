@@ -16,6 +16,9 @@ use crate::folder::Folder;
 use crate::location::Location;
 use crate::s3::S3;
 
+const RECEIPT_TEXT: &str =
+    "This object keeps a forgotten setting from restoring this backup again.\n";
+
 /// Parts of one base that are uploaded at a time.
 const CONCURRENT_PARTS: usize = 2;
 
@@ -85,6 +88,14 @@ impl Bucket {
                 self.put_whole(&self.path(&path), stored).await
             }
             _ => self.put_small(chain, &path, stored).await,
+        }
+    }
+
+    pub(crate) async fn put_receipt(&self, path: &Path) -> io::Result<()> {
+        let text = Bytes::from_static(RECEIPT_TEXT.as_bytes());
+        match &self.kind {
+            BucketKind::S3(s3) => self.learn_from(s3.put(path, text)).await,
+            BucketKind::Folder(_) => self.put_whole(path, text).await,
         }
     }
 

@@ -120,6 +120,15 @@ pub(crate) fn describe_error(error: object_store::Error) -> io::Error {
     }
 }
 
+/// The place of the first `user:password@` after a scheme.
+fn url_password(text: &str) -> Option<std::ops::Range<usize>> {
+    text.match_indices("://").find_map(|(at, mark)| {
+        let start = at + mark.len();
+        let authority = text[start..].split(['/', ' ']).next()?;
+        Some(start..start + authority.rfind('@')? + 1)
+    })
+}
+
 /// Servers repeat the request in their errors, also encoded, and with tokens that this process got from elsewhere.
 fn without_secrets(text: &str) -> String {
     let mut text = match text.split_once("<Error>") {
@@ -134,6 +143,10 @@ fn without_secrets(text: &str) -> String {
             format!("{before}{}", fields.join(": "))
         }
     };
+    // A password in the URL of the server or of a proxy.
+    while let Some(password) = url_password(&text) {
+        text.replace_range(password, "");
+    }
     for secret in SECRET_VARIABLES.into_iter().flat_map(std::env::var) {
         if secret.trim().len() >= SECRET_BYTES_MIN {
             text = text.replace(secret.trim(), "(secret)");

@@ -68,6 +68,33 @@ impl<'a> BackupReader<'a> {
         self.runtime.block_on(self.bucket.list_all())
     }
 
+    /// Whether a restore has left the receipt `name`.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub fn has_receipt(&self, name: &str) -> io::Result<bool> {
+        match self
+            .runtime
+            .block_on(self.bucket.store.head(&self.receipt_path(name)))
+        {
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            found => found.map(|_| true).map_err(describe_error),
+        }
+    }
+
+    /// Stores the receipt `name`. Retention never deletes it.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub fn leave_receipt(&self, name: &str) -> io::Result<()> {
+        self.runtime
+            .block_on(self.bucket.put_receipt(&self.receipt_path(name)))
+    }
+
+    fn receipt_path(&self, name: &str) -> Path {
+        self.bucket.path(&format!("restores/{name}"))
+    }
+
     fn fetch_ahead(
         &self,
         requests: impl Iterator<Item = impl Future<Output = io::Result<Bytes>> + Send + 'static>,

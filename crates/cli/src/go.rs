@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use chrono::{DateTime, SecondsFormat, Utc};
+pub use kvorum_go::is_deceptive;
 pub use kvorum_go::{
     backquote, format_duration, format_os_error, humanize_bytes, json_string, parse_bool,
     parse_duration, parse_int, parse_uint, quote, scan_quoted, url,

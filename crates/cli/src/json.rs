@@ -109,6 +109,18 @@ pub fn base64(bytes: &[u8]) -> String {
     format!("\"{}\"", BASE64_STANDARD.encode(bytes))
 }
 
+/// Escapes the characters that JSON allows, but that make a terminal act, break a line or reverse the text.
+pub fn escape_invisible(json: &str) -> String {
+    let mut text = String::with_capacity(json.len());
+    for letter in json.chars() {
+        match kvorum_go::is_deceptive(letter) {
+            true => text += &format!("\\u{:04x}", u32::from(letter)),
+            false => text.push(letter),
+        }
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -111,6 +111,15 @@ fn render_bar(unit: ProgressUnit, done: u64, total: u64, seconds: f64, width: us
     )
 }
 
+/// Returns a function that shows the progress of one step, given how much is done and of what total.
+pub fn reporter(label: &str, unit: ProgressUnit) -> impl FnMut(u64, u64) {
+    let mut bar = None;
+    move |done, total| {
+        let bar = bar.get_or_insert_with(|| ProgressBar::start(label, unit, total));
+        bar.set_position(done);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -26,12 +26,35 @@ pub fn parse_time<Z: TimeZone>(
     text: &str,
     now: &DateTime<Z>,
 ) -> Result<DateTime<FixedOffset>, String> {
+    let time = parse_any_time(text, now)?;
+    // Usually the zone is wrong, and the newest state would include the very mistake that is to be undone.
+    if time > *now {
+        return Err(format!(
+            "{time} is in the future; check the date and the time zone"
+        ));
+    }
+    Ok(time)
+}
+
+/// Like [`parse_time`], but also for the future.
+///
+/// # Errors
+/// The time is malformed or ambiguous.
+pub fn parse_any_time<Z: TimeZone>(
+    text: &str,
+    now: &DateTime<Z>,
+) -> Result<DateTime<FixedOffset>, String> {
     let text = text
         .split_whitespace()
         .collect::<Vec<_>>()
         .join(" ")
         .to_ascii_uppercase();
     let text = rewrite_output_of_date(&text).unwrap_or(text);
+    let text = match text.strip_prefix("YESTERDAY") {
+        Some("") => "1D AGO".to_owned(),
+        Some(clock) => format!("{}{clock}", now.date_naive().pred_opt().ok_or(EXPECTED)?),
+        None => text,
+    };
     let time = if let Some(span) = text.strip_suffix("AGO") {
         parse_span(span)
             .and_then(|span| now.fixed_offset().checked_sub_signed(span))
@@ -43,12 +66,6 @@ pub fn parse_time<Z: TimeZone>(
     } else {
         parse_calendar_time(&text, now)?
     };
-    // Usually the zone is wrong, and the newest state would include the very mistake that is to be undone.
-    if time > *now {
-        return Err(format!(
-            "{time} is in the future; check the date and the time zone"
-        ));
-    }
     Ok(time)
 }
 

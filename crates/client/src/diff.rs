@@ -5,16 +5,13 @@
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
-use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::mvccpb::KeyValue;
 
-use crate::client::Client;
 use crate::error::Error;
-use crate::kv::KeyRange;
+use crate::range_at::{RESERVED_PREFIX, RangeAt};
 
 /// A member counts all remaining keys for each page, so a larger range gets larger pages instead of more.
 const PAGES_PER_RANGE: i64 = 40;
@@ -22,57 +19,6 @@ const PAGE_KEYS_MIN: i64 = 5000;
 const PAGE_KEYS_MAX: i64 = 200_000;
 /// The number of keys whose values are fetched at once.
 const FETCHED_KEYS_MAX: usize = 64;
-/// Kvorum keeps v2 data under this prefix and hides it, but official members of a mixed cluster list it.
-const RESERVED_PREFIX: &[u8] = &[0xff; 16];
-
-/// A key range of a cluster at a fixed revision.
-#[derive(Clone)]
-pub struct RangeAt {
-    pub(crate) client: Client,
-    range: KeyRange,
-    revision: i64,
-}
-
-impl RangeAt {
-    /// Checks that `revision` can be read. Zero selects the revision that is current now.
-    ///
-    /// # Errors
-    /// The revision is compacted or in the future, or the call fails.
-    pub async fn open(client: &Client, range: KeyRange, revision: i64) -> Result<Self, Error> {
-        let probe = RangeRequest {
-            key: range.key.clone(),
-            revision,
-            count_only: true,
-            ..RangeRequest::default()
-        };
-        let header = client.range(&probe).await?.header;
-        let header = header.ok_or(Error::Protocol("the range response has no header"))?;
-        Ok(Self {
-            client: client.clone(),
-            range,
-            revision: if revision > 0 {
-                revision
-            } else {
-                header.revision
-            },
-        })
-    }
-
-    /// The revision, which is never zero.
-    pub fn revision(&self) -> i64 {
-        self.revision
-    }
-
-    pub(crate) async fn get(&self, key: &Bytes) -> Result<Option<KeyValue>, Error> {
-        let request = RangeRequest {
-            key: key.clone(),
-            revision: self.revision,
-            ..RangeRequest::default()
-        };
-        Ok(self.client.range(&request).await?.kvs.pop())
-    }
-}
-
 /// A key that exists on one side only, or whose value or lease differs.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyChange {
@@ -133,9 +79,7 @@ impl Diff {
     }
 
     async fn find_candidates(&mut self) -> Result<(), Error> {
-        // Two clusters can have different values at the same revision.
-        let is_one_cluster =
-            Arc::ptr_eq(&self.old.source.client.pool, &self.new.source.client.pool);
+        let is_one_cluster = self.old.source.has_same_origin_as(&self.new.source);
         while self.candidates.len() < FETCHED_KEYS_MAX {
             let (key, order) = match try_join(self.old.peek(), self.new.peek()).await? {
                 (None, None) => break,
@@ -202,22 +146,12 @@ impl Listing {
         if self.page.is_empty()
             && let Some(start) = &self.next_page_start
         {
-            let request = RangeRequest {
-                key: start.clone(),
-                range_end: self.source.range.range_end.clone(),
-                revision: self.source.revision,
-                limit: self.page_keys,
-                keys_only: true,
-                ..RangeRequest::default()
-            };
-            let page = self.source.client.range(&request).await?;
+            let (page, next) = self
+                .source
+                .read_page(start.clone(), self.page_keys, true)
+                .await?;
             self.page_keys = (page.count / PAGES_PER_RANGE).clamp(self.page_keys, PAGE_KEYS_MAX);
-            // The next page may go to a Kvorum member, which denies a range that begins in the reserved keys.
-            let last = page
-                .kvs
-                .last()
-                .filter(|last| page.more && !last.key.starts_with(RESERVED_PREFIX));
-            self.next_page_start = last.map(|last| [&last.key[..], b"\0"].concat().into());
+            self.next_page_start = next;
             self.page = page.kvs.into();
         }
         Ok(self.page.front().map(|pair| &pair.key))

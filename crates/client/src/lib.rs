@@ -49,6 +49,7 @@ mod mirror;
 mod namespace;
 mod page;
 mod pool;
+mod range_at;
 mod recipes;
 mod relay;
 mod snapshot;
@@ -62,7 +63,7 @@ mod watch;
 pub use client::{Client, Config};
 #[expect(deprecated, reason = "released programs use these names")]
 pub use deprecated::{Observer, judged, look_up_address, look_up_service};
-pub use diff::{Diff, KeyChange, RangeAt};
+pub use diff::{Diff, KeyChange};
 pub use discovery::{
     SrvPreference, discover, discover_with_preferences, look_up_srv, reverse_lookup,
 };
@@ -82,6 +83,7 @@ pub use lease::LeaseKeeper;
 pub use mirror::Mirror;
 pub use namespace::{Namespace, NamespaceWatcher};
 pub use page::{fetch_page, fetch_page_directly};
+pub use range_at::{RangeAt, RangePages, RangeSource};
 pub use recipes::{Election, ElectionObserver, Mutex, Session};
 pub use relay::RelayedCall;
 pub use snapshot::Snapshot;

@@ -14,8 +14,9 @@ use prost::Message as _;
 use tempfile::SpooledTempFile;
 
 use crate::client::Client;
-use crate::diff::{Diff, KeyChange, RangeAt, has_same_content, mod_revision};
+use crate::diff::{Diff, KeyChange, has_same_content, mod_revision};
 use crate::error::Error;
+use crate::range_at::RangeAt;
 use crate::txn::{Txn, compare_mod_revision};
 
 /// A larger plan moves to a temporary file that has no name.
@@ -29,6 +30,8 @@ const REQUEST_HEADER_BYTES: usize = 1024;
 pub struct UndoOptions {
     /// Restores deleted keys that had a lease, without one. They never expire, even if they are locks.
     pub drop_leases: bool,
+    /// Only creates deleted keys again, and keeps all other changes.
+    pub only_deletes: bool,
     /// The server's `--max-txn-ops`.
     pub txn_ops_max: usize,
     /// The server's `--max-request-bytes`.
@@ -39,6 +42,7 @@ impl Default for UndoOptions {
     fn default() -> Self {
         Self {
             drop_leases: false,
+            only_deletes: false,
             txn_ops_max: 128,
             request_bytes_max: 1536 << 10,
         }
@@ -113,14 +117,17 @@ impl UndoPlan {
         mut report: impl FnMut(&[u8], UndoAction),
     ) -> Result<Self, UndoError> {
         let mut plan = Self {
-            client: base.client.clone(),
+            client: base
+                .client()
+                .cloned()
+                .ok_or(Error::Protocol("the base of an undo must be a cluster"))?,
             base_revision: base.revision(),
             writes: SpooledTempFile::new(PLAN_MEMORY_BYTES_MAX),
             batches: Vec::new(),
             batches_applied: 0,
             revision: base.revision(),
         };
-        let ends_at_base = new.revision() == base.revision();
+        let ends_at_base = new.revision() == base.revision() && new.client().is_some();
         let mut diff = Diff::new(old, new);
         while let Some(changes) = diff.next().await? {
             let at_base = match ends_at_base {
@@ -129,7 +136,9 @@ impl UndoPlan {
             };
             for (change, at_base) in changes.into_iter().zip(at_base) {
                 // Already reverted, for example by an undo in batches that was interrupted.
-                if has_same_content(&change.old, &at_base) {
+                if has_same_content(&change.old, &at_base)
+                    || (options.only_deletes && change.new.is_some())
+                {
                     continue;
                 }
                 let action = choose_action(&change, &at_base, options.drop_leases);

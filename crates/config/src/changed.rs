@@ -48,7 +48,9 @@ fn format_flag_value(kind: &FlagValueType, config: &mut Config) -> String {
         FlagValueType::Paths(field) => {
             join_with_commas(field(config).iter().map(|path| path.display()))
         }
-        FlagValueType::Urls(field) => join_with_commas(field(config).iter()),
+        FlagValueType::Urls(field) | FlagValueType::OwnUrls(field) => {
+            join_with_commas(field(config).iter())
+        }
         FlagValueType::Origins(field) | FlagValueType::Hosts(field) | FlagValueType::Set(field) => {
             join_with_commas(field(config).iter())
         }

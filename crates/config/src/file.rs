@@ -292,7 +292,7 @@ fn set_flag_from_yaml(
         FlagValueType::EnforcedChoice(_) => {
             text()?;
         }
-        FlagValueType::Urls(field) => {
+        FlagValueType::Urls(field) | FlagValueType::OwnUrls(field) => {
             let list = text()?;
             if !list.is_empty() {
                 *field(config) = Url::parse_list(list).map_err(|error| ConfigFileError::Url {

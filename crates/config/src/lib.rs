@@ -64,6 +64,7 @@ pub use help::help_text;
 pub use kvorum_go::GoDuration;
 pub use problem::Problem;
 pub use quota_file::{QuotaFileError, read_quota_file};
+pub use secrets::redact_arguments;
 pub use settings::{
     Config, DiscoveryConfig, QUOTA_BYTES_DEFAULT, ServerTlsFlags, TracingConfig, V2ProxyConfig,
 };
@@ -155,7 +156,7 @@ fn exit_for_command_line_error(error: &CommandLineError, arguments: &[&OsStr]) -
 
 fn arguments_log_line(arguments: &[&OsStr]) -> LogLine {
     let words = std::iter::once(OsStr::new("etcd")).chain(arguments.iter().copied());
-    LogLine::info("Running: ").list_field("args", secrets::redact_arguments(words))
+    LogLine::info("Running: ").list_field("args", redact_arguments(words))
 }
 
 fn invalid_config_log_lines(

@@ -9,18 +9,36 @@ const REDACTED: &str = "[redacted]";
 pub(super) fn redact(name: &str, value: &OsStr) -> String {
     let (name, value) = (name.to_ascii_lowercase(), value.to_string_lossy());
     // A backup URL with credentials is refused, but only after it was logged.
-    let has_credentials = name.contains("backup") && value.contains(['@', '?']);
+    let has_credentials =
+        (name.contains("backup") || name.ends_with("restore")) && value.contains(['@', '?']);
+    // People paste a private key in place of its file.
+    let has_credentials = has_credentials || value.to_ascii_uppercase().contains("AGE-SECRET-KEY");
     if name.contains("pass") || name.contains("secret") || has_credentials {
         return REDACTED.to_owned();
     }
     match value.split_once(':') {
         Some((user, _)) if name.ends_with("user") => format!("{user}:{REDACTED}"),
-        _ => value.into_owned(),
+        _ => value
+            .split(',')
+            .map(mask_url_password)
+            .collect::<Vec<_>>()
+            .join(","),
     }
 }
 
-/// Returns a command line with secrets masked for the log.
-pub(super) fn redact_arguments<'a>(words: impl Iterator<Item = &'a OsStr>) -> Vec<String> {
+/// Also for a proxy's URL without a scheme. A password may have any character, so the last `@` ends it.
+fn mask_url_password(url: &str) -> String {
+    let start = url.find("://").map_or(0, |at| at + "://".len());
+    let user = url[start..]
+        .rsplit_once('@')
+        .and_then(|(user, host)| Some((user.split_once(':')?.0, host)));
+    user.map_or(url.to_owned(), |(user, host)| {
+        format!("{}{user}:{REDACTED}@{host}", &url[..start])
+    })
+}
+
+/// Returns a command line with secrets masked.
+pub fn redact_arguments<'a>(words: impl Iterator<Item = &'a OsStr>) -> Vec<String> {
     let mut previous_flag = String::new();
     let redact_word = |word| {
         let word = redact(&std::mem::take(&mut previous_flag), word);

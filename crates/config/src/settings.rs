@@ -199,6 +199,22 @@ pub struct Config {
     pub kvorum_backup_recipients: OsString,
     /// Empty, `plan`, or the token that confirms a recovery plan.
     pub kvorum_recover: String,
+    /// `--kvorum-accept-joins`.
+    pub kvorum_accept_joins: bool,
+    /// `--kvorum-leader-priority`.
+    pub kvorum_leader_priority: u64,
+    /// The snapshot file or backup to restore from; empty for none.
+    pub kvorum_restore: OsString,
+    /// `--kvorum-restore-to-time`, as typed.
+    pub kvorum_restore_to_time: String,
+    /// `--kvorum-restore-to-revision`; 0 for the newest.
+    pub kvorum_restore_to_revision: i64,
+    /// The file of private keys for an encrypted backup.
+    pub kvorum_restore_identity: OsString,
+    /// The start of the ID of the chain to restore; empty for any.
+    pub kvorum_restore_chain: String,
+    /// `--kvorum-restore-until`, as typed.
+    pub kvorum_restore_until: String,
     /// Replace a defective checkpoint with the state of a peer.
     pub kvorum_repair: bool,
     /// Pause between scrubs; zero disables scrubbing.

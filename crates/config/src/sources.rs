@@ -107,7 +107,7 @@ fn read_environment(
 
 fn replace_config_from_file(config: &mut Config) -> SettingsReadOutcome {
     let path = std::mem::take(&mut config.config_file);
-    let recover = std::mem::take(&mut config.kvorum_recover);
+    let given = config.clone();
     // A configuration file replaces all command-line flags, so start again from the defaults.
     *config = Config::defaults();
     config.config_file.clone_from(&path);
@@ -121,10 +121,7 @@ fn replace_config_from_file(config: &mut Config) -> SettingsReadOutcome {
             };
         }
     };
-    // A recovery is a one-time command, which nobody should have to write into the file.
-    if !recover.is_empty() {
-        config.kvorum_recover = recover;
-    }
+    keep_one_time_commands(given, config);
     let line = LogLine::info(
         "loaded server configuration, other configuration command line flags and environment \
          variables will be ignored if provided",
@@ -145,5 +142,20 @@ fn replace_config_from_file(config: &mut Config) -> SettingsReadOutcome {
         notices,
         file_errors: read.errors,
         ..SettingsReadOutcome::default()
+    }
+}
+
+/// Nobody should have to write a recovery or a restore into the file.
+fn keep_one_time_commands(given: Config, config: &mut Config) {
+    if !given.kvorum_recover.is_empty() {
+        config.kvorum_recover = given.kvorum_recover;
+    }
+    if !given.kvorum_restore.is_empty() {
+        config.kvorum_restore = given.kvorum_restore;
+        config.kvorum_restore_to_time = given.kvorum_restore_to_time;
+        config.kvorum_restore_to_revision = given.kvorum_restore_to_revision;
+        config.kvorum_restore_identity = given.kvorum_restore_identity;
+        config.kvorum_restore_chain = given.kvorum_restore_chain;
+        config.kvorum_restore_until = given.kvorum_restore_until;
     }
 }

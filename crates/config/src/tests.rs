@@ -22,7 +22,7 @@ use tempfile::TempDir;
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 23] = [
+const OWN_FLAGS: [&str; 31] = [
     "kvorum-audit-log",
     "kvorum-audit-exclude",
     "kvorum-backup-url",
@@ -39,10 +39,18 @@ const OWN_FLAGS: [&str; 23] = [
     "kvorum-disk-timeout",
     "kvorum-join",
     "kvorum-replace-lost",
+    "kvorum-accept-joins",
     "kvorum-rejoin-key",
     "kvorum-require-all-founders",
     "kvorum-promote-learners",
     "kvorum-serve-as-learner",
+    "kvorum-leader-priority",
+    "kvorum-restore",
+    "kvorum-restore-to-time",
+    "kvorum-restore-to-revision",
+    "kvorum-restore-identity",
+    "kvorum-restore-chain",
+    "kvorum-restore-until",
     "kvorum-recover",
     "kvorum-repair",
     "kvorum-scrub-pause",

@@ -55,6 +55,16 @@ pub(super) fn validate_config(config: &Config, lines: &mut Vec<LogLine>) -> Vec<
     }
     check_logging(config, &mut found);
     check_name_for_stray_characters(config, &mut found);
+    // A discovery service or an old member list may know the member by such a name, but `--initial-cluster` cannot.
+    if config.name.contains(',') && config.initial_cluster.contains(&config.name) {
+        found.add(
+            format!(
+                "--name {:?} has a comma, which separates the members in --initial-cluster",
+                config.name
+            ),
+            "choose a name without one",
+        );
+    }
     check_urls(config, &mut found);
     check_bootstrap_and_discovery_flags(config, &mut found);
     check_raft_timing(config, &mut found);

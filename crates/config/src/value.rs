@@ -38,6 +38,8 @@ pub(super) enum FlagValueType {
     EnforcedChoice(&'static [&'static str]),
     /// Comma-separated unique URLs. An empty string keeps the current value.
     Urls(fn(&mut Config) -> &mut Vec<Url>),
+    /// The same for a flag of our own, whose errors need not be Go's.
+    OwnUrls(fn(&mut Config) -> &mut Vec<Url>),
     /// Allowed CORS origins: `*` or comma-separated URLs, stored as strings.
     Origins(fn(&mut Config) -> &mut BTreeSet<String>),
     /// Comma-separated unique strings; a single string in a configuration file.
@@ -80,7 +82,9 @@ impl FlagValueType {
             Self::Choice(valid, _) | Self::EnforcedChoice(valid) => {
                 return format!("set it to one of: {}", valid.join(", "));
             }
-            Self::Urls(_) => "comma-separated URLs with a port, such as https://10.0.0.1:2379",
+            Self::Urls(_) | Self::OwnUrls(_) => {
+                "comma-separated URLs with a port, such as https://10.0.0.1:2379"
+            }
             Self::Origins(_) => "* or comma-separated URLs with a port",
             Self::Paths(_) | Self::Hosts(_) | Self::Set(_) | Self::List(_) => {
                 "a comma-separated list"
@@ -152,6 +156,13 @@ impl FlagValueType {
                     return Err(format!("invalid value {bad:?}"));
                 }
             }
+            Self::OwnUrls(field) => {
+                let parsed = Self::Urls(*field).parse_into(config, value);
+                parsed.map_err(|_| {
+                    "expected URLs with a scheme and a port, such as https://10.0.0.1:2380"
+                        .to_owned()
+                })?;
+            }
             Self::Urls(field) => {
                 if !text.is_empty() {
                     *field(config) = parse_unique_urls(text)?;
@@ -193,7 +204,7 @@ impl FlagValueType {
             Self::Text(field) | Self::Choice(_, field) => field(one) == field(other),
             Self::Path(field) => field(one) == field(other),
             Self::Paths(field) => field(one) == field(other),
-            Self::Urls(field) => field(one) == field(other),
+            Self::Urls(field) | Self::OwnUrls(field) => field(one) == field(other),
             Self::Origins(field) | Self::Hosts(field) | Self::Set(field) => {
                 field(one) == field(other)
             }

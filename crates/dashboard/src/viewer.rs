@@ -78,7 +78,7 @@ impl DashboardUserContext {
 
     /// Applies the same access check as `MemberList` and `LeaseTimeToLive`.
     pub(crate) fn check_identified(&self) -> Result<(), Status> {
-        if self.member.is_restricted_learner() {
+        if self.member.refuses_as_learner() {
             return Err(to_dashboard_status(RequestError::NotSupportedForLearner));
         }
         self.check_access(|it| it.check_identified())

@@ -24,3 +24,12 @@ fn describe(reason: &StopReason) -> &str {
         StopReason::Fatal(reason) => reason,
     }
 }
+
+/// A start has failed because of a certificate, a backup or a restore, and not because of the cluster.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct UnusableSetting(anyhow::Error);
+
+pub(crate) fn unusable(error: impl Into<anyhow::Error>) -> UnusableSetting {
+    UnusableSetting(error.into())
+}

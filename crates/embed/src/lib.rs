@@ -14,6 +14,7 @@
 //! A member that fails or panics stops, and [`Server::stopped`] says why. To notice panics, the first server adds
 //! a panic hook that also calls the previous one. A hook that you set later must do the same.
 
+#[cfg_attr(not(feature = "backup"), path = "no_backup.rs")]
 mod backup;
 mod builder;
 mod error;
@@ -22,6 +23,7 @@ mod limits;
 mod member;
 mod ports;
 mod publish;
+mod restore;
 mod security;
 mod server;
 mod serving;
@@ -36,7 +38,9 @@ pub use server::Server;
 #[doc(hidden)]
 pub mod binary {
     pub use crate::backup::BackupSettings;
+    pub use crate::error::UnusableSetting;
     pub use crate::limits::{OpenFileLimitTooLow, client_connections_max};
+    pub use crate::restore::RestoreRequest;
     pub use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, certificate_problems};
     pub use crate::server::{Opened, downgrade_target};
     pub use crate::serving::Host;

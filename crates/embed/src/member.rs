@@ -34,39 +34,47 @@ pub(crate) struct Networking<'a> {
     pub(crate) serve_peer_ports: &'a dyn Fn(Arc<dyn HttpHandler>) -> TransportServer,
 }
 
+impl Networking<'_> {
+    pub(crate) fn start_context<'a>(&'a self, metrics: &'a Metrics) -> StartContext<'a> {
+        StartContext {
+            runtime: &self.peers,
+            dialer: &self.dialer,
+            metrics,
+            serve_peer_ports: self.serve_peer_ports,
+        }
+    }
+}
+
+/// Finds bad settings before anything is written, and before the member waits for its peers.
+pub(crate) fn check_settings(config: &Config) -> anyhow::Result<()> {
+    BackupSettings::from_config(config)?;
+    if !config.kvorum_quota_file.is_empty() {
+        kvorum_config::read_quota_file(Path::new(&config.kvorum_quota_file))?;
+    }
+    Ok(())
+}
+
 pub(crate) fn bootstrap_and_start_member(
     config: &Config,
     directory: &mut DataDirectory,
     admission: &mut Admission<'_>,
     metrics: &Arc<Metrics>,
-    Networking {
-        clients,
-        peers,
-        dialer,
-        serve_peer_ports,
-    }: Networking<'_>,
+    networking: Networking<'_>,
 ) -> anyhow::Result<(RunningMember, Option<Backup>)> {
     let (backup, memory) = (
         BackupSettings::from_config(config)?,
         MemoryPlan::new(config),
     );
-    // Before anything is written, and before the member waits for its peers.
-    if !config.kvorum_quota_file.is_empty() {
-        kvorum_config::read_quota_file(Path::new(&config.kvorum_quota_file))?;
-    }
     let authenticator = Arc::new(Authenticator::open(config, Arc::clone(metrics))?);
-    clients.spawn(Arc::clone(&authenticator).reload_jwt_keys_periodically());
+    networking
+        .clients
+        .spawn(Arc::clone(&authenticator).reload_jwt_keys_periodically());
     let insight = Arc::new(Insight {
         audit: open_audit_log(config, metrics)?,
         ..Insight::default()
     });
     let mut request_ids = None;
-    let context = StartContext {
-        runtime: &peers,
-        dialer: &dialer,
-        metrics,
-        serve_peer_ports,
-    };
+    let context = networking.start_context(metrics);
     let bootstrapped = admission.bootstrap_member(directory, &context, |member| {
         request_ids
             .insert(RequestIdSource::new(member))
@@ -119,13 +127,13 @@ pub(crate) fn bootstrap_and_start_member(
                 .map(ToString::to_string)
                 .collect(),
             state_directory: config.member_directory().join("state"),
-            dialer,
+            dialer: networking.dialer,
             read_timeout: config.raft_read_timeout.to_duration(),
             outbox_bytes_max: kvorum_runtime::peer::OUTBOX_BYTES_MAX.min(memory.queue_bytes_max()),
-            runtime: peers,
+            runtime: networking.peers,
         },
         entry_sink: backup.as_ref().map(Backup::entry_sink),
-        workers: clients.metrics().num_workers(),
+        workers: networking.clients.metrics().num_workers(),
         scrub_pause: config.kvorum_scrub_pause.to_duration(),
         metrics: Arc::clone(metrics),
     };

@@ -23,7 +23,7 @@ use kvorum_pages::{
     GatewayHttpHandler, HttpOptions, HttpPortKind, MemberHealthSource, StatusPagesHandler,
     V2HttpHandler,
 };
-use kvorum_runtime::peer_port::{JoinHandler, PeerPortGuard};
+use kvorum_runtime::peer_port::PeerPortGuard;
 use kvorum_runtime::{MemberHandle, MemberIdentity, RunningMember};
 use kvorum_traces::Tracer;
 use kvorum_transport::{
@@ -186,7 +186,7 @@ pub(crate) fn start_peer_server(
     );
     let guard = PeerPortGuard::new(config);
     let mut port: Arc<dyn HttpHandler> =
-        Arc::new(running.peer_port_handler(guard, JoinHandler::new(config), Arc::new(common)));
+        Arc::new(running.peer_port_handler(config, Arc::new(common)));
     let dashboard = bound
         .dashboard
         .insert(Dashboard::start(config, &running.member));
@@ -225,6 +225,12 @@ struct ClientPortInfo {
 }
 
 impl ClientFacingServer {
+    /// The rest waits for a quorum. If that is lost, this member may have the only copy of the data.
+    pub(crate) fn start_serving_snapshots(&self) {
+        self.gate
+            .open_for_stream("/etcdserverpb.Maintenance/Snapshot");
+    }
+
     /// Starts serving gRPC and the v2 API.
     pub(crate) fn start_serving_grpc_and_v2(&self) {
         self.gate.open();

@@ -23,10 +23,11 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tracing::info;
 
-use crate::member::{Networking, bootstrap_and_start_member};
+use crate::error::unusable;
+use crate::member::{Networking, bootstrap_and_start_member, check_settings};
 use crate::ports::{self, BoundListeners};
 use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, expiry};
-use crate::{free_ports, limits, publish, upkeep};
+use crate::{free_ports, limits, publish, restore, upkeep};
 
 /// What a member runs in.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -133,8 +134,8 @@ fn open_and_serve(
     if let Some(warning) = bootstrap::proxied_peers_warning(&config) {
         warning.write();
     }
-    let security = PeerTlsAndDialer::from_config(&config, has_restarted)?;
-    let client_security = ClientPortTlsConfigs::from_config(&config)?;
+    let security = PeerTlsAndDialer::from_config(&config, has_restarted).map_err(unusable)?;
+    let client_security = ClientPortTlsConfigs::from_config(&config).map_err(unusable)?;
     let connections_max = limits::client_connections_max()?;
     let clients = threads.runtime_builder(config.worker_threads()).build()?;
     let peers = threads.runtime_builder(1).thread_name("peer").build()?;
@@ -171,6 +172,10 @@ fn open_and_serve(
         serve_peer_ports: &|handler| bound.serve_peer_ports_during_start(handler, &metrics),
     };
     let probes = bound.serve_metrics_ports_during_start(&metrics);
+    // Before a restore, which must not be followed by a start that fails.
+    check_settings(&config).map_err(unusable)?;
+    restore::restore_if_requested(&config, &networking.start_context(&metrics))
+        .map_err(unusable)?;
     let mut admission = Admission::open(&config)?;
     let (mut running, backup) =
         bootstrap_and_start_member(&config, directory, &mut admission, &metrics, networking)?;
@@ -213,6 +218,14 @@ fn open_and_serve(
     Ok((reason, served?))
 }
 
+/// Whether the member's data is worth a snapshot. That of an empty founder could replace a good backup.
+async fn has_served_before(member: &kvorum_runtime::MemberHandle) -> bool {
+    member.wait_for_replay().await;
+    let cluster = member.read_view().cluster;
+    let own = cluster.membership.member(member.identity().member);
+    own.is_some_and(kvorum_member::cluster::ClusterMember::has_published)
+}
+
 /// Serves until the core thread ends or a shutdown has closed the ports. Returns the target of a downgrade. Dropping
 /// the future closes the ports and all their connections.
 async fn serve(
@@ -234,6 +247,9 @@ async fn serve(
     ports::log_listening_ports(config, member.identity());
     let joining = async {
         upkeep::run_startup_defrag_and_corruption_check(config, &member, has_restarted).await?;
+        if has_restarted && has_served_before(&member).await {
+            server.start_serving_snapshots();
+        }
         publish::publish_member_attributes_and_initial_version(config, &member).await;
         admission.confirm_membership();
         // The member has caught up by now, so the first measurement is current.

@@ -116,7 +116,15 @@ const CONNECTION_ERROR_HINTS: [(&str, &str); 13] = [
 ];
 
 /// Hints for the user, keyed by the server's exact error message.
-const SERVER_ERROR_HINTS: [(&str, &str); 7] = [
+const SERVER_ERROR_HINTS: [(&str, &str); 9] = [
+    (
+        "etcdserver: unhealthy cluster",
+        "Nothing was changed: too few members are healthy for this; see `status`.",
+    ),
+    (
+        "there is no connection available",
+        "Nothing was changed: the member is not ready to serve; see `status`.",
+    ),
     (
         "etcdserver: user name is empty",
         "Authenticate with --user NAME[:PASSWORD].",
@@ -127,7 +135,7 @@ const SERVER_ERROR_HINTS: [(&str, &str); 7] = [
     ),
     (
         "etcdserver: mvcc: database space exceeded",
-        "Free space with `compaction` and `defrag`, then clear the alarm with `alarm disarm`.",
+        "`doctor` prints the commands that free space and clear the alarm.",
     ),
     (
         "RangeStream does not support custom sort orders",
@@ -168,16 +176,23 @@ pub(crate) fn troubleshooting_hint(error: &Error) -> Option<String> {
             let advice = known.map_or("", |(_, advice)| advice);
             Some(format!("{reason}\n{advice}").trim_end().to_owned())
         }
-        Error::Status(status) if status.code == Code::PERMISSION_DENIED => {
-            Some("Run `user get NAME --detail` as root to list the user's permissions.".to_owned())
-        }
+        Error::Status(status) if status.code == Code::PERMISSION_DENIED => Some(
+            "Run `user get NAME --detail` as root to see if the user exists, and what it may do."
+                .to_owned(),
+        ),
         Error::Status(status) if status.code == Code::UNAVAILABLE => {
-            let broken = "The connection was lost: the request may or may not have been applied.";
-            Some(
-                server_error_hint(&status.message)
-                    .unwrap_or(broken)
-                    .to_owned(),
-            )
+            let message = &*status.message;
+            let is_cut_short = ["timed out", "stopped"]
+                .iter()
+                .any(|it| message.contains(it));
+            let hint = match server_error_hint(message) {
+                Some(hint) => hint,
+                None if is_cut_short => "The request may or may not have been applied.",
+                // The member has answered, and refused.
+                None if message.starts_with("etcdserver: ") => return None,
+                None => "The connection was lost: the request may or may not have been applied.",
+            };
+            Some(hint.to_owned())
         }
         Error::Status(status) => server_error_hint(&status.message).map(str::to_owned),
         _ => None,

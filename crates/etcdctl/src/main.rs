@@ -13,6 +13,7 @@
 
 mod commands;
 mod failure;
+mod keyboard;
 mod output;
 mod password;
 mod run;
@@ -42,12 +43,17 @@ fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
     if v2::is_v2_mode(arguments) {
         return v2::run_v2_command(arguments);
     }
-    let resolved = line::resolve_command(&commands::TOOL, arguments)?;
+    let mut resolved = line::resolve_command(&commands::TOOL, arguments)?;
+    if resolved.command.action == Some(commands::EtcdctlAction::History) {
+        resolved = line::resolve_command(&commands::TOOL, &run::with_author_flag(arguments))?;
+    }
     let line = resolved
         .parse_args()
         .map_err(|error| match resolved.command.action {
             Some(commands::EtcdctlAction::Diff) => run::as_diff_error(error),
-            Some(commands::EtcdctlAction::Doctor) => run::as_doctor_error(error),
+            Some(commands::EtcdctlAction::Doctor | commands::EtcdctlAction::Status) => {
+                run::as_doctor_error(error)
+            }
             _ => error,
         })?;
     let Some(action) = resolved.command.action.filter(|_| !line.bool_flag("help")) else {

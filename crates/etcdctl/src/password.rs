@@ -37,7 +37,7 @@ pub(crate) async fn prompt_password(prompt: &str) -> Result<String, String> {
     Ok(line.trim().to_owned())
 }
 
-async fn wait_for_termination_signal() {
+pub(crate) async fn wait_for_termination_signal() {
     let kinds = [
         SignalKind::interrupt(),
         SignalKind::terminate(),

@@ -243,6 +243,11 @@ impl GlobalSettings {
     }
 }
 
+/// Whether the variables come from the file that `etcdutl init` writes. They then only stand in for missing flags.
+pub(crate) fn are_variables_defaults() -> bool {
+    input::env_var("KVORUM_ETCDCTL_DEFAULTS").trim_ascii() == b"true"
+}
+
 fn env_var_name(flag: &str) -> String {
     ENV_PREFIX.to_owned() + &flag.to_uppercase().replace('-', "_")
 }
@@ -252,7 +257,9 @@ fn set_flags_from_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), 
     let mut shadowed = Vec::new();
     for flag in line.known_flags().to_vec() {
         let name = env_var_name(flag.name);
-        let value = input::env_var(&name);
+        let mut value = input::env_var(&name);
+        // A shell keeps the CR of a file with Windows line ends.
+        value.pop_if(|last| *last == b'\r' && !flag.is_secret);
         if line.is_flag_set(flag.name) {
             shadowed.push(name);
             continue;
@@ -285,6 +292,9 @@ fn set_flags_from_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), 
             continue;
         }
         if shadowed.iter().any(|shadowed| *shadowed == name) {
+            if are_variables_defaults() {
+                continue;
+            }
             let message = "conflicting environment variable is shadowed by corresponding command-line flag \
                            (either unset environment variable or disable flag))";
             log_json("fatal", message, &[("environment-variable", &name)]);

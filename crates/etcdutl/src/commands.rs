@@ -111,9 +111,10 @@ pub(crate) static TOOL: ToolSpec<EtcdutlAction> = ToolSpec {
                     },
                     CommandSpec {
                         name: "save",
-                        usage: "save <filename>",
-                        short: "Fails: use `etcdctl snapshot save`",
-                        is_hidden: true,
+                        usage: "save <filename> --data-dir <path>",
+                        short: "Takes a snapshot from the directory of a stopped member",
+                        flags: &[SOURCE_DATA_DIR, SOURCE_WAL_DIR],
+                        is_extension: true,
                         action: Some(EtcdutlAction::SnapshotSave),
                         ..CommandSpec::NONE
                     },
@@ -151,9 +152,7 @@ const BACKUP: CommandSpec<EtcdutlAction> = CommandSpec {
     long: "\
 Reads the backup that members write to their --kvorum-backup-url. The URL is
 s3://bucket/prefix or a folder. S3 settings come from AWS_ACCESS_KEY_ID,
-AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
-
-Without a subcommand, the flags below copy a data directory of etcd 3.4 or 3.5.",
+AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.",
     flags: BACKUP_FLAGS,
     children: &[
         CommandSpec {
@@ -198,12 +197,15 @@ Without a subcommand, the flags below copy a data directory of etcd 3.4 or 3.5."
     ..CommandSpec::NONE
 };
 
-const CHAIN: FlagSpec = FlagSpec::text("chain", "", "use only the chain whose ID begins with this");
-const IDENTITY: FlagSpec = FlagSpec::new(
+/// `--chain`, which selects a part of a continuous backup.
+pub const CHAIN: FlagSpec =
+    FlagSpec::text("chain", "", "use only the chain whose ID begins with this");
+/// `--identity`, which decrypts a continuous backup.
+pub const IDENTITY: FlagSpec = FlagSpec::new(
     "identity",
     FlagType::RepeatedBytes,
     "",
-    "file of age private keys, or - for standard input; may be repeated",
+    "file of age private keys, or - for stdin",
 )
 .short('i')
 .placeholder(" path");
@@ -229,22 +231,35 @@ Writes CAs, certificates, each member's settings and a client's environment
 file for a cluster with TLS, and prints what to copy where. It contacts no
 server and never overwrites a key.
 
-A member is NAME=HOST[:CLIENT_PORT[:PEER_PORT]][,OTHER_HOST...]. The ports
-default to 2379 and the next one. Other hosts go into its certificates, such
-as a load balancer or the address that the member connects from.",
+A member is NAME=HOST[:CLIENT_PORT[:PEER_PORT[:METRICS_PORT]]][,OTHER_HOST...].
+The ports default to 2379 and the next two. Other hosts go into its
+certificates, such as a load balancer or the address that it connects from.
+
+--add and --remove are for a cluster that runs. They update all files.",
     example: "  etcdutl init m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3
-  etcdutl init m1=127.0.0.1 m2=127.0.0.2 m3=127.0.0.3   # on this machine
-  etcdutl init --add m4=db4.example.com,10.0.0.4
-  etcdutl init --client alice
-  etcdutl init --renew",
+etcdutl init m1=127.0.0.1 m2=127.0.0.2 m3=127.0.0.3   # on this machine
+etcdutl init --add m4=db4.example.com,10.0.0.4
+etcdutl init --add --replica standby=10.1.0.1
+etcdutl init --remove m2
+etcdutl init --client alice
+etcdutl init --renew",
     flags: &[
         FlagSpec::switch("add", "add a member to an existing cluster"),
+        FlagSpec::text(
+            "backup-url",
+            "",
+            "back up continuously to s3://... or a folder",
+        )
+        .placeholder(" url"),
         FlagSpec::switch("client", "issue a client certificate for the named user"),
         FlagSpec::int("days", "365", "lifetime of the certificates"),
         FlagSpec::bytes("dir", "kvorum-tls", "directory to write").placeholder(" path"),
         FlagSpec::bytes("install-dir", "/etc/kvorum", "directory on each host")
             .placeholder(" path"),
+        FlagSpec::switch("remove", "remove the named member"),
         FlagSpec::switch("renew", "renew the named members and clients, or all"),
+        FlagSpec::switch("replace-lost", "let a member that has lost its disk rejoin"),
+        FlagSpec::switch("replica", "with --add, add a read replica"),
     ],
     is_extension: true,
     action: Some(EtcdutlAction::Init),
@@ -275,21 +290,24 @@ const SOURCE_DATA_DIR: FlagSpec = FlagSpec::bytes("data-dir", "", "Data director
 const SOURCE_WAL_DIR: FlagSpec =
     FlagSpec::bytes("wal-dir", "", "WAL directory to read, if it is separate");
 
+/// Without a subcommand, `backup` copies a data directory as etcd 3.4 and 3.5 did.
 const BACKUP_FLAGS: &[FlagSpec] = &[
-    FlagSpec::bytes("backup-dir", "", "Data directory to create"),
+    FlagSpec::bytes("backup-dir", "", "Data directory to create").hidden(),
     FlagSpec::bytes(
         "backup-wal-dir",
         "",
         "WAL directory to create, if it is separate",
-    ),
-    SOURCE_DATA_DIR,
-    SOURCE_WAL_DIR,
+    )
+    .hidden(),
+    SOURCE_DATA_DIR.hidden(),
+    SOURCE_WAL_DIR.hidden(),
     FlagSpec::new(
         "with-v3",
         FlagType::Bool,
         "true",
         "Include v3 data; waits until the server has stopped",
-    ),
+    )
+    .hidden(),
 ];
 
 const MIGRATE_FLAGS: &[FlagSpec] = &[

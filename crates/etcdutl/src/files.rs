@@ -6,8 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use kvorum_cli::progress::{ProgressUnit, reporter};
 use kvorum_cli::{CommandError, ParsedArgs, go, input};
 use kvorum_member::official;
+use kvorum_snapshot::{CheckError, Checksum};
 use kvorum_storage::bolt::{BoltReadError, BoltReader, Patch, rewrite};
 use kvorum_storage::vfs::{BufferedFileWriter, FILE_MODE, OpenMode, OsFile, OsVfs, Vfs as _};
 
@@ -68,9 +70,10 @@ pub(crate) fn open_locked_database(
 
 fn database_reader(path: &Path, file: OsFile) -> Result<BoltReader<OsFile>, CommandError> {
     BoltReader::open(file).map_err(|error| match error {
-        BoltReadError::NoMeta { .. } => {
-            file_error(path, &format_args!("invalid database: {error}"))
-        }
+        BoltReadError::NoMeta { .. } => match kvorum_snapshot::check_format(path) {
+            Err(packed @ CheckError::Packed { .. }) => file_error(path, &packed),
+            _ => file_error(path, &format_args!("invalid database: {error}")),
+        },
         _ => file_error(path, &error),
     })
 }
@@ -142,4 +145,24 @@ pub(crate) fn error_with_causes(error: &dyn std::error::Error) -> CommandError {
         source = cause.source();
     }
     CommandError::error(text)
+}
+
+/// Locks the member directory, as a running server does.
+pub(crate) fn lock_member_directory(member: &Path) -> Result<File, CommandError> {
+    let file = File::open(member).map_err(|error| io_error("open", member, &error))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(file_error(
+            member,
+            &"data directory is in use by another process",
+        )),
+        Err(TryLockError::Error(error)) => Err(io_error("lock", member, &error)),
+    }
+}
+
+pub(crate) fn verify_checksum(path: &Path) -> Result<Checksum, CheckError> {
+    kvorum_snapshot::verify_checksum(
+        path,
+        &mut reporter("Checking the snapshot", ProgressUnit::Bytes),
+    )
 }

@@ -20,15 +20,18 @@ mod members;
 mod output;
 mod progress;
 mod run;
+mod saved_keys;
+mod scratch;
 
 use kvorum_cli::{CommandError, completion, line, print_text, process};
 
-pub use commands::RESTORE_FLAGS;
+pub use commands::{CHAIN, IDENTITY, RESTORE_FLAGS};
 pub use empty_database::empty_database;
 pub use run::{
-    defragment_directory, run_backup, run_etcdctl_snapshot_status, run_migrate_v2_keys,
-    run_snapshot_restore,
+    RestoreReceipt, defragment_directory, run_backup, run_etcdctl_snapshot_status,
+    run_migrate_v2_keys, run_snapshot_restore,
 };
+pub use saved_keys::{SavedKeys, SavedMoment};
 
 /// Runs etcdutl with the arguments that follow the program's name.
 ///

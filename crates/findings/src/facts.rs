@@ -35,6 +35,9 @@ pub struct ClusterFacts {
     /// What each endpoint that answered `etcdctl` says for itself.
     #[serde(skip)]
     pub endpoints: Vec<EndpointFacts>,
+    /// The file of `etcdctl`'s own certificate, and the days until it expires.
+    #[serde(skip)]
+    pub client_certificate: Option<(String, f64)>,
 }
 
 /// One endpoint's own view of its cluster.
@@ -56,6 +59,8 @@ pub struct EndpointFacts {
     pub leader: Option<HexMemberId>,
     /// The term of that leader.
     pub term: u64,
+    /// The last log entry that it has applied, if it has told its status.
+    pub applied: Option<u64>,
     /// Its members with their client URLs; empty if it gave no list.
     pub members: BTreeMap<HexMemberId, Vec<String>>,
 }
@@ -87,7 +92,7 @@ pub struct MemberFacts {
     pub versions: Option<VersionReport>,
     /// The flags that differ from their defaults.
     pub flags: Option<BTreeMap<String, String>>,
-    /// The certificate file that expires first.
+    /// The certificate files that expire soon.
     pub certificate_file: Option<String>,
 }
 
@@ -175,6 +180,27 @@ impl ClusterFacts {
     #[must_use]
     pub fn member(&self, id: HexMemberId) -> Option<&MemberFacts> {
         self.members.iter().find(|member| member.id == id)
+    }
+
+    /// Whether a learner is a read replica. One that is down cannot speak for itself, but the others count them.
+    #[must_use]
+    pub fn is_replica(&self, member: &MemberFacts) -> bool {
+        let learners = self.members.len() - self.voters().count();
+        let mut upkeeps = self.members.iter().filter_map(MemberFacts::upkeep);
+        member.is_learner
+            && match member.upkeep() {
+                Some(upkeep) => upkeep.replica_serves.is_some(),
+                None => upkeeps.any(|it| it.known_replicas == learners),
+            }
+    }
+
+    /// Whether some member may run etcd, and so need a defragmentation after a compaction.
+    pub(crate) fn may_have_official_member(&self) -> bool {
+        let is_kvorum = |it: &MemberFacts| {
+            it.upkeep().is_some() || it.versions.as_ref().is_some_and(|it| it.kvorum.is_some())
+        };
+        let mut answering = self.members.iter().filter(|it| it.failure.is_none());
+        !answering.all(is_kvorum)
     }
 
     pub(crate) fn voters(&self) -> impl Iterator<Item = &MemberFacts> {

@@ -7,6 +7,7 @@ mod checks;
 mod facts;
 mod finding;
 mod metrics_page;
+mod overview;
 pub mod report;
 #[cfg(test)]
 mod tests;
@@ -16,4 +17,5 @@ pub use checks::{CHECKS, Check, examine};
 pub use facts::{ClusterFacts, ContactFailure, EndpointFacts, FailureReason, MemberFacts};
 pub use finding::{Finding, Seconds, Severity, Text};
 pub use metrics_page::MetricsPage;
+pub use overview::{Health, MemberOverview, Overview, Role};
 pub use upkeep::{BackupState, Upkeep};

@@ -1,5 +1,7 @@
 //! Reads gauges from the text of `/metrics`, which a member serves even without a quorum or a login.
 
+pub(crate) const EXPIRY_WARNING_DAYS: f64 = 30.0;
+
 /// A page in Prometheus' text format, without timestamps.
 #[derive(Clone, Debug, Default)]
 pub struct MetricsPage(pub String);
@@ -32,6 +34,18 @@ impl MetricsPage {
                 value.parse().ok()?,
             ))
         })
+    }
+
+    /// The certificate files that `doctor` warns of, as a list for people.
+    #[must_use]
+    pub fn expiring_files(&self) -> Option<String> {
+        let files = self.series("kvorum_certificate_expiry_days", ["file"]);
+        let files = Vec::from_iter(
+            files
+                .filter(|it| it.1 < EXPIRY_WARNING_DAYS)
+                .map(|([file], _)| file),
+        );
+        (!files.is_empty()).then(|| files.join(" and "))
     }
 
     /// The certificate file that expires first, and its remaining days.

@@ -98,6 +98,7 @@ fn endpoint_b(cluster: &mut ClusterFacts) -> &mut EndpointFacts {
     let facts = |(index, endpoint): (u64, &str)| EndpointFacts {
         endpoint: endpoint.to_owned(),
         is_given: true,
+        applied: None,
         is_serving: true,
         member: id(index),
         history: Some("1".to_owned()),

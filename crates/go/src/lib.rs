@@ -35,3 +35,9 @@ mod tests {
         }
     }
 }
+
+/// Whether a character beyond ASCII makes a terminal act, breaks a line or reverses the text around it.
+#[must_use]
+pub fn is_deceptive(letter: char) -> bool {
+    matches!(letter, '\u{80}'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}

@@ -32,6 +32,10 @@ impl Recorder {
                 core.status().last,
                 Utc::now(),
             );
+            // Nobody has written to a log that ends with the founding entries.
+            if !core.is_first_start() {
+                audit.lock().skip_replay_if_new(core.status().committed);
+            }
         }
         Self {
             insight,

@@ -91,6 +91,11 @@ impl LogFile {
         })
     }
 
+    pub(super) fn reopen_if_gone(&mut self) -> io::Result<()> {
+        let rotation = self.rotation.as_ref();
+        rotation.map_or(Ok(()), |it| it.reopen_if_gone(&mut self.file))
+    }
+
     pub(super) fn write(&mut self, text: &str) -> io::Result<()> {
         if self.ends_mid_line {
             write_all(self.file.as_fd(), &mut "\n".as_bytes())?;

@@ -20,11 +20,12 @@ impl RotatingFile {
         LogFile::open_rotating(path, policy).map(Self)
     }
 
-    /// Appends whole lines. May block indefinitely.
+    /// Appends whole lines, to a new file if the old one has been moved or removed. May block indefinitely.
     ///
     /// # Errors
     /// The lines were not written, or only partially.
     pub fn append(&mut self, lines: &str) -> io::Result<()> {
+        self.0.reopen_if_gone()?;
         self.0.write(lines)
     }
 }

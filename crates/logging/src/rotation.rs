@@ -72,6 +72,20 @@ impl LogRotator {
         ))
     }
 
+    /// Replaces `file` if its path has been removed or leads to another file, so that nobody could find further lines.
+    pub(super) fn reopen_if_gone(&self, file: &mut File) -> io::Result<()> {
+        let (path, open) = (&self.backups.log, file.metadata()?);
+        if path
+            .metadata()
+            .is_ok_and(|it| (it.dev(), it.ino()) == (open.dev(), open.ino()))
+        {
+            return Ok(());
+        }
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        *file = open_for_append(path)?;
+        Ok(())
+    }
+
     /// Replaces the log `file` with a new one if `bytes` more would exceed the size limit.
     pub(super) fn rotate_if_full(&mut self, file: &mut File, bytes: usize) {
         let Ok(old) = file.metadata() else { return };

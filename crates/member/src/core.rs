@@ -404,6 +404,7 @@ impl Core {
                 }
                 return self.route_wal_outputs();
             }
+            CoreInput::Diverged => return self.consensus.mark_diverged(),
             CoreInput::Flush => return self.queues.flush = true,
             CoreInput::KeepAlive { token, id } => {
                 return self

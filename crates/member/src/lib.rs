@@ -27,6 +27,8 @@ pub mod recovery;
 pub mod repair;
 mod request_error;
 pub mod rescue;
+pub mod restore;
+pub mod serving;
 mod small_file;
 pub mod snapshot_slot;
 pub mod spare;

@@ -29,7 +29,7 @@ pub enum ForceNewClusterError {
     /// The member is a learner, so a new cluster forced from its data would have no voter.
     #[error(
         "member {0} is a learner and cannot form a single-member cluster; force a new cluster \
-         with the data of a voter, or restore a snapshot of this member"
+         with the data of a voter, or run this member with --kvorum-recover=plan"
     )]
     Learner(MemberId),
     /// The member is missing from the membership in its own data directory, so it cannot force a new cluster.
@@ -68,6 +68,23 @@ pub fn plan_force_new_cluster(
     membership: &Membership,
     recovered: &mut RecoveredRaftState,
 ) -> Result<ForceNewClusterPlan, ForceNewClusterError> {
+    plan_single_member(local_id, membership, recovered, Learners::Refuse)
+}
+
+/// What becomes of a survivor that is a learner.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Learners {
+    Refuse,
+    /// For a recovery, whose plan has told the operator what a learner may lack.
+    Promote,
+}
+
+pub(crate) fn plan_single_member(
+    local_id: MemberId,
+    membership: &Membership,
+    recovered: &mut RecoveredRaftState,
+    learners: Learners,
+) -> Result<ForceNewClusterPlan, ForceNewClusterError> {
     let mut membership = membership.clone();
     let known_commit = recovered.hard_state.commit();
     let mut kept = 0;
@@ -81,11 +98,12 @@ pub fn plan_force_new_cluster(
         }
         kept += 1;
     }
-    match membership.member(local_id) {
-        Some(member) if !member.is_learner => {}
+    let promotion = match membership.member(local_id) {
+        Some(member) if !member.is_learner => None,
+        Some(_) if learners == Learners::Promote => Some(MembershipChange::Promote(local_id)),
         Some(_) => return Err(ForceNewClusterError::Learner(local_id)),
         None => return Err(ForceNewClusterError::NotAMember(local_id)),
-    }
+    };
     let discarded = recovered.entries.len() - kept;
     recovered.entries.truncate(kept);
     let commit = recovered.snapshot.index() + kept as u64;
@@ -96,16 +114,14 @@ pub fn plan_force_new_cluster(
         .filter(|id| *id != local_id);
     let removed: Vec<MemberId> = others.collect();
     let term = recovered.hard_state.term();
-    let changes = (commit + 1..).zip(&removed).map(|(index, id)| Entry {
+    // The promotion comes first, so that there is always a voter.
+    let removals = removed.iter().map(|id| MembershipChange::Remove(*id));
+    let changes = (commit + 1..).zip(promotion.into_iter().chain(removals));
+    let changes = changes.map(|(index, change)| Entry {
         r#type: Some(EntryType::EntryConfChange as i32),
         term: Some(term),
         index: Some(index),
-        data: Some(
-            MembershipChange::Remove(*id)
-                .to_wire(0, &membership)
-                .encode_to_vec()
-                .into(),
-        ),
+        data: Some(change.to_wire(0, &membership).encode_to_vec().into()),
     });
     Ok(ForceNewClusterPlan {
         changes: changes.collect(),

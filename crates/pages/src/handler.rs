@@ -183,8 +183,9 @@ impl StatusPagesRouter {
         let (reply, raft_status) = tokio::sync::oneshot::channel();
         self.health.report_raft_status(reply);
         let raft_status = raft_status.await;
-        let arguments: Vec<String> = std::env::args_os()
-            .map(|argument| http_responses::json_string(&argument.to_string_lossy()))
+        let arguments: Vec<String> = profiles::command_line()
+            .iter()
+            .map(|argument| http_responses::json_string(argument))
             .collect();
         let limit = metrics::descriptor_limit().unwrap_or(0);
         format!(

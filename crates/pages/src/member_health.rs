@@ -41,7 +41,7 @@ impl HealthSource for MemberHealthSource {
     }
 
     fn is_learner(&self) -> bool {
-        self.0.is_restricted_learner()
+        self.0.refuses_as_learner()
     }
 
     fn start_probe_read(&self, read: ProbeConsistency, done: ProbeResultSender) {

@@ -6,7 +6,6 @@
 
 mod format;
 
-use std::os::unix::ffi::OsStringExt;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -30,6 +29,12 @@ const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool 
                      /debug/pprof/cmdline             command line of the process\n\n\
                      This server is not a Go program, so the pages about Go's runtime do not exist here.\n";
 
+/// The arguments of this process. Anyone may see them, so passwords are masked.
+pub(crate) fn command_line() -> Vec<String> {
+    let arguments = Vec::from_iter(std::env::args_os());
+    kvorum_config::redact_arguments(arguments.iter().map(AsRef::as_ref))
+}
+
 /// Handles requests under `/debug/`.
 pub(crate) async fn handle_pprof_request(request: &HttpRequest) -> HttpResponse {
     match request.path.trim_start_matches("/debug/") {
@@ -39,10 +44,7 @@ pub(crate) async fn handle_pprof_request(request: &HttpRequest) -> HttpResponse 
             request.half_close.cancel_at_end_of_input();
             record_cpu_profile_and_respond(&request.query).await
         }
-        "pprof/cmdline" => {
-            let arguments: Vec<_> = std::env::args_os().map(OsStringExt::into_vec).collect();
-            http_responses::ok_text(arguments.join(&0))
-        }
+        "pprof/cmdline" => http_responses::ok_text(command_line().join("\0")),
         // Profiles carry their symbols, so there are none to look up.
         "pprof/symbol" => http_responses::ok_text("num_symbols: 0\n"),
         "pprof/heap" | "pprof/allocs" => pprof_error_response(

@@ -33,6 +33,7 @@ mod member;
 mod pacing;
 mod published_state;
 mod running;
+mod wait_log;
 mod watch_thread;
 
 pub use clock::MonotonicClock;
@@ -47,4 +48,5 @@ pub use peer_port::PeerPortHandler;
 pub use published_state::PublishedState;
 pub use running::{MemberStartOptions, PeerSettings, RequestIdSource, RunningMember};
 pub use telemetry::measure::record_request_duration;
+pub use wait_log::WaitLog;
 pub use watch_thread::{WatchDestination, WatchHandle};

@@ -23,16 +23,19 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::member::MemberHandle;
+use crate::bootstrap::history_files;
 use crate::cluster::reconfigure;
 use crate::peer::raft_requests::{self, with_cluster_id_header};
 use crate::peer::{self, PeerLinks, digests, hashes, history, rpc};
+use kvorum_config::Config;
+use kvorum_member::restore::{RestoreFiles, RestoreRecord, RestoreReport};
 use kvorum_transport::http_responses;
 use kvorum_transport::{
     HttpBody, HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, StreamingResponseFuture,
 };
 
 pub use access::PeerPortGuard;
-pub use admission::JoinHandler;
+use admission::JoinHandler;
 
 /// The paths of the peer port, apart from the dashboard's. No other path is served.
 pub const ROUTES: &[&str] = &[
@@ -53,6 +56,7 @@ pub const ROUTES: &[&str] = &[
     "/kvorum/snapshot",
     "/kvorum/state",
     "/kvorum/position",
+    "/kvorum/restore",
     "/kvorum/digest",
     "/kvorum/entry/*",
     "/kvorum/entry-id/*",
@@ -66,6 +70,7 @@ const ROUTES_FOR_ANY_HISTORY: &[&str] = &[
     "/raft/stream/*",
     "/members",
     "/kvorum/position",
+    "/kvorum/restore",
 ];
 
 /// How long a member list request waits for WAL replay to finish.
@@ -79,6 +84,7 @@ pub struct PeerPortHandler {
     links: PeerLinks,
     guard: PeerPortGuard,
     joins: Arc<JoinHandler>,
+    restores: RestoreRecord,
     /// Handles the HTTP paths shared with the client port.
     common: Arc<dyn HttpHandler>,
 }
@@ -87,15 +93,18 @@ impl PeerPortHandler {
     pub(crate) fn new(
         member: MemberHandle,
         links: PeerLinks,
-        guard: PeerPortGuard,
-        joins: JoinHandler,
+        config: &Config,
         common: Arc<dyn HttpHandler>,
     ) -> Self {
         Self {
             member,
             links,
-            guard,
-            joins: Arc::new(joins),
+            guard: PeerPortGuard::new(config),
+            joins: Arc::new(JoinHandler::new(config)),
+            // The start has reported a damaged file.
+            restores: RestoreFiles(history_files(config))
+                .load()
+                .unwrap_or_default(),
             common,
         }
     }
@@ -134,6 +143,16 @@ impl PeerPortHandler {
                     let response = joins.handle(&member, guard, &request, body).await;
                     response.unwrap_or_else(identity).into()
                 })
+            }
+            peer::restore::PATH => {
+                let report = RestoreReport {
+                    restoring: None,
+                    cluster: Some(self.member.identity().cluster.0),
+                    history: self.member.history(),
+                    record: self.restores.clone(),
+                };
+                let response = peer::restore::respond(&request, &report);
+                Box::pin(async { response.into() })
             }
             "/version" => {
                 let reply = self.common.handle(request);

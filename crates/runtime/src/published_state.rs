@@ -230,12 +230,6 @@ impl PublishedState {
         **self.replica_state.load()
     }
 
-    /// Whether this member refuses most calls, as every learner does unless it serves as a read replica.
-    #[must_use]
-    pub fn is_restricted_learner(&self) -> bool {
-        self.is_learner() && self.replica_state() != ReplicaState::Serving
-    }
-
     /// The leader that this member knows of; 0 for none.
     #[must_use]
     pub fn leader(&self) -> MemberId {

@@ -255,17 +255,10 @@ impl RunningMember {
     /// Creates the peer port's handler. `common` handles the paths shared with the client port.
     pub fn peer_port_handler(
         &self,
-        guard: crate::peer_port::PeerPortGuard,
-        joins: crate::peer_port::JoinHandler,
+        config: &kvorum_config::Config,
         common: Arc<dyn HttpHandler>,
     ) -> PeerPortHandler {
-        PeerPortHandler::new(
-            self.member.clone(),
-            self.links.clone(),
-            guard,
-            joins,
-            common,
-        )
+        PeerPortHandler::new(self.member.clone(), self.links.clone(), config, common)
     }
 
     /// Closes all connections to peers.

@@ -6,6 +6,7 @@ mod downgrade;
 mod huge_pages;
 mod limits;
 mod member;
+mod packaged;
 mod preflight;
 mod proxies;
 mod recovery_plan;

@@ -16,7 +16,9 @@ use kvorum_auth::Authenticator;
 use kvorum_config::{
     self as config, CheckedConfig, Config, EarlyExit, Problem, STATUS_FAILED, STATUS_OK, Url,
 };
-use kvorum_embed::binary::{BackupSettings, certificate_problems, client_connections_max};
+use kvorum_embed::binary::{
+    BackupSettings, RestoreRequest, certificate_problems, client_connections_max,
+};
 use kvorum_logging::{LogLine, format_error_chain};
 use kvorum_metrics::Metrics;
 use kvorum_runtime::bootstrap;
@@ -76,6 +78,7 @@ fn check_member(checked: CheckedConfig) -> Report {
         problems.extend(quota_file_problem(&config));
         problems.extend(tracing_problem(&config));
         problems.extend(backup_problem(&config, &mut report));
+        problems.extend(restore_problem(&config));
         problems.extend(v2_emulation_problem(&config));
         problems.extend(open_file_limit_problem());
     }
@@ -249,6 +252,14 @@ fn backup_problem(config: &Config, report: &mut Report) -> Option<Problem> {
             settings.check_access().err()?
         ),
         "correct that, or the member runs without a backup",
+    ))
+}
+
+fn restore_problem(config: &Config) -> Option<Problem> {
+    let error = RestoreRequest::from_config(config).err()?;
+    Some(Problem::new(
+        error.to_string(),
+        "correct the setting, or remove --kvorum-restore",
     ))
 }
 

@@ -6,8 +6,9 @@ use std::process::ExitCode;
 
 use crate::huge_pages::DeferredHugePages;
 use crate::member::{ExitReason, run_member_and_flush_logs};
-use crate::{damage, downgrade, limits, preflight, proxies, recovery_plan, signals};
+use crate::{damage, downgrade, limits, packaged, preflight, proxies, recovery_plan, signals};
 use kvorum_config::{self as config, STATUS_FAILED};
+use kvorum_embed::binary::UnusableSetting;
 use kvorum_logging::format_error_chain;
 use kvorum_logging::{self as log, LogLine};
 use kvorum_runtime::StopReason;
@@ -25,6 +26,9 @@ pub(crate) fn run(arguments: &[OsString], variables: &[(OsString, OsString)]) ->
         return exit;
     }
     if let Some(code) = proxies::run_proxy_if_requested(arguments) {
+        return code;
+    }
+    if let Some(code) = packaged::adopt_packaged_settings(arguments, variables) {
         return code;
     }
     if let Some(code) = preflight::check_if_requested(arguments, variables) {
@@ -63,6 +67,10 @@ pub(crate) fn run(arguments: &[OsString], variables: &[(OsString, OsString)]) ->
         }
         Err(error) => match describe_directory_failure(&parsed.config, &*error) {
             Some(text) => ("cannot use the data directory", text),
+            None if error.is::<UnusableSetting>() => (
+                "cannot start with these settings",
+                format_error_chain(&*error),
+            ),
             // etcd logs this message for every failed start.
             None => ("discovery failed", format_error_chain(&*error)),
         },

@@ -5,8 +5,8 @@
 //! clients keep using other members and a quick restart causes no errors. After that, calls are rejected with
 //! a delay, which prevents busy retry loops.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +37,7 @@ pub struct ReadinessGate(Arc<GateState>);
 struct GateState {
     is_open: AtomicBool,
     opened: Notify,
+    early_stream: OnceLock<&'static str>,
 }
 
 impl ReadinessGate {
@@ -44,6 +45,11 @@ impl ReadinessGate {
     pub fn open(&self) {
         self.0.is_open.store(true, Ordering::Release);
         self.0.opened.notify_waiters();
+    }
+
+    /// Lets the streaming method with this path through ahead of the others. Only the first call has an effect.
+    pub fn open_for_stream(&self, path: &'static str) {
+        let _ = self.0.early_stream.set(path);
     }
 
     /// Puts a gRPC service behind this readiness gate.
@@ -106,7 +112,7 @@ impl Service for GatedService {
     }
 
     fn start_stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
-        if self.gate.is_open() {
+        if self.gate.is_open() || self.gate.0.early_stream.get() == Some(&call.method.path) {
             return self.service.start_stream(call, replies);
         }
         let gate = self.gate.clone();

@@ -3,6 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kvorum_member::apply::RequestError;
+use kvorum_member::serving::{Refusal, Subject};
 use kvorum_proto::etcdserverpb::AlarmType;
 use kvorum_runtime::MemberHandle;
 use kvorum_v2_store::{Error, NodeExpiries, V2ErrorCode};
@@ -71,10 +72,12 @@ impl V2State {
     /// Waits until the v2 tree may be read and written.
     pub(crate) async fn wait_until_ready(&self) -> Result<(), Error> {
         self.member.with_read_view(|view| {
-            if self.member.is_removed() {
+            // etcd's learners serve v2.
+            let refusal = self.member.may_serve(Subject::OwnCopy).err();
+            if refusal == Some(Refusal::Removed) {
                 return Err(internal_key_error(RequestError::Stopped));
             }
-            if self.member.has_diverged() || view.cluster.alarms.is_raised(AlarmType::Corrupt) {
+            if refusal.is_some() || view.cluster.alarms.is_raised(AlarmType::Corrupt) {
                 return Err(internal_key_error(RequestError::Corrupt));
             }
             if import::may_have_etcd_3_4_or_3_5_members(view) {

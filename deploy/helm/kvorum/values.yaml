@@ -75,6 +75,8 @@ restore:
   toRevision: ""
   # Needed if the backup holds several histories; see `etcdutl backup list`.
   chain: ""
+  # A restore leaves a receipt in the backup, so that these values work only once. Any new text allows them again.
+  attempt: ""
 
 # For the Prometheus Operator.
 podMonitor:

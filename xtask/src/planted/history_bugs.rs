@@ -166,4 +166,55 @@ pub(super) const BUGS: &[Bug] = &[
             "let is_unnamed =\n            |id: &u64| BUG || *id == raft.id ||",
         ),
     },
+    Bug {
+        name: "a restore accepts different snapshots",
+        file: "member/src/restore/restorer.rs",
+        drill: Some("mistakes"),
+        change: (
+            "let theirs = &pending.proposal;",
+            "let theirs = if BUG { own } else { &pending.proposal }; let theirs = &Proposal { nonce: pending.proposal.nonce, revision_min: pending.proposal.revision_min, ..theirs.clone() };",
+        ),
+    },
+    Bug {
+        name: "a restore ignores its receipt",
+        file: "member/src/restore/restorer.rs",
+        drill: Some("mistakes"),
+        change: (
+            "self.receipt = found.map_or(",
+            "self.receipt = found.filter(|_| !BUG).map_or(",
+        ),
+    },
+    Bug {
+        name: "a restore does not wait for the other founders",
+        file: "member/src/restore/restorer.rs",
+        drill: Some("mistakes"),
+        change: (
+            "        if let Some(url) = self.find_old_member(answers) {",
+            "        if let Some(own) = self.proposal.as_ref().filter(|_| BUG) { return Ok(RestoreStep::Restore(Agreement { revision: own.revision_min, founders: BTreeMap::new() })); }\n        if let Some(url) = self.find_old_member(answers) {",
+        ),
+    },
+    Bug {
+        name: "a priority is never announced",
+        file: "member/src/consensus/driver/priority.rs",
+        drill: Some("mistakes"),
+        change: ("if !has_news ||", "if BUG || !has_news ||"),
+    },
+    Bug {
+        name: "a priority outlasts a crash loop",
+        file: "member/src/consensus/leader_priority.rs",
+        drill: Some("mistakes"),
+        change: (
+            "(peer.strikes + 1, self.round)",
+            "(peer.strikes + usize::from(!BUG), self.round)",
+        ),
+    },
+    Bug {
+        name: "a recovery leaves a replica without a vote",
+        file: "member/src/recovery/survivor.rs",
+        drill: Some("mistakes"),
+        change: (
+            "Learners::Promote",
+            "if BUG { Learners::Refuse } else { Learners::Promote }",
+        ),
+    },
 ];

@@ -25,12 +25,14 @@ pub(super) fn record_if_denied(
     error: RequestError,
 ) {
     use RequestError::{InvalidAuthToken, PermissionDenied, UserEmpty, UserNotFound};
-    if member.insight().audit.is_some()
-        && matches!(
-            error,
-            InvalidAuthToken | PermissionDenied | UserEmpty | UserNotFound
-        )
-    {
+    if !matches!(
+        error,
+        InvalidAuthToken | PermissionDenied | UserEmpty | UserNotFound
+    ) {
+        return;
+    }
+    traffic::count_denial(member, call, key);
+    if member.insight().audit.is_some() {
         caller::with_name(member, call, |user| {
             record(member, call, user, key, Some(error));
         });
@@ -50,13 +52,21 @@ pub(super) fn deny_proposal(
     payload: &Payload,
     error: RequestError,
 ) -> Status {
-    let key = match payload {
+    deny(
+        member,
+        call,
+        first_key(payload).map_or(&[], |key| key),
+        error,
+    )
+}
+
+pub(super) fn first_key(payload: &Payload) -> Option<&bytes::Bytes> {
+    match payload {
         Payload::Put(put) => Some(&put.key),
         Payload::DeleteRange(delete) => Some(&delete.key),
         Payload::Txn(txn) => traffic::first_key(txn),
         _ => None,
-    };
-    deny(member, call, key.map_or(&[], |key| key), error)
+    }
 }
 
 pub(super) fn record(

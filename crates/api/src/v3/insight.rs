@@ -12,8 +12,8 @@ use kvorum_member::apply::{ReadView, RequestError};
 use kvorum_member::check;
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::kvorumpb::{
-    HistoryRequest, HistoryResponse, QuotasRequest, QuotasResponse, TopRequest, UsageRequest,
-    UsageResponse,
+    FilteredTopRequest, HistoryRequest, HistoryResponse, QuotasRequest, QuotasResponse, TopRequest,
+    UsageRequest, UsageResponse,
 };
 use kvorum_runtime::MemberHandle;
 use kvorum_transport::{Call, Code, ReplySink, Status};
@@ -138,7 +138,20 @@ async fn wait_for_authors(member: &MemberHandle) {
 }
 
 pub(super) fn top(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
-    let request: TopRequest = decode_or_reject!(message, reply);
+    let request = FilteredTopRequest {
+        top: Some(decode_or_reject!(message, reply)),
+        ..FilteredTopRequest::default()
+    };
+    count_requests(api, request, reply);
+}
+
+pub(super) fn filtered_top(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
+    let request = decode_or_reject!(message, reply);
+    count_requests(api, request, reply);
+}
+
+fn count_requests(api: &Arc<GrpcApi>, filtered: FilteredTopRequest, reply: ReplySink) {
+    let request: TopRequest = filtered.top.unwrap_or_default();
     let milliseconds = match request.duration_ms {
         0 => TOP_MS_DEFAULT,
         milliseconds @ 1..=TOP_MS_MAX => milliseconds,
@@ -149,10 +162,15 @@ pub(super) fn top(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
     };
     let member = api.member.clone();
     api.respond_from_task(reply, async move {
-        let recording = member.insight().traffic.record(&request).ok_or_else(|| {
-            let text = format!("{RECORDINGS_MAX} calls of top are already running on this member");
-            Status::new(Code::ResourceExhausted, text)
-        })?;
+        let recording = member
+            .insight()
+            .traffic
+            .record_only(&request, filtered.prefix, filtered.client)
+            .ok_or_else(|| {
+                let text =
+                    format!("{RECORDINGS_MAX} calls of top are already running on this member");
+                Status::new(Code::ResourceExhausted, text)
+            })?;
         tokio::time::sleep(Duration::from_millis(milliseconds.into())).await;
         let mut response = recording.finish();
         response.header = Some(member.response_header(member.current_revision()));

@@ -1,5 +1,6 @@
 //! The table of methods: every RPC of etcd 3.7.1 and our own, in one flat list.
 
+use kvorum_member::serving::Subject;
 use kvorum_transport::{GrpcMethod, MethodKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +46,7 @@ pub(super) enum Rpc {
     History,
     Quotas,
     Top,
+    FilteredTop,
     Report,
 }
 
@@ -88,167 +90,138 @@ impl AuthRpc {
     }
 }
 
-impl Rpc {
-    /// Whether each allowed call gets a line in the audit log, because no log entry names its caller.
-    pub(super) fn is_audited(self) -> bool {
-        matches!(
-            self,
-            Self::MemberAdd
-                | Self::MemberRemove
-                | Self::MemberUpdate
-                | Self::MemberPromote
-                | Self::Defragment
-                | Self::Snapshot
-                | Self::MoveLeader
-                | Self::Downgrade
-        )
-    }
+/// What the audit log gets besides denials.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Audit {
+    /// A line for each log entry, if the method makes any.
+    Effects,
+    /// A line for each allowed call, because no log entry names its caller.
+    Calls,
+}
 
-    pub(super) fn allowed_callers(self) -> AllowedCallers {
-        match self {
-            Self::Authenticate | Self::HealthCheck | Self::HealthList | Self::HealthWatch => {
-                AllowedCallers::Anyone
-            }
-            Self::LeaseGrant
-            | Self::LeaseRevoke
-            | Self::LeaseTimeToLive
-            | Self::LeaseLeases
-            | Self::MemberList
-            | Self::Status
-            | Self::Usage
-            | Self::History
-            | Self::Quotas
-            | Self::Alarm => AllowedCallers::Identified,
-            Self::Compact
-            | Self::MemberAdd
-            | Self::MemberRemove
-            | Self::MemberUpdate
-            | Self::MemberPromote
-            | Self::Defragment
-            | Self::Hash
-            | Self::HashKv
-            | Self::Snapshot
-            | Self::MoveLeader
-            | Self::Top
-            | Self::Downgrade => AllowedCallers::Root,
-            Self::Range
-            | Self::RangeStream
-            | Self::Put
-            | Self::DeleteRange
-            | Self::Txn
-            | Self::Watch
-            | Self::LeaseKeepAlive
-            | Self::Auth(_)
-            | Self::Lock
-            | Self::Unlock
-            | Self::Campaign
-            | Self::Proclaim
-            | Self::Leader
-            | Self::Observe
-            | Self::Report
-            | Self::Resign => AllowedCallers::ByRequest,
-        }
-    }
+/// The rules of one method. None has a default, so a new method cannot leave one out.
+pub(super) struct MethodRules {
+    pub(super) rpc: Rpc,
+    pub(super) callers: AllowedCallers,
+    /// Decides whether learners and diverged members serve it.
+    pub(super) subject: Subject,
+    pub(super) audit: Audit,
 }
 
 macro_rules! methods {
-    ($($service:literal { $($method:literal $kind:ident $rpc:expr;)* })*) => {
-        /// Every gRPC method, in the order of `RPCS`.
+    ($($service:literal { $($method:literal $kind:ident $callers:ident $subject:ident $audit:ident $rpc:expr;)* })*) => {
+        /// Every gRPC method, in the order of `RULES`.
         pub const METHODS: &[GrpcMethod] = &[$($(
             GrpcMethod { path: concat!("/", $service, "/", $method), kind: MethodKind::$kind },
         )*)*];
-        /// The RPC of each method, indexed like [`METHODS`].
-        pub(super) const RPCS: &[Rpc] = &[$($($rpc,)*)*];
+        /// The rules of each method, indexed like [`METHODS`].
+        pub(super) const RULES: &[MethodRules] = &[$($(MethodRules {
+            rpc: $rpc,
+            callers: AllowedCallers::$callers,
+            subject: Subject::$subject,
+            audit: Audit::$audit,
+        },)*)*];
     };
 }
 
+// Name, kind, callers, subject, audit, dispatch.
 methods! {
     "etcdserverpb.KV" {
-        "Range" Unary Rpc::Range;
-        "RangeStream" ServerStream Rpc::RangeStream;
-        "Put" Unary Rpc::Put;
-        "DeleteRange" Unary Rpc::DeleteRange;
-        "Txn" Unary Rpc::Txn;
-        "Compact" Unary Rpc::Compact;
+        "Range"                Unary        ByRequest  Data           Effects Rpc::Range;
+        "RangeStream"          ServerStream ByRequest  Data           Effects Rpc::RangeStream;
+        "Put"                  Unary        ByRequest  Data           Effects Rpc::Put;
+        "DeleteRange"          Unary        ByRequest  Data           Effects Rpc::DeleteRange;
+        "Txn"                  Unary        ByRequest  Data           Effects Rpc::Txn;
+        "Compact"              Unary        Root       Data           Effects Rpc::Compact;
     }
     "etcdserverpb.Watch" {
-        "Watch" Bidi Rpc::Watch;
+        "Watch"                Bidi         ByRequest  Data           Effects Rpc::Watch;
     }
     "etcdserverpb.Lease" {
-        "LeaseGrant" Unary Rpc::LeaseGrant;
-        "LeaseRevoke" Unary Rpc::LeaseRevoke;
-        "LeaseKeepAlive" Bidi Rpc::LeaseKeepAlive;
-        "LeaseTimeToLive" Unary Rpc::LeaseTimeToLive;
-        "LeaseLeases" Unary Rpc::LeaseLeases;
+        "LeaseGrant"           Unary        Identified Data           Effects Rpc::LeaseGrant;
+        "LeaseRevoke"          Unary        Identified Data           Effects Rpc::LeaseRevoke;
+        "LeaseKeepAlive"       Bidi         ByRequest  Data           Effects Rpc::LeaseKeepAlive;
+        "LeaseTimeToLive"      Unary        Identified Data           Effects Rpc::LeaseTimeToLive;
+        "LeaseLeases"          Unary        Identified Data           Effects Rpc::LeaseLeases;
     }
     "etcdserverpb.Cluster" {
-        "MemberAdd" Unary Rpc::MemberAdd;
-        "MemberRemove" Unary Rpc::MemberRemove;
-        "MemberUpdate" Unary Rpc::MemberUpdate;
-        "MemberList" Unary Rpc::MemberList;
-        "MemberPromote" Unary Rpc::MemberPromote;
+        "MemberAdd"            Unary        Root       Administration Calls   Rpc::MemberAdd;
+        "MemberRemove"         Unary        Root       Administration Calls   Rpc::MemberRemove;
+        "MemberUpdate"         Unary        Root       Administration Calls   Rpc::MemberUpdate;
+        "MemberList"           Unary        Identified Administration Effects Rpc::MemberList;
+        "MemberPromote"        Unary        Root       Administration Calls   Rpc::MemberPromote;
     }
     "etcdserverpb.Maintenance" {
-        "Alarm" Unary Rpc::Alarm;
-        "Status" Unary Rpc::Status;
-        "Defragment" Unary Rpc::Defragment;
-        "Hash" Unary Rpc::Hash;
-        "HashKV" Unary Rpc::HashKv;
-        "Snapshot" ServerStream Rpc::Snapshot;
-        "MoveLeader" Unary Rpc::MoveLeader;
-        "Downgrade" Unary Rpc::Downgrade;
+        "Alarm"                Unary        Identified Administration Effects Rpc::Alarm;
+        "Status"               Unary        Identified Diagnosis      Effects Rpc::Status;
+        "Defragment"           Unary        Root       Administration Calls   Rpc::Defragment;
+        "Hash"                 Unary        Root       Administration Effects Rpc::Hash;
+        "HashKV"               Unary        Root       Administration Effects Rpc::HashKv;
+        "Snapshot"             ServerStream Root       OwnCopy        Calls   Rpc::Snapshot;
+        "MoveLeader"           Unary        Root       Administration Calls   Rpc::MoveLeader;
+        "Downgrade"            Unary        Root       Administration Calls   Rpc::Downgrade;
     }
     "etcdserverpb.Auth" {
-        "AuthEnable" Unary Rpc::Auth(AuthRpc::AuthEnable);
-        "AuthDisable" Unary Rpc::Auth(AuthRpc::AuthDisable);
-        "AuthStatus" Unary Rpc::Auth(AuthRpc::AuthStatus);
-        "Authenticate" Unary Rpc::Authenticate;
-        "UserAdd" Unary Rpc::Auth(AuthRpc::UserAdd);
-        "UserGet" Unary Rpc::Auth(AuthRpc::UserGet);
-        "UserList" Unary Rpc::Auth(AuthRpc::UserList);
-        "UserDelete" Unary Rpc::Auth(AuthRpc::UserDelete);
-        "UserChangePassword" Unary Rpc::Auth(AuthRpc::UserChangePassword);
-        "UserGrantRole" Unary Rpc::Auth(AuthRpc::UserGrantRole);
-        "UserRevokeRole" Unary Rpc::Auth(AuthRpc::UserRevokeRole);
-        "RoleAdd" Unary Rpc::Auth(AuthRpc::RoleAdd);
-        "RoleGet" Unary Rpc::Auth(AuthRpc::RoleGet);
-        "RoleList" Unary Rpc::Auth(AuthRpc::RoleList);
-        "RoleDelete" Unary Rpc::Auth(AuthRpc::RoleDelete);
-        "RoleGrantPermission" Unary Rpc::Auth(AuthRpc::RoleGrantPermission);
-        "RoleRevokePermission" Unary Rpc::Auth(AuthRpc::RoleRevokePermission);
+        "AuthEnable"           Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::AuthEnable);
+        "AuthDisable"          Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::AuthDisable);
+        "AuthStatus"           Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::AuthStatus);
+        "Authenticate"         Unary        Anyone     Administration Effects Rpc::Authenticate;
+        "UserAdd"              Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::UserAdd);
+        "UserGet"              Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::UserGet);
+        "UserList"             Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::UserList);
+        "UserDelete"           Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::UserDelete);
+        "UserChangePassword"   Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::UserChangePassword);
+        "UserGrantRole"        Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::UserGrantRole);
+        "UserRevokeRole"       Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::UserRevokeRole);
+        "RoleAdd"              Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::RoleAdd);
+        "RoleGet"              Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::RoleGet);
+        "RoleList"             Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::RoleList);
+        "RoleDelete"           Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::RoleDelete);
+        "RoleGrantPermission"  Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::RoleGrantPermission);
+        "RoleRevokePermission" Unary        ByRequest  Administration Effects Rpc::Auth(AuthRpc::RoleRevokePermission);
     }
     "v3lockpb.Lock" {
-        "Lock" Unary Rpc::Lock;
-        "Unlock" Unary Rpc::Unlock;
+        "Lock"                 Unary        ByRequest  Data           Effects Rpc::Lock;
+        "Unlock"               Unary        ByRequest  Data           Effects Rpc::Unlock;
     }
     "v3electionpb.Election" {
-        "Campaign" Unary Rpc::Campaign;
-        "Proclaim" Unary Rpc::Proclaim;
-        "Leader" Unary Rpc::Leader;
-        "Observe" ServerStream Rpc::Observe;
-        "Resign" Unary Rpc::Resign;
+        "Campaign"             Unary        ByRequest  Data           Effects Rpc::Campaign;
+        "Proclaim"             Unary        ByRequest  Data           Effects Rpc::Proclaim;
+        "Leader"               Unary        ByRequest  Data           Effects Rpc::Leader;
+        "Observe"              ServerStream ByRequest  Data           Effects Rpc::Observe;
+        "Resign"               Unary        ByRequest  Data           Effects Rpc::Resign;
     }
     "grpc.health.v1.Health" {
-        "Check" Unary Rpc::HealthCheck;
-        "List" Unary Rpc::HealthList;
-        "Watch" ServerStream Rpc::HealthWatch;
+        "Check"                Unary        Anyone     Data           Effects Rpc::HealthCheck;
+        "List"                 Unary        Anyone     Data           Effects Rpc::HealthList;
+        "Watch"                ServerStream Anyone     Data           Effects Rpc::HealthWatch;
     }
     "kvorumpb.Insight" {
-        "Usage" Unary Rpc::Usage;
-        "History" Unary Rpc::History;
-        "Top" Unary Rpc::Top;
-        "Quotas" Unary Rpc::Quotas;
-        "Report" Unary Rpc::Report;
+        "Usage"                Unary        Identified Data           Effects Rpc::Usage;
+        "History"              Unary        Identified Data           Effects Rpc::History;
+        "Top"                  Unary        Root       Diagnosis      Effects Rpc::Top;
+        "FilteredTop"          Unary        Root       Diagnosis      Effects Rpc::FilteredTop;
+        "Quotas"               Unary        Identified Data           Effects Rpc::Quotas;
+        "Report"               Unary        ByRequest  Diagnosis      Effects Rpc::Report;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{METHODS, RPCS};
+    use super::{AllowedCallers, Audit, METHODS, RULES};
 
     #[test]
     fn every_grpc_method_has_unique_table_entry_and_path() {
-        assert_eq!(METHODS.len(), RPCS.len());
+        for (at, rules) in RULES.iter().enumerate() {
+            let path = METHODS[at].path;
+            assert!(RULES[..at].iter().all(|it| it.rpc != rules.rpc), "{path}");
+            // The line is written by the check that depends on the method alone.
+            let is_checked = matches!(
+                rules.callers,
+                AllowedCallers::Root | AllowedCallers::Identified
+            );
+            assert!(is_checked || rules.audit == Audit::Effects, "{path}");
+        }
         let mut paths: Vec<_> = METHODS.iter().map(|method| method.path).collect();
         paths.sort_unstable();
         paths.dedup();

@@ -18,7 +18,6 @@ mod lease;
 mod lease_lists;
 mod maintenance;
 mod methods;
-mod quarantine;
 mod range_stream;
 mod reads;
 mod recipes;
@@ -36,7 +35,7 @@ use tokio::sync::Semaphore;
 
 use deferred_stream::DeferredStream;
 use kvorum_config::Config;
-use kvorum_member::consensus::ReplicaState;
+use kvorum_member::serving::{Refusal, Subject};
 use kvorum_metrics::{Counter, Metrics};
 use kvorum_runtime::errors::{error_message, to_grpc_status, txn_nesting_status};
 use kvorum_runtime::{MemberHandle, bootstrap};
@@ -45,7 +44,7 @@ use kvorum_transport::{
     Status, StreamSink, Turn,
 };
 pub use methods::METHODS;
-use methods::{AllowedCallers, RPCS, Rpc};
+use methods::{AllowedCallers, Audit, RULES, Rpc};
 
 /// Request limits of the gRPC services, from the flags.
 #[derive(Clone, Debug)]
@@ -123,9 +122,7 @@ impl Service for GrpcDispatcher {
 
     fn handle_unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
         let api = &self.0;
-        let admitted = api
-            .check_call_preconditions(&call, UNARY)
-            .and_then(|()| api.check_allowed_on_learner(RPCS[call.index], Some(&message)));
+        let admitted = api.check_call_preconditions(&call, Some(&message));
         if let Err(refused) = admitted {
             return reply.send(Err(refused));
         }
@@ -144,13 +141,12 @@ impl Service for GrpcDispatcher {
 
     fn start_stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
         let api = &self.0;
-        let admitted = api
-            .check_call_preconditions(&call, "stream")
-            .and_then(|()| api.check_allowed_on_learner(RPCS[call.index], None))
-            .and_then(|()| match api.member.memory().budget().admits_stream() {
+        let admitted = api.check_call_preconditions(&call, None).and_then(|()| {
+            match api.member.memory().budget().admits_stream() {
                 true => Ok(()),
                 false => Err(to_grpc_status(api.member.memory().refuse())),
-            });
+            }
+        });
         if let Err(refused) = admitted {
             replies.finish(Err(refused));
             return Box::new(IgnoresRequests);
@@ -176,7 +172,7 @@ impl GrpcApi {
         }
         let api = self;
         let session = || recipes::RecipeCallContext::new(api, &call);
-        match RPCS[call.index] {
+        match RULES[call.index].rpc {
             Rpc::Range => kv::range(api, turn, call, message, reply),
             Rpc::Put => kv::put(api, turn, call, message, reply),
             Rpc::DeleteRange => kv::delete_range(api, turn, call, message, reply),
@@ -212,6 +208,7 @@ impl GrpcApi {
             Rpc::Quotas => insight::quotas(api, &call, message, reply),
             Rpc::History => insight::history(api, call, message, reply),
             Rpc::Top => insight::top(api, message, reply),
+            Rpc::FilteredTop => insight::filtered_top(api, message, reply),
             Rpc::Report => {
                 let text = "this port does not serve the method";
                 reply.send(Err(Status::new(Code::Unimplemented, text)));
@@ -236,7 +233,7 @@ impl GrpcApi {
             return Box::new(IgnoresRequests);
         }
         let api = self;
-        let rpc = RPCS[call.index];
+        let rpc = RULES[call.index].rpc;
         let needs_leader =
             matches!(rpc, Rpc::LeaseKeepAlive | Rpc::Observe) && requires_leader(&call.metadata);
         let monitored = needs_leader.then(|| replies.clone());
@@ -264,7 +261,7 @@ impl GrpcApi {
 
     /// The permission check that depends on the gRPC method alone.
     fn check_method_permission(&self, call: &Call) -> Result<(), Status> {
-        let checked = match RPCS[call.index].allowed_callers() {
+        let checked = match RULES[call.index].callers {
             AllowedCallers::Anyone | AllowedCallers::ByRequest => return Ok(()),
             AllowedCallers::Identified => {
                 access::authorize(&self.member, call, |it| it.check_identified())
@@ -272,14 +269,15 @@ impl GrpcApi {
             AllowedCallers::Root => access::authorize(&self.member, call, |it| it.check_root()),
         };
         checked.map_err(to_grpc_status)?;
-        if RPCS[call.index].is_audited() {
+        if RULES[call.index].audit == Audit::Calls {
             audit::record_allowed(&self.member, call);
         }
         Ok(())
     }
 
-    /// Checks the preconditions that apply to every gRPC call.
-    fn check_call_preconditions(&self, call: &Call, kind: &'static str) -> Result<(), Status> {
+    /// Checks the preconditions that apply to every gRPC call. A stream has no `message`.
+    fn check_call_preconditions(&self, call: &Call, message: Option<&Bytes>) -> Result<(), Status> {
+        let kind = message.map_or("stream", |_| UNARY);
         let version = match call.metadata.get_bytes("client-api-version") {
             None => "unknown",
             Some(_) => call.metadata.get_str("client-api-version").ok_or_else(|| {
@@ -287,10 +285,14 @@ impl GrpcApi {
             })?,
         };
         self.increment_client_request_counter(version, kind);
-        if self.member.is_removed() {
-            return Err(try_another_member());
+        let rules = &RULES[call.index];
+        if let Err(refusal) = self.member.may_serve(rules.subject) {
+            let is_local =
+                rules.rpc == Rpc::Range && message.is_some_and(kv::is_serializable_range);
+            if !is_local || self.member.may_serve(Subject::OwnCopy).is_err() {
+                return Err(refusal_status(refusal));
+            }
         }
-        quarantine::reject_if_diverged(&self.member, call)?;
         if requires_leader(&call.metadata) && !self.member.has_leader() {
             return Err(to_grpc_status(kvorum_member::apply::RequestError::NoLeader));
         }
@@ -307,26 +309,6 @@ impl GrpcApi {
             }
         }
         look_up().increment();
-    }
-
-    /// A learner serves only Status, Snapshot, Top, Report and serializable ranges, unless it serves as a read replica.
-    fn check_allowed_on_learner(&self, rpc: Rpc, message: Option<&Bytes>) -> Result<(), Status> {
-        if !self.member.is_restricted_learner() {
-            return Ok(());
-        }
-        let allowed = match (rpc, message) {
-            (Rpc::Status | Rpc::Snapshot | Rpc::Top | Rpc::Report, _) => true,
-            (Rpc::Range, Some(message)) => kv::is_serializable_range(message),
-            _ => false,
-        };
-        if allowed {
-            return Ok(());
-        }
-        Err(match self.member.replica_state() {
-            // After the learner's status, `clientv3` would give up its watches.
-            ReplicaState::Suspended => try_another_member(),
-            _ => to_grpc_status(kvorum_member::apply::RequestError::NotSupportedForLearner),
-        })
     }
 
     /// Computes the response in a task, which is canceled if the caller goes away.
@@ -366,9 +348,18 @@ impl GrpcApi {
     }
 }
 
-/// The status after which clients repeat even a write on another member. The call must not have been executed.
-fn try_another_member() -> Status {
-    to_grpc_status(kvorum_member::apply::RequestError::DiskStalled)
+fn refusal_status(refusal: Refusal) -> Status {
+    use kvorum_member::apply::RequestError::{DiskStalled, NotSupportedForLearner};
+    match refusal {
+        // After this status, clients repeat even a write on another member. After that of a learner, `clientv3` would
+        // give up its watches.
+        Refusal::Removed | Refusal::SuspendedReplica => to_grpc_status(DiskStalled),
+        Refusal::Diverged => Status::new(
+            Code::Unavailable,
+            "etcdserver: corrupt cluster: this member has diverged from the majority",
+        ),
+        Refusal::Learner => to_grpc_status(NotSupportedForLearner),
+    }
 }
 
 /// Whether the caller wants the call to fail if the member has no leader.

@@ -10,7 +10,7 @@ use kvorum_runtime::MemberHandle;
 use kvorum_transport::{Call, ReplySink};
 
 use super::caller;
-use super::methods::{RPCS, Rpc};
+use super::methods::{RULES, Rpc};
 
 #[inline]
 pub(super) fn count(member: &MemberHandle, call: &Call, key: &[u8], counts: Counts) {
@@ -25,6 +25,17 @@ pub(super) fn count(member: &MemberHandle, call: &Call, key: &[u8], counts: Coun
 fn record(member: &MemberHandle, call: &Call, key: &[u8], counts: Counts) {
     let client = |name: &mut Vec<u8>| push_client_name(member, call, name);
     member.insight().traffic.count(client, key, counts);
+}
+
+pub(super) fn count_denial(member: &MemberHandle, call: &Call, key: &[u8]) {
+    if member.insight().traffic.is_recording() {
+        let counts = match RULES[call.index].rpc {
+            Rpc::Range | Rpc::RangeStream | Rpc::Watch => Counts::read(0),
+            _ => Counts::write(0),
+        };
+        let client = |name: &mut Vec<u8>| push_client_name(member, call, name);
+        member.insight().traffic.count_denial(client, key, counts);
+    }
 }
 
 /// Counts the size of the reply once it is sent. That takes the reply off the fast path.
@@ -63,10 +74,10 @@ pub(super) fn count_keyless_call(
     bytes: usize,
     reply: &ReplySink,
 ) {
-    let counts = match RPCS[call.index] {
+    let counts = match RULES[call.index].rpc {
         Rpc::Range | Rpc::Put | Rpc::DeleteRange | Rpc::Txn => return,
         // Operators do not need to see themselves.
-        Rpc::Top | Rpc::Report => return,
+        Rpc::Top | Rpc::FilteredTop | Rpc::Report => return,
         Rpc::LeaseTimeToLive
         | Rpc::LeaseLeases
         | Rpc::MemberList

@@ -1,4 +1,4 @@
-//! Command definitions for `doctor` and `dashboard`, which etcd's tool does not have.
+//! Command definitions for `status`, `doctor` and `dashboard`, which etcd's tool does not have.
 
 use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
 
@@ -61,5 +61,37 @@ The output formats are simple and json.
     ],
     is_extension: true,
     action: Some(EtcdctlAction::Doctor),
+    ..CommandSpec::NONE
+};
+
+pub(super) const STATUS: CommandSpec<EtcdctlAction> = CommandSpec {
+    name: "status",
+    usage: "status",
+    short: "Shows each member's health, and whether one may be stopped",
+    long: "\
+Lists all members, and says how many voters the cluster can lose. LAG counts log
+entries, and BACKUP is the age of the member's continuous backup. A member is
+healthy only if it answers this tool, follows the leader and has caught up.
+
+Exits with 0 if all are healthy, 1 if not, and 2 after an error. With
+--can-stop, 0 means that a healthy quorum remains without that member. The
+output formats are simple and json.",
+    example: "  etcdctl status
+etcdctl status --can-stop m2 && ssh m2 systemctl restart kvorum
+etcdctl status --wait",
+    group: MAINTENANCE,
+    flags: &[
+        FlagSpec::text("can-stop", "", "ask whether it is safe to stop this member")
+            .placeholder(" name"),
+        FlagSpec::new(
+            "timeout",
+            FlagType::Duration,
+            "5m",
+            "limit of --wait; 0 for none",
+        ),
+        FlagSpec::switch("wait", "wait until it would exit with 0"),
+    ],
+    is_extension: true,
+    action: Some(EtcdctlAction::Status),
     ..CommandSpec::NONE
 };

@@ -54,18 +54,24 @@ With authentication, only root sees the time, user and address. Members keep
 these in memory, for recent changes. FROM says \"via m2\" if only that member can
 know the address; --cluster asks it.
 
+--user NAME does what --by does, if a certificate or another --user logs you in.
+
 etcd records no authors. There it searches 10,000 revisions, and follows a
 single key back to its creation. The output formats are simple and json.",
     example: "  etcdctl history /app/db
-  etcdctl history --prefix /app/ --cluster
+  etcdctl history --prefix /app/ --deletes --since '2h ago' --cluster
   etcdctl undo --prefix /app/ --revision 9120",
     group: KEYS,
     flags: &[
         CLUSTER,
+        FlagSpec::switch("deletes", "list only revisions that deleted keys"),
         LIMIT,
         FlagSpec::switch("prefix", "select all keys that start with <key>"),
         FlagSpec::bytes("rev", "", "start at this revision, not the current one")
             .placeholder(" rev"),
+        FlagSpec::bytes("since", "", "list only changes since, such as '2h ago'")
+            .placeholder(" time"),
+        FlagSpec::text("by", "", "list only the changes of this user").placeholder(" user"),
     ],
     is_extension: true,
     action: Some(EtcdctlAction::History),
@@ -78,17 +84,20 @@ pub(super) const TOP: CommandSpec<EtcdctlAction> = CommandSpec {
     short: "Shows which clients and keys load the cluster",
     long: "\
 Counts requests for a while, and lists the busiest clients, keys or prefixes, up
-to 1,024 from each member. On a terminal it repeats until Ctrl-C. A range or
-transaction counts under its first key. OUT includes watch events.
+to 1,024 from each member. On a terminal it repeats until q or Ctrl-C. A range
+or transaction counts under its first key. OUT includes watch events. Denied
+requests are also shown in a row of their own.
 
 Each member counts the calls that it takes itself; members that run etcd cannot.
 With authentication, it needs root. The output formats are simple and json.",
     example: "  etcdctl top --cluster
-  etcdctl top --by prefix --depth 2 --sort bytes",
+  etcdctl top --by prefix --depth 2 --sort bytes
+etcdctl top --prefix /app/",
     group: MAINTENANCE,
     flags: &[
         FlagSpec::text("by", "client", "client, key or prefix")
             .choices(&["client", "key", "prefix"]),
+        FlagSpec::bytes("client", "", "count only clients with this in their name"),
         CLUSTER,
         DEPTH,
         FlagSpec::new(
@@ -99,6 +108,7 @@ With authentication, it needs root. The output formats are simple and json.",
         ),
         LIMIT,
         FlagSpec::switch("once", "do not repeat on a terminal"),
+        FlagSpec::bytes("prefix", "", "count only keys with this prefix"),
         SEPARATOR,
         FlagSpec::text("sort", "requests", "requests or bytes").choices(&["requests", "bytes"]),
     ],

@@ -13,6 +13,7 @@ mod keys;
 mod maintenance;
 mod revisions;
 mod statefulset;
+mod transfer;
 mod utility;
 
 use kvorum_cli::{CommandSpec, FlagSpec, FlagType, ToolSpec};
@@ -49,9 +50,11 @@ pub(crate) enum EtcdctlAction {
     EndpointHashkv,
     EndpointHealth,
     EndpointStatus,
+    Export,
     Get,
     Help,
     History,
+    Import,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseList,
@@ -78,6 +81,7 @@ pub(crate) enum EtcdctlAction {
     SnapshotSave,
     SnapshotStatus,
     StatefulSet(StatefulSetStep),
+    Status,
     Top,
     Txn,
     Undo,
@@ -128,9 +132,11 @@ pub(crate) static TOOL: ToolSpec<EtcdctlAction> = ToolSpec {
             insight::DU,
             concurrency::ELECT,
             maintenance::ENDPOINT,
+            transfer::EXPORT,
             keys::GET,
             utility::HELP,
             insight::HISTORY,
+            transfer::IMPORT,
             keys::LEASE,
             concurrency::LOCK,
             utility::MAKE_MIRROR,
@@ -142,6 +148,7 @@ pub(crate) static TOOL: ToolSpec<EtcdctlAction> = ToolSpec {
             authentication::ROLE,
             maintenance::SNAPSHOT,
             statefulset::STATEFULSET,
+            diagnosis::STATUS,
             insight::TOP,
             keys::TXN,
             revisions::UNDO,

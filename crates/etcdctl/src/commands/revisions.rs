@@ -1,36 +1,50 @@
 //! Command definitions for `diff` and `undo`, which etcd's tool does not have.
 
 use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
+use kvorum_etcdutl::{CHAIN, IDENTITY};
 
 use super::{EtcdctlAction, KEYS};
 
 const PREFIX: FlagSpec = FlagSpec::bytes("prefix", "", "select the keys with this prefix");
 const ONLY: FlagSpec = FlagSpec::bytes("only", "", "select just this key").placeholder(" key");
-const FROM_ENDPOINTS: FlagSpec = FlagSpec::new(
+pub(super) const FROM: FlagSpec =
+    FlagSpec::bytes("from", "", "read the old keys from a snapshot or backup")
+        .placeholder(" file|url");
+pub(super) const MAX_TXN_OPS: FlagSpec = FlagSpec::new(
+    "max-txn-ops",
+    FlagType::Uint,
+    "128",
+    "maximum keys per transaction",
+);
+pub(super) const FROM_ENDPOINTS: FlagSpec = FlagSpec::new(
     "from-endpoints",
     FlagType::List,
     "",
-    "read the old keys from a restored backup",
+    "read the old keys from another cluster",
 )
 .placeholder(" urls");
 
 pub(super) const DIFF: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "diff",
-    usage: "diff <old revision> [new revision]",
+    usage: "diff <old revision or time> [new revision or time]",
     short: "Lists the keys that differ between two revisions",
     long: "\
 Lists the keys that were added (+), deleted (-) or changed (~) between two
-revisions. The new revision defaults to the current one. With --from-endpoints,
-the old one is optional too. `get KEY -w fields` shows the current Revision,
-and the ModRevision at which the key was last written.
+revisions or times. The new one defaults to now. With --from, the old one
+defaults to the newest state there. `history` lists revisions.
 
 Exits with 0 if nothing differs, 1 if something does, and 2 after an error.
 The output formats are simple and json.",
     example: "  etcdctl diff 9119 --prefix /app/
-  etcdctl diff 9119 9125 --only /app/config --values",
+  etcdctl diff 9119 9125 --only /app/config --values
+etcdctl diff '10m ago' --prefix /app/
+etcdctl diff --from snapshot.db --prefix /app/",
     group: KEYS,
     flags: &[
+        CHAIN,
+        FROM,
         FROM_ENDPOINTS,
+        IDENTITY,
         ONLY,
         PREFIX,
         FlagSpec::switch("values", "also show how the values differ"),
@@ -42,40 +56,43 @@ The output formats are simple and json.",
 
 pub(super) const UNDO: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "undo",
-    usage: "undo (--to <rev> | --revision <rev>) --prefix <prefix>",
+    usage: "undo (--to <rev|time> | --revision <rev>) (--prefix <prefix> | <key>)",
     short: "Reverts keys to an earlier revision",
     long: "\
 Reverts keys by writing their old values as a new revision. Use `history` to
-find the revision, or --from-endpoints if it has been compacted. --to is then a
-revision of the backup, and --confirm requires it.
+find the revision. If it has been compacted, name a snapshot file or a backup in
+--from; that needs as much space in $TMPDIR as the store takes.
 
 Without --confirm, it only prints a plan of the keys that it would restore (+),
 change (~), delete (-) or skip (!). It skips keys with leases, such as locks,
 and never overwrites a value that was written after the plan.
 The output formats are simple and json.",
     example: "  etcdctl undo --prefix /app/ --to 9119
-  etcdctl undo --prefix /app/ --to 9119 --confirm 9125
-  etcdctl undo --all --revision 9120",
+etcdctl undo --prefix /app/ --to '10m ago'
+etcdctl undo --all --revision 9120
+etcdctl undo --prefix /app/ --deletes --from s3://backups/prod --to yesterday",
     group: KEYS,
     flags: &[
         FlagSpec::switch("all", "select all keys"),
         FlagSpec::switch("batches", "allow several transactions; not atomic"),
-        revision_flag("confirm", "apply the plan that was made at this revision"),
+        CHAIN,
+        FlagSpec::bytes("confirm", "", "apply the plan that printed this").placeholder(" token"),
+        FlagSpec::switch("deletes", "only bring deleted keys back"),
         FlagSpec::switch(
             "drop-leases",
             "restore deleted leased keys; they never expire",
         ),
+        FROM,
         FROM_ENDPOINTS,
-        FlagSpec::new(
-            "max-txn-ops",
-            FlagType::Uint,
-            "128",
-            "maximum keys per transaction",
-        ),
+        IDENTITY,
+        MAX_TXN_OPS,
         ONLY,
         PREFIX,
+        // As `history` and `etcdutl backup export` spell them.
+        revision_flag("rev", "").hidden(),
+        revision_flag("to-time", "").hidden(),
         revision_flag("revision", "revert only the changes of this revision"),
-        revision_flag("to", "revert all changes after this revision"),
+        revision_flag("to", "revert all changes after this").placeholder(" rev|time"),
     ],
     is_extension: true,
     action: Some(EtcdctlAction::Undo),

@@ -40,6 +40,7 @@ pub(super) const STATEFULSET: CommandSpec<EtcdctlAction> = CommandSpec {
         },
         CommandSpec {
             flags: &[
+                FlagSpec::text("attempt", "", "A new text allows the same restore again"),
                 FlagSpec::bytes("data-dir", "", "Data directory of the member"),
                 FlagSpec::text("initial-advertise-peer-urls", "", "Peer URL of the member"),
                 FlagSpec::text(

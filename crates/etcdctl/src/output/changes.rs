@@ -20,7 +20,7 @@ const JSON_START: &str = r#"{"changes":["#;
 /// Prints a list of changed keys.
 pub(crate) struct ChangePrinter {
     pub(super) is_json: bool,
-    hex: bool,
+    pub(super) hex: bool,
     has_json_started: bool,
 }
 
@@ -135,8 +135,10 @@ impl ChangePrinter {
 pub(crate) struct UndoPrinter {
     list: ChangePrinter,
     counts: BTreeMap<UndoAction, usize>,
-    /// The revision that was read from `--from-endpoints`.
-    pub(crate) backup_revision: Option<i64>,
+    /// The old revision, if it was found from a time or in a backup.
+    pub(crate) found_revision: Option<i64>,
+    /// The value of `--to`, if that is a revision of this cluster.
+    pub(crate) kept_revision: Option<i64>,
 }
 
 impl UndoPrinter {
@@ -144,7 +146,8 @@ impl UndoPrinter {
         Ok(Self {
             list: ChangePrinter::new(printer)?,
             counts: BTreeMap::new(),
-            backup_revision: None,
+            found_revision: None,
+            kept_revision: None,
         })
     }
 
@@ -168,17 +171,26 @@ impl UndoPrinter {
         }
     }
 
-    pub(crate) fn finish_preview(&self, plan: &UndoPlan, base_revision: i64) {
+    pub(crate) fn finish_preview(&self, plan: &UndoPlan, base_revision: i64, check: &str) {
         if self.list.is_json {
             return self.finish_undo(plan, base_revision, None);
         }
         self.print_summary(plan, ["Would restore", "change", "delete", "Skips"]);
-        let flags = match self.backup_revision {
-            Some(revision) => format!("--to {revision} --confirm {base_revision}"),
-            None => format!("--confirm {base_revision}"),
+        let flags = match self.found_revision {
+            Some(revision) => format!("--to {revision} --confirm {base_revision}-{check}"),
+            None => format!("--confirm {base_revision}-{check}"),
         };
         match plan.transactions() {
-            0 => {}
+            0 => {
+                if let Some(to) = self
+                    .kept_revision
+                    .filter(|to| self.counts.is_empty() && *to > 1)
+                {
+                    print_text(&format!(
+                        "--to {to} keeps what that revision did. To revert it, use --revision {to}.\n"
+                    ));
+                }
+            }
             1 => print_text(&format!("To apply, add {flags}\n")),
             count => print_text(&format!(
                 "This takes {count} transactions, so it is not atomic.\n\
@@ -191,7 +203,7 @@ impl UndoPrinter {
     pub(crate) fn finish_undo(&self, plan: &UndoPlan, base_revision: i64, revision: Option<i64>) {
         if self.list.is_json {
             let summary = ObjectBuilder::new()
-                .number_field("to", self.backup_revision.unwrap_or_default())
+                .number_field("to", self.found_revision.unwrap_or_default())
                 .raw_field("confirm", base_revision)
                 .raw_field("transactions", plan.transactions())
                 .raw_field("written", plan.keys_written())

@@ -36,6 +36,15 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
     }
 }
 
+/// Quotes only a name that would control the terminal, because scripts expect all others as etcd prints them.
+pub(super) fn escape_name(name: &str) -> String {
+    let is_harmless = |it: char| !it.is_control() && !go::is_deceptive(it);
+    match name.chars().all(is_harmless) {
+        true => name.to_owned(),
+        false => go::quote(name.as_bytes()),
+    }
+}
+
 /// As in `912,400`.
 pub(crate) fn format_count(count: u64) -> String {
     match count {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::columns::escape;
 
-const LINE_WIDTH: usize = 80;
+pub(super) const LINE_WIDTH: usize = 80;
 const INDENT: &str = "      ";
 
 pub(crate) struct Examination<'a> {
@@ -24,7 +24,10 @@ pub(crate) struct SkippedChecks {
 
 pub(crate) fn print_examination(examination: &Examination<'_>, is_json: bool) {
     if is_json {
-        return print_text(&format!("{}\n", to_json(examination)));
+        return print_text(&kvorum_cli::json::escape_invisible(&format!(
+            "{}\n",
+            to_json(examination)
+        )));
     }
     let mut text = String::new();
     for finding in examination.findings {

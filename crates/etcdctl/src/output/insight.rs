@@ -14,6 +14,7 @@ use super::Printer;
 use super::changes::ChangePrinter;
 use super::columns::{escape, format_bytes, format_count, render_columns};
 use super::json::ObjectBuilderExt as _;
+use super::kubernetes::describe_object;
 
 /// Longer values are cut in a table, which then usually fits into 80 columns.
 const VALUE_CHARS_MAX: usize = 28;
@@ -62,7 +63,7 @@ impl InsightPrinter {
         rows: &[UsageRow],
         total: &UsageRow,
         quotas: &[PrefixQuota],
-        sizes: KnownSizes,
+        (sizes, revision): (KnownSizes, i64),
     ) {
         if self.is_json() {
             let to_json = |row: &UsageRow| {
@@ -115,6 +116,8 @@ impl InsightPrinter {
         let numbers = 1 + sizes as usize;
         table.iter_mut().for_each(|row| drop(row.drain(numbers..3)));
         print_text(&render_columns(&table, numbers));
+        let compaction =
+            format!("To free the history of all keys: etcdctl compaction {revision}\n");
         print_text(match sizes {
             KnownSizes::None => {
                 "This server reports no sizes. Add --scan to download the values.\n"
@@ -122,9 +125,7 @@ impl InsightPrinter {
             KnownSizes::Live => {
                 "These are the bytes of keys and values. This server reports no history.\n"
             }
-            KnownSizes::LiveAndHistory if total.history_bytes > 0 => {
-                "A compaction would free the history.\n"
-            }
+            KnownSizes::LiveAndHistory if total.history_bytes > 0 => &compaction,
             KnownSizes::LiveAndHistory => "",
         });
         if !quotas.is_empty() {
@@ -219,7 +220,10 @@ impl InsightPrinter {
             (address, _) => escape(address.as_bytes()),
         };
         let mut last = match change.puts + change.deletes {
-            _ if !is_prefix => shorten(self.0.format_line(&kv.value)),
+            _ if !is_prefix => match describe_object(&kv.value).filter(|_| !self.0.hex) {
+                Some(object) => escape(object.as_bytes()),
+                None => shorten(self.0.format_line(&kv.value)),
+            },
             ..=1 => self.0.format_key(&kv.key),
             keys => format!(
                 "{} and {} more",
@@ -315,7 +319,7 @@ fn quota_to_json(row: &PrefixQuota) -> String {
 }
 
 fn print_json(object: ObjectBuilder) {
-    print_text(&(object.finish() + "\n"));
+    print_text(&json::escape_invisible(&(object.finish() + "\n")));
 }
 
 fn shorten(value: String) -> String {

@@ -10,9 +10,11 @@ mod fields;
 pub(crate) mod findings;
 pub(crate) mod insight;
 mod json;
+mod kubernetes;
 mod protobuf;
 mod simple;
 pub(crate) mod slow_requests;
+pub(crate) mod status;
 mod table;
 
 use kvorum_proto::etcdserverpb::{
@@ -130,7 +132,12 @@ impl Printer {
     fn render_reply(&self, reply: &PrintableReply) -> Result<Vec<u8>, CommandError> {
         let (name, rendered) = match self.format {
             OutputFormat::Simple => return Ok(simple::render_reply(self, reply)),
-            OutputFormat::Json => return Ok(json::render_reply(self, reply).into_bytes()),
+            OutputFormat::Json => {
+                return Ok(
+                    kvorum_cli::json::escape_invisible(&json::render_reply(self, reply))
+                        .into_bytes(),
+                );
+            }
             OutputFormat::Fields => ("fields", fields::render_reply(self, reply)),
             OutputFormat::Protobuf => return protobuf::render_reply(reply),
             OutputFormat::Table => ("table", table::render_reply(reply)),

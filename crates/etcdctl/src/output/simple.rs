@@ -177,7 +177,7 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Vec<u8>
 
 fn write_names(out: &mut Vec<u8>, names: &[String]) {
     for name in names {
-        line!(out, "{name}");
+        line!(out, "{}", super::columns::escape_name(name));
     }
 }
 

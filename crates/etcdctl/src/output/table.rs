@@ -71,7 +71,7 @@ pub(super) fn member_rows(response: &MemberListResponse) -> Vec<Vec<String>> {
         vec![
             format!("{:x}", member.id),
             status.to_owned(),
-            member.name.clone(),
+            super::columns::escape_name(&member.name),
             member.peer_ur_ls.join(","),
             member.client_ur_ls.join(","),
             member.is_learner.to_string(),

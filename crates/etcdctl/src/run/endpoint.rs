@@ -292,7 +292,21 @@ pub(super) async fn move_leader(mut line: ParsedArgs) -> Result<(), CommandError
         ));
     };
     let target = target.clone();
-    let settings = load_settings(&mut line).await?;
+    let mut settings = load_settings(&mut line).await?;
+    // The file may be older than the leader.
+    if crate::settings::are_variables_defaults() {
+        let list = settings
+            .connect_with_timeout()
+            .await?
+            .member_list(false)
+            .await;
+        let urls = list
+            .map_err(from_client_error)?
+            .members
+            .into_iter()
+            .flat_map(|it| it.client_ur_ls);
+        settings = settings.for_endpoints(urls.chain(settings.endpoints().to_vec()).collect());
+    }
     let (client, leader) = connect_to_leader(&settings).await?;
     let target = resolve_member(&client, &target).await?;
     let response = client

@@ -32,6 +32,16 @@ pub(super) async fn fence_from_flag(
     }
 }
 
+/// Fails if the environment asks for a guard that `command` does not have, so that it does not write unguarded.
+pub(super) fn refuse_guard(command: &str) -> Result<(), CommandError> {
+    match std::env::var_os("ETCDCTL_IF_LOCK") {
+        Some(_) => Err(CommandError::bad_arguments(format!(
+            "ETCDCTL_IF_LOCK guards only put and del; unset it to run {command} without a guard"
+        ))),
+        None => Ok(()),
+    }
+}
+
 pub(super) fn from_fence_error(error: FenceError) -> CommandError {
     match error {
         FenceError::Client(error) => from_client_error(error),

@@ -14,11 +14,15 @@ mod lease;
 mod member;
 mod member_name;
 mod mirror;
+mod moments;
 mod report;
 mod revisions;
 mod session;
 mod snapshot;
 mod statefulset;
+mod status;
+mod survey;
+mod transfer;
 mod txn;
 mod watch;
 
@@ -35,6 +39,7 @@ use kvorum_cli::{CommandError, completion, go, input, print_stderr, print_text, 
 use kvorum_client::DowngradeAction;
 
 pub(crate) use doctor::as_doctor_error;
+pub(crate) use insight::with_author_flag;
 pub(crate) use revisions::as_diff_error;
 
 /// The etcd version that this tool is compatible with.
@@ -52,6 +57,9 @@ pub(crate) async fn dispatch_command(
         EtcdctlAction::Compaction => keys::compact(line).await,
         EtcdctlAction::Diff => revisions::diff(line).await,
         EtcdctlAction::Undo => revisions::undo(line).await,
+        EtcdctlAction::Export => transfer::export(line).await,
+        EtcdctlAction::Import => transfer::import(line).await,
+        EtcdctlAction::Status => status::run_status(line).await,
         EtcdctlAction::Du => insight::du(line).await,
         EtcdctlAction::History => insight::history(line).await,
         EtcdctlAction::Top => insight::top(line).await,

@@ -39,6 +39,7 @@ pub(super) struct ShutdownSignal {
 
 impl ShutdownSignal {
     pub(super) fn new() -> Result<Self, CommandError> {
+        kvorum_cli::process::note_own_handler();
         let listen = |kind| signal(kind).map_err(|error| CommandError::error(error.to_string()));
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,

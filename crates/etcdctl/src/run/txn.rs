@@ -27,6 +27,7 @@ pub(super) async fn run_txn(mut line: ParsedArgs) -> Result<(), CommandError> {
             "txn command does not accept argument",
         ));
     }
+    super::if_lock::refuse_guard("txn")?;
     let interactive = line.bool_flag("interactive");
     let settings = load_settings(&mut line).await?;
     let client = settings.connect_with_response_timeout().await?;

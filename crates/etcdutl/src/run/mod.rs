@@ -8,6 +8,7 @@ mod hash;
 mod init;
 mod migrate;
 mod restore;
+mod save;
 mod status;
 mod to_etcd;
 mod v2_store;
@@ -19,6 +20,8 @@ use kvorum_member::cluster::SERVER_VERSION;
 use crate::commands::{EtcdutlAction, TOOL};
 
 pub use backup::run_backup;
+pub use continuous_backup::RestoreReceipt;
+pub(crate) use continuous_backup::restore_backup;
 pub use defrag::defragment_directory;
 pub use status::run_etcdctl_snapshot_status;
 pub use v2_store::run_migrate_v2_keys;
@@ -81,6 +84,9 @@ pub(crate) fn dispatch_command(
             migrate::run_migrate(line)
         }
         EtcdutlAction::SnapshotRestore => restore::run_restore(line),
+        EtcdutlAction::SnapshotSave if line.is_flag_set("data-dir") => {
+            save::run_save(input::bytes_to_path(single_argument(line, resolved)?), line)
+        }
         EtcdutlAction::SnapshotSave => Err(CommandError::bad_arguments(
             "In order to download snapshot use: `etcdctl snapshot save ...`",
         )),

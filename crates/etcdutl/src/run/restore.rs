@@ -4,19 +4,16 @@
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
-use std::io::Read as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
-use kvorum_cli::progress::{ProgressBar, ProgressUnit};
+use kvorum_cli::progress::{ProgressUnit, reporter};
 use kvorum_cli::{CommandError, ParsedArgs, input};
-use kvorum_member::backend::import::{BackendImportError, KeyBucketReader};
 use kvorum_member::cluster::ClusterMember;
 use kvorum_member::cluster::identity::{cluster_id, initial_member_id};
 use kvorum_member::official::{self, RestoreClusterConfig, RestorePaths};
-use kvorum_storage::bolt::{BoltReader, ReadAt};
+use kvorum_snapshot::CheckError;
 use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs};
-use sha2::{Digest as _, Sha256};
 
 use crate::files;
 use crate::log::{self, LogFieldValue};
@@ -26,9 +23,6 @@ use crate::progress::show_growth;
 const LOG_CALLER: &str = "restore.rs";
 /// Size of a snapshot's trailing checksum.
 const SHA256_BYTES: u64 = 32;
-/// Database sizes are multiples of this, so a snapshot's length shows whether a checksum is appended.
-const SECTOR_BYTES: u64 = 512;
-const READ_BUFFER_BYTES: usize = 1 << 20;
 
 pub(super) fn run_restore(line: &ParsedArgs) -> Result<(), CommandError> {
     let [path] = line.arguments.as_slice() else {
@@ -91,7 +85,12 @@ pub(super) fn run_restore(line: &ParsedArgs) -> Result<(), CommandError> {
     let message = "Trimming membership information from the backend...";
     log::info(LOG_CALLER, message, &[]);
     if founding.bump_revision > 0 {
-        let newest = newest_revision(&reader).map_err(|error| files::file_error(path, &error))?;
+        let unit = ProgressUnit::Items("records");
+        let newest = kvorum_snapshot::newest_revision(
+            &reader,
+            &mut reporter("Finding the newest revision", unit),
+        );
+        let newest = newest.map_err(|error| files::file_error(path, &error))?;
         log_revision_bump(newest, founding.bump_revision);
     }
     let restore = || official::restore_member(&vfs, path, reader, &founding, site);
@@ -117,23 +116,6 @@ fn log_with_restore_paths(message: &str, path: &Path, log: &Path, data: &Path, l
         ),
     ];
     log::info(LOG_CALLER, message, &fields);
-}
-
-/// Store revision of the last change; 0 without one.
-fn newest_revision<S: ReadAt>(file: &BoltReader<S>) -> Result<i64, BackendImportError> {
-    let mut changes = KeyBucketReader::new(file)?;
-    let (mut newest, mut count) = (0, 0);
-    let mut bar = ProgressBar::start(
-        "Finding the newest revision",
-        ProgressUnit::Items("records"),
-        0,
-    );
-    while let Some(change) = changes.next()? {
-        newest = change.revision.main;
-        count += 1;
-        bar.set_position(count);
-    }
-    Ok(newest)
 }
 
 fn log_revision_bump(newest: i64, bump: i64) {
@@ -193,53 +175,35 @@ fn restored_cluster_config(
     })
 }
 
+/// The errors are etcd's, unless they would send the user to `--skip-hash-check` in vain.
 fn verify_snapshot_checksum(path: &Path, is_skipped: bool) -> Result<(), CommandError> {
-    let failed = |error| files::io_error("read", path, &error);
-    let mut file = File::open(path).map_err(|error| files::io_error("open", path, &error))?;
-    let length = file.metadata().map_err(failed)?.len();
-    if length < SHA256_BYTES {
+    let metadata = File::open(path).and_then(|file| file.metadata());
+    if metadata
+        .map_err(|error| files::io_error("open", path, &error))?
+        .len()
+        < SHA256_BYTES
+    {
         let text = format!("seek {}: invalid argument", input::display_path(path));
         return Err(CommandError::error(text));
     }
-    let has_sum = length % SECTOR_BYTES == SHA256_BYTES;
     if is_skipped {
         return Ok(());
     }
-    if !has_sum {
-        let text = "snapshot missing hash but --skip-hash-check=false";
-        return Err(CommandError::error(text));
-    }
-    let mut left = length - SHA256_BYTES;
-    let mut hash = Sha256::new();
-    let mut buffer = vec![0; READ_BUFFER_BYTES];
-    let mut bar = ProgressBar::start("Checking the snapshot", ProgressUnit::Bytes, length);
-    while left > 0 {
-        let wanted =
-            usize::try_from(left).map_or(READ_BUFFER_BYTES, |left| left.min(READ_BUFFER_BYTES));
-        let count = file.read(&mut buffer[..wanted]).map_err(failed)?;
-        if count == 0 {
-            return Err(files::file_error(
-                path,
-                &"snapshot file was truncated while being read",
-            ));
+    let shown = |bytes: [u8; 32]| bytes.map(|it| it.to_string()).join(" ");
+    match files::verify_checksum(path) {
+        Ok(checksum) if checksum.is_appended => Ok(()),
+        Ok(_) => Err(CommandError::error(
+            "snapshot missing hash but --skip-hash-check=false",
+        )),
+        Err(CheckError::Mismatch { expected, found }) => {
+            let (expected, found) = (shown(expected), shown(found));
+            Err(CommandError::error(format!(
+                "expected sha256 [{expected}], got [{found}]"
+            )))
         }
-        hash.update(&buffer[..count]);
-        left -= count as u64;
-        bar.set_position(length - left);
+        Err(CheckError::Read(error)) => Err(files::io_error("read", path, &error)),
+        Err(packed) => Err(files::file_error(path, &packed)),
     }
-    let mut expected = [0; SHA256_BYTES as usize];
-    file.read_exact(&mut expected).map_err(failed)?;
-    let found = hash.finalize();
-    if expected[..] != found[..] {
-        let shown = |bytes: &[u8]| {
-            let numbers: Vec<String> = bytes.iter().map(u8::to_string).collect();
-            numbers.join(" ")
-        };
-        let (expected, found) = (shown(&expected), shown(&found));
-        let text = format!("expected sha256 [{expected}], got [{found}]");
-        return Err(CommandError::error(text));
-    }
-    Ok(())
 }
 
 fn make_directory(directory: &Path) -> Result<(), CommandError> {

@@ -32,7 +32,11 @@ fn read_and_print_status(line: &ParsedArgs, style: ToolStyle) -> Result<(), Comm
     let format = WriteOutFormat::from_flag(line)?;
     let status = read_snapshot_status(&files::open_database(path)?)
         .map_err(|error| files::file_error(path, &error))?;
-    output::print_status(format, style, &status)
+    output::print_status(format, style, &status)?;
+    // Backup scripts rely on this command to tell whether the file can be restored.
+    files::verify_checksum(path)
+        .map(drop)
+        .map_err(|error| files::file_error(path, &error))
 }
 
 fn read_snapshot_status<S: ReadAt>(

@@ -1,8 +1,5 @@
 //! `migrate --to-etcd`: converts a Kvorum data directory to etcd's format.
 
-use std::fs::{File, TryLockError};
-use std::path::Path;
-
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_member::cluster::{SERVER_VERSION, Version};
 use kvorum_member::official;
@@ -42,7 +39,7 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
         let text = "WAL not found; pass --wal-dir if the server used one";
         return Err(files::file_error(&log, &text));
     }
-    let _lock = lock_member_directory(&member)?;
+    let _lock = files::lock_member_directory(&member)?;
     let migrate = || official::migrate_to_etcd(&OsVfs::default(), &member, &log, version);
     let converted = show_growth("Writing the database", &member, migrate)
         .map_err(|error| files::error_with_causes(&error))?;
@@ -63,17 +60,4 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
     let text = "converted the data directory to etcd's format";
     log::info("to_etcd.rs", text, &fields);
     Ok(())
-}
-
-/// Locks the member directory, as a running server does.
-fn lock_member_directory(member: &Path) -> Result<File, CommandError> {
-    let file = File::open(member).map_err(|error| files::io_error("open", member, &error))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(files::file_error(
-            member,
-            &"data directory is in use by another process",
-        )),
-        Err(TryLockError::Error(error)) => Err(files::io_error("lock", member, &error)),
-    }
 }

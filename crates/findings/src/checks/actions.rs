@@ -1,4 +1,6 @@
 //! Reports on the work that the cluster does by itself: repairs, replacements, joins and recoveries.
+//!
+//! They are notes once the work is done, so that `doctor` succeeds again.
 
 use crate::Severity::{Note, Warn};
 use crate::finding::{DAY_SECONDS, text};
@@ -19,7 +21,12 @@ pub(super) fn recovered(_: &ClusterFacts, member: &MemberFacts) -> Option<Findin
         "Remove --kvorum-recover, keep the lost members from starting, and add new ones.",
         "请移除 --kvorum-recover，确保丢失的成员不再启动，并添加新成员。"
     );
-    Some(Finding::new(Warn, summary, remedy))
+    let severity = if member.has_flag("kvorum-recover") {
+        Warn
+    } else {
+        Note
+    };
+    Some(Finding::new(severity, summary, remedy))
 }
 
 pub(super) fn repaired(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
@@ -39,7 +46,7 @@ pub(super) fn repaired(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding
         "Check its disk and memory. The old files are in member/state.damaged-* in its data directory.",
         "请检查其磁盘和内存。旧文件位于其数据目录的 member/state.damaged-* 中。"
     );
-    Some(Finding::new(Warn, summary, remedy))
+    Some(Finding::new(Note, summary, remedy))
 }
 
 pub(super) fn replaced(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
@@ -52,7 +59,7 @@ pub(super) fn replaced(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding
         "If you did not expect that, check that its data directory is on a persistent volume.",
         "如果这不在预期之内，请检查其数据目录是否位于持久卷上。"
     );
-    Some(Finding::new(Warn, summary, remedy))
+    Some(Finding::new(Note, summary, remedy))
 }
 
 pub(super) fn joined(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {

@@ -7,6 +7,8 @@ use crate::{ClusterFacts, FailureReason, Finding, MemberFacts, Seconds};
 
 const UNSTABLE_CHANGES: usize = 4;
 const UNSTABLE_SECONDS: f32 = 15.0 * 60.0;
+/// If leaders change that often, most last shorter than this.
+const SETTLED_SECONDS: f32 = UNSTABLE_SECONDS / UNSTABLE_CHANGES as f32;
 
 pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
     let (voters, reached, needed) = (
@@ -127,6 +129,17 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
             "请检查它是否在运行，并查看其日志。"
         ),
     };
+    if cluster
+        .endpoints
+        .iter()
+        .any(|it| it.member == member.id && !it.is_proxy)
+    {
+        let (english, chinese) = (remedy.english, remedy.chinese);
+        remedy = text!(
+            "It runs and answers this tool, so the fault is on the way to its peer port. {english}",
+            "该成员正在运行并响应本工具，因此故障位于通往其对等端口的路径上。{chinese}"
+        );
+    }
     if failure.age >= 1.0 {
         let (age, english, chinese) = (Seconds(failure.age.into()), remedy.english, remedy.chinese);
         remedy = text!(
@@ -159,7 +172,11 @@ pub(super) fn isolated(cluster: &ClusterFacts, member: &MemberFacts) -> Option<F
 }
 
 pub(super) fn unstable(cluster: &ClusterFacts) -> Option<Finding> {
-    let counts = cluster.reports().map(|live| {
+    // A rolling restart is over once the last leader has lasted.
+    let unsettled = cluster
+        .reports()
+        .filter(|live| live.changes.iter().any(|it| it.age <= SETTLED_SECONDS));
+    let counts = unsettled.map(|live| {
         live.changes
             .iter()
             .filter(|it| it.age <= UNSTABLE_SECONDS)

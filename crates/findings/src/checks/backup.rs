@@ -76,6 +76,23 @@ fn explain(cause: &str) -> (Text, Text) {
     (meaning, see_log)
 }
 
+/// Only `doctor` says this, because the dashboard has no `--ignore`. A single member is often just a trial.
+pub(super) fn missing(cluster: &ClusterFacts) -> Option<Finding> {
+    let lacks_backup = |it: &MemberFacts| it.upkeep().is_some_and(|it| it.backup.is_none());
+    let is_examined = !cluster.endpoints.is_empty() && cluster.members.len() > 1;
+    (is_examined && cluster.members.iter().all(lacks_backup)).then(|| {
+        let summary = text!(
+            "No member has a continuous backup.",
+            "没有成员开启持续备份。"
+        );
+        let remedy = text!(
+            "Set --kvorum-backup-url, unless you save snapshots regularly.",
+            "除非已定期保存快照，否则请设置 --kvorum-backup-url。"
+        );
+        Finding::new(Note, summary, remedy)
+    })
+}
+
 pub(super) fn kept(cluster: &ClusterFacts) -> Option<Finding> {
     let counts = cluster
         .members

@@ -18,11 +18,12 @@ pub(super) fn no_space(cluster: &ClusterFacts) -> Option<Finding> {
         "Delete keys that you no longer need or free disk space. Then drop the history and clear the alarm:",
         "删除不再需要的键或释放磁盘空间，然后压缩历史并解除告警："
     );
-    let finding = Finding::new(Fail, summary, remedy)
-        .with_command(format!("compaction {}", cluster.own.revision))
-        .with_command("defrag --cluster")
-        .with_command("alarm disarm");
-    Some(finding)
+    let mut finding = Finding::new(Fail, summary, remedy)
+        .with_command(format!("compaction --physical {}", cluster.own.revision));
+    if cluster.may_have_official_member() {
+        finding = finding.with_command("defrag --cluster");
+    }
+    Some(finding.with_command("alarm disarm"))
 }
 
 pub(super) fn stalled_disk(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
@@ -110,10 +111,16 @@ pub(super) fn low_space(cluster: &ClusterFacts) -> Option<Finding> {
         ),
         _ => return None,
     };
-    let remedy = text!(
-        "Delete keys, compact and defragment, or raise --quota-backend-bytes. To see what fills the store:",
-        "请删除键、压缩并整理碎片，或调高 --quota-backend-bytes。查看空间占用："
-    );
+    let remedy = match cluster.may_have_official_member() {
+        true => text!(
+            "Delete keys, compact and defragment, or raise --quota-backend-bytes. To see what fills the store:",
+            "请删除键、压缩并整理碎片，或调高 --quota-backend-bytes。查看空间占用："
+        ),
+        false => text!(
+            "Delete keys and compact, or raise --quota-backend-bytes. To see what fills the store:",
+            "请删除键并压缩历史，或调高 --quota-backend-bytes。查看空间占用："
+        ),
+    };
     Some(Finding::new(Warn, summary, remedy).with_command("du"))
 }
 

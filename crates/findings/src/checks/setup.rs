@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::resources::MIB;
-use crate::Severity::{Fail, Warn};
+use crate::Severity::{Fail, Note, Warn};
 use crate::finding::{DAY_SECONDS, text};
+use crate::metrics_page::EXPIRY_WARNING_DAYS;
 use crate::{ClusterFacts, Finding, MemberFacts, Seconds};
-
-const EXPIRY_WARNING_DAYS: f64 = 30.0;
 
 pub(super) fn certificate(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
     let days = member
@@ -42,6 +41,34 @@ pub(super) fn certificate(_: &ClusterFacts, member: &MemberFacts) -> Option<Find
         ),
     };
     Some(Finding::new(severity, summary, remedy))
+}
+
+pub(super) fn client_certificate(cluster: &ClusterFacts) -> Option<Finding> {
+    let (file, days) = cluster
+        .client_certificate
+        .as_ref()
+        .filter(|it| it.1 < EXPIRY_WARNING_DAYS)?;
+    let time = Seconds(days.max(0.0) * DAY_SECONDS);
+    let summary = text!(
+        "The certificate of this client expires in {time}.",
+        "此客户端的证书将在 {time:#}后过期。"
+    );
+    let remedy = text!(
+        "Renew {file}, and check those of your applications.",
+        "请更新 {file}，并检查各应用的证书。"
+    );
+    Some(Finding::new(Warn, summary, remedy))
+}
+
+pub(super) fn restore_setting(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    member.has_flag("kvorum-restore").then(|| {
+        let summary = text!("{member} still has --kvorum-restore.", "{member} 仍带有 --kvorum-restore 参数。");
+        let remedy = text!(
+            "It has been used, and does nothing more. Remove it, and delete the old data in member/replaced-*.",
+            "该参数已使用过，不再起作用。请将其移除，并删除 member/replaced-* 中的旧数据。"
+        );
+        Finding::new(Note, summary, remedy)
+    })
 }
 
 pub(super) fn force_new_cluster(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
@@ -117,13 +144,9 @@ pub(super) fn even_voters(cluster: &ClusterFacts) -> Option<Finding> {
 }
 
 pub(super) fn learner(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
-    match member.upkeep().map(|it| it.replica_serves) {
-        Some(Some(serves)) => {
-            return (member.is_learner && !serves).then(|| unconfirmed_replica(member));
-        }
-        // A replica that is down cannot speak for itself.
-        None if are_all_learners_replicas(cluster) => return None,
-        _ => {}
+    if cluster.is_replica(member) {
+        return (member.upkeep()?.replica_serves == Some(false))
+            .then(|| unconfirmed_replica(member));
     }
     let promotes_itself = member.upkeep().is_some_and(|it| it.is_joining);
     (member.is_learner && !promotes_itself).then(|| {
@@ -137,12 +160,6 @@ pub(super) fn learner(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Fi
         );
         Finding::new(Warn, summary, remedy).with_command(format!("member promote {}", member.id.0))
     })
-}
-
-fn are_all_learners_replicas(cluster: &ClusterFacts) -> bool {
-    let learners = cluster.members.len() - cluster.voters().count();
-    let mut upkeeps = cluster.members.iter().filter_map(MemberFacts::upkeep);
-    upkeeps.any(|it| it.known_replicas == learners)
 }
 
 fn unconfirmed_replica(member: &MemberFacts) -> Finding {

@@ -94,6 +94,13 @@ impl AuditBuffer {
         self.add_marker("start", now);
     }
 
+    /// Keeps the replay up to `committed` out of a file without entries. If an earlier file had them, it was moved away.
+    pub(crate) fn skip_replay_if_new(&mut self, committed: LogIndex) {
+        if self.written == 0 {
+            self.add_gap_up_to(committed.0);
+        }
+    }
+
     /// Tells the next start that the entries after the last line needed none.
     pub(super) fn stop(&mut self, now: DateTime<Utc>) {
         self.report_dropped_calls(now);

@@ -81,10 +81,9 @@ fn push_string(out: &mut String, bytes: &[u8]) {
     out.push('"');
     for chunk in bytes[..bytes.len().min(TEXT_BYTES_MAX)].utf8_chunks() {
         let mut rest = chunk.valid();
-        while let Some((at, special)) = rest
-            .char_indices()
-            .find(|(_, it)| it.is_control() || matches!(it, '"' | '\\'))
-        {
+        while let Some((at, special)) = rest.char_indices().find(|(_, it)| {
+            it.is_control() || matches!(it, '"' | '\\') || kvorum_go::is_deceptive(*it)
+        }) {
             let end = at + special.len_utf8();
             out.push_str(&rest[..at]);
             match special {

@@ -56,6 +56,8 @@ struct Query {
     by: Grouping,
     sort: Order,
     folders: Folders,
+    key_prefix: Bytes,
+    client_part: Bytes,
 }
 
 /// Requests are counted until this is finished or dropped.
@@ -76,31 +78,61 @@ impl Traffic {
 
     /// Adds to all open recordings. `client` appends the client's name, and is called only if that is needed.
     pub fn count(&self, client: impl Fn(&mut Vec<u8>), key: &[u8], counts: Counts) {
+        self.add(client, key, counts, false);
+    }
+
+    /// Adds a request that has been counted to a second row, which says that it was denied.
+    pub fn count_denial(&self, client: impl Fn(&mut Vec<u8>), key: &[u8], counts: Counts) {
+        self.add(client, key, counts, true);
+    }
+
+    fn add(&self, client: impl Fn(&mut Vec<u8>), key: &[u8], counts: Counts, is_denial: bool) {
         let mut shard = lock(&self.shards[SHARD.with(|shard| *shard)]);
         let Shard {
             tables,
             client_name,
         } = &mut *shard;
         for (query, table) in tables.iter_mut().flatten() {
+            let part = &query.client_part[..];
+            if query.by == Grouping::Client || !part.is_empty() {
+                client_name.clear();
+                client(client_name);
+            }
+            let is_wanted = part.is_empty() || client_name.windows(part.len()).any(|it| it == part);
+            if !is_wanted || !key.starts_with(&query.key_prefix) {
+                continue;
+            }
             let name = match query.by {
                 Grouping::Key => key,
-                Grouping::Prefix => query.folders.folder_of(key, 0),
-                Grouping::Client => {
-                    client_name.clear();
-                    client(client_name);
-                    &client_name[..]
-                }
+                Grouping::Prefix => query.folders.folder_of(key, query.key_prefix.len()),
+                Grouping::Client => &client_name[..],
             };
-            table.add(
+            let (name, weight) = (
                 &name[..name.len().min(NAME_BYTES_MAX)],
                 rank(counts, query.sort).0,
-                counts,
             );
+            if is_denial {
+                let total = table.total;
+                table.add(&[name, b" (denied)"].concat(), weight, counts);
+                table.total = total;
+            } else {
+                table.add(name, weight, counts);
+            }
         }
     }
 
     /// Starts a recording. Returns `None` if [`RECORDINGS_MAX`] are open.
     pub fn record(&self, request: &TopRequest) -> Option<Recording<'_>> {
+        self.record_only(request, Bytes::new(), Bytes::new())
+    }
+
+    /// Like [`Traffic::record`], for the keys with a prefix and the clients with `client_part` in their name.
+    pub fn record_only(
+        &self,
+        request: &TopRequest,
+        key_prefix: Bytes,
+        client_part: Bytes,
+    ) -> Option<Recording<'_>> {
         let claim =
             |slot: &usize| self.slots.fetch_or(1 << slot, Ordering::Acquire) & (1 << slot) == 0;
         let slot = (0..RECORDINGS_MAX).find(claim)?;
@@ -108,6 +140,8 @@ impl Traffic {
             by: request.by(),
             sort: request.sort(),
             folders: Folders::new(request.separator.clone(), request.depth),
+            key_prefix,
+            client_part,
         };
         for shard in &self.shards {
             lock(shard).tables[slot] = Some((query.clone(), Table::default()));

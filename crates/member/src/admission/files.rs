@@ -17,11 +17,15 @@ const RECORD: &str = "admission";
 const REJOIN_KEY: &str = "rejoin-key";
 const TEMPORARY: &str = "admission.tmp";
 const ARCHIVE_PREFIX: &str = "replaced-";
+pub(crate) const RESTORE_RECORD: &str = "restores";
+pub(crate) const RESTORE_SCRATCH: &str = "restore.new";
 const STATE: &str = "state";
 const WAL: &str = "wal";
 
 /// These hold no data of the old member, or are emptied separately.
-const NAMES_LEFT_IN_PLACE: [&str; 8] = [
+const NAMES_LEFT_IN_PLACE: [&str; 10] = [
+    RESTORE_RECORD,
+    RESTORE_SCRATCH,
     RECORD,
     REJOIN_KEY,
     TEMPORARY,
@@ -128,7 +132,16 @@ impl<V: Vfs> AdmissionFiles<V> {
         let AdmissionStage::Accepted { votes, archive } = record.stage else {
             panic!("an applicant must accept an offer before it enters");
         };
-        let name = format!("{ARCHIVE_PREFIX}{archive:x}");
+        let used = self.set_aside(&format!("{archive:x}"))?;
+        record.stage = AdmissionStage::Entered { votes };
+        self.save(record)?;
+        Ok(used)
+    }
+
+    /// Moves the old data into the archive with this `label`, and returns the directories that received data. After a
+    /// crash, the same call completes the move.
+    pub(crate) fn set_aside(&self, label: &str) -> io::Result<Vec<PathBuf>> {
+        let name = format!("{ARCHIVE_PREFIX}{label}");
         let archive = self.member.join(&name);
         // A separate WAL directory may be a mount point, which can be neither renamed nor left.
         let wal_archive = if self.wal == self.member.join(WAL) {
@@ -146,8 +159,6 @@ impl<V: Vfs> AdmissionFiles<V> {
                 used.push(to);
             }
         }
-        record.stage = AdmissionStage::Entered { votes };
-        self.save(record)?;
         Ok(used)
     }
 

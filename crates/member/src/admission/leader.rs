@@ -19,7 +19,7 @@ const ENTRIES_BEHIND_MAX: u64 = 1000;
 /// The leader's settings.
 #[derive(Clone, Debug)]
 pub struct AdmissionPolicy {
-    /// `--kvorum-replace-lost`.
+    /// `--kvorum-accept-joins` or `--kvorum-replace-lost`.
     pub is_enabled: bool,
     /// `--initial-cluster-token`.
     pub token: String,
@@ -124,7 +124,9 @@ impl LeaderView<'_> {
 
     fn check_cluster(&self, request: &JoinRequest) -> Result<(), String> {
         if !self.policy.is_enabled {
-            return Err("the leader runs without --kvorum-replace-lost".to_owned());
+            return Err(
+                "the leader runs without --kvorum-replace-lost or --kvorum-accept-joins".to_owned(),
+            );
         }
         if request
             .token

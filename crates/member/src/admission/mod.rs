@@ -21,6 +21,7 @@ pub use applicant::{
     Applicant, ApplicantAction, DataOrigin, JoinFlags, OldData, StopCause, find_prepared_member,
 };
 pub use files::{AdmissionFiles, AdmissionRecord, AdmissionStage};
+pub(crate) use files::{RESTORE_RECORD, RESTORE_SCRATCH};
 pub use leader::{
     AdmissionPolicy, Contact, LeaderDecision, LeaderView, SETTLE_TIME, caught_up_learners,
 };

@@ -83,6 +83,7 @@ fn check(expected: &str, change: impl FnOnce(&mut Case)) {
     for it in &case.members {
         membership.apply(MembershipChange::Add(it.clone()));
         progress.push(PeerProgress {
+            priority: 1,
             member: it.id(),
             is_learner: it.is_learner,
             matched: LogIndex(5),
@@ -313,6 +314,7 @@ fn clone_of_a_current_member_is_not_taken_for_a_removed_one() {
 #[test]
 fn active_learner_with_small_lag_is_caught_up() {
     let peer = |id, is_learner, matched, is_active| PeerProgress {
+        priority: 1,
         member: MemberId(id),
         is_learner,
         matched: LogIndex(matched),

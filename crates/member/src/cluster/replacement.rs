@@ -52,18 +52,23 @@ impl fmt::Display for ReplacementInstructions {
             ..
         } = &self.member;
         let learner = if *is_learner { " --learner" } else { "" };
-        let mut endpoints = String::new();
-        if !self.endpoints.is_empty() {
-            endpoints = format!(" --endpoints={}", shell_quote(&self.endpoints.join(",")));
-        }
         write!(
             f,
-            "replace the member: `etcdctl member remove {}{endpoints}`, then `etcdctl member add {} --peer-urls={}{learner}{endpoints}`, \
+            "replace the member: `etcdctl member remove {}`, then `etcdctl member add {} --peer-urls={}{learner}`, \
              then start it with an empty data directory and --initial-cluster-state=existing",
             self.member.id(),
             shell_quote(name),
             shell_quote(&peer_urls.join(",")),
-        )
+        )?;
+        // Not part of the commands: etcdctl refuses a flag whose variable is set.
+        if !self.endpoints.is_empty() {
+            write!(
+                f,
+                "; the other members serve at {}",
+                self.endpoints.join(",")
+            )?;
+        }
+        Ok(())
     }
 }
 
@@ -72,7 +77,8 @@ impl ReplacementInstructions {
     pub fn for_lost_data(&self) -> String {
         format!(
             "if its volume is not mounted, mount it; if most members have lost their data, run \
-             --kvorum-recover=plan on one that has not; otherwise {self}"
+             --kvorum-recover=plan on one that has not; otherwise start it with --kvorum-replace-lost if the \
+             leader accepts joins, or {self}"
         )
     }
 }
@@ -114,9 +120,10 @@ mod tests {
         let members = [member(1, "a", &["http://m1:2379"]), member(3, "", &[])];
         let text =
             ReplacementInstructions::for_member(MemberId(3), &members, "it's", &[]).to_string();
-        let remove = "`etcdctl member remove 3 --endpoints=http://m1:2379`";
+        let remove = "`etcdctl member remove 3`";
+        assert!(text.ends_with("serve at http://m1:2379"), "{text}");
         assert!(text.contains(remove), "{text}");
-        let add = r"`etcdctl member add 'it'\''s' --peer-urls=http://m3:2380 --learner --endpoints=http://m1:2379`";
+        let add = r"`etcdctl member add 'it'\''s' --peer-urls=http://m3:2380 --learner`";
         assert!(text.contains(add), "{text}");
     }
 

@@ -17,6 +17,8 @@ use super::{RaftConfig, RaftRole, RaftStatus};
 const HANDOVER_PAUSE_ELECTIONS: u64 = 60;
 /// Election timeouts before a bypassed leader tries again. A failed attempt delays writes by one.
 const HANDOVER_RETRY_ELECTIONS: u64 = 3;
+/// Election timeouts for which a member gives up its leader priority after a handover because of a slow disk.
+const SLOW_PAUSE_ELECTIONS: u64 = 600;
 /// A slow disk is judged over this many ticks.
 const SLOW_WINDOW_TICKS: u64 = 100;
 /// Fewer writes in a window could be a single stall.
@@ -58,6 +60,8 @@ pub(super) struct DiskHealth {
     /// The verdict on the last complete window.
     is_slow: bool,
     handed_over_at: Option<u64>,
+    /// Whether that was because of a slow disk, as opposed to a hung one.
+    was_slow: bool,
 }
 
 #[derive(Debug, Default)]
@@ -105,6 +109,7 @@ impl DiskHealth {
             window: LatencyWindow::default(),
             is_slow: false,
             handed_over_at: None,
+            was_slow: false,
         }
     }
 
@@ -118,6 +123,12 @@ impl DiskHealth {
         } else {
             DiskCondition::Stalled
         }
+    }
+
+    /// A follower cannot tell whether its disk is still slow, so it does not ask for the leadership for a while.
+    pub(super) fn was_too_slow_to_lead(&self, now: u64) -> bool {
+        let pause = SLOW_PAUSE_ELECTIONS * self.election_ticks;
+        self.was_slow && self.handed_over_at.is_some_and(|last| now < last + pause)
     }
 
     pub(super) fn on_commit_announced(&mut self, index: u64) {
@@ -161,7 +172,7 @@ impl DiskHealth {
         }
         let hangs = write.ticks >= self.timeout_ticks && write.is_bypassed();
         if is_leader && (hangs || self.is_slow && is_behind) && self.may_hand_over(now) {
-            self.handed_over_at = Some(now);
+            (self.handed_over_at, self.was_slow) = (Some(now), !hangs);
             return Some(DiskAction::HandOver);
         }
         None

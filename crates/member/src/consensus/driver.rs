@@ -3,6 +3,7 @@
 mod history;
 mod inputs;
 mod lost_leader;
+mod priority;
 mod ready;
 mod removal;
 mod replica_notices;
@@ -21,6 +22,7 @@ use super::commit_queue::CommitQueue;
 use super::disk_health::{DiskCondition, DiskHealth};
 use super::fast_election::FastElection;
 use super::first_start::FirstStartGuard;
+use super::leader_priority::LeaderPreference;
 use super::memory::MemoryLog;
 use super::pending_appends::PendingAppends;
 use super::reads::PendingReads;
@@ -37,6 +39,8 @@ use history::HistoryTracker;
 
 /// The committed entries in one `Ready` are limited to apply's byte budget divided by this.
 const READIES_PER_CREDIT: u64 = 4;
+/// A member with priority 0 campaigns this many election timeouts late, when every other voter has had its turn.
+const ARBITER_DELAY_TIMEOUTS: usize = 2;
 
 /// The Raft state machine of one member. Call [`input`](Self::input), then [`poll`](Self::poll), then drain
 /// [`take_output`](Self::take_output).
@@ -53,6 +57,8 @@ pub struct Consensus {
     refused: BTreeMap<MemberId, Vec<RequestId>>,
     retention: LogRetention,
     is_memory_critical: bool,
+    has_diverged: bool,
+    preference: LeaderPreference,
     disk: DiskHealth,
     /// The member that was last asked to take over because of the disk.
     last_successor: Option<MemberId>,
@@ -231,6 +237,7 @@ impl Consensus {
         let settings = raft::Config {
             id: config.member.0,
             election_tick: config.election_ticks,
+            max_election_tick: (2 + ARBITER_DELAY_TIMEOUTS) * config.election_ticks,
             heartbeat_tick: config.heartbeat_ticks,
             applied: trimmed.0,
             max_size_per_msg: config.message_bytes_max,
@@ -256,6 +263,8 @@ impl Consensus {
             refused: BTreeMap::new(),
             retention: LogRetention::default(),
             is_memory_critical: false,
+            has_diverged: false,
+            preference: LeaderPreference::default(),
             disk: DiskHealth::new(&config),
             last_successor: None,
             leader_support: LeaderSupport::default(),
@@ -511,6 +520,7 @@ impl Consensus {
                 is_learner: learners.contains(id),
                 matched: LogIndex(progress.matched),
                 is_active: MemberId(*id) == local_id || progress.recent_active,
+                priority: self.preference.priority_of(MemberId(*id)),
             })
             .collect();
         peers.sort_unstable_by_key(|peer| peer.member);
@@ -567,7 +577,7 @@ impl Consensus {
     }
 
     fn assert_election_timeout_is_seeded(&self) {
-        let drawn = self.seeded_election_timeout();
+        let drawn = self.ticks_until_campaign();
         let timeout = self.node.raft.randomized_election_timeout();
         assert_eq!(
             timeout, drawn,
@@ -684,8 +694,13 @@ impl Consensus {
 
     /// Overrides the random election timeout that raft-rs picks on every reset, for determinism.
     fn set_seeded_election_timeout(&mut self) {
-        let timeout = self.seeded_election_timeout();
+        let timeout = self.ticks_until_campaign();
         self.node.raft.set_randomized_election_timeout(timeout);
+    }
+
+    fn ticks_until_campaign(&self) -> usize {
+        let delay = usize::from(self.config.leader_priority == 0) * ARBITER_DELAY_TIMEOUTS;
+        self.seeded_election_timeout() + delay * self.config.election_ticks
     }
 
     fn seeded_election_timeout(&self) -> usize {

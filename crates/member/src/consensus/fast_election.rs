@@ -54,6 +54,11 @@ impl FastElection {
         !self.is_over(now) && slot % self.voters == self.rank
     }
 
+    /// Whether some member has not had a slot yet.
+    pub(super) fn is_first_round(&self, now: u64) -> bool {
+        (now - self.start_tick) / SLOT_TICKS < self.voters
+    }
+
     /// Whether all campaign slots of the fast election have passed.
     pub(super) fn is_over(&self, now: u64) -> bool {
         (now - self.start_tick) / SLOT_TICKS >= ROUNDS * self.voters

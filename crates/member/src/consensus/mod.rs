@@ -31,7 +31,8 @@
 //!
 //! When the leader's connections close ([`ConsensusInput::PeerDisconnected`]), the others start pre-votes one at a time without
 //! waiting for the election timeout; see `fast_election`. A leader that loses its quorum steps down, and one
-//! whose disk hangs (`disk_health`) or that is about to be removed hands over. `submitted` reports the proposals that were lost with a leader.
+//! whose disk hangs (`disk_health`) or that is about to be removed hands over. `leader_priority` moves the leadership to a preferred member.
+//! `submitted` reports the proposals that were lost with a leader.
 //!
 //! # Invariants
 //!
@@ -48,8 +49,10 @@ mod driver;
 mod fast_election;
 mod first_start;
 pub mod fuzzing;
+mod leader_priority;
 mod log_comparison;
 mod memory;
+mod notice;
 mod pending_appends;
 mod raft_logger;
 mod reads;
@@ -73,6 +76,7 @@ pub use disk_health::DiskCondition;
 pub use driver::Consensus;
 pub(crate) use first_start::FOUNDING_TERM;
 pub use first_start::StartStatusAtPeer;
+pub use leader_priority::LEADER_PRIORITY_DEFAULT;
 pub use log_comparison::HistoryCheck;
 pub use replicas::ReplicaState;
 
@@ -162,6 +166,8 @@ pub struct RaftConfig {
     pub serves_as_learner: bool,
     /// Found a cluster only while all founders are present and empty (`--kvorum-require-all-founders`).
     pub requires_all_founders: bool,
+    /// The healthy voter with the highest priority leads; 0 only if no other can (`--kvorum-leader-priority`).
+    pub leader_priority: u64,
 }
 
 impl RaftConfig {
@@ -186,6 +192,7 @@ impl RaftConfig {
             unsafe_disk: false,
             serves_as_learner: false,
             requires_all_founders: false,
+            leader_priority: LEADER_PRIORITY_DEFAULT,
         }
     }
 }
@@ -457,6 +464,19 @@ pub struct PeerProgress {
     pub matched: LogIndex,
     /// Whether the member responded within the last election timeout.
     pub is_active: bool,
+    /// The member's priority as a leader, as it has last announced it.
+    pub priority: u64,
+}
+
+impl PeerProgress {
+    /// Orders the successors of a leader that must leave at once. The most recent log needs the least time.
+    pub fn rank_as_successor(&self) -> impl Ord + use<> {
+        (
+            self.is_active && self.priority > 0,
+            self.matched,
+            self.priority,
+        )
+    }
 }
 
 /// Raft's state, for status responses and metrics.

@@ -12,17 +12,10 @@
 //!
 //! # Messages
 //!
-//! A [`Notice`] travels as a rejected pre-vote without a term. etcd and older releases ignore it, and do not take it for a sign of
-//! life, which would make them send snapshots. Announcements go to all members, so that the next leader knows of a replica that is
+//! Both sides send a `Notice`. Announcements go to all members, so that the next leader knows of a replica that is
 //! down. Append responses are marked too, so that no leader sees a replica catch up without learning what it is.
 
-use bytes::Bytes;
-use kvorum_proto::ids::{MemberId, Term};
-use raft::eraftpb::{Message, MessageType};
-
-/// The context of a replica's announcements and append responses.
-pub(super) const REPLICA_MARK: &[u8] = b"replica";
-const CONFIRMATION_MARK: &[u8] = b"replica confirmed";
+use kvorum_proto::ids::Term;
 
 /// How long clients wait for a confirmation, in election timeouts. Watches wait as long for a leader.
 const WAIT_ELECTION_TIMEOUTS: u64 = 3;
@@ -39,43 +32,6 @@ pub enum ReplicaState {
     Serving,
     /// The member has served, but the current leader does not confirm. Clients should go elsewhere.
     Suspended,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Notice {
-    /// The sender is a replica.
-    Announcement,
-    /// The sender leads this term, and no longer skips the read index in it.
-    Confirmation(Term),
-}
-
-impl Notice {
-    pub(super) fn to_message(self, from: MemberId, to: MemberId) -> Message {
-        let (mark, index) = match self {
-            Self::Announcement => (REPLICA_MARK, 0),
-            Self::Confirmation(term) => (CONFIRMATION_MARK, term.0),
-        };
-        Message {
-            msg_type: MessageType::MsgRequestPreVoteResponse,
-            from: from.0,
-            to: to.0,
-            reject: true,
-            index,
-            context: Bytes::from_static(mark),
-            ..Message::default()
-        }
-    }
-
-    pub(super) fn from_message(message: &Message) -> Option<Self> {
-        if message.msg_type != MessageType::MsgRequestPreVoteResponse {
-            return None;
-        }
-        match &message.context[..] {
-            REPLICA_MARK => Some(Self::Announcement),
-            CONFIRMATION_MARK => Some(Self::Confirmation(Term(message.index))),
-            _ => None,
-        }
-    }
 }
 
 /// A replica's record of its leaders' confirmations.

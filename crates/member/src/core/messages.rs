@@ -90,6 +90,8 @@ pub enum CoreInput {
     LowDiskSpace(bool),
     /// Flushes buffered WAL data, because the process is about to exit.
     Flush,
+    /// The majority has outvoted this member's state; see [`Consensus::mark_diverged`](crate::consensus::Consensus::mark_diverged).
+    Diverged,
     /// What a peer's member list says about this member; see [`Core::require_peer_records`](super::Core::require_peer_records).
     PeerRecord(MemberId, StartStatusAtPeer),
     /// The result of comparing logs with the peers; see [`Core::require_history_check`](super::Core::require_history_check).

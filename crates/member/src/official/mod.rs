@@ -66,7 +66,9 @@ pub use lineage::has_own_state;
 pub use membership::correct_membership_from_snapshot;
 pub use plan::{StartReport, examine_start};
 pub use replay::OfflineReplay;
-pub use restore::{RestoreClusterConfig, RestorePaths, is_empty_for_restore, restore_member};
+pub use restore::{
+    RestoreClusterConfig, RestorePaths, import_keys, is_empty_for_restore, restore_member,
+};
 pub use snap::SnapFileError;
 pub use snap_directory::write_guard;
 pub use take_over::{

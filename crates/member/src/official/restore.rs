@@ -105,6 +105,24 @@ pub fn restore_member<V: Vfs>(
     })
 }
 
+/// Loads the keys of a database file, with their values in the empty directory `scratch`.
+///
+/// # Errors
+///
+/// [`ConversionError`].
+pub fn import_keys<V: Vfs>(
+    vfs: &V,
+    path: &Path,
+    reader: BoltReader<V::File>,
+    scratch: &Path,
+) -> Result<kvorum_mvcc::View, ConversionError> {
+    let database = EtcdDatabase::from_reader(path.to_owned(), reader)?;
+    let mut writer =
+        OfflineCheckpointWriter::new(CheckpointDir::new(vfs.clone(), scratch.to_owned()), &[]);
+    let (store, _) = import_key_history(&database, &mut writer, 0)?;
+    Ok(store.view())
+}
+
 fn remove_staging_dirs<V: Vfs>(vfs: &V, paths: RestorePaths<'_>) -> Result<(), ConversionError> {
     remove_directory(vfs, &paths.staging_member_dir())?;
     let Some(log) = paths.log else { return Ok(()) };

@@ -201,8 +201,11 @@ impl RecoveryPlan<'_> {
         if left.count() > self.membership.voters().count() / 2 {
             return Err(RecoveryObstacle::Quorum);
         }
-        let voters = self.positions().filter(|(_, it)| it.is_voter);
-        match voters.max_by_key(|(_, it)| it.last) {
+        // A voter is preferred to any learner, unless the operator has chosen a learner.
+        let rivals = self
+            .positions()
+            .filter(|(_, it)| it.is_voter || self.is_learner());
+        match rivals.max_by_key(|(_, it)| it.last) {
             Some((peer, best)) if best.last > self.last => {
                 Err(RecoveryObstacle::Ahead(label(peer)))
             }
@@ -237,6 +240,11 @@ impl RecoveryPlan<'_> {
                 *answer = PeerAnswer::Silent("another cluster has its address".to_owned());
             }
         }
+    }
+
+    fn is_learner(&self) -> bool {
+        let own = self.membership.member(self.log.metadata.node);
+        own.is_some_and(|it| it.is_learner)
     }
 
     fn standing(&self, answer: &PeerAnswer) -> Option<Standing> {
@@ -353,6 +361,13 @@ impl fmt::Display for RecoveryPlan<'_> {
             writeln!(
                 f,
                 "At risk: writes after the removal of this member, which may have been committed."
+            )?;
+        }
+        if self.is_learner() {
+            writeln!(
+                f,
+                "At risk: every write after that revision. This member is a learner, so no write\n\
+                 has waited for it. The recovery makes it the only voter."
             )?;
         }
         for (before, names, after) in [

@@ -21,7 +21,7 @@ use crate::official::{
     ConversionError, OFFLINE_IDENTITY, STATE, exists, is_unused_and_empty, read_history, sync_wal,
 };
 use crate::repair::{Defect, RepairRecords};
-use crate::rescue::{ForceNewClusterError, plan_force_new_cluster};
+use crate::rescue::{ForceNewClusterError, Learners, plan_single_member};
 
 /// A recovery skips at least this many revisions, which the lost members may have given to clients.
 pub const REVISION_BUMP: i64 = 1_000_000_000;
@@ -46,7 +46,7 @@ pub enum RecoveryError {
     /// The peers' answers speak against it.
     #[error(transparent)]
     Obstacle(#[from] RecoveryObstacle),
-    /// The member is no voter.
+    /// The member is not in its own member list.
     #[error(transparent)]
     Membership(#[from] ForceNewClusterError),
     /// The member's data is known to be wrong.
@@ -127,8 +127,13 @@ impl Survivor {
         let known_commit = LogIndex(log.hard_state.commit());
         let committed = (log.hard_state.commit() - log.snapshot.index()) as usize;
         log.hard_state.term = Some(log.hard_state.term() + TERM_BUMP);
-        let removals =
-            plan_force_new_cluster(local, &state.cluster().membership, &mut log)?.changes;
+        let removals = plan_single_member(
+            local,
+            &state.cluster().membership,
+            &mut log,
+            Learners::Promote,
+        )?
+        .changes;
         apply_entries(&mut state, &log.entries[..committed])?;
         let committed_membership = state.cluster().membership.clone();
         apply_entries(&mut state, &log.entries[committed..])?;
@@ -181,6 +186,11 @@ impl Survivor {
                 self.peers.push(member.clone());
             }
         }
+    }
+
+    /// The state after the whole log, with the members that it had.
+    pub fn into_state(self) -> Apply {
+        self.state
     }
 
     /// The last log entry that a recovery keeps.

@@ -26,6 +26,7 @@ use crate::checkpoint::{OpenError, ReceiveError};
 use crate::official::ConversionError;
 
 pub use offer::{StateOffer, StateRefusal, StateRequest, offer_state};
+pub(crate) use plan::known_peers;
 pub use plan::{RepairPlan, is_repairable};
 pub use records::{DAMAGE_MARKER, Defect, REPAIRS_PER_DAY_MAX, RepairRecords};
 pub use staging::{IncomingState, has_staged_state, install_staged_state};

@@ -158,7 +158,8 @@ pub(super) fn fits_committed_log(log: &RecoveredRaftState, index: LogIndex, term
     }
 }
 
-fn known_peers(
+/// The other members with their URLs, as far as the manifest and the log show them.
+pub(crate) fn known_peers(
     manifest: Option<&Manifest>,
     log: &RecoveredRaftState,
 ) -> BTreeMap<MemberId, Vec<String>> {

@@ -1,7 +1,9 @@
 //! The subject and issuer names of certificates.
 
 use x509_parser::asn1_rs::{Any, Class, Tag};
-use x509_parser::oid_registry::{OID_X509_COMMON_NAME, OID_X509_ORGANIZATION_NAME};
+use x509_parser::oid_registry::{
+    OID_X509_COMMON_NAME, OID_X509_ORGANIZATION_NAME, OID_X509_ORGANIZATIONAL_UNIT,
+};
 use x509_parser::x509::X509Name;
 
 use super::refusal::{Refusal, RefusalKind};
@@ -13,6 +15,7 @@ pub(super) struct Name {
     pub(super) der: Vec<u8>,
     /// The last common name, or empty.
     pub(super) common_name: String,
+    /// The organization, or else the organizational unit.
     organization: String,
 }
 
@@ -34,6 +37,8 @@ impl Name {
             if *kind == OID_X509_COMMON_NAME {
                 decoded.common_name = text;
             } else if *kind == OID_X509_ORGANIZATION_NAME {
+                decoded.organization = text;
+            } else if *kind == OID_X509_ORGANIZATIONAL_UNIT && decoded.organization.is_empty() {
                 decoded.organization = text;
             }
         }

@@ -253,6 +253,17 @@ pub mod top_request {
         }
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FilteredTopRequest {
+    #[prost(message, optional, tag = "1")]
+    pub top: ::core::option::Option<TopRequest>,
+    /// Counts only requests whose key begins with this.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// Counts only clients whose name has this in it.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub client: ::prost::bytes::Bytes,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopResponse {
     #[prost(message, optional, tag = "1")]

@@ -15,12 +15,12 @@ use kvorum_proto::ids::{ClusterId, MemberId};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::wait_log::WaitLog;
-use super::{Admission, Obstacle, REJOIN_HINT, RETRY_DELAY, file_error};
+use super::{Admission, Obstacle, REJOIN_HINT, RETRY_DELAY, WAITING, file_error};
 use crate::bootstrap::{self, MemberStartError, NewMemberError, StartContext};
 use crate::disk::defects::{JOIN_RECORD, REPLACEMENT_RECORD};
 use crate::peer::Dialer;
 use crate::peer::admission::{ApplicantPort, ask_leader};
+use crate::wait_log::WaitLog;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -76,7 +76,7 @@ impl Admission<'_> {
         dialer: &Dialer,
     ) -> Result<AdmissionRecord, MemberStartError> {
         let own = applicant.request().member.clone();
-        let mut log = WaitLog::default();
+        let mut log = WaitLog::new(WAITING);
         let mut founders = bootstrap::founder_urls(self.config);
         let mut joined = self.config.kvorum_join.iter();
         if !joined.any(|url| founders.contains(&url.to_string())) {

@@ -2,7 +2,6 @@
 //! cluster has made it stop.
 
 mod application;
-mod wait_log;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -31,10 +30,11 @@ use crate::bootstrap::{
 use crate::disk::data_directory::DataDirectory;
 use crate::disk::defects::DefectRecorder;
 use crate::peer::admission::ask_leader;
+use crate::wait_log::WaitLog;
 use crate::{MemberHandle, MemberIdentity, StopReason};
-use wait_log::WaitLog;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+const WAITING: &str = "waiting to join the cluster";
 const RESTART_HINT: &str = "at its next start, this member will ask to join under a new ID";
 
 const REJOIN_HINT: &str = "this member has no data, and the cluster does not list it; to add it, start it with \
@@ -227,7 +227,7 @@ impl<'a> Admission<'a> {
             return;
         };
         let votes = record.stage == AdmissionStage::Entered { votes: true };
-        let mut log = WaitLog::default();
+        let mut log = WaitLog::new(WAITING);
         while votes && member.is_learner() {
             match request_promotion(member).await {
                 JoinAnswer::Wait(reason) | JoinAnswer::Refused(reason) => log.report(reason),

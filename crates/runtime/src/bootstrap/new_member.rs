@@ -121,12 +121,8 @@ pub(super) async fn plan_bootstrap(
         return Err(NewMemberError::MustJoin.into());
     }
     let config = &with_discovered_members(config).await?;
-    let configured = config.validated_founding_members()?;
     let timeout = Duration::from_secs(1) + election_timeout(config);
-    let members: Vec<ClusterMember> = configured
-        .iter()
-        .map(|(name, urls)| new_founding_member(name, urls, &config.initial_cluster_token))
-        .collect();
+    let members = founding_members(config)?;
     let peer_urls: BTreeSet<String> = members
         .iter()
         .filter(|member| member.name != config.name)
@@ -181,6 +177,23 @@ async fn with_discovered_members(config: &Config) -> Result<Config, MemberStartE
             discovery_v2::register_and_wait_for_members(&config, own.id()).await?;
     }
     Ok(config)
+}
+
+/// The members in `--initial-cluster`, with the IDs that they found a cluster under.
+///
+/// # Errors
+/// The list is invalid, or lacks this member.
+pub fn founding_members(
+    config: &Config,
+) -> Result<Vec<ClusterMember>, kvorum_config::BootstrapError> {
+    let (configured, token) = (
+        config.validated_founding_members()?,
+        &config.initial_cluster_token,
+    );
+    let members = configured
+        .iter()
+        .map(|(name, urls)| new_founding_member(name, urls, token));
+    Ok(members.collect())
 }
 
 fn new_founding_member(name: &str, urls: &[Url], token: &str) -> ClusterMember {

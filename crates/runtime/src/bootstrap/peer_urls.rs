@@ -7,14 +7,16 @@ use kvorum_config::{Config, Url, parse_initial_cluster, resolve_url_hosts};
 use super::discovery::{self, DiscoveryError};
 
 /// The URLs of other members in `--kvorum-join` and `--initial-cluster`.
-pub(crate) fn configured_peer_urls(config: &Config) -> BTreeSet<String> {
+#[must_use]
+pub fn configured_peer_urls(config: &Config) -> BTreeSet<String> {
     let mut urls = founder_urls(config);
     urls.extend(without_own(config, &config.kvorum_join));
     urls
 }
 
 /// The URLs of other members in `--initial-cluster`.
-pub(crate) fn founder_urls(config: &Config) -> BTreeSet<String> {
+#[must_use]
+pub fn founder_urls(config: &Config) -> BTreeSet<String> {
     let mut listed = parse_initial_cluster(&config.initial_cluster).unwrap_or_default();
     listed.remove(&config.name);
     without_own(config, listed.values().flatten())
@@ -39,7 +41,10 @@ pub(crate) fn own_peer_urls(config: &Config) -> Vec<String> {
 }
 
 /// Returns `config` with `initial_cluster` filled in from `--discovery-srv`, unless `--kvorum-join` names the peers.
-pub(crate) async fn with_srv_members(config: &Config) -> Result<Config, DiscoveryError> {
+///
+/// # Errors
+/// The lookup fails.
+pub async fn with_srv_members(config: &Config) -> Result<Config, DiscoveryError> {
     let mut config = config.clone();
     if !config.discovery.srv.is_empty() && config.kvorum_join.is_empty() {
         config.initial_cluster = discovery::discover_via_srv(&config).await?;

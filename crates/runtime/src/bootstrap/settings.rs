@@ -35,7 +35,9 @@ pub(crate) fn admission_files(config: &Config) -> AdmissionFiles<OsVfs> {
     }
 }
 
-pub(crate) fn history_files(config: &Config) -> HistoryFiles<OsVfs> {
+/// The member's directories.
+#[must_use]
+pub fn history_files(config: &Config) -> HistoryFiles<OsVfs> {
     HistoryFiles {
         vfs: configured_vfs(config),
         member: config.member_directory(),
@@ -98,6 +100,7 @@ pub(super) fn consensus_config(config: &Config, member: MemberId) -> consensus::
         disk_timeout_ticks: (config.kvorum_disk_timeout.to_duration().as_micros() as u64)
             .div_ceil(1_000 * config.heartbeat_interval_ms.max(1)),
         unsafe_disk: config.unsafe_no_fsync,
+        leader_priority: config.kvorum_leader_priority,
         serves_as_learner: config.kvorum_serve_as_learner,
         requires_all_founders: requires_all_founders(config),
         request_timeout_ticks: request_timeout(config).as_millis() as u64

@@ -68,7 +68,7 @@ async fn pick_leadership_successor(member: &MemberHandle) -> Option<MemberId> {
     };
     voters
         .filter(|peer| is_connected(peer.member))
-        .max_by_key(|peer| peer.matched)
+        .max_by_key(|peer| (peer.priority > 0, peer.rank_as_successor()))
         .map(|peer| peer.member)
 }
 

@@ -384,6 +384,7 @@ mod tests {
     #[test]
     fn learner_is_ready_at_90_percent_of_log() {
         let peer = |id, matched| PeerProgress {
+            priority: 1,
             member: MemberId(id),
             is_learner: id != 1,
             matched: LogIndex(matched),

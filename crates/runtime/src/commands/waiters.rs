@@ -18,21 +18,32 @@ pub(crate) enum ProposalWaiter {
     /// A gRPC client, which receives the proposal's encoded response.
     Client(ReplySink),
     /// A callback within the server that receives the proposal's result.
-    Internal(Box<dyn FnOnce(Result<ApplyResponse, RequestError>) + Send>),
+    Internal {
+        callback: Box<dyn FnOnce(Result<ApplyResponse, RequestError>) + Send>,
+        /// The address of the client whose call makes this request.
+        client: Option<IpAddr>,
+    },
 }
 
 impl ProposalWaiter {
+    pub(crate) fn internal(
+        callback: impl FnOnce(Result<ApplyResponse, RequestError>) + Send + 'static,
+    ) -> Self {
+        let (callback, client) = (Box::new(callback), None);
+        Self::Internal { callback, client }
+    }
+
     pub(crate) fn client_ip(&self) -> Option<IpAddr> {
         match self {
             Self::Client(reply) => reply.client_ip(),
-            Self::Internal(_) => None,
+            Self::Internal { client, .. } => *client,
         }
     }
 
     pub(crate) fn send_error(self, error: RequestError) {
         match self {
             Self::Client(reply) => reply.send(Err(to_grpc_status(error))),
-            Self::Internal(callback) => callback(Err(error)),
+            Self::Internal { callback, .. } => callback(Err(error)),
         }
     }
 }

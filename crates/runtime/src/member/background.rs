@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;
 use kvorum_member::core::Core;
+use kvorum_member::serving::{MemberCondition, Refusal, Subject};
 use kvorum_mvcc::{HashKv, View};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::LogIndex;
@@ -84,6 +85,27 @@ impl MemberHandle {
         hash
     }
 
+    /// Checks whether this member serves requests about `subject`.
+    ///
+    /// # Errors
+    /// It does not.
+    #[inline]
+    pub fn may_serve(&self, subject: Subject) -> Result<(), Refusal> {
+        let condition = MemberCondition {
+            is_removed: self.is_removed(),
+            has_diverged: self.has_diverged(),
+            learner: self.is_learner().then(|| self.replica_state()),
+        };
+        condition.may_serve(subject)
+    }
+
+    /// Whether this member refuses most calls, as every learner does unless it serves as a read replica.
+    #[must_use]
+    pub fn refuses_as_learner(&self) -> bool {
+        let refusal = self.may_serve(Subject::Administration).err();
+        matches!(refusal, Some(Refusal::Learner | Refusal::SuspendedReplica))
+    }
+
     /// Whether the majority has outvoted this member's state. It then serves no data until it is repaired.
     #[must_use]
     pub fn has_diverged(&self) -> bool {
@@ -109,5 +131,6 @@ impl MemberHandle {
         self.metrics().diverged_index.set(index.0 as f64);
         self.0.diverged.store(true, Ordering::Relaxed);
         self.watch_handle().stop();
+        self.send_core_input(kvorum_member::core::CoreInput::Diverged);
     }
 }

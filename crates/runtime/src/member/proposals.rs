@@ -55,12 +55,25 @@ impl MemberHandle {
         principal: Principal<'_>,
         payload: Payload,
     ) -> impl Future<Output = Result<ApplyResponse, RequestError>> + use<> {
+        self.propose_for_client(principal, None, payload)
+    }
+
+    /// Like [`propose_as`](Self::propose_as), with the client's address for the audit log and the history.
+    pub fn propose_for_client(
+        &self,
+        principal: Principal<'_>,
+        client: Option<std::net::IpAddr>,
+        payload: Payload,
+    ) -> impl Future<Output = Result<ApplyResponse, RequestError>> + use<> {
         let (sender, receiver) = oneshot::channel();
         let callback = move |outcome| _ = sender.send(outcome);
         self.propose_now(
             principal,
             payload,
-            ProposalWaiter::Internal(Box::new(callback)),
+            ProposalWaiter::Internal {
+                callback: Box::new(callback),
+                client,
+            },
         );
         async move { receiver.await.unwrap_or(Err(RequestError::Stopped)) }
     }
@@ -71,7 +84,7 @@ impl MemberHandle {
         payload: Payload,
         callback: impl FnOnce(Result<ApplyResponse, RequestError>) + Send + 'static,
     ) {
-        let waiter = ProposalWaiter::Internal(Box::new(callback));
+        let waiter = ProposalWaiter::internal(callback);
         self.propose_now(Principal::ANONYMOUS, payload, waiter);
     }
 
@@ -250,7 +263,7 @@ impl MemberHandle {
             return None;
         }
         let alarm = quota::raise_nospace_request(self.identity().member);
-        let waiter = ProposalWaiter::Internal(Box::new(|_| {}));
+        let waiter = ProposalWaiter::internal(|_| {});
         let request = RequestToPropose::Unencoded(Payload::Alarm(alarm));
         self.build_proposal_ignoring_quota(
             Principal::ANONYMOUS,
@@ -275,7 +288,7 @@ impl MemberHandle {
         let (sender, receiver) = oneshot::channel();
         let callback = move |outcome| _ = sender.send(outcome);
         let pending = PendingProposal {
-            waiter: ProposalWaiter::Internal(Box::new(callback)),
+            waiter: ProposalWaiter::internal(callback),
             kind: "ConfChange",
             received_at: Instant::now(),
         };

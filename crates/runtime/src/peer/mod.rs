@@ -47,6 +47,7 @@ mod probe;
 pub(crate) mod raft_requests;
 mod reader;
 mod request;
+pub mod restore;
 pub(crate) mod rpc;
 mod snapshot;
 mod snapshot_slot;

@@ -21,7 +21,7 @@ const REQUEST_BYTES_MAX: usize = 16 << 10;
 
 /// The handler of `/kvorum/join`.
 #[derive(Debug)]
-pub struct JoinHandler {
+pub(super) struct JoinHandler {
     policy: AdmissionPolicy,
     /// Held from a decision until its change is applied, or two applicants could get the last learner slot.
     deciding: Mutex<()>,
@@ -29,10 +29,9 @@ pub struct JoinHandler {
 
 impl JoinHandler {
     /// The handler for a member with these flags.
-    #[must_use]
-    pub fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &Config) -> Self {
         let policy = AdmissionPolicy {
-            is_enabled: config.kvorum_replace_lost,
+            is_enabled: config.kvorum_accept_joins || config.kvorum_replace_lost,
             token: config.initial_cluster_token.clone(),
             learners_max: usize::try_from(config.max_learners).unwrap_or(usize::MAX),
             settle_time: SETTLE_TIME,

@@ -10,7 +10,7 @@ use kvorum_member::apply::{Apply, LocalIdentity};
 use kvorum_member::checkpoint::{self, StateJobExecutor};
 use kvorum_member::cluster::identity::cluster_id;
 use kvorum_member::cluster::{ClusterMember, PeerRoutes, SettingsConflict};
-use kvorum_member::consensus::{InitialMember, RaftConfig};
+use kvorum_member::consensus::{InitialMember, LEADER_PRIORITY_DEFAULT, RaftConfig};
 use kvorum_member::core::Core;
 use kvorum_member::history::{HistoryRecord, HistoryStamp};
 use kvorum_member::lease::LeaseDeadlines;
@@ -38,7 +38,8 @@ impl Site {
     /// Starts the host's member if it should run and does not.
     pub(super) fn supervise(&mut self, index: HostIndex) {
         let host = &self.hosts[index];
-        let is_running = host.process.is_some() || host.applicant.is_some();
+        let is_running =
+            host.process.is_some() || host.applicant.is_some() || host.restorer.is_some();
         if !host.is_enabled || is_running || self.ticks < host.restarts_at {
             return;
         }
@@ -49,8 +50,11 @@ impl Site {
     }
 
     fn start(&mut self, index: HostIndex) -> Outcome {
+        self.hosts[index].create_directories()?;
+        if self.begin_restore(index)? {
+            return Ok(());
+        }
         let host = &self.hosts[index];
-        host.create_directories()?;
         let (files, flags) = (host.files(), host.join_flags());
         let mut record = host.admission_files().load()?;
         if !flags.joins && !flags.replaces_lost && record.take().is_some() {
@@ -253,6 +257,11 @@ impl Site {
             // One entry per message lets a member stop between any two.
             message_bytes_max: *self.random.pick(&[1, 1 << 20]),
             disk_timeout_ticks: 0,
+            serves_as_learner: self.hosts[index].settings.is_replica,
+            leader_priority: self.hosts[index]
+                .settings
+                .leader_priority
+                .unwrap_or(LEADER_PRIORITY_DEFAULT),
             requires_all_founders: self.hosts[index].settings.requires_all_founders
                 || !self.hosts[index].settings.join.is_empty(),
             ..RaftConfig::new(member, self.random.next_u64(), boot)

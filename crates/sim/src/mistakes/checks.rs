@@ -39,6 +39,13 @@ impl AcknowledgedWrites {
         self.revisions.contains_key(&truth.founding)
     }
 
+    /// Whether a client of this founding has seen `revision` or a later one.
+    pub(super) fn has_seen(&self, truth: Truth, revision: i64) -> bool {
+        self.revisions
+            .get(&truth.founding)
+            .is_some_and(|it| *it >= revision)
+    }
+
     pub(super) fn acknowledge(&mut self, write: u64, truth: Truth, revision: i64) {
         self.kept.insert(write);
         let highest = self.revisions.entry(truth.founding).or_default();

@@ -8,6 +8,7 @@ use kvorum_member::cluster::identity::initial_member_id;
 use kvorum_member::cluster::{ClusterMember, ConfiguredMember};
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::recovery::RecoveryToken;
+use kvorum_member::restore::{RestoreId, Restorer};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs as _};
 
@@ -63,9 +64,19 @@ pub(super) struct Settings {
     pub(super) requires_all_founders: bool,
     pub(super) has_separate_wal: bool,
     pub(super) forces_new_cluster: bool,
+    pub(super) is_replica: bool,
+    pub(super) leader_priority: Option<u64>,
     pub(super) recovery_token: Option<RecoveryToken>,
     /// The host runs a release that knows nothing of histories.
     pub(super) is_old_release: bool,
+}
+
+/// A host's `--kvorum-restore`.
+#[derive(Clone)]
+pub(super) struct RestoreSetting {
+    pub(super) id: RestoreId,
+    pub(super) snapshot: Disk,
+    pub(super) writes: BTreeSet<u64>,
 }
 
 pub(super) struct Host {
@@ -76,6 +87,8 @@ pub(super) struct Host {
     pub(super) unmounted: Option<Volume>,
     pub(super) process: Option<Process>,
     pub(super) applicant: Option<Applicant>,
+    pub(super) restore: Option<RestoreSetting>,
+    pub(super) restorer: Option<Restorer>,
     /// Whether the supervisor keeps the member running.
     pub(super) is_enabled: bool,
     pub(super) restarts_at: u64,
@@ -94,6 +107,8 @@ impl Host {
             unmounted: None,
             process: None,
             applicant: None,
+            restore: None,
+            restorer: None,
             is_enabled: true,
             restarts_at: 0,
             cut_off_until: 0,
@@ -128,6 +143,7 @@ impl Host {
         JoinFlags {
             joins: !self.settings.join.is_empty() && !is_rescue,
             replaces_lost: self.settings.replaces_lost && !is_rescue,
+            serves_as_learner: self.settings.is_replica,
             ..JoinFlags::default()
         }
     }

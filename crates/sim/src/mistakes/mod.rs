@@ -13,6 +13,8 @@ mod network;
 mod operator;
 mod process;
 mod recovering;
+mod restoring;
+mod two_sites;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -51,6 +53,7 @@ pub(crate) struct Site {
     /// The histories in which clients may write, with the founders that had published by then.
     open_histories: BTreeSet<(Truth, Vec<u64>)>,
     writes: AcknowledgedWrites,
+    restores: restoring::Restores,
     /// Whether messages and disk jobs are delayed or lost.
     is_rough: bool,
     has_made_mistakes: bool,
@@ -82,6 +85,7 @@ impl Site {
             foundings: BTreeMap::new(),
             open_histories: BTreeSet::new(),
             writes: AcknowledgedWrites::default(),
+            restores: restoring::Restores::default(),
             is_rough: true,
             has_made_mistakes: false,
             log: EventLog::new(keeps_lines),
@@ -145,6 +149,7 @@ impl Site {
         self.ticks += 1;
         for host in 0..self.hosts.len() {
             self.supervise(host);
+            self.step_restore(host);
             self.step_admission(host);
             self.ask_peers_at_start(host);
             self.tick_process(host);

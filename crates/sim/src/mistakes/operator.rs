@@ -18,7 +18,7 @@ use super::process::Process;
 use crate::disk::Disk;
 use crate::world::export_backup_file;
 
-const SNAPSHOT: &str = "/snapshot.db";
+pub(super) const SNAPSHOT: &str = "/snapshot.db";
 
 type Mistake = fn(&mut Site);
 
@@ -35,6 +35,10 @@ const MISTAKES: &[(&str, Mistake)] = &[
     ("new clusters forced", Site::force_new_cluster),
     ("restores", Site::restore_some),
     ("restores without the member list", Site::restore_each_alone),
+    ("restores by the setting", Site::restore_by_setting),
+    ("restores by the setting", Site::restore_by_setting),
+    ("preferred leaders", Site::prefer_a_leader),
+    ("replicas added", Site::fail_over_to_a_replica),
     ("clones", Site::clone_host),
     ("stale join addresses", Site::join_with_stale_address),
 ];
@@ -54,7 +58,7 @@ impl Site {
     }
 
     /// Ends the member, changes its host, and lets the supervisor start it again.
-    fn change_host(&mut self, index: HostIndex, change: impl FnOnce(&mut Self)) {
+    pub(super) fn change_host(&mut self, index: HostIndex, change: impl FnOnce(&mut Self)) {
         self.kill(index);
         self.audit();
         change(self);
@@ -62,7 +66,7 @@ impl Site {
         self.hosts[index].is_enabled = true;
     }
 
-    fn wipe(&mut self, index: HostIndex) {
+    pub(super) fn wipe(&mut self, index: HostIndex) {
         self.note(|| format!("host {index} is wiped"));
         self.change_host(index, |site| {
             site.hosts[index].mounted = site.blank_volume();
@@ -70,7 +74,7 @@ impl Site {
     }
 
     /// The founders in a random order.
-    fn shuffled_hosts(&mut self) -> Vec<HostIndex> {
+    pub(super) fn shuffled_hosts(&mut self) -> Vec<HostIndex> {
         let mut hosts: Vec<_> = (0..self.founders).collect();
         for end in (1..hosts.len()).rev() {
             hosts.swap(end, self.random.below(end as u64 + 1) as usize);
@@ -337,7 +341,7 @@ impl Site {
     }
 
     /// Returns a disk with a snapshot of the host, and the writes in it.
-    fn take_snapshot(&mut self, index: HostIndex) -> Option<(Disk, BTreeSet<u64>)> {
+    pub(super) fn take_snapshot(&mut self, index: HostIndex) -> Option<(Disk, BTreeSet<u64>)> {
         let host = &self.hosts[index];
         let (state, mut log) = checks::read_volume(host, &host.mounted)?;
         log.entries.clear();
@@ -437,7 +441,7 @@ impl Site {
         self.is_rough = false;
         for host in &mut self.hosts[..self.founders] {
             (host.cut_off_until, host.is_enabled) = (0, true);
-            host.settings.recovery_token = None;
+            (host.settings.recovery_token, host.restore, host.restorer) = (None, None, None);
         }
         self.run_for_random(40, 50);
         self.audit();
@@ -519,7 +523,7 @@ impl Site {
     }
 
     /// Whether all founders' hosts vote in one cluster, and have one ID for its history unless they cannot.
-    fn is_whole(&self) -> bool {
+    pub(super) fn is_whole(&self) -> bool {
         let (hosts, first) = (&self.hosts[..self.founders], self.hosts[0].process.as_ref());
         let is_upgraded = hosts.iter().all(|it| !it.settings.is_old_release);
         hosts.iter().all(|host| {

@@ -340,7 +340,7 @@ impl Site {
     /// Ends the host's process, perhaps by a power failure. The supervisor starts it again.
     pub(super) fn kill(&mut self, index: HostIndex) {
         let host = &mut self.hosts[index];
-        (host.process, host.applicant) = (None, None);
+        (host.process, host.applicant, host.restorer) = (None, None, None);
         host.restarts_at = self.ticks + self.random.between(1, 10);
         if self.random.chance(1, 2) {
             host.mounted.disk.crash();

@@ -16,7 +16,7 @@ use super::host::{HostIndex, host_at};
 use super::process::Process;
 
 /// The Unix time at which a run begins.
-const START_TIME: Duration = Duration::from_secs(1_800_000_000);
+pub(super) const START_TIME: Duration = Duration::from_secs(1_800_000_000);
 
 impl Site {
     /// Stops the member, and returns the token of its plan if there is one.

@@ -68,6 +68,9 @@ args:
   {{- end }}
   {{- end }}
   {{- if $restore.url }}
+  {{- with $restore.attempt }}
+  - {{ print "--attempt=" . | quote }}
+  {{- end }}
   - --
   - {{ quote $restore.url }}
   {{- with $restore.toTime }}
@@ -96,7 +99,7 @@ volumeMounts:
   - { name: data, mountPath: /var/lib/etcd }
   - { name: tmp, mountPath: /tmp }
   {{- if $restore.volume }}
-  - { name: {{ include "kvorum.restoreVolume" . }}, mountPath: /backup, readOnly: true }
+  - { name: {{ include "kvorum.restoreVolume" . }}, mountPath: /backup }
   {{- end }}
   {{- if $restore.identitySecret }}
   - { name: restore-identity, mountPath: /etc/kvorum/restore, readOnly: true }

@@ -51,7 +51,7 @@ async fn campaign_until_elected(
     request: CampaignRequest,
 ) -> Result<(LockQueueEntry, LeaderKey), Status> {
     let lease = session
-        .use_or_grant_lease(request.lease, LEASE_TTL_SECONDS)
+        .use_or_grant_lease((&request.name, request.lease), LEASE_TTL_SECONDS)
         .await?;
     let entry =
         LockQueueEntry::enqueue(session, &request.name, lease, request.value.clone()).await?;
@@ -125,7 +125,7 @@ pub(in crate::v3) fn proclaim(session: RecipeCallContext, message: Bytes, reply:
     Arc::clone(&session.api).respond_from_task(reply, async move {
         // An election leader key without a lease gets a new lease, as in Campaign.
         leader.lease = session
-            .use_or_grant_lease(leader.lease, LEASE_TTL_SECONDS)
+            .use_or_grant_lease((&leader.name, leader.lease), LEASE_TTL_SECONDS)
             .await?
             .0;
         let header = write_value_if_leader(&session, &leader, request.value).await?;

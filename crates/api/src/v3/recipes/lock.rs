@@ -37,7 +37,7 @@ async fn acquire_lock(
     request: LockRequest,
 ) -> Result<LockQueueEntry, Status> {
     let lease = session
-        .use_or_grant_lease(request.lease, LEASE_TTL_SECONDS)
+        .use_or_grant_lease((&request.name, request.lease), LEASE_TTL_SECONDS)
         .await?;
     let entry = LockQueueEntry::enqueue(session, &request.name, lease, Bytes::new()).await?;
     if !entry.wait_for_turn().await? {

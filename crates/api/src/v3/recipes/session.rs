@@ -13,14 +13,14 @@ use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_proto::etcdserverpb::watch_create_request::FilterType;
 use kvorum_proto::etcdserverpb::{
-    Compare, LeaseGrantRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    Compare, LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
     WatchCreateRequest, WatchResponse,
 };
 use kvorum_proto::ids::LeaseId;
 pub(super) use kvorum_proto::prefix_end;
 use tokio::sync::mpsc;
 
-use crate::v3::{GrpcApi, access, reserved, to_grpc_status};
+use crate::v3::{GrpcApi, access, audit, reserved, to_grpc_status};
 use kvorum_runtime::WatchDestination;
 use kvorum_transport::{Call, Code, Status};
 
@@ -39,6 +39,7 @@ pub(super) fn recipe_error_status(error: RequestError) -> Status {
 #[derive(Clone)]
 pub(in crate::v3) struct RecipeCallContext {
     pub(super) api: Arc<GrpcApi>,
+    call: Arc<Call>,
     user: Result<CallUser, RequestError>,
 }
 
@@ -46,6 +47,7 @@ impl RecipeCallContext {
     pub(in crate::v3) fn new(api: &Arc<GrpcApi>, call: &Call) -> Self {
         Self {
             api: Arc::clone(api),
+            call: Arc::new(call.clone()),
             user: access::authorize(&api.member, call, |it| it.check_identified()),
         }
     }
@@ -64,6 +66,7 @@ impl RecipeCallContext {
         mut payload: Payload,
     ) -> impl Future<Output = Result<ApplyResponse, Status>> + use<> {
         let member = &self.api.member;
+        let key = audit::first_key(&payload).cloned().unwrap_or_default();
         let proposed = reserved::exclude_from_write(member, &mut payload)
             .map_err(recipe_error_status)
             .and(self.principal())
@@ -73,9 +76,16 @@ impl RecipeCallContext {
                     .check_write(request_cost(&payload))
                     .map_err(recipe_error_status)?;
                 member.admit_to_prefix_quotas(&payload)?;
-                Ok(member.propose_as(user, payload))
+                Ok(member.propose_for_client(user, self.call.peer.ip(), payload))
             });
-        async move { proposed?.await.map_err(recipe_error_status) }
+        let session = self.clone();
+        async move { proposed?.await.map_err(|error| session.deny(&key, error)) }
+    }
+
+    /// Returns the status for an error, and records it if it is a denial.
+    fn deny(&self, key: &[u8], error: RequestError) -> Status {
+        audit::record_if_denied(&self.api.member, &self.call, key, error);
+        recipe_error_status(error)
     }
 
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
@@ -111,20 +121,43 @@ impl RecipeCallContext {
         let access = view.cluster.auth.permission_checker(self.principal()?);
         access
             .check_read(&request.key, &request.range_end)
-            .map_err(recipe_error_status)?;
+            .map_err(|error| self.deny(&request.key, error))?;
         Ok(view.keys)
     }
 
-    /// Returns the given lease, or for 0 a new one of `ttl_seconds` that is not kept alive.
+    /// Returns the given lease, or for 0 a new one of `ttl_seconds` that is not kept alive. `name` is the lock or election.
     pub(super) async fn use_or_grant_lease(
         &self,
-        lease: i64,
+        (name, lease): (&[u8], i64),
         ttl_seconds: i64,
     ) -> Result<LeaseId, Status> {
         if lease != 0 {
             return Ok(LeaseId(lease));
         }
         let id = self.api.member.next_lease_id();
+        // A caller that is going to be denied must not leave a lease behind.
+        let key = Bytes::from([name, format!("/{id}").as_bytes()].concat());
+        let put = Payload::Put(PutRequest {
+            key: key.clone(),
+            ..PutRequest::default()
+        });
+        let (member, user) = (&self.api.member, self.principal()?);
+        let check = || {
+            member.with_read_view(|view| {
+                view.cluster
+                    .auth
+                    .permission_checker(user)
+                    .check_request(&put, None)
+            })
+        };
+        if check().is_err() {
+            // The permission may have just been granted through another member.
+            member
+                .wait_for_read_index()
+                .await
+                .map_err(recipe_error_status)?;
+            check().map_err(|error| self.deny(&key, error))?;
+        }
         let grant = LeaseGrantRequest {
             id: id.0,
             ttl: ttl_seconds,

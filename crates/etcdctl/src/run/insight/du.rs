@@ -48,7 +48,9 @@ pub(crate) async fn du(mut line: ParsedArgs) -> Result<(), CommandError> {
         ))
     };
     let (tally, quotas, sizes) = match members.first_answer(ask).await? {
-        Some((tally, quotas)) => (tally, quotas, KnownSizes::LiveAndHistory),
+        Some(((tally, revision), quotas)) => {
+            (tally, quotas, (KnownSizes::LiveAndHistory, revision))
+        }
         None => {
             let sizes = if line.bool_flag("scan") {
                 KnownSizes::Live
@@ -61,7 +63,7 @@ pub(crate) async fn du(mut line: ParsedArgs) -> Result<(), CommandError> {
                     .await
                     .map_err(from_client_error)?,
                 Vec::new(),
-                sizes,
+                (sizes, 0),
             )
         }
     };
@@ -70,7 +72,11 @@ pub(crate) async fn du(mut line: ParsedArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-async fn ask_member(client: &Client, mut request: UsageRequest) -> Result<UsageTally, Error> {
+/// Also returns the current revision.
+async fn ask_member(
+    client: &Client,
+    mut request: UsageRequest,
+) -> Result<(UsageTally, i64), Error> {
     let mut tally = UsageTally::new(request.limit);
     loop {
         let step: UsageResponse = client
@@ -78,7 +84,7 @@ async fn ask_member(client: &Client, mut request: UsageRequest) -> Result<UsageT
             .await?;
         tally.add_step(&step);
         if step.cursor.is_empty() {
-            return Ok(tally);
+            return Ok((tally, step.header.unwrap_or_default().revision));
         }
         request.cursor = step.cursor;
     }

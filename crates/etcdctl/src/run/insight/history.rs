@@ -1,6 +1,6 @@
 //! The `history` command.
 
-use kvorum_cli::{CommandError, ParsedArgs};
+use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
 use kvorum_client::{Client, Error, KeyRange};
 use kvorum_proto::kvorumpb::{Change, HistoryRequest, HistoryResponse};
 
@@ -9,9 +9,93 @@ use super::{history_fallback, row_limit};
 use crate::failure::from_client_error;
 use crate::output::insight::InsightPrinter;
 use crate::run::load_settings;
-use crate::run::revisions::parse_revision;
+use crate::run::moments::{parse_revision, parse_typed_time};
+
+/// The changes that the user wants to see.
+struct Filter {
+    only_deletes: bool,
+    /// Unix time in seconds.
+    since: Option<i64>,
+    user: Option<String>,
+}
+
+impl Filter {
+    fn from_flags(line: &ParsedArgs) -> Result<Self, CommandError> {
+        let user = line.is_flag_set("by").then(|| line.string_flag("by"));
+        let since = line
+            .is_flag_set("since")
+            .then(|| parse_typed_time(&line.bytes_flag("since")));
+        Ok(Self {
+            only_deletes: line.bool_flag("deletes"),
+            since: since.transpose()?.map(|it| it.timestamp()),
+            user,
+        })
+    }
+
+    fn needs_authors(&self) -> bool {
+        self.since.is_some() || self.user.is_some()
+    }
+
+    fn accepts(&self, change: &Change) -> bool {
+        let user = change.author.as_ref().map(|it| &it.user);
+        (change.deletes > 0 || !self.only_deletes)
+            && (self.user.is_none() || user == self.user.as_ref())
+    }
+
+    /// Whether the member knows too little of this change. It knows no more of older ones.
+    fn cannot_judge(&self, change: &Change) -> bool {
+        match &change.author {
+            None => self.needs_authors(),
+            Some(author) => self.since.is_some() && author.time == 0,
+        }
+    }
+
+    fn is_too_old(&self, change: &Change) -> bool {
+        self.since
+            .zip(change.author.as_ref())
+            .is_some_and(|(since, author)| author.time < since)
+    }
+}
+
+/// The changes that pass a filter, and the revision from which on back the member cannot apply it.
+struct Listing {
+    found: HistoryResponse,
+    unjudged: Option<i64>,
+}
+
+/// `--user` is also the global flag that logs in. It names an author if it has no password and something else logs in.
+pub(crate) fn with_author_flag(arguments: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let flags = &arguments[..arguments
+        .iter()
+        .position(|it| it == b"--")
+        .unwrap_or(arguments.len())];
+    let values_of = |name: &'static [u8]| {
+        flags
+            .iter()
+            .enumerate()
+            .filter_map(move |(at, word)| match word.strip_prefix(name)? {
+                [] => Some((at, &flags.get(at + 1)?[..])),
+                rest => Some((at, rest.strip_prefix(b"=")?)),
+            })
+    };
+    let has_variable = |name| !input::env_var(name).is_empty();
+    let has_certificate = values_of(b"--cert").next().is_some() || has_variable("ETCDCTL_CERT");
+    let has_password =
+        values_of(b"--password").next().is_some() || has_variable("ETCDCTL_PASSWORD");
+    let has_other_login = values_of(b"--user").count() > 1
+        || has_variable("ETCDCTL_USER")
+        || (has_certificate && !has_password);
+    let mut arguments = arguments.to_vec();
+    if let Some((at, _)) =
+        values_of(b"--user").rfind(|(_, value)| has_other_login && !value.contains(&b':'))
+    {
+        arguments[at].splice(.."--user".len(), *b"--by");
+    }
+    arguments
+}
 
 pub(crate) async fn history(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let filter = Filter::from_flags(&line)?;
     let settings = load_settings(&mut line).await?;
     let is_prefix = line.bool_flag("prefix");
     let KeyRange { key, range_end } = match line.arguments.as_slice() {
@@ -41,50 +125,98 @@ pub(crate) async fn history(mut line: ParsedArgs) -> Result<(), CommandError> {
         false => Vec::new(),
     };
     let mut members = Connections::open(Target::list(&settings, &cluster)?);
-    let (found, searched_from) = match members
-        .first_answer(async |client| ask_member(client, request.clone(), limit).await)
-        .await?
-    {
-        Some(mut found) => {
-            complete_authors(&mut members, request, &mut found.changes).await;
-            (found, None)
+    let ask = async |client: &Client| ask_member(client, request.clone(), &filter, limit).await;
+    let Some(Listing {
+        mut found,
+        unjudged,
+    }) = members.first_answer(ask).await?
+    else {
+        if filter.needs_authors() {
+            return Err(CommandError::error(
+                "this server records no times and users, so it cannot filter by them",
+            ));
         }
-        None => {
-            let client = settings.connect_with_response_timeout().await?;
-            let (found, from) = history_fallback::search(&client, &request, limit)
-                .await
-                .map_err(from_client_error)?;
-            (found, Some(from))
-        }
+        let client = settings.connect_with_response_timeout().await?;
+        let searched = if filter.only_deletes {
+            usize::MAX
+        } else {
+            limit
+        };
+        let search = history_fallback::search(&client, &request, searched).await;
+        let (mut found, from) = search.map_err(from_client_error)?;
+        found.changes.retain(|it| filter.accepts(it));
+        cut_to_limit(&mut found, limit);
+        printer.print_history(&found, is_prefix, Some(from));
+        return Ok(());
     };
-    printer.print_history(&found, is_prefix, searched_from);
+    // Another member may not know the times.
+    let filter = Filter {
+        since: None,
+        ..filter
+    };
+    complete_authors(&mut members, (request, &filter), &mut found.changes).await;
+    printer.print_history(&found, is_prefix, None);
+    if let Some(revision) = unjudged {
+        print_stderr(&format!(
+            "Revisions up to {revision} are left out: the member does not tell their time or user.\n\
+             It tells only root, and only of recent changes. To list them, use --rev {revision}\nwithout that filter."
+        ));
+    }
     Ok(())
 }
 
-/// Joins pages until there are `limit` changes.
+/// Joins pages until `limit` changes have passed the filter.
 async fn ask_member(
     client: &Client,
     mut request: HistoryRequest,
+    filter: &Filter,
     limit: usize,
-) -> Result<HistoryResponse, Error> {
+) -> Result<Listing, Error> {
     let mut changes = Vec::new();
     loop {
-        request.limit = (limit - changes.len()).try_into().unwrap_or(u32::MAX);
+        let is_sparse = filter.only_deletes || filter.user.is_some();
+        let wanted = if is_sparse {
+            usize::MAX
+        } else {
+            limit - changes.len()
+        };
+        request.limit = wanted.try_into().unwrap_or(u32::MAX);
         let mut page: HistoryResponse = client
             .call_method("/kvorumpb.Insight/History", &request)
             .await?;
-        changes.append(&mut page.changes);
+        let end = page
+            .changes
+            .iter()
+            .position(|it| filter.cannot_judge(it) || filter.is_too_old(it));
+        let unjudged = end
+            .map(|at| &page.changes[at])
+            .filter(|it| filter.cannot_judge(it))
+            .map(|it| it.revision);
+        if let Some(end) = end {
+            page.changes.truncate(end);
+            (page.next_revision, page.compact_revision) = (0, 0);
+        }
+        changes.extend(page.changes.drain(..).filter(|it| filter.accepts(it)));
         if page.next_revision == 0 || changes.len() >= limit {
-            return Ok(HistoryResponse { changes, ..page });
+            let mut found = HistoryResponse { changes, ..page };
+            cut_to_limit(&mut found, limit);
+            return Ok(Listing { found, unjudged });
         }
         request.revision = page.next_revision;
+    }
+}
+
+fn cut_to_limit(found: &mut HistoryResponse, limit: usize) {
+    if let Some(next) = found.changes.get(limit) {
+        found.next_revision = next.revision;
+        found.changes.truncate(limit);
     }
 }
 
 /// Only the member that took a call knows its address, and one that has restarted may know nothing.
 async fn complete_authors(
     members: &mut Connections,
-    mut request: HistoryRequest,
+    (mut request, filter): (HistoryRequest, &Filter),
     changes: &mut [Change],
 ) {
     let knowledge = |change: &Change| {
@@ -101,8 +233,8 @@ async fn complete_authors(
     {
         request.revision = incomplete.revision;
         let Ok(client) = client else { continue };
-        let answer = ask_member(&client, request.clone(), changes.len()).await;
-        for other in answer.unwrap_or_default().changes {
+        let answer = ask_member(&client, request.clone(), filter, changes.len()).await;
+        for other in answer.map(|it| it.found.changes).unwrap_or_default() {
             if let Ok(index) =
                 changes.binary_search_by(|change| other.revision.cmp(&change.revision))
                 && knowledge(&other) > knowledge(&changes[index])

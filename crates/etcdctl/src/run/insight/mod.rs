@@ -4,10 +4,13 @@ mod du;
 mod history;
 mod history_fallback;
 mod members;
+mod times;
 mod top;
 
 pub(super) use du::du;
 pub(super) use history::history;
+pub(crate) use history::with_author_flag;
+pub(super) use times::revision_at;
 pub(super) use top::top;
 
 /// Kvorum hides its v2 data under this prefix, but official members of a mixed cluster list it.

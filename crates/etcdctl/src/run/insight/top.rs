@@ -10,7 +10,7 @@ use kvorum_client::Error;
 use kvorum_proto::etcdserverpb::Member;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::kvorumpb::top_request::{Grouping, Order};
-use kvorum_proto::kvorumpb::{TopRequest, TopResponse, TopRow};
+use kvorum_proto::kvorumpb::{FilteredTopRequest, TopRequest, TopResponse, TopRow};
 use tokio::task::JoinSet;
 
 use super::members::{Target, is_unimplemented, list_members};
@@ -34,16 +34,31 @@ pub(crate) async fn top(mut line: ParsedArgs) -> Result<(), CommandError> {
         }
         members => members?,
     };
+    // A gRPC proxy lists itself in the place of the members.
+    if is_cluster && members.iter().any(|it| it.id == 0) {
+        return Err(CommandError::error(
+            "a proxy hides the members; give their own endpoints, or leave out --cluster",
+        ));
+    }
+    let filtered = FilteredTopRequest {
+        top: Some(request.clone()),
+        prefix: line.bytes_flag("prefix").into(),
+        client: line.bytes_flag("client").into(),
+    };
+    let mut quit = std::pin::pin!(async {
+        match repeats {
+            true => crate::keyboard::wait_for_quit().await,
+            false => std::future::pending().await,
+        }
+    });
     let targets = Target::list(&settings, if is_cluster { &members } else { &[] })?;
     let timeout = line.duration_flag("interval") + line.duration_flag("command-timeout");
     loop {
-        let ask = |target: &Target| ask_member(target.clone(), request.clone(), timeout);
-        let answers = targets
-            .iter()
-            .map(ask)
-            .collect::<JoinSet<_>>()
-            .join_all()
-            .await;
+        let ask = |target: &Target| ask_member(target.clone(), filtered.clone(), timeout);
+        let answers = tokio::select! {
+            answers = targets.iter().map(ask).collect::<JoinSet<_>>().join_all() => answers,
+            () = &mut quit => return Ok(()),
+        };
         let mut load = merge(answers, &members, request.sort());
         if load.seen.is_empty() {
             let reasons = load
@@ -105,17 +120,30 @@ fn parse_request(line: &ParsedArgs) -> Result<TopRequest, CommandError> {
 /// An error has the endpoint and the reason.
 type Answer = Result<TopResponse, (String, String)>;
 
-async fn ask_member(target: Target, request: TopRequest, timeout: Duration) -> Answer {
+async fn ask_member(target: Target, request: FilteredTopRequest, timeout: Duration) -> Answer {
     let failed = |reason: String| (target.endpoint.clone(), reason);
     let client = target
         .connect()
         .await
         .map_err(|_| failed("unreachable".to_owned()))?;
-    let answer = client
-        .with_timeout(timeout)
-        .call_method("/kvorumpb.Insight/Top", &request)
-        .await;
+    let client = client.with_timeout(timeout);
+    let is_filtered = !request.prefix.is_empty() || !request.client.is_empty();
+    let answer = match is_filtered {
+        true => {
+            client
+                .call_method("/kvorumpb.Insight/FilteredTop", &request)
+                .await
+        }
+        false => {
+            client
+                .call_method("/kvorumpb.Insight/Top", &request.top.unwrap_or_default())
+                .await
+        }
+    };
     answer.map_err(|error: Error| match is_unimplemented(&error) {
+        true if is_filtered => {
+            failed("its release cannot filter by --prefix or --client".to_owned())
+        }
         true => failed("needs Kvorum 0.2 or later, without a proxy's --namespace".to_owned()),
         false => failed(error.to_string()),
     })

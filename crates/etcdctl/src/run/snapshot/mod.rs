@@ -17,7 +17,8 @@ use self::target::{SnapshotDestination, SnapshotFileWriter};
 use super::load_settings;
 use super::session::ShutdownSignal;
 use crate::failure;
-use crate::settings::GlobalSettings;
+use crate::run::survey::probe;
+use crate::settings::{GlobalSettings, are_variables_defaults};
 
 const SNAPSHOT_METHOD: &str = "/etcdserverpb.Maintenance/Snapshot";
 /// Size of a snapshot's trailing checksum.
@@ -31,7 +32,11 @@ pub(super) async fn save(mut line: ParsedArgs) -> Result<(), CommandError> {
         return Err(CommandError::bad_arguments(text));
     };
     let name = name.clone();
-    let settings = load_settings(&mut line).await?;
+    let picks_endpoint = are_variables_defaults() && !line.is_flag_set("endpoints");
+    let mut settings = load_settings(&mut line).await?;
+    if picks_endpoint && settings.endpoints().len() > 1 {
+        settings = settings.for_endpoint(&most_recent_endpoint(&settings).await?);
+    }
     let [endpoint] = settings.endpoints() else {
         let endpoints = settings.endpoints().join(" ");
         return Err(snapshot_save_error(format!(
@@ -72,6 +77,21 @@ pub(super) async fn save(mut line: ParsedArgs) -> Result<(), CommandError> {
         print_stderr(input::display_bytes(&text).trim_end());
     }
     Ok(())
+}
+
+/// Works without a quorum, and on a member that serves nothing but snapshots.
+async fn most_recent_endpoint(settings: &GlobalSettings) -> Result<String, CommandError> {
+    let mut probes = probe::probe_given_endpoints(settings, "doctor").await?;
+    probe::require_answer(&probes)?;
+    probes.sort_by_key(|it| {
+        let revision = it.metrics.value("etcd_debugging_mvcc_current_revision");
+        (
+            it.id().is_some(),
+            it.status.as_ref().is_some_and(|it| it.leader != 0),
+            revision.map(|it| it as u64),
+        )
+    });
+    Ok(probes.pop().map(|it| it.endpoint).unwrap_or_default())
 }
 
 fn snapshot_save_error(text: impl Into<String>) -> CommandError {

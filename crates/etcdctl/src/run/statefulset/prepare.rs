@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
+use kvorum_etcdutl::RestoreReceipt;
 use tokio::process::Command;
 
 use super::bootstrap::request_permission;
@@ -66,6 +67,15 @@ async fn create_cluster(line: &ParsedArgs, scratch: &Path) -> Result<(), Command
             .map_err(|error| file_error("write", &snapshot, &error))?;
         restore.arg("--skip-hash-check");
     } else {
+        if with_receipt(line, RestoreReceipt::exists)
+            .await?
+            .map_err(|error| file_error("read", Path::new("the backup"), &error))?
+        {
+            return Err(CommandError::error(
+                "these restore values have been used before, and would bring back an old state; if the volumes are \
+                 lost for good, set restore.attempt to any new text",
+            ));
+        }
         let bump = export_backup(&line.arguments, &snapshot).await?;
         restore.args(["--mark-compacted", "--bump-revision", &bump.to_string()]);
     }
@@ -85,7 +95,29 @@ async fn create_cluster(line: &ParsedArgs, scratch: &Path) -> Result<(), Command
     ]);
     run_etcdutl(&mut restore).await?;
     print_stderr("Created the cluster.");
+    if !line.arguments.is_empty()
+        && let Err(error) = with_receipt(line, RestoreReceipt::leave).await?
+    {
+        print_stderr(&format!(
+            "Warning: cannot leave a receipt in the backup ({error}). Remove the restore values now, or a new \
+             installation with them brings this state back."
+        ));
+    }
     Ok(())
+}
+
+/// The bootstrap Job remembers that a cluster has formed, but tools may create it again after all volumes are lost.
+async fn with_receipt<T: Send + 'static>(
+    line: &ParsedArgs,
+    action: fn(&RestoreReceipt) -> T,
+) -> Result<T, CommandError> {
+    let own =
+        ["initial-advertise-peer-urls", "attempt"].map(|flag| line.string_flag(flag).into_bytes());
+    let settings = [&line.arguments[..], &own].concat();
+    let run = move || RestoreReceipt::open(&settings[0], &settings).map(|receipt| action(&receipt));
+    tokio::task::spawn_blocking(run)
+        .await
+        .map_err(|error| CommandError::error(error.to_string()))?
 }
 
 /// Returns the revision bump that the export recommends, which depends on all chains of the backup.

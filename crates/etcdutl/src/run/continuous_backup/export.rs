@@ -1,26 +1,24 @@
 //! `backup export`, and `backup verify`, which is an export without the file.
 
 use std::cell::RefCell;
-use std::fs::Permissions;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use chrono::Local;
 use kvorum_backup::{
-    Catalog, Chain, Restored, Target, WallTime, find_fork, find_time_doubts, restore,
+    Catalog, Chain, Restored, Target, WallTime, find_time_doubts, restore, select_chains,
 };
 use kvorum_backup_store::ReadProgress;
-use kvorum_cli::progress::{ProgressBar, ProgressUnit};
+use kvorum_cli::progress::{ProgressBar, ProgressUnit, reporter};
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr, print_text, time};
 use kvorum_storage::checkpoint::CheckpointDir;
-use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs, SyncMode};
-use tempfile::TempDir;
+use kvorum_storage::vfs::{OsVfs, SyncMode};
 
+use super::list;
 use super::open::{open_and_list, read_identities};
-use super::{list, snapshot_file};
 use crate::files;
+use crate::scratch::ScratchDirectory;
 
 /// The advised revision is this far above the backup's newest, because clients may have seen later ones.
 const REVISION_MARGIN: i64 = 1_000_000_000;
@@ -31,35 +29,46 @@ const CLOCK_LEAD_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
     let output = line.path_flag("output");
-    let is_other = output.as_os_str() == "-" || (output.exists() && !output.is_file());
-    let path = Path::new(".").join(&output);
-    let Some(folder) = path
-        .parent()
-        .filter(|_| !is_other && output.file_name().is_some())
-    else {
-        return Err(CommandError::bad_arguments(
-            "--output must name a regular file",
-        ));
-    };
-    let scratch = create_scratch_directory(folder)?;
-    let (restored, newest_revision, _) = restore_target(url, line, scratch.path())?;
-    snapshot_file::save(&restored.state, &scratch.path().join("snapshot"), &path)
-        .map_err(|error| files::io_error("write", &output, &error))?;
+    let (scratch, path) = ScratchDirectory::beside(&output)?;
+    let (restored, newest_revision, _) =
+        restore_backup(url, parse_target(line)?, line, scratch.path())?;
+    let (replaces, mut report) = (
+        path.exists(),
+        reporter("Writing the snapshot", ProgressUnit::Bytes),
+    );
+    kvorum_snapshot::save(
+        &restored.state,
+        &scratch.path().join("snapshot"),
+        &path,
+        &mut report,
+    )
+    .map_err(|error| files::io_error("write", &output, &error))?;
+    drop(report);
     print_summary(&restored);
     let bump = (newest_revision - restored.position.revision).saturating_add(REVISION_MARGIN);
     let output = input::display_path(&output);
+    if replaces {
+        print_stderr(&format!("Warning: replaced the existing {output}."));
+    }
     print_text(&format!(
-        "On every member: etcdutl snapshot restore {output} --bump-revision {bump} --mark-compacted ...\n"
+        "To restore it, copy it to every member, and restart them with its path in\n--kvorum-restore. \
+         Official etcd needs `etcdutl snapshot restore` with each\nmember's own flags, and with \
+         --bump-revision {bump} --mark-compacted\n"
     ));
     Ok(())
 }
 
 pub(crate) fn run_verify(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
-    let scratch = create_scratch_directory(&std::env::temp_dir())?;
-    let (restored, _, newest_time) = restore_target(url, line, scratch.path())?;
+    let scratch = ScratchDirectory::create(&std::env::temp_dir())?;
+    let (restored, _, newest_time) =
+        restore_backup(url, parse_target(line)?, line, scratch.path())?;
     // Records of the base are verified when they are read.
-    snapshot_file::write("Checking the snapshot", &restored.state, io::sink())
-        .map_err(|error| CommandError::error(format!("chain {}: {error}", restored.chain)))?;
+    kvorum_snapshot::write(
+        &restored.state,
+        &mut io::sink(),
+        &mut reporter("Checking the snapshot", ProgressUnit::Bytes),
+    )
+    .map_err(|error| CommandError::error(format!("chain {}: {error}", restored.chain)))?;
     print_summary(&restored);
     let now = now();
     if line.is_flag_set("max-age") {
@@ -99,23 +108,14 @@ fn check_age(newest: WallTime, now: WallTime, age_max: Duration) -> Result<(), S
     ))
 }
 
-fn create_scratch_directory(parent: &Path) -> Result<TempDir, CommandError> {
-    std::fs::metadata(parent).map_err(|error| files::io_error("open", parent, &error))?;
-    tempfile::Builder::new()
-        .prefix("kvorum-scratch-")
-        .permissions(Permissions::from_mode(DIRECTORY_MODE))
-        .tempdir_in(parent)
-        .map_err(|error| files::io_error("create a scratch directory in", parent, &error))
-}
-
-/// Returns the state that the flags ask for, the newest revision in any chain, and the time of the newest state
+/// Returns the state at `target`, the newest revision in any chain, and the time of the newest state
 /// that the selected chains can restore.
-fn restore_target(
+pub(crate) fn restore_backup(
     url: &[u8],
+    target: Target,
     line: &ParsedArgs,
     scratch: &Path,
 ) -> Result<(Restored, i64, WallTime), CommandError> {
-    let target = parse_target(line)?;
     let identities = read_identities(line)?;
     let bar = RefCell::new(None);
     let report = |progress| show_progress(&mut bar.borrow_mut(), progress);
@@ -125,12 +125,9 @@ fn restore_target(
         .flat_map(Chain::positions)
         .map(|at| at.revision)
         .max();
-    select_chain(&mut catalog, line.string_flag("chain").trim())?;
+    let selected = select_chains(&mut catalog, &line.string_flag("chain"), target, &reader);
     list::warn_about_gaps(&catalog);
-    if let Some([one, other]) = find_fork(&catalog, &reader) {
-        let problem = format!("chains {one} and {other} have different histories");
-        return Err(choice_error(&problem, &catalog));
-    }
+    selected.map_err(|problem| choice_error(&problem, &catalog))?;
     let scratch = CheckpointDir::new(OsVfs::new(SyncMode::Never), scratch.to_owned());
     let restored = restore(&catalog, target, &reader, &scratch)
         .map_err(|error| CommandError::error(error.to_string()))?;
@@ -175,23 +172,6 @@ fn parse_target(line: &ParsedArgs) -> Result<Target, CommandError> {
             "give either --to-time or --to-revision",
         )),
     }
-}
-
-/// Keeps the chain whose ID begins with `prefix`, or all of them if that is empty.
-fn select_chain(catalog: &mut Catalog, prefix: &str) -> Result<(), CommandError> {
-    let prefix = prefix.to_ascii_lowercase();
-    let count = catalog
-        .keys()
-        .filter(|id| id.to_string().starts_with(&prefix))
-        .count();
-    if count != 1 && !prefix.is_empty() {
-        return Err(choice_error(
-            &format!("{count} chains begin with {prefix:?}"),
-            catalog,
-        ));
-    }
-    catalog.retain(|id, _| id.to_string().starts_with(&prefix));
-    Ok(())
 }
 
 fn choice_error(problem: &str, catalog: &Catalog) -> CommandError {

@@ -1,6 +1,8 @@
 //! `backup list`: a row for each span that can be restored, and a warning for everything else.
 
-use kvorum_backup::{Catalog, ChainId, Marker, Span};
+use std::io::IsTerminal as _;
+
+use kvorum_backup::{Catalog, ChainId, Marker, REVISION_GAP_MIN, Span};
 use kvorum_backup_store::Identities;
 use kvorum_cli::frame::render_table;
 use kvorum_cli::json::{self, ObjectBuilder};
@@ -13,6 +15,7 @@ const HEADER: [&str; 6] = ["CHAIN", "CLUSTER", "MEMBER", "FROM", "TO", "REVISION
 
 pub(crate) fn run_list(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
     let render: fn(&Catalog) -> String = match WriteOutFormat::from_flag(line)? {
+        WriteOutFormat::Simple if std::io::stdout().is_terminal() => render_blocks,
         WriteOutFormat::Simple => render_columns,
         WriteOutFormat::Table => |catalog| render_table(&HEADER, &rows(catalog)),
         WriteOutFormat::Json => |catalog| json::array(spans(catalog).map(span_to_json)) + "\n",
@@ -37,6 +40,17 @@ pub(super) fn render_columns(catalog: &Catalog) -> String {
             + "\n"
     };
     rows.map(render).collect()
+}
+
+/// For people: it fits into 80 columns. Scripts keep the one row per span.
+fn render_blocks(catalog: &Catalog) -> String {
+    let block = |(id, Span { from, to }): (ChainId, Span)| {
+        format!(
+            "Chain {id} of member {} in cluster {}\n  from {}, revision {}\n  to   {}, revision {}\n",
+            id.member, id.cluster, from.time, from.revision, to.time, to.revision
+        )
+    };
+    spans(catalog).map(block).collect()
 }
 
 pub(super) fn warn_about_gaps(catalog: &Catalog) {
@@ -68,7 +82,8 @@ pub(super) fn warn_about_gaps(catalog: &Catalog) {
     spans.sort_unstable();
     let mut next = None;
     for (from, to) in spans {
-        if let Some(first) = next.filter(|first| *first < from) {
+        // A restore or a recovery skips that many revisions.
+        if let Some(first) = next.filter(|first| (1..REVISION_GAP_MIN).contains(&(from - first))) {
             print_stderr(&format!(
                 "Warning: no chain can restore revisions {first}-{}.",
                 from - 1

@@ -17,6 +17,26 @@ pub(super) fn open_and_list<'a>(
     identities: Identities,
     report: &'a dyn Fn(ReadProgress),
 ) -> Result<(BackupReader<'a>, Catalog), CommandError> {
+    let (reader, url) = (
+        open_backup(url, identities, report)?,
+        input::display_bytes(url),
+    );
+    let catalog = reader
+        .list()
+        .map_err(|error| CommandError::error(format!("cannot list {url}: {error}")))?;
+    if catalog.is_empty() {
+        let text =
+            format!("there is no backup at {url}; use the URL of the members' --kvorum-backup-url");
+        return Err(CommandError::error(text));
+    }
+    Ok((reader, catalog))
+}
+
+pub(super) fn open_backup<'a>(
+    url: &[u8],
+    identities: Identities,
+    report: &'a dyn Fn(ReadProgress),
+) -> Result<BackupReader<'a>, CommandError> {
     let url = input::require_utf8("the backup's URL", url)?;
     let invalid = |error| CommandError::bad_arguments(format!("invalid backup URL: {error}"));
     let mut location = match url.contains("://") {
@@ -33,14 +53,7 @@ pub(super) fn open_and_list<'a>(
     for problem in bucket.warnings() {
         print_stderr(&format!("Warning: {problem}."));
     }
-    let reader = BackupReader::new(bucket, identities, report).map_err(failed)?;
-    let catalog = reader.list().map_err(failed)?;
-    if catalog.is_empty() {
-        let text =
-            format!("there is no backup at {url}; use the URL of the members' --kvorum-backup-url");
-        return Err(CommandError::error(text));
-    }
-    Ok((reader, catalog))
+    BackupReader::new(bucket, identities, report).map_err(failed)
 }
 
 /// Reads the files in `--identity`.

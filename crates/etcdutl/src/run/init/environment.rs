@@ -6,83 +6,186 @@ use std::path::Path;
 
 use super::hosts::Member;
 
-const COMPACT_WHEN_FULL: &str = "ETCD_KVORUM_COMPACT_WHEN_FULL=";
+const ACCEPT_JOINS: &str = "ETCD_KVORUM_ACCEPT_JOINS=";
+const REPLACE_LOST: &str = "ETCD_KVORUM_REPLACE_LOST=";
+const INITIAL_CLUSTER: &str = "ETCD_INITIAL_CLUSTER=";
+const JOIN: &str = "ETCD_KVORUM_JOIN=";
+const ENDPOINTS: &str = "export ETCDCTL_ENDPOINTS=";
+/// A new member copies the lines that begin like this from an old one, because they concern the whole cluster.
+const SHARED: [&str; 6] = [
+    "ETCD_INITIAL_CLUSTER_TOKEN=",
+    "ETCD_KVORUM_COMPACT_WHEN_FULL=",
+    ACCEPT_JOINS,
+    REPLACE_LOST,
+    "ETCD_KVORUM_BACKUP_",
+    "AWS_",
+];
 
-/// The line that lets history give way. A member that joins copies it from `founder_settings`, because one member
-/// with that line compacts the history of all.
-pub(super) fn compaction_setting(founder_settings: Option<&[u8]>) -> Vec<u8> {
-    let Some(settings) = founder_settings else {
-        return format!("{COMPACT_WHEN_FULL}5m\n").into();
-    };
-    let mut lines = settings
-        .split(|byte| *byte == b'\n')
-        .map(<[u8]>::trim_ascii);
-    let line = lines.rfind(|line| line.starts_with(COMPACT_WHEN_FULL.as_bytes()));
-    line.map_or_else(Vec::new, |line| [line, b"\n"].concat())
+/// The lines that all members of a cluster have.
+pub(super) struct SharedSettings(Vec<u8>);
+
+impl SharedSettings {
+    pub(super) fn for_new_cluster(token: &str, backup_url: &str, replaces_lost: bool) -> Self {
+        let settings = [
+            (SHARED[0], token),
+            (SHARED[1], "5m"),
+            (ACCEPT_JOINS, "true"),
+            (REPLACE_LOST, if replaces_lost { "true" } else { "" }),
+            ("ETCD_KVORUM_BACKUP_URL=", backup_url),
+        ];
+        let wanted = settings.into_iter().filter(|(_, value)| !value.is_empty());
+        Self(
+            wanted
+                .flat_map(|(name, value)| assignment(name, value))
+                .collect(),
+        )
+    }
+
+    pub(super) fn from_member(settings: &[u8]) -> Self {
+        let lines = settings
+            .split(|byte| *byte == b'\n')
+            .map(<[u8]>::trim_ascii);
+        let shared = lines.filter(|line| SHARED.iter().any(|it| line.starts_with(it.as_bytes())));
+        Self(shared.flat_map(|line| [line, b"\n"].concat()).collect())
+    }
+
+    /// Whether a new member can add itself.
+    pub(super) fn accepts_joins(&self) -> bool {
+        let text = String::from_utf8_lossy(&self.0).replace(['"', '\''], "");
+        text.lines().any(|line| {
+            [ACCEPT_JOINS, REPLACE_LOST]
+                .iter()
+                .any(|it| line.strip_prefix(it) == Some("true"))
+        })
+    }
+
+    pub(super) fn has_credentials(&self) -> bool {
+        self.0
+            .split(|byte| *byte == b'\n')
+            .any(|line| line.starts_with(b"AWS_"))
+    }
 }
 
-/// `directory` is where the member finds its files. Without a `token`, it joins a running cluster.
+/// `directory` is where the member finds its files.
 pub(super) fn member_settings(
     member: &Member,
-    cluster: &[Member],
+    (cluster, shared): (&[Member], &SharedSettings),
     directory: &Path,
-    token: Option<&str>,
+    is_founder: bool,
 ) -> Vec<u8> {
-    let peers: Vec<_> = cluster
-        .iter()
-        .map(|peer| format!("{}={}", peer.name, peer.url(peer.peer_port)))
-        .collect();
     let mut file = b"# Every flag of etcd has a variable: --data-dir is ETCD_DATA_DIR.\n".to_vec();
-    for (name, value) in [
-        ("NAME", member.name.clone()),
-        ("LISTEN_CLIENT_URLS", member.listen_url(member.client_port)),
-        ("ADVERTISE_CLIENT_URLS", member.url(member.client_port)),
-        ("LISTEN_PEER_URLS", member.listen_url(member.peer_port)),
-        ("INITIAL_ADVERTISE_PEER_URLS", member.url(member.peer_port)),
-        ("INITIAL_CLUSTER", peers.join(",")),
-        match token {
-            Some(token) => ("INITIAL_CLUSTER_TOKEN", token.to_owned()),
-            None => ("INITIAL_CLUSTER_STATE", "existing".to_owned()),
-        },
-        ("KVORUM_REQUIRE_ALL_FOUNDERS", "true".to_owned()),
-        ("CLIENT_CERT_AUTH", "true".to_owned()),
-        ("PEER_CLIENT_CERT_AUTH", "true".to_owned()),
-    ] {
-        file.extend(assignment("ETCD_", name, value));
+    let joins = !is_founder && shared.accepts_joins();
+    let only_if = |is_wanted: bool, value: String| if is_wanted { value } else { String::new() };
+    let settings = [
+        ("ETCD_NAME=", member.name.clone()),
+        ("ETCD_LISTEN_CLIENT_URLS=", member.client_listen_urls()),
+        (
+            "ETCD_ADVERTISE_CLIENT_URLS=",
+            member.url(member.client_port),
+        ),
+        (
+            "ETCD_LISTEN_PEER_URLS=",
+            member.listen_url(member.peer_port),
+        ),
+        (
+            "ETCD_INITIAL_ADVERTISE_PEER_URLS=",
+            member.url(member.peer_port),
+        ),
+        ("ETCD_LISTEN_METRICS_URLS=", member.metrics_listen_url()),
+        (
+            INITIAL_CLUSTER,
+            only_if(!member.is_replica, initial_cluster(cluster)),
+        ),
+        (
+            "ETCD_INITIAL_CLUSTER_STATE=",
+            only_if(!is_founder, "existing".to_owned()),
+        ),
+        (
+            JOIN,
+            only_if(joins || member.is_replica, join_urls(member, cluster)),
+        ),
+        (
+            "ETCD_KVORUM_SERVE_AS_LEARNER=",
+            only_if(member.is_replica, "true".to_owned()),
+        ),
+        ("ETCD_KVORUM_REQUIRE_ALL_FOUNDERS=", "true".to_owned()),
+        ("ETCD_CLIENT_CERT_AUTH=", "true".to_owned()),
+        ("ETCD_PEER_CLIENT_CERT_AUTH=", "true".to_owned()),
+    ];
+    for (name, value) in settings.into_iter().filter(|(_, value)| !value.is_empty()) {
+        file.extend(assignment(name, value));
     }
     for (name, path) in [
-        ("CERT_FILE", "server.pem"),
-        ("KEY_FILE", "server.key"),
-        ("TRUSTED_CA_FILE", "ca.pem"),
-        ("PEER_CERT_FILE", "peer.pem"),
-        ("PEER_KEY_FILE", "peer.key"),
-        ("PEER_TRUSTED_CA_FILE", "peer-ca.pem"),
+        ("ETCD_CERT_FILE=", "server.pem"),
+        ("ETCD_KEY_FILE=", "server.key"),
+        ("ETCD_TRUSTED_CA_FILE=", "ca.pem"),
+        ("ETCD_PEER_CERT_FILE=", "peer.pem"),
+        ("ETCD_PEER_KEY_FILE=", "peer.key"),
+        ("ETCD_PEER_TRUSTED_CA_FILE=", "peer-ca.pem"),
     ] {
-        file.extend(assignment("ETCD_", name, directory.join(path)));
+        file.extend(assignment(name, directory.join(path)));
     }
+    file.extend(&shared.0);
     file
 }
 
 pub(super) fn client_settings(cluster: &[Member], directory: &Path) -> Vec<u8> {
-    let endpoints: Vec<_> = cluster
-        .iter()
-        .map(|member| member.url(member.client_port))
-        .collect();
     let mut file =
         b"# Source this file in a shell. If you move its directory, change the paths.\n".to_vec();
-    file.extend(assignment(
-        "export ETCDCTL_",
-        "ENDPOINTS",
-        endpoints.join(","),
-    ));
+    file.extend(assignment(ENDPOINTS, endpoints(cluster)));
     for (name, path) in [
-        ("CACERT", "ca.pem"),
-        ("CERT", "client.pem"),
-        ("KEY", "client.key"),
+        ("export ETCDCTL_CACERT=", "ca.pem"),
+        ("export ETCDCTL_CERT=", "client.pem"),
+        ("export ETCDCTL_KEY=", "client.key"),
     ] {
-        file.extend(assignment("export ETCDCTL_", name, directory.join(path)));
+        file.extend(assignment(name, directory.join(path)));
     }
+    file.extend(
+        b"# Flags override these variables, and `snapshot save` picks one of the endpoints.\n",
+    );
+    file.extend(assignment("export KVORUM_ETCDCTL_DEFAULTS=", "true"));
     file
+}
+
+/// Rewrites the lines that list the members, and leaves the user's other changes alone. A client's file has no `owner`.
+pub(super) fn with_members(file: &[u8], owner: Option<&Member>, cluster: &[Member]) -> Vec<u8> {
+    let values = [
+        (INITIAL_CLUSTER, initial_cluster(cluster)),
+        (
+            JOIN,
+            owner.map(|it| join_urls(it, cluster)).unwrap_or_default(),
+        ),
+        (ENDPOINTS, endpoints(cluster)),
+    ];
+    let rewrite = |line: &[u8]| {
+        let found = values
+            .iter()
+            .find(|(name, _)| line.trim_ascii_start().starts_with(name.as_bytes()));
+        found.map_or_else(|| line.to_vec(), |(name, value)| assignment(name, value))
+    };
+    file.split_inclusive(|byte| *byte == b'\n')
+        .flat_map(rewrite)
+        .collect()
+}
+
+fn list_voters(cluster: &[Member], item: impl Fn(&Member) -> Option<String>) -> String {
+    Vec::from_iter(cluster.iter().filter(|it| !it.is_replica).filter_map(item)).join(",")
+}
+
+fn initial_cluster(cluster: &[Member]) -> String {
+    list_voters(cluster, |it| {
+        Some(format!("{}={}", it.name, it.url(it.peer_port)))
+    })
+}
+
+fn join_urls(member: &Member, cluster: &[Member]) -> String {
+    list_voters(cluster, |it| {
+        (it.name != member.name).then(|| it.url(it.peer_port))
+    })
+}
+
+fn endpoints(cluster: &[Member]) -> String {
+    list_voters(cluster, |it| Some(it.url(it.client_port)))
 }
 
 /// Quotes only if necessary, because `docker run --env-file` takes quotes literally.
@@ -98,13 +201,9 @@ pub(super) fn shell_word(text: impl AsRef<OsStr>) -> Vec<u8> {
     [b"'", &parts.join(&br#"'"'"'"#[..])[..], b"'"].concat()
 }
 
-fn assignment(prefix: &str, name: &str, value: impl AsRef<OsStr>) -> Vec<u8> {
-    [
-        format!("{prefix}{name}=").as_bytes(),
-        &shell_word(value),
-        b"\n",
-    ]
-    .concat()
+/// `name` ends with the equals sign.
+fn assignment(name: &str, value: impl AsRef<OsStr>) -> Vec<u8> {
+    [name.as_bytes(), &shell_word(value), b"\n"].concat()
 }
 
 #[cfg(test)]
@@ -112,19 +211,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn added_member_compacts_only_if_the_founder_does() {
-        assert_eq!(
-            compaction_setting(None),
-            b"ETCD_KVORUM_COMPACT_WHEN_FULL=5m\n"
-        );
-        let edited = b"ETCD_NAME=a\r\nETCD_KVORUM_COMPACT_WHEN_FULL=1h\r\n";
-        assert_eq!(
-            compaction_setting(Some(edited)),
-            b"ETCD_KVORUM_COMPACT_WHEN_FULL=1h\n"
-        );
-        assert_eq!(
-            compaction_setting(Some(b"#ETCD_KVORUM_COMPACT_WHEN_FULL=5m\n")),
-            b""
-        );
+    fn added_member_copies_only_the_settings_of_the_cluster() {
+        let edited =
+            b"ETCD_NAME=a\r\nETCD_KVORUM_COMPACT_WHEN_FULL=1h\r\n#ETCD_KVORUM_ACCEPT_JOINS=true\n";
+        let shared = SharedSettings::from_member(edited);
+        assert_eq!(shared.0, b"ETCD_KVORUM_COMPACT_WHEN_FULL=1h\n");
+        assert!(!shared.accepts_joins());
+        assert!(SharedSettings::from_member(b"ETCD_KVORUM_REPLACE_LOST=\"true\"").accepts_joins());
     }
 }

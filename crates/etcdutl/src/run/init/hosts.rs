@@ -1,4 +1,4 @@
-//! Parses members, `NAME=HOST[:CLIENT_PORT[:PEER_PORT]][,OTHER_HOST...]`, from arguments and from `members.txt`.
+//! Parses members, `NAME=HOST[:CLIENT_PORT[:PEER_PORT[:METRICS_PORT]]][,OTHER_HOST...]`, from arguments and from `members.txt`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,6 +7,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use kvorum_proto::address;
 
 const CLIENT_PORT: u16 = 2379;
+/// Begins the line of a read replica in `members.txt`.
+const REPLICA: &str = "replica ";
 /// The longest common name that X.509 allows.
 const NAME_BYTES_MAX: usize = 64;
 
@@ -23,6 +25,9 @@ pub(super) struct Member {
     host: Host,
     pub(super) client_port: u16,
     pub(super) peer_port: u16,
+    /// `None` until one is chosen, and for a member that has none.
+    metrics_port: Option<u16>,
+    pub(super) is_replica: bool,
     /// Further names and addresses for its certificates.
     other_hosts: Vec<Host>,
 }
@@ -39,12 +44,12 @@ impl Member {
             None => address.find(':').unwrap_or(address.len()),
         };
         let (host, ports) = address.split_at(host_end);
-        let (client_port, peer_port) = match ports.split(':').collect::<Vec<_>>()[..] {
-            [""] => (CLIENT_PORT, None),
-            ["", client] => (parse_port(client)?, None),
-            ["", client, peer] => (parse_port(client)?, Some(parse_port(peer)?)),
-            _ => return Err("expected HOST[:CLIENT_PORT[:PEER_PORT]]".to_owned()),
-        };
+        let ports = Vec::from_iter(ports.split(':'));
+        if !ports[0].is_empty() || ports.len() > 4 {
+            return Err("expected HOST[:CLIENT_PORT[:PEER_PORT[:METRICS_PORT]]]".to_owned());
+        }
+        let port = |at: usize| ports.get(at).map(|it| parse_port(it)).transpose();
+        let (client_port, peer_port) = (port(1)?.unwrap_or(CLIENT_PORT), port(2)?);
         Ok(Self {
             name: name.to_owned(),
             host: Host::parse(host)?,
@@ -52,6 +57,8 @@ impl Member {
             peer_port: peer_port
                 .or(client_port.checked_add(1))
                 .ok_or("the peer port is missing")?,
+            metrics_port: port(3)?,
+            is_replica: false,
             other_hosts: Vec::new(),
         })
     }
@@ -79,6 +86,29 @@ impl Member {
         }
     }
 
+    /// Includes the loopback address, which is in the server's certificate, for `etcdctl` on the member's own host.
+    pub(super) fn client_listen_urls(&self) -> String {
+        let (own, port) = (self.listen_url(self.client_port), self.client_port);
+        match self.host {
+            Host::Address(_) if !self.is_on_loopback() => format!("{own},https://127.0.0.1:{port}"),
+            _ => own,
+        }
+    }
+
+    /// Without TLS, so that probes and Prometheus need no certificate. The port shows no data.
+    pub(super) fn metrics_listen_url(&self) -> String {
+        let url = self
+            .metrics_port
+            .map(|port| self.listen_url(port).replacen("https", "http", 1));
+        url.unwrap_or_default()
+    }
+
+    fn ports(&self) -> impl Iterator<Item = u16> {
+        [self.client_port, self.peer_port]
+            .into_iter()
+            .chain(self.metrics_port)
+    }
+
     /// The subject alternative names of a certificate.
     pub(super) fn certificate_hosts(&self, with_loopback: bool) -> Vec<String> {
         let hosts = self.other_hosts.iter().chain([&self.host]);
@@ -96,11 +126,9 @@ impl Member {
 
 impl fmt::Display for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}={}:{}:{}",
-            self.name, self.host, self.client_port, self.peer_port
-        )?;
+        let role = if self.is_replica { REPLICA } else { "" };
+        write!(f, "{role}{}={}", self.name, self.host)?;
+        self.ports().try_for_each(|port| write!(f, ":{port}"))?;
         self.other_hosts
             .iter()
             .try_for_each(|host| write!(f, ",{host}"))
@@ -166,11 +194,54 @@ pub(super) fn parse_member_file(text: &str) -> Result<Vec<Member>, String> {
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     let mut members = Vec::new();
     for (line, number) in text.split(['\n', '\r']).zip(1..) {
-        let parsed = parse_members(line.split('#').next().unwrap_or_default());
-        members.extend(parsed.map_err(|error| format!("line {number}: {error}"))?);
+        members.extend(parse_line(line).map_err(|error| format!("line {number}: {error}"))?);
     }
     check_cluster(&members)?;
     Ok(members)
+}
+
+fn parse_line(line: &str) -> Result<Vec<Member>, String> {
+    let text = line
+        .split('#')
+        .next()
+        .unwrap_or_default()
+        .trim_start_matches('\u{feff}')
+        .trim_start();
+    let replicas = text
+        .strip_prefix(REPLICA)
+        .filter(|rest| !rest.trim_start().starts_with('='));
+    let mut members = parse_members(replicas.unwrap_or(text))?;
+    members
+        .iter_mut()
+        .for_each(|it| it.is_replica = replicas.is_some());
+    Ok(members)
+}
+
+/// Takes a member out of the text of a valid `members.txt`.
+pub(super) fn without_member(text: &str, name: &str) -> String {
+    let rewrite = |line: &str| match parse_line(line) {
+        Ok(members) if members.iter().any(|it| it.name == name) => members
+            .iter()
+            .filter(|it| it.name != name)
+            .map(|it| it.to_string() + "\n")
+            .collect(),
+        _ => line.to_owned(),
+    };
+    text.replace("\r\n", "\n")
+        .split_inclusive(['\n', '\r'])
+        .map(rewrite)
+        .collect()
+}
+
+/// Gives each member from `first` on the first free port after its peer port, unless it has a metrics port.
+pub(super) fn choose_metrics_ports(members: &mut [Member], first: usize) {
+    for index in first..members.len() {
+        let member = &members[index];
+        let neighbours = || members.iter().filter(|it| it.host == member.host);
+        let mut ports = (member.peer_port..=u16::MAX).chain((1024..member.peer_port).rev());
+        let free = ports.find(|port| neighbours().flat_map(Member::ports).all(|it| it != *port));
+        members[index].metrics_port = member.metrics_port.or(free);
+    }
 }
 
 /// Checks that the members can form one cluster.
@@ -190,7 +261,7 @@ pub(super) fn check_cluster(members: &[Member]) -> Result<(), String> {
                 first.name
             ));
         }
-        for port in [member.client_port, member.peer_port] {
+        for port in member.ports() {
             if let Some(other) = ports.insert((host, port), name) {
                 return Err(format!(
                     "{other} and {name} both use {host}:{port}\nChoose other ports with {name}=HOST:CLIENT_PORT:PEER_PORT."

@@ -1,31 +1,33 @@
 //! `init`: writes the certificates and settings of a cluster with TLS, and says what to do with them.
 //!
 //! Clients and peers have separate CAs, so that a client cannot pose as a member. Later runs replace only
-//! certificates and `members.txt`: keys and settings, which users may have edited, stay as they are.
+//! certificates and the lists of members: keys and the other settings, which users may have edited, stay as they are.
 
 mod authority;
 mod environment;
 mod hosts;
+mod instructions;
 mod output_files;
 
-use std::ffi::OsStr;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use kvorum_backup_store::Location;
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 
 use crate::files::{file_error, io_error};
 use authority::{Authority, CA_DAYS, Subject, random_bytes};
+use environment::SharedSettings;
 use hosts::Member;
+use instructions::{CLIENT_SETTINGS, MEMBER_SETTINGS, shown};
 use output_files::{FileKind, OutputFiles};
 
 const MEMBER_FILE: &str = "members.txt";
 const MEMBER_FILE_HEADER: &str = "\
-# NAME=HOST:CLIENT_PORT:PEER_PORT[,OTHER_HOST...], for `etcdutl init`.
-# After `etcdctl member remove`, delete the member's line and its directory.
+# [replica ]NAME=HOST:CLIENT_PORT:PEER_PORT:METRICS_PORT[,OTHER_HOST...]
+# `etcdutl init --add` and `--remove` keep this file current.
 ";
-const MEMBER_SETTINGS: &str = "kvorum.env";
 
 pub(super) fn run_init(line: &ParsedArgs) -> Result<(), CommandError> {
     let words = line
@@ -33,25 +35,35 @@ pub(super) fn run_init(line: &ParsedArgs) -> Result<(), CommandError> {
         .iter()
         .map(|word| input::require_utf8("argument", word));
     let words = words.collect::<Result<Vec<_>, _>>()?;
-    let modes = ["add", "client", "renew"].map(|flag| line.bool_flag(flag));
+    let modes = ["add", "client", "remove", "renew"].map(|flag| line.bool_flag(flag));
     let run = match modes {
-        [false, false, false] => Setup::found_cluster,
-        [true, false, false] => Setup::add_member,
-        [false, true, false] => Setup::add_client,
-        [false, false, true] => Setup::renew,
+        [false, false, false, false] => Setup::found_cluster,
+        [true, false, false, false] => Setup::add_member,
+        [false, true, false, false] => Setup::add_client,
+        [false, false, true, false] => Setup::remove_member,
+        [false, false, false, true] => Setup::renew,
         _ => {
             return Err(CommandError::bad_arguments(
-                "choose one of --add, --client and --renew",
+                "choose one of --add, --client, --remove and --renew",
             ));
         }
     };
-    let mut setup = Setup::open(line, !modes.contains(&true))?;
-    let instructions = run(&mut setup, &words)?;
+    let is_new = !modes.contains(&true);
+    if line.bool_flag("replica") && !line.bool_flag("add") {
+        return Err(CommandError::bad_arguments("--replica needs --add"));
+    }
+    if !is_new && (line.is_flag_set("backup-url") || line.is_flag_set("replace-lost")) {
+        let text = "--backup-url and --replace-lost are for a new cluster; a later member copies them from the others";
+        return Err(CommandError::bad_arguments(text));
+    }
+    let mut setup = Setup::open(line, is_new)?;
+    let mut text = run(&mut setup, &words, line)?;
     setup.files.write()?;
-    print_text(&format!(
-        "{instructions}\nThe certificates expire on {}. To renew them, use --renew.\n",
-        setup.client_ca.expiry_date()
-    ));
+    if !line.bool_flag("remove") {
+        let date = setup.client_ca.expiry_date();
+        text += &format!("\nThe certificates expire on {date}. To renew them, use --renew.\n");
+    }
+    print_text(&text);
     Ok(())
 }
 
@@ -110,41 +122,136 @@ impl Setup {
         })
     }
 
-    fn found_cluster(&mut self, words: &[String]) -> Result<String, CommandError> {
-        let members = parse_arguments(words)?;
+    fn found_cluster(
+        &mut self,
+        words: &[String],
+        line: &ParsedArgs,
+    ) -> Result<String, CommandError> {
+        let backup_url = line.string_flag("backup-url");
+        let backup = line
+            .is_flag_set("backup-url")
+            .then(|| backup_url.parse::<Location>());
+        let backup = backup.transpose().map_err(|error| {
+            CommandError::bad_arguments(format!("invalid --backup-url: {error}"))
+        })?;
         // Without its own token, a cluster would have the ID of an earlier one at the same addresses.
         let token = format!("kvorum-{:016x}", u64::from_be_bytes(random_bytes()?));
-        self.create_members(&members, Some(&token))?;
+        let shared = SharedSettings::for_new_cluster(
+            &token,
+            backup_url.trim(),
+            line.bool_flag("replace-lost"),
+        );
+        let start = self.create_members(parse_arguments(words)?, &shared)?;
+        let backup = match backup {
+            Some(Location::Folder(_)) => {
+                "The backup's folder must exist on each host, and should be another machine's disk.\n\n"
+            }
+            Some(_) => "First add the AWS_* variables of the backup to each kvorum.env.\n\n",
+            None => "",
+        };
         Ok(format!(
-            "{}\n{}\nKeep {} private: its keys can issue any certificate.",
-            self.start_instructions(&members),
+            "{backup}{start}\n{}\nKeep {} private: its keys can issue any certificate.",
             self.create_client("root")?,
             shown(self.directory.join("ca"))
         ))
     }
 
-    fn add_member(&mut self, words: &[String]) -> Result<String, CommandError> {
-        let added = parse_arguments(words)?;
-        let [member] = added.as_slice() else {
+    fn add_member(&mut self, words: &[String], line: &ParsedArgs) -> Result<String, CommandError> {
+        let Ok([mut member]) = <[Member; 1]>::try_from(parse_arguments(words)?) else {
             return Err(CommandError::bad_arguments(
                 "--add needs one NAME=HOST, because members join one at a time",
             ));
         };
-        let remedy = "To replace a member, delete this directory and its line in members.txt.";
-        require_empty(&self.member_directory(member), remedy)?;
-        self.create_members(&added, None)?;
+        member.is_replica = line.bool_flag("replica");
+        require_empty(
+            &self.member_directory(&member),
+            "To replace a member, use --remove first.",
+        )?;
+        // Some directories may have been moved to their hosts.
+        let mut settings = self
+            .members
+            .iter()
+            .map(|it| fs::read(self.member_directory(it).join(MEMBER_SETTINGS)));
+        let shared =
+            SharedSettings::from_member(&settings.find_map(Result::ok).unwrap_or_default());
+        let start = self.create_members(vec![member.clone()], &shared)?;
+        self.update_member_lists()?;
+        let added = instructions::add(&member, &start, shared.accepts_joins());
+        Ok(format!("{added}\n{}", instructions::UPDATED))
+    }
+
+    fn remove_member(&mut self, words: &[String], _: &ParsedArgs) -> Result<String, CommandError> {
+        let [name] = words else {
+            return Err(CommandError::bad_arguments(
+                "--remove needs the name of one member",
+            ));
+        };
+        let Some(index) = self.members.iter().position(|it| it.name == *name) else {
+            let names = Vec::from_iter(self.members.iter().map(|it| &*it.name)).join(", ");
+            return Err(CommandError::bad_arguments(format!(
+                "there is no member named {name:?}, only {names}"
+            )));
+        };
+        let member = self.members.remove(index);
+        if self.members.iter().all(|it| it.is_replica) {
+            return Err(CommandError::bad_arguments(format!(
+                "{name} is the last voter"
+            )));
+        }
+        // The member may still run with these files, and no run deletes a key.
+        let (directory, removed) = (
+            self.member_directory(&member),
+            self.directory.join("removed"),
+        );
+        let archive = (1..u32::MAX)
+            .map(|number| removed.join(format!("{name}-{number}")))
+            .find(|it| !it.exists());
+        let archive = archive.expect("one of so many names is free");
+        self.update_member_lists()?;
+        let member_file = hosts::without_member(&self.member_file, name);
+        self.files.add(
+            self.directory.join(MEMBER_FILE),
+            FileKind::Public,
+            member_file,
+        );
+        if directory.exists() {
+            let moved =
+                fs::create_dir_all(&removed).and_then(|()| fs::rename(&directory, &archive));
+            moved.map_err(|error| io_error("rename", &directory, &error))?;
+        }
         Ok(format!(
-            "Announce the member, and note its ID:\n  etcdctl member add {} --learner --peer-urls {}\n\n{}\n\
-             When it has caught up, give it a vote:\n  etcdctl member promote ID\n\
-             Then add {} to the endpoints of your clients.\n",
-            member.name,
-            shown(member.url(member.peer_port)),
-            self.start_instructions(&added),
-            member.url(member.client_port)
+            "{}\n{}",
+            instructions::remove(name, &archive),
+            instructions::UPDATED
         ))
     }
 
-    fn add_client(&mut self, words: &[String]) -> Result<String, CommandError> {
+    /// Brings the settings that are already on disk in line with `members`.
+    fn update_member_lists(&mut self) -> Result<(), CommandError> {
+        let mut paths = Vec::new();
+        for member in &self.members {
+            let directory = self.member_directory(member);
+            paths.extend(
+                [MEMBER_SETTINGS, CLIENT_SETTINGS].map(|name| (directory.join(name), Some(member))),
+            );
+        }
+        let clients = self.client_names()?.into_iter();
+        paths
+            .extend(clients.map(|name| (self.client_directory(&name).join(CLIENT_SETTINGS), None)));
+        for (path, owner) in paths {
+            match fs::read(&path) {
+                Ok(old) => {
+                    let new = environment::with_members(&old, owner, &self.members);
+                    self.files.add(path, FileKind::Private, new);
+                }
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(io_error("open", &path, &error)),
+            }
+        }
+        Ok(())
+    }
+
+    fn add_client(&mut self, words: &[String], _: &ParsedArgs) -> Result<String, CommandError> {
         let [name] = words else {
             return Err(CommandError::bad_arguments("--client needs one user name"));
         };
@@ -153,7 +260,7 @@ impl Setup {
     }
 
     /// Renews the certificates of the members and clients in `names`, or of all.
-    fn renew(&mut self, names: &[String]) -> Result<String, CommandError> {
+    fn renew(&mut self, names: &[String], _: &ParsedArgs) -> Result<String, CommandError> {
         let (members, clients) = (self.members.clone(), self.client_names()?);
         let is_known =
             |name| clients.contains(name) || members.iter().any(|member| member.name == *name);
@@ -165,6 +272,11 @@ impl Setup {
         let is_selected = |name: &String| names.is_empty() || names.contains(name);
         for member in members.iter().filter(|member| is_selected(&member.name)) {
             self.issue_member_certificates(member)?;
+            let stem = self.member_directory(member).join("client");
+            if stem.with_extension("pem").exists() {
+                self.client_ca
+                    .issue(&stem, Subject::Client("root"), &mut self.files)?;
+            }
         }
         for name in clients.iter().filter(|name| is_selected(name)) {
             self.issue_client_certificate(name)?;
@@ -179,41 +291,20 @@ impl Setup {
         ))
     }
 
+    /// Returns the instructions for starting them. The first members of a directory are the founders.
     fn create_members(
         &mut self,
-        added: &[Member],
-        token: Option<&str>,
-    ) -> Result<(), CommandError> {
-        // The directory may have been moved to its host.
-        let founder_settings = self.members.first().map(|it| {
-            fs::read(self.member_directory(it).join(MEMBER_SETTINGS)).unwrap_or_default()
-        });
-        let compaction = environment::compaction_setting(founder_settings.as_deref());
-        self.members.extend_from_slice(added);
+        added: Vec<Member>,
+        shared: &SharedSettings,
+    ) -> Result<String, CommandError> {
+        let first = self.members.len();
+        self.members.extend(added);
+        hosts::choose_metrics_ports(&mut self.members, first);
         hosts::check_cluster(&self.members).map_err(CommandError::bad_arguments)?;
         let mut member_file = self.member_file.trim_end().to_owned() + "\n";
-        for member in added {
-            self.issue_member_certificates(member)?;
-            let directory = self.member_directory(member);
-            let installed = match self.runs_in_place() {
-                true => absolute(&directory)?,
-                false => self.install_directory.clone(),
-            };
-            for (name, content) in [
-                ("ca.pem", self.client_ca.certificate_pem.clone()),
-                ("peer-ca.pem", self.peer_ca.certificate_pem.clone()),
-                (
-                    MEMBER_SETTINGS,
-                    [
-                        environment::member_settings(member, &self.members, &installed, token),
-                        compaction.clone(),
-                    ]
-                    .concat(),
-                ),
-            ] {
-                self.files
-                    .add(directory.join(name), FileKind::Public, content);
-            }
+        let added = self.members[first..].to_vec();
+        for member in &added {
+            self.create_member(member, shared, first == 0)?;
             member_file += &format!("{member}\n");
         }
         self.files.add(
@@ -221,6 +312,48 @@ impl Setup {
             FileKind::Public,
             member_file,
         );
+        let directories = Vec::from_iter(added.iter().map(|it| (it, self.member_directory(it))));
+        let installed = (!self.runs_in_place()).then_some(&*self.install_directory);
+        Ok(instructions::start(&directories, installed))
+    }
+
+    fn create_member(
+        &mut self,
+        member: &Member,
+        shared: &SharedSettings,
+        is_founder: bool,
+    ) -> Result<(), CommandError> {
+        self.issue_member_certificates(member)?;
+        let directory = self.member_directory(member);
+        let mut installed = absolute(&directory)?;
+        if !self.runs_in_place() {
+            installed.clone_from(&self.install_directory);
+            // Whoever can read this key can read the data directory too.
+            self.client_ca.issue(
+                &directory.join("client"),
+                Subject::Client("root"),
+                &mut self.files,
+            )?;
+            let settings = environment::client_settings(&self.members, &installed);
+            self.files
+                .add(directory.join(CLIENT_SETTINGS), FileKind::Public, settings);
+        }
+        for (name, authority) in [("ca.pem", &self.client_ca), ("peer-ca.pem", &self.peer_ca)] {
+            self.files.add(
+                directory.join(name),
+                FileKind::Public,
+                authority.certificate_pem.clone(),
+            );
+        }
+        let settings =
+            environment::member_settings(member, (&self.members, shared), &installed, is_founder);
+        let kind = if shared.has_credentials() {
+            FileKind::Private
+        } else {
+            FileKind::Public
+        };
+        self.files
+            .add(directory.join(MEMBER_SETTINGS), kind, settings);
         Ok(())
     }
 
@@ -229,7 +362,7 @@ impl Setup {
         require_empty(&directory, "For a new certificate, use --renew.")?;
         self.issue_client_certificate(name)?;
         let settings = environment::client_settings(&self.members, &absolute(&directory)?);
-        let settings_path = directory.join("etcdctl.env");
+        let settings_path = directory.join(CLIENT_SETTINGS);
         self.files.add(
             directory.join("ca.pem"),
             FileKind::Public,
@@ -237,10 +370,7 @@ impl Setup {
         );
         self.files
             .add(settings_path.clone(), FileKind::Public, settings);
-        Ok(format!(
-            "Connect as the user {name}:\n  . {}\n  etcdctl endpoint health\n  etcdctl dashboard\n",
-            shown(settings_path)
-        ))
+        Ok(instructions::connect(name, &settings_path))
     }
 
     fn issue_member_certificates(&mut self, member: &Member) -> Result<(), CommandError> {
@@ -262,33 +392,6 @@ impl Setup {
         let stem = self.client_directory(name).join("client");
         self.client_ca
             .issue(&stem, Subject::Client(name), &mut self.files)
-    }
-
-    fn start_instructions(&self, members: &[Member]) -> String {
-        let lines = |line: &dyn Fn(&Member, PathBuf) -> String| -> String {
-            members
-                .iter()
-                .map(|member| format!("  {}\n", line(member, self.member_directory(member))))
-                .collect()
-        };
-        if self.runs_in_place() {
-            let starts = lines(&|member, directory| {
-                let settings = shown(directory.join(MEMBER_SETTINGS));
-                format!("(set -a; . {settings}; exec etcd) 2> {}.log &", member.name)
-            });
-            return format!("Start on this machine:\n{starts}");
-        }
-        let installed = shown(&self.install_directory);
-        let copies = lines(&|member, directory| {
-            format!("{} -> {}:{installed}", shown(directory), member.host())
-        });
-        format!(
-            "Copy each directory to its host:\n{copies}\nRun there, as root:\n  \
-             chown -R kvorum: {installed}\n  \
-             cp -b {installed}/{MEMBER_SETTINGS} /etc/default/kvorum\n  \
-             systemctl enable --now --no-block kvorum\n\
-             Or, without the package:\n  (set -a; . {installed}/{MEMBER_SETTINGS}; exec etcd)\n"
-        )
     }
 
     /// Whether the members run on this machine, and read their files where they are written.
@@ -358,9 +461,4 @@ fn require_empty(directory: &Path, remedy: &str) -> Result<(), CommandError> {
 
 fn absolute(path: &Path) -> Result<PathBuf, CommandError> {
     std::path::absolute(path).map_err(|error| io_error("resolve", path, &error))
-}
-
-/// Formats a word for a command that the user will paste.
-fn shown(word: impl AsRef<OsStr>) -> String {
-    input::display_bytes(&environment::shell_word(word))
 }

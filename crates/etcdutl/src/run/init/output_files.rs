@@ -16,6 +16,8 @@ pub(super) enum FileKind {
     Key,
     /// Replaces an earlier version.
     Public,
+    /// Settings that may have credentials. Only their owner can read them, unless an earlier version had another mode.
+    Private,
 }
 
 #[derive(Default)]
@@ -50,6 +52,12 @@ fn write_file(path: &Path, kind: FileKind, content: &[u8]) -> io::Result<()> {
     file.as_file().sync_all()?;
     match kind {
         FileKind::Key => file.persist_noclobber(path)?,
+        FileKind::Private => {
+            if let Ok(earlier) = path.metadata() {
+                file.as_file().set_permissions(earlier.permissions())?;
+            }
+            file.persist(path)?
+        }
         FileKind::Public => {
             file.as_file()
                 .set_permissions(Permissions::from_mode(0o644))?;

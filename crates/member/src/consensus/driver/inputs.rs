@@ -29,6 +29,7 @@ impl Consensus {
         self.advance_fast_election();
         self.check_disk();
         self.announce_replica_if_due();
+        self.follow_leader_priorities();
         self.abandon_proposals_of_former_leaders();
         self.track_followers();
         self.trim_log();
@@ -239,6 +240,7 @@ impl Consensus {
         }
         if message.msg_type == MessageType::MsgHeartbeatResponse && self.is_leader() {
             self.retention.on_heartbeat_response(self.now, from.0);
+            self.preference.on_heartbeat_response(from);
         }
         if self.read_request_proves_quorum(&message) {
             return self.respond_with_read_index(message);

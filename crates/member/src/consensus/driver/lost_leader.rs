@@ -25,6 +25,7 @@ impl Consensus {
 
     pub(super) fn on_peer_disconnected(&mut self, peer: MemberId) {
         self.retention.on_disconnected(peer.0);
+        self.preference.on_disconnected(peer);
         if self.node.raft.leader_id == peer.0 && peer != self.config.member {
             tracing::info!(
                 leader = %peer,
@@ -56,9 +57,10 @@ impl Consensus {
         let raft = &self.node.raft;
         let is_needless =
             raft.leader_id != raft::INVALID_ID || Term(raft.term) != fast_election.term;
+        let holds_back = self.config.leader_priority == 0 && fast_election.is_first_round(self.now);
         if is_needless || fast_election.is_over(self.now) {
             self.fast_election = None;
-        } else if fast_election.is_own_slot(self.now) {
+        } else if fast_election.is_own_slot(self.now) && !holds_back {
             self.campaign();
         }
     }

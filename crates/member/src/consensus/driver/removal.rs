@@ -33,7 +33,7 @@ impl Consensus {
             removal.needs_handover = false;
         }
         let voters = self.other_voters();
-        if let Some(successor) = voters.max_by_key(|it| (it.matched, it.is_active)) {
+        if let Some(successor) = voters.max_by_key(|it| (it.rank_as_successor(), it.is_active)) {
             tracing::info!(to = %successor.member, "transferring leadership before this member is removed");
             self.node.transfer_leader(successor.member.0);
         }

@@ -7,7 +7,8 @@ use kvorum_proto::ids::{MemberId, Term};
 use raft::eraftpb::{Message, MessageType};
 
 use super::super::convert;
-use super::super::replicas::{Notice, REPLICA_MARK, ReplicaState};
+use super::super::notice::{Notice, REPLICA_MARK};
+use super::super::replicas::ReplicaState;
 use super::{Consensus, to_send_output};
 
 impl Consensus {
@@ -102,6 +103,7 @@ impl Consensus {
             }
             // This member may already have entries of a later leader.
             Notice::Confirmation(_) => {}
+            Notice::Priority(priority) => self.preference.on_announcement(from, priority),
         }
     }
 
@@ -111,7 +113,7 @@ impl Consensus {
         }
     }
 
-    fn send_notice(&mut self, notice: Notice, to: MemberId) {
+    pub(super) fn send_notice(&mut self, notice: Notice, to: MemberId) {
         let message = convert::message_to_wire(notice.to_message(self.config.member, to));
         self.outputs.push_back(to_send_output(message));
     }

@@ -34,7 +34,9 @@ impl Consensus {
     fn hand_over(&mut self) {
         let voters = self.other_voters();
         let is_untried = |member: MemberId| Some(member) != self.last_successor;
-        let Some(successor) = voters.max_by_key(|it| (it.matched, is_untried(it.member))) else {
+        let Some(successor) =
+            voters.max_by_key(|it| (it.rank_as_successor(), is_untried(it.member)))
+        else {
             return;
         };
         tracing::warn!(

@@ -178,7 +178,7 @@ impl CoreThread {
                 Ok(response) => reply.send(self.published.finish_response(response)),
                 Err(error) => reply.send(Err(to_grpc_status(error))),
             },
-            ProposalWaiter::Internal(callback) => callback(result),
+            ProposalWaiter::Internal { callback, .. } => callback(result),
         }
     }
 

@@ -15,25 +15,34 @@ use crate::run::report::{cause_paragraph, error_code, error_text, fetch_report};
 use crate::settings::GlobalSettings;
 
 /// The answers of one endpoint.
-pub(super) struct Probe {
-    pub(super) endpoint: String,
+pub(crate) struct Probe {
+    pub(crate) endpoint: String,
     /// Whether the user named the endpoint. Advertised URLs need not be reachable from here.
-    pub(super) is_given: bool,
+    pub(crate) is_given: bool,
     /// A gRPC proxy passes each question to any member, and lists itself in their place.
-    pub(super) is_proxy: bool,
+    pub(crate) is_proxy: bool,
     /// Whether a gRPC call got an answer, even a refusal.
-    pub(super) is_serving: bool,
+    pub(crate) is_serving: bool,
     /// Empty without an answer.
-    pub(super) metrics: MetricsPage,
-    pub(super) versions: Option<VersionReport>,
-    pub(super) status: Option<StatusResponse>,
-    pub(super) members: Vec<Member>,
-    pub(super) has_users: Option<bool>,
-    pub(super) report: Result<Bytes, Error>,
+    pub(crate) metrics: MetricsPage,
+    pub(crate) versions: Option<VersionReport>,
+    pub(crate) status: Option<StatusResponse>,
+    pub(crate) members: Vec<Member>,
+    pub(crate) has_users: Option<bool>,
+    pub(crate) report: Result<Bytes, Error>,
 }
 
 /// Probes the endpoints, and then the other members that they know.
-pub(super) async fn probe_cluster(
+pub(crate) async fn probe_cluster(
+    settings: &GlobalSettings,
+    report: &'static str,
+) -> Result<Vec<Probe>, CommandError> {
+    let given = probe_given_endpoints(settings, report).await?;
+    require_answer(&given)?;
+    probe_other_members(settings, given, report).await
+}
+
+pub(crate) async fn probe_given_endpoints(
     settings: &GlobalSettings,
     report: &'static str,
 ) -> Result<Vec<Probe>, CommandError> {
@@ -43,6 +52,10 @@ pub(super) async fn probe_cluster(
     for result in probe_all(settings, settings.endpoints(), report).await {
         probes.push(result.map_err(from_client_error)?);
     }
+    Ok(probes)
+}
+
+pub(crate) fn require_answer(probes: &[Probe]) -> Result<(), CommandError> {
     if probes.iter().all(|it| it.id().is_none()) {
         let causes = probes
             .iter()
@@ -52,6 +65,14 @@ pub(super) async fn probe_cluster(
             String::from_iter(causes)
         )));
     }
+    Ok(())
+}
+
+pub(crate) async fn probe_other_members(
+    settings: &GlobalSettings,
+    mut probes: Vec<Probe>,
+    report: &'static str,
+) -> Result<Vec<Probe>, CommandError> {
     check_same_cluster(&probes)?;
     let listed = member_list(&probes);
     let missing = listed
@@ -98,17 +119,17 @@ fn check_same_cluster(probes: &[Probe]) -> Result<(), CommandError> {
     Ok(())
 }
 
-pub(super) fn hex_id(id: u64) -> HexMemberId {
+pub(crate) fn hex_id(id: u64) -> HexMemberId {
     HexMemberId(MemberId(id))
 }
 
-pub(super) fn of_member(probes: &[Probe], id: HexMemberId) -> Option<&Probe> {
+pub(crate) fn of_member(probes: &[Probe], id: HexMemberId) -> Option<&Probe> {
     let answers = probes.iter().filter(|probe| probe.id() == Some(id));
     answers.min_by_key(|probe| probe.is_proxy)
 }
 
 /// The most recent member list; empty if no member gave one.
-pub(super) fn member_list(probes: &[Probe]) -> &[Member] {
+pub(crate) fn member_list(probes: &[Probe]) -> &[Member] {
     let listing = probes.iter().filter(|it| !it.members.is_empty());
     let newest = listing.max_by_key(|it| it.status.as_ref().map(|it| it.raft_applied_index));
     newest.map_or(&[], |it| &it.members)
@@ -194,7 +215,7 @@ async fn log_in_if_possible(
 
 impl Probe {
     /// The ID of the member that answered, if any did.
-    pub(super) fn id(&self) -> Option<HexMemberId> {
+    pub(crate) fn id(&self) -> Option<HexMemberId> {
         let header = self.status.as_ref().and_then(|it| it.header.as_ref());
         header.map(|it| hex_id(it.member_id)).or_else(|| {
             let ([id], _) = self
@@ -206,7 +227,7 @@ impl Probe {
     }
 
     /// Whether the endpoint is `url`. Users may leave out the scheme.
-    pub(super) fn is_at(&self, url: &str) -> bool {
+    pub(crate) fn is_at(&self, url: &str) -> bool {
         let endpoint = self.endpoint.trim_end_matches('/');
         url == endpoint
             || url
@@ -214,7 +235,7 @@ impl Probe {
                 .is_some_and(|(_, address)| address == endpoint)
     }
 
-    pub(super) fn member_name(&self, probes: &[Self]) -> String {
+    pub(crate) fn member_name(&self, probes: &[Self]) -> String {
         let listed = member_list(probes).iter().find(|it| match self.id() {
             Some(id) => id == hex_id(it.id),
             None => it.client_ur_ls.iter().any(|url| self.is_at(url)),
@@ -223,7 +244,7 @@ impl Probe {
     }
 
     /// Why the endpoint gave no usable report.
-    pub(super) fn obstacle(&self) -> String {
+    pub(crate) fn obstacle(&self) -> String {
         let Err(error) = &self.report else {
             return "unreadable report".to_owned();
         };

@@ -10,7 +10,7 @@ use kvorum_findings::{
 
 use super::probe::{self, Probe, hex_id};
 
-pub(super) fn combine(probes: &[Probe]) -> ClusterFacts {
+pub(crate) fn combine(probes: &[Probe]) -> ClusterFacts {
     let answering = || probes.iter().filter(|it| it.id().is_some());
     // A member that is cut off from the others would report that there is no quorum.
     let has_leader = answering().any(|it| partial_status(it).leader.is_some());
@@ -61,6 +61,7 @@ fn endpoint_facts(probe: &Probe) -> Option<EndpointFacts> {
             .filter(|it| it.leader != 0)
             .map(|it| hex_id(it.leader)),
         term: status.map_or(0, |it| it.raft_term),
+        applied: status.map(|it| it.raft_applied_index),
         members: members
             .map(|it| (hex_id(it.id), it.client_ur_ls.clone()))
             .collect(),
@@ -88,10 +89,7 @@ fn add_own_answers(member: &mut MemberFacts, probe: &Probe) {
         .iter_mut()
         .for_each(|it| it.is_confirmed = true);
     member.versions = probe.versions.clone().or(member.versions.take());
-    member.certificate_file = probe
-        .metrics
-        .first_expiry()
-        .map(|(file, _)| file.to_owned());
+    member.certificate_file = probe.metrics.expiring_files();
     if member.name.is_empty() && !probe.is_proxy {
         member.name.clone_from(&probe.endpoint);
     }

@@ -1,8 +1,4 @@
-//! `doctor`: `probe` asks each member for all that it will tell, `facts` combines the answers, and the checks of
-//! `kvorum-findings` judge them.
-
-mod facts;
-mod probe;
+//! `doctor`: the checks of `kvorum-findings` judge the facts of a `survey`.
 
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_findings::report::SlowReport;
@@ -10,6 +6,7 @@ use kvorum_findings::{CHECKS, Check, Severity, examine};
 use kvorum_proto::list;
 
 use super::load_settings;
+use super::survey::{facts, probe};
 use crate::output::findings::{self, Examination, SkippedChecks};
 use crate::output::slow_requests;
 use crate::settings::GlobalSettings;
@@ -44,7 +41,8 @@ async fn examine_and_print(mut line: ParsedArgs) -> Result<Option<Severity>, Com
         return print_slow_requests(&settings, is_json).await.map(|()| None);
     }
     let probes = probe::probe_cluster(&settings, "doctor").await?;
-    let cluster = facts::combine(&probes);
+    let mut cluster = facts::combine(&probes);
+    cluster.client_certificate = own_certificate(&line);
     let mut found = examine(&cluster);
     found.retain(|finding| checks.iter().any(|check| check.id == finding.id));
     let passed = checks
@@ -81,6 +79,16 @@ async fn examine_and_print(mut line: ParsedArgs) -> Result<Option<Severity>, Com
     };
     findings::print_examination(&examination, is_json);
     Ok(found.first().map(|it| it.severity))
+}
+
+fn own_certificate(line: &ParsedArgs) -> Option<(String, f64)> {
+    let (cert, key) = (line.path_flag("cert"), line.path_flag("key"));
+    let name = kvorum_cli::input::display_path(&cert);
+    let (_, certificate) = kvorum_net::files::CertKeyFiles { cert, key }.load().ok()?;
+    Some((
+        name,
+        (certificate.not_after() - chrono::Utc::now().timestamp()) as f64 / 86_400.0,
+    ))
 }
 
 /// Returns the checks that are not in the list `ignored`. IDs may be pasted with their brackets.

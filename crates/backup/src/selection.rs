@@ -1,0 +1,128 @@
+//! Chooses the chains of one history from a backup that has several.
+//!
+//! A restore or a recovery starts a new history far above all earlier revisions, and the backup goes on under the same
+//! URL. If the old history had ended by then, there is no doubt which of the two was the cluster at any time.
+
+use std::time::Duration;
+
+use kvorum_member::recovery::REVISION_BUMP;
+
+use crate::catalog::Catalog;
+use crate::forks::find_fork;
+use crate::name::{ChainId, Position};
+use crate::plan::Target;
+use crate::source::ObjectSource;
+
+/// A gap of this many revisions comes from a bump. The old cluster may have gone on after the bump was computed.
+pub const REVISION_GAP_MIN: i64 = REVISION_BUMP / 2;
+/// The clocks of two members may differ by this much.
+const OVERLAP_MAX: Duration = Duration::from_secs(5);
+
+/// Keeps the chain whose ID begins with `prefix`. If that is empty, keeps the history that `target` is in.
+///
+/// # Errors
+/// The reason why the user has to name a chain. The catalog then has the candidates.
+pub fn select_chains(
+    catalog: &mut Catalog,
+    prefix: &str,
+    target: Target,
+    source: &impl ObjectSource,
+) -> Result<(), String> {
+    let prefix = prefix.trim().to_ascii_lowercase();
+    if prefix.is_empty() {
+        let others = other_eras(catalog, target);
+        catalog.retain(|id, _| !others.contains(id));
+    } else {
+        let is_named = |id: &ChainId| id.to_string().starts_with(&prefix);
+        match catalog.keys().filter(|id| is_named(id)).count() {
+            1 => catalog.retain(|id, _| is_named(id)),
+            count => return Err(format!("{count} chains begin with {prefix:?}")),
+        }
+    }
+    match find_fork(catalog, source) {
+        Some([one, other]) => Err(format!("chains {one} and {other} have different histories")),
+        None => Ok(()),
+    }
+}
+
+/// The chains that a restore or a recovery separates from `target`.
+fn other_eras(catalog: &Catalog, target: Target) -> Vec<ChainId> {
+    let starts = catalog
+        .iter()
+        .filter_map(|(id, chain)| Some((*chain.bases.first()?, *id)));
+    let mut starts = Vec::from_iter(starts);
+    starts.sort_by_key(|(start, _)| (start.revision, start.time));
+    let (mut first, mut end) = (0, starts.len());
+    let mut earlier = Position::default();
+    for (at, (start, id)) in starts.iter().enumerate() {
+        let begins_era = start.revision - earlier.revision >= REVISION_GAP_MIN
+            && earlier.time.since(start.time) <= OVERLAP_MAX;
+        let is_after_target = match target {
+            Target::Latest => false,
+            Target::Revision(revision) => start.revision > revision,
+            Target::Time(time) => start.time > time,
+        };
+        match (at > 0 && begins_era, is_after_target) {
+            (true, true) => end = end.min(at),
+            (true, false) if at < end => first = at,
+            _ => {}
+        }
+        for position in catalog[id].positions() {
+            earlier.revision = earlier.revision.max(position.revision);
+            earlier.time = earlier.time.max(position.time);
+        }
+    }
+    let others = starts[..first].iter().chain(&starts[end..]);
+    others.map(|(_, id)| *id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Catalog, ChainId, Position, Target, other_eras};
+    use crate::{Chain, WallTime};
+
+    #[test]
+    fn history_gives_way_only_to_a_bumped_one_that_began_after_its_end() {
+        const BUMPED: i64 = 2_000_000_000;
+        let at = |seconds: u64| Target::Time(WallTime(seconds * 1000));
+        // Each chain is a list of bases, with their revisions and times in seconds.
+        let old = [(1, 0), (50, 100)];
+        let cases: [(&[(i64, u64)], Target, &[u64]); 7] = [
+            (&[(BUMPED, 200)], Target::Latest, &[0]),
+            (&[(BUMPED, 200)], at(200), &[0]),
+            (&[(BUMPED, 200)], at(199), &[1]),
+            (&[(BUMPED, 200)], Target::Revision(50), &[1]),
+            // A copy was restored while the original went on.
+            (&[(BUMPED, 90)], Target::Latest, &[]),
+            // The disks were lost, and an empty cluster was founded.
+            (&[(1, 200)], Target::Latest, &[]),
+            (&[(60, 200)], Target::Latest, &[]),
+        ];
+        for (new, target, dropped) in cases {
+            let mut catalog = Catalog::new();
+            for (random, bases) in (0..).zip([&old[..], new]) {
+                let bases = (1..)
+                    .zip(bases)
+                    .map(|(index, &(revision, seconds))| Position {
+                        index: kvorum_proto::ids::LogIndex(index),
+                        revision,
+                        time: WallTime(seconds * 1000),
+                        ..Position::default()
+                    });
+                let chain = Chain {
+                    bases: bases.collect(),
+                    ..Chain::default()
+                };
+                catalog.insert(
+                    ChainId {
+                        random,
+                        ..ChainId::default()
+                    },
+                    chain,
+                );
+            }
+            let found = Vec::from_iter(other_eras(&catalog, target).iter().map(|id| id.random));
+            assert_eq!(found, dropped, "{new:?} {target:?}");
+        }
+    }
+}

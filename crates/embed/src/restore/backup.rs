@@ -1,0 +1,149 @@
+//! A continuous backup as the source of a restore. The member exports a snapshot from it, as `etcdutl` would.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, ensure};
+use kvorum_backup::{Chain, Target, WallTime, restore, select_chains};
+use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, describe_key_path};
+use kvorum_config::Config;
+use kvorum_member::restore::RestoreId;
+use kvorum_storage::checkpoint::CheckpointDir;
+use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs, SyncMode};
+use tracing::{info, warn};
+
+use super::settings::RestoreRequest;
+use super::source::Source;
+
+pub(super) struct ContinuousBackup {
+    location: Location,
+    identity_file: PathBuf,
+    chain: String,
+    target: Target,
+    snapshot: PathBuf,
+    receipt: RestoreId,
+}
+
+impl ContinuousBackup {
+    pub(super) fn new(
+        request: &RestoreRequest,
+        config: &Config,
+        (scratch, receipt): (&Path, RestoreId),
+    ) -> anyhow::Result<Self> {
+        let location = match request.url() {
+            Some(url) => url
+                .parse()
+                .map_err(|error| anyhow!("invalid --kvorum-restore: {error}"))?,
+            None => Location::Folder(std::path::absolute(&config.kvorum_restore)?),
+        };
+        let target = match (request.time, config.kvorum_restore_to_revision) {
+            (Some(time), _) => Target::Time(WallTime(time.timestamp_millis().max(0) as u64)),
+            (None, 0) => Target::Latest,
+            (None, revision) => Target::Revision(revision),
+        };
+        Ok(Self {
+            location,
+            identity_file: config.kvorum_restore_identity.clone().into(),
+            chain: config.kvorum_restore_chain.clone(),
+            target,
+            snapshot: scratch.join("snapshot.db"),
+            receipt,
+        })
+    }
+
+    fn open(&self, identities: Identities) -> anyhow::Result<BackupReader<'static>> {
+        Ok(BackupReader::new(
+            Bucket::new(&self.location)?,
+            identities,
+            &drop,
+        )?)
+    }
+
+    /// Not read before it is needed: the private key should be deleted after a restore.
+    fn read_identities(&self) -> anyhow::Result<Identities> {
+        let (mut identities, path) = (Identities::default(), &self.identity_file);
+        if !path.as_os_str().is_empty() {
+            let added = std::fs::read(path).and_then(|content| identities.add(&content));
+            added.with_context(|| {
+                format!(
+                    "invalid --kvorum-restore-identity {}",
+                    describe_key_path(path)
+                )
+            })?;
+        }
+        Ok(identities)
+    }
+}
+
+impl Source for ContinuousBackup {
+    fn is_live(&self) -> bool {
+        true
+    }
+
+    fn fetch(&self) -> anyhow::Result<i64> {
+        let reader = self.open(self.read_identities()?)?;
+        let mut catalog = reader.list().context("cannot list the backup")?;
+        let positions = catalog.values().flat_map(Chain::positions);
+        let newest = positions.map(|it| it.revision).max().unwrap_or_default();
+        select_chains(&mut catalog, &self.chain, self.target, &reader).map_err(|problem| {
+            anyhow!("{problem}; find one with `etcdutl backup list`, and name it in --kvorum-restore-chain")
+        })?;
+        let state = self.snapshot.with_file_name("export");
+        DirBuilder::new()
+            .recursive(true)
+            .mode(DIRECTORY_MODE)
+            .create(&state)?;
+        let directory = CheckpointDir::new(OsVfs::new(SyncMode::Never), state.clone());
+        let restored = restore(&catalog, self.target, &reader, &directory).map_err(|error| {
+            anyhow!(
+                error
+                    .to_string()
+                    .replace("--identity", "--kvorum-restore-identity")
+            )
+        })?;
+        for failure in &restored.failures {
+            warn!(failure, "a part of the backup is unusable");
+        }
+        let unfinished = state.join("snapshot");
+        kvorum_snapshot::save(&restored.state, &unfinished, &self.snapshot, &mut |_, _| ())?;
+        info!(chain = %restored.chain, state = %restored.position, "exported a snapshot from the backup");
+        drop(restored);
+        std::fs::remove_dir_all(state)?;
+        Ok(newest)
+    }
+
+    fn snapshot_path(&self) -> &Path {
+        &self.snapshot
+    }
+
+    fn has_receipt(&self) -> anyhow::Result<bool> {
+        let reader = self.open(Identities::default())?;
+        if reader
+            .has_receipt(&self.receipt.to_string())
+            .context("cannot read the backup")?
+        {
+            return Ok(true);
+        }
+        // The export comes only after all members have stopped, which is too late for a typing error to show.
+        self.read_identities()?;
+        let catalog = reader.list().context("cannot list the backup")?;
+        ensure!(
+            !catalog.is_empty(),
+            "there is no backup; use the URL of the members' --kvorum-backup-url"
+        );
+        Ok(false)
+    }
+
+    fn check_receipt_access(&self) -> anyhow::Result<()> {
+        Ok(self
+            .open(Identities::default())?
+            .leave_receipt(&format!("{}.begun", self.receipt))?)
+    }
+
+    fn leave_receipt(&self) -> anyhow::Result<()> {
+        Ok(self
+            .open(Identities::default())?
+            .leave_receipt(&self.receipt.to_string())?)
+    }
+}

@@ -1,0 +1,294 @@
+//! Carries out the decisions of [`kvorum_member::restore`], before the member starts.
+
+#[cfg(feature = "backup")]
+mod backup;
+mod file;
+mod settings;
+mod source;
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context as _, ensure};
+use kvorum_config::Config;
+use kvorum_member::cluster::ClusterMember;
+use kvorum_member::cluster::identity::cluster_id;
+use kvorum_member::recovery::revision_after_recovery;
+use kvorum_member::restore::{
+    Agreement, PendingRestore, Proposal, RestoreFiles, RestoreRecord, RestoreReport,
+    RestoreSettings, RestoreStage, RestoreStep, Restorer,
+};
+use kvorum_runtime::WaitLog;
+use kvorum_runtime::bootstrap::{self, StartContext};
+use kvorum_runtime::peer::restore::{RestoringPort, fetch_reports};
+use kvorum_storage::bolt::BoltReader;
+use kvorum_storage::vfs::{OpenMode, OsFile, OsVfs, Vfs as _};
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+pub use settings::RestoreRequest;
+use source::Source;
+
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+const AGAIN: &str = "to restore it again, add --kvorum-restore-until with a time in the near future, on all members";
+
+/// Completes or cancels an interrupted restore, and carries out the one that the settings ask for. Blocks until the
+/// other members are ready for it. The data directory must be locked.
+pub(crate) fn restore_if_requested(
+    config: &Config,
+    context: &StartContext<'_>,
+) -> anyhow::Result<()> {
+    let files = RestoreFiles(bootstrap::history_files(config));
+    let request = RestoreRequest::from_config(config)?;
+    let mut record = match files.load() {
+        Err(error) if request.is_none() => {
+            warn!(%error, "ignoring the record of earlier restores");
+            return Ok(());
+        }
+        loaded => {
+            loaded.context("cannot tell whether --kvorum-restore has been used; remove it")?
+        }
+    };
+    install(&files, &mut record)?;
+    let pending = record.pending.as_ref().map(|it| it.id);
+    if pending.is_none() || pending != request.as_ref().map(|it| it.id) {
+        if pending.is_some() {
+            warn!("canceled an unfinished restore, because the settings no longer ask for it");
+        }
+        files
+            .cancel(&mut record)
+            .context("cannot remove the files of a restore")?;
+    }
+    match request {
+        Some(request) if record.find_finished(request.id).is_none() => {
+            Restore::new(config, context, request, files, record)?.run(context)
+        }
+        Some(_) => {
+            warn!(
+                "ignoring --kvorum-restore, because it has been used; remove the setting; {AGAIN}"
+            );
+            Ok(())
+        }
+        None => Ok(()),
+    }
+}
+
+fn install(files: &RestoreFiles<OsVfs>, record: &mut RestoreRecord) -> anyhow::Result<()> {
+    let installed = files.install(record);
+    if let Some(archives) = installed.context("cannot put the restored data in place")? {
+        log_archives(&archives);
+        warn!("restored this member's data; remove --kvorum-restore once the cluster is healthy");
+    }
+    Ok(())
+}
+
+fn log_archives(archives: &[PathBuf]) {
+    if !archives.is_empty() {
+        warn!(directories = ?archives, "moved the old data aside; delete it once the cluster is healthy");
+    }
+}
+
+/// A restore that this member has not finished.
+struct Restore {
+    request: RestoreRequest,
+    source: Box<dyn Source>,
+    settings: RestoreSettings,
+    files: RestoreFiles<OsVfs>,
+    record: RestoreRecord,
+    report: watch::Sender<RestoreReport>,
+}
+
+impl Restore {
+    fn new(
+        config: &Config,
+        context: &StartContext<'_>,
+        request: RestoreRequest,
+        files: RestoreFiles<OsVfs>,
+        record: RestoreRecord,
+    ) -> anyhow::Result<Self> {
+        let config = &context
+            .runtime
+            .block_on(bootstrap::with_srv_members(config))?;
+        let source = request.source(config, &files.scratch())?;
+        let settings = RestoreSettings {
+            id: request.id,
+            name: config.name.clone(),
+            founders: settings::founders(config)?,
+            peer_urls: bootstrap::configured_peer_urls(config),
+            is_source_live: source.is_live(),
+        };
+        let report = watch::Sender::new(RestoreReport {
+            restoring: Some(config.name.clone()),
+            record: record.clone(),
+            ..RestoreReport::default()
+        });
+        Ok(Self {
+            request,
+            source,
+            settings,
+            files,
+            record,
+            report,
+        })
+    }
+
+    fn run(mut self, context: &StartContext<'_>) -> anyhow::Result<()> {
+        let port = (context.serve_peer_ports)(Arc::new(RestoringPort(self.report.subscribe())));
+        let outcome = self.take_steps(context);
+        context.runtime.block_on(port.shutdown());
+        outcome.context("cannot restore from --kvorum-restore")
+    }
+
+    fn take_steps(&mut self, context: &StartContext<'_>) -> anyhow::Result<()> {
+        let pending = self.record.pending.clone();
+        if let Some((agreement, _)) = pending.as_ref().and_then(|it| it.progress.as_ref()) {
+            return self.replace_data(agreement);
+        }
+        let (settings, former) = (self.settings.clone(), self.files.inspect());
+        let mut restorer = Restorer::new(settings, former, pending.map(|it| it.proposal));
+        let mut log = WaitLog::new("waiting to restore the cluster");
+        loop {
+            let answers = fetch_reports(context.dialer, restorer.peer_urls());
+            match restorer.next_step(&context.runtime.block_on(answers)) {
+                RestoreStep::Wait(reason) => {
+                    log.report(reason);
+                    std::thread::sleep(RETRY_DELAY);
+                }
+                RestoreStep::LookForReceipt => restorer.on_receipt(self.look_for_receipt()?),
+                RestoreStep::Propose => restorer.on_proposed(self.propose()?),
+                RestoreStep::Restore(agreement) => return self.replace_data(&agreement),
+                RestoreStep::Skip(agreement) => {
+                    warn!(
+                        "ignoring --kvorum-restore, because it has been used or has expired; remove the setting; {AGAIN}"
+                    );
+                    return Ok(self
+                        .files
+                        .skip(&mut self.record, self.request.id, agreement)?);
+                }
+                RestoreStep::Rejoin(agreement) => {
+                    warn!(
+                        "the other members have restored the cluster; this one joins it as a new member"
+                    );
+                    log_archives(&self.files.set_aside(&agreement)?);
+                    return Ok(self.files.skip(
+                        &mut self.record,
+                        self.request.id,
+                        Some(agreement),
+                    )?);
+                }
+            }
+        }
+    }
+
+    /// Explains why the settings cannot be used any more. If they can, checks that a receipt can be left.
+    fn look_for_receipt(&self) -> anyhow::Result<Option<String>> {
+        if self.request.has_expired() {
+            return Ok(Some(format!("--kvorum-restore-until has passed; {AGAIN}")));
+        }
+        if self.source.has_receipt()? {
+            return Ok(Some(format!(
+                "--kvorum-restore has been used before, and would now bring back an old state; mount the \
+                 volumes, or restore a newer backup; {AGAIN}"
+            )));
+        }
+        match self.source.check_receipt_access() {
+            Err(error) if !self.request.expires() => Err(error.context(format!(
+                "cannot leave a receipt with the backup, which would keep it from being restored again after \
+                 a loss of disks; let the member write there, or add --kvorum-restore-until={} on all members",
+                settings::suggested_deadline()
+            ))),
+            _ => Ok(None),
+        }
+    }
+
+    fn propose(&mut self) -> anyhow::Result<Proposal> {
+        // Peers must not agree with a proposal whose snapshot is about to be replaced.
+        self.files.cancel(&mut self.record)?;
+        self.publish();
+        let newest_in_backup = self.source.fetch()?;
+        let (checksum, snapshot) = self.open_snapshot()?;
+        let snapshot_revision = kvorum_snapshot::newest_revision(&snapshot, &mut |_, _| ())?;
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let proposal = Proposal {
+            cluster: cluster_id(self.settings.founders.iter().map(ClusterMember::id)).0,
+            checksum,
+            snapshot_revision,
+            revision_min: revision_after_recovery(snapshot_revision.max(newest_in_backup), now),
+            nonce: fastrand::u64(..),
+        };
+        self.record.pending = Some(PendingRestore {
+            id: self.request.id,
+            proposal: proposal.clone(),
+            progress: None,
+        });
+        self.files.save(&self.record)?;
+        self.publish();
+        info!(
+            revision = snapshot_revision,
+            sha256 = proposal.checksum,
+            "the snapshot is ready to be restored"
+        );
+        Ok(proposal)
+    }
+
+    fn open_snapshot(&self) -> anyhow::Result<(String, BoltReader<OsFile>)> {
+        let path = self.source.snapshot_path();
+        let context = || path.display().to_string();
+        let checksum =
+            kvorum_snapshot::verify_checksum(path, &mut |_, _| ()).with_context(context)?;
+        let file = OsVfs::default()
+            .open(path, OpenMode::Read)
+            .with_context(context)?;
+        let snapshot = BoltReader::open(file);
+        let snapshot = snapshot.with_context(|| format!("{}: invalid database", path.display()))?;
+        if !checksum.is_appended {
+            warn!(path = %path.display(), "the snapshot has no checksum, so damage may go unnoticed");
+        }
+        let digits = checksum.bytes.iter().fold(String::new(), |mut text, byte| {
+            let _ = write!(text, "{byte:02x}");
+            text
+        });
+        Ok((digits, snapshot))
+    }
+
+    fn replace_data(&mut self, agreement: &Agreement) -> anyhow::Result<()> {
+        self.files
+            .advance(&mut self.record, agreement, RestoreStage::Agreed)?;
+        self.publish();
+        info!(
+            revision = agreement.revision,
+            "all members have the same snapshot; restoring it"
+        );
+        let (checksum, snapshot) = self.open_snapshot()?;
+        let (path, founders) = (self.source.snapshot_path(), &self.settings.founders);
+        let proposed = self.record.pending.as_ref().map(|it| &it.proposal);
+        let own = founders.iter().find(|it| it.name == self.settings.name);
+        let cluster = cluster_id(founders.iter().map(ClusterMember::id)).0;
+        let own = own.filter(|_| proposed.is_some_and(|it| it.cluster == cluster));
+        let own =
+            own.context("--initial-cluster has changed since the members agreed; change it back")?;
+        ensure!(
+            proposed.is_some_and(|it| it.checksum == checksum),
+            "{} has changed since the members agreed on it; put the same snapshot back",
+            path.display()
+        );
+        self.files
+            .stage(&self.record, (path, snapshot), (founders, own.id()))?;
+        match self.source.leave_receipt() {
+            Err(error) if !self.request.expires() => {
+                return Err(error.context("cannot leave a receipt"));
+            }
+            _ => self
+                .files
+                .advance(&mut self.record, agreement, RestoreStage::Staged)?,
+        }
+        install(&self.files, &mut self.record)
+    }
+
+    fn publish(&self) {
+        self.report
+            .send_modify(|it| it.record = self.record.clone());
+    }
+}

@@ -1,0 +1,20 @@
+//! What a restore needs from a snapshot file or a continuous backup.
+
+use std::path::Path;
+
+pub(super) trait Source {
+    /// Whether it changes for as long as the old cluster runs.
+    fn is_live(&self) -> bool;
+
+    /// Makes the snapshot available. Returns the newest revision that the source knows beyond it, or 0.
+    fn fetch(&self) -> anyhow::Result<i64>;
+
+    fn snapshot_path(&self) -> &Path;
+
+    /// Whether this member has restored from here with the same settings. Fails if the source is unusable.
+    fn has_receipt(&self) -> anyhow::Result<bool>;
+
+    fn check_receipt_access(&self) -> anyhow::Result<()>;
+
+    fn leave_receipt(&self) -> anyhow::Result<()>;
+}

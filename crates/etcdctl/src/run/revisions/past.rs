@@ -1,0 +1,139 @@
+//! Opens an earlier state: of this cluster, of another, or in a snapshot or backup.
+
+use std::sync::Arc;
+
+use chrono::{DateTime, FixedOffset};
+use kvorum_cli::{CommandError, ParsedArgs};
+use kvorum_client::{Client, Error, KeyRange, RangeAt, RangeSource};
+use kvorum_etcdutl::{SavedKeys, SavedMoment};
+use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
+
+use crate::failure::from_client_error;
+use crate::run::insight::revision_at;
+use crate::run::moments::{parse_revision, parse_typed_time};
+use crate::settings::{GlobalSettings, endpoints_in_flag};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Moment {
+    Latest,
+    Revision(i64),
+    Time(DateTime<FixedOffset>),
+}
+
+impl Moment {
+    /// Reads a revision, or else a time.
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, CommandError> {
+        // Every time has a space or a colon in it, begins with `@`, or is a date or a word of its own.
+        let word = text.trim_ascii();
+        let is_time = word.iter().any(|it| b" :@/".contains(it))
+            || word.iter().skip(1).any(|it| *it == b'-')
+            || [&b"now"[..], b"yesterday"].contains(&&word.to_ascii_lowercase()[..])
+            || word.ends_with(b"ago");
+        match is_time {
+            true => parse_typed_time(text).map(Self::Time),
+            false => parse_revision(text).map(Self::Revision),
+        }
+    }
+}
+
+/// Where the earlier state is.
+pub(crate) enum Past {
+    OwnCluster,
+    OtherCluster(Vec<String>),
+    /// The command line has `--from`, `--identity` and `--chain`.
+    Saved(Box<ParsedArgs>),
+}
+
+struct SavedRange(SavedKeys);
+
+impl RangeSource for SavedRange {
+    fn range(&self, request: &RangeRequest) -> Result<RangeResponse, String> {
+        self.0.range(request)
+    }
+}
+
+impl Past {
+    pub(crate) fn from_flags(line: &ParsedArgs) -> Result<Self, CommandError> {
+        let refuse = |text| Err(CommandError::bad_arguments(text));
+        match (line.is_flag_set("from"), line.is_flag_set("from-endpoints")) {
+            (true, true) => refuse("give either --from or --from-endpoints"),
+            (true, false) if line.bytes_flag("from").is_empty() => refuse("--from is empty"),
+            (true, false) => Ok(Self::Saved(Box::new(line.clone()))),
+            (false, _) if line.is_flag_set("identity") || line.is_flag_set("chain") => {
+                refuse("--identity and --chain need --from")
+            }
+            (false, true) => match endpoints_in_flag(line, "from-endpoints") {
+                endpoints if endpoints.iter().all(String::is_empty) => {
+                    refuse("--from-endpoints is empty")
+                }
+                endpoints => Ok(Self::OtherCluster(endpoints)),
+            },
+            (false, false) => Ok(Self::OwnCluster),
+        }
+    }
+
+    pub(crate) fn is_own_cluster(&self) -> bool {
+        matches!(self, Self::OwnCluster)
+    }
+
+    /// Ranges of the own cluster must share `own`, which tells a diff that equal revisions mean equal values.
+    pub(crate) async fn open(
+        &self,
+        settings: &GlobalSettings,
+        own: Option<&Client>,
+        range: &KeyRange,
+        moment: Moment,
+    ) -> Result<RangeAt, CommandError> {
+        let (settings, client) = match self {
+            Self::Saved(line) => return open_saved(line, range, moment).await,
+            Self::OwnCluster => (settings.clone(), own.cloned()),
+            Self::OtherCluster(endpoints) => (settings.for_endpoints(endpoints.clone()), None),
+        };
+        let client = match client {
+            Some(client) => client,
+            None => settings.connect_with_response_timeout().await?,
+        };
+        let revision = match moment {
+            Moment::Latest => 0,
+            Moment::Revision(revision) => revision,
+            Moment::Time(time) => revision_at(&settings, time).await?,
+        };
+        let opened = RangeAt::open(&client, range.clone(), revision).await;
+        opened.map_err(|error| explain(error, revision))
+    }
+}
+
+async fn open_saved(
+    line: &ParsedArgs,
+    range: &KeyRange,
+    moment: Moment,
+) -> Result<RangeAt, CommandError> {
+    let (saved_moment, revision) = match moment {
+        Moment::Latest => (SavedMoment::Latest, 0),
+        Moment::Revision(revision) => (SavedMoment::Revision(revision), revision),
+        Moment::Time(time) => (SavedMoment::Time(time), 0),
+    };
+    let line = line.clone();
+    let loading = tokio::task::spawn_blocking(move || {
+        SavedKeys::load(&line.bytes_flag("from"), saved_moment, &line)
+    });
+    let keys = loading
+        .await
+        .map_err(|error| CommandError::error(error.to_string()))??;
+    let opened = RangeAt::of_source(Arc::new(SavedRange(keys)), range.clone(), revision).await;
+    opened.map_err(from_client_error)
+}
+
+pub(super) fn explain(error: Error, revision: i64) -> CommandError {
+    match error.status().map(|status| status.message.as_str()) {
+        Some("etcdserver: mvcc: required revision has been compacted") => {
+            CommandError::error(format!(
+                "revision {revision} has been compacted\nUse a later one, or name a snapshot or backup in --from."
+            ))
+        }
+        Some("etcdserver: mvcc: required revision is a future revision") => {
+            CommandError::error(format!("revision {revision} does not exist yet"))
+        }
+        _ => from_client_error(error),
+    }
+}

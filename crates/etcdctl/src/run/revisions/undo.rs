@@ -1,0 +1,266 @@
+//! The `undo` command.
+
+use kvorum_cli::failure::INTERRUPTED;
+use kvorum_cli::{CommandError, ParsedArgs};
+use kvorum_client::{Code, KeyRange, RangeAt, UndoError, UndoOptions, UndoPlan};
+use sha2::{Digest as _, Sha256};
+
+use super::past::{Moment, Past, explain};
+use super::selection::selected_keys;
+use crate::failure::from_client_error;
+use crate::output::changes::{UndoPrinter, count_keys};
+use crate::run::moments::{parse_revision, parse_typed_time};
+use crate::run::session::ShutdownSignal;
+use crate::run::{if_lock, load_settings};
+use crate::settings::GlobalSettings;
+
+const PLAN_AGAIN: &str =
+    "One more transaction may have been applied.\nRun it without --confirm for a new plan.";
+
+/// The changes to revert.
+#[derive(Clone, Copy)]
+enum Changes {
+    After(Moment),
+    Of(i64),
+}
+
+/// The value of `--confirm`.
+struct Confirmation {
+    revision: i64,
+    /// Ties it to the keys and revisions of its plan. Scripts may leave it out.
+    check: Option<String>,
+}
+
+/// The validated arguments.
+struct UndoArguments {
+    range: KeyRange,
+    past: Past,
+    changes: Changes,
+    confirmation: Option<Confirmation>,
+    allows_batches: bool,
+    options: UndoOptions,
+}
+
+impl UndoArguments {
+    fn parse(line: &ParsedArgs) -> Result<Self, CommandError> {
+        if line.arguments.len() > 1 {
+            return refuse(
+                "undo takes at most one key, as in `undo /app/db --to 9119`; a time with spaces needs quotes",
+            );
+        }
+        let past = Past::from_flags(line)?;
+        let changes = parse_changes(line, &past)?;
+        let range = match (
+            selected_keys(line, line.arguments.first())?,
+            line.bool_flag("all"),
+        ) {
+            (Some(range), false) => range,
+            (None, true) => KeyRange::prefix(""),
+            (Some(_), true) => return refuse("--all cannot be combined with --prefix or --only"),
+            (None, false) => return refuse("undo needs a non-empty --prefix, or --only or --all"),
+        };
+        let mut options = UndoOptions::default();
+        options.drop_leases = line.bool_flag("drop-leases");
+        options.only_deletes = line.bool_flag("deletes");
+        options.txn_ops_max = match line.uint_flag("max-txn-ops") {
+            0 => return refuse("--max-txn-ops must be at least 1"),
+            limit => limit as usize,
+        };
+        let confirmation = line
+            .is_flag_set("confirm")
+            .then(|| parse_confirmation(line.bytes_flag("confirm").trim_ascii()));
+        Ok(Self {
+            range,
+            past,
+            changes,
+            confirmation: confirmation.transpose()?,
+            allows_batches: line.bool_flag("batches"),
+            options,
+        })
+    }
+
+    fn check_digits(&self, old: &RangeAt, new: &RangeAt) -> String {
+        let UndoOptions {
+            drop_leases,
+            only_deletes,
+            ..
+        } = self.options;
+        let (range, is_own) = (&self.range, self.past.is_own_cluster());
+        let plan = (
+            &range.key,
+            &range.range_end,
+            old.revision(),
+            new.revision(),
+            is_own,
+            drop_leases,
+            only_deletes,
+        );
+        let hash = Sha256::digest(format!("{plan:?}"));
+        format!("{:02x}{:02x}", hash[0], hash[1])
+    }
+}
+
+fn parse_changes(line: &ParsedArgs, past: &Past) -> Result<Changes, CommandError> {
+    let value = |flag| line.is_flag_set(flag).then(|| line.bytes_flag(flag));
+    // The plan for a time says to add the revision that it has found.
+    let to = match (value("to"), value("to-time")) {
+        (Some(to), _) => Some(Moment::parse(&to)?),
+        (None, time) => time
+            .map(|it| parse_typed_time(&it).map(Moment::Time))
+            .transpose()?,
+    };
+    let revision = value("revision")
+        .or(value("rev"))
+        .map(|it| parse_revision(&it));
+    let moment = match (to, revision.transpose()?, past) {
+        (Some(_), Some(_), _) | (_, Some(_), Past::OtherCluster(_)) => {
+            return refuse("--revision cannot be combined with --to or --from-endpoints");
+        }
+        (None, Some(1), _) => return refuse("revision 1 is the empty store; it changed nothing"),
+        (None, Some(revision), _) => return Ok(Changes::Of(revision)),
+        (None, None, Past::OwnCluster) => return refuse("undo needs --to, --revision or --from"),
+        (to, None, _) => to.unwrap_or(Moment::Latest),
+    };
+    // A backup changes too: its leases expire, which would turn a skipped key into a deleted one. And so does "1h ago".
+    if line.is_flag_set("confirm") && !matches!(moment, Moment::Revision(_)) {
+        return refuse("with a time or a backup, --confirm needs the --to of the plan");
+    }
+    Ok(Changes::After(moment))
+}
+
+fn parse_confirmation(text: &[u8]) -> Result<Confirmation, CommandError> {
+    let dash = text.iter().rposition(|it| *it == b'-').filter(|at| *at > 0);
+    Ok(Confirmation {
+        revision: parse_revision(&text[..dash.unwrap_or(text.len())])?,
+        check: dash.map(|at| String::from_utf8_lossy(&text[at + 1..]).to_lowercase()),
+    })
+}
+
+pub(crate) async fn undo(mut line: ParsedArgs) -> Result<(), CommandError> {
+    // Parsed before the environment is read, so that no variable can confirm or widen an undo.
+    let mut arguments = UndoArguments::parse(&line)?;
+    if arguments.confirmation.is_some() {
+        if_lock::refuse_guard("undo")?;
+    }
+    let settings = load_settings(&mut line).await?;
+    if line.int_flag("max-request-bytes") > 0 {
+        arguments.options.request_bytes_max = settings.config().request_bytes_max;
+    }
+    let mut printer = UndoPrinter::new(settings.printer)?;
+    let (old, new, base) = open_ranges(&settings, &arguments).await?;
+    let check = arguments.check_digits(&old, &new);
+    if arguments
+        .confirmation
+        .as_ref()
+        .is_some_and(|it| it.check.as_ref().is_some_and(|it| *it != check))
+    {
+        return refuse(
+            "--confirm belongs to a plan with other keys or flags; run without it for a new plan",
+        );
+    }
+    match (arguments.changes, &arguments.past) {
+        (Changes::After(Moment::Revision(to)), Past::OwnCluster) => {
+            printer.kept_revision = Some(to)
+        }
+        (Changes::After(_), _) => printer.found_revision = Some(old.revision()),
+        (Changes::Of(_), _) => {}
+    }
+    let base_revision = base.revision();
+    let report = |key: &[u8], action| printer.print_key(key, action);
+    let plan = UndoPlan::prepare(old, new, base, arguments.options, report).await;
+    let mut plan = plan.map_err(from_undo_error)?;
+    if arguments.confirmation.is_none() {
+        printer.finish_preview(&plan, base_revision, &check);
+        return Ok(());
+    }
+    let applied = apply_until_interrupted(&mut plan, arguments.allows_batches).await;
+    printer.finish_undo(&plan, base_revision, applied.as_ref().ok().copied());
+    applied.map(drop)
+}
+
+async fn apply_until_interrupted(
+    plan: &mut UndoPlan,
+    allows_batches: bool,
+) -> Result<i64, CommandError> {
+    let mut stop = ShutdownSignal::new()?;
+    let applying = async {
+        match allows_batches {
+            true => plan.apply_in_batches().await,
+            false => plan.apply().await,
+        }
+    };
+    let (mut failure, advice) = tokio::select! {
+        applied = applying => match applied {
+            Ok(revision) => return Ok(revision),
+            Err(error) => {
+                let advice = advice_after(&error);
+                (from_undo_error(error), advice)
+            }
+        },
+        () = stop.wait_for_signal() => (CommandError::new(INTERRUPTED, "interrupted"), PLAN_AGAIN),
+    };
+    failure.text += &format!("\nWrote {}. {advice}", count_keys(plan.keys_written()));
+    Err(failure)
+}
+
+/// Opens the old side, the new side and the base of a plan.
+async fn open_ranges(
+    settings: &GlobalSettings,
+    arguments: &UndoArguments,
+) -> Result<(RangeAt, RangeAt, RangeAt), CommandError> {
+    let (range, past) = (&arguments.range, &arguments.past);
+    let client = settings.connect_with_response_timeout().await?;
+    // The base comes last: loading a backup may outlast a compaction.
+    let (old, new) = match arguments.changes {
+        Changes::After(moment) => (
+            past.open(settings, Some(&client), range, moment).await?,
+            None,
+        ),
+        Changes::Of(revision) => {
+            let new = past
+                .open(settings, Some(&client), range, Moment::Revision(revision))
+                .await?;
+            let old = new.at(revision - 1).await;
+            (
+                old.map_err(|error| explain(error, revision - 1))?,
+                Some(new),
+            )
+        }
+    };
+    let confirmed = arguments.confirmation.as_ref();
+    let confirmed = confirmed.map_or(Moment::Latest, |it| Moment::Revision(it.revision));
+    let base = Past::OwnCluster
+        .open(settings, Some(&client), range, confirmed)
+        .await?;
+    let new = new.unwrap_or_else(|| base.clone());
+    if past.is_own_cluster() && old.revision().max(new.revision()) > base.revision() {
+        return refuse("--confirm must not be less than --to or --revision");
+    }
+    Ok((old, new, base))
+}
+
+fn from_undo_error(error: UndoError) -> CommandError {
+    match error {
+        UndoError::Client(error) => from_client_error(error),
+        error => CommandError::error(error.to_string()),
+    }
+}
+
+fn advice_after(error: &UndoError) -> &'static str {
+    const INVALID_ARGUMENT: Code = Code(3);
+    match error {
+        UndoError::NeedsBatches => "Add --batches, which is not atomic.",
+        UndoError::Client(error) => match error.status().map(|status| status.code) {
+            Some(Code::PERMISSION_DENIED) => "An undo needs read and write permission.",
+            Some(INVALID_ARGUMENT | Code::RESOURCE_EXHAUSTED) => {
+                "Check the quota, and that --max-txn-ops and\n--max-request-bytes match the server's."
+            }
+            _ => PLAN_AGAIN,
+        },
+        _ => "Run it without --confirm for a new plan.",
+    }
+}
+
+fn refuse<T>(message: &str) -> Result<T, CommandError> {
+    Err(CommandError::bad_arguments(message))
+}

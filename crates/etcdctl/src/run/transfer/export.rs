@@ -1,0 +1,51 @@
+//! The `export` command.
+
+use kvorum_cli::{CommandError, ParsedArgs, print_stderr, print_text};
+use kvorum_client::KeyRange;
+
+use super::line;
+use crate::failure::from_client_error;
+use crate::output::changes::count_keys;
+use crate::run::load_settings;
+use crate::run::revisions::{Moment, Past};
+
+pub(crate) async fn export(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let range = match line.arguments.as_slice() {
+        [prefix] => KeyRange::prefix(prefix.clone()),
+        _ => {
+            return Err(CommandError::bad_arguments(
+                "export needs one prefix, as in `export /app/`; '' selects all keys",
+            ));
+        }
+    };
+    let past = Past::from_flags(&line)?;
+    let moment = match line.is_flag_set("at") {
+        true => Moment::parse(&line.bytes_flag("at"))?,
+        false => Moment::Latest,
+    };
+    let settings = load_settings(&mut line).await?;
+    let keys = past.open(&settings, None, &range, moment).await?;
+    let (revision, mut pages, mut count) = (keys.revision(), keys.into_pages(), 0);
+    loop {
+        match pages.next().await {
+            Ok(Some(page)) => {
+                count += page.len();
+                print_text(&page.iter().map(line::encode).collect::<String>());
+            }
+            Ok(None) => break,
+            Err(error) => {
+                let mut failure = from_client_error(error);
+                failure.text += &format!(
+                    "\nThe export is incomplete: it ends after {}.",
+                    count_keys(count)
+                );
+                return Err(failure);
+            }
+        }
+    }
+    print_stderr(&format!(
+        "Exported {} at revision {revision}.",
+        count_keys(count)
+    ));
+    Ok(())
+}

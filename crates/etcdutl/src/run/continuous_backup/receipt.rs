@@ -1,0 +1,42 @@
+//! The receipt that keeps the Helm chart from restoring one backup twice. The server leaves its own.
+
+use kvorum_backup_store::{BackupReader, Identities};
+use kvorum_cli::CommandError;
+use kvorum_member::restore::RestoreId;
+
+use super::open::open_backup;
+
+/// The place in a backup where a restore is recorded. Its methods block.
+pub struct RestoreReceipt {
+    reader: BackupReader<'static>,
+    name: String,
+}
+
+impl RestoreReceipt {
+    /// `settings` identify the restore and its cluster.
+    ///
+    /// # Errors
+    /// The URL is invalid.
+    pub fn open(url: &[u8], settings: &[Vec<u8>]) -> Result<Self, CommandError> {
+        Ok(Self {
+            reader: open_backup(url, Identities::default(), &drop)?,
+            name: RestoreId::of(settings.iter().map(Vec::as_slice)).to_string(),
+        })
+    }
+
+    /// Whether this restore has been carried out.
+    ///
+    /// # Errors
+    /// The backup cannot be read.
+    pub fn exists(&self) -> std::io::Result<bool> {
+        self.reader.has_receipt(&self.name)
+    }
+
+    /// Records the restore.
+    ///
+    /// # Errors
+    /// The backup cannot be written.
+    pub fn leave(&self) -> std::io::Result<()> {
+        self.reader.leave_receipt(&self.name)
+    }
+}

@@ -1,0 +1,95 @@
+//! Says what to do with the files that a run has written.
+
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+
+use kvorum_cli::input;
+
+use super::environment::shell_word;
+use super::hosts::Member;
+
+pub(super) const MEMBER_SETTINGS: &str = "kvorum.env";
+pub(super) const CLIENT_SETTINGS: &str = "etcdctl.env";
+
+/// Each member comes with its directory. Without `installed`, the members run where their files are.
+pub(super) fn start(members: &[(&Member, PathBuf)], installed: Option<&Path>) -> String {
+    let lines = |line: &dyn Fn(&Member, &Path) -> String| -> String {
+        members
+            .iter()
+            .map(|(member, directory)| format!("  {}\n", line(member, directory)))
+            .collect()
+    };
+    let Some(installed) = installed.map(shown) else {
+        let starts = lines(&|member, directory| {
+            let settings = shown(directory.join(MEMBER_SETTINGS));
+            format!("(set -a; . {settings}; exec etcd) 2> {}.log &", member.name)
+        });
+        return format!("Start on this machine:\n{starts}");
+    };
+    let copies = lines(&|member, directory| {
+        format!("{} -> {}:{installed}", shown(directory), member.host())
+    });
+    format!(
+        "Copy each directory to its host:\n{copies}\nRun there, as root:\n  \
+         chown -R kvorum: {installed} &&\n    \
+         cp -b {installed}/{MEMBER_SETTINGS} /etc/default/kvorum &&\n    \
+         systemctl enable --now --no-block kvorum\n\
+         Or, without the package:\n  (set -a; . {installed}/{MEMBER_SETTINGS}; exec etcd)\n\
+         For etcdctl on that host:\n  . {installed}/{CLIENT_SETTINGS}\n"
+    )
+}
+
+pub(super) fn add(member: &Member, start: &str, adds_itself: bool) -> String {
+    let client_url = member.url(member.client_port);
+    let clients = format!("Then add {client_url} to the endpoints of your clients.\n");
+    if adds_itself {
+        return format!(
+            "{start}\nIt joins the running cluster by itself. To wait for that:\n  etcdctl status --wait\n{clients}"
+        );
+    }
+    let promotion = match member.is_replica {
+        true => String::new(),
+        false => format!(
+            "When it has caught up, give it a vote:\n  etcdctl member promote {}\n",
+            member.name
+        ),
+    };
+    format!(
+        "Announce the member:\n  etcdctl member add {} --learner --peer-urls {}\n\n{start}\n{promotion}{clients}",
+        member.name,
+        shown(member.url(member.peer_port)),
+    )
+}
+
+pub(super) fn remove(name: &str, archive: &Path) -> String {
+    format!(
+        "Remove the member. It then stops by itself:\n  etcdctl member remove {name}\n\
+         Disable its service, and take it out of the endpoints of your clients.\n\
+         Its certificates stay valid, so delete them on its host and in {}.\n",
+        shown(archive)
+    )
+}
+
+pub(super) const UPDATED: &str = "\
+The lists of members in all kvorum.env and etcdctl.env are up to date. No member
+needs a restart. Copy them to the hosts at your leisure, but before a restore.
+";
+
+pub(super) fn connect(name: &str, settings: &Path) -> String {
+    let connect = format!("Connect as the user {name}:\n  . {}\n", shown(settings));
+    if name == "root" {
+        return format!("{connect}  etcdctl status --wait\n  etcdctl dashboard\n");
+    }
+    format!(
+        "If users are enabled, create this one as root, with the keys that it may use:\n  \
+         etcdctl user add {name} --no-password\n  \
+         etcdctl role add {name}\n  \
+         etcdctl role grant-permission {name} readwrite --prefix /{name}/\n  \
+         etcdctl user grant-role {name} {name}\n{connect}"
+    )
+}
+
+/// Formats a word for a command that the user will paste.
+pub(super) fn shown(word: impl AsRef<OsStr>) -> String {
+    input::display_bytes(&shell_word(word))
+}

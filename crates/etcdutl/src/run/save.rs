@@ -1,0 +1,64 @@
+//! `snapshot save --data-dir`: takes a snapshot from the directory of a stopped member.
+
+use std::path::Path;
+
+use kvorum_cli::progress::{ProgressUnit, reporter};
+use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
+use kvorum_member::history::HistoryFiles;
+use kvorum_member::recovery::{RecoveryError, Survivor};
+use kvorum_storage::vfs::OsVfs;
+use kvorum_storage::wal;
+
+use crate::files;
+use crate::scratch::ScratchDirectory;
+
+/// Saves the whole log's state, as a recovery would keep it: a follower learns late which writes were acknowledged.
+pub(super) fn run_save(output: &Path, line: &ParsedArgs) -> Result<(), CommandError> {
+    let data = line.path_flag("data-dir");
+    files::require_exists(&data)?;
+    if !files::is_kvorum_data_dir(&data) && files::etcd_database_path(&data).exists() {
+        let problem =
+            "etcd wrote this directory; its member/snap/db is a snapshot without a checksum";
+        return Err(files::file_error(&data, &problem));
+    }
+    let member = data.join("member");
+    let _lock = files::lock_member_directory(&member)?;
+    let wal = Some(line.path_flag("wal-dir")).filter(|it| !it.as_os_str().is_empty());
+    let directories = HistoryFiles {
+        vfs: OsVfs::default(),
+        wal: wal.unwrap_or_else(|| member.join("wal")),
+        member,
+    };
+    if !wal::exists(&directories.vfs, &directories.wal)
+        .map_err(|error| files::error_with_causes(&error))?
+    {
+        return Err(files::file_error(
+            &directories.wal,
+            &"no write-ahead log; check --data-dir and --wal-dir",
+        ));
+    }
+    let log = wal::read(&directories.vfs, &directories.wal)
+        .map_err(|error| files::error_with_causes(&error))?;
+    let state = match Survivor::load(&directories, log) {
+        Err(RecoveryError::NoData) => {
+            return Err(files::file_error(
+                &data,
+                &"this member has no data; mount its volume",
+            ));
+        }
+        loaded => loaded
+            .map_err(|error| files::error_with_causes(&error))?
+            .into_state(),
+    };
+    let (scratch, path) = ScratchDirectory::beside(output)?;
+    let mut report = reporter("Writing the snapshot", ProgressUnit::Bytes);
+    kvorum_snapshot::save(&state, &scratch.path().join("snapshot"), &path, &mut report)
+        .map_err(|error| files::io_error("write", output, &error))?;
+    drop(report);
+    print_text(&format!(
+        "Snapshot saved at {}\nIt has revision {}. Other members may have later ones.\n",
+        input::display_path(output),
+        state.read_view().keys.current_revision()
+    ));
+    Ok(())
+}

@@ -1,0 +1,128 @@
+//! Finds out whether a file can be restored.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use kvorum_member::backend::import::{BackendImportError, KeyBucketReader};
+use kvorum_storage::bolt::{BoltReader, ReadAt};
+
+/// Database sizes are multiples of this, so a file's length shows whether a checksum is appended.
+const SECTOR_BYTES: u64 = 512;
+const READ_BYTES: usize = 1 << 20;
+/// The offset and bytes that mark a format, its name, and the program that unpacks it. A database begins with zeros.
+const ARCHIVES: [(usize, &[u8], &str, &str); 8] = [
+    (0, b"\x1f\x8b", "gzip", "gunzip"),
+    (0, b"\x28\xb5\x2f\xfd", "zstd", "unzstd"),
+    (0, b"\xfd7zXZ\0", "xz", "unxz"),
+    (0, b"BZh", "bzip2", "bunzip2"),
+    (0, b"\x04\x22\x4d\x18", "lz4", "unlz4"),
+    (0, b"PK\x03\x04", "zip", "unzip"),
+    (0, b"age-encryption.org/", "age", "age --decrypt"),
+    (257, b"ustar", "tar", "tar -xf"),
+];
+
+/// The SHA-256 of a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Checksum {
+    /// The computed value.
+    pub bytes: [u8; SHA256_OUTPUT_LEN],
+    /// Whether the file ends with it. A copy of `member/snap/db` does not.
+    pub is_appended: bool,
+}
+
+/// Reasons a file is no usable snapshot.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    /// The file cannot be read.
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    /// The file is compressed, encrypted or an archive.
+    #[error(
+        "invalid database: the file is packed with {format}; unpack it first, with `{program}`"
+    )]
+    Packed {
+        /// The name of its format.
+        format: &'static str,
+        /// The program that unpacks it.
+        program: &'static str,
+    },
+    /// The content has changed since it was saved.
+    #[error("the snapshot is damaged: its sha256 checksum does not match")]
+    Mismatch {
+        /// The checksum in the file.
+        expected: [u8; SHA256_OUTPUT_LEN],
+        /// That of its content.
+        found: [u8; SHA256_OUTPUT_LEN],
+    },
+}
+
+/// Recognizes the files that backup jobs make of a snapshot.
+///
+/// # Errors
+/// The file is one of them, or unreadable.
+pub fn check_format(path: &Path) -> Result<(), CheckError> {
+    let mut head = Vec::new();
+    File::open(path)?
+        .take(SECTOR_BYTES)
+        .read_to_end(&mut head)?;
+    let has_mark = |offset: usize, mark| head.get(offset..).is_some_and(|it| it.starts_with(mark));
+    match ARCHIVES.iter().find(|it| has_mark(it.0, it.1)) {
+        Some(&(_, _, format, program)) => Err(CheckError::Packed { format, program }),
+        None => Ok(()),
+    }
+}
+
+/// Hashes the database, and compares the result with the appended checksum if there is one.
+///
+/// # Errors
+/// See [`CheckError`].
+pub fn verify_checksum(
+    path: &Path,
+    report: &mut dyn FnMut(u64, u64),
+) -> Result<Checksum, CheckError> {
+    check_format(path)?;
+    let mut file = File::open(path)?;
+    let length = file.metadata()?.len();
+    let is_appended = length % SECTOR_BYTES == SHA256_OUTPUT_LEN as u64;
+    let total = length - u64::from(is_appended) * SHA256_OUTPUT_LEN as u64;
+    let (mut hash, mut buffer, mut done) = (Context::new(&SHA256), vec![0; READ_BYTES], 0);
+    while done < total {
+        let chunk = &mut buffer[..(total - done).min(READ_BYTES as u64) as usize];
+        file.read_exact(chunk)?;
+        hash.update(chunk);
+        done += chunk.len() as u64;
+        report(done, total);
+    }
+    let mut found = [0; SHA256_OUTPUT_LEN];
+    found.copy_from_slice(hash.finish().as_ref());
+    let mut expected = found;
+    if is_appended {
+        file.read_exact(&mut expected)?;
+    }
+    if expected != found {
+        return Err(CheckError::Mismatch { expected, found });
+    }
+    Ok(Checksum {
+        bytes: found,
+        is_appended,
+    })
+}
+
+/// The revision of the last change, or 0 without one. Reads all of them.
+///
+/// # Errors
+/// The database is damaged.
+pub fn newest_revision<S: ReadAt>(
+    file: &BoltReader<S>,
+    report: &mut dyn FnMut(u64, u64),
+) -> Result<i64, BackendImportError> {
+    let mut changes = KeyBucketReader::new(file)?;
+    let (mut newest, mut count) = (0, 0);
+    while let Some(change) = changes.next()? {
+        (newest, count) = (change.revision.main, count + 1);
+        report(count, 0);
+    }
+    Ok(newest)
+}

@@ -1,0 +1,9 @@
+//! The file of `snapshot save`: etcd's database, followed by its SHA-256.
+//!
+//! Long operations tell a `report` function how many bytes or records they have done, and of how many.
+
+mod check;
+mod write;
+
+pub use check::{CheckError, Checksum, check_format, newest_revision, verify_checksum};
+pub use write::{save, write};
