@@ -42,6 +42,7 @@ pages! {
     monitor_page_works: "monitor.md", shell_with_promtool;
     quotas_page_works: "quotas.md", shell_with_lab;
     replicas_page_works: "replicas.md", shell_with_lab;
+    sites_page_works: "sites.md", shell_with_lab;
     tls_page_works: "tls.md", shell_with_lab;
     troubleshoot_page_works: "troubleshoot.md", shell_with_lab;
     tune_page_works: "tune.md", shell_with_lab;
