@@ -34,6 +34,8 @@ struct TestClusterMember {
     name: String,
     /// Address of the host that the member runs on.
     host: String,
+    /// The name in its peer URL. A member with one listens for peers on all addresses.
+    host_name: Option<String>,
     client_port: u16,
     peer_port: u16,
     /// The member's own peer port, or that of a proxy in front of it.
@@ -64,7 +66,10 @@ pub struct TestCluster {
 impl TestClusterMember {
     fn peer_url(&self) -> String {
         let (scheme, port) = (self.peer_scheme, self.advertised_peer_port);
-        format!("{scheme}://{}:{port}", self.host)
+        format!(
+            "{scheme}://{}:{port}",
+            self.host_name.as_ref().unwrap_or(&self.host)
+        )
     }
 }
 
@@ -121,6 +126,7 @@ impl TestCluster {
             binary,
             name: format!("n{}", self.members_created),
             host: "127.0.0.1".to_owned(),
+            host_name: None,
             client_port: free_port(),
             peer_port,
             advertised_peer_port: peer_port,
@@ -254,6 +260,12 @@ impl TestCluster {
         self.reset_initial_cluster_flags();
     }
 
+    /// Puts a name into a member's peer URL. It needs a [host](Self::assign_network_namespaces) of its own.
+    pub fn set_host_name(&mut self, index: usize, name: &str) {
+        self.nodes[index].host_name = Some(name.to_owned());
+        self.reset_initial_cluster_flags();
+    }
+
     fn reset_initial_cluster_flags(&mut self) {
         let list = self.initial_cluster_flag();
         for node in &mut self.nodes {
@@ -283,6 +295,12 @@ impl TestCluster {
     /// Sets a command prefix for launching the member.
     pub fn set_wrapper_command(&mut self, index: usize, wrapper: &[&str]) {
         self.nodes[index].wrapper = wrapper.iter().map(|&word| word.to_owned()).collect();
+    }
+
+    /// Puts more words in front of the member's command prefix.
+    pub fn prepend_wrapper_command(&mut self, index: usize, wrapper: &[impl AsRef<str>]) {
+        let words = wrapper.iter().map(|word| word.as_ref().to_owned());
+        self.nodes[index].wrapper.splice(..0, words);
     }
 
     /// Sets an environment variable for the member's next start.
@@ -340,10 +358,12 @@ impl TestCluster {
         fs::remove_dir_all(self.data_directory(index)).expect("failed to remove data directory");
     }
 
-    fn build_launch_command(&self, index: usize) -> Command {
+    /// The command that [`Self::launch`] runs.
+    pub fn build_launch_command(&self, index: usize) -> Command {
         let node = &self.nodes[index];
         let (client, peers) = (self.endpoint(index), self.peer_url(index));
-        let listen = format!("{}://{}:{}", node.peer_scheme, node.host, node.peer_port);
+        let address = node.host_name.as_ref().map_or(&*node.host, |_| "[::]");
+        let listen = format!("{}://{address}:{}", node.peer_scheme, node.peer_port);
         let mut words = node.wrapper.iter().map(OsString::from).collect::<Vec<_>>();
         words.push(node.binary.clone().into_os_string());
         let mut command = Command::new(&words[0]);
@@ -474,6 +494,19 @@ impl TestCluster {
                 node.previous_log.join("\n")
             )
         })
+    }
+
+    /// If a member has exited by itself, notes that it is not running, and returns its exit status.
+    pub fn take_exit_status(&mut self, index: usize) -> Option<ExitStatus> {
+        // The lock keeps others from signaling a process ID that is free again.
+        let pids = self.member_pids();
+        let mut pids = pids.lock().ok()?;
+        if self.nodes[index].process.as_mut()?.is_running() {
+            return None;
+        }
+        pids.remove(&index);
+        drop(pids);
+        Some(self.wait_exit(index).0)
     }
 
     /// Kills a member, restarts it with the same data and waits until it is ready.

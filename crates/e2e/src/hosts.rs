@@ -20,6 +20,7 @@ pub struct NamespaceHosts {
     /// The first three octets of all simulated hosts' IPv4 addresses.
     net: String,
     size: usize,
+    has_ipv6: bool,
 }
 
 impl NamespaceHosts {
@@ -34,6 +35,7 @@ impl NamespaceHosts {
             name_prefix: format!("kv{}n{}", pid % 100_000, count % 1000),
             net: format!("10.{}.{}", 64 + number / 250 % 64, number % 250),
             size,
+            has_ipv6: false,
         };
         if !hosts.create_bridge_and_namespaces() {
             record_skip("namespace_hosts", "needs network namespaces and a bridge");
@@ -97,6 +99,42 @@ impl NamespaceHosts {
         address
     }
 
+    /// Adds and returns another IP address at which the simulated hosts reach the test process.
+    ///
+    /// # Panics
+    /// If `ip` fails.
+    pub fn add_test_process_address(&self) -> String {
+        let address = format!("{}.{}", self.net, OWN - 1);
+        let network = format!("{address}/24");
+        assert!(run_ip_command(&[
+            "address",
+            "add",
+            &network,
+            "dev",
+            &self.bridge_name()
+        ]));
+        address
+    }
+
+    /// Gives each host its [`ipv6_address`](Self::ipv6_address). Returns `false` if the kernel has no IPv6.
+    pub fn enable_ipv6(&mut self) -> bool {
+        self.has_ipv6 = (0..self.size).all(|index| {
+            let (name, network) = (
+                self.namespace_name(index),
+                format!("{}/64", self.ipv6_address(index)),
+            );
+            run_ip_command(&[
+                "-n", &name, "address", "add", &network, "dev", "eth0", "nodad",
+            ])
+        });
+        self.has_ipv6
+    }
+
+    /// An address that only the other simulated hosts can reach.
+    pub fn ipv6_address(&self, index: usize) -> String {
+        format!("fd6b::{:x}", index + 1)
+    }
+
     /// Returns the command prefix that runs a program on a host.
     pub fn command_prefix(&self, index: usize) -> Vec<String> {
         let words = ["ip", "netns", "exec", &self.namespace_name(index)];
@@ -108,10 +146,25 @@ impl NamespaceHosts {
     /// # Panics
     /// If `ip` fails.
     pub fn drop_packets(&self, from: usize, to: usize) {
-        let (name, address) = (self.namespace_name(from), self.address(to));
+        self.misdirect(from, &self.address(to));
+        self.drop_ipv6_packets(from, to);
+    }
+
+    /// Like [`Self::drop_packets`], but IPv4 still gets through.
+    ///
+    /// # Panics
+    /// If `ip` fails.
+    pub fn drop_ipv6_packets(&self, from: usize, to: usize) {
+        if self.has_ipv6 {
+            self.misdirect(from, &self.ipv6_address(to));
+        }
+    }
+
+    fn misdirect(&self, from: usize, address: &str) {
+        let name = self.namespace_name(from);
         let entry = [
             "replace",
-            &address,
+            address,
             "lladdr",
             UNUSED_MAC,
             "dev",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,8 +23,19 @@ pub struct FetchedPage {
 /// # Errors
 /// The connection fails or the response is not HTTP.
 pub fn get(port: u16, path: &str) -> io::Result<FetchedPage> {
-    let text = format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n");
-    parse_response(&send_raw_http(port, text.as_bytes())?)
+    get_at((Ipv4Addr::LOCALHOST, port).into(), path)
+}
+
+/// Like [`get`], for a server on any host.
+///
+/// # Errors
+/// The connection fails or the response is not HTTP.
+pub fn get_at(address: SocketAddr, path: &str) -> io::Result<FetchedPage> {
+    let text = format!(
+        "GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
+        address.ip()
+    );
+    parse_response(&exchange(TcpStream::connect(address)?, text.as_bytes())?)
 }
 
 /// Sends raw bytes and reads until the server closes the connection or goes silent.
@@ -32,7 +43,10 @@ pub fn get(port: u16, path: &str) -> io::Result<FetchedPage> {
 /// # Errors
 /// The connection fails or nothing arrives within a minute.
 pub fn send_raw_http(port: u16, bytes: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+    exchange(TcpStream::connect(("127.0.0.1", port))?, bytes)
+}
+
+fn exchange(mut stream: TcpStream, bytes: &[u8]) -> io::Result<Vec<u8>> {
     stream.set_read_timeout(Some(READ_TIMEOUT))?;
     stream.write_all(bytes)?;
     let mut response = Vec::new();

@@ -18,6 +18,15 @@ pub struct HungDisk {
 impl HungDisk {
     /// Hangs all later disk writes of process `pid`. Records a skip and returns `None` if it cannot be traced.
     pub fn of_process(pid: u32) -> Option<Self> {
+        Self::inject(pid, "delay_enter=3600s")
+    }
+
+    /// Like [`Self::of_process`], but the writes fail at once with an error such as `ENOSPC`.
+    pub fn failing_with(pid: u32, error: &str) -> Option<Self> {
+        Self::inject(pid, &format!("error={error}"))
+    }
+
+    fn inject(pid: u32, effect: &str) -> Option<Self> {
         if let Err(error) = Command::new("strace").arg("-V").output() {
             record_skip("strace", &format!("cannot start it: {error}"));
             return None;
@@ -26,7 +35,7 @@ impl HungDisk {
             Command::new("strace")
                 .args(["-f", "-o/dev/null", &format!("-p{pid}")])
                 .arg(format!("-etrace={DISK_CALLS}"))
-                .arg(format!("-einject={DISK_CALLS}:delay_enter=3600s")),
+                .arg(format!("-einject={DISK_CALLS}:{effect}")),
         );
         let attached = strace.wait_for_output_line(" attached", 0, START_LIMIT);
         if attached.is_none() {

@@ -32,7 +32,7 @@ impl MemoryGuard {
             match create_cgroup(&name, limit_bytes) {
                 Some(cgroup) => {
                     let procs = cgroup.join("cgroup.procs").display().to_string();
-                    cluster.set_wrapper_command(
+                    cluster.prepend_wrapper_command(
                         index,
                         &["sh", "-c", r#"echo $$ > "$0" && exec "$@""#, &procs],
                     );

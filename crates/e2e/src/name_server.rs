@@ -1,21 +1,24 @@
-//! A DNS server with SRV records for discovery tests.
+//! A DNS server with SRV and address records.
 //!
 //! Resolvers always use port 53 and `/etc/resolv.conf`, so each program runs in a mount namespace in which
 //! that file is replaced.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, UdpSocket};
+use std::net::{IpAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use crate::peers::record_skip;
 
 /// DNS record types.
 const A: u8 = 1;
 const CNAME: u8 = 5;
+const AAAA: u8 = 28;
 const SRV: u8 = 33;
 const HEADER_BYTES: usize = 12;
 
@@ -28,12 +31,34 @@ pub struct NameServer {
     pub aliases: Vec<(String, String)>,
     /// Names besides `localhost` that resolve to 127.0.0.1.
     pub local_hosts: Vec<String>,
+    /// Other names, with each of their addresses.
+    pub hosts: Vec<(String, IpAddr)>,
     /// Whether `resolv.conf` first lists a server that never answers.
     pub follows_silent_server: bool,
     /// Whether SRV responses over UDP are truncated, forcing a retry over TCP.
     pub truncates_udp: bool,
     /// Lines to put before the `nameserver` line in `resolv.conf`.
     pub configuration: &'static str,
+}
+
+/// A name server that serves UDP until it is dropped.
+pub struct RunningNameServer {
+    is_silent: Arc<AtomicBool>,
+}
+
+impl RunningNameServer {
+    /// A silent server reads queries, and never answers them.
+    pub fn set_silent(&self, is_silent: bool) {
+        self.is_silent.store(is_silent, Ordering::Relaxed);
+    }
+}
+
+/// Returns a command prefix that makes a program take `file` for `/etc/resolv.conf`.
+pub fn resolver_prefix(file: &Path) -> Vec<String> {
+    let file = file.display();
+    let script = format!("mount --bind {file} /etc/resolv.conf && exec \"$0\" \"$@\"");
+    let words = ["unshare", "--mount", "sh", "-c", &script];
+    words.map(str::to_owned).to_vec()
 }
 
 /// Shorthand for [`NameServer::start`] with only SRV records.
@@ -86,10 +111,36 @@ impl NameServer {
         let by_tcp = Arc::clone(&this);
         thread::spawn(move || this.serve_udp(&udp));
         thread::spawn(move || by_tcp.serve_tcp(&tcp));
-        let file = file.display();
-        let script = format!("mount --bind {file} /etc/resolv.conf && exec \"$0\" \"$@\"");
-        let words = ["unshare", "--mount", "sh", "-c", &script];
-        Some(words.map(str::to_owned).to_vec())
+        Some(resolver_prefix(&file))
+    }
+
+    /// Serves at an address of the test's [own network](crate::hosts). Records a skip if port 53 is not available.
+    pub fn start_at(self, address: &str) -> Option<RunningNameServer> {
+        let socket = UdpSocket::bind((address, 53)).and_then(|socket| {
+            socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+            Ok(socket)
+        });
+        let socket = socket
+            .inspect_err(|error| record_skip("namespace_hosts", &format!("port 53: {error}")))
+            .ok()?;
+        let is_silent = Arc::<AtomicBool>::default();
+        let switch = Arc::downgrade(&is_silent);
+        thread::spawn(move || {
+            let mut query = [0; 512];
+            loop {
+                let received = socket.recv_from(&mut query);
+                let Some(is_silent) = switch.upgrade() else {
+                    return;
+                };
+                if let Some((length, from)) =
+                    received.ok().filter(|_| !is_silent.load(Ordering::Relaxed))
+                    && let Some(response) = self.build_response(&query[..length], false)
+                {
+                    let _ = socket.send_to(&response, from);
+                }
+            }
+        });
+        Some(RunningNameServer { is_silent })
     }
 
     fn serve_udp(&self, socket: &UdpSocket) {
@@ -117,7 +168,7 @@ impl NameServer {
         }
     }
 
-    /// Handles SRV queries and A queries for local hosts. A truncated response has no records.
+    /// Handles SRV, A and AAAA queries. A truncated response has no records.
     fn build_response(&self, query: &[u8], truncate: bool) -> Option<Vec<u8>> {
         let (name, kind, end) = parse_query(query)?;
         let alias = self.aliases.iter().find(|(alias, _)| *alias == name);
@@ -145,7 +196,22 @@ impl NameServer {
         if is_local && kind == A {
             entries.push(vec![0xc0, 12, 0, A, 0, 1, 0, 0, 0, 60, 0, 4, 127, 0, 0, 1]);
         }
-        let is_known = is_local || !entries.is_empty();
+        let addresses = Vec::from_iter(self.hosts.iter().filter(|(host, _)| *host == name));
+        for (_, address) in &addresses {
+            let octets = match (address, kind) {
+                (IpAddr::V4(address), A) => address.octets().to_vec(),
+                (IpAddr::V6(address), AAAA) => address.octets().to_vec(),
+                _ => continue,
+            };
+            entries.push(
+                [
+                    &[0xc0, 12, 0, kind, 0, 1, 0, 0, 0, 60, 0, octets.len() as u8],
+                    &octets[..],
+                ]
+                .concat(),
+            );
+        }
+        let is_known = is_local || !addresses.is_empty() || !entries.is_empty();
         let truncate = truncate && ports.is_some();
         if truncate {
             entries.clear();

@@ -20,6 +20,8 @@ pub enum Role {
     Learner,
     /// A learner that serves clients.
     Replica,
+    /// No member tells its member list.
+    Unknown,
 }
 
 /// Whether a member can be counted on, or else why not.
@@ -107,6 +109,7 @@ impl Overview {
                 id: member.id,
                 name: member.to_string(),
                 role: match member.is_learner {
+                    _ if cluster.lacks_member_list => Role::Unknown,
                     true if cluster.is_replica(member) => Role::Replica,
                     true => Role::Learner,
                     false if leader.is_some_and(|it| it.member == member.id) => Role::Leader,
@@ -130,6 +133,18 @@ impl Overview {
             (cluster.lacks_member_list, "no member tells its member list"),
             (!cluster.corrupt.is_empty(), "the CORRUPT alarm is raised"),
             (!cluster.no_space.is_empty(), "the NOSPACE alarm is raised"),
+            // Such as a member that has yet to join.
+            (
+                !cluster.silent_endpoints.is_empty(),
+                "one of --endpoints does not answer as a member",
+            ),
+            (
+                cluster
+                    .members
+                    .iter()
+                    .any(|it| it.upkeep().is_some_and(|it| it.is_joining)),
+                "a member is still joining",
+            ),
         ];
         Self {
             quorum: cluster.quorum(),

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::service::run_turn;
 use super::{
@@ -21,6 +21,10 @@ use super::{
 
 /// How long a new connection waits for the readiness gate before its HTTP/2 handshake proceeds.
 const CONNECTION_WAIT: Duration = Duration::from_secs(3);
+
+/// The same once the member has been waiting for a quorum for longer than a quick restart takes. It is below the dial
+/// timeout of the tools, because its data may be the only copy.
+const CONNECTION_WAIT_FOR_EARLY_STREAM: Duration = Duration::from_millis(500);
 
 /// How long a call waits for the readiness gate before it is refused.
 const CALL_WAIT: Duration = Duration::from_secs(1);
@@ -37,7 +41,7 @@ pub struct ReadinessGate(Arc<GateState>);
 struct GateState {
     is_open: AtomicBool,
     opened: Notify,
-    early_stream: OnceLock<&'static str>,
+    early_stream: OnceLock<(&'static str, Instant)>,
 }
 
 impl ReadinessGate {
@@ -49,7 +53,7 @@ impl ReadinessGate {
 
     /// Lets the streaming method with this path through ahead of the others. Only the first call has an effect.
     pub fn open_for_stream(&self, path: &'static str) {
-        let _ = self.0.early_stream.set(path);
+        let _ = self.0.early_stream.set((path, Instant::now()));
     }
 
     /// Puts a gRPC service behind this readiness gate.
@@ -74,7 +78,16 @@ impl ReadinessGate {
 
     /// Returns whether the readiness gate opened in time.
     pub(super) async fn delay_connection_until_open(&self) -> bool {
-        self.wait_until_open(CONNECTION_WAIT).await
+        let limit = self
+            .0
+            .early_stream
+            .get()
+            .map_or(CONNECTION_WAIT, |(_, since)| {
+                CONNECTION_WAIT
+                    .saturating_sub(since.elapsed())
+                    .max(CONNECTION_WAIT_FOR_EARLY_STREAM)
+            });
+        self.wait_until_open(limit).await
     }
 }
 
@@ -112,7 +125,8 @@ impl Service for GatedService {
     }
 
     fn start_stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
-        if self.gate.is_open() || self.gate.0.early_stream.get() == Some(&call.method.path) {
+        let early = self.gate.0.early_stream.get();
+        if self.gate.is_open() || early.is_some_and(|(path, _)| *path == call.method.path) {
             return self.service.start_stream(call, replies);
         }
         let gate = self.gate.clone();

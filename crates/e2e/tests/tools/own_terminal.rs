@@ -116,6 +116,29 @@ fn error_hints_appear_only_on_terminal() {
 }
 
 #[test]
+fn refusal_is_not_called_a_lost_connection() {
+    let Some(mut cluster) =
+        kvorum_e2e::cluster::TestCluster::start(&[ServerUnderTest::Kvorum; 3], &[])
+    else {
+        return;
+    };
+    cluster.kill(2);
+    cluster.wait_for_leader();
+    let add = [
+        "member",
+        "add",
+        "n3",
+        "--peer-urls=http://127.0.0.1:1",
+        "--command-timeout=1m",
+    ];
+    let (_, output) = run_on_terminal(etcdctl_command(&cluster.endpoint(0), &add), "");
+    assert!(
+        output.contains("Nothing was changed") && !output.contains("may or may not"),
+        "{output}"
+    );
+}
+
+#[test]
 fn etcdutl_shows_progress_only_on_terminal() {
     let archive = concat!(
         env!("CARGO_MANIFEST_DIR"),

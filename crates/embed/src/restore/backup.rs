@@ -3,9 +3,10 @@
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, anyhow, ensure};
-use kvorum_backup::{Chain, Target, WallTime, restore, select_chains};
+use kvorum_backup::{Chain, Target, WallTime, find_time_doubts, restore, select_chains};
 use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, describe_key_path};
 use kvorum_config::Config;
 use kvorum_member::restore::RestoreId;
@@ -104,6 +105,13 @@ impl Source for ContinuousBackup {
         })?;
         for failure in &restored.failures {
             warn!(failure, "a part of the backup is unusable");
+        }
+        if let Target::Time(time) = self.target {
+            let now = WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
+            let route = (restored.chain, restored.base, restored.position);
+            for doubt in find_time_doubts((&catalog, &reader), route, (time, now)) {
+                warn!(%doubt, "--kvorum-restore-to-time may be inexact");
+            }
         }
         let unfinished = state.join("snapshot");
         kvorum_snapshot::save(&restored.state, &unfinished, &self.snapshot, &mut |_, _| ())?;

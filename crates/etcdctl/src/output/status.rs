@@ -26,10 +26,7 @@ pub(crate) fn print_status(overview: &Overview, verdict: Option<&StopVerdict>, i
     }
     let mut text = render_members(&overview.members);
     text += &match overview.can_lose {
-        None => format!(
-            "Fewer than {} voters are healthy, which is what writes need.\n",
-            overview.quorum
-        ),
+        None => "Too few voters are healthy for writes.\n".to_owned(),
         Some(0) => "The cluster cannot lose any voter.\n".to_owned(),
         Some(1) => "The cluster can lose 1 voter.\n".to_owned(),
         Some(count) => format!("The cluster can lose {count} voters.\n"),

@@ -371,7 +371,16 @@ impl fmt::Display for RecoveryPlan<'_> {
             )?;
         }
         for (before, names, after) in [
-            ("At risk: writes that reached only", labels(silent()), "."),
+            // For a learner, the line above has said more.
+            (
+                "At risk: writes that reached only",
+                if self.is_learner() {
+                    String::new()
+                } else {
+                    labels(silent())
+                },
+                ".",
+            ),
             (
                 "At risk: log entries on",
                 labels(self.peers_with_other_entries()),
@@ -385,7 +394,7 @@ impl fmt::Display for RecoveryPlan<'_> {
             (
                 "Power off or wipe",
                 labels(silent()),
-                ". Members that are only cut off go on as a second cluster.",
+                ".\nMembers that are only cut off go on as a second cluster.",
             ),
             ("Stop", labels(self.running()), " and move the data aside."),
         ] {

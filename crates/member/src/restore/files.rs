@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use kvorum_proto::ids::MemberId;
 use kvorum_storage::bolt::BoltReader;
-use kvorum_storage::checkpoint::CheckpointDir;
+use kvorum_storage::checkpoint::{CheckpointDir, FORMAT_NAME};
 use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs};
 use kvorum_storage::wal;
 
@@ -125,7 +125,14 @@ impl<V: Vfs> RestoreFiles<V> {
         let HistoryFiles { vfs, member, wal } = self.0.clone();
         let files = AdmissionFiles { vfs, member, wal };
         files.clear()?;
-        files.set_aside(&format!("by-restore-{}", agreement.revision))
+        let archives = files.set_aside(&format!("by-restore-{}", agreement.revision))?;
+        // With this file, a start would take the directory for that of a member that has lost its WAL.
+        let state = files.member.join(STATE);
+        if files.vfs.exists(&state)? {
+            small_file::remove_if_present(&files.vfs, &state.join(FORMAT_NAME))?;
+            files.vfs.sync_directory(&state)?;
+        }
+        Ok(archives)
     }
 
     /// Writes the restored state beside the old data.

@@ -13,6 +13,7 @@ mod mixed;
 mod oversized;
 mod peer_port;
 mod peer_tls;
+mod priority;
 mod removal;
 mod rescue;
 mod shared_state;

@@ -2,6 +2,7 @@
 
 mod empty_clusters;
 mod recoveries;
+mod restores;
 mod wrong_settings;
 
 use std::fs;

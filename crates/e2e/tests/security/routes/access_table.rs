@@ -62,6 +62,7 @@ fn request_for(method: &str) -> &'static [u8] {
         (_, "Proclaim" | "Resign") => b"\x0a\x08\x0a\x01e\x12\x01e\x18\x01",
         ("v3electionpb.Election", _) => b"\x0a\x01e",
         (_, "Top") => b"\x08\x01",
+        (_, "FilteredTop") => b"\x0a\x02\x08\x01",
         ("KV" | "Auth" | "v3lockpb.Lock", _) | (_, "History") => b"\x0a\x01a",
         _ => b"",
     }

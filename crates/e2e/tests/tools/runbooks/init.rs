@@ -4,8 +4,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use kvorum_e2e::folder::fingerprint_directory;
+use kvorum_e2e::grpc::LIMIT;
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{
     ServerUnderTest, kvorum_etcdctl_binary, kvorum_etcdutl_binary, third_party_file,
@@ -15,7 +17,7 @@ use kvorum_e2e::server::{create_temp_dir, free_port};
 use kvorum_net::files::CertKeyFiles;
 use kvorum_net::x509::Certificate;
 
-use crate::runbooks::tools::{PATIENT, assert_fails_with, command, succeed, wait_for_line};
+use crate::runbooks::tools::{PATIENT, assert_fails_with, command, run, succeed, wait_for_line};
 
 on_each_server!(three_members_start_from_the_files_of_init);
 
@@ -69,7 +71,14 @@ fn three_members_start_from_the_files_of_init(subject: ServerUnderTest) {
     };
     let output = Output::new();
     let ports = [(); 3].map(|()| (free_port(), free_port()));
-    let member = |n: usize| format!("m{n}=127.0.0.1:{}:{}", ports[n].0, ports[n].1);
+    let member = |n: usize| {
+        format!(
+            "m{n}=127.0.0.1:{}:{}:{}",
+            ports[n].0,
+            ports[n].1,
+            free_port()
+        )
+    };
     succeed(&mut output.init(&[0, 1, 2].map(member).join(" ")));
     let members = [0, 1, 2].map(|n| {
         let flags = "--unsafe-no-fsync --election-timeout=5000";
@@ -113,6 +122,84 @@ fn three_members_start_from_the_files_of_init(subject: ServerUnderTest) {
     for flags in ["--cert server.pem --key server.key", ""] {
         assert_fails_with(&mut peer_call(flags), "curl");
     }
+}
+
+#[test]
+fn members_come_and_go_with_one_command() {
+    let (output, etcd) = (
+        Output::new(),
+        ServerUnderTest::Kvorum
+            .etcd_binary()
+            .expect("Kvorum is built"),
+    );
+    let member = |name: &str| {
+        format!(
+            "{name}=127.0.0.1:{}:{}:{}",
+            free_port(),
+            free_port(),
+            free_port()
+        )
+    };
+    let start = |name: &str| {
+        BackgroundProcess::spawn(&mut output.with_settings(
+            &format!("members/{name}/kvorum.env"),
+            &etcd,
+            "--unsafe-no-fsync",
+        ))
+    };
+    // Runs the printed line that has `text`, in the shell that `init` sets up.
+    let paste = |instructions: &str, text: &str| {
+        let line = instructions
+            .lines()
+            .find(|line| line.contains(text))
+            .expect(text);
+        let mut shell = command(Path::new("sh"), "-c");
+        shell.arg(format!(
+            "etcdctl() {{ \"$0\" \"$@\"; }}; . clients/root/etcdctl.env; {line}"
+        ));
+        shell.arg(kvorum_etcdctl_binary()).current_dir(&output.0);
+        shell
+    };
+    let founding = succeed(&mut output.init(&format!("{} {}", member("m1"), member("m2"))));
+    let mut members = Vec::from(["m1", "m2"].map(start));
+    succeed(&mut paste(&founding, "status --wait"));
+    for (flags, name, row) in [
+        ("--add", "m3", "m3 follower ok"),
+        ("--add --replica", "r1", "r1 replica ok"),
+    ] {
+        let instructions = succeed(&mut output.init(&format!("{flags} {}", member(name))));
+        members.push(start(name));
+        let table = succeed(&mut paste(&instructions, "status --wait"));
+        assert!(
+            Vec::from_iter(table.split_whitespace())
+                .join(" ")
+                .contains(row),
+            "{table}"
+        );
+    }
+    let instructions = succeed(&mut output.init("--remove m1"));
+    // The cluster refuses while a member is new to it.
+    assert!((0..600).any(
+        |_| run(&mut paste(&instructions, "member remove")).code == Some(0)
+            || members[0].wait_exit(Duration::from_millis(200)).is_some()
+    ));
+    assert!(
+        members[0]
+            .wait_exit(LIMIT)
+            .is_some_and(|(status, _)| status.success())
+    );
+    for file in [
+        "members.txt",
+        "members/m2/kvorum.env",
+        "members/m3/kvorum.env",
+    ] {
+        assert!(
+            !output.read(file).contains("m1=") && output.read(file).contains("m3="),
+            "{file}"
+        );
+    }
+    assert!(!succeed(&mut paste(&founding, "status --wait")).contains("m1"));
+    succeed(&mut paste("etcdctl snapshot save s.db", "save"));
 }
 
 #[test]

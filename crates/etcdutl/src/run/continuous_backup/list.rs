@@ -63,8 +63,8 @@ pub(super) fn warn_about_gaps(catalog: &Catalog) {
         }
         if chain.is_kept() && id.branch.is_none() {
             print_stderr(&format!(
-                "Warning: chain {id} never expires, because two copies of the data have diverged. If it is the \
-                 right one, delete only {}.",
+                "Warning: chain {id} never expires, because it may have writes that the cluster lacks, as after a \
+                 restore. Delete its folder once you do not need them; if it is the right one, delete only {}.",
                 Marker::Keep.path(*id)
             ));
         }

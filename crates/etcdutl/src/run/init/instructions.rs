@@ -39,12 +39,19 @@ pub(super) fn start(members: &[(&Member, PathBuf)], installed: Option<&Path>) ->
     )
 }
 
-pub(super) fn add(member: &Member, start: &str, adds_itself: bool) -> String {
+pub(super) fn add(member: &Member, start: &str, adds_itself: bool, root_settings: &Path) -> String {
     let client_url = member.url(member.client_port);
     let clients = format!("Then add {client_url} to the endpoints of your clients.\n");
     if adds_itself {
+        // A replica is not among the usual endpoints, and is not listed before it has joined.
+        let flag = match member.is_replica {
+            true => format!(" --endpoints {}", shown(&client_url)),
+            false => String::new(),
+        };
         return format!(
-            "{start}\nIt joins the running cluster by itself. To wait for that:\n  etcdctl status --wait\n{clients}"
+            "{start}\nIt joins the running cluster by itself. To wait for that:\n  \
+             . {} && etcdctl status --wait{flag}\n{clients}",
+            shown(root_settings)
         );
     }
     let promotion = match member.is_replica {
@@ -65,7 +72,7 @@ pub(super) fn remove(name: &str, archive: &Path) -> String {
     format!(
         "Remove the member. It then stops by itself:\n  etcdctl member remove {name}\n\
          Disable its service, and take it out of the endpoints of your clients.\n\
-         Its certificates stay valid, so delete them on its host and in {}.\n",
+         Its certificates stay valid, so delete them on its host and in\n{}.\n",
         shown(archive)
     )
 }

@@ -144,7 +144,7 @@ impl Setup {
         let start = self.create_members(parse_arguments(words)?, &shared)?;
         let backup = match backup {
             Some(Location::Folder(_)) => {
-                "The backup's folder must exist on each host, and should be another machine's disk.\n\n"
+                "The backup's folder must exist on each host. Use another machine's disk.\n\n"
             }
             Some(_) => "First add the AWS_* variables of the backup to each kvorum.env.\n\n",
             None => "",
@@ -176,7 +176,8 @@ impl Setup {
             SharedSettings::from_member(&settings.find_map(Result::ok).unwrap_or_default());
         let start = self.create_members(vec![member.clone()], &shared)?;
         self.update_member_lists()?;
-        let added = instructions::add(&member, &start, shared.accepts_joins());
+        let root = self.client_directory("root").join(CLIENT_SETTINGS);
+        let added = instructions::add(&member, &start, shared.accepts_joins(), &root);
         Ok(format!("{added}\n{}", instructions::UPDATED))
     }
 

@@ -12,18 +12,22 @@ use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, frame};
 use kvorum_e2e::recorder::{Connector, UNRECORDED_PREFIX};
 use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_proto::etcdserverpb::request_op::Request;
+use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, CompactionRequest, DeleteRangeRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
-    TxnRequest, TxnResponse,
+    TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
 };
 use prost::Message;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use super::ledger;
+
 /// The heavy reads list this many keys, which are written in batches.
 const BULK_KEYS: usize = 4000;
 const BATCH_KEYS: usize = 100;
+const BULK_PREFIX: &str = "~bulk/";
 const LIST_PAUSE: Duration = Duration::from_millis(200);
 
 /// Requires certificates of clients and peers. etcdctl gets that of root.
@@ -32,6 +36,14 @@ pub(crate) fn enable_tls(cluster: &mut TestCluster) {
     for name in ["member", "root", "worker"] {
         ca.issue_certificate(name, name, &["127.0.0.1"]);
     }
+    use_tls(cluster);
+    for member in 0..cluster.size() {
+        require_certificates(cluster, member);
+    }
+}
+
+/// Switches all URLs to `https`, and returns the flags that make etcdctl root.
+pub(super) fn use_tls(cluster: &mut TestCluster) -> Vec<String> {
     let files = [
         ("cacert", "ca.pem"),
         ("cert", "root.pem"),
@@ -39,11 +51,9 @@ pub(crate) fn enable_tls(cluster: &mut TestCluster) {
     ];
     let flags =
         files.map(|(flag, file)| format!("--{flag}={}", cluster.folder().join(file).display()));
-    cluster.enable_client_tls(flags.into());
+    cluster.enable_client_tls(flags.to_vec());
     cluster.enable_peer_tls();
-    for member in 0..cluster.size() {
-        require_certificates(cluster, member);
-    }
+    flags.into()
 }
 
 pub(crate) fn require_certificates(cluster: &mut TestCluster, member: usize) {
@@ -109,8 +119,19 @@ fn bulk_value(key: &[u8]) -> Vec<u8> {
     key.repeat(100)
 }
 
-/// Removes the last round's leases, keys and history. Rewrites the bulk keys, so that members have disk space to reclaim.
-pub(super) async fn reset_store(root: &Connector, member: SocketAddr) -> Result<(), RawGrpcError> {
+/// The first key after all that begin with `prefix`, which ends with a slash.
+pub(super) fn prefix_end(prefix: &str) -> String {
+    format!(
+        "{}0",
+        prefix
+            .strip_suffix('/')
+            .expect("a prefix ends with a slash")
+    )
+}
+
+/// Removes the last round's leases and history, and all keys but those of the ledger. Rewrites the bulk keys, so that
+/// members have disk space to reclaim. Returns the revision.
+pub(super) async fn reset_store(root: &Connector, member: SocketAddr) -> Result<i64, RawGrpcError> {
     let root = root(member).await?;
     let list: LeaseLeasesResponse = root.call("etcdserverpb.Lease/LeaseLeases", &()).await?;
     for lease in list.leases {
@@ -122,14 +143,14 @@ pub(super) async fn reset_store(root: &Connector, member: SocketAddr) -> Result<
     }
     let all = DeleteRangeRequest {
         key: "\0".into(),
-        range_end: "\0".into(),
+        range_end: ledger::PREFIX.into(),
         prev_kv: false,
     };
     root.call::<()>("etcdserverpb.KV/DeleteRange", &all).await?;
     let mut revision = 0;
     for first in (0..BULK_KEYS).step_by(BATCH_KEYS) {
         let puts = (first..first + BATCH_KEYS).map(|number| {
-            let key = format!("{UNRECORDED_PREFIX}{number:04}");
+            let key = format!("{BULK_PREFIX}{number:04}");
             let value = bulk_value(key.as_bytes()).into();
             let put = PutRequest {
                 key: key.into(),
@@ -147,14 +168,15 @@ pub(super) async fn reset_store(root: &Connector, member: SocketAddr) -> Result<
         let response: TxnResponse = root.call("etcdserverpb.KV/Txn", &txn).await?;
         revision = response.header.unwrap_or_default().revision;
     }
-    root.call(
+    root.call::<()>(
         "etcdserverpb.KV/Compact",
         &CompactionRequest {
             revision,
             physical: true,
         },
     )
-    .await
+    .await?;
+    Ok(revision)
 }
 
 /// Logs in with a password, verifies lists in key and value order, and leaves a third list unread.
@@ -174,8 +196,8 @@ pub(super) async fn list_bulk_keys(
     let mut calls = Vec::new();
     for target in [SortTarget::Mod, SortTarget::Key, SortTarget::Value] {
         let list = RangeRequest {
-            key: UNRECORDED_PREFIX.into(),
-            range_end: "\0".into(),
+            key: BULK_PREFIX.into(),
+            range_end: prefix_end(BULK_PREFIX).into(),
             sort_target: target.into(),
             sort_order: SortOrder::Ascend.into(),
             ..RangeRequest::default()
@@ -200,4 +222,59 @@ pub(super) async fn list_bulk_keys(
         );
     }
     Ok(())
+}
+
+/// Writes `keys` values of `bytes` each, and deletes them at once while 30 watchers do not read.
+pub(super) async fn write_and_delete_burst(
+    root: &Connector,
+    member: SocketAddr,
+    (keys, bytes): (usize, usize),
+) -> Result<(), RawGrpcError> {
+    const PREFIX: &str = "~burst/";
+    let (writer, batch) = (root(member).await?, ((1 << 20) / bytes).min(BATCH_KEYS));
+    for first in (0..keys).step_by(batch) {
+        let puts = (first..first + batch).map(|number| {
+            let put = PutRequest {
+                key: format!("{PREFIX}{number}").into(),
+                value: vec![b'x'; bytes].into(),
+                ..PutRequest::default()
+            };
+            RequestOp {
+                request: Some(Request::RequestPut(put)),
+            }
+        });
+        let txn = TxnRequest {
+            success: puts.collect(),
+            ..TxnRequest::default()
+        };
+        writer.call::<()>("etcdserverpb.KV/Txn", &txn).await?;
+    }
+    let mut watchers = Vec::new();
+    for watch_id in 1..=30 {
+        let create = WatchCreateRequest {
+            key: PREFIX.into(),
+            range_end: prefix_end(PREFIX).into(),
+            prev_kv: true,
+            watch_id,
+            ..WatchCreateRequest::default()
+        };
+        let request = WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        };
+        let mut stream = root(member)
+            .await?
+            .open_stream("etcdserverpb.Watch/Watch", &request)
+            .await?;
+        stream.next_bytes().await?;
+        watchers.push(stream);
+    }
+    let delete = DeleteRangeRequest {
+        key: PREFIX.into(),
+        range_end: prefix_end(PREFIX).into(),
+        prev_kv: false,
+    };
+    writer
+        .call::<()>("etcdserverpb.KV/DeleteRange", &delete)
+        .await?;
+    watchers[0].next_bytes().await.map(drop)
 }

@@ -1,94 +1,100 @@
-//! Runs one cluster with TLS and users through many faults, under the recorded workload and heavy reads.
+//! A random operator: runs a cluster on hosts of its own through faults, the manual's procedures and mistakes.
 //!
-//! Each round has one fault and its own history, which is checked and dropped, so the checkers' memory and time do not
-//! depend on the length of the soak.
+//! A seed gives a [`Site`] and a [`Plan`]. In each round of the plan, up to three steps overlap while clients work. Then
+//! all faults end, and the operator [mends](mending) what the manual leaves to a human. The [checks](checks) compare the
+//! cluster with the [truth](truth), which is what the operator has done to it. A failed check panics with its name.
+//!
+//! | to add | see |
+//! |---|---|
+//! | a step | a function in `faults`, `procedures`, `mistakes` or `disasters`, and a row in `plan::KINDS` |
+//! | a check | `checks`, called from `round` |
 
+mod bucket;
+mod checks;
 pub(crate) mod clients;
+mod disasters;
+mod faults;
+mod ledger;
+mod mending;
+mod mistakes;
+mod plan;
+mod procedures;
 mod resources;
+mod round;
+mod site;
+mod supervisor;
+mod truth;
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::{self, sleep};
-use std::time::Duration;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::str::FromStr;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use kvorum_e2e::cluster::TestCluster;
-use kvorum_e2e::grpc::block_on;
-use kvorum_e2e::hung_disk::HungDisk;
-use kvorum_e2e::network::FaultInjectingProxy;
-use kvorum_e2e::peers::ServerUnderTest;
-use kvorum_e2e::recorder::{RecordingWorkload, find_violations};
-use kvorum_e2e::rng::TestRng;
-use rustix::process::Signal;
-
-use crate::faults::worker_threads::launch_with_varied_worker_threads;
+use plan::Plan;
 use resources::{ResourceUsage, find_leaks};
+use site::Site;
 
-/// This member is never killed, because a restart would hide its leaks.
-const SURVIVOR: usize = 0;
-/// The writes that must succeed before, during and after each fault.
-const WRITES_PER_PHASE: u64 = 100;
-/// How long a round of the long soak is under load. The checks take the rest of its minute.
-const LOAD_SECONDS: u64 = 56;
-const FAULT_SECONDS_MAX: u64 = 20;
+/// Enough for one step to meet the traces of another, and few enough to shrink.
+const ROUNDS: usize = 8;
 
-#[derive(Clone, Copy, Debug)]
-enum Fault {
-    Kill,
-    Pause,
-    Partition,
-    HungDisk,
-    LeaderMove,
-}
-
-const FAULTS: [Fault; 5] = [
-    Fault::Kill,
-    Fault::Pause,
-    Fault::Partition,
-    Fault::HungDisk,
-    Fault::LeaderMove,
-];
-
-struct Soak {
-    cluster: TestCluster,
-    network: FaultInjectingProxy,
-    rng: TestRng,
-    is_long: bool,
+#[test]
+fn operator_survives_faults_and_mistakes() {
+    run_or_report(&parse(
+        "1/kill+silent-name-server,wipe+cut-off,power-failure+clock,clone+hung-disk,unmount+bucket",
+    ));
 }
 
 #[test]
-fn random_faults_cause_no_violations_or_leaks() {
-    let minutes = number_from_environment("KVORUM_E2E_SOAK_MINUTES");
-    let rounds = minutes.map_or(FAULTS.len(), |minutes| minutes.max(1) as usize);
-    let seed = number_from_environment("KVORUM_E2E_SEED").unwrap_or(1);
-    let Some(mut soak) = Soak::start(seed, minutes.is_some()) else {
+fn operator_follows_the_manual() {
+    run_or_report(&parse(
+        "2/add+kill,remove+maintain,prefer,restore,recover-replica",
+    ));
+}
+
+/// `KVORUM_E2E_PLAN` replays one plan. Otherwise it tries seeds from `KVORUM_E2E_SEED`, or new ones.
+#[test]
+fn random_operator_finds_no_violation() {
+    if let Ok(plan) = std::env::var("KVORUM_E2E_PLAN") {
+        return run_or_report(&parse(&plan));
+    }
+    let (started, mut failures) = (Instant::now(), Vec::new());
+    let now = UNIX_EPOCH.elapsed().expect("the clock is set").as_secs();
+    for seed in variable("KVORUM_E2E_SEED").unwrap_or(now * 1000).. {
+        let plan = Plan::draw(seed, ROUNDS);
+        failures.extend(run(&plan).map(|failure| report(&plan, &failure)));
+        if started.elapsed() >= Duration::from_secs(60 * minutes()) {
+            break;
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn long_lived_member_does_not_leak() {
+    let Some(mut site) = Site::start(variable("KVORUM_E2E_SEED").unwrap_or(1)) else {
         return;
     };
-    let (mut faults, mut samples) = (Vec::new(), Vec::new());
-    for round in 1..=rounds {
-        // Drawing without replacement gives the short soak every fault.
-        if faults.is_empty() {
-            faults.extend(FAULTS);
-        }
-        let fault = faults.swap_remove(soak.rng.random_below(faults.len() as u64) as usize);
-        eprintln!("round {round} of {rounds}: {fault:?}");
-        // Only root may compact, and only other users have their permissions checked.
-        soak.run_round(fault, ["root", "worker"][round % 2]);
-        let usage = [0, 1, 2].map(|member| ResourceUsage::of_process(soak.cluster.pid(member)));
-        eprintln!("  {usage:?}");
-        samples.push(usage[SURVIVOR]);
+    // A restart would hide its leaks.
+    site.truth.hosts[0].is_spared = true;
+    let (started, pid, mut samples) = (Instant::now(), site.cluster.pid(0), Vec::new());
+    while started.elapsed() < Duration::from_secs(60 * minutes()) || samples.len() < 8 {
+        round::run(&mut site, &plan::draw_gentle_round(samples.len() as u64));
+        samples.push(ResourceUsage::of_process(pid));
+        eprintln!("  {:?}", samples.last());
     }
     // The first quarter is warm-up.
-    let mut leaks = find_leaks(
+    let rounds = samples.len();
+    let leaks = find_leaks(
         &samples[rounds / 4..rounds.div_ceil(2)],
         &samples[rounds * 3 / 4..],
     );
-    // Buffers are still filling when the short soak ends.
-    leaks.retain(|leak| soak.is_long || !leak.starts_with("memory"));
     assert!(leaks.is_empty(), "{leaks:?}");
 }
 
-fn number_from_environment(name: &str) -> Option<u64> {
+fn minutes() -> u64 {
+    variable("KVORUM_E2E_SOAK_MINUTES").unwrap_or(30)
+}
+
+fn variable(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(
         text.parse()
@@ -96,127 +102,60 @@ fn number_from_environment(name: &str) -> Option<u64> {
     )
 }
 
-impl Soak {
-    fn start(seed: u64, is_long: bool) -> Option<Self> {
-        let mut cluster =
-            TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &["--bcrypt-cost=4"])?;
-        let network = FaultInjectingProxy::between_members(&mut cluster, seed);
-        clients::enable_tls(&mut cluster);
-        launch_with_varied_worker_threads(&mut cluster);
-        clients::enable_users(&cluster);
-        Some(Self {
-            cluster,
-            network,
-            rng: TestRng::new(seed),
-            is_long,
-        })
+fn parse(text: &str) -> Plan {
+    Plan::from_str(text).unwrap_or_else(|problem| panic!("invalid plan {text:?}: {problem}"))
+}
+
+fn run_or_report(plan: &Plan) {
+    if let Some(failure) = run(plan) {
+        panic!("{}", report(plan, &failure));
     }
+}
 
-    fn run_round(&mut self, fault: Fault, user: &str) {
-        let members = [0, 1, 2].map(|member| self.cluster.client_address(member));
-        let root = clients::connector(self.cluster.folder(), "root");
-        self.cluster.poll_until("the reset of the store", || {
-            let reset = block_on(clients::reset_store(&root, members[SURVIVOR]));
-            reset
-                .inspect_err(|error| eprintln!("  cannot reset the store: {error}"))
-                .ok()
-        });
-        let (_, revision) = self.cluster.wait_for_equal_hashes();
-        let connect = clients::connector(self.cluster.folder(), user);
-        let load =
-            RecordingWorkload::start_at_revision(&members, self.rng.next_u64(), revision, connect);
-        let listings = Arc::new(AtomicU64::new(0));
-        let readers = members.map(|member| self.spawn_heavy_reader(member, &listings));
+struct Failure {
+    text: String,
+    /// The rounds that were begun.
+    rounds: usize,
+}
 
-        let fault_seconds = 1 + self.rng.random_below(FAULT_SECONDS_MAX);
-        self.sustain(&load, FAULT_SECONDS_MAX - fault_seconds);
-        self.inject_and_heal(fault, &load, fault_seconds);
-        self.cluster.wait_for_leader();
-        self.sustain(&load, LOAD_SECONDS - FAULT_SECONDS_MAX);
-
-        let listed = self.cluster.poll_until("a heavy read", || {
-            Some(listings.load(Ordering::Relaxed)).filter(|&count| count > 0)
-        });
-        drop(listings);
-        let (requests, gap) = (load.completed_requests(), load.take_longest_write_gap());
-        eprintln!("  {requests} requests, {listed} heavy reads, longest write gap {gap:?}");
-        let violations = find_violations(&load.stop_and_collect());
-        assert!(violations.is_empty(), "{}", violations.join("\n"));
-        for reader in readers {
-            reader.join().expect("a heavy read was wrong");
-        }
-        self.cluster.wait_for_equal_hashes();
+impl Failure {
+    fn check(&self) -> &str {
+        self.text.split(':').next().unwrap_or_default()
     }
+}
 
-    /// Counts successful reads in `listings`, and stops when that is dropped.
-    fn spawn_heavy_reader(
-        &self,
-        member: SocketAddr,
-        listings: &Arc<AtomicU64>,
-    ) -> thread::JoinHandle<()> {
-        // This certificate names no user, so only the token grants access.
-        let connect = clients::connector(self.cluster.folder(), "member");
-        let listings = Arc::downgrade(listings);
-        thread::spawn(move || {
-            loop {
-                let listed = block_on(clients::list_bulk_keys(&connect, member));
-                let Some(listings) = listings.upgrade() else {
-                    return;
-                };
-                listings.fetch_add(listed.is_ok().into(), Ordering::Relaxed);
-            }
-        })
-    }
-
-    fn inject_and_heal(&mut self, fault: Fault, load: &RecordingWorkload, seconds: u64) {
-        let leader = self.cluster.wait_for_leader();
-        let follower = (leader + self.rng.pick(&[1, 2])) % 3;
-        let victim = match (fault, self.rng.pick(&[leader, follower])) {
-            (Fault::LeaderMove, _) => follower,
-            (Fault::Kill, SURVIVOR) => SURVIVOR + 1,
-            (_, member) => member,
+fn run(plan: &Plan) -> Option<Failure> {
+    eprintln!("plan {plan}");
+    let mut rounds = 0;
+    let outcome = catch_unwind(AssertUnwindSafe(|| {
+        let Some(mut site) = Site::start(plan.seed) else {
+            return;
         };
-        eprintln!("  on member {victim}, while member {leader} leads");
-        match fault {
-            Fault::Kill => {
-                self.cluster.kill(victim);
-                self.sustain(load, seconds);
-                self.cluster.restart(victim);
-            }
-            Fault::Pause => {
-                self.cluster.signal(victim, Signal::STOP);
-                self.sustain(load, seconds);
-                self.cluster.signal(victim, Signal::CONT);
-            }
-            Fault::Partition => {
-                self.network.isolate(&[victim]);
-                self.sustain(load, seconds);
-                self.network.heal();
-            }
-            Fault::HungDisk => {
-                let disk = HungDisk::of_process(self.cluster.pid(victim));
-                // The short soak has recorded a skip.
-                assert!(
-                    disk.is_some() || !self.is_long,
-                    "cannot hang the disk of member {victim}: strace did not attach"
-                );
-                self.sustain(load, seconds);
-            }
-            Fault::LeaderMove => {
-                self.cluster.move_leader_to(victim);
-                self.sustain(load, seconds);
-            }
+        for steps in &plan.rounds {
+            rounds += 1;
+            round::run(&mut site, steps);
         }
-    }
+    }));
+    let panic = outcome.err()?;
+    let text = panic.downcast_ref::<String>().cloned();
+    let text = text.or_else(|| panic.downcast_ref::<&str>().map(|&text| text.to_owned()));
+    Some(Failure {
+        text: text.unwrap_or_default(),
+        rounds,
+    })
+}
 
-    /// Lets the load run for `seconds` in a long soak, then requires that writes succeed.
-    fn sustain(&self, load: &RecordingWorkload, seconds: u64) {
-        if self.is_long {
-            sleep(Duration::from_secs(seconds));
-        }
-        let goal = load.acknowledged_writes() + WRITES_PER_PHASE;
-        self.cluster.poll_until("acknowledged writes", || {
-            (load.acknowledged_writes() >= goal).then_some(())
-        });
+/// With `KVORUM_E2E_SHRINK=1`, it first drops each step without which the same check still fails.
+fn report(plan: &Plan, failure: &Failure) -> String {
+    let mut plan = plan.clone();
+    plan.rounds.truncate(failure.rounds);
+    if variable("KVORUM_E2E_SHRINK") == Some(1) {
+        plan = plan.shrink(|smaller| run(smaller).is_some_and(|it| it.check() == failure.check()));
     }
+    let line = format!(
+        "KVORUM_E2E_PLAN={plan} fails with {}",
+        failure.text.lines().next().unwrap_or_default()
+    );
+    eprintln!("{line}");
+    line
 }

@@ -1,4 +1,4 @@
-//! Detects leaks of memory, open files and threads.
+//! Detects leaks of memory, open files, connections and threads.
 
 use std::fs;
 
@@ -7,6 +7,8 @@ pub(super) struct ResourceUsage {
     anonymous_mib: u64,
     files: u64,
     threads: u64,
+    /// The TCP sockets of the member's host, in any state.
+    connections: u64,
 }
 
 impl ResourceUsage {
@@ -21,12 +23,22 @@ impl ResourceUsage {
                 .parse()
                 .ok()
         };
+        let count_sockets = |table| {
+            let table = fs::read_to_string(format!("/proc/{pid}/net/{table}"));
+            table.unwrap_or_default().lines().skip(1).count() as u64
+        };
         let files = fs::read_dir(format!("/proc/{pid}/fd")).expect("the member exists");
         Self {
             anonymous_mib: field("RssAnon:").expect("the member is running") / 1024,
             files: files.count() as u64,
             threads: field("Threads:").expect("the member is running"),
+            connections: ["tcp", "tcp6"].map(count_sockets).iter().sum(),
         }
+    }
+
+    /// The bounds are several times what a member of a quiet cluster of six needs.
+    pub(super) fn is_bounded(&self) -> bool {
+        self.files <= 200 && self.threads <= 80 && self.connections <= 1500
     }
 }
 
@@ -55,6 +67,7 @@ fn steady_growth_is_a_leak_but_cycles_are_not() {
             anonymous_mib: amount,
             files: amount,
             threads: amount,
+            connections: amount,
         })
     };
     assert_eq!(

@@ -240,3 +240,68 @@ fn full_audit_disk_is_reported_and_blocks_no_write() {
         (samples["kvorum_audit_log_lost_total"] >= 2.0).then_some(())
     });
 }
+
+#[test]
+fn removed_audit_file_is_written_anew() {
+    let audited = Audited::start(&[]);
+    let (endpoint, file) = (audited.server.endpoint(), audited.folder.join("audit.log"));
+    run_all(&endpoint, "put first v");
+    audited.server.poll_until("the line", || {
+        fs::read_to_string(&file)
+            .ok()
+            .filter(|it| it.contains("first"))
+    });
+    fs::remove_file(&file).expect("the file exists");
+    run_all(&endpoint, "put later v");
+    only_line_with(&audited.stop(), &json!({"key": "later"}));
+}
+
+#[test]
+fn denied_election_is_audited_and_grants_no_lease() {
+    let audited = Audited::start(&[]);
+    let endpoint = audited.server.endpoint();
+    run_all(&endpoint, ADD_USERS);
+    let allowed = block_on(async {
+        let connection = RawGrpcConnection::open(audited.server.port()).await?;
+        let login = AuthenticateRequest {
+            name: "ann".into(),
+            password: "hunter2".into(),
+        };
+        let login: AuthenticateResponse = connection
+            .call("etcdserverpb.Auth/Authenticate", &login)
+            .await?;
+        let mut allowed = Vec::new();
+        for (method, name) in [
+            ("v3electionpb.Election/Leader", b"/ours/e"),
+            ("v3lockpb.Lock/Lock", b"/ours/l"),
+            ("v3lockpb.Lock/Lock", b"/app/ll"),
+        ] {
+            let mut call = connection
+                .start_call(method, &[("token", &login.token)])
+                .await?;
+            call.send_raw(frame(&[b"\x0a\x07", &name[..]].concat()), true)?;
+            allowed.push(call.next_bytes().await.is_ok());
+        }
+        Ok::<_, RawGrpcError>(allowed)
+    });
+    assert_eq!(allowed, Ok(vec![false, false, true]));
+    assert!(run_all(&endpoint, &format!("{ROOT} lease list")).starts_with("found 1 leases"));
+    let lines = audited.stop();
+    assert_eq!(
+        lines
+            .iter()
+            .filter(|line| line["op"] == "denied" && line["user"] == "ann")
+            .count(),
+        2,
+        "{lines:#?}"
+    );
+    let lock = lines.iter().find(|line| {
+        line["key"]
+            .as_str()
+            .is_some_and(|key| key.starts_with("/app/ll/"))
+    });
+    assert!(
+        lock.is_some_and(|line| line["remote"].is_string()),
+        "{lines:#?}"
+    );
+}

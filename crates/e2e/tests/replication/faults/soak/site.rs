@@ -1,0 +1,414 @@
+//! The hosts, their network and name servers, the bucket, and the operator's tools.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use kvorum_e2e::certificates::TestCa;
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{LIMIT, block_on};
+use kvorum_e2e::hosts::NamespaceHosts;
+use kvorum_e2e::hung_disk::HungDisk;
+use kvorum_e2e::memory_guard::MemoryGuard;
+use kvorum_e2e::name_server::{NameServer, RunningNameServer, resolver_prefix};
+use kvorum_e2e::peers::{
+    ServerUnderTest, kvorum_etcdctl_binary, kvorum_etcdutl_binary, third_party_file,
+};
+use kvorum_e2e::process::{BackgroundProcess, ProcessOutput, run_to_completion};
+use kvorum_e2e::recorder::Connector;
+use kvorum_e2e::rng::TestRng;
+use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusResponse};
+use prost::Message;
+
+use super::bucket::Bucket;
+use super::clients;
+use super::ledger::Ledger;
+use super::supervisor::Service;
+use super::truth::{Disk, HOSTS, Host, Role, Truth, Vote};
+use crate::faults::worker_threads::build_eight_cores_library;
+
+pub(super) const MEMORY_LIMIT_BYTES: u64 = 192 << 20;
+/// Each host has addresses of its own, so these ports are free.
+pub(super) const METRICS_PORT: u16 = 2381;
+const PROXY_PORT: u16 = 23790;
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What a seed draws once.
+#[derive(Debug)]
+pub(super) struct Layout {
+    voters: usize,
+    pub(super) has_ipv4: bool,
+    has_ipv6: bool,
+    /// Otherwise the operator adds and replaces members by hand.
+    pub(super) replaces_lost: bool,
+    pub(super) has_s3: bool,
+    pub(super) backup_keep: &'static str,
+    pub(super) snapshot_count: u64,
+}
+
+type Errand = Box<dyn FnOnce(&mut Site)>;
+
+/// Fields are dropped in this order: processes before the network and cgroups that they use.
+pub(super) struct Site {
+    pub(super) ledger: Ledger,
+    pub(super) disk_faults: Vec<(usize, HungDisk)>,
+    proxy: Option<(BackgroundProcess, Vec<usize>)>,
+    pub(super) bucket: Bucket,
+    pub(super) cluster: TestCluster,
+    pub(super) memory: MemoryGuard,
+    pub(super) name_servers: [RunningNameServer; 2],
+    pub(super) network: NamespaceHosts,
+    pub(super) layout: Layout,
+    pub(super) truth: Truth,
+    pub(super) services: [Service; HOSTS],
+    /// The `--initial-cluster-token`.
+    pub(super) token: u64,
+    pub(super) backup_restores: usize,
+    /// What the steps of this round have left for after its faults.
+    pub(super) errands: Vec<Errand>,
+    pub(super) root: Connector,
+    root_flags: Vec<String>,
+    authority: TestCa,
+    /// The server's `--help`. An older release lacks some flags, and its operator does without them.
+    help: String,
+}
+
+pub(super) fn host_name(host: usize) -> String {
+    format!("n{host}.kvorum.test")
+}
+
+impl Layout {
+    fn draw(rng: &mut TestRng) -> Self {
+        let (has_ipv4, has_ipv6) =
+            rng.pick(&[(true, false), (false, true), (true, true), (true, true)]);
+        Self {
+            voters: rng.pick(&[3, 3, 5]),
+            has_ipv4,
+            has_ipv6,
+            replaces_lost: !rng.once_in(4),
+            has_s3: rng.once_in(3),
+            backup_keep: rng.pick(&["20s", "168h"]),
+            snapshot_count: rng.pick(&[100, 10_000]),
+        }
+    }
+}
+
+impl Site {
+    /// Starts a cluster with TLS, users, a replica and a proxy. Records a skip if the machine cannot run it.
+    pub(super) fn start(seed: u64) -> Option<Self> {
+        let mut layout = Layout::draw(&mut TestRng::new(seed));
+        // The proxy has the last host.
+        let mut network = NamespaceHosts::new(HOSTS + 1)?;
+        layout.has_ipv6 = layout.has_ipv6 && network.enable_ipv6();
+        layout.has_ipv4 |= !layout.has_ipv6;
+        eprintln!("{layout:?}");
+        let mut cluster =
+            TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; HOSTS], &["--bcrypt-cost=4"])?;
+        let name_servers = start_name_servers(&network, &layout, &cluster)?;
+        let address = network.test_process_address();
+        let bucket = Bucket::new(cluster.folder(), layout.has_s3.then_some(&address))?;
+        prepare_hosts(&mut cluster, &network, &bucket)?;
+        let authority = TestCa::new(cluster.folder(), "ca");
+        for user in ["root", "worker", "member"] {
+            authority.issue_certificate(user, user, &[]);
+        }
+        authority.issue_certificate("proxy", "", &[]);
+        let help = run_to_completion(
+            Command::new(ServerUnderTest::Kvorum.etcd_binary()?).arg("--help"),
+            "",
+            LIMIT,
+        );
+        let mut site = Self {
+            ledger: Ledger::default(),
+            disk_faults: Vec::new(),
+            proxy: None,
+            memory: MemoryGuard::new(&mut cluster, MEMORY_LIMIT_BYTES),
+            root: clients::connector(cluster.folder(), "root"),
+            root_flags: clients::use_tls(&mut cluster),
+            truth: Truth::default(),
+            services: Default::default(),
+            token: 0,
+            backup_restores: 0,
+            errands: Vec::new(),
+            help: help.stdout + &help.stderr,
+            bucket,
+            cluster,
+            name_servers,
+            network,
+            layout,
+            authority,
+        };
+        site.found_cluster();
+        Some(site)
+    }
+
+    fn found_cluster(&mut self) {
+        for host in 0..HOSTS {
+            self.issue_certificate(host);
+            self.set_clock(host, "+0");
+        }
+        self.wait_for("setup: the bucket", |site| site.bucket.is_ready());
+        let voters = self.layout.voters;
+        self.truth.hosts[..voters].fill(Host {
+            role: Some(Role::Voter),
+            vote: Vote::Yes,
+            disk: Disk::Current,
+            ..Host::default()
+        });
+        (0..voters).for_each(|host| self.start_service(host));
+        self.settle();
+        clients::enable_users(&self.cluster);
+        self.enroll(voters, Role::Replica);
+        self.settle();
+    }
+
+    pub(super) fn has_flag(&self, flag: &str) -> bool {
+        self.help.contains(flag)
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.cluster.folder().join(name)
+    }
+
+    pub(super) fn issue_certificate(&self, host: usize) {
+        let names = [
+            host_name(host),
+            self.network.address(host),
+            self.network.ipv6_address(host),
+        ];
+        self.authority.issue_certificate(
+            &format!("n{host}"),
+            "member",
+            &names.each_ref().map(String::as_str),
+        );
+    }
+
+    /// Sets the offset of a host's wall clock, such as `-10` or `+30d`.
+    pub(super) fn set_clock(&self, host: usize, offset: &str) {
+        // libfaketime may read the file at any moment.
+        let (new, file) = (self.path("clock.new"), self.path(&format!("clock{host}")));
+        fs::write(&new, offset)
+            .and_then(|()| fs::rename(new, file))
+            .expect("the test's folder is writable");
+    }
+
+    pub(super) fn endpoints(&self, hosts: &[usize]) -> String {
+        Vec::from_iter(hosts.iter().map(|&host| self.cluster.endpoint(host))).join(",")
+    }
+
+    pub(super) fn addresses(&self, hosts: &[usize]) -> Vec<SocketAddr> {
+        hosts
+            .iter()
+            .map(|&host| self.cluster.client_address(host))
+            .collect()
+    }
+
+    /// Returns the URL of a gRPC proxy for the current members.
+    pub(super) fn proxy_endpoint(&mut self) -> String {
+        let (members, address) = (
+            self.truth.select(Host::is_member),
+            format!("{}:{PROXY_PORT}", self.network.address(HOSTS)),
+        );
+        if self
+            .proxy
+            .as_ref()
+            .is_none_or(|(_, known)| *known != members)
+        {
+            self.proxy = None;
+            let prefix = self.network.command_prefix(HOSTS);
+            let mut command = Command::new(&prefix[0]);
+            command
+                .args(&prefix[1..])
+                .args(ServerUnderTest::Kvorum.etcd_binary())
+                .current_dir(self.cluster.folder());
+            command.args(
+                "grpc-proxy start --cacert=ca.pem --cert=proxy.pem --key=proxy.key".split(' '),
+            );
+            command.args([
+                "--listen-addr",
+                &address,
+                "--endpoints",
+                &self.endpoints(&members),
+            ]);
+            self.proxy = Some((BackgroundProcess::spawn(&mut command), members));
+        }
+        format!("http://{address}")
+    }
+
+    /// Runs a program with the words of `line`, none of which has a space in it.
+    fn run_tool(&self, tool: PathBuf, line: &str) -> ProcessOutput {
+        let mut command = Command::new(tool);
+        command
+            .env_clear()
+            .envs(self.bucket.variables())
+            .current_dir(self.cluster.folder());
+        run_to_completion(command.args(line.split_whitespace()), "", LIMIT)
+    }
+
+    pub(super) fn etcdutl(&self, line: &str) -> ProcessOutput {
+        self.run_tool(kvorum_etcdutl_binary(), line)
+    }
+
+    pub(super) fn anonymous_etcdctl(&self, line: &str) -> ProcessOutput {
+        self.run_tool(kvorum_etcdctl_binary(), line)
+    }
+
+    /// Runs etcdctl as root against these hosts.
+    pub(super) fn etcdctl_at(&self, hosts: &[usize], line: &str) -> ProcessOutput {
+        self.anonymous_etcdctl(&format!(
+            "--endpoints={} {} {line}",
+            self.endpoints(hosts),
+            self.root_flags.join(" ")
+        ))
+    }
+
+    /// Gives a command to the members that should work, and logs the result.
+    pub(super) fn etcdctl(&self, line: &str) -> ProcessOutput {
+        let output = self.etcdctl_at(&self.truth.select(Host::is_healthy), line);
+        eprintln!(
+            "    etcdctl {line}: {}",
+            output.stderr.lines().last().unwrap_or("ok")
+        );
+        output
+    }
+
+    /// Calls a method such as `KV/Range` as root. Returns `None` if that fails or takes long.
+    pub(super) fn call<A: Message + Default>(
+        &self,
+        host: usize,
+        method: &str,
+        request: &impl Message,
+    ) -> Option<A> {
+        let call = async {
+            let connection = (self.root)(self.cluster.client_address(host)).await?;
+            connection
+                .call(&format!("etcdserverpb.{method}"), request)
+                .await
+        };
+        block_on(async { tokio::time::timeout(CALL_TIMEOUT, call).await })
+            .ok()?
+            .ok()
+    }
+
+    /// The revision of a linearizable read.
+    pub(super) fn revision(&self, host: usize) -> Option<i64> {
+        let request = RangeRequest {
+            key: "none".into(),
+            ..RangeRequest::default()
+        };
+        Some(
+            self.call::<RangeResponse>(host, "KV/Range", &request)?
+                .header?
+                .revision,
+        )
+    }
+
+    pub(super) fn serves(&self, host: usize) -> bool {
+        self.revision(host).is_some()
+    }
+
+    pub(super) fn status(&self, host: usize) -> Option<StatusResponse> {
+        self.call(host, "Maintenance/Status", &())
+    }
+
+    pub(super) fn leads(&self, host: usize) -> bool {
+        self.status(host).is_some_and(|it| {
+            it.header
+                .is_some_and(|header| header.member_id == it.leader)
+        })
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!(
+                "{:#?}",
+                Vec::from_iter(self.truth.hosts.iter().map(|it| format!("{it:?}")))
+            );
+            for host in 0..HOSTS {
+                let _ = fs::write(
+                    self.path(&format!("n{host}.log")),
+                    self.cluster.log_lines(host).join("\n"),
+                );
+            }
+        }
+    }
+}
+
+fn start_name_servers(
+    network: &NamespaceHosts,
+    layout: &Layout,
+    cluster: &TestCluster,
+) -> Option<[RunningNameServer; 2]> {
+    let records = (0..HOSTS).flat_map(|host| {
+        let addresses = [
+            layout.has_ipv6.then(|| network.ipv6_address(host)),
+            layout.has_ipv4.then(|| network.address(host)),
+        ];
+        addresses
+            .into_iter()
+            .flatten()
+            .map(move |it| (host_name(host), it.parse().expect("an IP address")))
+    });
+    let start = |address: &str| {
+        NameServer {
+            hosts: records.clone().collect(),
+            ..NameServer::default()
+        }
+        .start_at(address)
+    };
+    let (first, second) = (
+        network.test_process_address(),
+        network.add_test_process_address(),
+    );
+    let text = format!("nameserver {first}\nnameserver {second}\n");
+    fs::write(cluster.folder().join("resolv.conf"), text).expect("the test's folder is writable");
+    Some([start(&first)?, start(&second)?])
+}
+
+/// Gives each member its own network, resolver and clock.
+fn prepare_hosts(
+    cluster: &mut TestCluster,
+    network: &NamespaceHosts,
+    bucket: &Bucket,
+) -> Option<()> {
+    let faketime = third_party_file("faketime", "libfaketimeMT.so.1")?;
+    let eight_cores = build_eight_cores_library(cluster.folder());
+    cluster.assign_network_namespaces(network);
+    for host in 0..HOSTS {
+        cluster.set_host_name(host, &host_name(host));
+        let variables = [
+            format!(
+                "LD_PRELOAD={}:{}",
+                faketime.display(),
+                eight_cores.display()
+            ),
+            format!(
+                "FAKETIME_TIMESTAMP_FILE={}/clock{host}",
+                cluster.folder().display()
+            ),
+            format!("GOMAXPROCS={}", ["8", "1"][host % 2]),
+        ];
+        let fixed = [
+            "env",
+            "FAKETIME_CACHE_DURATION=1",
+            "FAKETIME_DONT_FAKE_MONOTONIC=1",
+        ];
+        cluster.set_wrapper_command(
+            host,
+            &[fixed, variables.each_ref().map(String::as_str)].concat(),
+        );
+        cluster.prepend_wrapper_command(
+            host,
+            &resolver_prefix(&cluster.folder().join("resolv.conf")),
+        );
+        cluster.prepend_wrapper_command(host, &network.command_prefix(host));
+        for (name, value) in bucket.variables() {
+            cluster.set_variable(host, name, value);
+        }
+    }
+    Some(())
+}

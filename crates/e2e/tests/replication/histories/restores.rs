@@ -1,0 +1,186 @@
+//! `--kvorum-restore`: all members get the same state or none does, and only once.
+
+use std::process::Command;
+
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::peers::kvorum_etcdutl_binary;
+use kvorum_e2e::process::run_to_completion;
+
+use super::{KEY, TIMEOUT, has_data, has_set_data_aside, start_with_data, wait_for_one_history};
+
+fn save_snapshot(cluster: &TestCluster, name: &str) -> String {
+    let path = cluster.folder().join(name).display().to_string();
+    cluster.etcdctl_ok_on(0, &["snapshot", "save", &path]);
+    format!("--kvorum-restore={path}")
+}
+
+/// Restarts a member with the founders' list and these flags.
+fn relaunch(cluster: &mut TestCluster, member: usize, flags: &[&str]) {
+    let list = format!("--initial-cluster={}", cluster.initial_cluster_flag());
+    cluster.kill(member);
+    cluster.replace_flags(member, &[&[list.as_str()], flags].concat());
+    cluster.launch(member);
+}
+
+fn relaunch_all(cluster: &mut TestCluster, flags: &[&str]) {
+    (0..3).for_each(|member| relaunch(cluster, member, flags));
+    (0..3).for_each(|member| cluster.wait_ready(member));
+}
+
+fn value(cluster: &TestCluster, key: &str) -> String {
+    cluster.wait_for_equal_hashes();
+    cluster
+        .etcdctl_ok(&["get", key, "--print-value-only"])
+        .trim()
+        .to_owned()
+}
+
+#[track_caller]
+fn assert_waits(cluster: &TestCluster, member: usize, reason: &str) {
+    assert!(
+        cluster.wait_for_log_line(member, reason, TIMEOUT),
+        "{reason}"
+    );
+    assert_eq!(cluster.endpoint_status(member), None);
+}
+
+#[test]
+fn restore_setting_works_once() {
+    let Some(mut cluster) = start_with_data(3, &[]) else {
+        return;
+    };
+    let setting = save_snapshot(&cluster, "Zoë's snapshot.db");
+    cluster.put(KEY, "spoiled");
+    let (history, (_, revision)) = (
+        wait_for_one_history(&cluster),
+        cluster.wait_for_equal_hashes(),
+    );
+    cluster.kill(2);
+    cluster.wipe_data(2);
+    relaunch_all(&mut cluster, &[&setting]);
+    assert_eq!(value(&cluster, KEY), "v");
+    assert!(cluster.wait_for_equal_hashes().1 > revision + 1_000_000_000);
+    assert_ne!(wait_for_one_history(&cluster), history);
+    assert_eq!(
+        [0, 1, 2].map(|it| has_set_data_aside(&cluster, it)),
+        [true, true, false]
+    );
+
+    cluster.put(KEY, "later");
+    relaunch_all(&mut cluster, &[&setting]);
+    assert_eq!(value(&cluster, KEY), "later");
+
+    for member in 0..3 {
+        cluster.kill(member);
+        cluster.wipe_data(member);
+    }
+    (0..3).for_each(|member| cluster.launch(member));
+    assert_waits(&cluster, 0, "would now bring back an old state");
+    let date = run_to_completion(
+        Command::new("date").args(["-u", "-d1 hour", "+%FT%RZ"]),
+        "",
+        TIMEOUT,
+    );
+    relaunch_all(
+        &mut cluster,
+        &[
+            &setting,
+            &format!("--kvorum-restore-until={}", date.stdout.trim()),
+        ],
+    );
+    assert_eq!(value(&cluster, KEY), "v");
+}
+
+#[test]
+fn members_with_different_snapshots_restore_nothing() {
+    let Some(mut cluster) = start_with_data(3, &[]) else {
+        return;
+    };
+    let first = save_snapshot(&cluster, "first.db");
+    cluster.put(KEY, "second");
+    cluster.wait_for_equal_hashes();
+    let second = save_snapshot(&cluster, "second.db");
+    cluster.put(KEY, "newest");
+    relaunch(&mut cluster, 0, &[&first]);
+    assert_waits(&cluster, 0, "runs without this restore");
+    relaunch(&mut cluster, 1, &[&first]);
+    relaunch(&mut cluster, 2, &[&second]);
+    assert_waits(&cluster, 1, "n2 has another snapshot");
+    relaunch_all(&mut cluster, &[]);
+    assert_eq!(value(&cluster, KEY), "newest");
+    assert!(!(0..3).any(|member| has_set_data_aside(&cluster, member)));
+}
+
+#[test]
+fn backup_goes_on_under_the_url_that_was_restored() {
+    let Some(mut cluster) = start_with_data(3, &[]) else {
+        return;
+    };
+    let url = format!("file://{}/bucket", cluster.folder().display());
+    let (backup, restore) = (
+        format!("--kvorum-backup-url={url}"),
+        format!("--kvorum-restore={url}"),
+    );
+    let put_and_ship = |cluster: &TestCluster, value| {
+        cluster.put("k", value);
+        let revision = cluster.wait_for_equal_hashes().1;
+        cluster.poll_until("the backup", || {
+            let mut verify = Command::new(kvorum_etcdutl_binary());
+            let output = run_to_completion(verify.args(["backup", "verify", &url]), "", TIMEOUT);
+            output
+                .stdout
+                .contains(&format!("revision {revision} of"))
+                .then_some(revision)
+        })
+    };
+    relaunch_all(&mut cluster, &[&backup]);
+    let revision = put_and_ship(&cluster, "wanted");
+    put_and_ship(&cluster, "spoiled");
+    relaunch_all(
+        &mut cluster,
+        &[
+            &backup,
+            &restore,
+            &format!("--kvorum-restore-to-revision={revision}"),
+        ],
+    );
+    assert_eq!(value(&cluster, "k"), "wanted");
+
+    put_and_ship(&cluster, "after the restore");
+    for member in 0..3 {
+        cluster.kill(member);
+        cluster.wipe_data(member);
+    }
+    relaunch_all(&mut cluster, &[&backup, &restore]);
+    assert_eq!(value(&cluster, "k"), "after the restore");
+    assert!(has_data(&cluster, 2));
+}
+
+#[test]
+fn restarted_member_without_a_quorum_gives_a_snapshot() {
+    let Some(mut cluster) = start_with_data(3, &[]) else {
+        return;
+    };
+    (0..3).for_each(|member| cluster.kill(member));
+    cluster.launch(0);
+    let [live, stopped] = ["live.db", "stopped.db"].map(|name| cluster.folder().join(name));
+    cluster.poll_until("a snapshot", || {
+        let mut save = Command::new(kvorum_e2e::peers::kvorum_etcdctl_binary());
+        save.args(["--endpoints", &cluster.endpoint(0), "snapshot", "save"])
+            .arg(&live);
+        (run_to_completion(&mut save, "", TIMEOUT).code == Some(0)).then_some(())
+    });
+    let mut save = Command::new(kvorum_etcdutl_binary());
+    save.args(["snapshot", "save", "--data-dir"])
+        .arg(cluster.data_directory(1))
+        .arg(&stopped);
+    assert_eq!(run_to_completion(&mut save, "", TIMEOUT).code, Some(0));
+    for file in [live, stopped] {
+        relaunch_all(
+            &mut cluster,
+            &[&format!("--kvorum-restore={}", file.display())],
+        );
+        assert_eq!(value(&cluster, KEY), "v");
+        cluster.put(KEY, "spoiled");
+    }
+}
