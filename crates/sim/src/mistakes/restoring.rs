@@ -94,7 +94,12 @@ impl Site {
 
     /// The part of a start that comes before everything else. Returns whether the member has stopped for a restore.
     pub(super) fn begin_restore(&mut self, index: HostIndex) -> Outcome<bool> {
-        self.install_restored_state(index)?;
+        if self.is_half_installed(index)? {
+            // The operator has given up the old data, which the crash may have left in place.
+            self.audit();
+            self.install_restored_state(index)?;
+            self.forgive_lost_writes();
+        }
         let host = &mut self.hosts[index];
         let files = RestoreFiles(host.files());
         let mut record = files.load()?;
@@ -235,12 +240,18 @@ impl Site {
         })
     }
 
+    fn is_half_installed(&self, index: HostIndex) -> Outcome<bool> {
+        let pending = RestoreFiles(self.hosts[index].files()).load()?.pending;
+        let progress = pending.and_then(|it| it.progress);
+        Ok(progress.is_some_and(|(_, stage)| stage >= RestoreStage::Staged))
+    }
+
     fn install_restored_state(&mut self, index: HostIndex) -> Outcome {
         let files = RestoreFiles(self.hosts[index].files());
         let mut record = files.load()?;
         let staged = record.pending.as_ref().and_then(|it| it.progress.clone());
         // The checks come first, because the last disk calls may fail after the data is in place.
-        if let Some((agreement, RestoreStage::Staged | RestoreStage::SetAside)) = staged {
+        if let Some((agreement, _)) = staged {
             self.check_restore(index, &agreement);
         }
         files.install(&mut record)?;
