@@ -18,6 +18,12 @@ impl Site {
         let hosts = self.shuffled_hosts();
         let (preferred, arbiter) = (hosts[0], hosts[1]);
         self.is_rough = false;
+        // Earlier priorities would compete with these, and the members remember earlier short tenures.
+        for &index in &hosts {
+            self.kill(index);
+            self.hosts[index].settings.leader_priority = None;
+        }
+        self.run_until_whole(PREFERRED_LEADS);
         for (index, priority) in [(preferred, 2), (arbiter, 0)] {
             self.kill(index);
             self.hosts[index].settings.leader_priority = Some(priority);
