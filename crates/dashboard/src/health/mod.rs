@@ -111,6 +111,7 @@ impl ClusterHealthMonitor {
             "local": HexMemberId(self.member.identity().member),
             "own": facts.own,
             "members": facts.members,
+            "replicas": Vec::from_iter(facts.members.iter().filter(|it| facts.is_replica(it)).map(|it| it.id)),
             "alarms": { "CORRUPT": facts.corrupt, "NOSPACE": facts.no_space },
             "backup": facts.backup(),
             "authEnabled": viewer.view.cluster.auth.status().enabled,

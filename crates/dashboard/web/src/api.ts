@@ -78,6 +78,7 @@ export interface Cluster {
   local: string;
   own: Live;
   members: Member[];
+  replicas: string[];
   alarms: Record<string, string[]>;
   authEnabled: boolean;
   user: string;

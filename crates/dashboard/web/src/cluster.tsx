@@ -21,6 +21,7 @@ export function lag(cluster: Cluster, { live }: Member): string {
 export function Role({ cluster, member }: PageProps & { member: Member }) {
   if (member.failure) return <span class="badge bad">✕ {t("down")}</span>;
   if (member.id === cluster.own.leader) return <span class="badge good">★ {t("leader")}</span>;
+  if (cluster.replicas.includes(member.id)) return <span class="badge">{t("replica")}</span>;
   return <span class="badge">{t(member.isLearner ? "learner" : "follower")}</span>;
 }
 
@@ -30,6 +31,21 @@ export function Problem({ member }: { member: Member }) {
 
 export function Usage({ space }: Pick<Live, "space">) {
   return <Share used={space.size} limit={space.quota > 0 ? space.quota : null} format={size} />;
+}
+
+/** The member that is closest to its quota, which is the one that stops the cluster's writes. */
+export function FullestUsage({ cluster }: PageProps) {
+  const share = ({ space }: Live) => (space.quota > 0 ? space.size / space.quota : 0);
+  const fuller = cluster.members.flatMap(({ id, live }) =>
+    live && share(live) > 1.1 * share(cluster.own) ? [{ id, live }] : [],
+  );
+  const fullest = fuller.sort((a, b) => share(b.live) - share(a.live))[0];
+  return (
+    <>
+      <Usage space={(fullest?.live ?? cluster.own).space} />
+      {fullest && <small>{nameOf(cluster, fullest.id)}</small>}
+    </>
+  );
 }
 
 /** An amount, and its limit if it has one. */

@@ -36,6 +36,11 @@ const TEXTS = {
   leader: ["Leader", "领导者"],
   follower: ["Follower", "跟随者"],
   learner: ["Learner", "学习者"],
+  replica: ["Replica", "只读副本"],
+  latencyGone: [
+    "What {0} measured as the leader is missing while it is unreachable.",
+    "{0} 不可达期间，缺少它担任领导者时测得的数据。",
+  ],
   down: ["Unreachable", "不可达"],
   latency: ["Leader latency", "领导者延迟"],
   latencyHint: [

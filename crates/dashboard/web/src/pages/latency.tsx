@@ -52,6 +52,10 @@ export function LeaderLatency({ cluster, samples, period }: PageProps & { sample
   const { heartbeatInterval, electionTimeout } = leader?.live ?? cluster.own;
   const sorted = (line: Series) => line.points.map((point) => point.value).sort((a, b) => a - b);
   const hint = cluster.members.length === 1 ? "alone" : "latencyHint";
+  const hasLed = (id: string) => leaderChanges(cluster).some((it) => it.leader === id);
+  const gone = cluster.members.filter(
+    ({ id, failure }) => failure && hasLed(id) && !samples.some((it) => it.member === id),
+  );
   const periods = PERIODS.map((seconds) => (
     <a href={amend({ period: seconds })} aria-current={seconds === period}>
       {duration(seconds)}
@@ -60,6 +64,7 @@ export function LeaderLatency({ cluster, samples, period }: PageProps & { sample
   return (
     <Card title={t("latency")} aside={<div class="tabs">{periods}</div>}>
       <p class="muted">{t(withProbes ? "probesOnly" : hint)}</p>
+      {gone.length > 0 && <p class="muted">{t("latencyGone", gone.map((it) => nameOf(cluster, it.id)).join(", "))}</p>}
       <Chart
         series={series}
         period={period}

@@ -1,4 +1,4 @@
-import { lag, nameOf, type PageProps, Problem, Role, Usage } from "../cluster";
+import { FullestUsage, lag, nameOf, type PageProps, Problem, Role } from "../cluster";
 import { count, duration, latency } from "../format";
 import { now, useCall } from "../poll";
 import { route } from "../state";
@@ -27,7 +27,7 @@ export function Overview({ cluster }: PageProps) {
           ["keys", count(own.keys)],
           ["watchers", total("watchers")],
           ["leases", count(own.leases)],
-          ["space", <Usage space={own.space} />],
+          ["space", <FullestUsage cluster={cluster} />],
           ["backup", backup?.revision ? t("backupAge", duration(backup.age)) : t(backup ? "backupEmpty" : "backupOff")],
         ]}
       />

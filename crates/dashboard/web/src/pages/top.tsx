@@ -56,7 +56,16 @@ export function Top({ cluster }: PageProps) {
         )}
       </Loaded>
       <p class="muted">{t("topScope", nameOf(cluster, cluster.local))}</p>
-      <Command words={["top --by", by === "prefix" ? `prefix --depth ${FOLDER_DEPTH}` : by, "--sort", sort]} />
+      <Command
+        words={["top --by", by === "prefix" ? `prefix --depth ${FOLDER_DEPTH}` : by, "--sort", sort, "--cluster"]}
+      />
+      <Table
+        rows={cluster.members}
+        columns={[
+          [t("member"), (it) => nameOf(cluster, it.id)],
+          [t("requests"), (it) => count(it.live?.requestsPerSecond)],
+        ]}
+      />
     </Card>
   );
 }

@@ -161,6 +161,9 @@ fn restarted_member_without_a_quorum_gives_a_snapshot() {
     let Some(mut cluster) = start_with_data(3, &[]) else {
         return;
     };
+    // The WAL learns of a commit only with the next write.
+    cluster.put("next", "v");
+    cluster.wait_for_equal_hashes();
     (0..3).for_each(|member| cluster.kill(member));
     cluster.launch(0);
     let [live, stopped] = ["live.db", "stopped.db"].map(|name| cluster.folder().join(name));

@@ -200,7 +200,7 @@ fn unusable_snapshot_is_named_for_what_it_is() {
             etcdctl(&server.endpoint(), &format!("diff --from {name}")).current_dir(&folder),
             cause,
         );
-        let mut restore = server.launch_command_with_data_dir(&folder.path().join("d"));
+        let mut restore = server.launch_command_with_data_dir(&folder.path().join("served"));
         let port = kvorum_e2e::server::free_port();
         restore
             .arg(format!("--listen-client-urls=http://127.0.0.1:{port}"))

@@ -207,8 +207,10 @@ impl Site {
         for host in 0..HOSTS {
             if let Some(status) = self.cluster.take_exit_status(host) {
                 let log = self.cluster.log_lines(host);
-                let last = log.last().cloned().unwrap_or_default();
-                eprintln!("    n{host} ends with {status}: {last:.400}");
+                let last = log.last().map_or("", |line| line.rsplit(r#""msg":"#).next().unwrap_or(line));
+                if self.services[host].exits.len() < 2 {
+                    eprintln!("    n{host} ends with {status}: {last:.400}");
+                }
                 let peak = self.memory.take_peak_bytes() >> 20;
                 let code = status.code().unwrap_or_else(|| {
                     panic!("killed: n{host} by {status}; the peak was {peak} MiB")

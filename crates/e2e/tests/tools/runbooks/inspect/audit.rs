@@ -253,7 +253,7 @@ fn removed_audit_file_is_written_anew() {
     });
     fs::remove_file(&file).expect("the file exists");
     run_all(&endpoint, "put later v");
-    only_line_with(&audited.stop(), &json!({"key": "later"}));
+    only_line_with(&audited.stop(), &json!({"put": ["later"]}));
 }
 
 #[test]
@@ -295,11 +295,7 @@ fn denied_election_is_audited_and_grants_no_lease() {
         2,
         "{lines:#?}"
     );
-    let lock = lines.iter().find(|line| {
-        line["key"]
-            .as_str()
-            .is_some_and(|key| key.starts_with("/app/ll/"))
-    });
+    let lock = lines.iter().find(|line| line["put"][0].as_str().is_some_and(|key| key.starts_with("/app/ll/")));
     assert!(
         lock.is_some_and(|line| line["remote"].is_string()),
         "{lines:#?}"
