@@ -60,10 +60,13 @@ impl Survey {
     }
 
     fn is_foreign(&self, id: ChainId, chain: &Chain) -> bool {
-        let has_other_history = self
-            .history
-            .is_some_and(|it| id.names_other_history_than(it));
-        chain.is_kept() || (has_other_history && !self.absorbed.contains(&id))
+        chain.is_kept() || self.has_other_history(id)
+    }
+
+    fn has_other_history(&self, id: ChainId) -> bool {
+        self.history
+            .is_some_and(|it| id.names_other_history_than(it))
+            && !self.absorbed.contains(&id)
     }
 }
 
@@ -188,9 +191,10 @@ impl Retention {
             is_same_member && it.index > at.started_at && !self.own_runs.contains(&(id, it.run.id))
         };
         // A copy that is behind, or has come and gone while this member was down.
-        let mut same_member = all
-            .iter()
-            .filter(|it| it.0.member == id.member && *it.0 != id);
+        // A restore keeps the member IDs and starts the log anew, so chains of another history overlap without a copy.
+        let mut same_member = all.iter().filter(|it| {
+            it.0.member == id.member && *it.0 != id && !survey.has_other_history(*it.0)
+        });
         self.contradicted == Some(id)
             || (chain.positions()).any(|it| it.index > at.committed || is_from_copy(it))
             || contradicts_itself(chain)

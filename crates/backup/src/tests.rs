@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_member::apply::AppliedEntry;
 use kvorum_member::divergence::EntryChecksums;
 use kvorum_member::history::HistoryId;
-use kvorum_proto::ids::{LogIndex, Moment, Term};
+use kvorum_proto::ids::{LogIndex, MemberId, Moment, Term};
 use kvorum_proto::raftpb::Entry;
 
 use crate::format::{FormatError, decode_log, encode_log};
 use crate::plan::plan;
 use crate::queue::LogQueue;
+use crate::retention::{Retention, Standpoint};
 use crate::{
     Catalog, Chain, ChainId, Marker, Object, ObjectName, ObjectSource, Position, Run, Stamp,
     Target, Unreachable, WallTime, find_fork, split_branches,
@@ -275,4 +277,43 @@ fn claim_is_no_base() {
         folder.add_path(chain(1), &marker.path(chain(1)));
     }
     assert!(folder.bases.is_empty() && folder.markers == [claim, Marker::Keep].into());
+}
+
+/// A restore keeps the member IDs, so their new chains cover the same log indexes as their old ones.
+#[test]
+fn live_chain_of_a_restored_peer_expires_as_usual() {
+    let named = |member, history| {
+        let mut id = ChainId {
+            member: MemberId(member),
+            started: at(history).time,
+            ..chain(0)
+        };
+        id.name_history(HistoryId::from_random(history));
+        id
+    };
+    let (own, old, live) = (named(1, 2), named(2, 1), named(2, 2));
+    let backup = Backup::default()
+        .with(own, "b", &[3], &[])
+        .with(old, "a", &[3], &[(4, 30)])
+        .with(live, "b", &[3], &[(4, 9)]);
+    let retention = Retention {
+        keep: Duration::from_hours(1),
+        history: Some(HistoryId::from_random(2)),
+        absorbed: [].into(),
+        milestones: Vec::new(),
+        own_runs: [(own, 0)].into(),
+        contradicted: None,
+    };
+    let standpoint = Standpoint {
+        now: at(9).time,
+        run: Run::default(),
+        started_at: LogIndex(3),
+        committed: LogIndex(9),
+        may_delete: true,
+    };
+    let survey = retention.survey(own, LogIndex(0), Duration::ZERO);
+    assert_eq!(
+        retention.judge(&survey, &backup.0, &standpoint).kept,
+        [old].into()
+    );
 }

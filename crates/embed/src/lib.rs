@@ -40,7 +40,7 @@ pub mod binary {
     pub use crate::backup::BackupSettings;
     pub use crate::error::UnusableSetting;
     pub use crate::limits::{OpenFileLimitTooLow, client_connections_max};
-    pub use crate::restore::RestoreRequest;
+    pub use crate::restore::describe_next_restore;
     pub use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, certificate_problems};
     pub use crate::server::{Opened, downgrade_target};
     pub use crate::serving::Host;

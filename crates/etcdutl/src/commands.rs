@@ -237,12 +237,12 @@ certificates, such as a load balancer or the address that it connects from.
 
 --add and --remove are for a cluster that runs. They update all files.",
     example: "  etcdutl init m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3
-etcdutl init m1=127.0.0.1 m2=127.0.0.2 m3=127.0.0.3   # on this machine
-etcdutl init --add m4=db4.example.com,10.0.0.4
-etcdutl init --add --replica standby=10.1.0.1
-etcdutl init --remove m2
-etcdutl init --client alice
-etcdutl init --renew",
+  etcdutl init m1=127.0.0.1 m2=127.0.0.2 m3=127.0.0.3   # on this machine
+  etcdutl init --add m4=db4.example.com,10.0.0.4
+  etcdutl init --add --replica standby=10.1.0.1
+  etcdutl init --remove m2
+  etcdutl init --client alice
+  etcdutl init --renew",
     flags: &[
         FlagSpec::switch("add", "add a member to an existing cluster"),
         FlagSpec::text(

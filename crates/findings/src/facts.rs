@@ -120,6 +120,10 @@ pub enum FailureReason {
     Certificate,
     /// The host name does not resolve.
     UnknownName,
+    /// It has stopped for `--kvorum-restore`.
+    Restoring,
+    /// It has no data, and waits to be added.
+    Joining,
     /// The response was not understood.
     BadAnswer,
     /// Any other error.
@@ -133,6 +137,8 @@ impl FailureReason {
     pub fn from_error_text(text: &str) -> Option<Self> {
         let text = text.to_lowercase();
         let patterns = [
+            ("waiting to restore", Self::Restoring),
+            ("waiting to join", Self::Joining),
             ("certificate", Self::Certificate),
             ("tls:", Self::Certificate),
             ("lookup", Self::UnknownName),

@@ -2,11 +2,13 @@
 //!
 //! Someone stops a member on the strength of this. So a member is healthy only if it has just said so itself.
 
+use std::collections::BTreeSet;
+
 use kvorum_proto::ids::MemberId;
 use serde::Serialize;
 
 use crate::report::HexMemberId;
-use crate::{ClusterFacts, EndpointFacts, MemberFacts};
+use crate::{ClusterFacts, EndpointFacts, FailureReason, MemberFacts};
 
 /// A member's part in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -36,6 +38,12 @@ pub enum Health {
     Starting,
     /// It has no leader, or another one than the others.
     NoLeader,
+    /// It follows the leader, but another member cannot reach it.
+    CutOff,
+    /// It has stopped for `--kvorum-restore`.
+    Restoring,
+    /// It waits to be added or promoted.
+    Joining,
     /// Its disk hangs.
     Stalled,
     /// Its data differs from that of the others.
@@ -83,6 +91,9 @@ pub struct Overview {
     pub leader_applied: Option<u64>,
     #[serde(skip)]
     is_certain: bool,
+    /// In both directions.
+    #[serde(skip)]
+    cut_links: BTreeSet<(HexMemberId, HexMemberId)>,
 }
 
 impl MemberOverview {
@@ -125,6 +136,17 @@ impl Overview {
         };
         let members = Vec::from_iter(cluster.members.iter().map(describe));
         let healthy = members.iter().filter(|it| it.is_healthy_voter()).count();
+        let is_listed = |endpoint: &String| {
+            cluster
+                .members
+                .iter()
+                .flat_map(|it| &it.client_urls)
+                .any(|url| url.ends_with(endpoint))
+        };
+        let cuts = cluster.members.iter().flat_map(|member| {
+            let peers = member.live.iter().flat_map(|it| it.disconnected.keys());
+            peers.flat_map(|&peer| [(member.id, peer), (peer, member.id)])
+        });
         let problems = [
             (
                 cluster.is_split(),
@@ -135,15 +157,11 @@ impl Overview {
             (!cluster.no_space.is_empty(), "the NOSPACE alarm is raised"),
             // Such as a member that has yet to join.
             (
-                !cluster.silent_endpoints.is_empty(),
-                "one of --endpoints does not answer as a member",
-            ),
-            (
                 cluster
-                    .members
+                    .silent_endpoints
                     .iter()
-                    .any(|it| it.upkeep().is_some_and(|it| it.is_joining)),
-                "a member is still joining",
+                    .any(|(endpoint, _)| !is_listed(endpoint)),
+                "one of --endpoints does not answer as a member",
             ),
         ];
         Self {
@@ -152,6 +170,7 @@ impl Overview {
             problem: problems.into_iter().find(|it| it.0).map(|it| it.1),
             leader_applied: leader.and_then(|it| it.applied),
             is_certain: !problems[..2].iter().any(|it| it.0),
+            cut_links: cuts.collect(),
             members,
         }
     }
@@ -181,8 +200,18 @@ impl Overview {
             return Err(problem.to_owned());
         }
         let others = self.members.iter().filter(|it| it.id != member);
-        match others.filter(|it| it.is_healthy_voter()).count() {
-            left if left >= self.quorum => Ok(()),
+        let left = Vec::from_iter(others.filter(|it| it.is_healthy_voter()).map(|it| it.id));
+        let could_lead = |&id: &HexMemberId| {
+            left.iter()
+                .filter(|&&other| !self.cut_links.contains(&(id, other)))
+                .count()
+                >= self.quorum
+        };
+        match left.len() {
+            _ if left.iter().any(could_lead) => Ok(()),
+            left if left >= self.quorum => {
+                Err("the other voters do not reach each other".to_owned())
+            }
             left => Err(format!(
                 "writes need {} healthy voters, and {left} would be left",
                 self.quorum
@@ -203,9 +232,12 @@ fn judge(
     goal: Option<u64>,
 ) -> Health {
     let Some(answer) = answer else {
-        return match member.failure.is_none() && !member.client_urls.is_empty() {
-            true => Health::Unseen,
-            false => Health::Down,
+        let is_linked = !cluster.own.disconnected.contains_key(&member.id);
+        return match member.failure.map(|it| it.reason) {
+            Some(FailureReason::Restoring) => Health::Restoring,
+            Some(FailureReason::Joining) => Health::Joining,
+            None if is_linked && !member.client_urls.is_empty() => Health::Unseen,
+            _ => Health::Down,
         };
     };
     let has_leader = member.live.as_ref().is_some_and(|it| it.leader.is_some());
@@ -214,10 +246,14 @@ fn judge(
     match answer.applied {
         _ if cluster.corrupt.contains(&member.id) => Health::Corrupt,
         _ if member.live.as_ref().is_some_and(|it| it.is_disk_stalled) => Health::Stalled,
+        _ if member.is_learner && member.upkeep().is_some_and(|it| it.is_joining) => {
+            Health::Joining
+        }
         None if has_leader && answer.is_serving => Health::Unseen,
         None if has_leader => Health::Starting,
         // A member that is cut off takes a moment to notice. The leader may know better.
-        _ if !follows || member.failure.is_some() => Health::NoLeader,
+        _ if member.failure.is_some() && follows => Health::CutOff,
+        _ if !follows => Health::NoLeader,
         applied if applied < end.min(goal.or(end)) => Health::Behind,
         _ => Health::Ok,
     }
@@ -252,6 +288,21 @@ mod tests {
             endpoints: (1..=4).map(endpoint).collect(),
             ..ClusterFacts::default()
         }
+    }
+
+    #[test]
+    fn member_that_connects_the_others_may_not_stop() {
+        let mut cluster = healthy();
+        cluster.members[1]
+            .live
+            .get_or_insert_default()
+            .disconnected
+            .insert(id(3), 1.0);
+        let overview = Overview::new(&cluster, None);
+        assert_eq!(
+            [1, 2, 3].map(|it| overview.check_stop(id(it)).is_ok()),
+            [false, true, true]
+        );
     }
 
     #[test]

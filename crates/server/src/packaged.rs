@@ -7,6 +7,7 @@ use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use kvorum_config::STATUS_FAILED;
@@ -34,11 +35,22 @@ pub(crate) fn adopt_packaged_settings(
         words[..],
         ["kvorum-check" | "kvorum-check=true" | "kvorum-recover=plan"] | ["kvorum-recover", "plan"]
     );
-    if !is_bare
-        || variables
-            .iter()
-            .any(|(name, _)| name.as_bytes().starts_with(b"ETCD_"))
+    if variables
+        .iter()
+        .any(|(name, _)| name.as_bytes().starts_with(b"ETCD_"))
     {
+        return None;
+    }
+    if !is_bare {
+        let is_inquiry = words
+            .iter()
+            .any(|it| it.starts_with("kvorum-check") || *it == "kvorum-recover=plan");
+        if let Some(file) = FILES
+            .iter()
+            .rfind(|it| is_inquiry && Path::new(it).exists())
+        {
+            eprintln!("Other flags are given, so {file} is not read.");
+        }
         return None;
     }
     let (mut found, mut settings) = (
@@ -60,6 +72,16 @@ pub(crate) fn adopt_packaged_settings(
         return None;
     }
     println!("Settings from {}.", found.join(" and "));
+    // With a configuration file, the variables count for nothing.
+    if !settings.contains_key(&OsString::from("ETCD_CONFIG_FILE")) {
+        let data = Path::new(&settings[&OsString::from(DATA_DIR.0)]);
+        let state = if data.join("member").exists() {
+            ""
+        } else {
+            ", which has no member's data"
+        };
+        println!("The data directory is {}{state}.", data.display());
+    }
     if rustix::process::geteuid().is_root() && words[0].starts_with("kvorum-check") {
         println!("Root may read any file. To check permissions too, use `sudo -u kvorum`.");
     }

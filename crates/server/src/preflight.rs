@@ -17,7 +17,7 @@ use kvorum_config::{
     self as config, CheckedConfig, Config, EarlyExit, Problem, STATUS_FAILED, STATUS_OK, Url,
 };
 use kvorum_embed::binary::{
-    BackupSettings, RestoreRequest, certificate_problems, client_connections_max,
+    BackupSettings, certificate_problems, client_connections_max, describe_next_restore,
 };
 use kvorum_logging::{LogLine, format_error_chain};
 use kvorum_metrics::Metrics;
@@ -78,7 +78,7 @@ fn check_member(checked: CheckedConfig) -> Report {
         problems.extend(quota_file_problem(&config));
         problems.extend(tracing_problem(&config));
         problems.extend(backup_problem(&config, &mut report));
-        problems.extend(restore_problem(&config));
+        problems.extend(restore_problem(&config, &mut report));
         problems.extend(v2_emulation_problem(&config));
         problems.extend(open_file_limit_problem());
     }
@@ -255,12 +255,17 @@ fn backup_problem(config: &Config, report: &mut Report) -> Option<Problem> {
     ))
 }
 
-fn restore_problem(config: &Config) -> Option<Problem> {
-    let error = RestoreRequest::from_config(config).err()?;
-    Some(Problem::new(
-        error.to_string(),
-        "correct the setting, or remove --kvorum-restore",
-    ))
+fn restore_problem(config: &Config, report: &mut Report) -> Option<Problem> {
+    match describe_next_restore(config) {
+        Ok(effect) => {
+            report.add_warnings(effect.map(|it| LogLine::warn("restore").field("reason", it)));
+            None
+        }
+        Err(error) => Some(Problem::new(
+            format_error_chain(&*error),
+            "correct the setting, or remove --kvorum-restore",
+        )),
+    }
 }
 
 fn tracing_problem(config: &Config) -> Option<Problem> {

@@ -159,7 +159,11 @@ async fn fetch_report<T: DeserializeOwned>(
             Instant::now(),
         ))),
         403 | 404 => Ok(None),
-        _ => Err(io::ErrorKind::InvalidData.into()),
+        // A member that is waiting says for what.
+        _ => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            String::from_utf8_lossy(&response.body),
+        )),
     }
 }
 

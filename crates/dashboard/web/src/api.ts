@@ -42,7 +42,15 @@ export interface Member {
   isLearner: boolean;
   live: Live | null;
   failure: {
-    reason: "refused" | "timedOut" | "certificate" | "unknownName" | "badAnswer" | "disconnected";
+    reason:
+      | "refused"
+      | "timedOut"
+      | "certificate"
+      | "unknownName"
+      | "restoring"
+      | "joining"
+      | "badAnswer"
+      | "disconnected";
     age: number;
     isConfirmed: boolean;
   } | null;

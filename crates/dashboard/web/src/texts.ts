@@ -29,6 +29,8 @@ const TEXTS = {
   timedOut: ["timed out", "超时"],
   certificate: ["certificate rejected", "证书被拒绝"],
   unknownName: ["unknown host name", "无法解析主机名"],
+  restoring: ["waiting to restore", "等待恢复"],
+  joining: ["waiting to join", "等待加入"],
   badAnswer: ["unexpected response", "响应异常"],
   disconnected: ["connection lost", "连接中断"],
   noReport: ["No report: official etcd, or its dashboard is off.", "无报告：官方 etcd，或其仪表盘已关闭。"],

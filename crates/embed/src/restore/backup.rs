@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, anyhow, ensure};
-use kvorum_backup::{Chain, Target, WallTime, find_time_doubts, restore, select_chains};
+use kvorum_backup::{Catalog, Chain, Target, WallTime, find_time_doubts, restore, select_chains};
 use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, describe_key_path};
 use kvorum_config::Config;
 use kvorum_member::restore::RestoreId;
@@ -61,6 +61,16 @@ impl ContinuousBackup {
         )?)
     }
 
+    fn select_chains(
+        &self,
+        catalog: &mut Catalog,
+        reader: &BackupReader<'_>,
+    ) -> anyhow::Result<()> {
+        select_chains(catalog, &self.chain, self.target, reader).map_err(|problem| {
+            anyhow!("{problem}; find one with `etcdutl backup list`, and name it in --kvorum-restore-chain")
+        })
+    }
+
     /// Not read before it is needed: the private key should be deleted after a restore.
     fn read_identities(&self) -> anyhow::Result<Identities> {
         let (mut identities, path) = (Identities::default(), &self.identity_file);
@@ -82,14 +92,19 @@ impl Source for ContinuousBackup {
         true
     }
 
+    fn check(&self) -> anyhow::Result<()> {
+        let reader = self.open(self.read_identities()?)?;
+        let mut catalog = reader.list().context("cannot list the backup")?;
+        self.select_chains(&mut catalog, &reader)?;
+        Ok(self.target.check_reachable(&catalog)?)
+    }
+
     fn fetch(&self) -> anyhow::Result<i64> {
         let reader = self.open(self.read_identities()?)?;
         let mut catalog = reader.list().context("cannot list the backup")?;
         let positions = catalog.values().flat_map(Chain::positions);
         let newest = positions.map(|it| it.revision).max().unwrap_or_default();
-        select_chains(&mut catalog, &self.chain, self.target, &reader).map_err(|problem| {
-            anyhow!("{problem}; find one with `etcdutl backup list`, and name it in --kvorum-restore-chain")
-        })?;
+        self.select_chains(&mut catalog, &reader)?;
         let state = self.snapshot.with_file_name("export");
         DirBuilder::new()
             .recursive(true)

@@ -40,6 +40,13 @@ impl Source for SnapshotFile {
         false
     }
 
+    fn check(&self) -> anyhow::Result<()> {
+        let checksum = kvorum_snapshot::verify_checksum(&self.path, &mut |_, _| ());
+        checksum
+            .map(drop)
+            .with_context(|| self.path.display().to_string())
+    }
+
     fn fetch(&self) -> anyhow::Result<i64> {
         Ok(0)
     }

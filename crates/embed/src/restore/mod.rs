@@ -28,7 +28,7 @@ use kvorum_storage::vfs::{OpenMode, OsFile, OsVfs, Vfs as _};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-pub use settings::RestoreRequest;
+use settings::RestoreRequest;
 use source::Source;
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -73,6 +73,36 @@ pub(crate) fn restore_if_requested(
         }
         None => Ok(()),
     }
+}
+
+/// Says what the next start will do about `--kvorum-restore`, if that is set. Writes nothing, and asks no peer.
+///
+/// # Errors
+/// The settings or the source cannot be used.
+pub fn describe_next_restore(config: &Config) -> anyhow::Result<Option<String>> {
+    let Some(request) = RestoreRequest::from_config(config)? else {
+        let has_target =
+            !config.kvorum_restore_to_time.is_empty() || config.kvorum_restore_to_revision != 0;
+        return Ok(has_target
+            .then(|| "--kvorum-restore-to-* has no effect without --kvorum-restore".to_owned()));
+    };
+    let files = RestoreFiles(bootstrap::history_files(config));
+    if files.load()?.find_finished(request.id).is_some() {
+        return Ok(Some(
+            "--kvorum-restore has been used, and will be ignored; remove it".to_owned(),
+        ));
+    }
+    let source = request.source(config, &files.scratch())?;
+    ensure!(!request.has_expired(), "--kvorum-restore-until has passed");
+    ensure!(
+        !source.has_receipt()?,
+        "--kvorum-restore has been used before, so it will not be carried out; {AGAIN}"
+    );
+    source.check().context("--kvorum-restore cannot be used")?;
+    Ok(Some(
+        "the next start stops serving, restores the cluster, and sets this member's data aside"
+            .to_owned(),
+    ))
 }
 
 fn install(files: &RestoreFiles<OsVfs>, record: &mut RestoreRecord) -> anyhow::Result<()> {
@@ -147,6 +177,7 @@ impl Restore {
             return self.replace_data(agreement);
         }
         let (settings, former) = (self.settings.clone(), self.files.inspect());
+        let former_revision = former.revision;
         let mut restorer = Restorer::new(settings, former, pending.map(|it| it.proposal));
         let mut log = WaitLog::new("waiting to restore the cluster");
         loop {
@@ -157,7 +188,7 @@ impl Restore {
                     std::thread::sleep(RETRY_DELAY);
                 }
                 RestoreStep::LookForReceipt => restorer.on_receipt(self.look_for_receipt()?),
-                RestoreStep::Propose => restorer.on_proposed(self.propose()?),
+                RestoreStep::Propose => restorer.on_proposed(self.propose(former_revision)?),
                 RestoreStep::Restore(agreement) => return self.replace_data(&agreement),
                 RestoreStep::Skip(agreement) => {
                     warn!(
@@ -190,7 +221,8 @@ impl Restore {
         if self.source.has_receipt()? {
             return Ok(Some(format!(
                 "--kvorum-restore has been used before, and would now bring back an old state; mount the \
-                 volumes, or restore a newer backup; {AGAIN}"
+                 volumes, run --kvorum-recover=plan on any member that still has its data, or restore a newer \
+                 backup; {AGAIN}"
             )));
         }
         match self.source.check_receipt_access() {
@@ -203,7 +235,7 @@ impl Restore {
         }
     }
 
-    fn propose(&mut self) -> anyhow::Result<Proposal> {
+    fn propose(&mut self, former_revision: i64) -> anyhow::Result<Proposal> {
         // Peers must not agree with a proposal whose snapshot is about to be replaced.
         self.files.cancel(&mut self.record)?;
         self.publish();
@@ -215,7 +247,10 @@ impl Restore {
             cluster: cluster_id(self.settings.founders.iter().map(ClusterMember::id)).0,
             checksum,
             snapshot_revision,
-            revision_min: revision_after_recovery(snapshot_revision.max(newest_in_backup), now),
+            revision_min: revision_after_recovery(
+                snapshot_revision.max(newest_in_backup).max(former_revision),
+                now,
+            ),
             nonce: fastrand::u64(..),
         };
         self.record.pending = Some(PendingRestore {

@@ -18,7 +18,7 @@ use super::source::Source;
 const DEADLINE_DAYS_MAX: i64 = 7;
 
 /// A restore, as the flags ask for it.
-pub struct RestoreRequest {
+pub(super) struct RestoreRequest {
     pub(super) id: RestoreId,
     url: Option<String>,
     pub(super) time: Option<DateTime<FixedOffset>>,
@@ -27,10 +27,7 @@ pub struct RestoreRequest {
 
 impl RestoreRequest {
     /// Returns `None` without `--kvorum-restore`. Does not look at the source, which may be gone after the restore.
-    ///
-    /// # Errors
-    /// A flag is malformed, or contradicts another.
-    pub fn from_config(config: &Config) -> anyhow::Result<Option<Self>> {
+    pub(super) fn from_config(config: &Config) -> anyhow::Result<Option<Self>> {
         if config.kvorum_restore.is_empty() {
             return Ok(None);
         }
@@ -48,7 +45,10 @@ impl RestoreRequest {
             !config.force_new_cluster,
             "--kvorum-restore cannot be combined with --force-new-cluster"
         );
-        let deadline = read_time("--kvorum-restore-until", until, parse_any_time)?;
+        // The usual examples of a time are in the past.
+        let deadline = read_time("--kvorum-restore-until", until, parse_any_time).map_err(|_| {
+            anyhow!("invalid --kvorum-restore-until {until:?}: expected a date and time, such as {}", suggested_deadline())
+        })?;
         ensure!(
             deadline.is_none_or(|it| it < Utc::now() + TimeDelta::days(DEADLINE_DAYS_MAX)),
             "--kvorum-restore-until must be within {DEADLINE_DAYS_MAX} days, such as {}",

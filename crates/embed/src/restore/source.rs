@@ -6,6 +6,9 @@ pub(super) trait Source {
     /// Whether it changes for as long as the old cluster runs.
     fn is_live(&self) -> bool;
 
+    /// Finds the faults that show without writing anything.
+    fn check(&self) -> anyhow::Result<()>;
+
     /// Makes the snapshot available. Returns the newest revision that the source knows beyond it, or 0.
     fn fetch(&self) -> anyhow::Result<i64>;
 

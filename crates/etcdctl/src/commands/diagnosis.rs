@@ -77,8 +77,8 @@ Exits with 0 if all are healthy, 1 if not, and 2 after an error. With
 --can-stop, 0 means that a healthy quorum remains without that member. The
 output formats are simple and json.",
     example: "  etcdctl status
-etcdctl status --can-stop m2 && ssh m2 systemctl restart kvorum
-etcdctl status --wait",
+  etcdctl status --can-stop m2 && ssh m2 systemctl restart kvorum
+  etcdctl status --wait",
     group: MAINTENANCE,
     flags: &[
         FlagSpec::text("can-stop", "", "ask whether it is safe to stop this member")

@@ -92,7 +92,7 @@ Each member counts the calls that it takes itself; members that run etcd cannot.
 With authentication, it needs root. The output formats are simple and json.",
     example: "  etcdctl top --cluster
   etcdctl top --by prefix --depth 2 --sort bytes
-etcdctl top --prefix /app/",
+  etcdctl top --prefix /app/",
     group: MAINTENANCE,
     flags: &[
         FlagSpec::text("by", "client", "client, key or prefix")

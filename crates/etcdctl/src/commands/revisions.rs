@@ -37,8 +37,8 @@ Exits with 0 if nothing differs, 1 if something does, and 2 after an error.
 The output formats are simple and json.",
     example: "  etcdctl diff 9119 --prefix /app/
   etcdctl diff 9119 9125 --only /app/config --values
-etcdctl diff '10m ago' --prefix /app/
-etcdctl diff --from snapshot.db --prefix /app/",
+  etcdctl diff '10m ago' --prefix /app/
+  etcdctl diff --from snapshot.db --prefix /app/",
     group: KEYS,
     flags: &[
         CHAIN,
@@ -68,9 +68,9 @@ change (~), delete (-) or skip (!). It skips keys with leases, such as locks,
 and never overwrites a value that was written after the plan.
 The output formats are simple and json.",
     example: "  etcdctl undo --prefix /app/ --to 9119
-etcdctl undo --prefix /app/ --to '10m ago'
-etcdctl undo --all --revision 9120
-etcdctl undo --prefix /app/ --deletes --from s3://backups/prod --to yesterday",
+  etcdctl undo --prefix /app/ --to '10m ago'
+  etcdctl undo --all --revision 9120
+  etcdctl undo --prefix /app/ --deletes --from s3://backups/prod --to yesterday",
     group: KEYS,
     flags: &[
         FlagSpec::switch("all", "select all keys"),

@@ -15,7 +15,7 @@ Prints the keys with a prefix, all at one revision, as one JSON object per line:
 {\"key\":\"/a\",\"value\":\"b\"}. Bytes that are not text are in \"key_base64\" or
 \"value_base64\" instead. A key with a lease has \"leased\":true.",
     example: "  etcdctl export /app/ > app.jsonl
-etcdctl export /app/ --from s3://backups/prod --at yesterday",
+  etcdctl export /app/ --from s3://backups/prod --at yesterday",
     group: KEYS,
     flags: &[
         FlagSpec::bytes("at", "", "export an earlier state").placeholder(" rev|time"),
@@ -41,7 +41,7 @@ safe to repeat.
 
 A key that exists with another value is kept, and the exit code is then 1.",
     example: "  etcdctl import app.jsonl
-etcdctl import app.jsonl --prefix /app/ --dest-prefix /copy/",
+  etcdctl import app.jsonl --prefix /app/ --dest-prefix /copy/",
     group: KEYS,
     flags: &[
         FlagSpec::bytes("dest-prefix", "", "put this in the place of --prefix"),

@@ -3,16 +3,19 @@
 use std::time::{Duration, Instant};
 
 use kvorum_cli::{CommandError, ParsedArgs, go};
-use kvorum_findings::{Health, Overview};
+use kvorum_client::{Code, Error};
+use kvorum_findings::{EndpointFacts, Health, Overview};
 
 use super::load_settings;
-use super::survey::{facts, probe};
+use super::survey::facts;
+use super::survey::probe::{self, Probe};
 use crate::output::status::{StopVerdict, print_status};
 use crate::settings::GlobalSettings;
 
 const NOT_WELL: u8 = 1;
 /// Also the time that a member has to apply what the leader had at the last look.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run_status(line: ParsedArgs) -> Result<(), CommandError> {
     match print_when_ready(line)
@@ -44,7 +47,7 @@ async fn print_when_ready(mut line: ParsedArgs) -> Result<bool, CommandError> {
     let (started, mut goal) = (Instant::now(), None);
     loop {
         let may_wait = waits && (timeout.is_zero() || started.elapsed() < timeout);
-        match look(&settings, goal).await? {
+        match look(&settings, goal, name.is_some()).await? {
             Err(nobody) if !may_wait => return Err(nobody),
             Err(_) => goal = None,
             Ok(overview) => {
@@ -75,13 +78,67 @@ async fn print_when_ready(mut line: ParsedArgs) -> Result<bool, CommandError> {
 async fn look(
     settings: &GlobalSettings,
     goal: Option<u64>,
+    needs_proof: bool,
 ) -> Result<Result<Overview, CommandError>, CommandError> {
     let given = probe::probe_given_endpoints(settings, "doctor").await?;
     if let Err(nobody) = probe::require_answer(&given) {
         return Ok(Err(nobody));
     }
     let probes = probe::probe_other_members(settings, given, "doctor").await?;
-    Ok(Ok(Overview::new(&facts::combine(&probes), goal)))
+    require_own_answers(&probes)?;
+    let mut cluster = facts::combine(&probes);
+    if needs_proof {
+        let ask = |it: &EndpointFacts| {
+            tokio::spawn(reaches_quorum(
+                settings.for_endpoint(&it.endpoint),
+                it.leader.is_some(),
+            ))
+        };
+        let answers = Vec::from_iter(cluster.endpoints.iter().map(ask));
+        for (endpoint, answer) in cluster.endpoints.iter_mut().zip(answers) {
+            let is_confirmed = answer.await.unwrap_or_default();
+            endpoint.leader = endpoint.leader.filter(|_| is_confirmed);
+        }
+    }
+    Ok(Ok(Overview::new(&cluster, goal)))
+}
+
+/// Otherwise a healthy cluster would seem to be down.
+fn require_own_answers(probes: &[Probe]) -> Result<(), CommandError> {
+    let answering = || probes.iter().filter(|it| it.id().is_some());
+    let is_refused = |it: &Probe| {
+        it.is_serving
+            && it.status.is_none()
+            && it.metrics.value("etcd_server_has_leader") == Some(1.0)
+    };
+    if answering().all(|it| it.is_proxy) {
+        Err(CommandError::error(
+            "status cannot see through a gRPC proxy; put the members into --endpoints",
+        ))
+    } else if answering().all(is_refused) {
+        Err(CommandError::error(
+            "the members refuse to tell their status; log in with --user or --cert",
+        ))
+    } else {
+        Ok(())
+    }
+}
+
+/// A member that has just been cut off still names its leader, but cannot finish a linearizable read.
+async fn reaches_quorum(settings: GlobalSettings, has_leader: bool) -> bool {
+    let Some(client) = settings.new_client().ok().filter(|_| has_leader) else {
+        return false;
+    };
+    let read = async { settings.log_in(&client).await?.member_list(true).await };
+    // Learners and some users are refused, which takes no quorum to say.
+    let is_refusal = |error: Error| {
+        error
+            .status()
+            .is_some_and(|it| it.code != Code::UNAVAILABLE || it.message.contains("learner"))
+    };
+    tokio::time::timeout(PROOF_TIMEOUT, read)
+        .await
+        .is_ok_and(|read| read.err().is_none_or(is_refusal))
 }
 
 fn judge_stop(overview: &Overview, name: &str) -> Result<StopVerdict, CommandError> {

@@ -2,7 +2,7 @@
 
 use crate::Severity::{Fail, Warn};
 use crate::facts::UNREACHABLE_SECONDS;
-use crate::finding::text;
+use crate::finding::{Text, text};
 use crate::{ClusterFacts, FailureReason, Finding, MemberFacts, Seconds};
 
 const UNSTABLE_CHANGES: usize = 4;
@@ -25,6 +25,12 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
         "No quorum: {reached} of {voters} voters reached, {needed} needed. Writes fail.",
         "未达法定人数：{voters} 个投票成员中 {reached} 个可达，需要 {needed} 个。写入失败。"
     );
+    if cluster.members.iter().any(|it| {
+        it.failure
+            .is_some_and(|it| it.reason == FailureReason::Restoring)
+    }) {
+        return Some(Finding::new(Fail, summary, restore_remedy()));
+    }
     let flag = match cluster.members.iter().any(|it| it.upkeep().is_some()) {
         true => "--kvorum-recover=plan",
         false => "--force-new-cluster",
@@ -35,6 +41,14 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
         "请启动缺失的成员或修复网络，这不会丢失数据。仅当它们永久丢失时，才停止一个幸存成员并以 {flag} 运行。"
     );
     Some(Finding::new(Fail, summary, remedy))
+}
+
+fn restore_remedy() -> Text {
+    text!(
+        "A restore is waiting for the other members. Restart them all with the same --kvorum-restore, or cancel it by \
+         removing that setting.",
+        "恢复操作正在等待其他成员。请使用相同的 --kvorum-restore 重启所有成员，或移除该设置以取消恢复。"
+    )
 }
 
 pub(super) fn electing(cluster: &ClusterFacts) -> Option<Finding> {
@@ -123,6 +137,11 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
         FailureReason::UnknownName => text!(
             "Its host name does not resolve: check DNS and its peer URL.",
             "无法解析其主机名：请检查 DNS 和对等 URL。"
+        ),
+        FailureReason::Restoring => restore_remedy(),
+        FailureReason::Joining => text!(
+            "It has no data, and is waiting to join the cluster. Its log says for what.",
+            "该成员没有数据，正在等待加入集群。其日志会说明等待的原因。"
         ),
         FailureReason::BadAnswer | FailureReason::Disconnected => text!(
             "Check that it is running, and read its log.",

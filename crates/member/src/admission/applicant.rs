@@ -165,7 +165,10 @@ impl Applicant {
         let rank = |list: &PeerMemberList| {
             let is_own = self.cluster == Some(list.cluster.0);
             let may_be_own = self.request.history.compare(list.history) != Relation::Different;
-            (is_own, may_be_own, lists_us(list))
+            // After a recovery, a wiped founder that runs with its old settings lists this member, and the survivor does not.
+            let is_in_use =
+                list.founding_revision.is_none() && (lists_us(list) || lists_founder(list));
+            (is_own, may_be_own, is_in_use, lists_us(list))
         };
         let Some(best) = lists.iter().max_by_key(|it| (rank(it), it.history.id())) else {
             return Ok(Vec::new());
@@ -173,7 +176,16 @@ impl Applicant {
         let (chosen, others): (Vec<_>, Vec<_>) = lists.iter().partition(|it| {
             it.cluster == best.cluster && it.history.compare(best.history) != Relation::Different
         });
-        if let Some(rival) = others.iter().find(|it| rank(it) == rank(best)) {
+        // Nothing says that the cluster in use is the right one, but the other may never get a leader.
+        let is_passed_over = |other: &PeerMemberList| {
+            self.cluster.is_none()
+                && best.founding_revision.is_some()
+                && other.founding_revision.is_none()
+        };
+        if let Some(rival) = others
+            .iter()
+            .find(|it| rank(it) == rank(best) || is_passed_over(it))
+        {
             return Err(format!(
                 "{} and {} belong to different clusters or histories; stop the wrong one, or take it out of \
                  --kvorum-join and --initial-cluster",

@@ -276,6 +276,10 @@ fn applicant_asks_only_the_cluster_that_is_clearly_its_own() {
     let refounded = || list("b", 7, 2, &all);
     let unlisting = || list("a", 7, 1, &all[..2]);
     let stranger = || list("x", 8, 3, &foreign);
+    let wiped = || PeerMemberList {
+        founding_revision: Some(1),
+        ..list("b", 9, 4, &all)
+    };
     let founders = BTreeSet::from([own().url]);
     for (former, lists, expected) in [
         (None, vec![stranger(), own()], "Ok([\"http://a:1\"])"),
@@ -291,6 +295,8 @@ fn applicant_asks_only_the_cluster_that_is_clearly_its_own() {
             vec![own(), refounded()],
             "different clusters or histories",
         ),
+        (None, vec![wiped(), unlisting()], "Ok([\"http://a:1\"])"),
+        (None, vec![wiped(), stranger()], "different clusters"),
         (Some(3), vec![refounded(), own()], "Ok([\"http://a:1\"])"),
     ] {
         let chosen = applicant(former).choose_cluster(&lists, &founders);

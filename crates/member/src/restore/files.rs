@@ -32,6 +32,8 @@ pub struct FormerData {
     pub cluster: Option<u64>,
     /// Its history.
     pub history: HistoryStamp,
+    /// Its revision at the last checkpoint or restore. Clients may have seen it, so the restore must go beyond it.
+    pub revision: i64,
     /// The peer URLs of the other members in it.
     pub peer_urls: BTreeSet<String>,
 }
@@ -79,7 +81,15 @@ impl<V: Vfs> RestoreFiles<V> {
             .iter()
             .map(|log| repair::known_peers(manifest.as_ref(), log));
         let saved = self.0.load().ok().and_then(|it| it.best());
+        let (segments, record) = (
+            manifest.iter().flat_map(|it| &it.segments),
+            self.load().unwrap_or_default(),
+        );
+        let revisions = segments
+            .map(|it| it.last.main)
+            .chain(record.agreements().map(|it| it.revision));
         FormerData {
+            revision: revisions.max().unwrap_or(0),
             is_empty: !has_database && (!has_files || official::is_unused_and_empty(&self.0)),
             cluster: log.as_ref().map(|it| it.metadata.cluster.0),
             history: saved.map(|it| it.stamp).unwrap_or_default(),

@@ -108,7 +108,7 @@ impl Restorer {
             // Without a peer, an empty member would found an empty cluster in place of the lost one.
             Receipt::Found(reason) if self.former.is_empty && running().next().is_none() => {
                 return RestoreStep::Wait(format!(
-                    "this member has no data, and no other member runs; {reason}"
+                    "this member has no data, and none of the members in its settings runs; {reason}"
                 ));
             }
             Receipt::Found(_) => return RestoreStep::Skip(None),

@@ -103,6 +103,15 @@ fn members_with_different_snapshots_restore_nothing() {
     cluster.put(KEY, "newest");
     relaunch(&mut cluster, 0, &[&first]);
     assert_waits(&cluster, 0, "runs without this restore");
+    cluster.poll_until("status to show the wait", || {
+        let mut status = Command::new(kvorum_e2e::peers::kvorum_etcdctl_binary());
+        let output = run_to_completion(
+            status.args(["--endpoints", &cluster.endpoint(1), "status"]),
+            "",
+            TIMEOUT,
+        );
+        output.stdout.contains("restoring").then_some(())
+    });
     relaunch(&mut cluster, 1, &[&first]);
     relaunch(&mut cluster, 2, &[&second]);
     assert_waits(&cluster, 1, "n2 has another snapshot");
@@ -116,6 +125,7 @@ fn backup_goes_on_under_the_url_that_was_restored() {
     let Some(mut cluster) = start_with_data(3, &[]) else {
         return;
     };
+    let oldest = save_snapshot(&cluster, "oldest.db");
     let url = format!("file://{}/bucket", cluster.folder().display());
     let (backup, restore) = (
         format!("--kvorum-backup-url={url}"),
@@ -146,14 +156,19 @@ fn backup_goes_on_under_the_url_that_was_restored() {
     );
     assert_eq!(value(&cluster, "k"), "wanted");
 
-    put_and_ship(&cluster, "after the restore");
+    let revision = put_and_ship(&cluster, "after the restore");
     for member in 0..3 {
         cluster.kill(member);
         cluster.wipe_data(member);
     }
     relaunch_all(&mut cluster, &[&backup, &restore]);
     assert_eq!(value(&cluster, "k"), "after the restore");
-    assert!(has_data(&cluster, 2));
+    assert!(has_data(&cluster, 2) && cluster.wait_for_equal_hashes().1 > revision);
+
+    // Guards against a revision that goes back: by now it is far ahead of the clock.
+    let revision = cluster.wait_for_equal_hashes().1;
+    relaunch_all(&mut cluster, &[&oldest]);
+    assert!(cluster.wait_for_equal_hashes().1 > revision);
 }
 
 #[test]

@@ -230,7 +230,17 @@ fn later_runs_of_init_keep_keys_and_settings() {
     let changed = before.keys().filter(|path| before[*path] != after[*path]);
     assert_eq!(
         Vec::from_iter(changed.filter_map(|path| path.file_name())),
-        ["etcdctl.env", "client.pem", "etcdctl.env", "kvorum.env", "peer.pem", "server.pem", "etcdctl.env", "kvorum.env", "members.txt"]
+        [
+            "etcdctl.env",
+            "client.pem",
+            "etcdctl.env",
+            "kvorum.env",
+            "peer.pem",
+            "server.pem",
+            "etcdctl.env",
+            "kvorum.env",
+            "members.txt"
+        ]
     );
     let new = output.certificate("members/m1/server");
     assert!(new.not_after() > old.not_after() && new.serial() != old.serial());

@@ -207,5 +207,10 @@ fn unusable_snapshot_is_named_for_what_it_is() {
             .arg("--kvorum-restore")
             .arg(folder.path().join(name));
         assert_fails_with(&mut restore, cause);
+        let check = run(restore.arg("--kvorum-check"));
+        assert!(
+            check.code == Some(1) && check.stdout.contains(cause),
+            "{check:?}"
+        );
     }
 }

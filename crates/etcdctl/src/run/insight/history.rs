@@ -1,5 +1,6 @@
 //! The `history` command.
 
+use chrono::{DateTime, FixedOffset};
 use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
 use kvorum_client::{Client, Error, KeyRange};
 use kvorum_proto::kvorumpb::{Change, HistoryRequest, HistoryResponse};
@@ -24,7 +25,7 @@ impl Filter {
         let user = line.is_flag_set("by").then(|| line.string_flag("by"));
         let since = line
             .is_flag_set("since")
-            .then(|| parse_typed_time(&line.bytes_flag("since")));
+            .then(|| parse_since(&line.bytes_flag("since")));
         Ok(Self {
             only_deletes: line.bool_flag("deletes"),
             since: since.transpose()?.map(|it| it.timestamp()),
@@ -55,6 +56,12 @@ impl Filter {
             .zip(change.author.as_ref())
             .is_some_and(|(since, author)| author.time < since)
     }
+}
+
+/// Also takes a bare duration, as `docker logs` and `kubectl logs` do.
+fn parse_since(text: &[u8]) -> Result<DateTime<FixedOffset>, CommandError> {
+    parse_typed_time(text)
+        .or_else(|error| parse_typed_time(&[text, b" ago"].concat()).map_err(|_| error))
 }
 
 /// The changes that pass a filter, and the revision from which on back the member cannot apply it.
@@ -155,12 +162,25 @@ pub(crate) async fn history(mut line: ParsedArgs) -> Result<(), CommandError> {
         ..filter
     };
     complete_authors(&mut members, (request, &filter), &mut found.changes).await;
-    printer.print_history(&found, is_prefix, None);
+    let mut text = String::new();
     if let Some(revision) = unjudged {
-        print_stderr(&format!(
-            "Revisions up to {revision} are left out: the member does not tell their time or user.\n\
-             It tells only root, and only of recent changes. To list them, use --rev {revision}\nwithout that filter."
-        ));
+        text = format!(
+            "the member does not tell the time or user of revisions up to\n{revision}. It tells only root, and only of \
+             recent changes.\nTo list them, use --rev {revision} without that filter."
+        );
+    }
+    // "No changes" would be untrue.
+    if found.changes.is_empty() && !text.is_empty() {
+        return Err(CommandError::error(text));
+    }
+    printer.print_history(&found, is_prefix, None);
+    if !text.is_empty() {
+        print_stderr(&format!("The list is incomplete: {text}"));
+    }
+    if filter.only_deletes && found.changes.is_empty() && found.compact_revision > 0 {
+        print_stderr(
+            "For earlier deletes, use `diff --from BACKUP TIME`, and then `undo --deletes`.",
+        );
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use chrono::{DateTime, FixedOffset};
 use kvorum_cli::CommandError;
-use kvorum_client::{Client, Error, KeyRange};
+use kvorum_client::{Client, Code, Error, KeyRange};
 use kvorum_proto::kvorumpb::{HistoryRequest, HistoryResponse};
 
 use super::members::{Connections, Target, is_unimplemented};
@@ -25,13 +25,19 @@ pub(crate) async fn revision_at(
     while let Some(client) = members.next().await {
         match async { search(&client?, time.timestamp()).await }.await {
             Ok(Some(revision)) => return Ok(revision),
-            Err(error) if !is_unimplemented(&error) => {
+            Err(error) if !is_unimplemented(&error) && !is_denied(&error) => {
                 _ = failure.get_or_insert(from_client_error(error))
             }
             Ok(None) | Err(_) => failure = Some(CommandError::error(UNKNOWN)),
         }
     }
     Err(failure.unwrap_or_else(|| CommandError::error(UNKNOWN)))
+}
+
+fn is_denied(error: &Error) -> bool {
+    error
+        .status()
+        .is_some_and(|it| it.code == Code::PERMISSION_DENIED)
 }
 
 async fn search(client: &Client, seconds: i64) -> Result<Option<i64>, Error> {

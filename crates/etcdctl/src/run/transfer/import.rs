@@ -24,6 +24,7 @@ struct Counts {
     same: usize,
     different: usize,
     leased: usize,
+    unselected: usize,
 }
 
 pub(crate) async fn import(mut line: ParsedArgs) -> Result<(), CommandError> {
@@ -39,9 +40,14 @@ pub(crate) async fn import(mut line: ParsedArgs) -> Result<(), CommandError> {
     let mut stop = ShutdownSignal::new()?;
     let writing = async {
         while let Some(puts) = batches.next().map_err(temporary_file_error)? {
+            let first = go::quote(&puts[0].key);
             write_batch(&client, puts, overwrites, &mut counts)
                 .await
-                .map_err(from_client_error)?;
+                .map_err(|error| {
+                    let mut failure = from_client_error(error);
+                    failure.text += &format!("\nThe failed transaction begins with {first}.");
+                    failure
+                })?;
         }
         Ok(())
     };
@@ -55,6 +61,7 @@ pub(crate) async fn import(mut line: ParsedArgs) -> Result<(), CommandError> {
 fn report(counts: &Counts, outcome: Result<(), CommandError>) -> Result<(), CommandError> {
     let mut text = format!("Wrote {}.\n", count_keys(counts.written));
     for (count, reason) in [
+        (counts.unselected, "outside of --prefix"),
         (counts.same, "with the same value"),
         (
             counts.leased,
@@ -114,7 +121,10 @@ fn read_input(line: &ParsedArgs, counts: &mut Counts) -> Result<Batches, Command
         let pair = line::decode(&object)
             .map_err(|problem| invalid(format!("object {number}: {problem}")))?;
         let key = match pair.key.strip_prefix(&prefix[..]) {
-            None => continue,
+            None => {
+                counts.unselected += 1;
+                continue;
+            }
             Some(rest) if line.is_flag_set("dest-prefix") => [&dest_prefix, rest].concat().into(),
             Some(_) => pair.key,
         };

@@ -35,6 +35,9 @@ pub(super) fn decode(object: &Value) -> Result<KeyValue, String> {
             "expected an object with one string in \"{name}\" or \"{name}_base64\""
         )),
     };
+    if object.is_array() {
+        return Err("this is an array; use one object per line, as from `jq -c '.[]'`".to_owned());
+    }
     let (key, value) = (bytes("key")?, bytes("value")?);
     if key.is_empty() {
         return Err("the key is empty".to_owned());

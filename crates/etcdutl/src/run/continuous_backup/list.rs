@@ -27,7 +27,22 @@ pub(crate) fn run_list(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError
     let (_, catalog) = open_and_list(url, Identities::default(), &drop)?;
     print_text(&render(&catalog));
     warn_about_gaps(&catalog);
+    warn_about_kept_chains(&catalog);
     Ok(())
+}
+
+fn warn_about_kept_chains(catalog: &Catalog) {
+    let kept = catalog
+        .iter()
+        .filter(|(id, chain)| chain.is_kept() && id.branch.is_none());
+    let markers = String::from_iter(kept.map(|(id, _)| format!("\n  {}", Marker::Keep.path(*id))));
+    if !markers.is_empty() {
+        print_stderr(&format!(
+            "Warning: a chain with one of these markers never expires, because it may have\n\
+             writes that the cluster lacks. Delete its folder once you do not need them. If\n\
+             it is the cluster's own, delete only the marker.{markers}"
+        ));
+    }
 }
 
 pub(super) fn render_columns(catalog: &Catalog) -> String {
@@ -59,13 +74,6 @@ pub(super) fn warn_about_gaps(catalog: &Catalog) {
             let newest = chain.positions().max().unwrap_or_default();
             print_stderr(&format!(
                 "Warning: chain {id} has no base, so its log up to {newest} cannot be restored."
-            ));
-        }
-        if chain.is_kept() && id.branch.is_none() {
-            print_stderr(&format!(
-                "Warning: chain {id} never expires, because it may have writes that the cluster lacks, as after a \
-                 restore. Delete its folder once you do not need them; if it is the right one, delete only {}.",
-                Marker::Keep.path(*id)
             ));
         }
         for index in chain.holes() {

@@ -99,7 +99,7 @@ impl Setup {
         let (member_file, members) = if is_new {
             require_empty(
                 &directory,
-                "Choose another --dir, or use --add, --client or --renew.",
+                "Choose another --dir, or use --add, --remove, --client or --renew.\nTo change a setting such as the backup, edit each kvorum.env.",
             )?;
             (MEMBER_FILE_HEADER.to_owned(), Vec::new())
         } else {
@@ -190,7 +190,7 @@ impl Setup {
         let Some(index) = self.members.iter().position(|it| it.name == *name) else {
             let names = Vec::from_iter(self.members.iter().map(|it| &*it.name)).join(", ");
             return Err(CommandError::bad_arguments(format!(
-                "there is no member named {name:?}, only {names}"
+                "there is no member named {name:?}, only {names}\nIf the cluster still has it, use `etcdctl member remove`."
             )));
         };
         let member = self.members.remove(index);

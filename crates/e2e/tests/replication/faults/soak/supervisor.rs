@@ -207,7 +207,9 @@ impl Site {
         for host in 0..HOSTS {
             if let Some(status) = self.cluster.take_exit_status(host) {
                 let log = self.cluster.log_lines(host);
-                let last = log.last().map_or("", |line| line.rsplit(r#""msg":"#).next().unwrap_or(line));
+                let last = log
+                    .last()
+                    .map_or("", |line| line.rsplit(r#""msg":"#).next().unwrap_or(line));
                 if self.services[host].exits.len() < 2 {
                     eprintln!("    n{host} ends with {status}: {last:.400}");
                 }

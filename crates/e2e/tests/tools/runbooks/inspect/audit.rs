@@ -295,7 +295,11 @@ fn denied_election_is_audited_and_grants_no_lease() {
         2,
         "{lines:#?}"
     );
-    let lock = lines.iter().find(|line| line["put"][0].as_str().is_some_and(|key| key.starts_with("/app/ll/")));
+    let lock = lines.iter().find(|line| {
+        line["put"][0]
+            .as_str()
+            .is_some_and(|key| key.starts_with("/app/ll/"))
+    });
     assert!(
         lock.is_some_and(|line| line["remote"].is_string()),
         "{lines:#?}"
