@@ -56,7 +56,9 @@ fn other_eras(catalog: &Catalog, target: Target) -> Vec<ChainId> {
     let mut earlier = Position::default();
     for (at, (start, id)) in starts.iter().enumerate() {
         let begins_era = start.revision - earlier.revision >= REVISION_GAP_MIN
-            && earlier.time.since(start.time) <= OVERLAP_MAX;
+            && earlier.time.since(start.time) <= OVERLAP_MAX
+            // A restore on empty disks may get a lower revision than the one before it.
+            && starts[..at].iter().all(|(other, _)| other.time <= start.time);
         let is_after_target = match target {
             Target::Latest => false,
             Target::Revision(revision) => start.revision > revision,
@@ -80,6 +82,30 @@ fn other_eras(catalog: &Catalog, target: Target) -> Vec<ChainId> {
 mod tests {
     use super::{Catalog, ChainId, Position, Target, other_eras};
     use crate::{Chain, WallTime};
+
+    #[test]
+    fn higher_revision_does_not_beat_a_history_that_began_later() {
+        let chain = |(random, revision, time)| {
+            let base = Position {
+                revision,
+                time: WallTime(time),
+                ..Position::default()
+            };
+            (
+                ChainId {
+                    random,
+                    ..ChainId::default()
+                },
+                Chain {
+                    bases: [base].into(),
+                    ..Chain::default()
+                },
+            )
+        };
+        let catalog =
+            Catalog::from_iter([(0, 9_000_000_000, 1000), (1, 2_000_000_000, 2000)].map(chain));
+        assert_eq!(other_eras(&catalog, Target::Latest), []);
+    }
 
     #[test]
     fn history_gives_way_only_to_a_bumped_one_that_began_after_its_end() {

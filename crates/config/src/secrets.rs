@@ -52,3 +52,19 @@ pub fn redact_arguments<'a>(words: impl Iterator<Item = &'a OsStr>) -> Vec<Strin
     };
     words.map(redact_word).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::redact;
+
+    #[test]
+    fn passwords_in_urls_are_masked() {
+        for url in ["http://ann:p@ss/word@proxy:3128", "ann:word@proxy:3128"] {
+            let shown = redact("discovery-proxy", url.as_ref());
+            assert!(
+                !shown.contains("word") && shown.ends_with("@proxy:3128"),
+                "{shown}"
+            );
+        }
+    }
+}

@@ -28,6 +28,9 @@ pub(super) struct SettingsReadOutcome {
     pub(super) is_file_unusable: bool,
 }
 
+/// Prefixes of the variables that count beside a configuration file; see `keep_one_time_commands`.
+const ONE_TIME_VARIABLES: [&str; 2] = ["ETCD_KVORUM_RECOVER", "ETCD_KVORUM_RESTORE"];
+
 impl SettingsReadOutcome {
     /// The problems with variables and keys, except for `conflicts`.
     pub(super) fn problems(&self) -> Vec<Problem> {
@@ -53,7 +56,23 @@ pub(super) fn read_variables_or_file(
     }
     let has_file = !config.config_file.is_empty();
     let mut read = if has_file {
-        replace_config_from_file(config)
+        let is_one_time = |name: &OsString| {
+            ONE_TIME_VARIABLES
+                .iter()
+                .any(|it| name.as_encoded_bytes().starts_with(it.as_bytes()))
+        };
+        let one_time = Vec::from_iter(
+            variables
+                .iter()
+                .filter(|(name, _)| is_one_time(name))
+                .cloned(),
+        );
+        let problems =
+            environment::set_flags_from_environment(&one_time, &command_line.set, config).problems;
+        SettingsReadOutcome {
+            variable_problems: problems,
+            ..replace_config_from_file(config)
+        }
     } else {
         read_environment(command_line, variables, config)
     };

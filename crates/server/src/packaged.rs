@@ -85,6 +85,12 @@ pub(crate) fn adopt_packaged_settings(
     if rustix::process::geteuid().is_root() && words[0].starts_with("kvorum-check") {
         println!("Root may read any file. To check permissions too, use `sudo -u kvorum`.");
     }
+    if !words[0].starts_with("kvorum-check") {
+        println!(
+            "The service takes a token as ETCD_KVORUM_RECOVER=TOKEN in {}.",
+            found[found.len() - 1]
+        );
+    }
     // A token of an earlier recovery would conflict with the flag.
     settings.remove(&OsString::from("ETCD_KVORUM_RECOVER"));
     // The backup reads its variables from the process itself.

@@ -27,7 +27,10 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const RELEASE: (u32, u32) = (3, 7);
 
 /// The commands and flags that only our etcdctl has.
-const EXTENSIONS: [&str; 8] = [
+const EXTENSIONS: [&str; 11] = [
+    "export",
+    "import",
+    "status",
     "dashboard",
     "diff",
     "doctor",

@@ -28,29 +28,23 @@ pub(super) struct ContinuousBackup {
 
 impl ContinuousBackup {
     pub(super) fn new(
-        request: &RestoreRequest,
-        config: &Config,
+        location: Location,
+        (request, config): (&RestoreRequest, &Config),
         (scratch, receipt): (&Path, RestoreId),
-    ) -> anyhow::Result<Self> {
-        let location = match request.url() {
-            Some(url) => url
-                .parse()
-                .map_err(|error| anyhow!("invalid --kvorum-restore: {error}"))?,
-            None => Location::Folder(std::path::absolute(&config.kvorum_restore)?),
-        };
+    ) -> Self {
         let target = match (request.time, config.kvorum_restore_to_revision) {
             (Some(time), _) => Target::Time(WallTime(time.timestamp_millis().max(0) as u64)),
             (None, 0) => Target::Latest,
             (None, revision) => Target::Revision(revision),
         };
-        Ok(Self {
+        Self {
             location,
             identity_file: config.kvorum_restore_identity.clone().into(),
             chain: config.kvorum_restore_chain.clone(),
             target,
             snapshot: scratch.join("snapshot.db"),
             receipt,
-        })
+        }
     }
 
     fn open(&self, identities: Identities) -> anyhow::Result<BackupReader<'static>> {
@@ -99,11 +93,18 @@ impl Source for ContinuousBackup {
         Ok(self.target.check_reachable(&catalog)?)
     }
 
-    fn fetch(&self) -> anyhow::Result<i64> {
+    fn newest_revision(&self) -> anyhow::Result<i64> {
+        let catalog = self
+            .open(Identities::default())?
+            .list()
+            .context("cannot list the backup")?;
+        let positions = catalog.values().flat_map(Chain::positions);
+        Ok(positions.map(|it| it.revision).max().unwrap_or_default())
+    }
+
+    fn fetch(&self) -> anyhow::Result<()> {
         let reader = self.open(self.read_identities()?)?;
         let mut catalog = reader.list().context("cannot list the backup")?;
-        let positions = catalog.values().flat_map(Chain::positions);
-        let newest = positions.map(|it| it.revision).max().unwrap_or_default();
         self.select_chains(&mut catalog, &reader)?;
         let state = self.snapshot.with_file_name("export");
         DirBuilder::new()
@@ -132,8 +133,7 @@ impl Source for ContinuousBackup {
         kvorum_snapshot::save(&restored.state, &unfinished, &self.snapshot, &mut |_, _| ())?;
         info!(chain = %restored.chain, state = %restored.position, "exported a snapshot from the backup");
         drop(restored);
-        std::fs::remove_dir_all(state)?;
-        Ok(newest)
+        Ok(std::fs::remove_dir_all(state)?)
     }
 
     fn snapshot_path(&self) -> &Path {

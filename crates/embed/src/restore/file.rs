@@ -47,7 +47,11 @@ impl Source for SnapshotFile {
             .with_context(|| self.path.display().to_string())
     }
 
-    fn fetch(&self) -> anyhow::Result<i64> {
+    fn fetch(&self) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    fn newest_revision(&self) -> anyhow::Result<i64> {
         Ok(0)
     }
 

@@ -32,6 +32,7 @@ use settings::RestoreRequest;
 use source::Source;
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+const TARGET_ALONE: &str = "--kvorum-restore-to-* has no effect without --kvorum-restore";
 const AGAIN: &str = "to restore it again, add --kvorum-restore-until with a time in the near future, on all members";
 
 /// Completes or cancels an interrupted restore, and carries out the one that the settings ask for. Blocks until the
@@ -54,6 +55,15 @@ pub(crate) fn restore_if_requested(
     install(&files, &mut record)?;
     let pending = record.pending.as_ref().map(|it| it.id);
     if pending.is_none() || pending != request.as_ref().map(|it| it.id) {
+        // The others may have replaced their data already, and need this member for their quorum.
+        ensure!(
+            record
+                .pending
+                .as_ref()
+                .is_none_or(|it| it.progress.is_none()),
+            "all members have agreed on a restore, and this one has not finished it; start it with the same \
+             --kvorum-restore settings; only if no member has finished, delete member/restores on all to cancel it"
+        );
         if pending.is_some() {
             warn!("canceled an unfinished restore, because the settings no longer ask for it");
         }
@@ -71,8 +81,17 @@ pub(crate) fn restore_if_requested(
             );
             Ok(())
         }
-        None => Ok(()),
+        None => {
+            if has_target(config) {
+                warn!("{TARGET_ALONE}");
+            }
+            Ok(())
+        }
     }
+}
+
+fn has_target(config: &Config) -> bool {
+    !config.kvorum_restore_to_time.is_empty() || config.kvorum_restore_to_revision != 0
 }
 
 /// Says what the next start will do about `--kvorum-restore`, if that is set. Writes nothing, and asks no peer.
@@ -81,10 +100,7 @@ pub(crate) fn restore_if_requested(
 /// The settings or the source cannot be used.
 pub fn describe_next_restore(config: &Config) -> anyhow::Result<Option<String>> {
     let Some(request) = RestoreRequest::from_config(config)? else {
-        let has_target =
-            !config.kvorum_restore_to_time.is_empty() || config.kvorum_restore_to_revision != 0;
-        return Ok(has_target
-            .then(|| "--kvorum-restore-to-* has no effect without --kvorum-restore".to_owned()));
+        return Ok(has_target(config).then(|| TARGET_ALONE.to_owned()));
     };
     let files = RestoreFiles(bootstrap::history_files(config));
     if files.load()?.find_finished(request.id).is_some() {
@@ -124,6 +140,8 @@ fn log_archives(archives: &[PathBuf]) {
 struct Restore {
     request: RestoreRequest,
     source: Box<dyn Source>,
+    /// The backup in `--kvorum-backup-url`, unless that is the source. Its failures must not hold a restore up.
+    own_backup: Option<Box<dyn Source>>,
     settings: RestoreSettings,
     files: RestoreFiles<OsVfs>,
     record: RestoreRecord,
@@ -155,6 +173,7 @@ impl Restore {
             ..RestoreReport::default()
         });
         Ok(Self {
+            own_backup: request.own_backup(config, &files.scratch()),
             request,
             source,
             settings,
@@ -200,7 +219,8 @@ impl Restore {
                 }
                 RestoreStep::Rejoin(agreement) => {
                     warn!(
-                        "the other members have restored the cluster; this one joins it as a new member"
+                        "the other members have restored the cluster; this one has to join it as a new member, with \
+                         --kvorum-join or `etcdctl member add`"
                     );
                     log_archives(&self.files.set_aside(&agreement)?);
                     return Ok(self.files.skip(
@@ -218,7 +238,7 @@ impl Restore {
         if self.request.has_expired() {
             return Ok(Some(format!("--kvorum-restore-until has passed; {AGAIN}")));
         }
-        if self.source.has_receipt()? {
+        if self.source.has_receipt()? || self.ask_own_backup(|it| it.has_receipt()) == Some(true) {
             return Ok(Some(format!(
                 "--kvorum-restore has been used before, and would now bring back an old state; mount the \
                  volumes, run --kvorum-recover=plan on any member that still has its data, or restore a newer \
@@ -235,11 +255,27 @@ impl Restore {
         }
     }
 
+    fn ask_own_backup<T>(&self, ask: impl FnOnce(&dyn Source) -> anyhow::Result<T>) -> Option<T> {
+        let answer = ask(self.own_backup.as_deref()?);
+        answer
+            .inspect_err(|error| {
+                warn!(
+                    error = format!("{error:#}"),
+                    "restoring without --kvorum-backup-url"
+                )
+            })
+            .ok()
+    }
+
     fn propose(&mut self, former_revision: i64) -> anyhow::Result<Proposal> {
         // Peers must not agree with a proposal whose snapshot is about to be replaced.
         self.files.cancel(&mut self.record)?;
         self.publish();
-        let newest_in_backup = self.source.fetch()?;
+        self.source.fetch()?;
+        let newest_in_backup = self
+            .source
+            .newest_revision()?
+            .max(self.ask_own_backup(|it| it.newest_revision()).unwrap_or(0));
         let (checksum, snapshot) = self.open_snapshot()?;
         let snapshot_revision = kvorum_snapshot::newest_revision(&snapshot, &mut |_, _| ())?;
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -311,6 +347,7 @@ impl Restore {
         );
         self.files
             .stage(&self.record, (path, snapshot), (founders, own.id()))?;
+        self.ask_own_backup(|it| it.leave_receipt());
         match self.source.leave_receipt() {
             Err(error) if !self.request.expires() => {
                 return Err(error.context("cannot leave a receipt"));

@@ -1,16 +1,20 @@
 //! Checks the `--kvorum-restore*` flags.
 
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 use anyhow::{anyhow, bail, ensure};
 use chrono::{DateTime, FixedOffset, Local, SecondsFormat, TimeDelta, Timelike as _, Utc};
+#[cfg(feature = "backup")]
+use kvorum_backup_store::Location;
 use kvorum_cli::time::{parse_any_time, parse_time};
 use kvorum_config::Config;
 use kvorum_member::cluster::ClusterMember;
 use kvorum_member::restore::RestoreId;
 use kvorum_runtime::bootstrap;
 
+#[cfg(feature = "backup")]
+use super::backup::ContinuousBackup;
 use super::file::SnapshotFile;
 use super::source::Source;
 
@@ -54,7 +58,10 @@ impl RestoreRequest {
             "--kvorum-restore-until must be within {DEADLINE_DAYS_MAX} days, such as {}",
             suggested_deadline()
         );
-        let (source, revision) = (config.kvorum_restore.as_bytes(), revision.to_be_bytes());
+        // Another spelling of the same path asks for nothing new.
+        let parts = Path::new(&config.kvorum_restore).components();
+        let source = PathBuf::from_iter(parts.filter(|it| *it != Component::CurDir));
+        let (source, revision) = (source.as_os_str().as_bytes(), revision.to_be_bytes());
         let url = config
             .kvorum_restore
             .to_str()
@@ -80,19 +87,40 @@ impl RestoreRequest {
         self.deadline.is_some_and(|it| it < Utc::now())
     }
 
-    pub(super) fn source(
-        &self,
-        config: &Config,
-        scratch: &Path,
-    ) -> anyhow::Result<Box<dyn Source>> {
-        // One receipt per member, so that the same backup can be restored into another cluster too.
+    /// One per member, so that the same backup can be restored into another cluster too.
+    fn receipt(&self, config: &Config) -> RestoreId {
         let urls = config
             .initial_advertise_peer_urls
             .iter()
             .map(ToString::to_string);
         let parts =
             Vec::from_iter(urls.chain([config.initial_cluster_token.clone(), self.id.to_string()]));
-        let receipt = RestoreId::of(parts.iter().map(String::as_bytes));
+        RestoreId::of(parts.iter().map(String::as_bytes))
+    }
+
+    #[cfg(feature = "backup")]
+    pub(super) fn own_backup(&self, config: &Config, scratch: &Path) -> Option<Box<dyn Source>> {
+        let url = Some(&config.kvorum_backup_url)
+            .filter(|it| !it.is_empty() && self.url() != Some(it))?;
+        Some(Box::new(ContinuousBackup::new(
+            url.parse().ok()?,
+            (self, config),
+            (scratch, self.receipt(config)),
+        )))
+    }
+
+    #[cfg(not(feature = "backup"))]
+    #[expect(clippy::unused_self, reason = "the same signature as with the feature")]
+    pub(super) fn own_backup(&self, _: &Config, _: &Path) -> Option<Box<dyn Source>> {
+        None
+    }
+
+    pub(super) fn source(
+        &self,
+        config: &Config,
+        scratch: &Path,
+    ) -> anyhow::Result<Box<dyn Source>> {
+        let receipt = self.receipt(config);
         let path = Path::new(&config.kvorum_restore);
         let file_url = self
             .url()
@@ -112,11 +140,19 @@ impl RestoreRequest {
             return Ok(Box::new(SnapshotFile::new(path, receipt)));
         }
         #[cfg(feature = "backup")]
-        return Ok(Box::new(super::backup::ContinuousBackup::new(
-            self,
-            config,
-            (scratch, receipt),
-        )?));
+        {
+            let location = match self.url() {
+                Some(url) => url
+                    .parse()
+                    .map_err(|error| anyhow!("invalid --kvorum-restore: {error}"))?,
+                None => Location::Folder(std::path::absolute(path)?),
+            };
+            Ok(Box::new(ContinuousBackup::new(
+                location,
+                (self, config),
+                (scratch, receipt),
+            )))
+        }
         #[cfg(not(feature = "backup"))]
         {
             let _ = scratch;

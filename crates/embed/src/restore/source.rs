@@ -9,8 +9,11 @@ pub(super) trait Source {
     /// Finds the faults that show without writing anything.
     fn check(&self) -> anyhow::Result<()>;
 
-    /// Makes the snapshot available. Returns the newest revision that the source knows beyond it, or 0.
-    fn fetch(&self) -> anyhow::Result<i64>;
+    /// Makes the snapshot available.
+    fn fetch(&self) -> anyhow::Result<()>;
+
+    /// The highest revision that the source knows beyond the snapshot, or 0.
+    fn newest_revision(&self) -> anyhow::Result<i64>;
 
     fn snapshot_path(&self) -> &Path;
 

@@ -56,7 +56,7 @@ The output formats are simple and json.",
 
 pub(super) const UNDO: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "undo",
-    usage: "undo (--to <rev|time> | --revision <rev>) (--prefix <prefix> | <key>)",
+    usage: "undo (--to <rev|time> | --revision <rev>) [key]",
     short: "Reverts keys to an earlier revision",
     long: "\
 Reverts keys by writing their old values as a new revision. Use `history` to

@@ -22,6 +22,12 @@ pub(super) fn run_save(output: &Path, line: &ParsedArgs) -> Result<(), CommandEr
         return Err(files::file_error(&data, &problem));
     }
     let member = data.join("member");
+    if !member.exists() {
+        return Err(files::file_error(
+            &data,
+            &"no data directory: it has no folder named member",
+        ));
+    }
     let _lock = files::lock_member_directory(&member)?;
     let wal = Some(line.path_flag("wal-dir")).filter(|it| !it.as_os_str().is_empty());
     let directories = HistoryFiles {

@@ -2,7 +2,8 @@
 //!
 //! A voter whose priority is not the default tells the leader once per *round*, which is one election timeout. While it
 //! is unfit to lead, it says 0. The leader hands over to a voter that outranks it after that one has answered and kept
-//! up for several rounds in a row. Each short tenure or failed transfer is a *strike*, and makes that wait longer.
+//! up for several rounds in a row. Each failed transfer is a *strike*, and so is a short tenure that did not end in a
+//! handover. Strikes make that wait longer.
 //!
 //! Elections ignore priorities, because only the most recent log may win. A member with priority 0 merely starts late.
 
@@ -38,6 +39,8 @@ pub(super) struct LeaderPreference {
     peers: BTreeMap<MemberId, Peer>,
     /// The last known leader, and the round in which it began. Followers track it too: one of them leads next.
     tenure: Option<(MemberId, u64)>,
+    /// That leader has asked another member to take over.
+    has_handed_over: bool,
     /// The commit index at the end of the last round.
     committed: LogIndex,
     /// The target of a transfer that began at the end of the last round.
@@ -65,12 +68,19 @@ impl LeaderPreference {
         }
     }
 
+    pub(super) fn on_handover(&mut self) {
+        self.has_handed_over = true;
+    }
+
     /// Returns whether `leader` is another one than before.
     pub(super) fn on_leader(&mut self, leader: MemberId) -> bool {
         if self.tenure.is_some_and(|(known, _)| known == leader) {
             return false;
         }
+        let has_handed_over = std::mem::take(&mut self.has_handed_over);
         match self.tenure.replace((leader, self.round)) {
+            // It may only have stood in for a preferred member that keeps failing.
+            Some((_, start)) if has_handed_over && self.round < start + SHORT_TENURE_ROUNDS => {}
             Some((former, start)) if self.round < start + SHORT_TENURE_ROUNDS => {
                 self.strike(former)
             }
@@ -176,6 +186,16 @@ mod tests {
                 lead(&mut LeaderPreference::default(), priorities, lag),
                 rounds
             );
+        }
+    }
+
+    #[test]
+    fn handovers_do_not_lengthen_the_wait() {
+        let mut preference = LeaderPreference::default();
+        for _ in 0..5 {
+            assert_eq!(lead(&mut preference, [0, 1], 0), Some(2));
+            preference.on_leader(PEER);
+            preference.on_handover();
         }
     }
 

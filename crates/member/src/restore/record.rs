@@ -62,7 +62,7 @@ pub struct Agreement {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestoreStage {
-    /// The old data is untouched, so removing the setting still cancels the restore.
+    /// The old data is untouched, but other founders may have set theirs aside.
     Agreed,
     /// The new data is complete, and some of the old may have been moved.
     Staged,

@@ -95,3 +95,12 @@ fn check_reports_chains_that_peers_would_refuse() {
         check_chain(spoil).assert_has("certificates", ".pem");
     }
 }
+
+#[test]
+fn certificate_without_a_common_name_is_named_by_its_host() {
+    let report = check_chain(|chain| {
+        chain.leaf.distinguished_name = rcgen::DistinguishedName::new();
+        chain.leaf.not_after = date_time_ymd(2001, 1, 1);
+    });
+    report.assert_has("certificates", r#"for "127.0.0.1""#);
+}

@@ -144,3 +144,43 @@ fn check_warns_of_a_forward_proxy_between_the_members() {
         assert_eq!(found.map(|(_, urls)| urls), warning, "{text}");
     }
 }
+
+#[test]
+fn bare_check_reads_the_settings_of_the_service() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let check = |settings: Option<&str>| {
+        if let Some(text) = settings {
+            std::fs::write(folder.path().join("kvorum"), text).expect("writable");
+        }
+        let mut shell = std::process::Command::new("unshare");
+        shell.args([
+            "--mount",
+            "sh",
+            "-c",
+            r#"mount --bind "$1" /etc/default && exec "$0" --kvorum-check"#,
+        ]);
+        shell
+            .args(kvorum_e2e::peers::ServerUnderTest::Kvorum.etcd_binary())
+            .arg(folder.path())
+            .current_dir(&folder);
+        kvorum_e2e::process::run_to_completion(&mut shell, "", kvorum_e2e::grpc::LIMIT)
+    };
+    let defaults = check(None);
+    if defaults.stderr.contains("unshare") || defaults.stderr.contains("mount") {
+        return kvorum_e2e::peers::record_skip("packaged_settings", &defaults.stderr);
+    }
+    assert!(
+        defaults.stdout.contains("examines the defaults"),
+        "{defaults:?}"
+    );
+    let checked = check(Some(
+        "# mine\r\nETCD_CERT_FILE='/no such/file'\r\nETCD_LISTEN_CLIENT_URLS=https://127.0.0.1:1\r\n",
+    ));
+    assert!(
+        checked.code == Some(1)
+            && checked
+                .stdout
+                .starts_with("Settings from /etc/default/kvorum"),
+        "{checked:?}"
+    );
+}

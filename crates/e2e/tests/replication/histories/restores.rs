@@ -156,18 +156,31 @@ fn backup_goes_on_under_the_url_that_was_restored() {
     );
     assert_eq!(value(&cluster, "k"), "wanted");
 
-    let revision = put_and_ship(&cluster, "after the restore");
+    let put_revision = put_and_ship(&cluster, "after the restore");
     for member in 0..3 {
         cluster.kill(member);
         cluster.wipe_data(member);
     }
     relaunch_all(&mut cluster, &[&backup, &restore]);
     assert_eq!(value(&cluster, "k"), "after the restore");
-    assert!(has_data(&cluster, 2) && cluster.wait_for_equal_hashes().1 > revision);
+    assert!(has_data(&cluster, 2) && cluster.wait_for_equal_hashes().1 > put_revision);
 
     // Guards against a revision that goes back: by now it is far ahead of the clock.
-    let revision = cluster.wait_for_equal_hashes().1;
+    let revision = put_and_ship(&cluster, "newest");
     relaunch_all(&mut cluster, &[&oldest]);
+    assert!(cluster.wait_for_equal_hashes().1 > revision);
+    // Without disks, the backup knows.
+    let copy = oldest.replace("oldest.db", "copy.db");
+    std::fs::copy(
+        cluster.folder().join("oldest.db"),
+        cluster.folder().join("copy.db"),
+    )
+    .expect("writable");
+    for member in 0..3 {
+        cluster.kill(member);
+        cluster.wipe_data(member);
+    }
+    relaunch_all(&mut cluster, &[&backup, &copy]);
     assert!(cluster.wait_for_equal_hashes().1 > revision);
 }
 
@@ -201,4 +214,22 @@ fn restarted_member_without_a_quorum_gives_a_snapshot() {
         assert_eq!(value(&cluster, KEY), "v");
         cluster.put(KEY, "spoiled");
     }
+}
+
+#[test]
+fn member_that_has_agreed_does_not_go_back_to_its_old_data() {
+    let Some(mut cluster) = start_with_data(1, &[]) else {
+        return;
+    };
+    let setting = save_snapshot(&cluster, "s.db");
+    cluster.put(KEY, "spoiled");
+    // A process that may write no large file dies while it writes the new data.
+    cluster.set_wrapper_command(0, &["prlimit", "--fsize=100000"]);
+    relaunch(&mut cluster, 0, &[&setting]);
+    cluster.wait_exit(0);
+    cluster.set_wrapper_command(0, &[]);
+    relaunch(&mut cluster, 0, &[]);
+    assert!(cluster.wait_for_log_line(0, "all members have agreed on a restore", TIMEOUT));
+    relaunch(&mut cluster, 0, &[&setting]);
+    assert_eq!(value(&cluster, KEY), "v");
 }

@@ -28,7 +28,7 @@ on_each_server!(
 /// Asks the first member. A busy machine may cause elections and slow writes.
 fn doctor(cluster: &TestCluster, flags: &str) -> ProcessOutput {
     let words = format!(
-        "doctor --endpoints={} --ignore=unstable,slow-writes {flags}",
+        "doctor --endpoints={} --ignore=unstable,slow-writes,no-backup {flags}",
         cluster.endpoint(0)
     );
     run(&mut command(&kvorum_etcdctl_binary(), &words))
@@ -54,7 +54,7 @@ fn doctor_follows_a_cluster_into_quorum_loss(subject: ServerUnderTest) {
         return;
     };
     let coverage = match subject {
-        Kvorum => "31 checks passed.",
+        Kvorum => "32 checks passed.",
         _ => "SKIP On n0, n1, n2 (etcd 3.7.1): other-history, no-memory, stalled-disk",
     };
     wait_for_findings(&cluster, "", "", 0, coverage);
@@ -154,7 +154,13 @@ fn doctor_finds_a_filling_store_and_alarms(subject: ServerUnderTest) {
     put(850_000).expect("within the quota");
     wait_for_findings(&cluster, "", "low-space", 1, "etcdctl du");
     put(500_000).expect_err("over the quota");
-    wait_for_findings(&cluster, "", "no-space", 2, "etcdctl compaction 2 ");
+    wait_for_findings(
+        &cluster,
+        "",
+        "no-space",
+        2,
+        "etcdctl compaction --physical 2 ",
+    );
     let id = cluster.member_id_hex(0);
     let alarm = AlarmRequest {
         action: AlarmAction::Activate as i32,

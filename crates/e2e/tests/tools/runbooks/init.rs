@@ -257,6 +257,38 @@ fn later_runs_of_init_keep_keys_and_settings() {
 }
 
 #[test]
+fn init_follows_a_failover_to_a_replica() {
+    let output = Output::new();
+    succeed(&mut output.init("m1=a"));
+    succeed(&mut output.init("--add --replica standby=b"));
+    assert!(
+        output
+            .read("members/standby/etcdctl.env")
+            .contains("https://b:2379")
+    );
+    assert_fails_with(&mut output.init("--remove m1"), "delete the word `replica`");
+    fs::write(
+        output.0.join("members.txt"),
+        output
+            .read("members.txt")
+            .replace("replica standby", "standby"),
+    )
+    .expect("writable");
+    succeed(&mut output.init("--remove m1"));
+    succeed(&mut output.init("--add m2=c --replica"));
+    assert!(
+        output
+            .read("members/m2/kvorum.env")
+            .contains("JOIN=https://b:2380\n")
+    );
+    let settings = output.read("members/standby/kvorum.env");
+    assert!(
+        settings.contains("CLUSTER=standby=https://b:2380\n") && !settings.contains("LEARNER"),
+        "{settings}"
+    );
+}
+
+#[test]
 fn mistaken_init_names_the_cause_and_writes_nothing() {
     let output = Output::new();
     for (words, cause) in [

@@ -27,7 +27,7 @@ const ONLINE_COMMANDS: &str = "alarm disarm; alarm list; auth disable; auth enab
     member update 1 --peer-urls=http://DEAD; move-leader 1; put k v; role add r; role delete r; role get r
     role grant-permission r read k; role list; role revoke-permission r k; snapshot save file; txn; user add u:p
     user delete u; user get u; user grant-role u r; user list; user passwd u --interactive=false
-    user revoke-role u r; watch k; watch -i; diff 1; undo --all --to 1";
+    user revoke-role u r; watch k; watch -i; diff 1; undo --all --to 1; status; export k; import";
 const OFFLINE_COMMANDS: [&str; 4] = ["completion", "help", "options", "version"];
 
 fn online_commands() -> Vec<&'static str> {
@@ -50,6 +50,7 @@ fn dead_endpoint_tests_cover_every_command() {
 fn check_command_fails(folder: &Path, endpoint: &str, words: &str, cause: &str) {
     let input = match words {
         _ if words.ends_with("txn") => "\n\n\n",
+        _ if words.ends_with("import") => r#"{"key":"k","value":"v"}"#,
         _ if words.ends_with("-i") => "watch k\n",
         _ => "password\n",
     };

@@ -124,7 +124,7 @@ fn undo_from_a_backup_applies_the_previewed_plan() {
     let undo = format!("undo --all --from-endpoints {}", backup.endpoint());
     let preview = stdout_of(&server, &undo, 0);
     assert!(preview.contains("! b (leased)\n"), "{preview}");
-    assert!(preview.ends_with("add --to 3 --confirm 2\n"), "{preview}");
+    assert!(preview.contains("add --to 3 --confirm 2-"), "{preview}");
     assert_eq!(json_of(&server, &undo, 0)["to"], 3);
 
     run_all(&backup, &format!("lease revoke {lease:x}"));
@@ -198,6 +198,9 @@ fn added_commands_keep_abbreviations_and_fit_80_columns() {
         (&ctl, "du", "du"),
         (&ctl, "hi", "history"),
         (&ctl, "to", "top"),
+        (&ctl, "st", "status"),
+        (&ctl, "ex", "export"),
+        (&ctl, "im", "import"),
         (&utl, "in", "init"),
     ] {
         assert!(succeed(&mut command(tool, &format!("__complete {start}"))).starts_with(name));

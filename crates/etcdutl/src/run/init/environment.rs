@@ -9,6 +9,7 @@ use super::hosts::Member;
 const ACCEPT_JOINS: &str = "ETCD_KVORUM_ACCEPT_JOINS=";
 const REPLACE_LOST: &str = "ETCD_KVORUM_REPLACE_LOST=";
 const INITIAL_CLUSTER: &str = "ETCD_INITIAL_CLUSTER=";
+const SERVE_AS_LEARNER: &str = "ETCD_KVORUM_SERVE_AS_LEARNER=";
 const JOIN: &str = "ETCD_KVORUM_JOIN=";
 const ENDPOINTS: &str = "export ETCDCTL_ENDPOINTS=";
 /// A new member copies the lines that begin like this from an old one, because they concern the whole cluster.
@@ -105,7 +106,7 @@ pub(super) fn member_settings(
             only_if(joins || member.is_replica, join_urls(member, cluster)),
         ),
         (
-            "ETCD_KVORUM_SERVE_AS_LEARNER=",
+            SERVE_AS_LEARNER,
             only_if(member.is_replica, "true".to_owned()),
         ),
         ("ETCD_KVORUM_REQUIRE_ALL_FOUNDERS=", "true".to_owned()),
@@ -129,10 +130,14 @@ pub(super) fn member_settings(
     file
 }
 
-pub(super) fn client_settings(cluster: &[Member], directory: &Path) -> Vec<u8> {
+pub(super) fn client_settings(
+    owner: Option<&Member>,
+    cluster: &[Member],
+    directory: &Path,
+) -> Vec<u8> {
     let mut file =
         b"# Source this file in a shell. If you move its directory, change the paths.\n".to_vec();
-    file.extend(assignment(ENDPOINTS, endpoints(cluster)));
+    file.extend(assignment(ENDPOINTS, endpoints(owner, cluster)));
     for (name, path) in [
         ("export ETCDCTL_CACERT=", "ca.pem"),
         ("export ETCDCTL_CERT=", "client.pem"),
@@ -155,9 +160,13 @@ pub(super) fn with_members(file: &[u8], owner: Option<&Member>, cluster: &[Membe
             JOIN,
             owner.map(|it| join_urls(it, cluster)).unwrap_or_default(),
         ),
-        (ENDPOINTS, endpoints(cluster)),
+        (ENDPOINTS, endpoints(owner, cluster)),
     ];
     let rewrite = |line: &[u8]| {
+        // A former replica has to be a founder in the next restore.
+        if owner.is_some_and(|it| !it.is_replica) && line.starts_with(SERVE_AS_LEARNER.as_bytes()) {
+            return assignment(INITIAL_CLUSTER, &values[0].1);
+        }
         let found = values
             .iter()
             .find(|(name, _)| line.trim_ascii_start().starts_with(name.as_bytes()));
@@ -168,24 +177,23 @@ pub(super) fn with_members(file: &[u8], owner: Option<&Member>, cluster: &[Membe
         .collect()
 }
 
-fn list_voters(cluster: &[Member], item: impl Fn(&Member) -> Option<String>) -> String {
-    Vec::from_iter(cluster.iter().filter(|it| !it.is_replica).filter_map(item)).join(",")
-}
-
 fn initial_cluster(cluster: &[Member]) -> String {
-    list_voters(cluster, |it| {
-        Some(format!("{}={}", it.name, it.url(it.peer_port)))
-    })
+    let voters = cluster.iter().filter(|it| !it.is_replica);
+    Vec::from_iter(voters.map(|it| format!("{}={}", it.name, it.url(it.peer_port)))).join(",")
 }
 
+/// Includes replicas, because one of them is the only voter after a failover.
 fn join_urls(member: &Member, cluster: &[Member]) -> String {
-    list_voters(cluster, |it| {
-        (it.name != member.name).then(|| it.url(it.peer_port))
-    })
+    let others = cluster.iter().filter(|it| it.name != member.name);
+    Vec::from_iter(others.map(|it| it.url(it.peer_port))).join(",")
 }
 
-fn endpoints(cluster: &[Member]) -> String {
-    list_voters(cluster, |it| Some(it.url(it.client_port)))
+/// On a replica's host, the tools must work when the voters are gone.
+fn endpoints(owner: Option<&Member>, cluster: &[Member]) -> String {
+    let listed = cluster
+        .iter()
+        .filter(|it| !it.is_replica || owner.is_some_and(|owner| owner.name == it.name));
+    Vec::from_iter(listed.map(|it| it.url(it.client_port))).join(",")
 }
 
 /// Quotes only if necessary, because `docker run --env-file` takes quotes literally.

@@ -196,7 +196,7 @@ impl Setup {
         let member = self.members.remove(index);
         if self.members.iter().all(|it| it.is_replica) {
             return Err(CommandError::bad_arguments(format!(
-                "{name} is the last voter"
+                "{name} is the last voter\nIf a replica has taken over, first delete the word `replica` from its line in {MEMBER_FILE}."
             )));
         }
         // The member may still run with these files, and no run deletes a key.
@@ -335,7 +335,7 @@ impl Setup {
                 Subject::Client("root"),
                 &mut self.files,
             )?;
-            let settings = environment::client_settings(&self.members, &installed);
+            let settings = environment::client_settings(Some(member), &self.members, &installed);
             self.files
                 .add(directory.join(CLIENT_SETTINGS), FileKind::Public, settings);
         }
@@ -362,7 +362,7 @@ impl Setup {
         let directory = self.client_directory(name);
         require_empty(&directory, "For a new certificate, use --renew.")?;
         self.issue_client_certificate(name)?;
-        let settings = environment::client_settings(&self.members, &absolute(&directory)?);
+        let settings = environment::client_settings(None, &self.members, &absolute(&directory)?);
         let settings_path = directory.join(CLIENT_SETTINGS);
         self.files.add(
             directory.join("ca.pem"),

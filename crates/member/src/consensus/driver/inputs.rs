@@ -242,6 +242,12 @@ impl Consensus {
             self.retention.on_heartbeat_response(self.now, from.0);
             self.preference.on_heartbeat_response(from);
         }
+        if message.msg_type == MessageType::MsgTimeoutNow
+            || (message.msg_type == MessageType::MsgRequestVote
+                && message.context == raft::CAMPAIGN_TRANSFER)
+        {
+            self.preference.on_handover();
+        }
         if self.read_request_proves_quorum(&message) {
             return self.respond_with_read_index(message);
         }

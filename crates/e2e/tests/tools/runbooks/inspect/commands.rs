@@ -265,3 +265,27 @@ fn mistaken_du_history_or_top_names_the_cause() {
         assert_fails_with(&mut etcdctl(&server.endpoint(), words), cause);
     }
 }
+
+#[test]
+fn history_filters_by_user() {
+    let server = start_kvorum(&FAST);
+    let endpoint = server.endpoint();
+    run_all(
+        &endpoint,
+        &format!("{ADD_USERS}; {ANN} put /app/anns v; {ROOT} put /app/roots v"),
+    );
+    for flag in ["--by ann", "--user ann", "--since 1h --by ann"] {
+        let listed = run_all(&endpoint, &format!("{ROOT} history --prefix /app/ {flag}"));
+        assert!(
+            listed.contains("/app/anns") && !listed.contains("/app/roots"),
+            "{listed}"
+        );
+    }
+    assert_fails_with(
+        &mut etcdctl(
+            &endpoint,
+            &format!("{ANN} history --prefix /app/ --since 1h"),
+        ),
+        "only root",
+    );
+}

@@ -1,6 +1,7 @@
 //! Compares the counts of the `Top` method with a known load.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
@@ -11,8 +12,8 @@ use kvorum_proto::kvorumpb::top_request::Grouping;
 use kvorum_proto::kvorumpb::{TopRequest, TopResponse};
 use tokio::task::JoinSet;
 
-use super::{ADD_USERS, FAST, run_all};
-use crate::runbooks::tools::start_kvorum;
+use super::{ADD_USERS, FAST, ROOT, run_all};
+use crate::runbooks::tools::{etcdctl, run, start_kvorum};
 
 /// Larger than all headers together, so that bytes can be compared in units of it.
 const VALUE_BYTES: u64 = 10_000;
@@ -127,4 +128,42 @@ fn top_counts_every_kind_of_request_exactly() {
         ],
     );
     check(Grouping::Client, &[("ann@127.0.0.1", [23, 4, 2, 24])]);
+}
+
+#[test]
+fn top_filters_by_prefix_and_client_and_shows_denials() {
+    let server = start_kvorum(&FAST);
+    let endpoint = server.endpoint();
+    run_all(&endpoint, ADD_USERS);
+    let is_done = AtomicBool::new(false);
+    let shown = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            block_on(async {
+                let (root, ann) = (
+                    log_in(&endpoint, "root").await?,
+                    log_in(&endpoint, "ann").await?,
+                );
+                while !is_done.load(Ordering::Relaxed) {
+                    root.get("/app/roots").await?;
+                    ann.get("/app/anns").await?;
+                    _ = ann.get("/secret").await;
+                }
+                anyhow::Ok(())
+            })
+        });
+        let top = |flags| run(&mut etcdctl(&endpoint, &format!("{ROOT} top {flags}"))).stdout;
+        let shown = ["--by key --client ann --prefix /app/", "--prefix /secret"].map(top);
+        is_done.store(true, Ordering::Relaxed);
+        shown
+    });
+    assert!(
+        shown[0].contains("/app/anns")
+            && !shown[0].contains("roots")
+            && !shown[0].contains("secret"),
+        "{shown:?}"
+    );
+    assert!(
+        shown[1].contains("(denied)") && !shown[1].contains("root@"),
+        "{shown:?}"
+    );
 }
