@@ -96,10 +96,8 @@ pub(crate) fn run_member(config: Config, owner: &Owner) {
         (reason, downgrade) = open_and_serve(config, directory, &threads, owner)?;
         anyhow::Ok(reason)
     });
-    if let Some(panic) = threads.failure() {
-        defects.record_if_damage(&panic);
-    } else if let Some(Ok(StopReason::Fatal(reason))) = &outcome {
-        defects.record_if_damage(reason);
+    if let Some(error) = threads.panic_error() {
+        defects.record_panic(error);
     }
     // A panic is the cause of whatever else went wrong.
     let outcome = match threads.failure() {
@@ -209,6 +207,7 @@ fn open_and_serve(
     });
     let member = running.member.clone();
     let reason = running.stop();
+    DefectRecorder::new(&config).record_stop(member.stop_cause());
     drop(backup);
     let reason = admission.after_stop(&member, reason);
     info!("closed etcd server");

@@ -21,6 +21,7 @@ mod settings;
 mod writer;
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::panic::PanicHookInfo;
@@ -251,10 +252,11 @@ fn log_panic_and_exit(info: &PanicHookInfo<'_>) {
         // Report only the first panic; this one may come from the logger itself.
         return;
     }
-    let message = info
-        .payload_as_str()
-        .unwrap_or("panic without a message")
-        .to_owned();
+    let error = info
+        .payload()
+        .downcast_ref::<Arc<dyn Error + Send + Sync>>();
+    let text = info.payload_as_str().unwrap_or("panic without a message");
+    let message = error.map_or_else(|| text.to_owned(), ToString::to_string);
     let location = info.location().map_or_else(String::new, |location| {
         line::short_source_location(location.file(), location.line())
     });

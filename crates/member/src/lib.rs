@@ -32,3 +32,4 @@ pub mod serving;
 mod small_file;
 pub mod snapshot_slot;
 pub mod spare;
+pub mod stop;

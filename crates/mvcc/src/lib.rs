@@ -86,6 +86,7 @@ pub use hash::{HASHES_KEPT_MAX, HashKv};
 pub use image::{SegmentCompactionHash, StoreImage, StoreRestoreError};
 pub use import::RecordImportError;
 pub use interval::{Interval, IntervalEnd};
+pub use kvorum_storage::segment::SegmentDamage;
 pub use range::{RangeReply, RangeSource};
 pub use record::KvRecord;
 pub use record_log::ReplacedRuns;

@@ -42,8 +42,9 @@ pub fn txn_nesting_status(error: &prost::DecodeError) -> Option<Status> {
 /// # Panics
 ///
 /// Always. A panic on any of its threads stops a member.
+#[track_caller]
 pub fn stop_on_damage(damage: SegmentDamage) -> ! {
-    panic!("the key-value store cannot be read: {damage}")
+    damage.stop_member()
 }
 
 fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use kvorum_member::consensus::RaftStatus;
 use kvorum_member::core::{self, Core};
 use kvorum_member::quota::Quota;
+use kvorum_member::stop::FatalError;
 use kvorum_proto::ids::MemberId;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
@@ -220,8 +221,8 @@ impl MemberHandle {
     }
 
     /// Stops the member, because the disk's contents are unknown after a failure.
-    pub(super) fn stop_on_disk_failure(&self, reason: String) {
-        self.0.queue.send(CoreCommand::DiskFailed(reason));
+    pub(super) fn stop_on_disk_failure(&self, error: impl Into<FatalError>) {
+        self.0.queue.send(CoreCommand::DiskFailed(error.into()));
     }
 
     /// Asks the core thread to stop.

@@ -14,8 +14,9 @@ use arc_swap::ArcSwap;
 use kvorum_auth::Authenticator;
 use kvorum_insight::Insight;
 use kvorum_member::apply::{ApplyResponse, ReadView};
-use kvorum_member::consensus::{DataDirMismatch, DiskCondition, Leadership, ReplicaState};
+use kvorum_member::consensus::{DiskCondition, Leadership, ReplicaState};
 use kvorum_member::history::HistoryStamp;
+use kvorum_member::stop::StopCause;
 use kvorum_mvcc::View;
 use kvorum_proto::etcdserverpb::ResponseHeader;
 use kvorum_proto::ids::{MemberId, Term};
@@ -54,7 +55,7 @@ pub struct PublishedState {
     is_sole_voter: AtomicBool,
     replica_state: ArcSwap<ReplicaState>,
     history: SharedHistory,
-    data_dir_mismatch: OnceLock<DataDirMismatch>,
+    stop_cause: OnceLock<StopCause>,
     latency: LeaderLatency,
     disk_condition: ArcSwap<DiskCondition>,
     elections: Mutex<ElectionHistory>,
@@ -86,7 +87,7 @@ impl PublishedState {
             is_sole_voter: AtomicBool::new(false),
             replica_state: ArcSwap::default(),
             history: SharedHistory::default(),
-            data_dir_mismatch: OnceLock::new(),
+            stop_cause: OnceLock::new(),
             latency: LeaderLatency::default(),
             disk_condition: ArcSwap::default(),
             elections: Mutex::new(ElectionHistory::new()),
@@ -140,13 +141,14 @@ impl PublishedState {
         }
     }
 
-    /// The mismatch that has stopped the member, if any.
-    pub(super) fn data_dir_mismatch(&self) -> Option<DataDirMismatch> {
-        self.data_dir_mismatch.get().copied()
+    /// The first cause of a fatal error that the next start may be able to cure.
+    #[must_use]
+    pub fn stop_cause(&self) -> Option<StopCause> {
+        self.stop_cause.get().copied()
     }
 
-    pub(super) fn set_data_dir_mismatch(&self, mismatch: DataDirMismatch) {
-        self.data_dir_mismatch.get_or_init(|| mismatch);
+    pub(super) fn set_stop_cause(&self, cause: StopCause) {
+        self.stop_cause.get_or_init(|| cause);
     }
 
     pub(super) fn set_disk_condition(&self, condition: DiskCondition) {

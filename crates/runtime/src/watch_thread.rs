@@ -429,9 +429,7 @@ impl WatchThread {
                 WatchHubOutput::Message(message) => {
                     since = self.enqueue_message(&message, since, &mut last);
                 }
-                WatchHubOutput::Damaged(damage) => {
-                    panic!("the watch event history cannot be read: {damage}")
-                }
+                WatchHubOutput::Damaged(damage) => stop_on_damage(damage),
                 WatchHubOutput::NoLeader { stream } => {
                     if let Some(WatchStreamState {
                         target: WatchDestination::Client(sink, _),

@@ -23,7 +23,9 @@ pub(crate) fn record_damage_before_exit(config: &Config) -> io::Result<()> {
     let marker = CString::new(defects.damage_marker().into_os_string().into_vec())?;
     let log_and_exit = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        defects.record_if_damage(info.payload_as_str().unwrap_or_default());
+        if let Some(error) = info.payload().downcast_ref() {
+            defects.record_panic(error);
+        }
         log_and_exit(info);
     }));
 

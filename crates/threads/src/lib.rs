@@ -11,6 +11,7 @@ pub mod free_memory;
 
 use std::any::Any;
 use std::cell::RefCell;
+use std::error::Error;
 use std::panic::{self, AssertUnwindSafe, Location};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, Once, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
@@ -23,6 +24,9 @@ thread_local! {
     static CURRENT: RefCell<Option<(ThreadGroup, EnteredSpan)>> = const { RefCell::new(None) };
 }
 
+/// The payload of a panic whose cause has a type.
+pub type PanicError = Arc<dyn Error + Send + Sync>;
+
 /// The threads of one member. Clones share them.
 #[derive(Clone)]
 pub struct ThreadGroup(Arc<Shared>);
@@ -31,6 +35,7 @@ struct Shared {
     span: Span,
     threads: Mutex<Vec<thread::JoinHandle<()>>>,
     failure: OnceLock<String>,
+    error: OnceLock<PanicError>,
     is_stopping: Mutex<bool>,
     sleepers: Condvar,
     /// Wakes the tasks that wait for `failure` or `is_stopping`.
@@ -47,6 +52,7 @@ impl ThreadGroup {
             span,
             threads: Mutex::default(),
             failure: OnceLock::new(),
+            error: OnceLock::new(),
             is_stopping: Mutex::new(false),
             sleepers: Condvar::new(),
             changed: Notify::new(),
@@ -84,6 +90,12 @@ impl ThreadGroup {
         self.0.failure.get().cloned()
     }
 
+    /// The first [`PanicError`] that a thread or task of the group has panicked with.
+    #[must_use]
+    pub fn panic_error(&self) -> Option<&PanicError> {
+        self.0.error.get()
+    }
+
     /// Waits until a thread or task of the group panics.
     pub async fn failed(&self) {
         self.wait_until(|| self.0.failure.get().is_some()).await;
@@ -113,7 +125,13 @@ impl ThreadGroup {
     }
 
     fn record_panic(&self, payload: &dyn Any, location: Option<&Location<'_>>) {
-        let formatted = payload.downcast_ref::<String>().map(String::as_str);
+        let error = payload.downcast_ref::<PanicError>();
+        if let Some(error) = error {
+            self.0.error.get_or_init(|| Arc::clone(error));
+        }
+        let described = error.map(ToString::to_string);
+        let formatted = described.as_ref().or_else(|| payload.downcast_ref());
+        let formatted = formatted.map(String::as_str);
         let message = formatted.or_else(|| payload.downcast_ref().copied());
         let _ = self.0.failure.set(format!(
             "thread '{}' panicked{}: {}",
@@ -238,12 +256,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
+    use std::sync::{Arc, mpsc};
     use std::time::Duration;
+    use std::{fmt, panic};
 
     use tracing::Span;
 
-    use super::{ThreadGroup, spawn_detached};
+    use super::{PanicError, ThreadGroup, spawn_detached};
 
     fn group_with_detached(work: impl FnOnce() + Send + 'static) -> ThreadGroup {
         let group = ThreadGroup::new(Span::none());
@@ -263,6 +282,16 @@ mod tests {
         assert!(unwound.recv().is_err());
         let failure = group.failure().expect("a failure");
         assert!(failure.starts_with("thread 'audit' panicked"), "{failure}");
+    }
+
+    #[test]
+    fn panic_with_an_error_keeps_its_type_and_text() {
+        let group = ThreadGroup::new(Span::none());
+        let error: PanicError = Arc::new(fmt::Error);
+        assert_eq!(group.run(|| panic::panic_any(error)), None::<()>);
+        assert!(group.panic_error().is_some_and(|it| it.is::<fmt::Error>()));
+        let failure = group.failure().expect("a failure");
+        assert!(failure.ends_with(&fmt::Error.to_string()), "{failure}");
     }
 
     #[test]

@@ -138,6 +138,6 @@ pub fn children_lazily(
 }
 
 /// A damaged file stops the process, as it does on every other read.
-fn panic_if_corrupt<T>(read: Result<T, impl std::fmt::Display>) -> T {
-    read.unwrap_or_else(|damage| panic!("cannot read v2 data: {damage}"))
+fn panic_if_corrupt<T>(read: Result<T, kvorum_mvcc::SegmentDamage>) -> T {
+    read.unwrap_or_else(|damage| damage.stop_member())
 }

@@ -7,6 +7,7 @@ use super::messages::{JoinAnswer, JoinRequest, JoinStep};
 use crate::cluster::{ClusterMember, PeerMemberList};
 use crate::consensus::DataDirMismatch;
 use crate::history::{HistoryRecord, Relation};
+use crate::stop::StopCause;
 
 /// The applicant's settings.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,15 +33,6 @@ pub enum DataOrigin {
     Cluster,
 }
 
-/// Why the cluster made a running member stop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StopCause {
-    /// Its data is not what the cluster expects.
-    Mismatch(DataDirMismatch),
-    /// Its ID was removed.
-    Removed,
-}
-
 impl JoinFlags {
     /// Whether a member that had to stop gives up its ID and applies at its next start.
     pub fn applies_after(self, cause: StopCause, origin: DataOrigin) -> bool {
@@ -48,6 +40,8 @@ impl JoinFlags {
         match (cause, origin) {
             // An operator has decided something, or this may be the only good copy.
             (_, DataOrigin::Restored) => false,
+            // A repair cures this, and keeps the ID.
+            (StopCause::Damage(_), _) => false,
             (StopCause::Mismatch(Cloned | OtherCluster { .. }), _) => false,
             (StopCause::Mismatch(Restored | OtherHistory { .. }), _) => false,
             (StopCause::Mismatch(Lost), _) => self.replaces_lost,

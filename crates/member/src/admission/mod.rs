@@ -18,7 +18,7 @@ mod leader;
 mod messages;
 
 pub use applicant::{
-    Applicant, ApplicantAction, DataOrigin, JoinFlags, OldData, StopCause, find_prepared_member,
+    Applicant, ApplicantAction, DataOrigin, JoinFlags, OldData, find_prepared_member,
 };
 pub use files::{AdmissionFiles, AdmissionRecord, AdmissionStage};
 pub(crate) use files::{RESTORE_RECORD, RESTORE_SCRATCH};

@@ -10,6 +10,7 @@ use crate::cluster::identity::initial_member_id;
 use crate::cluster::{ClusterMember, Membership, MembershipChange, PeerMemberList};
 use crate::consensus::{DataDirMismatch, PeerProgress};
 use crate::history::{HistoryId, HistoryRecord, HistoryStamp};
+use crate::stop::StopCause;
 
 fn history(random: u64) -> HistoryStamp {
     HistoryStamp::Known(HistoryId::from_random(random))

@@ -13,6 +13,7 @@ use crate::consensus::ReadToken;
 use crate::lease;
 use crate::read_view::ReadView;
 use crate::request_error::RequestError;
+use crate::stop::FatalError;
 
 /// An output of [`super::Apply`]. Effects must be handled in order: a view precedes the events and replies
 /// that depend on it, and [`ApplyEffect::Applied`] follows all effects of its entries.
@@ -83,6 +84,6 @@ pub enum ApplyEffect {
     Applied(LogIndex),
     /// This member was removed from the cluster and must shut down.
     Removed,
-    /// A log invariant is violated. The process must exit with this message.
-    Stop(String),
+    /// A log invariant is violated, or a segment is damaged. The process must exit.
+    Stop(FatalError),
 }

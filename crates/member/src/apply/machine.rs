@@ -31,6 +31,7 @@ use crate::consensus::ReadToken;
 use crate::divergence::DigestHistory;
 use crate::lease::LeaseTable;
 use crate::spare::{ReusableTxn, ReusableVec};
+use crate::stop::FatalError;
 
 /// An input to [`Apply`].
 #[derive(Debug)]
@@ -200,7 +201,7 @@ impl Apply {
             ApplyInput::CompactStep { records_max } => {
                 match self.compactions.compact_step(&mut self.state, records_max) {
                     Ok(effects) => self.effects.extend(effects),
-                    Err(damage) => self.stop_with_fatal_error(damage.to_string()),
+                    Err(damage) => self.stop_with_fatal_error(damage),
                 }
             }
             ApplyInput::Defragment => {
@@ -321,9 +322,9 @@ impl Apply {
             .push_back(ApplyEffect::Applied(self.state.applied));
     }
 
-    fn stop_with_fatal_error(&mut self, reason: String) {
+    fn stop_with_fatal_error(&mut self, error: impl Into<FatalError>) {
         self.stopped = true;
-        self.effects.push_back(ApplyEffect::Stop(reason));
+        self.effects.push_back(ApplyEffect::Stop(error.into()));
     }
 
     fn apply_slice(&mut self) {
@@ -353,14 +354,18 @@ impl Apply {
         self.release_reads_up_to_applied_index();
         self.effects
             .push_back(ApplyEffect::Applied(self.state.applied));
-        if let Err((index, reason)) = outcome {
-            self.stop_with_fatal_error(format!("cannot apply log entry {index}: {reason}"));
+        if let Err((index, FatalError { cause, reason })) = outcome {
+            let reason = format!("cannot apply log entry {index}: {reason}");
+            self.stop_with_fatal_error(FatalError { cause, reason });
         }
     }
 
     /// Applies entries until the slice is spent or one needs slices of its own. That one has written nothing yet.
     /// An error has the index of its entry.
-    fn apply_whole_entries(&mut self, effects: &mut Vec<ApplyEffect>) -> Result<(), (u64, String)> {
+    fn apply_whole_entries(
+        &mut self,
+        effects: &mut Vec<ApplyEffect>,
+    ) -> Result<(), (u64, FatalError)> {
         self.slice_cost_spent = 0;
         let mut paths = [None; PREFETCH_KEYS_MAX];
         for position in (0..PREFETCH_KEYS_MAX).cycle() {
@@ -389,7 +394,7 @@ impl Apply {
         entry: &SlicedEntry,
         result: Result<ApplyResponse, RequestError>,
         effects: &mut Vec<ApplyEffect>,
-    ) -> Result<(), (u64, String)> {
+    ) -> Result<(), (u64, FatalError)> {
         let (EntryInfo { id, term, subject }, index) = (entry.info, self.state.applied.0 + 1);
         self.emit_reply_if_own_proposal(id, result.map_err(NoResponse::from), effects)
             .map_err(|reason| (index, reason))?;
@@ -415,12 +420,12 @@ impl Apply {
         &mut self,
         entry: raftpb::Entry,
         effects: &mut Vec<ApplyEffect>,
-    ) -> Result<(), String> {
+    ) -> Result<(), FatalError> {
         let (index, expected) = (entry.index(), self.state.applied.0 + 1);
         if index != expected {
-            return Err(format!(
-                "committed entry is out of sequence, expected index {expected}"
-            ));
+            return Err(
+                format!("committed entry is out of sequence, expected index {expected}").into(),
+            );
         }
         self.journal.begin(LogIndex(index));
         let is_v2_write = self.state.cluster().legacy_v2.is_some()
@@ -471,7 +476,8 @@ impl Apply {
                 return Err(format!(
                     "raft entry type {kind} is not supported; only EntryNormal and \
                      EntryConfChange can be applied"
-                ));
+                )
+                .into());
             }
         };
         if let Some(result) = result {
@@ -490,7 +496,7 @@ impl Apply {
         id: RequestId,
         result: Result<ApplyResponse, NoResponse>,
         effects: &mut Vec<ApplyEffect>,
-    ) -> Result<(), String> {
+    ) -> Result<(), FatalError> {
         let result = match result {
             Ok(response) => Ok(response),
             Err(NoResponse::Rejected(error)) => {

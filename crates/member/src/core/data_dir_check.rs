@@ -9,6 +9,7 @@ use crate::apply::Apply;
 use crate::cluster::{ClusterMember, ReplacementInstructions};
 use crate::consensus::DataDirMismatch;
 use crate::history::{HistoryRecord, HistoryStamp, Relation, cannot_descend_from};
+use crate::stop::{FatalError, StopCause};
 
 impl Core {
     /// Gives the member the history that it has on disk. Until then it behaves like an older release. If the record
@@ -109,7 +110,8 @@ impl Core {
             ),
             _ => format!("{mismatch}; {steps}"),
         };
-        self.outputs.push_back(CoreOutput::WrongDisk(mismatch));
-        self.outputs.push_back(CoreOutput::Stop { reason });
+        let cause = Some(StopCause::Mismatch(mismatch));
+        self.outputs
+            .push_back(CoreOutput::Stop(FatalError { cause, reason }));
     }
 }

@@ -13,11 +13,11 @@ use crate::apply::{Apply, ApplyEffect, ApplyResponse, ReadView, RequestError};
 use crate::backend::BackendExport;
 use crate::checkpoint;
 use crate::consensus::{
-    DataDirMismatch, HistoryCheck, Leadership, Proposal, ReadToken, SnapshotNumber,
-    StartStatusAtPeer,
+    HistoryCheck, Leadership, Proposal, ReadToken, SnapshotNumber, StartStatusAtPeer,
 };
 use crate::history::HistoryStamp;
 use crate::lease;
+use crate::stop::FatalError;
 
 /// An input to a member's state machines.
 #[derive(Debug)]
@@ -174,13 +174,8 @@ pub enum CoreOutput {
     /// This member was removed from the cluster. It must refuse clients from now on, and stop once its last messages
     /// are sent.
     Removed,
-    /// The cause of the [`CoreOutput::Stop`] that follows.
-    WrongDisk(DataDirMismatch),
     /// The process must stop.
-    Stop {
-        /// Why the process must stop, as a log message.
-        reason: String,
-    },
+    Stop(FatalError),
 }
 
 // Each reply is moved through several queues as an output, and larger values are moved by a call to `memcpy`.

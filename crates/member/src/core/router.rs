@@ -139,7 +139,7 @@ impl Router {
             }
             ConsensusOutput::OtherHistory => RoutedOutput::Shell(CoreOutput::OtherHistory),
             ConsensusOutput::Removed => RoutedOutput::Shell(CoreOutput::Removed),
-            ConsensusOutput::Stop(reason) => RoutedOutput::Shell(CoreOutput::Stop { reason }),
+            ConsensusOutput::Stop(reason) => RoutedOutput::Shell(CoreOutput::Stop(reason.into())),
             ConsensusOutput::WrongDisk(reason) => RoutedOutput::WrongDisk(reason),
         });
     }
@@ -205,7 +205,7 @@ impl Router {
                 })
             }
             ApplyEffect::Removed => RoutedOutput::Shell(CoreOutput::Removed),
-            ApplyEffect::Stop(reason) => RoutedOutput::Shell(CoreOutput::Stop { reason }),
+            ApplyEffect::Stop(error) => RoutedOutput::Shell(CoreOutput::Stop(error)),
             notice @ (ApplyEffect::MembershipChanged
             | ApplyEffect::Tokens(_)
             | ApplyEffect::Entries(_)

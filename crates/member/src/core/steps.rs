@@ -240,12 +240,13 @@ impl Core {
                     .apply
                     .push_back(apply::ApplyInput::InstallSnapshot(state));
             }
-            None => self.outputs.push_back(CoreOutput::Stop {
-                reason: format!(
+            None => {
+                let reason = format!(
                     "cannot install the snapshot at index {}: its data was never received",
                     index.0
-                ),
-            }),
+                );
+                self.outputs.push_back(CoreOutput::Stop(reason.into()));
+            }
         }
     }
 

@@ -27,6 +27,7 @@ use super::*;
 use crate::apply::{ApplyResponse, LocalIdentity, ReadView, RequestError};
 use crate::cluster;
 use crate::consensus::{RaftRole, ReadToken};
+use crate::stop::{FatalError, StopCause};
 use disk::MemoryDisk;
 
 const MEMBER: MemberId = MemberId(1);
@@ -63,7 +64,7 @@ struct CoreFixture {
     sent: Vec<raftpb::Message>,
     /// All core outputs as text, in order.
     trace: Vec<String>,
-    stopped: Option<String>,
+    stopped: Option<FatalError>,
 }
 
 fn config() -> consensus::RaftConfig {
@@ -243,14 +244,13 @@ impl CoreFixture {
             CoreOutput::ReadReady(tokens) => self.reads.extend(tokens.iter().map(|token| token.0)),
             CoreOutput::Lease(response) => self.lease_responses.push(response),
             CoreOutput::Send(message) => self.sent.push(*message),
-            CoreOutput::Stop { reason } => self.stopped = Some(reason),
+            CoreOutput::Stop(error) => self.stopped = Some(error),
             CoreOutput::Accepted { .. }
             | CoreOutput::Abandoned(_)
             | CoreOutput::RepliesLost
             | CoreOutput::Removed
             | CoreOutput::History(_)
             | CoreOutput::OtherHistory
-            | CoreOutput::WrongDisk(_)
             | CoreOutput::Free(_)
             | CoreOutput::ReadRefused { .. }
             | CoreOutput::Watch(_)
@@ -670,10 +670,9 @@ fn undecodable_entry_stops_the_member() {
     }]));
     fixture.run_until_idle();
     assert!(
-        fixture
-            .stopped
-            .as_ref()
-            .is_some_and(|reason| reason.starts_with("cannot apply log entry 3"))
+        fixture.stopped.as_ref().is_some_and(
+            |it| it.cause.is_none() && it.reason.starts_with("cannot apply log entry 3")
+        )
     );
 }
 

@@ -19,6 +19,7 @@ use crate::backend::import::BackendMetadata;
 use crate::backend::{V2StoreError, v2_store};
 use crate::cluster::{Membership, MembershipChange};
 use crate::legacy_v2::V2Effect;
+use crate::stop::FatalError;
 
 fn decode_conf_change(entry: &Entry) -> Option<MembershipChange> {
     if entry.r#type() != EntryType::EntryConfChange {
@@ -77,7 +78,7 @@ pub(super) fn replay_membership(
         };
         apply.input(ApplyInput::Committed(vec![renumbered]));
         while let Some(effect) = apply.take_effect() {
-            if let ApplyEffect::Stop(reason) = effect {
+            if let ApplyEffect::Stop(FatalError { reason, .. }) = effect {
                 return Err(reason);
             }
         }

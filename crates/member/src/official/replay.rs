@@ -10,6 +10,7 @@ use kvorum_storage::vfs::Vfs;
 use super::ConversionError;
 use super::checkpoint_writer::OfflineCheckpointWriter;
 use crate::apply::{AppliedEntry, Apply, ApplyEffect, ApplyInput};
+use crate::stop::FatalError;
 
 const COMPACTION_STEP_RECORDS: usize = 10_000;
 
@@ -46,7 +47,7 @@ impl<V: Vfs> OfflineReplay<V> {
         loop {
             match self.apply.take_effect() {
                 Some(ApplyEffect::Entries(entries)) => applied.extend(entries),
-                Some(ApplyEffect::Stop(reason)) => {
+                Some(ApplyEffect::Stop(FatalError { reason, .. })) => {
                     let file = self.directory.clone();
                     return Err(ConversionError::Entry { file, reason });
                 }

@@ -19,6 +19,7 @@ use super::{
 use crate::apply::{Apply, ApplyEffect, ApplyInput, LocalIdentity};
 use crate::cluster::Version;
 use crate::legacy_v2::has_v2_store;
+use crate::stop::FatalError;
 
 /// Staging name of the state directory.
 const NEW_STATE: &str = "state.new";
@@ -219,7 +220,7 @@ fn replay_entries<V: Vfs>(
             entries.by_ref().take(BATCH).collect(),
         ));
         while let Some(effect) = apply.take_effect() {
-            if let ApplyEffect::Stop(reason) = effect {
+            if let ApplyEffect::Stop(FatalError { reason, .. }) = effect {
                 let file = file.to_owned();
                 return Err(ConversionError::Entry { file, reason });
             }

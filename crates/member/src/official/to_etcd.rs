@@ -20,6 +20,7 @@ use crate::apply::{Apply, ApplyEffect, ApplyInput, LocalIdentity};
 use crate::backend::{BackendEncoder, BackendExport, BackendSizer};
 use crate::checkpoint;
 use crate::cluster::Version;
+use crate::stop::FatalError;
 
 /// After a migration to etcd, Kvorum's state directory is kept as a backup named `kvorum-N`.
 const BACKUP_PREFIX: &str = "kvorum";
@@ -122,7 +123,7 @@ fn apply_committed_entries<V: Vfs>(
         }
         apply.input(ApplyInput::Committed(vec![entry.clone()]));
         while let Some(effect) = apply.take_effect() {
-            if let ApplyEffect::Stop(reason) = effect {
+            if let ApplyEffect::Stop(FatalError { reason, .. }) = effect {
                 let file = state.to_owned();
                 return Err(ConversionError::Entry { file, reason });
             }

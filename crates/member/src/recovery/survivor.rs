@@ -22,6 +22,7 @@ use crate::official::{
 };
 use crate::repair::{Defect, RepairRecords};
 use crate::rescue::{ForceNewClusterError, Learners, plan_single_member};
+use crate::stop::FatalError;
 
 /// A recovery skips at least this many revisions, which the lost members may have given to clients.
 pub const REVISION_BUMP: i64 = 1_000_000_000;
@@ -300,7 +301,7 @@ fn apply_entries(state: &mut Apply, entries: &[Entry]) -> Result<(), RecoveryErr
     for batch in entries.chunks(STEP) {
         state.input(ApplyInput::Committed(batch.to_vec()));
         while let Some(effect) = state.take_effect() {
-            if let ApplyEffect::Stop(reason) = effect {
+            if let ApplyEffect::Stop(FatalError { reason, .. }) = effect {
                 return Err(RecoveryError::Entry(reason));
             }
         }

@@ -11,12 +11,13 @@ use kvorum_config::Config;
 use kvorum_logging::format_error_chain;
 use kvorum_member::admission::{
     AdmissionFiles, AdmissionRecord, AdmissionStage, DataOrigin, JoinAnswer, JoinFlags,
-    JoinRequest, JoinStep, StopCause,
+    JoinRequest, JoinStep,
 };
 use kvorum_member::checkpoint::OpenError;
 use kvorum_member::history::HistoryStamp;
 use kvorum_member::official;
 use kvorum_member::repair::RepairError;
+use kvorum_member::stop::StopCause;
 use kvorum_metrics::Metrics;
 use kvorum_proto::ids::{ClusterId, MemberId, RequestId};
 use kvorum_storage::vfs::OsVfs;
@@ -248,11 +249,9 @@ impl<'a> Admission<'a> {
     /// then a failure, so that a supervisor restarts the member.
     #[must_use]
     pub fn after_stop(&self, member: &MemberHandle, stop: StopReason) -> StopReason {
-        let (cause, reason) = match (&stop, member.data_dir_mismatch()) {
+        let (cause, reason) = match (&stop, member.stop_cause()) {
             (StopReason::Removed, _) => (StopCause::Removed, NewMemberError::Removed.to_string()),
-            (StopReason::Fatal(reason), Some(mismatch)) => {
-                (StopCause::Mismatch(mismatch), reason.clone())
-            }
+            (StopReason::Fatal(reason), Some(cause)) => (cause, reason.clone()),
             _ => return stop,
         };
         if !self.flags.applies_after(cause, self.origin) {
@@ -277,7 +276,7 @@ impl<'a> Admission<'a> {
         StopReason::Fatal(match (self.files.save(&record), cause) {
             (Err(error), _) => format!("{reason}; cannot write member/admission: {error}"),
             (Ok(()), StopCause::Mismatch(mismatch)) => format!("{mismatch}; {RESTART_HINT}"),
-            (Ok(()), StopCause::Removed) => format!("{reason}; {RESTART_HINT}"),
+            (Ok(()), _) => format!("{reason}; {RESTART_HINT}"),
         })
     }
 }

@@ -6,6 +6,7 @@ use kvorum_member::checkpoint;
 use kvorum_member::consensus::RaftStatus;
 use kvorum_member::core::{self, Core};
 use kvorum_member::lease;
+use kvorum_member::stop::FatalError;
 use kvorum_proto::ids::{LeaseId, RequestId};
 use kvorum_proto::raftpb;
 use kvorum_storage::wal::WalJob;
@@ -61,7 +62,7 @@ pub(crate) enum CoreCommand {
     /// A checkpoint job has finished.
     CheckpointJobDone(Box<checkpoint::StateJobDone>),
     /// The disk has failed; the process must stop.
-    DiskFailed(String),
+    DiskFailed(FatalError),
     /// Wake the core thread so that it recomputes its next deadline.
     Wake,
     /// Stop the core thread.

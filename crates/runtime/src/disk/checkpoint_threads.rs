@@ -15,6 +15,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 use kvorum_member::checkpoint::{JobObserver, StateJob, StateJobDone, StateJobExecutor, StateLane};
+use kvorum_member::stop::{FatalError, StopCause};
 use kvorum_mvcc::{ReplacedRuns, StoreJob};
 use kvorum_storage::checkpoint::CheckpointFileError;
 use kvorum_storage::vfs::Vfs;
@@ -244,7 +245,10 @@ fn spawn_job_thread(
             let failed = result.is_err();
             let command = match result {
                 Ok(done) => CoreCommand::CheckpointJobDone(Box::new(done)),
-                Err(error) => CoreCommand::DiskFailed(format_error_chain(&error)),
+                Err(error) => CoreCommand::DiskFailed(FatalError {
+                    cause: StopCause::of_file_error(&error),
+                    reason: format_error_chain(&error),
+                }),
             };
             done.send(command);
             if failed {

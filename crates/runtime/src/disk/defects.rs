@@ -9,9 +9,10 @@ use kvorum_config::Config;
 use kvorum_logging::format_error_chain;
 use kvorum_member::official::ConversionError;
 use kvorum_member::repair::{DAMAGE_MARKER, Defect, RepairError, RepairRecords};
+use kvorum_member::stop::StopCause;
 use kvorum_proto::ids::LogIndex;
-use kvorum_storage::segment::SegmentDamage;
 use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs};
+use kvorum_threads::PanicError;
 use tracing::{error, warn};
 
 use crate::MemberHandle;
@@ -45,10 +46,14 @@ impl DefectRecorder {
         self.state.join(DAMAGE_MARKER)
     }
 
-    /// Records damage if that is why the member stops. Any thread can run into it, and only the text of the fatal error
-    /// or panic passes through one place.
-    pub fn record_if_damage(&self, reason: &str) {
-        if SegmentDamage::is_reported_in(reason)
+    /// Records damage if a thread has panicked because of it.
+    pub fn record_panic(&self, error: &PanicError) {
+        self.record_stop(error.downcast_ref().copied().map(StopCause::Damage));
+    }
+
+    /// Records damage if that is why the member stops.
+    pub fn record_stop(&self, cause: Option<StopCause>) {
+        if let Some(StopCause::Damage(_)) = cause
             && let Err(error) = Defect::Damage.record(&OsVfs::default(), &self.state)
         {
             warn!(
@@ -130,4 +135,38 @@ pub(crate) fn unix_seconds() -> u64 {
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
         .as_secs()
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_storage::segment::{SegmentDamage, SegmentDamageKind, SegmentId};
+    use kvorum_threads::ThreadGroup;
+
+    use super::DefectRecorder;
+    use crate::errors::stop_on_damage;
+
+    #[test]
+    fn panic_is_recorded_as_damage_by_its_type_and_not_its_text() {
+        let damage = SegmentDamage {
+            segment: SegmentId(1),
+            offset: 0,
+            fault: SegmentDamageKind::Magic,
+        };
+        let is_recorded = |fail: fn(SegmentDamage) -> !| {
+            let state = tempfile::tempdir().unwrap();
+            let recorder = DefectRecorder {
+                state: state.path().to_owned(),
+                is_repair_enabled: true,
+            };
+            let threads = ThreadGroup::new(tracing::Span::none());
+            threads.run::<()>(|| fail(damage));
+            assert!(threads.failure().unwrap().ends_with(&damage.to_string()));
+            if let Some(error) = threads.panic_error() {
+                recorder.record_panic(error);
+            }
+            recorder.damage_marker().exists()
+        };
+        assert!(is_recorded(stop_on_damage));
+        assert!(!is_recorded(|damage| panic!("{damage}")));
+    }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kvorum_member::core;
+use kvorum_member::stop::{FatalError, StopCause};
 use kvorum_mvcc::StoreScrubber;
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::OsVfs;
@@ -69,12 +70,15 @@ impl Scrubber {
                 }
                 Err(damage) => {
                     metrics.scrub_damages.increment();
-                    let damage = format_error_chain(&directory.damaged_segment_error(damage));
+                    let cause = Some(StopCause::Damage(damage));
+                    let reason = format_error_chain(&directory.damaged_segment_error(damage));
                     error!(
-                        damage,
+                        damage = reason,
                         "the background scan found that a checkpoint file is damaged"
                     );
-                    return self.member.stop_on_disk_failure(damage);
+                    return self
+                        .member
+                        .stop_on_disk_failure(FatalError { cause, reason });
                 }
             }
         }

@@ -153,7 +153,7 @@ fn spawn_job_thread(
         for job in jobs {
             let command = match run(&job) {
                 Ok(()) => CoreCommand::WalJobDone(job),
-                Err(error) => CoreCommand::DiskFailed(format_error_chain(&error)),
+                Err(error) => CoreCommand::DiskFailed(format_error_chain(&error).into()),
             };
             let failed = matches!(command, CoreCommand::DiskFailed(_));
             completions.execute_or_send(command);

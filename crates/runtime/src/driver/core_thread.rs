@@ -23,6 +23,7 @@ use kvorum_member::checkpoint;
 use kvorum_member::consensus::{DiskCondition, PENDING_APPLY_ENTRIES_MAX, Proposal, ReadToken};
 use kvorum_member::core::{self, Core, MemberComponent};
 use kvorum_member::lease;
+use kvorum_member::stop::FatalError;
 use kvorum_metrics::LogPositions;
 use kvorum_proto::ids::{MemberId, Moment, RequestId};
 use tracing::{error, warn};
@@ -400,7 +401,7 @@ impl CoreThread {
                 self.core.input(core::CoreInput::StateDone(done));
             }
             CoreCommand::WalJobDone(job) => self.on_wal_job_done(job),
-            CoreCommand::DiskFailed(reason) => self.stop_with_fatal_error(reason),
+            CoreCommand::DiskFailed(error) => self.stop_with_fatal_error(error),
             CoreCommand::Wake => {}
             CoreCommand::Stop => self.stop = self.stop.take().or(Some(StopReason::Requested)),
         }
@@ -658,8 +659,12 @@ impl CoreThread {
             .retain_followers(|id| membership.member(id).is_some());
     }
 
-    fn stop_with_fatal_error(&mut self, reason: String) {
+    fn stop_with_fatal_error(&mut self, error: impl Into<FatalError>) {
+        let FatalError { cause, reason } = error.into();
         error!(reason, "stopping the member after a fatal error");
+        if let Some(cause) = cause {
+            self.published.set_stop_cause(cause);
+        }
         self.stop = Some(StopReason::Fatal(reason));
     }
 

@@ -79,7 +79,7 @@ impl MemberHandle {
                 .metrics()
                 .hash_revision
                 .observe_duration(started.elapsed()),
-            Err(RequestError::Damaged(damage)) => self.stop_on_disk_failure(damage.to_string()),
+            Err(RequestError::Damaged(damage)) => self.stop_on_disk_failure(damage),
             Err(_) => {}
         }
         hash

@@ -7,6 +7,7 @@ use std::time::Duration;
 use kvorum_member::cluster::{ClusterMember, ReplacementInstructions};
 use kvorum_member::consensus::{DataDirMismatch, StartStatusAtPeer};
 use kvorum_member::core::{Core, CoreInput};
+use kvorum_member::stop::{FatalError, StopCause};
 use kvorum_proto::ids::MemberId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -169,6 +170,8 @@ fn stop_as_replaced_member(
     members: &[ClusterMember],
 ) {
     let steps = ReplacementInstructions::for_member(id, members, &own.name, &own.peer_urls);
-    member.set_data_dir_mismatch(DataDirMismatch::Lost);
-    member.stop_on_disk_failure(format!("{}; {steps}", DataDirMismatch::Lost));
+    member.stop_on_disk_failure(FatalError {
+        cause: Some(StopCause::Mismatch(DataDirMismatch::Lost)),
+        reason: format!("{}; {steps}", DataDirMismatch::Lost),
+    });
 }

@@ -148,7 +148,8 @@ impl SnapshotInstaller {
         if error.is_fatal_disk_error() {
             // Stop the member, because the disk's contents are unknown after such an error.
             error!(error = text, "cannot write the received snapshot to disk");
-            self.queue.send(CoreCommand::DiskFailed(text.clone()));
+            self.queue
+                .send(CoreCommand::DiskFailed(text.clone().into()));
         }
         SnapshotRejection::Other(text)
     }

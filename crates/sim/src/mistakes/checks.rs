@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvorum_member::admission::StopCause;
 use kvorum_member::apply::{Apply, LocalIdentity};
 use kvorum_member::checkpoint;
 use kvorum_member::consensus::DataDirMismatch;
 use kvorum_member::history::Relation;
 use kvorum_member::recovery::RecoveryToken;
+use kvorum_member::stop::StopCause;
 use kvorum_mvcc::Interval;
 use kvorum_proto::etcdserverpb::InternalRaftRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;

@@ -103,7 +103,7 @@ impl Site {
                 return Ok(());
             }
             ApplicantAction::StayOut => {
-                self.check_stop(index, kvorum_member::admission::StopCause::Removed);
+                self.check_stop(index, kvorum_member::stop::StopCause::Removed);
                 self.hosts[index].is_enabled = false;
                 return Ok(());
             }

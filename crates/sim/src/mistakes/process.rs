@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kvorum_member::admission::{AdmissionRecord, AdmissionStage, DataOrigin, StopCause};
+use kvorum_member::admission::{AdmissionRecord, AdmissionStage, DataOrigin};
 use kvorum_member::apply::{AppliedEntry, ApplyEffect, ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;
 use kvorum_member::checkpoint::{CheckpointPolicy, StateJob, StateJobExecutor};
@@ -10,6 +10,7 @@ use kvorum_member::cluster::{ClusterMember, Membership, PeerRoutes};
 use kvorum_member::consensus::{DataDirMismatch, Proposal, RaftRole};
 use kvorum_member::core::{Core, CoreInput, CoreOutput};
 use kvorum_member::history::{HistoryStamp, SavedHistory};
+use kvorum_member::stop::StopCause;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use kvorum_proto::ids::RequestId;
@@ -260,10 +261,10 @@ impl Site {
                 }
                 CoreOutput::OtherHistory => self.count("peers ignored for their history"),
                 CoreOutput::Removed => self.exit(index, StopCause::Removed),
-                CoreOutput::WrongDisk(cause) => self.exit(index, StopCause::Mismatch(cause)),
-                CoreOutput::Stop { reason } => {
-                    self.violate("members must not stop unexpectedly", reason);
-                }
+                CoreOutput::Stop(error) => match error.cause {
+                    Some(cause @ StopCause::Mismatch(_)) => self.exit(index, cause),
+                    _ => self.violate("members must not stop unexpectedly", error.reason),
+                },
                 _ => {}
             }
         }

@@ -198,8 +198,7 @@ impl Simulation {
                 } => {
                     self.send_snapshot(node_index, number, message, *state);
                 }
-                // The stop that follows is a violation.
-                CoreOutput::WrongDisk(_) | CoreOutput::History(_) => {}
+                CoreOutput::History(_) => {}
                 // Messages from before a recovery may still be on their way.
                 CoreOutput::OtherHistory if self.history.recovered_at.is_some() => {}
                 CoreOutput::OtherHistory => self.report_violation(
@@ -212,8 +211,8 @@ impl Simulation {
                     }
                     self.schedule(REMOVED_STOP_DELAY, SimEvent::StopRemoved { node_index });
                 }
-                CoreOutput::Stop { reason } => {
-                    self.report_violation("members must not stop unexpectedly", reason);
+                CoreOutput::Stop(error) => {
+                    self.report_violation("members must not stop unexpectedly", error.reason);
                 }
             }
         }

@@ -279,19 +279,3 @@ fn concurrent_manifest_writers_use_separate_temp_files() {
     directory.remove_leftover_files(&[]).unwrap();
     assert!(!is_there(NEXT_MANIFEST_NAME) && !is_there(NEXT_RECEIVED_MANIFEST_NAME));
 }
-
-/// Repairs depend on these texts.
-#[test]
-fn segment_damage_is_recognized_in_messages() {
-    use crate::segment::{SegmentDamage, SegmentDamageKind};
-    let damage = SegmentDamage {
-        segment: SegmentId(1),
-        offset: 0,
-        fault: SegmentDamageKind::Magic,
-    };
-    let file = damage.segment.file_name().into();
-    let with_path = CheckpointFileError::Segment { file, damage };
-    assert!(SegmentDamage::is_reported_in(&damage.to_string()));
-    assert!(SegmentDamage::is_reported_in(&with_path.to_string()));
-    assert!(!SegmentDamage::is_reported_in("1.seg: writing failed"));
-}

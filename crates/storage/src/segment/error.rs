@@ -1,5 +1,8 @@
 //! Segment corruption errors.
 
+use std::error::Error;
+use std::sync::Arc;
+
 use super::SegmentId;
 
 /// Corruption in a segment file.
@@ -15,11 +18,13 @@ pub struct SegmentDamage {
 }
 
 impl SegmentDamage {
-    /// Whether a message quotes this error, or its form with the file's path.
-    #[must_use]
-    pub fn is_reported_in(message: &str) -> bool {
-        message.contains(".seg: damaged at offset ")
-            || message.contains(".seg: segment is damaged at offset ")
+    /// Stops the member from a place that cannot return an error.
+    ///
+    /// # Panics
+    /// Always. The payload is an `Arc<dyn Error + Send + Sync>`, so that panic hooks get both the type and the text.
+    #[track_caller]
+    pub fn stop_member(self) -> ! {
+        std::panic::panic_any::<Arc<dyn Error + Send + Sync>>(Arc::new(self))
     }
 }
 

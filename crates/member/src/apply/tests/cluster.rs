@@ -8,6 +8,7 @@ use kvorum_proto::membershippb::{
 use super::*;
 use crate::auth;
 use crate::cluster::{CLUSTER_VERSION, ClusterMember, Membership, MembershipChange};
+use crate::stop::FatalError;
 
 fn voting_member(id: u64) -> ClusterMember {
     ClusterMember::new(MemberId(id), vec![format!("http://127.0.0.1:{id}")], false)
@@ -27,7 +28,7 @@ fn expect_fatal_error(fixture: &mut ApplyFixture, kind: EntryType, data: Vec<u8>
         applied,
         "the entry is not applied"
     );
-    let Some(ApplyEffect::Stop(reason)) = fixture.take_effects().pop() else {
+    let Some(ApplyEffect::Stop(FatalError { reason, .. })) = fixture.take_effects().pop() else {
         panic!("expected a Stop effect")
     };
     reason

@@ -107,7 +107,7 @@ impl SlicedRun {
                     ApplyEffect::Published(view) => {
                         assert_eq!(view.keys.current_revision(), self.visible_state().1);
                     }
-                    ApplyEffect::Stop(reason) => panic!("{reason}"),
+                    ApplyEffect::Stop(error) => panic!("{error:?}"),
                     _ => {}
                 }
             }

@@ -217,6 +217,38 @@ fn checkpoint_corruption_is_reported_with_file_and_offset() {
     }
 }
 
+/// Without the cause, the next start would not repair the checkpoint.
+#[test]
+fn entry_that_reads_a_corrupt_value_stops_the_member_for_damage() {
+    let mut fixture = CoreFixture::single_leader();
+    fixture.put("a", &"v".repeat(100));
+    fixture.run_until_idle();
+    fixture.take_checkpoint();
+    let (disk, opened) = fixture.lose_power();
+    let names = disk.list(Path::new(STATE)).unwrap();
+    let segment = names.iter().find(|it| it.contains(".seg")).unwrap();
+    disk.flip_bit(&Path::new(STATE).join(segment), 70);
+    let mut fixture = CoreFixture::new(1, disk, opened);
+    fixture.propose(Payload::Put(PutRequest {
+        key: "a".into(),
+        ignore_value: true,
+        ..Default::default()
+    }));
+    fixture.core.run_until_idle(fixture.now);
+    while fixture.stopped.is_none() {
+        // The check of the invariants would read the value too.
+        let output = fixture.core.take_output().expect("a stop must follow");
+        fixture.handle_output(output);
+        if let Some(job) = fixture.jobs.pop_front() {
+            fixture.executor.run(&job).unwrap();
+            fixture.core.input(CoreInput::JobDone(job.id));
+        }
+        fixture.core.run_until_idle(fixture.now);
+    }
+    let cause = fixture.stopped.unwrap().cause;
+    assert!(matches!(cause, Some(StopCause::Damage(_))), "{cause:?}");
+}
+
 #[test]
 fn outdated_preloaded_checkpoint_is_ignored() {
     let mut fixture = CoreFixture::single_leader();

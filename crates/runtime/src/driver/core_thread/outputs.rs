@@ -116,9 +116,8 @@ impl CoreThread {
                         .other_history_time
                         .set(now.as_secs_f64());
                 }
-                core::CoreOutput::WrongDisk(cause) => self.published.set_data_dir_mismatch(cause),
                 core::CoreOutput::Removed => self.refuse_clients_and_schedule_stop(),
-                core::CoreOutput::Stop { reason } => self.stop_with_fatal_error(reason),
+                core::CoreOutput::Stop(error) => self.stop_with_fatal_error(error),
             }
         }
         if self.stop_after_removal_at.is_some() {

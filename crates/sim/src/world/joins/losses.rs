@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use kvorum_member::admission::{AdmissionRecord, AdmissionStage, DataOrigin, JoinFlags, StopCause};
+use kvorum_member::admission::{AdmissionRecord, AdmissionStage, DataOrigin, JoinFlags};
 use kvorum_member::cluster::{ClusterMember, MembershipChange};
 use kvorum_member::consensus::DataDirMismatch;
+use kvorum_member::stop::StopCause;
 use kvorum_proto::ids::{MemberId, Moment};
 
 use super::{CLUSTER, Host, HostPhase};

@@ -1,0 +1,55 @@
+//! Why a running member has to stop. The type of the cause decides what its next start does, and never the text.
+
+use kvorum_storage::checkpoint::CheckpointFileError;
+use kvorum_storage::segment::SegmentDamage;
+
+use crate::consensus::DataDirMismatch;
+
+/// The reasons for a stop that the next start may be able to cure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopCause {
+    /// The member's data is not what the cluster expects.
+    Mismatch(DataDirMismatch),
+    /// Its ID was removed.
+    Removed,
+    /// A segment of its checkpoint is corrupt.
+    Damage(SegmentDamage),
+}
+
+impl StopCause {
+    /// The cause behind a failed operation on the checkpoint's files.
+    pub fn of_file_error(error: &CheckpointFileError) -> Option<Self> {
+        match error {
+            CheckpointFileError::Segment { damage, .. } => Some(Self::Damage(*damage)),
+            // Every start finds these by itself, whereas it reads no values.
+            CheckpointFileError::Disk { .. }
+            | CheckpointFileError::Manifest { .. }
+            | CheckpointFileError::SegmentMismatch { .. } => None,
+        }
+    }
+}
+
+/// An error that stops the member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FatalError {
+    /// `None` for a failed disk or a broken invariant.
+    pub cause: Option<StopCause>,
+    /// The message for the operator.
+    pub reason: String,
+}
+
+impl From<String> for FatalError {
+    fn from(reason: String) -> Self {
+        let cause = None;
+        Self { cause, reason }
+    }
+}
+
+impl From<SegmentDamage> for FatalError {
+    fn from(damage: SegmentDamage) -> Self {
+        Self {
+            cause: Some(StopCause::Damage(damage)),
+            reason: damage.to_string(),
+        }
+    }
+}
