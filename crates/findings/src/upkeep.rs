@@ -176,3 +176,91 @@ impl Upkeep {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kvorum_metrics::Metrics;
+
+    use super::{MetricsPage, Upkeep};
+
+    fn page_with_everything() -> MetricsPage {
+        let metrics = Metrics::new(false);
+        for (gauge, value) in [
+            (&metrics.memory_used, 1.0),
+            (&metrics.memory_reserved, 2.0),
+            (&metrics.memory_limit, 4.0),
+            (&metrics.memory_full, 5.0),
+            (&metrics.quota_file_invalid, 1.0),
+            (&metrics.backup_enabled, 1.0),
+            (&metrics.backup_age, 6.0),
+            (&metrics.backup_revision, 7.0),
+            (&metrics.backup_loss_time, 8.0),
+            (&metrics.backup_kept_chains, 9.0),
+            (&metrics.recovery_last, 10.0),
+            (&metrics.other_history_time, 11.0),
+            (&metrics.admission_pending, 1.0),
+            (&metrics.is_replica, 1.0),
+            (&metrics.replica_serving, 1.0),
+            (&metrics.known_replicas, 12.0),
+        ] {
+            gauge.set(value);
+        }
+        for (family, labels, value) in [
+            (&metrics.certificate_expiry, &["ca.pem"][..], 13.0),
+            (&metrics.full_compaction_time, &["disk"], 14.0),
+            (&metrics.prefix_quota_used, &["/a", "keys"], 15.0),
+            (&metrics.prefix_quota_limit, &["/a", "keys"], 16.0),
+            (&metrics.backup_failing, &["denied", "log"], 17.0),
+            (&metrics.repair_last, &["damage"], 18.0),
+            (&metrics.repair_last, &["divergence"], 19.0),
+            (&metrics.admission_time, &["replaced"], 20.0),
+            (&metrics.admission_time, &["joined"], 21.0),
+        ] {
+            family.with_labels(labels).set(value);
+        }
+        MetricsPage(metrics.render_table())
+    }
+
+    /// A renamed metric or label would otherwise turn its check off unnoticed.
+    #[test]
+    fn every_field_is_read_from_the_real_metric_table() {
+        let page = page_with_everything();
+        let upkeep = Upkeep::from_metrics(&page, 100.0).expect("the page is Kvorum's");
+        let expected = Upkeep {
+            certificate_days: Some(13.0),
+            memory_share: Some(0.75),
+            memory_full_seconds: 5.0,
+            full_compaction: Some(("disk".to_owned(), 86.0)),
+            fullest_prefixes: vec![super::PrefixUse {
+                prefix: "/a".to_owned(),
+                resource: "keys".to_owned(),
+                used: 15.0,
+                limit: 16.0,
+            }],
+            prefix_limits_hash: crc32c::crc32c(br#"["/a", "keys"]16"#),
+            is_quota_file_invalid: true,
+            backup: Some(super::BackupState {
+                age: 6.0,
+                revision: 7,
+            }),
+            backup_failure: Some(super::BackupFailure {
+                request: "log".to_owned(),
+                cause: "denied".to_owned(),
+                seconds: 17.0,
+            }),
+            backup_loss_age: Some(92.0),
+            kept_backup_chains: 9,
+            damage_repair_age: Some(82.0),
+            divergence_repair_age: Some(81.0),
+            recovery_age: Some(90.0),
+            replacement_age: Some(80.0),
+            join_age: Some(79.0),
+            other_history_age: Some(89.0),
+            is_joining: true,
+            replica_serves: Some(true),
+            known_replicas: 12,
+        };
+        assert_eq!(format!("{upkeep:?}"), format!("{expected:?}"));
+        assert_eq!(page.expiring_files().as_deref(), Some("ca.pem"));
+    }
+}

@@ -5,8 +5,8 @@ use crate::facts::UNREACHABLE_SECONDS;
 use crate::finding::{Text, text};
 use crate::{ClusterFacts, FailureReason, Finding, MemberFacts, Seconds};
 
-const UNSTABLE_CHANGES: usize = 4;
-const UNSTABLE_SECONDS: f32 = 15.0 * 60.0;
+pub(super) const UNSTABLE_CHANGES: usize = 4;
+pub(super) const UNSTABLE_SECONDS: f32 = 15.0 * 60.0;
 /// If leaders change that often, most last shorter than this.
 const SETTLED_SECONDS: f32 = UNSTABLE_SECONDS / UNSTABLE_CHANGES as f32;
 

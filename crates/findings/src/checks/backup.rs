@@ -5,7 +5,7 @@ use crate::finding::text;
 use crate::upkeep::BackupFailure;
 use crate::{ClusterFacts, Finding, MemberFacts, Seconds, Text};
 
-const STALE_SECONDS: f64 = 300.0;
+pub(super) const STALE_SECONDS: f64 = 300.0;
 /// Shorter failures are made up for by retries.
 const FAILING_SECONDS: f64 = 5.0;
 const LOSS_SECONDS: f64 = 3_600.0;

@@ -1,4 +1,4 @@
-//! Checks of the memory limit and the quotas of prefixes. The thresholds match `monitoring/alerts.yml`.
+//! Checks of the memory limit and the quotas of prefixes.
 
 use super::actions::if_recent;
 use super::resources::MIB;
@@ -9,8 +9,8 @@ use crate::{ClusterFacts, Finding, MemberFacts};
 
 /// A shorter wait for memory only slows a burst of writes down.
 const MEMORY_FULL_SECONDS: f64 = 2.0;
-const LOW_MEMORY_SHARE: f64 = 0.7;
-const LOW_PREFIX_SHARE: f64 = 0.8;
+pub(super) const LOW_MEMORY_SHARE: f64 = 0.7;
+pub(super) const LOW_PREFIX_SHARE: f64 = 0.8;
 
 fn is_memory_full(member: &MemberFacts) -> bool {
     member

@@ -153,3 +153,37 @@ impl Check {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::availability::{UNSTABLE_CHANGES, UNSTABLE_SECONDS};
+    use super::backup::STALE_SECONDS;
+    use super::limits::{LOW_MEMORY_SHARE, LOW_PREFIX_SHARE};
+    use super::resources::{LOW_DISK_MIB, LOW_SPACE_SHARE};
+    use crate::metrics_page::EXPIRY_WARNING_DAYS;
+
+    /// An operator who gets an alert runs `doctor`, and must be told the same there.
+    #[test]
+    fn thresholds_are_those_of_the_alerts() {
+        let alerts = include_str!("../../../../monitoring/alerts.yml");
+        let minutes = UNSTABLE_SECONDS / 60.0;
+        for (alert, ending) in [
+            ("BackupStale", format!(" > {STALE_SECONDS}")),
+            ("CertificateExpiring", format!(" < {EXPIRY_WARNING_DAYS}")),
+            ("LowDisk", format!(" < {LOW_DISK_MIB} * 1024 * 1024")),
+            ("LowMemory", format!(" > {LOW_MEMORY_SHARE}")),
+            ("LowSpace", format!(" > {LOW_SPACE_SHARE}")),
+            ("PrefixNearQuota", format!(" > {LOW_PREFIX_SHARE}")),
+            (
+                "UnstableLeadership",
+                format!("[{minutes}m])) >= {UNSTABLE_CHANGES}"),
+            ),
+        ] {
+            let (_, rule) = alerts
+                .split_once(&format!("alert: Kvorum{alert}\n"))
+                .expect(alert);
+            let expression = rule.lines().find(|it| it.contains("expr:")).expect(alert);
+            assert!(expression.ends_with(&ending), "{alert}: {expression}");
+        }
+    }
+}

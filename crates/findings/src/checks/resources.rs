@@ -1,4 +1,4 @@
-//! Checks of disks, network and quota. The thresholds match `monitoring/alerts.yml`.
+//! Checks of disks, network and quota.
 
 use crate::Severity::{Fail, Warn};
 use crate::finding::{DAY_SECONDS, text};
@@ -7,8 +7,8 @@ use crate::{ClusterFacts, Finding, MemberFacts, Seconds};
 pub(super) const MIB: f64 = 1_048_576.0;
 
 const SLOW_SECONDS: f32 = 30.0;
-const LOW_SPACE_SHARE: f64 = 0.8;
-const LOW_DISK_MIB: f64 = 512.0;
+pub(super) const LOW_SPACE_SHARE: f64 = 0.8;
+pub(super) const LOW_DISK_MIB: f64 = 512.0;
 const UNCOMPACTED_REVISIONS: i64 = 10_000;
 
 pub(super) fn no_space(cluster: &ClusterFacts) -> Option<Finding> {
