@@ -113,6 +113,38 @@ pub(crate) struct Verdict {
     pub(crate) has_rival: bool,
 }
 
+impl Verdict {
+    /// A deletion cannot be undone, so a wrong verdict stops the member instead.
+    fn assert_only_expired_objects_are_deleted(&self, own: ChainId, catalog: &Catalog) {
+        for cleanup in &self.cleanups {
+            let Cleanup::Delete {
+                chain,
+                bases,
+                log_before,
+                is_whole,
+                ..
+            } = cleanup
+            else {
+                continue;
+            };
+            assert!(
+                !self.kept.contains(chain),
+                "a chain that may have the only copy of writes must never expire"
+            );
+            assert_eq!(
+                *is_whole,
+                *chain != own,
+                "a member trims only its own chain, and never deletes that"
+            );
+            let first_kept = catalog[chain].bases.iter().nth(bases.len());
+            assert!(
+                *is_whole || first_kept.is_some_and(|base| base.index >= *log_before),
+                "a trimmed chain must keep a base, and the log after it"
+            );
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Retention {
     pub(crate) keep: Duration,
@@ -175,6 +207,7 @@ impl Retention {
                 }
             }
         }
+        verdict.assert_only_expired_objects_are_deleted(survey.own, catalog);
         verdict
     }
 

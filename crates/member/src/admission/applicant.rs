@@ -101,6 +101,9 @@ pub enum ApplicantAction {
 
 impl Applicant {
     /// `member` must have an ID that was never used. `record` is that of an earlier process.
+    ///
+    /// # Panics
+    /// If `data` belongs to that ID.
     pub fn new(
         flags: JoinFlags,
         member: ClusterMember,
@@ -117,6 +120,10 @@ impl Applicant {
             OldData::Empty => (true, None),
             OldData::Present(saved) => (false, saved),
         };
+        assert!(
+            saved.is_none_or(|saved| saved.owner.node != member.id()),
+            "an ID belongs to one WAL, so an applicant must not reuse that of its old data"
+        );
         let cluster = record.map(|record| record.cluster);
         let cluster = cluster.or(saved.map(|saved| saved.owner.cluster.0));
         let request = JoinRequest {

@@ -73,8 +73,40 @@ pub enum LeaderDecision {
 impl LeaderView<'_> {
     /// Decides on the next step for `request`.
     pub fn decide(&self, request: &JoinRequest) -> LeaderDecision {
-        self.next_change(request)
-            .map_or_else(LeaderDecision::Answer, LeaderDecision::Propose)
+        match self.next_change(request) {
+            Ok(change) => {
+                self.assert_concerns_only_the_applicant(&change, request);
+                LeaderDecision::Propose(change)
+            }
+            Err(answer) => LeaderDecision::Answer(answer),
+        }
+    }
+
+    fn assert_concerns_only_the_applicant(&self, change: &MembershipChange, request: &JoinRequest) {
+        let (id, listed) = (
+            change.member_id(),
+            self.membership.member(change.member_id()),
+        );
+        if let MembershipChange::Remove(_) = change {
+            assert!(
+                !self.is_healthy(id),
+                "an admission must not remove a member that responds"
+            );
+            assert!(
+                listed.is_some_and(|it| request.shares_url_with(it)),
+                "an admission must remove only the member at the applicant's peer URL"
+            );
+        } else {
+            assert_eq!(
+                id,
+                request.member.id(),
+                "an admission must add and promote only the applicant"
+            );
+            assert!(
+                !self.membership.is_removed(id),
+                "a removed ID must never return"
+            );
+        }
     }
 
     fn next_change(&self, request: &JoinRequest) -> Result<MembershipChange, JoinAnswer> {

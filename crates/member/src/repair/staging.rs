@@ -163,11 +163,19 @@ fn log_snapshot_record<V: Vfs>(
         vote,
         commit: before.commit.max(record.index),
     };
+    assert!(
+        manifest.index.0 >= wal.recovered.snapshot.index(),
+        "the WAL must continue a repaired checkpoint without a gap"
+    );
     if term_at(&wal.recovered, manifest.index) == Some(manifest.term) {
         // The later entries stay: a leader may have counted them towards a quorum.
         wal.log
             .append_snapshot(AppendTicket(1), &record, Some(hard_state));
     } else {
+        assert!(
+            manifest.index.0 > before.commit(),
+            "a repair must not replace committed entries"
+        );
         wal.log
             .append_received_snapshot(AppendTicket(1), &record, hard_state);
     }
