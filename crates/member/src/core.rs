@@ -418,12 +418,6 @@ impl Core {
                     .lease
                     .push_back(lease::LeaseInput::TimeToLive { token, id });
             }
-            CoreInput::CancelLeaseRequest(token) => {
-                return self
-                    .queues
-                    .lease
-                    .push_back(lease::LeaseInput::Cancel(token));
-            }
         };
         self.queues.consensus.push_back(consensus);
     }

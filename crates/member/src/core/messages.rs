@@ -48,8 +48,6 @@ pub enum CoreInput {
         /// The lease ID.
         id: LeaseId,
     },
-    /// The client has canceled this lease request.
-    CancelLeaseRequest(lease::LeaseRequestToken),
     /// A message from a peer. Snapshots arrive as [`CoreInput::Snapshot`] instead.
     Message(Box<raftpb::Message>),
     /// A snapshot from the leader that is already verified and durable. Results in [`CoreOutput::SnapshotDone`].

@@ -88,7 +88,7 @@ pub struct LeaseCounters {
 ///
 /// - Each lease is in exactly one of `expiries`, `expired` and `in_flight`; the last two hold only expired
 ///   leases.
-/// - `waiting` and `waits_for` mirror each other and refer to existing leases.
+/// - `waiting` refers to existing leases.
 /// - `checkpoint_schedule` has every lease whose TTL checkpoint is scheduled.
 /// - On a non-leader, all of these are empty except `expiries`.
 #[derive(Debug)]
@@ -108,7 +108,6 @@ pub struct LeaseDeadlines {
     last_round: LeadershipCheckId,
     /// Keep-alives that wait for a revoke or for a TTL checkpoint to be cleared. At most one per stream.
     waiting: BTreeSet<(LeaseId, LeaseRequestToken)>,
-    waits_for: BTreeMap<LeaseRequestToken, LeaseId>,
     last_check: Option<Moment>,
     /// The interval between checkpoints of remaining TTLs; `None` disables them.
     checkpoint_interval: Option<Duration>,
@@ -133,7 +132,6 @@ impl LeaseDeadlines {
             unconfirmed: VecDeque::new(),
             last_round: LeadershipCheckId::default(),
             waiting: BTreeSet::new(),
-            waits_for: BTreeMap::new(),
             last_check: None,
             checkpoint_interval: None,
             checkpoint_schedule: BTreeSet::new(),
@@ -175,12 +173,6 @@ impl LeaseDeadlines {
                 self.renew_before_apply(now, round, &revoked);
             }
             LeaseInput::Unconfirmed(round) => self.reject_unconfirmed_keep_alives(round),
-            LeaseInput::Cancel(token) => {
-                self.unconfirmed.retain(|waiting| waiting.token != token);
-                if let Some(id) = self.waits_for.remove(&token) {
-                    self.waiting.remove(&(id, token));
-                }
-            }
             LeaseInput::Tick => self.tick(now),
         }
     }
@@ -264,17 +256,11 @@ impl LeaseDeadlines {
             self.in_flight.len() <= REVOKES_IN_FLIGHT_MAX,
             "more than REVOKES_IN_FLIGHT_MAX lease revocations are in flight"
         );
-        assert_eq!(
-            self.waiting.len(),
-            self.waits_for.len(),
-            "the two indexes of waiting lease keep-alives differ in size"
-        );
-        let known = |(id, token): &(LeaseId, LeaseRequestToken)| {
-            self.leases.contains_key(id) && self.waits_for.get(token) == Some(id)
-        };
         assert!(
-            self.waiting.iter().all(known),
-            "a waiting keep-alive refers to an unknown or wrong lease"
+            self.waiting
+                .iter()
+                .all(|(id, _)| self.leases.contains_key(id)),
+            "a waiting keep-alive refers to an unknown lease"
         );
         let is_due = |(due, id): &(Moment, LeaseId)| {
             self.leases
@@ -397,10 +383,9 @@ impl LeaseDeadlines {
     fn on_lost_leadership(&mut self) {
         self.is_primary = false;
         self.reject_unconfirmed_keep_alives(self.last_round);
-        for token in std::mem::take(&mut self.waits_for).into_keys() {
+        for (_, token) in std::mem::take(&mut self.waiting) {
             self.outputs.push_back(LeaseOutput::NotPrimary(token));
         }
-        self.waiting.clear();
         self.clearing.clear();
         self.expired.clear();
         self.in_flight.clear();
@@ -483,7 +468,6 @@ impl LeaseDeadlines {
             return;
         };
         self.waiting.insert((id, token));
-        self.waits_for.insert(token, id);
         if lease.expiry <= now {
             return;
         }
@@ -651,7 +635,6 @@ impl LeaseDeadlines {
         let all = (id, LeaseRequestToken(0))..=(id, LeaseRequestToken(u64::MAX));
         while let Some((_, token)) = self.waiting.range(all.clone()).next().copied() {
             self.waiting.remove(&(id, token));
-            self.waits_for.remove(&token);
             self.outputs.push_back(LeaseOutput::KeptAlive {
                 token,
                 id,

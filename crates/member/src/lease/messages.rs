@@ -74,8 +74,6 @@ pub enum LeaseInput {
     },
     /// Leadership could not be confirmed.
     Unconfirmed(LeadershipCheckId),
-    /// The client has canceled its lease request.
-    Cancel(LeaseRequestToken),
     /// The member could not take keep-alives for this long.
     Blocked(Duration),
     /// Prompts a check for expired leases, overdue retries and due TTL checkpoints.

@@ -135,7 +135,6 @@ fn keep_alive_fails_when_leadership_is_unconfirmed() {
     assert_outputs(&mut leases, 0, granted_input(7, 10), &[]);
     leases.input(at_ms(4_000), keep_alive(1, 7));
     leases.input(at_ms(4_000), keep_alive(2, 7));
-    leases.input(at_ms(4_000), LeaseInput::Cancel(LeaseRequestToken(1)));
     assert_eq!(
         leases.take_output(),
         Some(LeaseOutput::Confirm(LeadershipCheckId(1)))
@@ -144,7 +143,7 @@ fn keep_alive_fails_when_leadership_is_unconfirmed() {
         leases.take_output(),
         Some(LeaseOutput::Confirm(LeadershipCheckId(2)))
     );
-    let rejected = [LeaseOutput::NotPrimary(LeaseRequestToken(2))];
+    let rejected = [1, 2].map(|token| LeaseOutput::NotPrimary(LeaseRequestToken(token)));
     assert_outputs(
         &mut leases,
         5_000,
@@ -206,15 +205,8 @@ fn keep_alive_for_expired_lease_waits_for_revoke() {
     let mut leases = leader_deadlines();
     assert_outputs(&mut leases, 0, granted_input(7, 2), &[]);
     assert_outputs(&mut leases, 2_000, keep_alive(1, 7), &[]);
-    assert_outputs(&mut leases, 2_000, keep_alive(3, 7), &[]);
     assert_outputs(&mut leases, 2_100, LeaseInput::Tick, &[revoke_output(7)]);
     assert_outputs(&mut leases, 2_150, keep_alive(2, 7), &[]);
-    assert_outputs(
-        &mut leases,
-        2_160,
-        LeaseInput::Cancel(LeaseRequestToken(3)),
-        &[],
-    );
     assert_outputs(
         &mut leases,
         2_200,
