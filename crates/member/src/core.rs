@@ -137,6 +137,8 @@ pub struct Core {
     lease: LeaseDeadlines,
     lease_ticked: Option<Moment>,
     unapplied_revokes: UnappliedRevokes,
+    /// TTL requests, each with the index that must be applied first.
+    ttl_requests: VecDeque<(LogIndex, lease::LeaseInput)>,
     health_probes: HealthProbes,
     router: Router,
     compact_step_records: usize,
@@ -269,6 +271,7 @@ impl Core {
             lease,
             lease_ticked: None,
             unapplied_revokes: UnappliedRevokes::default(),
+            ttl_requests: VecDeque::new(),
             health_probes: HealthProbes::default(),
             router,
             compact_step_records: COMPACT_STEP_RECORDS,
@@ -413,10 +416,11 @@ impl Core {
                     .push_back(lease::LeaseInput::KeepAlive { token, id });
             }
             CoreInput::TimeToLive { token, id } => {
-                return self
-                    .queues
-                    .lease
-                    .push_back(lease::LeaseInput::TimeToLive { token, id });
+                // A faster member may have acknowledged a grant or revoke that this one has yet to apply.
+                let request = lease::LeaseInput::TimeToLive { token, id };
+                self.ttl_requests
+                    .push_back((self.status().committed, request));
+                return self.release_ttl_requests(self.apply.applied_index());
             }
         };
         self.queues.consensus.push_back(consensus);

@@ -217,6 +217,13 @@ impl Core {
         }
     }
 
+    /// Source: etcd v3.7.1 `server/etcdserver/v3_server.go`, `leaseTimeToLive` (`waitAppliedIndex`).
+    pub(super) fn release_ttl_requests(&mut self, applied: LogIndex) {
+        while let Some((_, request)) = self.ttl_requests.pop_front_if(|it| it.0 <= applied) {
+            self.queues.lease.push_back(request);
+        }
+    }
+
     /// Whether the lease deadlines have work because time has passed. True once per moment, so that [`Core::run_until_idle`] ends.
     pub(super) fn lease_tick_is_due(&self, now: Moment) -> bool {
         let due = self
@@ -282,6 +289,7 @@ impl Core {
             }
             RoutedOutput::Consensus(consensus::ConsensusInput::Applied(index)) => {
                 queues.applied = queues.applied.max(Some(index));
+                self.release_ttl_requests(index);
             }
             RoutedOutput::Consensus(input) => queues.consensus.push_back(input),
             RoutedOutput::Append(append) => queues.appends.push_back(append),

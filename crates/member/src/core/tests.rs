@@ -566,6 +566,34 @@ fn remaining_ttl_after_leader_change(checkpoint_ttls: bool) -> i64 {
     ttl_seconds
 }
 
+/// A follower can acknowledge a grant before the leader has applied it. The leader then reported the lease as expired.
+#[test]
+fn ttl_request_waits_for_committed_grant() {
+    let mut fixture = CoreFixture::single_leader();
+    fixture.propose(Payload::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 60 }));
+    fixture.run_without_wal_writes();
+    let job = fixture
+        .jobs
+        .pop_front()
+        .expect("the grant is being written");
+    fixture.executor.run(&job).expect("the disk works");
+    fixture.core.input(CoreInput::JobDone(job.id));
+    fixture.core.step(MemberComponent::Log, fixture.now);
+    fixture.core.step(MemberComponent::Consensus, fixture.now);
+    assert!(fixture.core.status().committed > fixture.view.applied);
+    let (token, id) = (lease::LeaseRequestToken(1), LeaseId(5));
+    fixture.core.input(CoreInput::TimeToLive { token, id });
+    fixture.core.step(MemberComponent::Lease, fixture.now);
+    fixture.run_until_idle();
+    let expected = lease::LeaseOutput::TimeToLive {
+        token,
+        id,
+        ttl_seconds: 60,
+        granted_seconds: 60,
+    };
+    assert_eq!(fixture.lease_responses, [expected]);
+}
+
 #[test]
 fn checkpointed_remaining_ttl_survives_leader_change() {
     // The TTL was last checkpointed at 600 s, and a new leader adds one election timeout (1 s).
