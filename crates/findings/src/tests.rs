@@ -95,6 +95,8 @@ fn slow_down(cluster: &mut ClusterFacts, heartbeat: f32) {
 
 /// Adds the answers of m0 and m1, at the endpoints `a` and `b`, and returns the second.
 fn endpoint_b(cluster: &mut ClusterFacts) -> &mut EndpointFacts {
+    // Only `doctor`, which has endpoints, misses a backup.
+    gauges(cluster, 0, "backup_enabled 1");
     let facts = |(index, endpoint): (u64, &str)| EndpointFacts {
         endpoint: endpoint.to_owned(),
         is_given: true,
@@ -170,17 +172,20 @@ const CASES: &[Case] = &[
     (|c| gauges(c, 1, r#"backup_failing_seconds{request="cleanup",cause="permission"} 9"#), "Warn m1 has not deleted old backups for 9 s: a permission is missing."),
     (|c| gauges(c, 1, "backup_loss_timestamp_seconds 99990"), "Warn The backup of m1 lost objects or had a second writer 10 s ago."),
     (|c| gauges(c, 1, "backup_kept_chains 2"), "Note Backup chains that never expire: 2."),
-    (|c| gauges(c, 1, "recovery_last_timestamp_seconds 99990"), "Warn m1 recovered the cluster from a lost quorum 10 s ago."),
-    (|c| gauges(c, 1, r#"repair_last_timestamp_seconds{cause="damage"} 99990"#), "Warn m1 repaired damaged data from a peer 10 s ago."),
-    (|c| gauges(c, 1, r#"repair_last_timestamp_seconds{cause="divergence"} 100001"#), "Warn m1 repaired diverged data from a peer 0 s ago."),
+    (|c| gauges(c, 1, "recovery_last_timestamp_seconds 99990"), "Note m1 recovered the cluster from a lost quorum 10 s ago."),
+    (|c| gauges(c, 1, r#"repair_last_timestamp_seconds{cause="damage"} 99990"#), "Note m1 repaired damaged data from a peer 10 s ago."),
+    (|c| gauges(c, 1, r#"repair_last_timestamp_seconds{cause="divergence"} 100001"#), "Note m1 repaired diverged data from a peer 0 s ago."),
     (|c| gauges(c, 1, r#"repair_last_timestamp_seconds{cause="damage"} 1"#), ""),
-    (|c| gauges(c, 1, r#"admission_timestamp_seconds{kind="replaced"} 99990"#), "Warn m1 lost its data and was replaced 10 s ago."),
+    (|c| gauges(c, 1, r#"admission_timestamp_seconds{kind="replaced"} 99990"#), "Note m1 lost its data and was replaced 10 s ago."),
     (|c| gauges(c, 1, r#"admission_timestamp_seconds{kind="joined"} 99990"#), "Note m1 joined the cluster 10 s ago."),
     (|c| c.members[1].is_learner = true, "Warn 2 voters tolerate no more failures than 1. Warn m1 is a learner, so it has no vote."),
     (|c| { c.members.pop(); c.members[1].is_learner = true; gauges(c, 1, "admission_pending 1"); }, "Note m1 is joining the cluster."),
     (|c| { c.members.pop(); c.members[1].is_learner = true; gauges(c, 1, "is_replica 1;replica_serving 1"); }, ""),
     (|c| { c.members.pop(); c.members[1].is_learner = true; gauges(c, 1, "is_replica 1"); }, "Warn The read replica m1 refuses clients: the leader has not confirmed it."),
     (|c| { c.members.pop(); c.members[1].is_learner = true; c.members[1].live = None; gauges(c, 0, "known_replicas 1"); }, ""),
+    (|c| flag(c, "kvorum-restore"), "Note m1 still has --kvorum-restore."),
+    (|c| { endpoint_b(c); gauges(c, 0, "backup_enabled 0"); }, "Note No member has a continuous backup."),
+    (|c| c.client_certificate = Some(("root.pem".into(), 3.0)), "Warn The certificate of this client expires in 3 days."),
     (|c| flag(c, "force-new-cluster"), "Warn m1 runs with --force-new-cluster."),
     (|c| flag(c, "unsafe-no-fsync"), "Warn m1 runs with --unsafe-no-fsync."),
     (|c| { c.has_users = Some(true); flag(c, "peer-auto-tls"); }, "Warn Clients must log in, but peers need no certificate on m1."),

@@ -233,7 +233,11 @@ impl Certificate {
 
 impl fmt::Display for Certificate {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.subject.quoted(), self.hosts().first()) {
+        let address = || self.addresses().first().map(IpAddr::to_string);
+        match (
+            self.subject.quoted(),
+            self.hosts().first().cloned().or_else(address),
+        ) {
             (name, Some(host)) if name == "\"\"" => write!(formatter, "for {host:?}"),
             (name, None) if name == "\"\"" => formatter.write_str("without a name"),
             (name, _) => formatter.write_str(&name),

@@ -103,6 +103,12 @@ pub enum MemberStartError {
         /// Path of the etcd data directory.
         directory: String,
     },
+    /// An earlier process found this member running elsewhere.
+    #[error(
+        "this data directory is a copy: its member was found running elsewhere; if this host is a clone, empty the \
+         directory; to recover a lost cluster from it, first delete member/state/is-a-copy"
+    )]
+    KnownCopy,
     /// The data directory has our state but no WAL.
     #[error(
         "{directory} holds a member's data (member/state), but {wal} has no write-ahead log; nothing \

@@ -27,6 +27,7 @@ use super::{
 use super::{StartContext, history_files, state_executor};
 use crate::MemberIdentity;
 use crate::disk::data_directory::{DataDirectory, has_official_backend};
+use crate::disk::defects::DefectRecorder;
 
 pub(super) fn restart_from_wal(
     config: &Config,
@@ -40,6 +41,9 @@ pub(super) fn restart_from_wal(
         runtime,
         dialer,
     };
+    if DefectRecorder::new(config).is_copy() {
+        return Err(MemberStartError::KnownCopy);
+    }
     repairer.repair_recorded_defect()?;
     recover_if_confirmed(config, runtime, dialer)?;
     match open_member(config, directory, context, &mut first_request) {

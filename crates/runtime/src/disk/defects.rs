@@ -7,6 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvorum_config::Config;
 use kvorum_logging::format_error_chain;
+use kvorum_member::consensus::DataDirMismatch;
 use kvorum_member::official::ConversionError;
 use kvorum_member::repair::{DAMAGE_MARKER, Defect, RepairError, RepairRecords};
 use kvorum_member::stop::StopCause;
@@ -22,6 +23,9 @@ const RECOVERY_RECORD: &str = "recovered";
 /// Likewise for this member's admission. The names are also the values of the metric's label.
 pub(crate) const JOIN_RECORD: &str = "joined";
 pub(crate) const REPLACEMENT_RECORD: &str = "replaced";
+
+/// Marks a data directory whose member was found running elsewhere.
+const COPY_RECORD: &str = "is-a-copy";
 
 /// The records of defects and repairs in a member's state directory.
 #[derive(Clone, Debug)]
@@ -51,8 +55,19 @@ impl DefectRecorder {
         self.record_stop(error.downcast_ref().copied().map(StopCause::Damage));
     }
 
-    /// Records damage if that is why the member stops.
+    /// Whether an earlier process has proved that this directory is a copy.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.state.join(COPY_RECORD).exists()
+    }
+
+    /// Records the cause of a stop, if the next start must know it.
     pub fn record_stop(&self, cause: Option<StopCause>) {
+        // A supervisor keeps restarting the clone, which would take the original's place as soon as that is silent.
+        if cause == Some(StopCause::Mismatch(DataDirMismatch::Cloned))
+            && let Err(error) = fs::write(self.state.join(COPY_RECORD), "")
+        {
+            warn!(%error, "cannot record that this data directory is a copy");
+        }
         if let Some(StopCause::Damage(_)) = cause
             && let Err(error) = Defect::Damage.record(&OsVfs::default(), &self.state)
         {

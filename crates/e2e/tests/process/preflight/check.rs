@@ -150,7 +150,7 @@ fn bare_check_reads_the_settings_of_the_service() {
     let folder = tempfile::tempdir().expect("a folder");
     let check = |settings: Option<&str>| {
         if let Some(text) = settings {
-            std::fs::write(folder.path().join("kvorum"), text).expect("writable");
+            fs::write(folder.path().join("kvorum"), text).expect("writable");
         }
         let mut shell = std::process::Command::new("unshare");
         shell.args([
@@ -160,7 +160,7 @@ fn bare_check_reads_the_settings_of_the_service() {
             r#"mount --bind "$1" /etc/default && exec "$0" --kvorum-check"#,
         ]);
         shell
-            .args(kvorum_e2e::peers::ServerUnderTest::Kvorum.etcd_binary())
+            .args(ServerUnderTest::Kvorum.etcd_binary())
             .arg(folder.path())
             .current_dir(&folder);
         kvorum_e2e::process::run_to_completion(&mut shell, "", kvorum_e2e::grpc::LIMIT)

@@ -182,6 +182,11 @@ fn clone_is_told_whose_data_it_has() {
         let (code, log) = run_to_exit(&mut cluster, clone);
         assert!(code == Some(1) && log.contains(text), "{log}");
     }
+    // Guards against a clone that takes the place of its original when that is silent.
+    cluster.kill(2);
+    cluster.replace_flags(clone, &[&founders]);
+    assert!(run_to_exit(&mut cluster, clone).1.contains("is a copy"));
+    cluster.restart(2);
     assert_eq!(expect_voters(&cluster, 3), members);
     relaunch_empty(&mut cluster, clone);
     supervise_until_joined(&mut cluster, clone);

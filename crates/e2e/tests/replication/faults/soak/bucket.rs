@@ -107,9 +107,11 @@ impl Bucket {
             });
         }
         let other = self.unmounted();
-        fs::create_dir_all(&other).expect("the test's folder is writable");
+        // A member tells a real unmount by the mount point. An empty folder would look like an emptied bucket.
+        if is_broken {
+            fs::write(&other, "").expect("the test's folder is writable");
+        }
         let (here, flags) = (rustix::fs::CWD, rustix::fs::RenameFlags::EXCHANGE);
-        rustix::fs::renameat_with(here, &self.folder, here, &other, flags)
-            .expect("both folders exist");
+        rustix::fs::renameat_with(here, &self.folder, here, &other, flags).expect("both exist");
     }
 }

@@ -186,7 +186,8 @@ pub(super) fn backed_up_until(site: &Site) -> Option<Instant> {
             let now = Instant::now();
             backup_metric(site, host, "revision").filter(|&it| it > 0.0)?;
             let age = backup_metric(site, host, "age_seconds").filter(|&it| it < 10.0)?;
-            now.checked_sub(Duration::from_secs_f64(age))
+            // The gauge is set ten times a second, unless the machine is busy.
+            now.checked_sub(Duration::from_secs_f64(age + 1.0))
         });
     claims.max()
 }
