@@ -109,11 +109,12 @@ mod tests {
 
     #[test]
     fn history_gives_way_only_to_a_bumped_one_that_began_after_its_end() {
+        type Bases<'a> = &'a [(i64, u64)];
         const BUMPED: i64 = 2_000_000_000;
         let at = |seconds: u64| Target::Time(WallTime(seconds * 1000));
         // Each chain is a list of bases, with their revisions and times in seconds.
         let old = [(1, 0), (50, 100)];
-        let cases: [(&[(i64, u64)], Target, &[u64]); 7] = [
+        let cases: [(Bases<'_>, Target, &[u64]); 7] = [
             (&[(BUMPED, 200)], Target::Latest, &[0]),
             (&[(BUMPED, 200)], at(200), &[0]),
             (&[(BUMPED, 200)], at(199), &[1]),

@@ -82,7 +82,7 @@ impl LeaderPreference {
             // It may only have stood in for a preferred member that keeps failing.
             Some((_, start)) if has_handed_over && self.round < start + SHORT_TENURE_ROUNDS => {}
             Some((former, start)) if self.round < start + SHORT_TENURE_ROUNDS => {
-                self.strike(former)
+                self.strike(former);
             }
             Some((former, _)) => self.peers.entry(former).or_default().strikes = 0,
             None => {}

@@ -72,7 +72,7 @@ impl Site {
                 &right
             };
             self.change_host(index, |site| {
-                site.hosts[index].restore = Some(setting.clone())
+                site.hosts[index].restore = Some(setting.clone());
             });
             self.run_for_random(0, 15);
         }
@@ -186,7 +186,7 @@ impl Site {
         match step {
             RestoreStep::Wait(_) => {}
             RestoreStep::LookForReceipt => {
-                restorer.on_receipt(self.restores.receipts.contains(&receipt).then(String::new))
+                restorer.on_receipt(self.restores.receipts.contains(&receipt).then(String::new));
             }
             RestoreStep::Propose => {
                 files.cancel(&mut record)?;
