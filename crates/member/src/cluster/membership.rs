@@ -58,7 +58,8 @@ impl Membership {
     /// The learner limit is a local setting, so [`Membership::check_learner_limit`] checks it separately.
     ///
     /// # Errors
-    /// `MemberNotFound`, `MemberExist`, `PeerUrlExist` or `MemberNotLearner`.
+    /// `MemberNotFound`, `MemberExist`, `PeerUrlExist`, `MemberNotLearner`, or `MemberNotEnoughStarted` for the
+    /// removal of the last voter.
     ///
     /// Source: etcd v3.7.1 server/etcdserver/api/membership/cluster.go
     /// (ValidateConfigurationChange).
@@ -78,6 +79,10 @@ impl Membership {
             }
             _ if present.is_none() => Err(RequestError::MemberNotFound),
             MembershipChange::Update(member) => self.check_peer_urls_unused(member),
+            // Two members can each accept a removal that leaves a voter. etcd panics at the second, on every start.
+            MembershipChange::Remove(_) if self.voters().map(ClusterMember::id).eq([id]) => {
+                Err(RequestError::MemberNotEnoughStarted)
+            }
             MembershipChange::Promote(_) | MembershipChange::Remove(_) => Ok(()),
         }
     }

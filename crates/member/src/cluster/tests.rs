@@ -182,7 +182,7 @@ fn invalid_membership_changes_return_etcd_errors() {
         MembershipChange::Update(at(3, 3)),
         Err(RequestError::MemberNotFound),
     );
-    check(MembershipChange::Remove(MemberId(1)), Ok(()));
+    check(MembershipChange::Remove(MemberId(2)), Ok(()));
     check(
         MembershipChange::Remove(MemberId(3)),
         Err(RequestError::MemberNotFound),
@@ -228,6 +228,24 @@ fn membership_changes_must_keep_quorum_of_started_members() {
     assert!(ready_to_promote(&started_learner, MemberId(2)));
     let unstarted_learner = membership_with(&[member(1, "a", false), member(2, "", true)]);
     assert!(!ready_to_promote(&unstarted_learner, MemberId(2)));
+}
+
+/// Two concurrent removals in a cluster of two stopped every member for good.
+#[test]
+fn last_voter_cannot_be_removed() {
+    let mut known = membership_with(&[
+        member(1, "a", false),
+        member(2, "b", false),
+        member(3, "c", true),
+    ]);
+    let removals = [1, 2, 3].map(|id| MembershipChange::Remove(MemberId(id)));
+    assert_eq!(known.check_change(&removals[1]), Ok(()));
+    known.apply(removals[0].clone());
+    assert_eq!(
+        known.check_change(&removals[1]),
+        Err(RequestError::MemberNotEnoughStarted)
+    );
+    assert_eq!(known.check_change(&removals[2]), Ok(()));
 }
 
 #[test]

@@ -82,11 +82,10 @@ fn membership_change_response_lists_all_members() {
 #[test]
 fn apply_reports_removal_of_the_local_member() {
     let mut fixture = ApplyFixture::new();
-    fixture
-        .apply_conf_change(&to_conf_change(&MembershipChange::Add(voting_member(
-            LOCAL_MEMBER.0,
-        ))))
-        .unwrap();
+    for id in [LOCAL_MEMBER.0, LOCAL_MEMBER.0 + 1] {
+        let addition = to_conf_change(&MembershipChange::Add(voting_member(id)));
+        fixture.apply_conf_change(&addition).unwrap();
+    }
     fixture
         .apply_conf_change(&to_conf_change(&MembershipChange::Remove(LOCAL_MEMBER)))
         .unwrap();
