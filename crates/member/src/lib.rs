@@ -23,6 +23,7 @@ pub mod official;
 pub mod prefix_quota;
 pub mod quota;
 mod read_view;
+pub mod reconfiguration;
 pub mod recovery;
 pub mod repair;
 mod request_error;

@@ -2,9 +2,10 @@
 
 use crate::batch::Totals;
 use crate::workload::WorkloadKind;
-use crate::world::{EventCounts, FAULTS, WATCH_STORMS};
+use crate::world::{CORE_INPUTS, EventCounts, FAULTS, WATCH_STORMS};
 
 const REQUESTS_PER_WORKLOAD_MIN: u64 = 30_000;
+const PROCESSES_PER_INPUT_MIN: u64 = 20;
 
 /// Faults too rare to hit every workload.
 const RARE: &[&str] = &[
@@ -27,6 +28,8 @@ const MINIMUM_COUNTS: &[(&str, u64)] = &[
     ("bucket outages", 80),
     ("bits flipped in the state", 600),
     ("bits flipped", 900),
+    ("calls refused by diverged members", 200),
+    ("calls refused by learners", 5_000),
     ("checkpoints", 80_000),
     ("checkpoints repaired", 50),
     ("quorums recovered", 10),
@@ -53,6 +56,7 @@ const MINIMUM_COUNTS: &[(&str, u64)] = &[
     ("faults skipped to keep a quorum", 1_000),
     ("files torn", 10_000),
     ("keep-alives forwarded to a leader", 10_000),
+    ("handovers by diverged leaders", 40),
     ("kills", 1_000),
     ("liveness faults survived", 200),
     ("forwarded proposals refused", 100),
@@ -62,6 +66,7 @@ const MINIMUM_COUNTS: &[(&str, u64)] = &[
     ("leader comebacks", 100),
     ("leadership transfers", 900),
     ("learners added", 500),
+    ("learners due for automatic promotion", 50),
     ("learners promoted", 400),
     ("leases kept alive", 50_000),
     ("leases revoked", 3_000),
@@ -75,6 +80,7 @@ const MINIMUM_COUNTS: &[(&str, u64)] = &[
     ("members wiped and replaced", 200),
     ("members wiped", 100),
     ("membership changes made", 3_000),
+    ("membership changes not allowed", 2_000),
     ("messages between members", 8_000_000),
     ("messages delayed", 100_000),
     ("messages lost to a partition", 40_000),
@@ -118,6 +124,7 @@ const MINIMUM_COUNTS: &[(&str, u64)] = &[
     ("runs sealed", 300_000),
     ("sectors kept", 400_000),
     ("sectors lost", 400_000),
+    ("shutdowns of idle members", 80),
     ("snapshots installed", 800),
     ("snapshots timed out", 3),
     ("snapshots lost", 200),
@@ -133,6 +140,7 @@ const MINIMUM_COUNTS: &[(&str, u64)] = &[
     ("syncs failed", 50),
     ("syncs ignored", 5_000),
     ("torn tails cut", 1),
+    ("TTLs read", 2_000),
     ("voters added", 100),
     ("watch progress notifications", 40_000),
     ("fragmented watch messages", 5_000),
@@ -171,6 +179,9 @@ pub fn gaps(totals: &Totals) -> Vec<String> {
     for (name, floor) in MINIMUM_COUNTS {
         require(&totals.counts, name, *floor);
     }
+    for input in CORE_INPUTS {
+        require(&totals.counts, input, PROCESSES_PER_INPUT_MIN);
+    }
     for workload in WorkloadKind::ALL.map(WorkloadKind::name) {
         require(&totals.requests, workload, REQUESTS_PER_WORKLOAD_MIN);
     }
@@ -184,10 +195,13 @@ pub fn gaps(totals: &Totals) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{MINIMUM_COUNTS, REQUESTS_PER_WORKLOAD_MIN, gaps, workloads_never_hit};
+    use super::{
+        MINIMUM_COUNTS, PROCESSES_PER_INPUT_MIN, REQUESTS_PER_WORKLOAD_MIN, gaps,
+        workloads_never_hit,
+    };
     use crate::batch::Totals;
     use crate::workload::WorkloadKind;
-    use crate::world::FAULTS;
+    use crate::world::{CORE_INPUTS, FAULTS};
 
     #[test]
     fn each_kind_of_shortfall_is_a_gap() {
@@ -202,9 +216,13 @@ mod tests {
                 totals.pairs.insert((fault, workload), 1);
             }
         }
+        totals
+            .counts
+            .extend(CORE_INPUTS.iter().map(|it| (*it, PROCESSES_PER_INPUT_MIN)));
         assert_eq!(gaps(&totals), [""; 0]);
 
         totals.counts.insert("kills", 999);
+        totals.counts.remove("processes with input Flush");
         totals.requests.remove("locks");
         totals.pairs.remove(&("kills", "sets"));
         totals.pairs.remove(&("snapshots timed out", "sets"));
@@ -212,6 +230,7 @@ mod tests {
             gaps(&totals),
             [
                 "kills: 999 times, expected at least 1000",
+                "processes with input Flush: 0 times, expected at least 20",
                 "locks: 0 times, expected at least 30000",
                 "kills during sets: never"
             ]

@@ -127,6 +127,11 @@ pub enum ClientRequest {
         /// The ID of the lease to renew.
         lease: i64,
     },
+    /// Ask for the remaining TTL of a lease.
+    TimeToLive {
+        /// The ID of the lease.
+        lease: i64,
+    },
     /// Discard history below a revision.
     Compact {
         /// The revision to compact to.
@@ -213,17 +218,22 @@ pub enum ClientResponse {
         /// The renewed TTL; 0 means the lease does not exist.
         ttl_seconds: i64,
     },
+    /// Response to a TTL request.
+    TimeToLive {
+        /// The remaining TTL; -1 means the lease does not exist.
+        ttl_seconds: i64,
+    },
 }
 
 impl ClientResponse {
-    /// Returns the header's revision, or `None` for a keep-alive, which is not ordered with writes.
+    /// Returns the header's revision, or `None` for a keep-alive or TTL request, which is not ordered with writes.
     #[must_use]
     pub fn revision(&self) -> Option<i64> {
         match self {
             Self::Done { revision, .. }
             | Self::Txn { revision, .. }
             | Self::Pairs { revision, .. } => Some(*revision),
-            Self::KeptAlive { .. } => None,
+            Self::KeptAlive { .. } | Self::TimeToLive { .. } => None,
         }
     }
 }

@@ -12,6 +12,7 @@ pub mod disk;
 pub mod event_log;
 pub mod history;
 mod mistakes;
+mod peer_answers;
 pub mod random;
 mod run;
 pub mod shrink;

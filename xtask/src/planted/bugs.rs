@@ -682,4 +682,25 @@ pub(super) const BUGS: &[Bug] = &[
             "number(pair.map(|pair| if BUG { pair.mod_revision().main } else { pair.create_revision() }), operand)",
         ),
     },
+    Bug {
+        name: "a TTL request does not wait for apply",
+        file: "member/src/core/steps.rs",
+        drill: Some("replicas"),
+        change: ("|it| it.0 <= applied", "|it| BUG || it.0 <= applied"),
+    },
+    Bug {
+        name: "a diverged leader finds no successor",
+        file: "member/src/divergence/handover.rs",
+        drill: Some("liveness"),
+        change: ("|id| *id != local", "|id| (*id != local) != BUG"),
+    },
+    Bug {
+        name: "a shutdown does not flush the WAL",
+        file: "member/src/core.rs",
+        drill: None,
+        change: (
+            "CoreInput::Flush => return self.queues.flush = true,",
+            "CoreInput::Flush => return self.queues.flush |= !BUG,",
+        ),
+    },
 ];

@@ -3,18 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kvorum_proto::ids::{ClusterId, LogIndex, MemberId};
+use kvorum_proto::ids::{ClusterId, MemberId};
 
 use super::messages::{DEFAULT_TOKEN, JoinAnswer, JoinRequest, JoinStep};
 use crate::cluster::identity::initial_member_id;
 use crate::cluster::{ClusterMember, Membership, MembershipChange};
 use crate::consensus::PeerProgress;
 use crate::history::{HistoryStamp, Relation};
-
-/// The server's [`AdmissionPolicy::settle_time`]. etcd requires the same of healthy members.
-pub const SETTLE_TIME: Duration = Duration::from_secs(5);
-
-const ENTRIES_BEHIND_MAX: u64 = 1000;
+use crate::reconfiguration::{ChangeRules, Contact};
 
 /// The leader's settings.
 #[derive(Clone, Debug)]
@@ -27,15 +23,6 @@ pub struct AdmissionPolicy {
     pub learners_max: usize,
     /// How long a peer must be connected to count as healthy, or silent to count as gone.
     pub settle_time: Duration,
-}
-
-/// The state of the link to a peer, and how long it has lasted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Contact {
-    /// The peer responds.
-    Connected(Duration),
-    /// The peer does not respond.
-    Silent(Duration),
 }
 
 /// The facts that the leader decides on.
@@ -89,7 +76,7 @@ impl LeaderView<'_> {
         );
         if let MembershipChange::Remove(_) = change {
             assert!(
-                !self.is_healthy(id),
+                !self.rules().is_healthy(id),
                 "an admission must not remove a member that responds"
             );
             assert!(
@@ -121,7 +108,9 @@ impl LeaderView<'_> {
         }
         match (self.membership.member(id), request.step) {
             (Some(learner), JoinStep::Promote) if learner.is_learner => {
-                self.check_promotion(learner).map_err(JoinAnswer::Wait)?;
+                self.rules()
+                    .may_promote_applicant(learner, self.progress)
+                    .map_err(JoinAnswer::Wait)?;
                 Ok(MembershipChange::Promote(id))
             }
             (Some(_), _) => Err(JoinAnswer::Done(self.members())),
@@ -237,11 +226,11 @@ impl LeaderView<'_> {
                 "the leader does not reach this process at its peer URL: {error}"
             ));
         }
-        if let Some(old) = predecessor.filter(|old| !self.is_gone(old.id())) {
+        if let Some(old) = predecessor.filter(|old| !self.rules().is_gone(old.id())) {
             let (old, time) = (old.id(), self.policy.settle_time);
             return Err(format!("member {old} has not been silent for {time:?} yet"));
         }
-        self.check_healthy_quorum()?;
+        self.rules().may_admit()?;
         // A voter stays listed until its successor can be added. A dead learner frees a slot by leaving.
         let frees_slot = predecessor.is_some_and(|old| old.is_learner);
         let slot = self
@@ -253,62 +242,17 @@ impl LeaderView<'_> {
         Ok(())
     }
 
-    fn check_promotion(&self, learner: &ClusterMember) -> Result<(), String> {
-        let id = learner.id();
-        // Without published client URLs, peers could not tell later that this voter has lost its disk.
-        if !learner.has_published() || !caught_up_learners(self.progress, self.leader).contains(&id)
-        {
-            return Err("this member has not caught up yet".to_owned());
+    fn rules(&self) -> ChangeRules<'_> {
+        ChangeRules {
+            membership: self.membership,
+            local: self.leader,
+            contacts: &self.contacts,
+            settle_time: self.policy.settle_time,
+            is_strict: true,
         }
-        if !self.is_healthy(id) {
-            let time = self.policy.settle_time;
-            return Err(format!(
-                "this member has not been connected for {time:?} yet"
-            ));
-        }
-        // With the healthy learner, this is a quorum of the new membership as well.
-        self.check_healthy_quorum()
-    }
-
-    fn check_healthy_quorum(&self) -> Result<(), String> {
-        let voters = self.membership.voters().count();
-        let healthy = self
-            .membership
-            .voters()
-            .filter(|it| self.is_healthy(it.id()))
-            .count();
-        if healthy > voters / 2 {
-            return Ok(());
-        }
-        let time = self.policy.settle_time;
-        Err(format!(
-            "only {healthy} of {voters} voters have been connected for {time:?}"
-        ))
-    }
-
-    fn is_healthy(&self, id: MemberId) -> bool {
-        id == self.leader
-            || matches!(self.contacts.get(&id), Some(Contact::Connected(time)) if *time >= self.policy.settle_time)
-    }
-
-    fn is_gone(&self, id: MemberId) -> bool {
-        matches!(self.contacts.get(&id), Some(Contact::Silent(time)) if *time >= self.policy.settle_time)
     }
 
     fn members(&self) -> Vec<ClusterMember> {
         self.membership.members().cloned().collect()
     }
-}
-
-/// The learners that are active and close enough to the end of the log to be promoted automatically.
-pub fn caught_up_learners(progress: &[PeerProgress], leader: MemberId) -> BTreeSet<MemberId> {
-    let end = progress.iter().find(|peer| peer.member == leader);
-    let end = end.map_or(LogIndex(0), |leader| leader.matched);
-    let learners = progress
-        .iter()
-        .filter(|peer| peer.is_learner && peer.is_active && peer.matched > LogIndex(0));
-    learners
-        .filter(|learner| end.0.saturating_sub(learner.matched.0) <= ENTRIES_BEHIND_MAX)
-        .map(|learner| learner.member)
-        .collect()
 }

@@ -22,9 +22,7 @@ pub use applicant::{
 };
 pub use files::{AdmissionFiles, AdmissionRecord, AdmissionStage};
 pub(crate) use files::{RESTORE_RECORD, RESTORE_SCRATCH};
-pub use leader::{
-    AdmissionPolicy, Contact, LeaderDecision, LeaderView, SETTLE_TIME, caught_up_learners,
-};
+pub use leader::{AdmissionPolicy, LeaderDecision, LeaderView};
 pub use messages::{DEFAULT_TOKEN, JoinAnswer, JoinRequest, JoinStep};
 
 #[cfg(test)]

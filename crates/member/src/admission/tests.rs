@@ -10,6 +10,7 @@ use crate::cluster::identity::initial_member_id;
 use crate::cluster::{ClusterMember, Membership, MembershipChange, PeerMemberList};
 use crate::consensus::{DataDirMismatch, PeerProgress};
 use crate::history::{HistoryId, HistoryRecord, HistoryStamp};
+use crate::reconfiguration::{Contact, SETTLE_TIME};
 use crate::stop::StopCause;
 
 fn history(random: u64) -> HistoryStamp {
@@ -316,31 +317,4 @@ fn clone_of_a_current_member_is_not_taken_for_a_removed_one() {
     assert!(format!("{action:?}").contains("is a clone"), "{action:?}");
     let action = applicant(Some(2)).on_answer(offer(Case::new().members[..1].to_vec()));
     assert_eq!(action, ApplicantAction::StayOut);
-}
-
-#[test]
-fn active_learner_with_small_lag_is_caught_up() {
-    let peer = |id, is_learner, matched, is_active| PeerProgress {
-        priority: 1,
-        member: MemberId(id),
-        is_learner,
-        matched: LogIndex(matched),
-        is_active,
-    };
-    let check = |learner: PeerProgress, expected: bool| {
-        let progress = [
-            peer(1, false, 5000, true),
-            peer(3, false, 5000, true),
-            learner,
-        ];
-        let found = caught_up_learners(&progress, MemberId(1));
-        let wanted = expected.then_some(learner.member).into_iter().collect();
-        assert_eq!(found, wanted, "{learner:?}");
-    };
-    check(peer(2, true, 4000, true), true);
-    check(peer(2, true, 3999, true), false);
-    check(peer(2, true, 5000, false), false);
-    // A learner that has never responded does not count as caught up, even if the log is short.
-    let progress = [peer(1, false, 9, true), peer(2, true, 0, true)];
-    assert_eq!(caught_up_learners(&progress, MemberId(1)), BTreeSet::new());
 }

@@ -11,8 +11,8 @@ mod change;
 pub mod identity;
 mod member;
 mod membership;
+mod move_leader;
 mod peer_list;
-mod reconfigure;
 mod replacement;
 mod routes;
 mod settings_conflict;
@@ -21,10 +21,8 @@ mod version;
 pub use change::{InvalidConfChange, MembershipChange};
 pub use member::ClusterMember;
 pub use membership::Membership;
+pub use move_leader::check_move_leader;
 pub use peer_list::PeerMemberList;
-pub use reconfigure::{
-    check_move_leader, ready_to_add_voter, ready_to_promote, ready_to_remove_voter,
-};
 pub use replacement::ReplacementInstructions;
 pub use routes::{PeerRoutes, Route, UNLISTED_PEERS_MAX};
 pub use settings_conflict::{ConfiguredMember, SettingsConflict, SettingsRefusal};

@@ -209,27 +209,6 @@ fn setting_attributes_updates_member_ignores_removed_and_fails_for_unknown() {
     assert!(!known.set_attributes(MemberId(3), "n".to_owned(), loopback_urls(9)));
 }
 
-#[test]
-fn membership_changes_must_keep_quorum_of_started_members() {
-    let alone = membership_with(&[member(1, "a", false)]);
-    assert!(
-        ready_to_add_voter(&alone),
-        "a single voter may add a second"
-    );
-    assert!(!ready_to_remove_voter(&alone, MemberId(1)));
-    assert!(!ready_to_add_voter(&membership_with(&[member(
-        1, "", false
-    )])));
-    let two = membership_with(&[member(1, "a", false), member(2, "", false)]);
-    assert!(!ready_to_add_voter(&two));
-    assert!(ready_to_remove_voter(&two, MemberId(2)));
-    assert!(!ready_to_remove_voter(&two, MemberId(1)));
-    let started_learner = membership_with(&[member(1, "a", false), member(2, "b", true)]);
-    assert!(ready_to_promote(&started_learner, MemberId(2)));
-    let unstarted_learner = membership_with(&[member(1, "a", false), member(2, "", true)]);
-    assert!(!ready_to_promote(&unstarted_learner, MemberId(2)));
-}
-
 /// Two concurrent removals in a cluster of two stopped every member for good.
 #[test]
 fn last_voter_cannot_be_removed() {

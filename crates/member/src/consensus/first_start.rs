@@ -18,6 +18,7 @@
 //! `--kvorum-require-all-founders`, an empty member campaigns only while every peer is a founder in the same position.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft::eraftpb::{self, MessageType};
 
@@ -41,6 +42,12 @@ pub enum StartStatusAtPeer {
 }
 
 impl StartStatusAtPeer {
+    /// How long the shell withholds [`Self::Unreachable`], and so the first election. Hosts that are started together do
+    /// not come up at the same moment. After a restore, a peer that was left out may be the only one to reveal that.
+    pub fn grace_period(is_restored: bool) -> Duration {
+        Duration::from_secs(if is_restored { 3 } else { 1 })
+    }
+
     /// Judges the `list` of a peer in the same cluster, in which this member is `listed`. This member's store is at
     /// `revision`.
     pub fn of(list: &PeerMemberList, listed: Option<&ClusterMember>, revision: i64) -> Self {

@@ -6,6 +6,7 @@
 
 mod audit;
 mod digest_history;
+mod handover;
 mod vote;
 
 pub use audit::{
@@ -14,4 +15,5 @@ pub use audit::{
 pub use digest_history::{
     DIGEST_HISTORY_ENTRIES_MAX, DIGEST_SCHEME, DigestHistory, EntryChecksums, EntrySpan, SpanDigest,
 };
+pub use handover::{HANDOVER_TIMEOUT, successors};
 pub use vote::{VoteResult, tally_votes};

@@ -1,15 +1,14 @@
-//! Validates and proposes membership changes.
+//! Proposes membership changes, if [`kvorum_member::reconfiguration`] allows them.
 //!
-//! Source: etcd v3.7.1 `server/etcdserver/server.go` (`mayAddMember`, `mayRemoveMember`, `mayPromoteMember`,
-//! `PromoteMember`), `server/etcdserver/cluster_util.go` and `util.go` (`isConnectedFullySince`,
-//! `numConnectedSince`).
+//! Source: etcd v3.7.1 `server/etcdserver/server.go` (`PromoteMember`) and `server/etcdserver/cluster_util.go`.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::cluster::identity::added_member_id;
-use kvorum_member::cluster::{self, ClusterMember, Membership, MembershipChange};
+use kvorum_member::cluster::{ClusterMember, Membership, MembershipChange};
 use kvorum_member::consensus::PeerProgress;
+use kvorum_member::reconfiguration::{ChangeRules, SETTLE_TIME};
 use kvorum_proto::etcdserverpb;
 use kvorum_proto::ids::MemberId;
 use tokio::sync::oneshot;
@@ -18,16 +17,8 @@ use tracing::{info, warn};
 use crate::MemberHandle;
 use crate::cluster::leader_calls::{call_leader, retry_until_timeout};
 use crate::cluster::replicas::uncounted_replicas;
-use crate::peer::rpc;
+use crate::peer::{PeerLinks, rpc};
 use kvorum_config::Url;
-
-/// How long a peer must have been reachable to count as healthy.
-/// Source: etcd v3.7.1 `server/etcdserver/server.go`, `HealthInterval`.
-const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
-
-/// A learner is in sync once its match index reaches this percentage of the leader's.
-/// Source: etcd v3.7.1 `server/etcdserver/server.go`, `readyPercentThreshold`.
-const READY_PERCENT: u128 = 90;
 
 /// The member list after a membership change.
 pub(crate) type UpdatedMemberList = Vec<etcdserverpb::Member>;
@@ -74,7 +65,7 @@ pub async fn add_member(
         let replicas = uncounted_replicas(member).await;
         membership.check_learner_limit_without(&replicas, member.settings().learners_max)?;
     }
-    check_add_keeps_quorum(member, membership, is_learner)?;
+    ask_rules(member, |rules| rules.may_add(is_learner))?;
     match member
         .propose_membership_change(MembershipChange::Add(added))
         .await?
@@ -94,38 +85,19 @@ fn unused_member_id(membership: &Membership, urls: &[String], seconds: i64) -> M
         .expect("an unused member ID must exist, as only finitely many were removed")
 }
 
-fn check_add_keeps_quorum(
+/// Puts a question to the rules, with what this member knows now.
+fn ask_rules(
     member: &MemberHandle,
-    membership: &Membership,
-    is_learner: bool,
+    ask: impl FnOnce(ChangeRules<'_>) -> Result<(), RequestError>,
 ) -> Result<(), RequestError> {
-    if !member.settings().strict_reconfig_check {
-        return Ok(());
-    }
-    if !is_learner && !cluster::ready_to_add_voter(membership) {
-        warn!("rejecting member add request; not enough healthy members");
-        return Err(RequestError::MemberNotEnoughStarted);
-    }
-    let with_new = membership.voters().count() + 1;
-    if count_healthy_voters(member, membership) < with_new / 2 + 1 && with_new > 2 {
-        warn!(
-            "rejecting member add request; local member has not been connected to all peers, reconfigure breaks active quorum"
-        );
-        return Err(RequestError::Unhealthy);
-    }
-    Ok(())
-}
-
-/// Counts this member and the voters that have been reachable for at least `HEALTH_INTERVAL`.
-fn count_healthy_voters(member: &MemberHandle, membership: &Membership) -> usize {
-    let local = member.identity().member;
-    let since = Instant::now().checked_sub(HEALTH_INTERVAL);
-    let is_healthy = |id: MemberId| {
-        let active = member.peer_links().and_then(|links| links.active_since(id));
-        active.is_some_and(|active| since.is_some_and(|since| active <= since))
-    };
-    let voters = membership.voters().map(ClusterMember::id);
-    voters.filter(|id| *id == local || is_healthy(*id)).count()
+    let contacts = member.peer_links().map(PeerLinks::contacts);
+    ask(ChangeRules {
+        membership: &member.read_view().cluster.membership,
+        local: member.identity().member,
+        contacts: &contacts.unwrap_or_default(),
+        settle_time: SETTLE_TIME,
+        is_strict: member.settings().strict_reconfig_check,
+    })
 }
 
 /// Removes a member.
@@ -136,8 +108,7 @@ pub async fn remove_member(
     member: &MemberHandle,
     id: MemberId,
 ) -> Result<UpdatedMemberList, RequestError> {
-    let view = member.read_view();
-    check_removal_keeps_quorum(member, &view.cluster.membership, id)?;
+    ask_rules(member, |rules| rules.may_remove(id))?;
     let removal = MembershipChange::Remove(id);
     match member.propose_membership_change(removal.clone()).await {
         // The peers can tell this member of its removal before it has applied that entry, and then it never does.
@@ -148,34 +119,6 @@ pub async fn remove_member(
         }
         result => extract_member_list(result?),
     }
-}
-
-fn check_removal_keeps_quorum(
-    member: &MemberHandle,
-    membership: &Membership,
-    id: MemberId,
-) -> Result<(), RequestError> {
-    let is_voter = membership.member(id).is_some_and(|found| !found.is_learner);
-    if !member.settings().strict_reconfig_check || !is_voter {
-        return Ok(());
-    }
-    if !cluster::ready_to_remove_voter(membership, id) {
-        warn!("requested-member-remove-id" = %id, "rejecting member remove request; not enough healthy members");
-        return Err(RequestError::MemberNotEnoughStarted);
-    }
-    let local = member.identity().member;
-    let active_since = member.peer_links().and_then(|links| links.active_since(id));
-    if active_since.is_none() && id != local {
-        // Removing a member that is already down cannot hurt the quorum.
-        return Ok(());
-    }
-    let voters = membership.voters().count();
-    let active = count_healthy_voters(member, membership);
-    if active.saturating_sub(1) < 1 + voters.saturating_sub(1) / 2 && voters > 1 {
-        warn!("requested-member-remove" = %id, "rejecting member remove request; local member has not been connected to all peers, reconfigure breaks active quorum");
-        return Err(RequestError::Unhealthy);
-    }
-    Ok(())
 }
 
 /// Changes a member's peer URLs.
@@ -252,17 +195,8 @@ pub(crate) async fn promote_as_leader(
     member: &MemberHandle,
     id: MemberId,
 ) -> Result<UpdatedMemberList, RequestError> {
-    check_learner_in_sync(
-        &replication_progress(member).await?,
-        member.identity().member,
-        id,
-    )?;
-    let view = member.read_view();
-    let membership = &view.cluster.membership;
-    if member.settings().strict_reconfig_check && !cluster::ready_to_promote(membership, id) {
-        warn!("requested-member-promote-id" = %id, "rejecting member promote request; not enough healthy members");
-        return Err(RequestError::MemberNotEnoughStarted);
-    }
+    let progress = replication_progress(member).await?;
+    ask_rules(member, |rules| rules.may_promote(id, &progress))?;
     let members = extract_member_list(
         member
             .propose_membership_change(MembershipChange::Promote(id))
@@ -304,23 +238,6 @@ pub(crate) async fn replication_progress(
     Ok(progress)
 }
 
-pub(crate) fn check_learner_in_sync(
-    progress: &[PeerProgress],
-    leader: MemberId,
-    learner: MemberId,
-) -> Result<(), RequestError> {
-    let matched = |id: MemberId| {
-        let found = progress.iter().find(|peer| peer.member == id);
-        found.map(|peer| u128::from(peer.matched.0))
-    };
-    let learner_index = matched(learner).ok_or(RequestError::MemberNotFound)?;
-    let leader_index = matched(leader).unwrap_or_default();
-    if learner_index * 100 < leader_index * READY_PERCENT {
-        return Err(RequestError::LearnerNotReady);
-    }
-    Ok(())
-}
-
 fn extract_member_list(response: ApplyResponse) -> Result<UpdatedMemberList, RequestError> {
     match response {
         ApplyResponse::Members(members) | ApplyResponse::MemberAdd { members, .. } => Ok(members),
@@ -342,10 +259,8 @@ mod tests {
     use kvorum_member::apply::RequestError;
     use kvorum_member::cluster::identity::added_member_id;
     use kvorum_member::cluster::{Membership, MembershipChange};
-    use kvorum_member::consensus::PeerProgress;
-    use kvorum_proto::ids::{LogIndex, MemberId};
 
-    use super::{check_learner_in_sync, unused_member_id, validate_and_normalize_urls};
+    use super::{unused_member_id, validate_and_normalize_urls};
 
     #[test]
     fn member_readded_within_a_second_gets_new_id() {
@@ -379,24 +294,5 @@ mod tests {
         ] {
             assert_eq!(check(urls), Err(RequestError::MemberBadUrls), "{urls:?}");
         }
-    }
-
-    #[test]
-    fn learner_is_ready_at_90_percent_of_log() {
-        let peer = |id, matched| PeerProgress {
-            priority: 1,
-            member: MemberId(id),
-            is_learner: id != 1,
-            matched: LogIndex(matched),
-            is_active: true,
-        };
-        let check = |matched| {
-            let progress = [peer(1, 1000), peer(2, matched)];
-            check_learner_in_sync(&progress, MemberId(1), MemberId(2))
-        };
-        assert_eq!(check(899), Err(RequestError::LearnerNotReady));
-        assert_eq!(check(900), Ok(()));
-        let unknown = check_learner_in_sync(&[peer(1, 10)], MemberId(1), MemberId(2));
-        assert_eq!(unknown, Err(RequestError::MemberNotFound));
     }
 }

@@ -61,12 +61,12 @@ use std::io;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
-use kvorum_member::admission::Contact;
 use kvorum_member::backend::BackendExport;
 use kvorum_member::cluster::{Membership, PeerRoutes, Route};
 use kvorum_member::consensus::SnapshotNumber;
 use kvorum_member::core;
 use kvorum_member::history::HistoryStamp;
+use kvorum_member::reconfiguration::Contact;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb;
 use kvorum_transport::HttpRequest;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use kvorum_member::admission::Contact;
+use kvorum_member::reconfiguration::Contact;
 use kvorum_proto::ids::MemberId;
 use tracing::{info, warn};
 

@@ -2,10 +2,11 @@
 
 use kvorum_config::Config;
 use kvorum_member::admission::{
-    AdmissionPolicy, JoinAnswer, JoinRequest, JoinStep, LeaderDecision, LeaderView, SETTLE_TIME,
+    AdmissionPolicy, JoinAnswer, JoinRequest, JoinStep, LeaderDecision, LeaderView,
 };
 use kvorum_member::apply::RequestError;
 use kvorum_member::cluster::{ClusterMember, MembershipChange};
+use kvorum_member::reconfiguration::SETTLE_TIME;
 use kvorum_transport::{HttpBody, HttpRequest, HttpResponse, http_responses};
 use tokio::sync::Mutex;
 use tracing::{info, warn};

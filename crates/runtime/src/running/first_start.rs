@@ -21,14 +21,6 @@ use crate::peer::{PeerLinks, rpc};
 /// replaying its WAL.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long an unreachable peer holds up the first election. Hosts started together do not come up at the
-/// same moment.
-const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(1);
-
-/// The wait for unreachable peers is longer after a snapshot restore: a peer that was not restored may be the
-/// only one able to reveal the mistake.
-const RESTORED_GRACE_PERIOD: Duration = Duration::from_secs(3);
-
 /// The initial revision of a cluster that was not restored from a snapshot.
 const EMPTY_REVISION: i64 = 1;
 
@@ -79,12 +71,8 @@ async fn poll_peer_for_own_start_status(
     (peer, urls): (MemberId, Vec<String>),
 ) {
     let mut backoff = BACKOFF_MIN;
-    let grace_period = if revision > EMPTY_REVISION {
-        RESTORED_GRACE_PERIOD
-    } else {
-        UNREACHABLE_GRACE_PERIOD
-    };
-    let grace_deadline = Instant::now() + grace_period;
+    let grace_deadline =
+        Instant::now() + StartStatusAtPeer::grace_period(revision > EMPTY_REVISION);
     let needs_peer = requires_all_founders && revision == EMPTY_REVISION;
     let mut next_warning = grace_deadline;
     loop {

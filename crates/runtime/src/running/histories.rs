@@ -17,8 +17,7 @@ use crate::MemberHandle;
 use crate::peer::position::fetch_position;
 use crate::peer::rpc::{self, EntryAnswer, EntryId, PeerEntry};
 
-/// If a peer does not respond within this time, the member continues without comparing logs.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = HistoryCheck::RESPONSE_TIMEOUT;
 
 /// How often to check whether replay has produced a membership yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -95,20 +94,10 @@ async fn compare_log_with_peer(member: MemberHandle, peer: ClusterMember) -> His
         }
         warn!(peer = %peer.id(), index = index.0, "a peer has a different committed entry at the same log index");
         let response = rpc::fetch_members(&member.dialer(), url, RESPONSE_TIMEOUT).await;
-        let ids = response.map(|it| it.members.iter().map(ClusterMember::id).collect());
-        if peer_formed_separate_cluster(ids.ok(), member.identity().member) {
-            return inconclusive;
-        }
-        return result;
+        let listed = response.map(|it| it.members).unwrap_or_default();
+        return result.unless_left_out(peer.id(), &listed, member.identity().member);
     }
     inconclusive
-}
-
-/// Whether the peer now forms a cluster without this member, as after `--force-new-cluster`, and so will send
-/// it nothing. A missing list proves nothing, and stopping a member is safer than mixing histories.
-fn peer_formed_separate_cluster(peer_members: Option<Vec<MemberId>>, own: MemberId) -> bool {
-    peer_members
-        .is_some_and(|peer_members| !peer_members.is_empty() && !peer_members.contains(&own))
 }
 
 fn compare_entries(ours: &Entry, peer: MemberId, theirs: &PeerEntry) -> HistoryCheck {
@@ -131,7 +120,7 @@ mod tests {
     use kvorum_proto::raftpb::{ConfChange, Entry};
     use prost::Message as _;
 
-    use super::{EntryId, HistoryCheck, PeerEntry, compare_entries, peer_formed_separate_cluster};
+    use super::{EntryId, HistoryCheck, PeerEntry, compare_entries};
 
     #[test]
     fn entries_are_told_apart_with_and_without_their_data() {
@@ -175,17 +164,5 @@ mod tests {
                 assert_eq!(found, expected, "{ours:?} {theirs:?}");
             }
         }
-    }
-
-    #[test]
-    fn peer_formed_separate_cluster_only_if_list_omits_us() {
-        let (own, other) = (MemberId(1), MemberId(2));
-        assert!(peer_formed_separate_cluster(Some(vec![other]), own));
-        assert!(!peer_formed_separate_cluster(Some(vec![other, own]), own));
-        assert!(!peer_formed_separate_cluster(Some(vec![]), own));
-        assert!(
-            !peer_formed_separate_cluster(None, own),
-            "the list could not be read"
-        );
     }
 }

@@ -225,6 +225,11 @@ pub(super) fn check_live_leases_are_found(history: &RunHistory) -> Result<(), St
                 ClientRequest::KeepAlive { lease },
                 RequestOutcome::Replied(ClientResponse::KeptAlive { ttl_seconds: 0 }),
                 Some(returned),
+            )
+            | (
+                ClientRequest::TimeToLive { lease },
+                RequestOutcome::Replied(ClientResponse::TimeToLive { ttl_seconds: -1 }),
+                Some(returned),
             ) => (*lease, returned),
             _ => continue,
         };

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kvorum_member::admission::{
-    AdmissionPolicy, AdmissionStage, Applicant, ApplicantAction, Contact, JoinAnswer, JoinRequest,
-    JoinStep, LeaderDecision, LeaderView, OldData,
+    AdmissionPolicy, AdmissionStage, Applicant, ApplicantAction, JoinAnswer, JoinRequest, JoinStep,
+    LeaderDecision, LeaderView, OldData,
 };
 use kvorum_member::cluster::{ClusterMember, MembershipChange};
 use kvorum_member::core::CoreInput;
 use kvorum_member::history::HistoryStamp;
+use kvorum_member::reconfiguration::Contact;
 use kvorum_proto::ids::{ClusterId, MemberId};
 use kvorum_storage::wal::WalMetadata;
 

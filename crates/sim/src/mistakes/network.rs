@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kvorum_member::admission::DataOrigin;
 use kvorum_member::backend::BackendExport;
 use kvorum_member::checkpoint;
 use kvorum_member::checkpoint::stream::{SendStep, SnapshotStreamDecoder, SnapshotStreamEncoder};
@@ -14,13 +15,11 @@ use kvorum_proto::ids::{LogIndex, MemberId};
 use kvorum_proto::raftpb::Message;
 use kvorum_storage::wal::WalMetadata;
 
-use super::Site;
 use super::boot::Outcome;
 use super::host::{HostIndex, Truth, host_at, url};
 use super::process::Process;
-
-/// How long an unreachable peer holds up the first election.
-const GRACE_TICKS: u64 = 10;
+use super::{Site, TICK};
+use crate::peer_answers::{self, removal_notice};
 
 const STREAM_RETRY_TICKS: u64 = 5;
 
@@ -52,22 +51,7 @@ impl Site {
 
     pub(super) fn member_list(&self, from: HostIndex, to: HostIndex) -> Option<PeerMemberList> {
         let peer = self.reach(from, to)?;
-        let revision = peer
-            .core
-            .applied_state()
-            .read_view()
-            .keys
-            .current_revision();
-        peer.core
-            .replay_progress()
-            .is_none()
-            .then(|| PeerMemberList {
-                url: url(to),
-                cluster: peer.owner.cluster,
-                history: peer.core.history(),
-                members: peer.membership().members().cloned().collect(),
-                founding_revision: peer.core.is_first_start().then_some(revision),
-            })
+        peer_answers::member_list(&peer.core, peer.owner.cluster, url(to))
     }
 
     pub(super) fn position(&self, from: HostIndex, to: HostIndex) -> Option<PeerPosition> {
@@ -143,7 +127,7 @@ impl Site {
         let Some(receiver) = receiver.filter(|it| it.owner.cluster == packet.sender.cluster) else {
             return false;
         };
-        if let Some(notice) = removal_notice(receiver, packet.sender.node, stamp) {
+        if let Some(notice) = removal_notice(&receiver.core, packet.sender.node, stamp) {
             self.tell(from, packet.sender, notice);
             return false;
         }
@@ -189,13 +173,14 @@ impl Site {
         };
         let mut inputs = Vec::new();
         if process.core.is_first_start() {
+            let uptime = TICK * (self.ticks - process.started_at) as u32;
+            let grace_period =
+                StartStatusAtPeer::grace_period(process.origin == DataOrigin::Restored);
             let peers = process.routes.iter();
             let peers = peers.filter_map(|(id, _)| Some((id, self.host_of(process, id)?)));
             for (peer, host) in peers {
                 let status = self.start_status_at(index, process, host);
-                if status != StartStatusAtPeer::Unreachable
-                    || self.ticks >= process.started_at + GRACE_TICKS
-                {
+                if status != StartStatusAtPeer::Unreachable || uptime >= grace_period {
                     inputs.push(CoreInput::PeerRecord(peer, status));
                 }
             }
@@ -209,7 +194,7 @@ impl Site {
             let peers = hosts.filter_map(|host| self.reach(index, host));
             let peers = peers.filter(|it| it.owner.cluster == process.owner.cluster);
             let (id, stamp) = (process.owner.node, process.core.history());
-            inputs.extend(peers.filter_map(|peer| removal_notice(peer, id, stamp)));
+            inputs.extend(peers.filter_map(|peer| removal_notice(&peer.core, id, stamp)));
         }
         let is_due = process.is_comparing && process.core.replay_progress().is_none();
         // The answers take a while, in which the leader's heartbeats already arrive.
@@ -233,15 +218,7 @@ impl Site {
             return StartStatusAtPeer::Unreachable;
         };
         let listed = list.members.iter().find(|it| it.peer_urls == [url(index)]);
-        let revision = own.core.applied_state().read_view().keys.current_revision();
-        match StartStatusAtPeer::of(&list, listed, revision) {
-            StartStatusAtPeer::Unreachable => StartStatusAtPeer::Unreachable,
-            // A successor has this member's URL.
-            _ if listed.map(ClusterMember::id) != Some(own.owner.node) => {
-                StartStatusAtPeer::Started
-            }
-            status => status,
-        }
+        peer_answers::start_status(&own.core, &list, listed)
     }
 
     fn compare_with_peers(&self, index: HostIndex, own: &Process) -> Vec<CoreInput> {
@@ -262,39 +239,12 @@ impl Site {
         {
             let peer = host_of(member).and_then(|host| self.reach(index, host));
             if let Some(peer) = peer.filter(|it| it.owner.cluster == own.owner.cluster) {
-                let notice = removal_notice(peer, own.owner.node, own.core.history());
-                inputs.extend(notice.or_else(|| compare_logs(own, peer).map(CoreInput::History)));
+                inputs.push(peer_answers::compare_logs(&own.core, &peer.core));
             }
         }
         inputs.push(CoreInput::History(HistoryCheck::Compared));
         inputs
     }
-}
-
-fn removal_notice(peer: &Process, caller: MemberId, stamp: HistoryStamp) -> Option<CoreInput> {
-    let own = peer.core.history();
-    let is_told =
-        peer.membership().is_removed(caller) && own.may_announce_removal(stamp, peer.has_leader());
-    is_told.then_some(CoreInput::Removed(peer.owner.node, own))
-}
-
-fn compare_logs(own: &Process, peer: &Process) -> Option<HistoryCheck> {
-    let is_different = own.core.history().compare(peer.core.history()) == Relation::Different;
-    if is_different || peer.membership().member(own.owner.node).is_none() {
-        return None;
-    }
-    let last = own.core.last_committed_entry_up_to(LogIndex(u64::MAX))?;
-    let theirs = peer
-        .core
-        .last_committed_entry_up_to(LogIndex(last.index()))?;
-    let ours = own.core.entry(LogIndex(theirs.index()))?;
-    let is_equal = ours.data() == theirs.data();
-    Some(HistoryCheck::of_entry(
-        &ours,
-        peer.owner.node,
-        theirs.term(),
-        is_equal,
-    ))
 }
 
 /// Writes a snapshot to the receiver's disk. Returns `None` if it is not wanted now.

@@ -42,7 +42,7 @@ pub(super) struct Process {
     /// Whether the comparison of logs with the peers is still to come.
     pub(super) is_comparing: bool,
     pub(super) is_installing_snapshot: bool,
-    origin: DataOrigin,
+    pub(super) origin: DataOrigin,
     executors: Executors,
     wal_jobs: VecDeque<WalJob>,
     state_jobs: VecDeque<StateJob>,

@@ -34,7 +34,11 @@ impl ClientWorkload for LeaseWorkload {
                     _ => *random.pick(&self.own),
                 },
             },
-            50..80 => ClientRequest::KeepAlive {
+            // A leader that lags is least likely to know the newest lease.
+            50..56 => ClientRequest::TimeToLive {
+                lease: self.own[self.own.len() - 1],
+            },
+            56..80 => ClientRequest::KeepAlive {
                 lease: *random.pick(&self.own),
             },
             80..84 => ClientRequest::Revoke {

@@ -102,6 +102,13 @@ impl Simulation {
         self.count_event("states compared");
     }
 
+    /// Whether a leader has been elected in a later term than this member's.
+    pub(super) fn is_deposed(&self, node_index: NodeIndex) -> bool {
+        let process = self.nodes[node_index].process.as_ref();
+        let term = process.map(|it| it.core.status().leadership.term);
+        self.agreed.leaders.keys().next_back().copied() > term
+    }
+
     pub(super) fn record_and_check_new_leader(
         &mut self,
         node_index: NodeIndex,

@@ -225,7 +225,7 @@ impl Simulation {
             |node_index: &NodeIndex| *node_index != leader && self.nodes[*node_index].id != id;
         let others = (0..self.nodes.len()).filter(is_other);
         let others: Vec<NodeIndex> = others
-            .filter(|it| self.boot_if_serving(*it).is_some())
+            .filter(|it| self.boot_if_serving_data(*it).is_some())
             .collect();
         if others.is_empty() {
             return;
@@ -263,7 +263,7 @@ impl Simulation {
             let learner = membership.members().find(|member| member.is_learner);
             let id = match learner.map(cluster::ClusterMember::id) {
                 Some(id) => {
-                    self.promote_learner_if_ready(leader, &membership);
+                    self.try_promote(leader, id);
                     id
                 }
                 None if self.try_add_member(leader, &membership, true) => {
@@ -280,8 +280,8 @@ impl Simulation {
             return;
         };
         match membership.member(id) {
-            Some(member) if member.is_learner => self.promote_learner_if_ready(leader, &membership),
-            Some(_) => self.remove_member_if_safe(leader, &membership, id),
+            Some(member) if member.is_learner => self.try_promote(leader, id),
+            Some(_) => self.try_remove(leader, id),
             None => {}
         }
     }

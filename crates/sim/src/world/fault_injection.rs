@@ -6,19 +6,20 @@
 //! - Partitions isolate the leader or a group, work one way only, or flap.
 //!
 //! To add a fault, add a case here or a variant in `disk`, a name in `faults.rs`, and a minimum count in
-//! `tests/seeds.rs`.
+//! `coverage.rs`.
 
+use std::path::Path;
 use std::time::Duration;
 
 use kvorum_member::checkpoint::OpenError;
-use kvorum_member::core::CoreInput;
+use kvorum_member::core::{CoreInput, CoreOutput, MemberComponent};
 use kvorum_member::history::HistoryError;
 use kvorum_proto::ids::{LogIndex, Moment};
 use kvorum_storage::checkpoint::CheckpointFileError;
-use kvorum_storage::wal::WalError;
+use kvorum_storage::wal::{self, WalError};
 
 use super::node::NodeIndex;
-use super::process::{MemberProcess, ProcessConfig, ProcessStartError};
+use super::process::{DiskJob, LOG_DIRECTORY, MemberProcess, ProcessConfig, ProcessStartError};
 use super::transfer::IncomingSnapshot;
 use super::{FAULTS, FaultDrill, FaultIntensity, SimEvent, Simulation};
 use crate::disk::DiskFault;
@@ -94,6 +95,7 @@ impl Simulation {
     fn inject_member_fault(&mut self, node_index: NodeIndex, kind: u64) {
         let call = self.nodes[node_index].disk.call_count() + self.fault_rng.below(30);
         match kind {
+            0 | 1 if self.upkeep_rng.chance(1, 3) => self.shut_down(node_index),
             0 | 1 => self.kill_with_reason(node_index, "killed"),
             2 => {
                 self.nodes[node_index].disk.crash();
@@ -293,6 +295,48 @@ impl Simulation {
         }
     }
 
+    /// Like the server, flushes the WAL and waits for its writes, but takes no more inputs.
+    fn shut_down(&mut self, node_index: NodeIndex) {
+        let node = &mut self.nodes[node_index];
+        let (now, Some(process)) = (node.clock.to_local_time(self.now), &mut node.process) else {
+            return;
+        };
+        let is_idle = process.lanes.iter().all(|it| !it.busy)
+            && process.core.ready_machines(now).next().is_none();
+        let applied = process.view.applied;
+        process.input(CoreInput::Flush);
+        process.core.step(MemberComponent::Log, now);
+        let mut jobs = Vec::from_iter(
+            process.lanes[..2]
+                .iter_mut()
+                .flat_map(|it| it.waiting.drain(..)),
+        );
+        while let Some(output) = process.core.take_output() {
+            if let CoreOutput::Job(job) = output {
+                jobs.push(DiskJob::Log(job));
+            }
+        }
+        let is_written = jobs.into_iter().all(|job| process.run_job(job).is_ok());
+        if node.disk.is_crashed() {
+            return self.on_power_loss(node_index);
+        }
+        if is_idle && is_written {
+            self.check_commit_index_is_saved(node_index, applied);
+        }
+        self.kill_with_reason(node_index, "shuts down");
+    }
+
+    fn check_commit_index_is_saved(&mut self, node_index: NodeIndex, applied: LogIndex) {
+        let disk = self.nodes[node_index].disk.deep_copy();
+        disk.clear_scheduled_faults();
+        let saved = wal::read(&disk, Path::new(LOG_DIRECTORY)).map(|it| it.hard_state.commit());
+        self.count_event("shutdowns of idle members");
+        if !saved.as_ref().is_ok_and(|saved| *saved >= applied.0) {
+            let details = format!("member {node_index} has applied {applied}, and saved {saved:?}");
+            self.report_violation("a shutdown must save the commit index", details);
+        }
+    }
+
     /// Kills a member's process. Unsynced writes survive in the page cache.
     pub(super) fn kill_process(&mut self, node_index: NodeIndex) {
         self.nodes[node_index].disk.kill_process();
@@ -358,6 +402,10 @@ impl Simulation {
         self.nodes[node_index].paused_until = self.now;
         if let Some(process) = self.nodes[node_index].process.take() {
             self.count_interrupted_work(&process);
+            process
+                .inputs_seen
+                .counters()
+                .for_each(|it| self.count_event(it));
             self.break_watch_streams(process.boot);
             let waiting: Vec<_> = self
                 .clients
@@ -452,6 +500,8 @@ impl Simulation {
                     self.count_event("starts that adopt a received snapshot");
                 }
                 self.nodes[node_index].process = Some(process);
+                self.enable_guards(self.boots);
+                self.quarantine_if_diverged(node_index);
                 self.start_shipper(node_index);
                 self.schedule_tick(self.boots);
                 if self.scheduler_rng.chance(1, 2) {

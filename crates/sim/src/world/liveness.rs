@@ -84,7 +84,7 @@ impl LivenessDrill<'_> {
         self.next_renewal = Some(self.world.now);
         while self.world.now < end {
             self.await_healthy_cluster()?;
-            match self.world.fault_rng.below(8) {
+            match self.world.fault_rng.below(9) {
                 0 => self.hang_one_disk(self.leader),
                 1 => self.hang_one_disk(self.follower(1)),
                 2 => self.hang_all_disks(),
@@ -92,6 +92,7 @@ impl LivenessDrill<'_> {
                 4 => self.hang_leader_disk_briefly_twice(),
                 5 => self.stall_leader_apply(),
                 6 => self.isolate_leader(),
+                7 => self.outvote_leader(),
                 _ => self.isolate_follower(),
             }?;
             self.world.count_event("liveness faults survived");
@@ -168,6 +169,23 @@ impl LivenessDrill<'_> {
             },
         )?;
         self.world.cuts.clear();
+        Ok(())
+    }
+
+    /// The member's state stays correct, so it returns to service afterwards.
+    fn outvote_leader(&mut self) -> Verdict {
+        let set_diverged = |it: &mut Self, has_diverged| {
+            let process = it.world.nodes[it.leader].process.as_mut();
+            process
+                .expect("this drill kills no member")
+                .upkeep
+                .has_diverged = has_diverged;
+        };
+        set_diverged(self, true);
+        self.await_state("a diverged leader must hand over", HANDOVER_MAX, |it| {
+            it.world.leader().is_some_and(|leader| leader != it.leader)
+        })?;
+        set_diverged(self, false);
         Ok(())
     }
 

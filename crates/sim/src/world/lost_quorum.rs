@@ -182,7 +182,7 @@ impl Simulation {
         })
     }
 
-    fn running_member(&self, id: MemberId) -> Option<NodeIndex> {
+    pub(super) fn running_member(&self, id: MemberId) -> Option<NodeIndex> {
         self.node_index_by_id(id)
             .filter(|it| self.nodes[*it].process.is_some())
     }

@@ -61,6 +61,7 @@ impl Simulation {
             let next = clock.to_simulation_time(clock.to_local_time(self.now) + TICK);
             self.schedule_at(next, SimEvent::Tick { boot });
             self.poll_shipper(node_index);
+            self.run_upkeep(node_index, boot);
         }
     }
 
@@ -392,6 +393,21 @@ impl Simulation {
                     }),
                 );
             }
+            // As in etcd, no quorum confirms the answer, so that of a deposed leader may be stale.
+            lease::LeaseOutput::TimeToLive { token, .. } if self.is_deposed(node_index) => {
+                let refusal = RefusalReason::Other("deposed".to_owned());
+                self.respond_by_token(node_index, token.0, Err(refusal));
+            }
+            lease::LeaseOutput::TimeToLive {
+                token, ttl_seconds, ..
+            } => {
+                let ttl_seconds = *ttl_seconds;
+                self.respond_by_token(
+                    node_index,
+                    token.0,
+                    Ok(ClientResponse::TimeToLive { ttl_seconds }),
+                );
+            }
             lease::LeaseOutput::NotPrimary(token) => {
                 let refusal = RefusalReason::Other("not primary".to_owned());
                 self.respond_by_token(node_index, token.0, Err(refusal));
@@ -464,9 +480,20 @@ impl Simulation {
             node.hang = Some(HANG);
         }
         self.jobs += 1;
-        if let Some(hang) = node.hang.take() {
+        let hang = node.hang.take();
+        delay += hang.unwrap_or_default();
+        // A member without peers often writes the WAL on the thread that drives its state machines.
+        if lane == 0
+            && delay > TICK
+            && self.config.has_random_faults
+            && process.core.status().leadership.alone
+            && self.upkeep_rng.chance(1, 2)
+        {
+            process.input(CoreInput::Blocked(delay));
+            node.paused_until = node.paused_until.max(self.now + delay);
+        }
+        if hang.is_some() {
             self.count_fault("disk jobs hung");
-            delay += hang;
         }
         self.schedule(delay, SimEvent::RunJob { boot, lane });
     }
@@ -511,7 +538,7 @@ impl Simulation {
         };
         if let Some(process) = &mut self.nodes[node_index].process {
             process.lanes[lane].busy = false;
-            process.core.input(match done {
+            process.input(match done {
                 DiskJobOutput::Log(job) => CoreInput::JobDone(job),
                 DiskJobOutput::State(done) => CoreInput::StateDone(Box::new(done)),
             });

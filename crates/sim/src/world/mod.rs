@@ -19,6 +19,8 @@ mod digests;
 mod drill;
 mod fault_injection;
 mod faults;
+mod guards;
+mod inputs;
 mod joins;
 mod liveness;
 mod lost_quorum;
@@ -35,6 +37,7 @@ mod run_config;
 mod shipping;
 mod traffic;
 mod transfer;
+mod upkeep;
 mod users;
 mod watcher;
 mod wire;
@@ -43,9 +46,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kvorum_member::cluster::MembershipChange;
-use kvorum_member::consensus::SnapshotNumber;
 use kvorum_member::core::{CoreInput, MemberComponent};
-use kvorum_member::history::HistoryStamp;
 use kvorum_mvcc::watch;
 use kvorum_proto::ids::{MemberId, Moment};
 use kvorum_proto::raftpb::Message;
@@ -63,6 +64,7 @@ use digests::DigestChecker;
 use drill::DrillState;
 pub use drill::FaultDrill;
 pub use faults::{FAULTS, FaultCoverage, WATCH_STORMS};
+pub use inputs::CORE_INPUTS;
 use joins::JoinState;
 pub use node::DRIFT_MAX_PPM;
 use node::{NodeIndex, SimNode};
@@ -120,6 +122,7 @@ pub struct Simulation {
     traffic_rng: SimRng,
     fault_rng: SimRng,
     network_rng: SimRng,
+    upkeep_rng: SimRng,
     log: EventLog,
     history: RunHistory,
     counts: EventCounts,
@@ -234,15 +237,20 @@ enum SimEvent {
         to: NodeIndex,
         message: Box<Message>,
     },
-    /// The transport reports that it could not send a message.
-    Unreachable {
+    /// The transport reports an event, or a peer's answer arrives.
+    Input {
         boot: u64,
-        peer: MemberId,
+        input: CoreInput,
     },
-    /// The transport reports that a peer closed its connections.
-    Closed {
+    /// A member that starts for the first time asks its peers whether it has run before.
+    AskForRecords {
         boot: u64,
-        peer: MemberId,
+        since: Moment,
+    },
+    /// A restarted member compares its log with those of its peers.
+    CompareLogs {
+        boot: u64,
+        since: Moment,
     },
     /// The next chunk of a snapshot reaches its receiver.
     SnapshotChunk {
@@ -261,18 +269,6 @@ enum SimEvent {
     TransferTimeout {
         boot: u64,
         transfer: TransferId,
-    },
-    /// The sender learns the result of a snapshot transfer.
-    SnapshotSent {
-        boot: u64,
-        number: SnapshotNumber,
-        received: bool,
-    },
-    /// A member learns from a peer that it was removed.
-    RemovalNotice {
-        boot: u64,
-        by: MemberId,
-        history: HistoryStamp,
     },
     StopRemoved {
         node_index: NodeIndex,
@@ -376,6 +372,7 @@ impl Simulation {
             traffic_rng: traffic,
             fault_rng: root.derive_rng("weather"),
             network_rng: root.derive_rng("network"),
+            upkeep_rng: root.derive_rng("upkeep"),
             log: EventLog::new(keeps_lines),
             history,
             counts: EventCounts::new(),
@@ -617,12 +614,11 @@ impl Simulation {
             | SimEvent::RequestArrives { boot, .. }
             | SimEvent::Read { boot, .. }
             | SimEvent::WatchRequestArrives { boot, .. }
-            | SimEvent::Unreachable { boot, .. }
-            | SimEvent::Closed { boot, .. }
-            | SimEvent::RemovalNotice { boot, .. }
+            | SimEvent::Input { boot, .. }
+            | SimEvent::AskForRecords { boot, .. }
+            | SimEvent::CompareLogs { boot, .. }
             | SimEvent::TransferBroken { boot, .. }
-            | SimEvent::TransferTimeout { boot, .. }
-            | SimEvent::SnapshotSent { boot, .. } => self.node_index_by_boot(*boot),
+            | SimEvent::TransferTimeout { boot, .. } => self.node_index_by_boot(*boot),
             SimEvent::Deliver { to, .. } => Some(*to),
             SimEvent::SnapshotChunk { transfer } | SimEvent::LoadSnapshot { transfer } => {
                 self.transfer_receiver(*transfer)
@@ -700,33 +696,22 @@ impl Simulation {
             SimEvent::LosePower { node_index } => self.cut_power(node_index),
             SimEvent::Kill { node_index } => self.kill_with_reason(node_index, "killed"),
             SimEvent::Deliver { to, message } => self.deliver_peer_message(to, message),
-            SimEvent::Unreachable { boot, peer } => {
-                self.send_to_core(boot, CoreInput::Unreachable(peer));
-            }
-            SimEvent::Closed { boot, peer } => {
-                self.send_to_core(boot, CoreInput::PeerDisconnected(peer));
-            }
+            SimEvent::Input { boot, input } => self.send_to_core(boot, input),
+            SimEvent::AskForRecords { boot, since } => self.ask_for_records(boot, since),
+            SimEvent::CompareLogs { boot, since } => self.compare_logs(boot, since),
             SimEvent::SnapshotChunk { transfer } => self.send_next_chunk(transfer),
             SimEvent::LoadSnapshot { transfer } => self.load_or_persist_received_snapshot(transfer),
             SimEvent::TransferTimeout { boot, transfer } => {
                 self.abort_transfer_if_stalled(boot, transfer);
             }
             SimEvent::TransferBroken { boot, transfer } => self.on_transfer_broken(boot, transfer),
-            SimEvent::SnapshotSent {
-                boot,
-                number,
-                received,
-            } => self.send_to_core(boot, CoreInput::SnapshotSent { number, received }),
             SimEvent::StopRemoved { node_index } => self.stop_removed_member(node_index),
-            SimEvent::RemovalNotice { boot, by, history } => {
-                self.send_to_core(boot, CoreInput::Removed(by, history));
-            }
         }
     }
 
     fn send_to_core(&mut self, boot: u64, input: CoreInput) {
         if let Some(process) = self.process_by_boot(boot) {
-            process.core.input(input);
+            process.input(input);
         }
     }
 
@@ -743,6 +728,11 @@ impl Simulation {
     fn process_by_boot(&mut self, boot: u64) -> Option<&mut MemberProcess> {
         let node_index = self.node_index_by_boot(boot)?;
         self.nodes[node_index].process.as_mut()
+    }
+
+    fn running(&self, boot: u64) -> Option<(NodeIndex, &MemberProcess)> {
+        let node_index = self.node_index_by_boot(boot)?;
+        Some((node_index, self.nodes[node_index].process.as_ref()?))
     }
 
     /// Finds the node whose process has this boot number; `None` if that process has exited.

@@ -26,6 +26,11 @@ impl Simulation {
         until.is_some_and(|until| until > self.now)
     }
 
+    /// Whether a request and its answer get through.
+    pub(super) fn is_connected(&self, one: NodeIndex, other: NodeIndex) -> bool {
+        !self.is_link_cut(one, other) && !self.is_link_cut(other, one)
+    }
+
     pub(super) fn cut_link(&mut self, from: NodeIndex, to: NodeIndex, until: Moment) {
         let end = self.cuts.entry((from, to)).or_default();
         *end = until.max(*end);
@@ -59,6 +64,7 @@ impl Simulation {
             );
         };
         if !self.has_route(from, peer) {
+            self.report_unsent_proposal(from, &message);
             return self.count_event("messages without a route");
         }
         self.count_event("messages between members");
@@ -74,6 +80,10 @@ impl Simulation {
                 self.count_event("messages lost to a partition");
             } else if is_lost {
                 self.count_fault("messages lost");
+            }
+            // The queue to a peer that takes nothing fills up.
+            if self.upkeep_rng.chance(1, 2) {
+                self.report_unsent_proposal(from, &message);
             }
             return self.maybe_report_unreachable(from, peer);
         }
@@ -105,6 +115,15 @@ impl Simulation {
         process.is_some_and(|it| it.routes.route(peer).is_some())
     }
 
+    fn report_unsent_proposal(&mut self, from: NodeIndex, message: &Message) {
+        if message.r#type() == MessageType::MsgProp
+            && let (Some(process), Some(context)) =
+                (&mut self.nodes[from].process, &message.context)
+        {
+            process.input(CoreInput::NotForwarded(context.clone()));
+        }
+    }
+
     /// Like the real transport, reports only some of the failed sends.
     fn maybe_report_unreachable(&mut self, from: NodeIndex, peer: MemberId) {
         if !self.network_rng.chance(1, 4) {
@@ -113,7 +132,13 @@ impl Simulation {
         if let Some(process) = &self.nodes[from].process {
             let boot = process.boot;
             let delay = Duration::from_micros(self.network_rng.between(50, 20_000));
-            self.schedule(delay, SimEvent::Unreachable { boot, peer });
+            self.schedule(
+                delay,
+                SimEvent::Input {
+                    boot,
+                    input: CoreInput::Unreachable(peer),
+                },
+            );
         }
     }
 
@@ -134,12 +159,18 @@ impl Simulation {
             {
                 self.count_event("removed members rejected by a peer");
                 let delay = self.random_peer_latency(to, node_index);
-                self.schedule(delay, SimEvent::RemovalNotice { boot, by, history });
+                self.schedule(
+                    delay,
+                    SimEvent::Input {
+                        boot,
+                        input: CoreInput::Removed(by, history),
+                    },
+                );
             }
             return;
         }
         let is_unlisted = process.note_sender(from);
-        process.core.input(CoreInput::Message(message));
+        process.input(CoreInput::Message(message));
         if is_unlisted {
             self.count_event("messages from unlisted peers");
         }
@@ -156,7 +187,13 @@ impl Simulation {
             }
             if let Some(boot) = self.nodes[to].process.as_ref().map(|it| it.boot) {
                 let delay = self.random_peer_latency(node_index, to);
-                self.schedule(delay, SimEvent::Closed { boot, peer });
+                self.schedule(
+                    delay,
+                    SimEvent::Input {
+                        boot,
+                        input: CoreInput::PeerDisconnected(peer),
+                    },
+                );
             }
         }
     }

@@ -9,7 +9,8 @@ use std::time::Duration;
 use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::cluster::{self, Membership, MembershipChange};
 use kvorum_member::consensus::Proposal;
-use kvorum_member::core::CoreInput;
+use kvorum_member::core::{Core, CoreInput};
+use kvorum_member::reconfiguration::ChangeRules;
 use kvorum_proto::ids::{MemberId, Moment};
 
 use super::node::{NodeIndex, SimNode};
@@ -23,9 +24,6 @@ const MEMBERS_MAX: usize = 7;
 const NODES_MAX: usize = 14;
 /// Maximum number of members in a run whose drill changes the membership often.
 const DRILLED_NODES_MAX: usize = 24;
-/// Share of the leader's log that a learner needs before it can be promoted.
-/// Source: etcd 3.7.1 `server/etcdserver/server.go`, `readyPercentThreshold`.
-const READY_PERCENT: u64 = 90;
 
 /// A requested membership change applies within this time or never: the time a member may hold a proposal,
 /// plus time to commit it.
@@ -129,7 +127,7 @@ impl Simulation {
         };
         if let Some(wiped) = self.operator.wiped {
             match membership.member(wiped) {
-                Some(_) => return self.remove_member_if_safe(node_index, &membership, wiped),
+                Some(_) => return self.try_remove(node_index, wiped),
                 None => {
                     self.operator.wiped = None;
                     self.operator.needs_replacement = true;
@@ -153,14 +151,19 @@ impl Simulation {
                 let is_learner = self.fault_rng.chance(2, 3);
                 self.try_add_member(node_index, &membership, is_learner);
             }
-            3..5 => self.promote_learner_if_ready(node_index, &membership),
+            3..5 => {
+                let learner = membership.members().find(|member| member.is_learner);
+                if let Some((leader, learner)) = self.leader().zip(learner) {
+                    self.try_promote(leader, learner.id());
+                }
+            }
             5 => {
                 let members: Vec<_> = membership
                     .members()
                     .map(cluster::ClusterMember::id)
                     .collect();
                 let id = *self.fault_rng.pick(&members);
-                self.remove_member_if_safe(node_index, &membership, id);
+                self.try_remove(node_index, id);
             }
             6 => self.change_random_peer_url(node_index, &membership),
             7 => self.wipe_random_voter(&membership),
@@ -220,14 +223,14 @@ impl Simulation {
                     .insert(request, SimProposalWaiter::Operator(None));
                 let data = wire::encode_member_attributes_entry(request.0, id);
                 let proposal = Proposal { id: request, data };
-                process.core.input(CoreInput::Propose(vec![proposal]));
+                process.input(CoreInput::Propose(vec![proposal]));
             }
         }
     }
 
     fn pick_serving_member(&mut self) -> Option<NodeIndex> {
         let serving: Vec<NodeIndex> = (0..self.nodes.len())
-            .filter(|node_index| self.boot_if_serving(*node_index).is_some())
+            .filter(|node_index| self.boot_if_serving_data(*node_index).is_some())
             .collect();
         (!serving.is_empty()).then(|| *self.fault_rng.pick(&serving))
     }
@@ -250,21 +253,20 @@ impl Simulation {
         process
             .proposed
             .insert(id, SimProposalWaiter::Operator(Some(counter)));
-        process.core.input(CoreInput::ProposeConfChange(wire));
+        process.input(CoreInput::ProposeConfChange(wire));
         self.log.write_line(self.now, || {
             format!("operator asks member {node_index} for membership change {change:?}")
         });
         self.count_fault(counter);
     }
 
-    /// Proposes adding a member, if that is safe. Returns whether it was attempted.
+    /// Proposes adding a member, if the server allows that. Returns whether it was attempted.
     pub(super) fn try_add_member(
         &mut self,
         node_index: NodeIndex,
         membership: &Membership,
         is_learner: bool,
     ) -> bool {
-        let is_safe = is_learner || cluster::ready_to_add_voter(membership);
         let pending = self.nodes.iter().any(|node| !node.is_launched);
         let nodes_max = match self.config.drill {
             Some(FaultDrill::Membership | FaultDrill::Snapshots) => DRILLED_NODES_MAX,
@@ -272,7 +274,11 @@ impl Simulation {
         };
         let is_full = membership.members().count() >= MEMBERS_MAX || self.nodes.len() >= nodes_max;
         let one_learner = is_learner && membership.check_learner_limit(2).is_err();
-        if !is_safe || pending || is_full || one_learner {
+        if pending
+            || is_full
+            || one_learner
+            || !self.is_allowed(node_index, |rules, _| rules.may_add(is_learner))
+        {
             return false;
         }
         let id = MemberId(self.nodes.len() as u64 + 1);
@@ -290,48 +296,54 @@ impl Simulation {
         true
     }
 
-    pub(super) fn promote_learner_if_ready(
+    /// Puts a question to the server's rules, with what the member knows.
+    fn is_allowed(
         &mut self,
         node_index: NodeIndex,
-        membership: &Membership,
-    ) {
-        let Some(learner) = membership.members().find(|member| member.is_learner) else {
-            return;
+        ask: impl FnOnce(ChangeRules<'_>, &Core) -> Result<(), RequestError>,
+    ) -> bool {
+        let node = &self.nodes[node_index];
+        let Some(process) = &node.process else {
+            return false;
         };
-        let id = learner.id();
-        let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
-        let progress: Vec<_> = processes
-            .flat_map(|process| process.core.replication_progress())
-            .collect();
-        let last = progress.iter().map(|peer| peer.matched.0).max();
-        let own = progress
-            .iter()
-            .find(|peer| peer.member == id)
-            .map(|peer| peer.matched.0);
-        let in_sync = own
-            .zip(last)
-            .is_some_and(|(own, last)| own * 100 >= last * READY_PERCENT);
-        if in_sync && cluster::ready_to_promote(membership, id) {
+        let rules = ChangeRules {
+            membership: &process.view.cluster.membership,
+            local: node.id,
+            contacts: &process.upkeep.contacts(self.now),
+            settle_time: self.config.settle_time,
+            is_strict: self.config.checks_reconfig_strictly,
+        };
+        let is_allowed = ask(rules, &process.core).is_ok();
+        if !is_allowed {
+            self.count_event("membership changes not allowed");
+        }
+        is_allowed
+    }
+
+    pub(super) fn try_promote(&mut self, leader: NodeIndex, id: MemberId) {
+        if self.is_allowed(leader, |rules, core| {
+            rules.may_promote(id, &core.replication_progress())
+        }) {
             self.propose_membership_change(
-                node_index,
+                leader,
                 &MembershipChange::Promote(id),
                 "learners promoted",
             );
         }
     }
 
-    pub(super) fn remove_member_if_safe(
-        &mut self,
-        node_index: NodeIndex,
-        membership: &Membership,
-        id: MemberId,
-    ) {
-        let is_learner = membership
-            .member(id)
-            .is_some_and(|member| member.is_learner);
-        let enough =
-            membership.voters().count() > 2 && cluster::ready_to_remove_voter(membership, id);
-        if is_learner || (enough && self.has_quorum_without(membership, id)) {
+    pub(super) fn try_remove(&mut self, node_index: NodeIndex, id: MemberId) {
+        // No member can know that a disk is lost for good, so the operator removes that voter before any other.
+        let is_out_of_turn = self.operator.wiped.is_some_and(|wiped| wiped != id);
+        // The rules allow going from two voters to one. As in etcd, a survivor that crashes before it has saved the commit
+        // of that change then waits for the removed member, until it is recovered.
+        let leaves_one_voter = self
+            .newest_membership()
+            .is_none_or(|it| it.voters().count() <= 2 && it.voters().any(|it| it.id() == id));
+        if !is_out_of_turn
+            && !leaves_one_voter
+            && self.is_allowed(node_index, |rules, _| rules.may_remove(id))
+        {
             self.operator.change_pending_until = self.now + CHANGE_TIMEOUT;
             self.propose_membership_change(
                 node_index,
@@ -421,7 +433,7 @@ impl Simulation {
 
     pub(super) fn transfer_leadership(&mut self, leader: NodeIndex, to: MemberId) {
         if let Some(process) = &mut self.nodes[leader].process {
-            process.core.input(CoreInput::TransferLeader(to));
+            process.input(CoreInput::TransferLeader(to));
             self.log.write_line(self.now, || {
                 format!("operator transfers leadership to {to}")
             });

@@ -26,8 +26,10 @@ use kvorum_storage::wal::{
 };
 
 use super::drill::FaultDrill;
+use super::inputs::InputsSeen;
 use super::run_config::RunConfig;
 use super::transfer::{IncomingSnapshot, received_database_path};
+use super::upkeep::Upkeep;
 use super::wire::ELECTION_TIMEOUT;
 use crate::disk::Disk;
 
@@ -61,6 +63,8 @@ pub(super) struct MemberProcess {
     pub(super) boot: u64,
     member: MemberId,
     pub(super) core: Core,
+    pub(super) inputs_seen: InputsSeen,
+    pub(super) upkeep: Upkeep,
     pub(super) routes: PeerRoutes,
     /// Whether `routes` has yet to follow the membership in `view`.
     pub(super) has_new_membership: bool,
@@ -258,6 +262,8 @@ impl MemberProcess {
             boot,
             member,
             core,
+            inputs_seen: InputsSeen::default(),
+            upkeep: Upkeep::default(),
             routes: PeerRoutes::new(member, initial_peers.collect()),
             has_new_membership: true,
             is_removed: false,
@@ -283,6 +289,11 @@ impl MemberProcess {
             next_token: 0,
         };
         Ok((process, found))
+    }
+
+    pub(super) fn input(&mut self, input: CoreInput) {
+        self.inputs_seen.note(&input);
+        self.core.input(input);
     }
 
     /// Admits clients once the WAL is replayed. Returns true if this call did so.
@@ -330,7 +341,7 @@ impl MemberProcess {
     /// Passes a durable snapshot to the core.
     pub(super) fn install_snapshot(&mut self, message: Box<raftpb::Message>, state: Box<Apply>) {
         self.last_request_before_snapshot = RequestId(self.next_request);
-        self.core.input(CoreInput::Snapshot { message, state });
+        self.input(CoreInput::Snapshot { message, state });
     }
 
     /// Removes and returns the waiters of proposals made before the last snapshot.

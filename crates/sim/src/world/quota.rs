@@ -58,8 +58,8 @@ impl Simulation {
             let process = self.nodes[*node_index].process.as_ref();
             process.is_some_and(|it| it.view.cluster.alarms.is_raised(AlarmType::Nospace))
         };
-        let mut serving =
-            (0..self.nodes.len()).filter(|node_index| self.boot_if_serving(*node_index).is_some());
+        let mut serving = (0..self.nodes.len())
+            .filter(|node_index| self.boot_if_serving_data(*node_index).is_some());
         let Some(node_index) = serving.find(full) else {
             return;
         };
@@ -95,7 +95,7 @@ impl Simulation {
     fn defragment_and_clear_alarms(&mut self, node_index: NodeIndex) {
         for node in &mut self.nodes {
             if let Some(process) = &mut node.process {
-                process.core.input(CoreInput::Defragment);
+                process.input(CoreInput::Defragment);
             }
         }
         let Some(process) = &self.nodes[node_index].process else {
@@ -121,7 +121,7 @@ impl Simulation {
             .proposed
             .insert(id, SimProposalWaiter::Alarm(counter));
         let proposal = Proposal { id, data };
-        process.core.input(CoreInput::Propose(vec![proposal]));
+        process.input(CoreInput::Propose(vec![proposal]));
         self.log.write_line(self.now, || {
             format!("member {node_index} proposes an alarm change: {counter}")
         });

@@ -235,8 +235,9 @@ impl Simulation {
     }
 
     fn check_all_keys_readable(&mut self) {
-        let reader = self.current_members().first().copied();
-        let Some(boot) = reader.and_then(|node_index| self.boot_if_serving(node_index)) else {
+        let mut readers = self.current_members().into_iter();
+        let Some(boot) = readers.find_map(|node_index| self.boot_if_serving_data(node_index))
+        else {
             return;
         };
         let operation = self.send_request(0, boot, client::read_all(0));
@@ -259,7 +260,7 @@ impl Simulation {
                     .report_violation("the cluster must serve again when faults end", details);
             }
             let node_index = self.random_member();
-            let serving = self.boot_if_serving(node_index);
+            let serving = self.boot_if_serving_data(node_index);
             let is_free = self.clients[0].pending_operation.is_none();
             let Some(boot) = serving.filter(|_| is_free) else {
                 self.run_until(self.now + Duration::from_millis(100));

@@ -71,22 +71,4 @@ impl Simulation {
             }
         }
     }
-
-    /// Returns the member's boot number if it accepts a new call. `counter` counts those that replicas accept.
-    pub(super) fn admit_client(
-        &mut self,
-        node_index: NodeIndex,
-        counter: &'static str,
-    ) -> Option<u64> {
-        let boot = self.boot_if_serving(node_index)?;
-        let core = &self.nodes[node_index].process.as_ref()?.core;
-        let (counter, admitted) = match core.status().leadership.replica {
-            ReplicaState::Off => return Some(boot),
-            ReplicaState::Serving => (counter, Some(boot)),
-            ReplicaState::Unconfirmed => ("calls refused by unconfirmed replicas", None),
-            ReplicaState::Suspended => ("calls refused by suspended replicas", None),
-        };
-        self.count_event(counter);
-        admitted
-    }
 }

@@ -7,6 +7,7 @@ use kvorum_member::checkpoint::CheckpointPolicy;
 use kvorum_member::consensus::{
     APPLY_CREDIT_BYTES, CATCH_UP_BYTES_MAX, MESSAGE_BYTES_MAX, UNAPPLIED_BYTES_MAX,
 };
+use kvorum_member::reconfiguration::SETTLE_TIME;
 use kvorum_mvcc::STORE_BASE_BYTES;
 use kvorum_storage::wal::WalOptions;
 
@@ -35,6 +36,12 @@ pub struct RunConfig {
     pub members: u32,
     /// Whether an operator changes the membership and transfers leadership.
     pub has_operator: bool,
+    /// `--strict-reconfig-check`.
+    pub checks_reconfig_strictly: bool,
+    /// How long a peer must be connected to count as healthy when the operator asks for a change.
+    pub settle_time: Duration,
+    /// `--kvorum-promote-learners`.
+    pub promotes_learners: bool,
     /// Whether clients are users whose permissions keep changing.
     pub has_users: bool,
     /// Entries between trims of the in-memory log.
@@ -240,6 +247,9 @@ impl RunConfig {
         Self {
             drill: options.drill,
             has_operator: false,
+            // Otherwise three voters would take no fourth while one is down.
+            checks_reconfig_strictly: false,
+            promotes_learners: false,
             has_users: false,
             quota_bytes: None,
             unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
@@ -269,6 +279,7 @@ impl RunConfig {
             has_operator: (config.has_operator || loses_quorum)
                 && !options.no_operator
                 && !has_joins,
+            promotes_learners: config.promotes_learners && !has_joins,
             think_micros: (1_000, 150_000),
             fault_gap_millis: (500, 3_000),
             down_millis: (1, 300),
@@ -350,12 +361,22 @@ impl RunConfig {
         let quota_bytes = quota
             .chance(1, 6)
             .then(|| STORE_BASE_BYTES + quota.between(10_000, 60_000));
+        let mut changes = random.derive_rng("changes");
+        let has_operator =
+            members > 1 && (random.chance(2, 3) || is_membership) && !options.no_operator;
         Self {
             intensity,
             members,
-            has_operator: members > 1
-                && (random.chance(2, 3) || is_membership)
-                && !options.no_operator,
+            has_operator,
+            checks_reconfig_strictly: true,
+            // Under constant faults, the server's time would allow few changes.
+            settle_time: *changes.pick(&[
+                Duration::ZERO,
+                Duration::ZERO,
+                SETTLE_TIME / 10,
+                SETTLE_TIME,
+            ]),
+            promotes_learners: has_operator && changes.chance(1, 5),
             has_users: random.derive_rng("users").chance(1, 6),
             snapshot_count: *random.pick(snapshot_counts),
             catch_up_entries: *random.pick(catch_ups),
@@ -413,6 +434,9 @@ impl RunConfig {
             intensity: FaultIntensity::Quiet,
             members: 1,
             has_operator: false,
+            checks_reconfig_strictly: true,
+            settle_time: SETTLE_TIME,
+            promotes_learners: false,
             has_users: false,
             snapshot_count: 10_000,
             catch_up_entries: 5_000,

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::check;
-use kvorum_member::consensus::{Proposal, RaftRole, ReadToken};
+use kvorum_member::consensus::{Proposal, RaftRole, ReadToken, ReplicaState};
 use kvorum_member::core::CoreInput;
 use kvorum_member::lease;
+use kvorum_member::serving::{MemberCondition, Refusal, Subject};
 use kvorum_mvcc::watch::{self, MessagesAndBytes, StreamId};
 use kvorum_proto::etcdserverpb::{RangeResponse, ResponseHeader, WatchCreateRequest};
 use kvorum_proto::ids::LeaseId;
@@ -44,8 +45,7 @@ impl Simulation {
         if self.is_recovering || !known.runs_workload || known.pending_operation.is_some() {
             return;
         }
-        let Some(boot) = self.admit_client(self.clients[client].member, "requests to replicas")
-        else {
+        let Some(boot) = self.boot_if_serving(self.clients[client].member) else {
             self.clients[client].member = self.random_member();
             return self.schedule(RETRY, SimEvent::SendRequest { client });
         };
@@ -55,10 +55,54 @@ impl Simulation {
         self.send_request(client, boot, request);
     }
 
-    /// Returns the member's boot number if it accepts requests.
+    /// Returns the member's boot number if its port is open. It may still refuse most calls.
     pub(super) fn boot_if_serving(&self, node_index: NodeIndex) -> Option<u64> {
         let process = self.nodes.get(node_index)?.process.as_ref()?;
         (process.hub.is_some() && !process.is_removed).then_some(process.boot)
+    }
+
+    /// Returns the member's boot number if it serves all calls.
+    pub(super) fn boot_if_serving_data(&self, node_index: NodeIndex) -> Option<u64> {
+        self.boot_if_serving(node_index)
+            .filter(|_| self.may_serve(node_index, Subject::Data).is_ok())
+    }
+
+    fn may_serve(&self, node_index: NodeIndex, subject: Subject) -> Result<(), Refusal> {
+        let node = &self.nodes[node_index];
+        let process = node.process.as_ref().ok_or(Refusal::Removed)?;
+        // The server opens its port only once it is listed.
+        let listed = process.view.cluster.membership.member(node.id);
+        let is_learner = listed.map_or(node.joins, |it| it.is_learner);
+        let condition = MemberCondition {
+            is_removed: process.is_removed,
+            // The final checks need a member that serves, and the divergence was only declared.
+            has_diverged: process.upkeep.has_diverged && !self.is_recovering,
+            learner: is_learner.then(|| process.core.status().leadership.replica),
+        };
+        condition.may_serve(subject)
+    }
+
+    /// `counter` counts the calls that read replicas accept.
+    fn admit_call(
+        &mut self,
+        node_index: NodeIndex,
+        subject: Subject,
+        counter: &'static str,
+    ) -> Result<(), Refusal> {
+        let verdict = self.may_serve(node_index, subject);
+        let process = self.nodes[node_index].process.as_ref();
+        let replica = process.map(|it| it.core.status().leadership.replica);
+        self.count_event(match (verdict, replica) {
+            (Ok(()), Some(ReplicaState::Serving)) => counter,
+            (Ok(()), _) | (Err(Refusal::Removed), _) => return verdict,
+            (Err(Refusal::Diverged), _) => "calls refused by diverged members",
+            (Err(Refusal::Learner), Some(ReplicaState::Unconfirmed)) => {
+                "calls refused by unconfirmed replicas"
+            }
+            (Err(Refusal::Learner), _) => "calls refused by learners",
+            (Err(Refusal::SuspendedReplica), _) => "calls refused by suspended replicas",
+        });
+        verdict
     }
 
     /// Picks a random member, which may be down.
@@ -102,8 +146,23 @@ impl Simulation {
         let Some(node_index) = self.node_index_by_boot(boot) else {
             return self.abandon_request(operation);
         };
+        let subject = match request {
+            ClientRequest::Range {
+                serializable: true, ..
+            } => Subject::OwnCopy,
+            _ => Subject::Data,
+        };
         if !forwarded
-            && matches!(request, ClientRequest::KeepAlive { .. })
+            && let Err(refusal) = self.admit_call(node_index, subject, "requests to replicas")
+        {
+            return self
+                .send_response(operation, Err(RefusalReason::Other(format!("{refusal:?}"))));
+        }
+        if !forwarded
+            && matches!(
+                request,
+                ClientRequest::KeepAlive { .. } | ClientRequest::TimeToLive { .. }
+            )
             && !self.is_leader(node_index)
         {
             return self.forward_to_leader(node_index, operation);
@@ -124,12 +183,20 @@ impl Simulation {
             ClientRequest::Range { .. } => {
                 let token = process.next_token();
                 process.pending_by_token.insert(token, operation);
-                process.core.input(CoreInput::Read(ReadToken(token)));
+                process.input(CoreInput::Read(ReadToken(token)));
             }
             ClientRequest::KeepAlive { lease } => {
                 let token = process.next_token();
                 process.pending_by_token.insert(token, operation);
-                process.core.input(CoreInput::KeepAlive {
+                process.input(CoreInput::KeepAlive {
+                    token: lease::LeaseRequestToken(token),
+                    id: LeaseId(*lease),
+                });
+            }
+            ClientRequest::TimeToLive { lease } => {
+                let token = process.next_token();
+                process.pending_by_token.insert(token, operation);
+                process.input(CoreInput::TimeToLive {
                     token: lease::LeaseRequestToken(token),
                     id: LeaseId(*lease),
                 });
@@ -147,8 +214,7 @@ impl Simulation {
         let known = self.nodes[node_index].process.as_ref();
         let leader = known.map(|process| process.core.status().leadership.leader);
         let to = leader.and_then(|leader| self.node_index_by_id(leader));
-        let reached = to
-            .filter(|to| !self.is_link_cut(node_index, *to) && !self.is_link_cut(*to, node_index));
+        let reached = to.filter(|to| self.is_connected(node_index, *to));
         match reached.and_then(|to| self.boot_if_serving(to)) {
             Some(boot) => {
                 self.count_event("keep-alives forwarded to a leader");
@@ -197,7 +263,7 @@ impl Simulation {
                     .proposed
                     .insert(id, SimProposalWaiter::Client(operation));
                 let proposal = Proposal { id, data };
-                process.core.input(CoreInput::Propose(vec![proposal]));
+                process.input(CoreInput::Propose(vec![proposal]));
             }
             Err(error) => self.send_response(operation, Err(wire::refusal_reason(&error))),
         }
@@ -317,6 +383,7 @@ impl Simulation {
             (ClientRequest::Compact { .. }, RequestOutcome::Replied(_)) => "compactions",
             (ClientRequest::Revoke { .. }, RequestOutcome::Replied(_)) => "leases revoked",
             (ClientRequest::KeepAlive { .. }, RequestOutcome::Replied(_)) => "leases kept alive",
+            (ClientRequest::TimeToLive { .. }, RequestOutcome::Replied(_)) => "TTLs read",
             (ClientRequest::Range { .. }, RequestOutcome::Replied(_)) => "reads",
             (_, RequestOutcome::Replied(_)) => "writes",
             (_, _) => "refusals",
@@ -351,9 +418,15 @@ impl Simulation {
         let pause = Duration::from_millis(self.traffic_rng.between(50, 1_500));
         self.schedule(pause, SimEvent::StepWatchClient { client });
         let member = self.random_member();
-        let Some(boot) = self.admit_client(member, "watch clients at replicas") else {
+        let Some(boot) = self.boot_if_serving(member) else {
             return;
         };
+        if self
+            .admit_call(member, Subject::Data, "watch clients at replicas")
+            .is_err()
+        {
+            return;
+        }
         match &self.watch_clients[client].stream {
             None => self.open_watch_stream(client, boot),
             Some(stream) => {

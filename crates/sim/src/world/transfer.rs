@@ -579,10 +579,9 @@ impl Simulation {
         let (boot, number) = (transfer.sender, transfer.number);
         self.schedule(
             delay,
-            SimEvent::SnapshotSent {
+            SimEvent::Input {
                 boot,
-                number,
-                received,
+                input: CoreInput::SnapshotSent { number, received },
             },
         );
     }
@@ -655,10 +654,9 @@ impl Simulation {
                 let received = false;
                 self.schedule(
                     delay,
-                    SimEvent::SnapshotSent {
+                    SimEvent::Input {
                         boot,
-                        number,
-                        received,
+                        input: CoreInput::SnapshotSent { number, received },
                     },
                 );
             }

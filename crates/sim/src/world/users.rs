@@ -114,7 +114,7 @@ impl Simulation {
         let pause = Duration::from_millis(self.users.random.between(10, 1_000));
         self.schedule(pause, SimEvent::Administer);
         let node_index = self.users.random.below(self.nodes.len() as u64) as NodeIndex;
-        let is_serving = self.boot_if_serving(node_index).is_some();
+        let is_serving = self.boot_if_serving_data(node_index).is_some();
         let Some(process) = self.nodes[node_index]
             .process
             .as_mut()
@@ -136,9 +136,7 @@ impl Simulation {
             process
                 .proposed
                 .insert(id, SimProposalWaiter::Administrator);
-            process
-                .core
-                .input(CoreInput::Propose(vec![Proposal { id, data }]));
+            process.input(CoreInput::Propose(vec![Proposal { id, data }]));
         }
     }
 

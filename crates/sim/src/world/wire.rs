@@ -76,7 +76,9 @@ pub(super) fn proposal_payload(
             revision: *revision,
             physical,
         }),
-        ClientRequest::Range { .. } | ClientRequest::KeepAlive { .. } => {
+        ClientRequest::Range { .. }
+        | ClientRequest::KeepAlive { .. }
+        | ClientRequest::TimeToLive { .. } => {
             panic!("reads and keep-alives must not be proposed to the raft log")
         }
     })
@@ -260,6 +262,7 @@ fn decode_response(
         ClientRequest::Revoke { .. } => done(LeaseRevokeResponse::decode(bytes)?.header, 0, 0),
         ClientRequest::Compact { .. } => done(CompactionResponse::decode(bytes)?.header, 0, 0),
         ClientRequest::KeepAlive { .. } => ClientResponse::KeptAlive { ttl_seconds: 0 },
+        ClientRequest::TimeToLive { .. } => ClientResponse::TimeToLive { ttl_seconds: -1 },
     })
 }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use kvorum_member::cluster::Membership;
 use kvorum_member::divergence::{
-    DigestHistory, DisputeOutcome, DisputedEntry, DivergenceAudit, EntrySpan, VoteResult,
+    DigestHistory, DisputeOutcome, DisputedEntry, DivergenceAudit, EntrySpan, HANDOVER_TIMEOUT,
+    VoteResult, successors,
 };
 use kvorum_proto::ids::MemberId;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -20,9 +21,6 @@ use crate::peer::digests::fetch_digest;
 use crate::{MemberHandle, MonotonicClock};
 
 const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How long a diverged leader waits for one peer to take over leadership before it tries the next.
-const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Compares digests with the peers until the member stops. If the member has diverged, stops it for a repair, or else
 /// takes it out of service.
@@ -186,27 +184,18 @@ impl DigestAuditor {
     }
 }
 
-/// Stops a diverged member from serving clients and from leading, since a leader could spread its state
-/// through snapshots. The alarm is raised once per start, so an operator can disarm it to let the healthy majority
-/// write again.
+/// Stops a diverged member from serving clients and from leading. The alarm is raised once per start, so an operator
+/// can disarm it to let the healthy majority write again.
 async fn quarantine_diverged_member(member: &MemberHandle) {
     let local = member.identity().member;
     let mut is_raised = false;
     while !member.is_stopping() {
         is_raised = is_raised || alarm::raise_corrupt_alarm(member, local).await;
         let cluster = member.read_view().cluster;
-        let voters: Vec<_> = cluster
-            .membership
-            .voters()
-            .map(|voter| voter.id())
-            .collect();
-        // Starting the search for a successor after this member keeps two diverged members from passing the
-        // leadership back and forth.
-        let (before, after) = voters.split_at(voters.partition_point(|id| *id <= local));
-        for &successor in after.iter().chain(before) {
-            if successor != local && member.is_leader() {
+        for successor in successors(&cluster.membership, local) {
+            if member.is_leader() {
                 let _ = timeout(
-                    LEADER_TRANSFER_TIMEOUT,
+                    HANDOVER_TIMEOUT,
                     leader_transfer::transfer_leadership(member, successor),
                 )
                 .await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_member::admission::{Contact, JoinAnswer, JoinRequest, LeaderDecision, LeaderView};
+use kvorum_member::admission::{JoinAnswer, JoinRequest, LeaderDecision, LeaderView};
 use kvorum_member::cluster::MembershipChange;
 use kvorum_member::consensus::Proposal;
 use kvorum_member::core::CoreInput;
@@ -17,33 +17,14 @@ use crate::world::process::SimProposalWaiter;
 use crate::world::{SimEvent, Simulation, wire};
 
 impl Simulation {
-    /// Updates the newest membership and the leaders' links.
+    /// Updates the newest membership.
     pub(super) fn observe_members(&mut self) {
-        for (from, node) in self.nodes.iter().enumerate() {
-            let Some(process) = &node.process else {
-                continue;
-            };
+        for process in self.nodes.iter().filter_map(|it| it.process.as_ref()) {
             if process.view.applied > self.joins.known.0 {
                 self.joins.known = (
                     process.view.applied,
                     process.view.cluster.membership.clone(),
                 );
-            }
-            if !process.core.status().leadership.settled {
-                continue;
-            }
-            for (to, peer) in self.nodes.iter().enumerate() {
-                let is_up = peer.process.is_some()
-                    && !self.is_link_cut(from, to)
-                    && !self.is_link_cut(to, from);
-                let contact = self
-                    .joins
-                    .contacts
-                    .entry((process.boot, peer.id))
-                    .or_insert((is_up, self.now));
-                if contact.0 != is_up {
-                    *contact = (is_up, self.now);
-                }
             }
         }
     }
@@ -66,15 +47,6 @@ impl Simulation {
         };
         let process = self.nodes[leader].process.as_ref().expect("a leader runs");
         let boot = process.boot;
-        let contacts = self
-            .joins
-            .contacts
-            .iter()
-            .filter(|((from, _), _)| *from == boot);
-        let contacts = contacts.map(|((_, id), (is_up, since))| match is_up {
-            true => (*id, Contact::Connected(self.now.since(*since))),
-            false => (*id, Contact::Silent(self.now.since(*since))),
-        });
         let view = LeaderView {
             policy: &self.joins.policy,
             cluster: ClusterId(CLUSTER),
@@ -83,7 +55,7 @@ impl Simulation {
             membership: &process.view.cluster.membership,
             progress: &process.core.replication_progress(),
             replicas: &process.core.known_replicas(),
-            contacts: contacts.collect(),
+            contacts: process.upkeep.contacts(self.now),
             callback_error: host.is_impostor.then(|| "another machine".to_owned()),
         };
         match view.decide(request) {
@@ -187,9 +159,7 @@ impl Simulation {
             process
                 .proposed
                 .insert(id, SimProposalWaiter::Administrator);
-            process
-                .core
-                .input(CoreInput::Propose(vec![Proposal { id, data }]));
+            process.input(CoreInput::Propose(vec![Proposal { id, data }]));
         }
     }
 }

@@ -8,16 +8,16 @@
 mod leader;
 mod losses;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use kvorum_member::admission::{
     AdmissionFiles, AdmissionPolicy, AdmissionStage, Applicant, ApplicantAction, JoinAnswer,
-    JoinFlags, JoinRequest, JoinStep, OldData, SETTLE_TIME,
+    JoinFlags, JoinRequest, JoinStep, OldData,
 };
 use kvorum_member::cluster::{ClusterMember, Membership, MembershipChange};
 use kvorum_member::history::HistoryStamp;
+use kvorum_member::reconfiguration::SETTLE_TIME;
 use kvorum_proto::ids::{LogIndex, MemberId, Moment};
 
 use super::node::NodeIndex;
@@ -35,14 +35,12 @@ const CLUSTER: u64 = 0xc1;
 
 pub(super) struct JoinState {
     random: SimRng,
-    is_active: bool,
+    pub(super) is_active: bool,
     policy: AdmissionPolicy,
     hosts: Vec<Host>,
     next_id: u64,
     /// The newest membership that any member has applied, and that member's applied index.
     known: (LogIndex, Membership),
-    /// Whether a leader's process reaches a peer, and since when.
-    contacts: BTreeMap<(u64, MemberId), (bool, Moment)>,
     /// Changes that a process has decided on, and proposes at this time.
     decided: Vec<(Moment, u64, MembershipChange)>,
 }
@@ -89,7 +87,6 @@ impl JoinState {
             hosts: Vec::new(),
             next_id: FIRST_ID,
             known: Default::default(),
-            contacts: BTreeMap::new(),
             decided: Vec::new(),
         }
     }

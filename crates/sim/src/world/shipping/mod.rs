@@ -225,7 +225,7 @@ impl Simulation {
                 backups.next_token += 1;
                 let token = ReadToken(backups.next_token);
                 member.read = Some((token, now + READ_TIMEOUT));
-                return process.core.input(CoreInput::Read(token));
+                return process.input(CoreInput::Read(token));
             }
             Action::Save(bookmark) => {
                 backups.bookmarks.insert(id, bookmark);

@@ -1,0 +1,71 @@
+//! Decides when a learner has caught up.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kvorum_proto::ids::{LogIndex, MemberId};
+
+use crate::consensus::PeerProgress;
+use crate::request_error::RequestError;
+
+/// For an operator, a learner is in sync once its match index reaches this percentage of the leader's.
+/// Source: etcd v3.7.1 `server/etcdserver/server.go`, `readyPercentThreshold`.
+const READY_PERCENT: u128 = 90;
+/// The limit without an operator. A tenth of a long log would stall the cluster.
+const ENTRIES_BEHIND_MAX: u64 = 1000;
+
+/// Picks learners for `--kvorum-promote-learners`: those that have caught up on two checks in a row, except read replicas.
+#[derive(Debug, Default)]
+pub struct AutoPromotion {
+    ready: BTreeSet<MemberId>,
+}
+
+impl AutoPromotion {
+    /// The time between two checks.
+    pub const INTERVAL: Duration = Duration::from_secs(1);
+
+    /// Returns the learners to promote, if [`may_promote`](super::ChangeRules::may_promote) agrees. `progress` is empty
+    /// unless `local` leads.
+    pub fn check(
+        &mut self,
+        local: MemberId,
+        progress: &[PeerProgress],
+        replicas: &BTreeSet<MemberId>,
+    ) -> BTreeSet<MemberId> {
+        let ready = &caught_up_learners(progress, local) - replicas;
+        &std::mem::replace(&mut self.ready, ready) & &self.ready
+    }
+}
+
+pub(super) fn check_learner_in_sync(
+    progress: &[PeerProgress],
+    leader: MemberId,
+    learner: MemberId,
+) -> Result<(), RequestError> {
+    let matched = |id: MemberId| {
+        let found = progress.iter().find(|peer| peer.member == id);
+        found.map(|peer| u128::from(peer.matched.0))
+    };
+    let learner_index = matched(learner).ok_or(RequestError::MemberNotFound)?;
+    let leader_index = matched(leader).unwrap_or_default();
+    if learner_index * 100 < leader_index * READY_PERCENT {
+        return Err(RequestError::LearnerNotReady);
+    }
+    Ok(())
+}
+
+/// The learners that are active and close enough to the end of the log to be promoted automatically.
+pub(super) fn caught_up_learners(
+    progress: &[PeerProgress],
+    leader: MemberId,
+) -> BTreeSet<MemberId> {
+    let end = progress.iter().find(|peer| peer.member == leader);
+    let end = end.map_or(LogIndex(0), |leader| leader.matched);
+    let learners = progress
+        .iter()
+        .filter(|peer| peer.is_learner && peer.is_active && peer.matched > LogIndex(0));
+    learners
+        .filter(|learner| end.0.saturating_sub(learner.matched.0) <= ENTRIES_BEHIND_MAX)
+        .map(|learner| learner.member)
+        .collect()
+}

@@ -1,0 +1,134 @@
+//! What the server's background tasks do, once per tick. The decisions are those of `kvorum_member`.
+
+use std::collections::BTreeMap;
+
+use kvorum_member::core::CoreInput;
+use kvorum_member::divergence::{HANDOVER_TIMEOUT, successors};
+use kvorum_member::reconfiguration::{AutoPromotion, Contact};
+use kvorum_proto::ids::{MemberId, Moment};
+
+use super::Simulation;
+use super::node::NodeIndex;
+
+/// On average, the disk monitor or the scrubber has news once in this many ticks.
+const DISK_NEWS_ONE_IN: u64 = 400;
+
+/// The state of one process's background tasks.
+#[derive(Default)]
+pub(super) struct Upkeep {
+    /// Whether the link to each peer is up, and since when.
+    links: BTreeMap<MemberId, (bool, Moment)>,
+    promotion: AutoPromotion,
+    promotes_at: Moment,
+    pub(super) has_diverged: bool,
+    /// The successors that a diverged leader has yet to ask, last first.
+    successors: Vec<MemberId>,
+    hands_over_at: Moment,
+}
+
+impl Upkeep {
+    pub(super) fn contacts(&self, now: Moment) -> BTreeMap<MemberId, Contact> {
+        let contact = |(id, &(is_up, since)): (&MemberId, &(bool, Moment))| match is_up {
+            true => (*id, Contact::Connected(now.since(since))),
+            false => (*id, Contact::Silent(now.since(since))),
+        };
+        self.links.iter().map(contact).collect()
+    }
+}
+
+impl Simulation {
+    pub(super) fn run_upkeep(&mut self, node_index: NodeIndex, boot: u64) {
+        if self.config.has_operator || self.joins.is_active {
+            self.observe_links(node_index);
+        }
+        if self.is_recovering || !self.config.has_random_faults {
+            return;
+        }
+        self.hand_over_if_diverged(node_index);
+        if self.config.promotes_learners {
+            self.promote_caught_up_learners(node_index);
+        }
+        if self.upkeep_rng.chance(1, DISK_NEWS_ONE_IN) {
+            let input = match self.upkeep_rng.below(4) {
+                0 => CoreInput::Checkpoint,
+                news => CoreInput::LowDiskSpace(news == 1),
+            };
+            self.send_to_core(boot, input);
+        }
+    }
+
+    fn observe_links(&mut self, from: NodeIndex) {
+        let Some(process) = &mut self.nodes[from].process else {
+            return;
+        };
+        let mut links = std::mem::take(&mut process.upkeep.links);
+        let routes = &self.nodes[from]
+            .process
+            .as_ref()
+            .expect("checked above")
+            .routes;
+        links.retain(|peer, _| routes.route(*peer).is_some());
+        for (peer, _) in routes.iter() {
+            let is_up = self
+                .running_member(peer)
+                .is_some_and(|to| self.is_connected(from, to));
+            let link = links.entry(peer).or_insert((is_up, self.now));
+            if link.0 != is_up {
+                *link = (is_up, self.now);
+            }
+        }
+        self.nodes[from]
+            .process
+            .as_mut()
+            .expect("checked above")
+            .upkeep
+            .links = links;
+    }
+
+    fn hand_over_if_diverged(&mut self, node_index: NodeIndex) {
+        let (is_leader, node) = (self.is_leader(node_index), &mut self.nodes[node_index]);
+        let Some(process) = &mut node.process else {
+            return;
+        };
+        let upkeep = &mut process.upkeep;
+        if !upkeep.has_diverged || !is_leader {
+            return upkeep.successors.clear();
+        }
+        if self.now < upkeep.hands_over_at {
+            return;
+        }
+        if upkeep.successors.is_empty() {
+            upkeep.successors = successors(&process.view.cluster.membership, node.id);
+            upkeep.successors.reverse();
+        }
+        if let Some(to) = upkeep.successors.pop() {
+            upkeep.hands_over_at = self.now + HANDOVER_TIMEOUT;
+            process.input(CoreInput::TransferLeader(to));
+            self.count_event("handovers by diverged leaders");
+        }
+    }
+
+    fn promote_caught_up_learners(&mut self, node_index: NodeIndex) {
+        let node = &mut self.nodes[node_index];
+        let Some(process) = node
+            .process
+            .as_mut()
+            .filter(|it| it.upkeep.promotes_at <= self.now)
+        else {
+            return;
+        };
+        process.upkeep.promotes_at = self.now + AutoPromotion::INTERVAL;
+        let (progress, replicas) = (
+            process.core.replication_progress(),
+            process.core.known_replicas(),
+        );
+        for learner in process
+            .upkeep
+            .promotion
+            .check(node.id, &progress, &replicas)
+        {
+            self.count_event("learners due for automatic promotion");
+            self.try_promote(node_index, learner);
+        }
+    }
+}
