@@ -37,6 +37,11 @@ impl Simulation {
             self.await_catch_up(follower)?;
             follower
         };
+        // A member that is down cannot publish its name, and the next addition waits for all names.
+        self.await_condition(KEEPS_WORKING, |world| {
+            let has_started = |it: Membership| it.members().all(ClusterMember::is_started);
+            world.newest_membership().is_some_and(has_started)
+        })?;
         self.log_and_count_fault(absent, "misses a membership change", "members absent");
         self.take_down(absent);
         let newcomer = self.add_and_await_member(false)?;
