@@ -22,6 +22,12 @@ pub fn format_os_error(error: &std::io::Error) -> String {
     first.into_iter().flatten().chain(letters).collect()
 }
 
+/// Whether a character beyond ASCII makes a terminal act, breaks a line or reverses the text around it.
+#[must_use]
+pub fn is_deceptive(letter: char) -> bool {
+    matches!(letter, '\u{80}'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 #[cfg(test)]
 mod tests {
     #[test]
@@ -34,10 +40,4 @@ mod tests {
             assert_eq!(super::format_os_error(&error), text);
         }
     }
-}
-
-/// Whether a character beyond ASCII makes a terminal act, breaks a line or reverses the text around it.
-#[must_use]
-pub fn is_deceptive(letter: char) -> bool {
-    matches!(letter, '\u{80}'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -68,10 +68,10 @@ pub(crate) fn adopt_packaged_settings(
         }
     }
     if found.is_empty() {
-        println!("No settings were given or found, so this examines the defaults.");
+        say("No settings were given or found, so this examines the defaults.");
         return None;
     }
-    println!("Settings from {}.", found.join(" and "));
+    say(&format!("Settings from {}.", found.join(" and ")));
     // With a configuration file, the variables count for nothing.
     if !settings.contains_key(&OsString::from("ETCD_CONFIG_FILE")) {
         let data = Path::new(&settings[&OsString::from(DATA_DIR.0)]);
@@ -80,16 +80,16 @@ pub(crate) fn adopt_packaged_settings(
         } else {
             ", which has no member's data"
         };
-        println!("The data directory is {}{state}.", data.display());
+        say(&format!("The data directory is {}{state}.", data.display()));
     }
     if rustix::process::geteuid().is_root() && words[0].starts_with("kvorum-check") {
-        println!("Root may read any file. To check permissions too, use `sudo -u kvorum`.");
+        say("Root may read any file. To check permissions too, use `sudo -u kvorum`.");
     }
     if !words[0].starts_with("kvorum-check") {
-        println!(
+        say(&format!(
             "The service takes a token as ETCD_KVORUM_RECOVER=TOKEN in {}.",
             found[found.len() - 1]
-        );
+        ));
     }
     // A token of an earlier recovery would conflict with the flag.
     settings.remove(&OsString::from("ETCD_KVORUM_RECOVER"));
@@ -99,6 +99,11 @@ pub(crate) fn adopt_packaged_settings(
         .envs(settings)
         .exec();
     Some(fail("cannot run with these settings", &error))
+}
+
+/// A reader that has closed the output does not change the result.
+fn say(line: &str) {
+    let _ = writeln!(io::stdout(), "{line}");
 }
 
 fn fail(what: &str, error: &io::Error) -> ExitCode {

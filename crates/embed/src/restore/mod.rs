@@ -262,7 +262,7 @@ impl Restore {
                 warn!(
                     error = format!("{error:#}"),
                     "restoring without --kvorum-backup-url"
-                )
+                );
             })
             .ok()
     }

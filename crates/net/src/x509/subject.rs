@@ -36,9 +36,9 @@ impl Name {
             })?;
             if *kind == OID_X509_COMMON_NAME {
                 decoded.common_name = text;
-            } else if *kind == OID_X509_ORGANIZATION_NAME {
-                decoded.organization = text;
-            } else if *kind == OID_X509_ORGANIZATIONAL_UNIT && decoded.organization.is_empty() {
+            } else if *kind == OID_X509_ORGANIZATION_NAME
+                || (*kind == OID_X509_ORGANIZATIONAL_UNIT && decoded.organization.is_empty())
+            {
                 decoded.organization = text;
             }
         }

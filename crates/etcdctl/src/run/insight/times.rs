@@ -26,7 +26,7 @@ pub(crate) async fn revision_at(
         match async { search(&client?, time.timestamp()).await }.await {
             Ok(Some(revision)) => return Ok(revision),
             Err(error) if !is_unimplemented(&error) && !is_denied(&error) => {
-                _ = failure.get_or_insert(from_client_error(error))
+                _ = failure.get_or_insert(from_client_error(error));
             }
             Ok(None) | Err(_) => failure = Some(CommandError::error(UNKNOWN)),
         }

@@ -160,7 +160,7 @@ pub(crate) async fn undo(mut line: ParsedArgs) -> Result<(), CommandError> {
     }
     match (arguments.changes, &arguments.past) {
         (Changes::After(Moment::Revision(to)), Past::OwnCluster) => {
-            printer.kept_revision = Some(to)
+            printer.kept_revision = Some(to);
         }
         (Changes::After(_), _) => printer.found_revision = Some(old.revision()),
         (Changes::Of(_), _) => {}

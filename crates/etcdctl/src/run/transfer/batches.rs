@@ -44,7 +44,7 @@ impl BatchWriter {
         let key_bytes = 2 * (key.len() + self.keys.iter().map(bytes::Bytes::len).sum::<usize>());
         match self.sizes.last_mut() {
             Some(size) if has_place && *size + encoded.len() + key_bytes <= BATCH_BYTES_MAX => {
-                *size += encoded.len()
+                *size += encoded.len();
             }
             _ => {
                 self.sizes.push(encoded.len());

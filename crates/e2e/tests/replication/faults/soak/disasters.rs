@@ -242,7 +242,7 @@ pub(super) fn restore(site: &mut Site, rng: &mut TestRng) {
             site.settle();
             site.services.iter_mut().for_each(|it| {
                 it.settings
-                    .retain(|name, _| !name.starts_with("kvorum-restore"))
+                    .retain(|name, _| !name.starts_with("kvorum-restore"));
             });
         }));
     }

@@ -33,7 +33,7 @@ pub(super) fn run(site: &mut Site, steps: &[Step]) {
         start_ledger(site);
     }
     let check_service = |site: &mut Site| {
-        checks::check_service(site, recording.as_ref().and_then(|it| it.workload.as_ref()))
+        checks::check_service(site, recording.as_ref().and_then(|it| it.workload.as_ref()));
     };
     check_service(site);
     for step in steps {
@@ -143,7 +143,9 @@ impl Recording {
 
 impl Drop for Recording {
     fn drop(&mut self) {
-        self.workload.take().map(RecordingWorkload::abandon);
+        if let Some(workload) = self.workload.take() {
+            workload.abandon();
+        }
     }
 }
 
