@@ -2,11 +2,8 @@
 //!
 //! Keys are case-insensitive flag names, except that TLS, socket and discovery options are nested (see the
 //! flag table). URL lists are comma-separated strings, other lists are sequences, and durations are integer
-//! nanoseconds. Old names of settings are keys too.
-//!
-//! etcd ignores unknown keys. We reject them, because a typo such as `data_dir` would start the member with
-//! an empty store. The exceptions are settings of older releases, keys that start with `x-`, and values
-//! referenced by a YAML alias.
+//! nanoseconds, though our own may be written as in their flags. Old names of settings are keys too; for other
+//! keys, see `unknown_keys`.
 //!
 //! Source: v3.7.1 `server/embed/config.go` (`configFromFile`, `configJSON`, `securityConfig`).
 
@@ -14,14 +11,14 @@ use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::rc::Rc;
 
-use super::flags::{self, ServerFlag};
+use super::flags;
 use super::names::{self, SettingName};
 use super::problem::Problem;
 use super::settings::Config;
+use super::unknown_keys::UnknownKey;
 use super::url::Url;
 use super::value::FlagValueType;
 use super::yaml::{self, ScalarValue, YamlError, YamlMapEntry, YamlNode};
-use super::{retired, spelling};
 use kvorum_go::GoDuration;
 use kvorum_logging::LogLine;
 
@@ -84,6 +81,8 @@ pub(super) struct ParsedConfigFile {
     pub(super) invalid: BTreeSet<&'static str>,
     /// Unknown keys and invalid values.
     pub(super) errors: Vec<ConfigFileError>,
+    /// These are judged last, when all settings are known.
+    unknown: Vec<UnknownKey>,
 }
 
 /// Reads the file into `config`. Fails only if the file as a whole is unusable.
@@ -119,6 +118,12 @@ pub(super) fn apply_config_text(
             return Err(ConfigFileError::NotAMap { hint });
         }
     }
+    for key in std::mem::take(&mut settings.unknown) {
+        match key.judge(config) {
+            Ok(warning) => settings.lines.extend(warning),
+            Err(error) => settings.errors.push(error),
+        }
+    }
     Ok(settings)
 }
 
@@ -136,7 +141,13 @@ impl ParsedConfigFile {
             let result = if let Some(flag) = find_setting(key) {
                 self.set_flag(&flag, &entry.value, config)
             } else if !flags::all().any(|flag| flag.file_key.starts_with(&inner)) {
-                self.ignore_or_reject_unknown_key(section, entry)
+                self.unknown.push(UnknownKey {
+                    section: section.to_owned(),
+                    key: entry.key.clone(),
+                    line: entry.line,
+                    value: Rc::clone(&entry.value),
+                });
+                Ok(())
             } else if let YamlNode::Map(entries) = &*entry.value {
                 self.apply_section(&inner, entries, config);
                 Ok(())
@@ -165,40 +176,9 @@ impl ParsedConfigFile {
             .push(names::invalid_old_value_warning(error.to_string()));
         Ok(())
     }
-
-    fn ignore_or_reject_unknown_key(
-        &mut self,
-        section: &str,
-        entry: &YamlMapEntry,
-    ) -> Result<(), ConfigFileError> {
-        let name = entry.key.to_lowercase();
-        let value = entry.value.scalar_text().unwrap_or("");
-        let hint = if retired::FLAGS.contains(&&*name) {
-            let Some(reason) = retired::rejection_reason(&name, value) else {
-                let line = LogLine::warn("ignoring a setting that was removed from etcd");
-                self.lines.push(line.field("key", entry.key.clone()));
-                return Ok(());
-            };
-            format!(": {reason}")
-        } else if retired::WITHOUT_EFFECT.contains(&&*format!("{section}{name}")) {
-            let line = LogLine::warn("configuration file setting is accepted but has no effect");
-            self.lines.push(line.field("key", entry.key.clone()));
-            return Ok(());
-        } else if name.starts_with("x-") || entry.value.is_referenced_by_alias() {
-            return Ok(());
-        } else {
-            suggest_key_for_misspelling(section, &name)
-                .map_or_else(String::new, |key| format!("; did you mean {key:?}?"))
-        };
-        Err(ConfigFileError::UnknownKey {
-            key: format!("{section}{}", entry.key),
-            line: entry.line,
-            hint,
-        })
-    }
 }
 
-fn find_setting(key: &str) -> Option<SettingName> {
+pub(super) fn find_setting(key: &str) -> Option<SettingName> {
     names::all().find(|flag| !key.is_empty() && flag.file_key == key)
 }
 
@@ -213,35 +193,7 @@ fn key_for_go_field_name(key: &str) -> Option<&'static str> {
     }
 }
 
-fn suggest_key_for_misspelling(section: &str, name: &str) -> Option<&'static str> {
-    let flags = || flags::all().filter(|flag| !flag.file_key.is_empty());
-    let last = |key: &'static str| key.rsplit('.').next().unwrap_or(key);
-    let find_key = |is_match: &dyn Fn(&ServerFlag) -> bool| {
-        let flag = flags().find(|flag| is_match(flag))?;
-        Some(flag.file_key)
-    };
-    // The flag `--peer-crl-file` may have been written under that name or as `crl-file` in the peer section.
-    let side = section.split('-').next().unwrap_or("");
-    let with_side = format!("{side}-{name}");
-    let by_name =
-        |name: &str| find_key(&|flag| spelling::eq_ignoring_case_and_separators(flag.name, name));
-    let whole = format!("{section}{name}");
-    find_key(&|flag| spelling::eq_ignoring_case_and_separators(flag.file_key, &whole))
-        .or_else(|| by_name(&with_side))
-        .or_else(|| by_name(name))
-        .or_else(|| {
-            let here = flags().filter_map(|flag| flag.file_key.strip_prefix(section));
-            let near =
-                spelling::closest_name(name, here.map(|key| key.split('.').next().unwrap_or(key)))?;
-            let whole = format!("{section}{near}");
-            find_key(&|flag| flag.file_key.starts_with(&whole)).map(|key| &key[..whole.len()])
-        })
-        .or_else(|| {
-            find_key(&|flag| spelling::eq_ignoring_case_and_separators(last(flag.file_key), name))
-        })
-}
-
-fn set_flag_from_yaml(
+pub(super) fn set_flag_from_yaml(
     flag: &SettingName,
     node: &Rc<YamlNode>,
     config: &mut Config,

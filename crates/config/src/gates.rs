@@ -155,7 +155,7 @@ impl GateEffect {
 }
 
 /// The state of all feature gates.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct FeatureGates {
     /// Feature gates and gate groups that were set explicitly.
     explicit: BTreeMap<&'static str, bool>,

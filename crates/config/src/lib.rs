@@ -43,6 +43,7 @@ mod sources;
 mod spelling;
 mod startup;
 mod suites;
+mod unknown_keys;
 mod url;
 mod validate;
 mod value;

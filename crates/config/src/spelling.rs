@@ -42,7 +42,7 @@ pub(super) fn is_within_typos(one: &str, other: &str, count: usize) -> bool {
     .is_some()
 }
 
-fn lowercase_alphanumerics(name: &str) -> String {
+pub(super) fn lowercase_alphanumerics(name: &str) -> String {
     name.chars()
         .filter(|letter| letter.is_alphanumeric())
         .flat_map(char::to_lowercase)

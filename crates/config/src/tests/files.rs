@@ -138,8 +138,64 @@ fn unknown_keys_are_rejected_with_a_suggestion() {
         "peer-transport-security.crl-file",
         "; did you mean \"peer-crl-file\"?",
     );
-    check("something: else", 1, "something", "");
+    check(
+        "ETCD_DATA_DIR: a",
+        1,
+        "ETCD_DATA_DIR",
+        "; did you mean \"data-dir\"?",
+    );
+    check("etcd: {data-dir: a}", 1, "etcd", "");
+    check("require-tls: true", 1, "require-tls", "");
+    check("insecure-port: false", 1, "insecure-port", "");
+    check("kvorum-something: 1", 1, "kvorum-something", "");
+    check(
+        "peer-transport-security: {peer-client-cert-auth: true}",
+        1,
+        "peer-transport-security.peer-client-cert-auth",
+        "; did you mean \"peer-transport-security.client-cert-auth\"?",
+    );
+    check(
+        "client-transport-security: {trusted-ca-file: ca, client_cert_auth: true}",
+        1,
+        "client-transport-security.client_cert_auth",
+        "; did you mean \"client-transport-security.client-cert-auth\"?",
+    );
     check("config-file: other.yaml", 1, "config-file", "");
+}
+
+#[test]
+fn unknown_key_that_changes_nothing_gets_a_warning() {
+    for (text, key) in [
+        ("something: else", "something"),
+        ("owner: {team: storage}", "owner"),
+        ("require-tls: false", "require-tls"),
+        ("data_dir: /a\ndata-dir: /a", "data_dir"),
+        ("heartbeat_interval: 100", "heartbeat_interval"),
+        ("peer-client-cert-auth: false", "peer-client-cert-auth"),
+        (
+            "peer-transport-security: {peer-client-cert-auth: true, trusted-ca-file: ca}",
+            "peer-transport-security.peer-client-cert-auth",
+        ),
+        (
+            "client-transport-security: {ca-file: ca, trusted-ca-file: ca}",
+            "ca-file",
+        ),
+    ] {
+        let parsed = parse_file(text).unwrap_or_else(|exit| panic!("{text}: {exit:?}"));
+        let keys = parsed
+            .notices
+            .iter()
+            .filter_map(|line| line.field_value("key")?.as_str());
+        assert_eq!(keys.collect::<Vec<_>>(), [key], "{text}");
+    }
+}
+
+#[test]
+fn own_durations_are_written_with_units_or_in_nanoseconds() {
+    for value in ["72h", "'72h'", "259200000000000"] {
+        let config = parse_valid_file(format!("kvorum-backup-keep: {value}"));
+        assert_eq!(config.kvorum_backup_keep.to_string(), "72h0m0s");
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@ The flags of the server, `etcd`. For the tools and proxies, see `--help` or thei
 - Each flag has a **variable**: `--data-dir` is `ETCD_DATA_DIR`. Setting both is an error.
 - With `--config-file`, all other flags and variables are ignored. A flag's **key** in that YAML file is its name, unless the table gives
   another; `a.b` means `b` nested under `a`.
-- **Durations** are written like `500ms` or `1h30m`, but in the file as integer nanoseconds.
+- **Durations** are written like `500ms` or `1h30m`, but in the file as integer nanoseconds. `kvorum-*` keys take both.
 ";
 
 #[test]

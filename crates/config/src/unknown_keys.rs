@@ -1,0 +1,181 @@
+//! Decides what becomes of a key in the configuration file that is no setting.
+//!
+//! etcd ignores such keys, so they survive in files that work. A key gets a warning if the member runs the same
+//! with and without what it asks for. It stops the start otherwise: with `data_dir`, the member would start on an
+//! empty store, and with `client_cert_auth` it would let everyone in.
+
+use std::rc::Rc;
+
+use kvorum_logging::LogLine;
+
+use super::file::{ConfigFileError, find_setting, set_flag_from_yaml};
+use super::flags::{self, ServerFlag};
+use super::names::SettingName;
+use super::settings::Config;
+use super::yaml::{ScalarValue, YamlNode};
+use super::{retired, spelling};
+
+/// A key with one of these in its name may be meant to keep someone out.
+const SECURITY_WORDS: [&str; 16] = [
+    "allow",
+    "auth",
+    "cafile",
+    "cert",
+    "cipher",
+    "cors",
+    "crl",
+    "encrypt",
+    "keyfile",
+    "password",
+    "secur",
+    "ssl",
+    "tls",
+    "trust",
+    "verif",
+    "whitelist",
+];
+
+#[derive(Debug)]
+pub(super) struct UnknownKey {
+    /// Empty, or the enclosing keys with a dot after each.
+    pub(super) section: String,
+    pub(super) key: String,
+    pub(super) line: usize,
+    pub(super) value: Rc<YamlNode>,
+}
+
+impl UnknownKey {
+    /// Returns the warning, if the key deserves one. `config` has all known keys of the file.
+    pub(super) fn judge(&self, config: &Config) -> Result<Option<LogLine>, ConfigFileError> {
+        let (section, name) = (&self.section, self.key.to_lowercase());
+        let warning = |text| Ok(Some(LogLine::warn(text).field("key", self.key.clone())));
+        if retired::FLAGS.contains(&&*name) {
+            let value = self.value.scalar_text().unwrap_or("");
+            return match retired::rejection_reason(&name, value) {
+                Some(reason) if !self.has_trusted_ca(config) => {
+                    Err(self.error(format!(": {reason}")))
+                }
+                _ => warning("ignoring a setting that was removed from etcd"),
+            };
+        }
+        if retired::WITHOUT_EFFECT.contains(&&*format!("{section}{name}")) {
+            return warning("configuration file setting is accepted but has no effect");
+        }
+        if name.starts_with("x-") || self.value.is_referenced_by_alias() {
+            return Ok(None);
+        }
+        let meant = suggest_key(section, &name);
+        let is_harmless = match meant {
+            Some(key) => find_setting(key).is_some_and(|it| self.changes_nothing(&it, config)),
+            None => !may_matter(&format!("{section}{name}"), &self.value),
+        };
+        if !is_harmless {
+            let hint = meant.map(|key| format!("; did you mean {key:?}?"));
+            return Err(self.error(hint.unwrap_or_default()));
+        }
+        let line = LogLine::warn("ignoring an unknown key in the configuration file, as etcd does")
+            .field("key", format!("{section}{}", self.key))
+            .display_field("line", self.line);
+        Ok(Some(match meant {
+            Some(key) => line.field("similar-key", key),
+            None => line,
+        }))
+    }
+
+    fn error(&self, hint: String) -> ConfigFileError {
+        ConfigFileError::UnknownKey {
+            key: format!("{}{}", self.section, self.key),
+            line: self.line,
+            hint,
+        }
+    }
+
+    /// Whether the port that this key is about demands certificates already.
+    fn has_trusted_ca(&self, config: &Config) -> bool {
+        let is_peer = [&self.section, &self.key.to_lowercase()]
+            .iter()
+            .any(|it| it.starts_with("peer-"));
+        let tls = if is_peer {
+            &config.peer_tls
+        } else {
+            &config.client_tls
+        };
+        !tls.trusted_ca_file.is_empty()
+    }
+
+    fn changes_nothing(&self, meant: &SettingName, config: &Config) -> bool {
+        let (mut before, mut after) = (config.clone(), config.clone());
+        if set_flag_from_yaml(meant, &self.value, &mut after).is_err() {
+            return false;
+        }
+        // With a CA, the peer port demands certificates either way. On the client port, the setting also lets
+        // certificates name users.
+        for tls in [&mut before.peer_tls, &mut after.peer_tls] {
+            tls.client_cert_auth |= !tls.trusted_ca_file.is_empty();
+        }
+        before == after
+    }
+}
+
+/// For a key that resembles no setting: whether it is about security or about Kvorum, or has settings below it.
+fn may_matter(key: &str, value: &YamlNode) -> bool {
+    if let YamlNode::Map(entries) = value {
+        // One level is enough for a wrapper such as `etcd:`, and aliases could make a full walk very long.
+        let is_setting = |key: &str| suggest_key("", key).is_some() || is_sensitive(key);
+        let may_hold_settings = |node: &YamlNode| matches!(node, YamlNode::Map(_));
+        if entries
+            .iter()
+            .any(|it| is_setting(&it.key.to_lowercase()) || may_hold_settings(&it.value))
+        {
+            return true;
+        }
+    }
+    let is_off = value.scalar_text() == Some("")
+        || matches!(value, YamlNode::List(items) if items.is_empty())
+        || matches!(
+            value.typed_value_ignoring_quotes(),
+            Some(ScalarValue::Bool(false))
+        );
+    // `insecure: false` tightens security.
+    let is_negated = ["insecure", "skip", "allow", "disable"]
+        .iter()
+        .any(|it| key.contains(it));
+    is_sensitive(key) && (!is_off || is_negated)
+}
+
+fn is_sensitive(key: &str) -> bool {
+    let letters = spelling::lowercase_alphanumerics(key);
+    letters.contains("kvorum")
+        || letters == "configfile"
+        || SECURITY_WORDS.iter().any(|word| letters.contains(word))
+}
+
+fn suggest_key(section: &str, name: &str) -> Option<&'static str> {
+    // A variable's name in place of the key.
+    let name = name.strip_prefix("etcd_").unwrap_or(name);
+    let flags = || flags::all().filter(|flag| !flag.file_key.is_empty());
+    let last = |key: &'static str| key.rsplit('.').next().unwrap_or(key);
+    let find_key = |is_match: &dyn Fn(&ServerFlag) -> bool| {
+        let flag = flags().find(|flag| is_match(flag))?;
+        Some(flag.file_key)
+    };
+    // The flag `--peer-crl-file` may have been written under that name or as `crl-file` in the peer section.
+    let side = section.split('-').next().unwrap_or("");
+    let with_side = format!("{side}-{name}");
+    let by_name =
+        |name: &str| find_key(&|flag| spelling::eq_ignoring_case_and_separators(flag.name, name));
+    let whole = format!("{section}{name}");
+    find_key(&|flag| spelling::eq_ignoring_case_and_separators(flag.file_key, &whole))
+        .or_else(|| by_name(&with_side))
+        .or_else(|| by_name(name))
+        .or_else(|| {
+            let here = flags().filter_map(|flag| flag.file_key.strip_prefix(section));
+            let near =
+                spelling::closest_name(name, here.map(|key| key.split('.').next().unwrap_or(key)))?;
+            let whole = format!("{section}{near}");
+            find_key(&|flag| flag.file_key.starts_with(&whole)).map(|key| &key[..whole.len()])
+        })
+        .or_else(|| {
+            find_key(&|flag| spelling::eq_ignoring_case_and_separators(last(flag.file_key), name))
+        })
+}
