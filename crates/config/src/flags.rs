@@ -532,6 +532,8 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
             "Near the quota, the memory limit or a full disk, compact the oldest history, but none younger than this. 0 disables it."),
         flag("kvorum-quota-file", Path(|c| &mut c.kvorum_quota_file), "", Works,
             "YAML file that limits bytes and keys per prefix, in rows such as '- {prefix: /a/, bytes: 500MiB, keys: 100000}'. It is reloaded when it changes."),
+        flag("kvorum-db-marker", Bool(|c| &mut c.kvorum_db_marker), "false", Works,
+            "Keep a text file at member/snap/db, for start scripts that look for that file. A copy of it is not a backup."),
         flag("kvorum-digest", Bool(|c| &mut c.kvorum_digest), "true", Works,
             "Compare the result of each log entry with the peers, and raise the CORRUPT alarm if it differs."),
         flag("kvorum-dashboard",

@@ -23,7 +23,7 @@ pub const QUOTA_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;
 /// The startup configuration of a member.
 ///
 /// `Config::default()` is all zeros; use [`Config::defaults`] for the flags' defaults.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Config {
     /// Name of the member; must be a key of [`initial_cluster`](Self::initial_cluster).
     pub name: String,
@@ -173,6 +173,8 @@ pub struct Config {
     pub kvorum_compact_when_full: GoDuration,
     /// The file with the limits per prefix; empty for none.
     pub kvorum_quota_file: OsString,
+    /// Keep a text file at `member/snap/db`.
+    pub kvorum_db_marker: bool,
     /// Compare the digests of applied entries with the peers.
     pub kvorum_digest: bool,
     /// Who may open the dashboard: `local`, `on` or `off`.
@@ -253,7 +255,7 @@ pub struct Config {
 }
 
 /// TLS flags for either client or peer connections.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ServerTlsFlags {
     /// Certificate of the listener, a PEM file.
     pub cert_file: OsString,
@@ -290,7 +292,7 @@ impl ServerTlsFlags {
 }
 
 /// How founding members find each other.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct DiscoveryConfig {
     /// URL of the directory at a v2 discovery service.
     pub url: String,
@@ -337,7 +339,7 @@ impl DiscoveryConfig {
 }
 
 /// Distributed tracing settings.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct TracingConfig {
     /// Whether traces are sent at all.
     pub enabled: bool,
@@ -352,7 +354,7 @@ pub struct TracingConfig {
 }
 
 /// Settings of the v2 proxy. A timeout of zero means none.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct V2ProxyConfig {
     /// The value of `--proxy`: `on`, `readonly` or `off` (also `false`, `no` or empty).
     pub mode: String,

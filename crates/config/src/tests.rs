@@ -22,7 +22,7 @@ use tempfile::TempDir;
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 31] = [
+const OWN_FLAGS: [&str; 32] = [
     "kvorum-audit-log",
     "kvorum-audit-exclude",
     "kvorum-backup-url",
@@ -34,6 +34,7 @@ const OWN_FLAGS: [&str; 31] = [
     "kvorum-memory-limit",
     "kvorum-compact-when-full",
     "kvorum-quota-file",
+    "kvorum-db-marker",
     "kvorum-digest",
     "kvorum-dashboard",
     "kvorum-disk-timeout",

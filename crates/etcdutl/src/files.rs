@@ -71,7 +71,9 @@ pub(crate) fn open_locked_database(
 fn database_reader(path: &Path, file: OsFile) -> Result<BoltReader<OsFile>, CommandError> {
     BoltReader::open(file).map_err(|error| match error {
         BoltReadError::NoMeta { .. } => match kvorum_snapshot::check_format(path) {
-            Err(packed @ CheckError::Packed { .. }) => file_error(path, &packed),
+            Err(known @ (CheckError::Packed { .. } | CheckError::Marker)) => {
+                file_error(path, &known)
+            }
             _ => file_error(path, &format_args!("invalid database: {error}")),
         },
         _ => file_error(path, &error),
@@ -85,6 +87,10 @@ pub(crate) fn file_error(path: &Path, error: &dyn Display) -> CommandError {
 pub(crate) fn is_kvorum_data_dir(data_directory: &Path) -> bool {
     let member = data_directory.join("member");
     official::has_own_state(&OsVfs::default(), &member).unwrap_or(false)
+}
+
+pub(crate) fn has_etcd_database(data_directory: &Path) -> bool {
+    official::has_etcd_database(&OsVfs::default(), &data_directory.join("member")).unwrap_or(true)
 }
 
 pub(crate) fn file_size(path: &Path) -> Result<u64, CommandError> {

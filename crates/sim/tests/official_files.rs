@@ -251,7 +251,7 @@ fn start_and_digest(disk: &Disk) -> Result<String, Box<dyn std::error::Error>> {
     let member = member_directory();
     official::clean_up_interrupted_conversion(disk, &member)?;
     let mut opened = wal::open(disk, &member.join("wal"), wal_options())?;
-    if disk.exists(&member.join("snap/db"))? {
+    if official::has_etcd_database(disk, &member)? {
         official::take_over(
             disk,
             &member,
@@ -334,6 +334,28 @@ fn takeover_is_atomic_across_power_loss() {
         },
     );
     assert!(calls > 30, "{calls} disk calls are too few for a takeover");
+}
+
+#[test]
+fn marker_never_replaces_data_across_power_loss() {
+    let (expected, member) = (expected_digest(), member_directory());
+    let start = |disk: &Disk| -> Result<String, Box<dyn std::error::Error>> {
+        let digest = start_and_digest(disk)?;
+        official::set_marker(disk, &member, true)?;
+        Ok(digest)
+    };
+    crash_at_each_call(&disk_with_etcd_directory(), start, |disk, context| {
+        assert_etcd_cannot_start_empty(disk, context);
+        for _ in 0..2 {
+            let found = start(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
+            assert_eq!(found, expected, "{context}");
+        }
+        let names = ["snap/db", GUARD, "official-1/db", "official-2"];
+        let found = names.map(|name| member_has(disk, name));
+        assert_eq!(found, [true, true, true, false], "{context}");
+        let has_database = official::has_etcd_database(disk, &member);
+        assert!(matches!(has_database, Ok(false)), "{context}");
+    });
 }
 
 /// Fails each disk call of `work` in turn, and runs `check` whenever `work` returns an error.

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use kvorum_member::backend::import::{BackendImportError, KeyBucketReader};
+use kvorum_member::official::MARKER_FIRST_LINE;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
 
 /// Database sizes are multiples of this, so a file's length shows whether a checksum is appended.
@@ -48,6 +49,12 @@ pub enum CheckError {
         /// The program that unpacks it.
         program: &'static str,
     },
+    /// The file is what `--kvorum-db-marker` puts in place of a database.
+    #[error(
+        "invalid database: the file is only the marker of --kvorum-db-marker, and holds no data; \
+         take backups with `etcdctl snapshot save`, or with `etcdutl snapshot save --data-dir`"
+    )]
+    Marker,
     /// The content has changed since it was saved.
     #[error("the snapshot is damaged: its sha256 checksum does not match")]
     Mismatch {
@@ -58,7 +65,7 @@ pub enum CheckError {
     },
 }
 
-/// Recognizes the files that backup jobs make of a snapshot.
+/// Recognizes the files that backup jobs make of a snapshot, or take for one.
 ///
 /// # Errors
 /// The file is one of them, or unreadable.
@@ -67,6 +74,9 @@ pub fn check_format(path: &Path) -> Result<(), CheckError> {
     File::open(path)?
         .take(SECTOR_BYTES)
         .read_to_end(&mut head)?;
+    if head.starts_with(MARKER_FIRST_LINE.as_bytes()) {
+        return Err(CheckError::Marker);
+    }
     let has_mark = |offset: usize, mark| head.get(offset..).is_some_and(|it| it.starts_with(mark));
     match ARCHIVES.iter().find(|it| has_mark(it.0, it.1)) {
         Some(&(_, _, format, program)) => Err(CheckError::Packed { format, program }),

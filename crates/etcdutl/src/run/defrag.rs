@@ -35,7 +35,7 @@ pub(super) fn run_defrag(directory: &Path, line: &ParsedArgs) -> Result<(), Comm
 
 fn defragment(directory: &Path, line: &ParsedArgs) -> Result<(), CommandError> {
     let database = etcd_database_path(directory);
-    if !database.exists() && files::is_kvorum_data_dir(directory) {
+    if !files::has_etcd_database(directory) && files::is_kvorum_data_dir(directory) {
         let shown = directory.display().to_string();
         let path = || [("path", LogFieldValue::Text(&shown))];
         let message = "nothing to defragment: Kvorum reclaims space automatically after compaction";

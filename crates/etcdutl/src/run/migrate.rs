@@ -42,7 +42,7 @@ pub(super) fn run_migrate(line: &ParsedArgs) -> Result<(), CommandError> {
     let target = parse_target_version(&line.string_flag("target-version"))?;
     let directory = &line.path_flag("data-dir");
     let database = etcd_database_path(directory);
-    if !database.exists() && files::is_kvorum_data_dir(directory) {
+    if !files::has_etcd_database(directory) && files::is_kvorum_data_dir(directory) {
         return require_newest_target_for_kvorum_dir(directory, target);
     }
     files::require_exists(&database)?;

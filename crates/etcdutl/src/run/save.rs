@@ -16,7 +16,7 @@ use crate::scratch::ScratchDirectory;
 pub(super) fn run_save(output: &Path, line: &ParsedArgs) -> Result<(), CommandError> {
     let data = line.path_flag("data-dir");
     files::require_exists(&data)?;
-    if !files::is_kvorum_data_dir(&data) && files::etcd_database_path(&data).exists() {
+    if !files::is_kvorum_data_dir(&data) && files::has_etcd_database(&data) {
         let problem =
             "etcd wrote this directory; its member/snap/db is a snapshot without a checksum";
         return Err(files::file_error(&data, &problem));

@@ -11,7 +11,7 @@ use super::database::EtcdDatabase;
 use super::directory_history::{committed_membership, read_history};
 use super::v2_data::{self, V2DataPolicy};
 use super::{
-    ConversionError, DATABASE, OFFLINE_IDENTITY, SNAP, STATE, exists, lineage, membership, space,
+    ConversionError, OFFLINE_IDENTITY, SNAP, STATE, has_etcd_database, lineage, membership, space,
 };
 use crate::backend::import::BackendMetadata;
 use crate::checkpoint;
@@ -116,8 +116,8 @@ pub fn examine_start<V: Vfs>(files: &HistoryFiles<V>, v2: V2DataPolicy) -> Start
     let (vfs, member) = (&files.vfs, files.member.as_path());
     let examine = || {
         // A running server writes an entry to the WAL first, so the database has to be read first.
-        let database = exists(vfs, &member.join(SNAP).join(DATABASE))?
-            .then(|| EtcdDatabase::open(vfs, &member.join(SNAP)));
+        let database =
+            has_etcd_database(vfs, member)?.then(|| EtcdDatabase::open(vfs, &member.join(SNAP)));
         let mut recovered = wal::read(vfs, &files.wal)?;
         read_history(files, &recovered)?;
         let plan = database.map(|database| plan_takeover(vfs, member, database, &recovered, v2));

@@ -17,7 +17,8 @@ use kvorum_proto::raftpb::{ConfState, Snapshot, SnapshotMetadata};
 use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs};
 
 use super::{
-    ConversionError, DATABASE, SNAP, exists, read_file, rename, snap, sync_directory, write_file,
+    ConversionError, DATABASE, SNAP, exists, marker, read_file, rename, snap, sync_directory,
+    write_file,
 };
 
 /// etcd 3.5 and 3.6 quote an invalid time in their error message, so the operator gets to read this one.
@@ -115,6 +116,9 @@ pub(super) fn move_etcd_files_aside<V: Vfs>(
     let mut names = names.map_err(ConversionError::wrap_io_error(&directory, "list"))?;
     let guard = guard_name();
     names.retain(|name| *name != guard && name != "lost+found" && !name.starts_with(BACKUP_PREFIX));
+    if marker::has_marker(vfs, member)? {
+        names.retain(|name| name != DATABASE);
+    }
     if names.is_empty() {
         return Ok(None);
     }
@@ -171,7 +175,7 @@ fn create_directory_if_missing<V: Vfs>(
     sync_directory(vfs, parent)
 }
 
-fn remove_file<V: Vfs>(vfs: &V, path: &Path) -> Result<(), ConversionError> {
+pub(super) fn remove_file<V: Vfs>(vfs: &V, path: &Path) -> Result<(), ConversionError> {
     vfs.remove(path)
         .map_err(ConversionError::wrap_io_error(path, "remove"))
 }

@@ -15,7 +15,8 @@ use crate::admission::{AdmissionFiles, RESTORE_RECORD, RESTORE_SCRATCH};
 use crate::cluster::ClusterMember;
 use crate::history::{HistoryFiles, HistoryStamp};
 use crate::official::{
-    self, ConversionError, RestoreClusterConfig, RestorePaths, STATE, remove_directory,
+    self, ConversionError, RestoreClusterConfig, RestorePaths, STATE, has_etcd_database,
+    remove_directory,
 };
 use crate::{repair, small_file};
 
@@ -74,7 +75,7 @@ impl<V: Vfs> RestoreFiles<V> {
         let manifest = CheckpointDir::new(vfs.clone(), member.join(STATE)).load_manifest();
         let has_files =
             !matches!(wal::exists(vfs, wal), Ok(false)) || !matches!(manifest, Ok(None));
-        let has_database = !matches!(vfs.exists(&member.join("snap").join("db")), Ok(false));
+        let has_database = !matches!(has_etcd_database(vfs, member), Ok(false));
         let log = wal::read(vfs, wal).ok();
         let manifest = manifest.ok().flatten();
         let peers = log

@@ -294,7 +294,9 @@ fn create_member(
         wal_options(config),
     )?;
     // Not before the WAL exists: etcd could still found a member here, and the guard would block its next start.
-    let guarded = official::write_guard(&configured_vfs(config), directory.member_path());
+    let (vfs, member) = (configured_vfs(config), directory.member_path());
+    let guarded = official::write_guard(&vfs, member)
+        .and_then(|()| official::set_marker(&vfs, member, config.kvorum_db_marker));
     tolerate_full_disk(guarded)?;
     let apply = Apply::new(LocalIdentity {
         member: identity.member,

@@ -87,7 +87,10 @@ fn open_member(
     let state = checkpoint::open_preloaded(&files, prepared, recovered, local)?;
     let (vfs, member) = (configured_vfs(config), directory.member_path());
     let claimed = official::claim_directory(&vfs, member, &mut opened, &state.recovered);
-    let kept = tolerate_full_disk(claimed)?;
+    let kept = tolerate_full_disk(claimed.and_then(|kept| {
+        official::set_marker(&vfs, member, config.kvorum_db_marker)?;
+        Ok(kept)
+    }))?;
     if let Some(outcome) = takeover {
         log_takeover(outcome, &kept.unwrap_or_else(|| member.join("snap")));
     }

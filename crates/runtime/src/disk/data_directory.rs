@@ -108,9 +108,10 @@ pub(crate) fn check_kind_and_format(directory: &Path) -> Result<(), DirectoryErr
     read_format_version(&directory.join("member/state").join(FORMAT_NAME)).map(drop)
 }
 
-/// Whether the `member` directory holds an etcd backend file.
+/// Whether the `member` directory holds an etcd backend file. An unreadable file counts, and fails the takeover.
 pub(crate) fn has_official_backend(member: &Path) -> bool {
-    member.join("snap").join("db").exists()
+    let vfs = OsVfs::default();
+    official::has_etcd_database(&vfs, member).unwrap_or(true)
 }
 
 fn detect_directory_kind(

@@ -3,6 +3,7 @@
 
 mod directory;
 mod histories;
+mod marker;
 mod membership;
 mod releases;
 mod rollbacks;

@@ -41,8 +41,8 @@ fn run(command: &mut Command) {
     assert_eq!(outcome.code, Some(0), "{command:?}: {outcome:?}");
 }
 
-/// Restores a snapshot with the tool that comes with `server`.
-pub(crate) fn restore(server: ServerUnderTest, file: &Path, data: &Path, flags: &[&str]) {
+/// The tool for files that comes with `server`.
+pub(crate) fn offline_tool(server: ServerUnderTest) -> Command {
     let name = match server {
         Official3423 => "etcdctl",
         _ => "etcdutl",
@@ -52,7 +52,11 @@ pub(crate) fn restore(server: ServerUnderTest, file: &Path, data: &Path, flags: 
         .map_or_else(kvorum_etcdutl_binary, |folder| {
             third_party_file(folder, name).expect("the release is installed")
         });
-    let mut command = Command::new(tool);
+    Command::new(tool)
+}
+
+pub(crate) fn restore(server: ServerUnderTest, file: &Path, data: &Path, flags: &[&str]) {
+    let mut command = offline_tool(server);
     command.args(["snapshot", "restore"]).arg(file);
     run(command.arg("--data-dir").arg(data).args(flags));
 }

@@ -26,9 +26,14 @@ enum DirectoryKind {
     OpenedAfterUpgrade,
     TakenOver,
     Converted,
+    /// Taken over with `--kvorum-db-marker`, and restarted.
+    Marked,
+    MarkedAndConverted,
 }
 
-use DirectoryKind::{Converted, New, OpenedAfterUpgrade, Restored, Running, TakenOver};
+use DirectoryKind::{
+    Converted, Marked, MarkedAndConverted, New, OpenedAfterUpgrade, Restored, Running, TakenOver,
+};
 
 #[test]
 fn etcd_3_4_serves_all_data_or_refuses() {
@@ -125,24 +130,31 @@ impl Origin {
 
     /// Returns a stopped server with a directory of this kind, and its data.
     fn prepare(&self, kind: DirectoryKind) -> (SingleMemberServer, StoredData) {
-        let mut server = unstarted(Kvorum, &[]);
+        let is_marked = matches!(kind, Marked | MarkedAndConverted);
+        let mut server = unstarted(Kvorum, &[&format!("--kvorum-db-marker={is_marked}")]);
         let (directory, mut data) = (server.data_directory(), self.data.clone());
         match kind {
             New => (server, data) = start_with_data(Kvorum, &[]),
             Running => (server, data) = start_with_data(Kvorum, &["--snapshot-count=10"]),
             Restored => releases::restore(Kvorum, &self.snapshot, &directory, &[]),
             OpenedAfterUpgrade => self.restore_unguarded(&directory),
-            TakenOver | Converted => {
+            TakenOver | Converted | Marked | MarkedAndConverted => {
                 folder::copy_recursively(&self.server.data_directory(), &directory);
             }
         }
-        if matches!(kind, OpenedAfterUpgrade | TakenOver | Converted) {
+        if is_marked {
+            server.restart();
+            server.kill();
+        }
+        if !matches!(kind, New | Running | Restored) {
             server.restart();
             put(&server, "by-kvorum");
             data = read_data(&server);
         }
         server.kill();
-        if kind == Converted {
+        assert_eq!(directory.join("member/snap/db").is_file(), is_marked);
+        assert!(!directory.join("member/official-2").exists());
+        if matches!(kind, Converted | MarkedAndConverted) {
             releases::convert_to_etcd(&directory, self.server.server_under_test());
         }
         (server, data)
@@ -176,6 +188,8 @@ fn check_every_kind_of_directory(release: ServerUnderTest) {
         OpenedAfterUpgrade,
         TakenOver,
         Converted,
+        Marked,
+        MarkedAndConverted,
     ] {
         eprintln!("{release:?} on {kind:?}");
         let (prepared, mut data) = origin.prepare(kind);
@@ -188,15 +202,19 @@ fn check_every_kind_of_directory(release: ServerUnderTest) {
         // The second start finds the database that the first has left.
         for _ in 0..2 {
             if launch_etcd(&mut etcd) {
+                assert_ne!(kind, Marked, "etcd must exit");
                 assert_eq!(read_data(&etcd), data);
                 put(&etcd, "by-etcd");
                 data = read_data(&etcd);
                 etcd.terminate();
             } else {
-                assert_ne!(kind, Converted, "etcd must start");
+                assert!(
+                    !matches!(kind, Converted | MarkedAndConverted),
+                    "etcd must start"
+                );
                 let log = etcd.log_lines().join("\n");
-                // 3.4 does not log the cause, and 3.7 does not read the guard.
-                let shows_remedy = !matches!(release, Official3423 | Official371);
+                // 3.4 does not log the cause, and 3.7 does not read the guard. The marker stops etcd earlier.
+                let shows_remedy = kind != Marked && !matches!(release, Official3423 | Official371);
                 assert!(!shows_remedy || log.contains("etcdutl migrate --to-etcd"));
             }
         }
