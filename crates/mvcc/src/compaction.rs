@@ -13,16 +13,19 @@
 //! another write and another compaction.
 //!
 //! Before removing anything, the pass hashes the history up to C. To avoid reading every file, segment hashes
-//! are cached between compactions, and a first scan invalidates those of segments that are about to lose
-//! records. Passes run one at a time, in order.
+//! are cached between compactions, and a first scan marks the records that are about to die, so that only
+//! their blocks are read. Passes run one at a time, in order.
 //!
 //! Source: etcd v3.7.1, `server/storage/mvcc/key_index.go` (`compact`) and
 //! `server/storage/mvcc/kvstore_compaction.go`.
 
-use kvorum_storage::segment::SegmentDamage;
+use std::ops::Range;
 
+use kvorum_storage::segment::{Segment, SegmentDamage};
+
+use crate::block_hashes::{BLOCK_ROWS, Block, BlockHashes};
 use crate::compaction_pass::{CompactionPass, CompactionStage};
-use crate::hash::HashKvBuilder;
+use crate::hash::{HashKvBuilder, SegmentHash};
 use crate::store::Store;
 use crate::{ChangeMeta, CompactError, HashKv, KvRecord, Revision, View};
 
@@ -103,7 +106,7 @@ impl Store {
         let removed_before = pass.removed;
         let (mut left, mut done) = (budget, None);
         while left > 0 && done.is_none() {
-            left -= match pass.stage {
+            let visited = match pass.stage {
                 CompactionStage::InvalidateHashes { .. } => {
                     self.invalidate_hashes_step(&mut pass, left)?
                 }
@@ -112,6 +115,7 @@ impl Store {
                     self.remove_compacted_changes_step(&mut pass, left, &mut done)?
                 }
             };
+            left = left.saturating_sub(visited);
         }
         let removed = pass.removed - removed_before;
         let finished = done.map(|hash| FinishedCompaction {
@@ -136,6 +140,8 @@ impl Store {
     pub(crate) fn compact_now_without_hash(&mut self, revision: i64) -> Result<(), SegmentDamage> {
         self.subtract_compacted_bytes(revision)?;
         self.view.compacted = revision;
+        // Nothing marks the records that die here.
+        self.segments.block_hashes.clear();
         let mut next = Revision::default();
         loop {
             let visited = read_record_batch(&self.view, next, revision, SYNC_COMPACTION_BATCH)?;
@@ -177,10 +183,15 @@ impl Store {
             };
             let history = self.view.index.history(record.key());
             let superseded = history.and_then(|history| history.floor(before));
-            let run = superseded
-                .and_then(|superseded| self.view.log.segment_containing(superseded.mod_revision()));
-            run.into_iter()
-                .for_each(|id| self.segments.invalidate_hash(id));
+            let Some(dying) = superseded.map(|it| it.mod_revision()) else {
+                continue;
+            };
+            if let Some(segment) = self.view.log.first_segment_from(dying) {
+                self.segments.invalidate_hash(segment.id());
+                if let Some(blocks) = self.segments.block_hashes.get_mut(&segment.id()) {
+                    blocks.mark_dead(segment.lower_bound(dying.into()));
+                }
+            }
         }
         match next_batch_start(&visited, budget) {
             Some(resume) => *next = resume,
@@ -215,11 +226,14 @@ impl Store {
         let old = Revision::end_of(hasher.compact_revision());
         let run = self.view.log.first_segment_from(*next);
         let run = run.filter(|segment| Revision::from(segment.last_revision()) <= old);
-        let Some((id, first, last)) =
-            run.map(|s| (s.id(), s.first_revision().into(), s.last_revision().into()))
-        else {
+        let Some(segment) = run else {
             return self.hash_records_without_caching(pass, budget);
         };
+        let (id, first, last) = (
+            segment.id(),
+            segment.first_revision().into(),
+            segment.last_revision().into(),
+        );
         let past_end = next_sub_revision(last);
         if *next <= first {
             if let Some(section) = self.segments.cached_hash(id) {
@@ -230,21 +244,27 @@ impl Store {
             hasher.begin_segment();
             *section_of = Some(id);
         }
-        let records = self.view.log.iter_from(*next);
-        let inside = |record: &Result<KvRecord, SegmentDamage>| {
-            let at = record.as_ref().map(KvRecord::mod_revision);
-            at.is_ok_and(|at| at <= last) || record.is_err()
-        };
-        let records = records.take_while(inside).take(budget);
-        let records: Vec<KvRecord> = records.collect::<Result<_, _>>()?;
-        for record in &records {
-            hasher.add_record(record, &self.view.index);
+        let rows = segment.change_count();
+        let blocks = self
+            .segments
+            .block_hashes
+            .entry(id)
+            .or_insert_with(|| BlockHashes::new(rows, false));
+        let (mut row, mut visited) = (segment.lower_bound((*next).into()), 0);
+        while row < rows && visited < budget {
+            let end = (row + 1).next_multiple_of(BLOCK_ROWS).min(rows);
+            visited += hash_block(
+                &self.view,
+                (segment, row..end),
+                blocks.block_of(row),
+                hasher,
+            )?;
+            row = end;
         }
-        *next = match records.last() {
-            Some(record) if record.mod_revision() < last => {
-                next_sub_revision(record.mod_revision())
-            }
-            _ => past_end,
+        *next = if row < rows {
+            segment.revision_at(row).into()
+        } else {
+            past_end
         };
         if *next == past_end
             && let Some(section) = hasher.end_segment()
@@ -253,7 +273,7 @@ impl Store {
             self.segments.cache_hash(id, section);
         }
         self.view.compaction_hashes.record_progress(hasher, *next);
-        Ok(records.len())
+        Ok(visited)
     }
 
     /// Adds the records after the last cacheable segment to the compaction's HashKV.
@@ -360,6 +380,43 @@ impl Store {
         view.lingering_bytes = lingering;
         Ok(())
     }
+}
+
+/// Adds the rows of one block to the hash. Returns the number of records visited; a cached hash counts as one.
+fn hash_block(
+    view: &View,
+    (segment, rows): (&Segment, Range<usize>),
+    block: &mut Block,
+    hasher: &mut HashKvBuilder,
+) -> Result<usize, SegmentDamage> {
+    // A merge may have replaced the segment during the pass, which then goes on in the middle of a block.
+    let is_by_record = hasher.needs_every_record() || !rows.start.is_multiple_of(BLOCK_ROWS);
+    if let Some(hash) = block.hash().filter(|_| !is_by_record) {
+        hasher.add_block(hash);
+        return Ok(1);
+    }
+    let (mut hash, mut dead) = (SegmentHash::default(), 0);
+    let records = view.log.iter_from(segment.revision_at(rows.start).into());
+    for (row, record) in records.take(rows.len()).enumerate() {
+        let record = record?;
+        let is_superseded = || {
+            block
+                .is_dead(row)
+                .unwrap_or_else(|| !hasher.is_still_visible(&record, &view.index))
+        };
+        if is_by_record {
+            hasher.add_record(&record, &view.index);
+        } else if record.is_tombstone() || is_superseded() {
+            dead |= 1 << row;
+        } else {
+            hash.append(&record);
+        }
+    }
+    if !is_by_record {
+        *block = Block::hashed(hash, dead);
+        hasher.add_block(hash);
+    }
+    Ok(rows.len())
 }
 
 /// Reads at most `budget` records from `next` up to and including revision `through`.

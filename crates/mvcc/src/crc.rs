@@ -16,35 +16,40 @@ const BYTE: u32 = ONE >> 8;
 
 /// Returns the CRC-32C of a concatenation, given the CRCs of both parts and the length of the second.
 pub(crate) fn crc_of_concatenation(front: u32, back: u32, back_bytes: u64) -> u32 {
-    multiply_polynomials(front, byte_shift_factor(back_bytes)) ^ back
+    let digits = back_bytes
+        .to_le_bytes()
+        .into_iter()
+        .zip(&SHIFTS)
+        .filter(|(digit, _)| *digit != 0);
+    digits.fold(front, |crc, (digit, shifts)| {
+        multiply_polynomials(crc, shifts[usize::from(digit)])
+    }) ^ back
 }
 
-/// Returns x^(8 * `exponent`), the factor that shifts a CRC by `exponent` bytes.
-fn byte_shift_factor(mut exponent: u64) -> u32 {
-    let (mut result, mut square) = (ONE, BYTE);
-    while exponent > 0 {
-        if exponent & 1 == 1 {
-            result = multiply_polynomials(result, square);
+/// `SHIFTS[k][n]` is x^(8 * n * 256^k).
+static SHIFTS: [[u32; 256]; 8] = {
+    let (mut table, mut base, mut k) = ([[ONE; 256]; 8], BYTE, 0);
+    while k < 8 {
+        let mut n = 1;
+        while n < 256 {
+            table[k][n] = multiply_polynomials(table[k][n - 1], base);
+            n += 1;
         }
-        square = multiply_polynomials(square, square);
-        exponent >>= 1;
+        base = multiply_polynomials(table[k][255], base);
+        k += 1;
     }
-    result
-}
+    table
+};
 
 /// Multiplies modulo the CRC polynomial.
-fn multiply_polynomials(a: u32, mut b: u32) -> u32 {
+const fn multiply_polynomials(mut a: u32, mut b: u32) -> u32 {
     let mut sum = 0;
-    for power in 0..u32::BITS {
-        if a & (ONE >> power) != 0 {
-            sum ^= b;
-        }
+    // Without branches, which random bits would make unpredictable.
+    while a != 0 {
+        sum ^= b & (a >> 31).wrapping_neg();
         // Multiply the polynomial `b` by x. In the CRC's bit order, the lowest bit holds the highest power.
-        let carry = b & 1 == 1;
-        b >>= 1;
-        if carry {
-            b ^= DIVISOR;
-        }
+        b = (b >> 1) ^ (DIVISOR & (b & 1).wrapping_neg());
+        a <<= 1;
     }
     sum
 }

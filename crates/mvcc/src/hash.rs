@@ -12,7 +12,8 @@
 //! after the pass, and no history is pinned.
 //!
 //! Segments below the previous compaction are hashed separately, each as a [`SegmentHash`]. Later compactions
-//! reuse that hash without reading the file, until a record in the segment dies.
+//! reuse that hash without reading the file, until a record in the segment dies. Then they read only its block;
+//! see [`crate::block_hashes`].
 //!
 //! Source: etcd v3.7.1, `server/storage/mvcc/hash.go`; test vectors checked against running releases.
 
@@ -130,6 +131,30 @@ impl HashKvBuilder {
         }
     }
 
+    /// Whether records that are not visible may still count, because no key has been visible so far.
+    pub(crate) fn needs_every_record(&self) -> bool {
+        self.hash_if_none_visible.is_some()
+    }
+
+    /// Adds the visible records of a block, which must be at or below the compacted revision.
+    pub(crate) fn add_block(&mut self, block: SegmentHash) {
+        assert!(
+            !self.needs_every_record(),
+            "a block hash leaves out records that may count"
+        );
+        match &mut self.segment_hash {
+            Some(section) => *section = section.concat(&block),
+            None => self.visible_hash = block.extend_crc(self.visible_hash),
+        }
+    }
+
+    /// Whether a record at or below the compacted revision is its key's value at the hash's revision.
+    pub(crate) fn is_still_visible(&self, record: &KvRecord, index: &KeyIndex) -> bool {
+        index
+            .history(record.key())
+            .is_some_and(|history| self.is_visible(record, history))
+    }
+
     pub(crate) fn compact_revision(&self) -> i64 {
         self.compacted
     }
@@ -188,7 +213,7 @@ impl SegmentHash {
         (self.hash, self.bytes)
     }
 
-    fn append(&mut self, record: &KvRecord) {
+    pub(crate) fn append(&mut self, record: &KvRecord) {
         let (hash, bytes) = add_record_to_crc(self.hash, record);
         self.hash = hash;
         self.bytes += bytes as u64;

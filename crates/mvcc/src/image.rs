@@ -159,6 +159,9 @@ impl Store {
         let mut store = Store::default();
         let ids = segments.iter().map(Segment::id);
         store.segments.live = ids.zip(rows.live).collect();
+        segments
+            .iter()
+            .for_each(|it| store.segments.note_if_all_live(it));
         for kept in &image.segment_hashes {
             if store.segments.live.contains_key(&kept.segment) {
                 let section = SegmentHash::new(kept.hash, kept.bytes);

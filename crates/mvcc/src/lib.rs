@@ -37,6 +37,7 @@
 //! assert!(store.view().get_at(b"a", 2).expect("2 is not compacted").is_some());
 //! ```
 
+mod block_hashes;
 mod btree;
 mod change;
 mod compaction;

@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use kvorum_storage::segment::SegmentId;
+use kvorum_storage::segment::{Segment, SegmentId};
 
 use crate::ChangeMeta;
+use crate::block_hashes::BlockHashes;
 use crate::hash::SegmentHash;
 use crate::record_log::ReplacedRuns;
 use crate::segment_encoder::SegmentEncoder;
@@ -69,6 +70,8 @@ pub(crate) struct SegmentTracker {
     pub(crate) live: BTreeMap<SegmentId, LiveDataSize>,
     /// Each segment's contribution to the last compaction hash. Dropped when one of its records dies.
     cached_hashes: BTreeMap<SegmentId, SegmentHash>,
+    /// The same in more detail, and only in memory. Entries are missing until a compaction needs them.
+    pub(crate) block_hashes: BTreeMap<SegmentId, BlockHashes>,
     /// Sealed runs whose files are not durable yet.
     pub(crate) unwritten: BTreeSet<SegmentId>,
     pub(crate) running_merge: Option<RunningMerge>,
@@ -91,6 +94,7 @@ impl Default for SegmentTracker {
             active_live: LiveDataSize::default(),
             live: BTreeMap::new(),
             cached_hashes: BTreeMap::new(),
+            block_hashes: BTreeMap::new(),
             unwritten: BTreeSet::new(),
             running_merge: None,
             dead_tombstone_bytes: BTreeMap::new(),
@@ -117,7 +121,21 @@ impl SegmentTracker {
     }
 
     pub(crate) fn has_cached_hashes(&self) -> bool {
-        !self.cached_hashes.is_empty()
+        !self.cached_hashes.is_empty() || !self.block_hashes.is_empty()
+    }
+
+    /// Notes if no record of a new segment is dead. No compaction may be running, because it knows of deaths that the
+    /// live size does not show yet.
+    pub(crate) fn note_if_all_live(&mut self, segment: &Segment) {
+        let rows = segment.change_count();
+        if self
+            .live
+            .get(&segment.id())
+            .is_some_and(|it| it.changes == rows as u64)
+        {
+            self.block_hashes
+                .insert(segment.id(), BlockHashes::new(rows, true));
+        }
     }
 
     pub(crate) fn cached_hash(&self, id: SegmentId) -> Option<SegmentHash> {
@@ -141,6 +159,7 @@ impl SegmentTracker {
     pub(crate) fn merge_cached_hashes(&mut self, sources: &[SegmentId], id: SegmentId) {
         let mut joined = Some(SegmentHash::default());
         for source in sources {
+            self.block_hashes.remove(source);
             let hash = self.cached_hashes.remove(source);
             joined = joined.zip(hash).map(|(front, back)| front.concat(&back));
         }

@@ -122,6 +122,7 @@ impl Store {
                 segment.is_some(),
                 "writing newly sealed records must produce a segment file"
             );
+            self.note_if_all_live(segment.as_ref());
             let freed = self.view.log.replace_runs(&[id], segment);
             return self.segments.replaced_runs.push_back(freed);
         }
@@ -144,9 +145,16 @@ impl Store {
         } else {
             self.segments.invalidate_hash(id);
         }
+        self.note_if_all_live(segment.as_ref());
         let freed = self.view.log.replace_runs(&merge.sources, segment);
         self.segments.replaced_runs.push_back(freed);
         self.segments.retired.extend(merge.sources);
+    }
+
+    fn note_if_all_live(&mut self, segment: Option<&Segment>) {
+        if let Some(segment) = segment.filter(|_| !self.is_compacting()) {
+            self.segments.note_if_all_live(segment);
+        }
     }
 
     /// Whether more than [`UNWRITTEN_RUNS_MAX`] runs are waiting to be written. Apply should then pause.

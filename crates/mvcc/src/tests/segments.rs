@@ -636,3 +636,22 @@ fn as_many_segments_as_in_80_gb_are_restored_exported_and_merged() {
     assert_eq!(store.segment_counts().segments, 1);
     assert_eq!(read_all(&store), all);
 }
+
+#[test]
+fn compaction_rereads_only_the_blocks_that_lose_a_record() {
+    let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
+    (0..320).for_each(|key| put(&mut store, key, 0));
+    store.seal_active_run();
+    disk.run_all_jobs(&mut store);
+    let mut steps = Vec::new();
+    for key in [100, 200, 300] {
+        put(&mut store, key, 1);
+        let revision = store.current_revision();
+        let expected = store.view().hash_kv(revision).expect("undamaged");
+        store.compact(revision).expect("revision exists");
+        let mut step = || store.compact_step(8).expect("undamaged");
+        steps.push(std::iter::from_fn(|| Some(step()).filter(|it| it.pending)).count());
+        assert_eq!(store.view().compaction_hashes().last(), Some(&expected));
+    }
+    assert!(steps[1] >= 20 && steps[2] < 8, "{steps:?}");
+}

@@ -4,6 +4,9 @@
 //! proportionally: a tenth of the records is followed by a tenth of the pause. etcd visits each record once.
 //! We take up to three passes, of which only the last removes anything. The others are much faster, so they
 //! get a shorter pause.
+//!
+//! That is the slowest pace. Each change that clients write meanwhile earns more records, which need no pause, so a
+//! compaction ends before the next is due at any write rate.
 
 use std::time::Duration;
 
@@ -16,12 +19,22 @@ const SLICE_RECORDS: usize = 100;
 /// Shortens the pause after a compaction step that removed no records.
 const SCAN_PAUSE_DIVISOR: u32 = 4;
 
+/// Three passes visit each change, so a compaction takes at most a quarter of the time in which its changes were written.
+const RECORDS_PER_CHANGE: u64 = 12;
+
+/// While the compaction is behind, a slice may be this many times as long.
+const SLICE_FACTOR_MAX: usize = 10;
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CompactionPacer {
     records: usize,
     /// The pause after a compaction step that removed records.
     pause: Duration,
     next: Moment,
+    /// The store's count of changes at the last slice of the running compaction.
+    changes: Option<u64>,
+    /// Records that the writes have earned, and that no slice has visited yet.
+    earned: usize,
 }
 
 impl CompactionPacer {
@@ -32,11 +45,25 @@ impl CompactionPacer {
             records: step_records.min(SLICE_RECORDS),
             pause: pause / slices,
             next: Moment::default(),
+            changes: None,
+            earned: 0,
         }
     }
 
-    pub(crate) fn records_per_slice(&self) -> usize {
-        self.records
+    /// Returns the records of the next slice, given the number of changes that the store has had so far.
+    pub(crate) fn start_slice(&mut self, changes: u64) -> usize {
+        let written = changes.saturating_sub(self.changes.replace(changes).unwrap_or(changes));
+        self.earned += (written * RECORDS_PER_CHANGE) as usize;
+        let records = self
+            .earned
+            .clamp(self.records, SLICE_FACTOR_MAX * self.records);
+        self.earned = self.earned.saturating_sub(records);
+        records
+    }
+
+    /// Writes between two compactions earn nothing.
+    pub(crate) fn on_finished(&mut self) {
+        (self.changes, self.earned) = (None, 0);
     }
 
     pub(crate) fn next_slice_at(&self) -> Moment {
@@ -48,6 +75,9 @@ impl CompactionPacer {
     }
 
     pub(crate) fn schedule_next_slice(&mut self, now: Moment, removed_records: u64) {
+        if self.earned > 0 {
+            return self.skip_pause(now);
+        }
         let divisor = if removed_records == 0 {
             SCAN_PAUSE_DIVISOR
         } else {
@@ -71,11 +101,30 @@ mod tests {
     ) {
         let now = Moment(Duration::from_secs(7));
         let mut slices = CompactionPacer::new(step_records, pause);
-        assert_eq!(slices.records_per_slice(), records);
+        assert_eq!(slices.start_slice(0), records);
         for (removed, pause) in [0, 3].into_iter().zip(pauses) {
             slices.schedule_next_slice(now, removed);
             assert_eq!(slices.next_slice_at(), now + pause, "{removed} removed");
         }
+    }
+
+    #[test]
+    fn pace_follows_the_writes() {
+        let (now, mut pacer) = (
+            Moment::default(),
+            CompactionPacer::new(1000, 10 * MILLISECOND),
+        );
+        assert_eq!(
+            [5000, 5100].map(|changes| pacer.start_slice(changes)),
+            [100, 1000]
+        );
+        pacer.schedule_next_slice(now, 1);
+        assert!(pacer.next_slice_at() < now + MILLISECOND / 100);
+        assert_eq!(pacer.start_slice(5100), 200);
+        pacer.schedule_next_slice(now, 1);
+        assert_eq!(pacer.next_slice_at(), now + MILLISECOND);
+        pacer.on_finished();
+        assert_eq!(pacer.start_slice(9000), 100);
     }
 
     #[test]

@@ -182,7 +182,6 @@ impl CoreThread {
     ) -> Self {
         let compaction =
             CompactionPacer::new(settings.compaction_step_records, settings.compaction_pause);
-        core.set_compaction_step_records(compaction.records_per_slice());
         core.set_checkpoint_policy(settings.checkpoint);
         if entry_sink.is_some() {
             core.record_applied_entries();
@@ -465,7 +464,12 @@ impl CoreThread {
 
     fn run_compaction_step(&mut self, now: Moment) {
         let started = Instant::now();
-        let before = self.core.applied_state().store_counters().compacted_records;
+        let counts = self.core.applied_state().store_counters();
+        let (before, records) = (
+            counts.compacted_records,
+            self.compaction.start_slice(counts.puts + counts.deletes),
+        );
+        self.core.set_compaction_step_records(records);
         self.core.step(MemberComponent::Compaction, now);
         let elapsed = started.elapsed();
         self.compacting_since.get_or_insert(started);
@@ -476,6 +480,9 @@ impl CoreThread {
         );
         measure::record_compaction_step(self.published.metrics(), elapsed);
         let removed = self.core.applied_state().store_counters().compacted_records - before;
+        if !self.core.applied_state().compaction_pending() {
+            self.compaction.on_finished();
+        }
         // Requests still get their turn between two slices.
         match self.memory_pressure.is_tight() {
             true => self.compaction.skip_pause(self.clock.now()),
