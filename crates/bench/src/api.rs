@@ -191,24 +191,21 @@ pub(crate) fn download_snapshot_and_count_bytes(endpoint: &ServerEndpoint) -> Re
     Ok(bytes)
 }
 
-/// Reads a Prometheus metric. Returns `None` if the server does not export it.
+/// Reads a Prometheus metric, summed over its labels. Returns `None` if the server does not export it.
 pub(crate) fn read_metric(endpoint: &ServerEndpoint, name: &str) -> Result<Option<f64>> {
     let mut stream = TcpStream::connect_timeout(&endpoint.address, CALL_TIMEOUT)?;
     stream.set_read_timeout(Some(CALL_TIMEOUT))?;
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n")?;
+    stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: bench\r\n\r\n")?;
     let mut page = String::new();
     stream.read_to_string(&mut page)?;
-    let number = page
-        .lines()
-        .filter_map(|line| line.split_once(' '))
-        .find(|(at, _)| *at == name);
-    number
-        .map(|(_, number)| {
-            number.trim().parse().with_context(|| {
-                format!("cannot parse the value {number:?} of server metric {name} as a number")
-            })
-        })
-        .transpose()
+    let series = page.lines().filter_map(|line| line.rsplit_once(' '));
+    let mut sum = None;
+    for (_, number) in series.filter(|(at, _)| at.split('{').next() == Some(name)) {
+        *sum.get_or_insert(0.0) += number.trim().parse::<f64>().with_context(|| {
+            format!("cannot parse the value {number:?} of server metric {name} as a number")
+        })?;
+    }
+    Ok(sum)
 }
 
 /// Adds a member and returns its ID.

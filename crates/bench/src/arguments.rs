@@ -70,6 +70,12 @@ pub(crate) enum BenchCommand {
         log: PathBuf,
         followers: Vec<SocketAddr>,
     },
+    /// A child process of the scenario `clientv3-put-floor`
+    #[command(hide = true)]
+    FloorGrpcServer {
+        log: PathBuf,
+        leader: Option<SocketAddr>,
+    },
     /// List all scenarios
     Scenarios,
     /// Merge raw results for the same two servers into one report
@@ -105,6 +111,7 @@ impl BenchCommand {
             | Self::Compare(_)
             | Self::Floor(_)
             | Self::FloorServer { .. }
+            | Self::FloorGrpcServer { .. }
             | Self::Join(_)
             | Self::Scenarios
             | Self::Table { .. } => return None,
@@ -426,7 +433,7 @@ pub(crate) struct ComparisonOptions {
     /// Measurement time in seconds [default: 10; quick: 2; overload: 30, or 6 if quick]
     #[arg(long)]
     seconds: Option<f64>,
-    /// Overload suite: factor for the number of keys or, in loads without keys, of clients [default: 1]
+    /// Overload and kubernetes suites: factor for the number of keys and for rates or clients [default: 1]
     #[arg(long)]
     scale: Option<f64>,
     /// Overload suite: anonymous memory above which a member is killed

@@ -101,6 +101,7 @@ fn run_command(command: BenchCommand) -> Result<()> {
             log,
             followers,
         } => floor::server::run_bare_server(floor, &log, &followers),
+        BenchCommand::FloorGrpcServer { log, leader } => floor::grpc::run_bare_member(&log, leader),
         BenchCommand::Scenarios => list_scenarios(),
         BenchCommand::Join(args) => {
             let parts = args.results.iter().map(|path| read_results(path));

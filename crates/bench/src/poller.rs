@@ -37,7 +37,7 @@ impl Poller {
     }
 
     /// [`Poller::wait`] reports `index` when the socket is readable.
-    pub(crate) fn register(&self, socket: &TcpStream, index: usize) -> Result<()> {
+    pub(crate) fn register(&self, socket: &impl std::os::fd::AsFd, index: usize) -> Result<()> {
         let data = epoll::EventData::new_u64(index as u64);
         Ok(epoll::add(
             &self.epoll,

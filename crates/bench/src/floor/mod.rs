@@ -1,9 +1,10 @@
 //! Floors: the cost of a load for a server that makes only the unavoidable system calls.
 //!
 //! The bare [`server`] runs in child processes, and the [`client`] paces it like the real load. Messages are
-//! filler of a fixed size, so neither side parses anything.
+//! filler of a fixed size, so neither side parses anything. [`grpc`] is a floor for Go's client.
 
 mod client;
+pub(crate) mod grpc;
 pub(crate) mod server;
 mod transfer;
 
@@ -137,6 +138,17 @@ struct BareProcess {
 
 impl BareProcess {
     fn spawn(floor: Floor, directory: &Path, followers: &[Self]) -> Result<Self> {
+        Self::spawn_with(directory, |command, log| {
+            command.args(["floor-server", &floor.name()]).arg(log);
+            command.args(followers.iter().map(|it| it.address.to_string()));
+        })
+    }
+
+    /// Runs this program again. `add_arguments` gets the path of the log.
+    fn spawn_with(
+        directory: &Path,
+        add_arguments: impl FnOnce(&mut Command, &Path),
+    ) -> Result<Self> {
         let listener = TcpListener::bind(("127.0.0.1", 0))
             .context("cannot listen on a free port of 127.0.0.1")?;
         let address = listener.local_addr()?;
@@ -145,17 +157,12 @@ impl BareProcess {
             std::process::id(),
             address.port()
         ));
-        let child = Command::new(std::env::current_exe()?)
-            .args(["floor-server", &floor.name()])
-            .arg(&log)
-            .args(
-                followers
-                    .iter()
-                    .map(|follower| follower.address.to_string()),
-            )
+        let mut command = Command::new(std::env::current_exe()?);
+        add_arguments(&mut command, &log);
+        let child = command
             .stdin(OwnedFd::from(listener))
             .spawn()
-            .context("cannot start the child process `bench floor-server`")?;
+            .context("cannot start a bare server")?;
         Ok(Self {
             child,
             address,

@@ -107,13 +107,13 @@ fn serve_batches(
 }
 
 /// A zero-filled file that is overwritten in place, so that a sync writes no metadata.
-struct CircularLog {
+pub(super) struct CircularLog {
     file: File,
     offset: usize,
 }
 
 impl CircularLog {
-    fn create(path: &Path) -> io::Result<Self> {
+    pub(super) fn create(path: &Path) -> io::Result<Self> {
         let mut file = File::create_new(path)?;
         // Larger writes can create large folios in the page cache, which make small syncs more expensive.
         for _ in 0..LOG_BYTES / PAGE_BYTES {
@@ -123,7 +123,7 @@ impl CircularLog {
         Ok(Self { file, offset: 0 })
     }
 
-    fn append_durably(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn append_durably(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.offset + bytes.len() > LOG_BYTES {
             self.offset = 0;
         }

@@ -8,7 +8,7 @@
 //! The server's flow-control windows are respected ([`FrameWriter::can_send`]). Ours are as large as possible, so
 //! that the client never slows the server down.
 
-mod frame;
+pub(crate) mod frame;
 mod hpack;
 mod reader;
 mod socket;

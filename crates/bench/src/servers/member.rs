@@ -32,7 +32,10 @@ pub(super) struct ServerProcess {
     peer_port: ReservedPort,
     /// If set, peers connect to this instead of the peer port.
     slow_link: Option<SlowLink>,
+    metrics_port: ReservedPort,
     process: Option<Child>,
+    /// The cgroup, and its limit in bytes.
+    memory_limit: Option<(MemoryCgroup, u64)>,
 }
 
 impl ServerProcess {
@@ -48,8 +51,32 @@ impl ServerProcess {
             _client_port: client_port,
             peer_port: ReservedPort::new().context("cannot reserve a peer port")?,
             slow_link: None,
+            metrics_port: ReservedPort::new().context("cannot reserve a metrics port")?,
             process: None,
+            memory_limit: None,
         })
+    }
+
+    pub(super) fn limit_memory(&mut self, bytes: u64) -> Result<()> {
+        let name = format!(
+            "kvorum-bench-{}-{}",
+            std::process::id(),
+            self.peer_port.address.port()
+        );
+        self.memory_limit = Some((MemoryCgroup::new(&name, bytes)?, bytes));
+        Ok(())
+    }
+
+    pub(super) fn metrics_address(&self) -> SocketAddr {
+        self.metrics_port.address
+    }
+
+    pub(super) fn reap_if_dead(&mut self) -> Result<bool> {
+        let status = self.process.as_mut().map(Child::try_wait).transpose()?;
+        Ok(self
+            .process
+            .take_if(|_| status.flatten().is_some())
+            .is_some())
     }
 
     pub(super) fn delay_peer_traffic(&mut self, delay: Duration) -> Result<()> {
@@ -92,11 +119,15 @@ impl ServerProcess {
         setup: &LocalClusterConfig,
         cluster: &str,
         state: &str,
-        group: Option<&MemoryCgroup>,
     ) -> Result<()> {
         let client_url = self.url(self.client.address);
-        let mut command = match group {
-            Some(group) => group.command_in_cgroup(&setup.binary),
+        let mut command = match &self.memory_limit {
+            Some((group, bytes)) => {
+                let mut command = group.command_in_cgroup(&setup.binary);
+                // Go does not read the cgroup's limit, and lets garbage pile up to its own.
+                command.env("GOMEMLIMIT", (bytes / 10 * 8).to_string());
+                command
+            }
             None => Command::new(&setup.binary),
         };
         command
@@ -111,6 +142,10 @@ impl ServerProcess {
             .arg(format!("--initial-advertise-peer-urls={}", self.peer_url()))
             .arg(format!("--initial-cluster={cluster}"))
             .arg(format!("--initial-cluster-state={state}"))
+            .arg(format!(
+                "--listen-metrics-urls=http://{}",
+                self.metrics_address()
+            ))
             .arg("--log-level=error")
             .args(&setup.flags);
         if let Some(delays) = setup.delays {

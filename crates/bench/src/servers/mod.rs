@@ -21,7 +21,6 @@ use crate::api;
 use crate::endpoint::ServerEndpoint;
 use crate::target::TargetServers;
 pub(crate) use delays::Delays;
-use limit::MemoryCgroup;
 use member::START_TIMEOUT;
 use member::ServerProcess;
 
@@ -45,7 +44,7 @@ pub(crate) struct LocalClusterConfig {
     pub(crate) flags: Vec<String>,
     /// Extra environment variables for each process.
     pub(crate) environment: Vec<(&'static str, String)>,
-    /// Memory limit for all members together, including page cache.
+    /// Memory limit of each member, including page cache.
     pub(crate) memory_bytes: Option<u64>,
     /// Whether clients and peers need TLS and a certificate.
     pub(crate) has_tls: bool,
@@ -62,7 +61,6 @@ pub(crate) struct LocalCluster {
     folder: PathBuf,
     members: Vec<ServerProcess>,
     proxy: Option<ServerProcess>,
-    group: Option<MemoryCgroup>,
     tls: Option<Tls>,
     /// Counter for generating unique member names.
     members_created: usize,
@@ -81,12 +79,9 @@ impl LocalCluster {
         let folder = setup.parent.join(&name);
         fs::create_dir(&folder)
             .with_context(|| format!("cannot create cluster directory {}", folder.display()))?;
-        let group = setup.memory_bytes;
-        let group = group.map(|bytes| MemoryCgroup::new(&name, bytes));
         let mut servers = Self {
             members: Vec::new(),
             proxy: None,
-            group: group.transpose()?,
             tls: None,
             members_created: 0,
             folder,
@@ -103,7 +98,7 @@ impl LocalCluster {
         }
         let cluster = servers.initial_cluster();
         for member in &mut servers.members {
-            member.spawn(&servers.setup, &cluster, "new", servers.group.as_ref())?;
+            member.spawn(&servers.setup, &cluster, "new")?;
         }
         for member in &mut servers.members {
             member.wait_until_serving(false, START_TIMEOUT)?;
@@ -130,6 +125,9 @@ impl LocalCluster {
             &format!("m{}", self.members_created),
             self.tls.as_ref(),
         )?;
+        if let Some(bytes) = self.setup.memory_bytes {
+            member.limit_memory(bytes)?;
+        }
         if let Some(delays) = self.setup.delays {
             member.delay_peer_traffic(delays.link)?;
         }
@@ -275,7 +273,7 @@ impl LocalCluster {
         let cluster = self.initial_cluster();
         let started = Instant::now();
         let member = &mut self.members[index];
-        member.spawn(&self.setup, &cluster, state, self.group.as_ref())?;
+        member.spawn(&self.setup, &cluster, state)?;
         member.wait_until_serving(false, START_TIMEOUT)?;
         Ok(started.elapsed())
     }
@@ -292,15 +290,40 @@ impl LocalCluster {
         fs::remove_dir_all(&data).with_context(|| format!("cannot delete {}", data.display()))
     }
 
+    /// Replaces a stopped member, which had this ID, with a new one under the same name and URLs. Does not start it.
+    pub(crate) fn wipe_and_add_again(&mut self, index: usize, id: u64) -> Result<()> {
+        self.wipe(index)?;
+        let leader = self.members[self.wait_for_leader()?].client.clone();
+        retry_until_connected(|| api::member_remove(&leader, id))?;
+        retry_until_connected(|| api::member_add(&leader, &self.members[index].peer_url(), false))?;
+        // The new member compares its flags with the membership of any peer, so all must have applied the change.
+        let mut running = self.members.iter_mut().filter(|it| it.pid().is_some());
+        running.try_for_each(|it| it.wait_until_serving(false, CATCH_UP_TIMEOUT))
+    }
+
+    /// Returns a member that has exited by itself, or was killed by the kernel.
+    pub(crate) fn reap_dead_member(&mut self) -> Result<Option<usize>> {
+        for (index, member) in self.members.iter_mut().enumerate() {
+            if member.reap_if_dead()? {
+                return Ok(Some(index));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn pid(&self, index: usize) -> Option<u32> {
+        self.members[index].pid()
+    }
+
+    /// Serves `/metrics` without TLS.
+    pub(crate) fn metrics_endpoint(&self, index: usize) -> ServerEndpoint {
+        self.members[index].metrics_address().into()
+    }
+
     /// Adds a member without starting it, and returns its index.
     fn register_member(&mut self, leader: &ServerEndpoint, is_learner: bool) -> Result<usize> {
         let member = self.new_member()?;
-        let first_attempt = Instant::now();
-        // A cluster rejects new members until the existing ones have been connected for a few seconds.
-        while let Err(error) = api::member_add(leader, &member.peer_url(), is_learner) {
-            ensure!(first_attempt.elapsed() < JOIN_TIMEOUT, error);
-            std::thread::sleep(JOIN_POLL);
-        }
+        retry_until_connected(|| api::member_add(leader, &member.peer_url(), is_learner))?;
         self.members.push(member);
         Ok(self.members.len() - 1)
     }
@@ -315,7 +338,7 @@ impl LocalCluster {
         }
         let cluster = self.initial_cluster();
         let member = &mut self.members[index];
-        member.spawn(&self.setup, &cluster, "existing", self.group.as_ref())?;
+        member.spawn(&self.setup, &cluster, "existing")?;
         member.wait_until_serving(false, CATCH_UP_TIMEOUT)
     }
 
@@ -327,7 +350,7 @@ impl LocalCluster {
         let started = Instant::now();
         let committed = api::status(&leader, START_TIMEOUT)?.raft_index;
         let member = &mut self.members[index];
-        member.spawn(&self.setup, &cluster, "existing", self.group.as_ref())?;
+        member.spawn(&self.setup, &cluster, "existing")?;
         member.wait_until_serving(true, CATCH_UP_TIMEOUT)?;
         loop {
             let applied = api::status(&member.client, START_TIMEOUT)?.raft_applied_index;
@@ -361,9 +384,18 @@ impl Drop for LocalCluster {
         // Kill the members: a graceful shutdown takes seconds, and the data is discarded anyway.
         self.members.clear();
         self.proxy = None;
-        self.group = None;
         let _ = fs::remove_dir_all(&self.folder);
     }
+}
+
+/// A cluster rejects changes until its members have been connected for a few seconds.
+fn retry_until_connected<T>(change: impl Fn() -> Result<T>) -> Result<()> {
+    let first_attempt = Instant::now();
+    while let Err(error) = change() {
+        ensure!(first_attempt.elapsed() < JOIN_TIMEOUT, error);
+        std::thread::sleep(JOIN_POLL);
+    }
+    Ok(())
 }
 
 pub(crate) fn is_kvorum(binary: &Path) -> Result<bool> {

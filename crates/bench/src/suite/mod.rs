@@ -11,6 +11,7 @@ mod cluster;
 mod failover;
 mod gateway;
 mod insight;
+mod kubernetes;
 pub(crate) mod lease;
 mod matrix;
 mod overload;
@@ -62,6 +63,8 @@ pub(crate) enum Suite {
     Backup,
     /// A store that grows to 50 million keys: memory, latency, restart, a new member
     Scale,
+    /// Three members under the load of 100,000 Kubernetes nodes, through an absence, a replacement and a kill
+    Kubernetes,
 }
 
 /// Scales the duration and data volume of scenarios.
@@ -114,7 +117,7 @@ pub(crate) struct ScenarioClusterSpec {
     pub(crate) keys: Option<KeySpace>,
     /// Extra server flags.
     pub(crate) flags: Vec<String>,
-    /// Memory limit for the servers of each compared binary.
+    /// Memory limit of each member, including its page cache.
     pub(crate) memory_bytes: Option<u64>,
     /// Whether clients and peers need TLS and a certificate.
     pub(crate) has_tls: bool,
@@ -318,6 +321,7 @@ pub(crate) fn scenario_groups(suite: Suite, size: SuiteSize) -> Vec<ScenarioGrou
         Suite::Overload => overload::scenario_groups(),
         Suite::Backup => backup::scenario_groups(),
         Suite::Scale => scale::scenario_groups(size),
+        Suite::Kubernetes => kubernetes::scenario_groups(size),
         Suite::V2 => v2::scenario_groups(size),
         Suite::Gateway => gateway::scenario_groups(size),
     }

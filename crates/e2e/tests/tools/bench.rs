@@ -244,13 +244,16 @@ fn unexpected_responses_fail_the_benchmark() {
 }
 
 /// Runs the scenarios with minimal data and checks that the report covers each of them.
-fn smoke_test_scenarios(a: ServerUnderTest, b: Option<ServerUnderTest>, scenarios: &str) {
-    let Some(a) = a.etcd_binary() else { return };
+fn smoke_test_scenarios(
+    a: ServerUnderTest,
+    b: Option<ServerUnderTest>,
+    scenarios: &str,
+) -> Option<Value> {
+    let a = a.etcd_binary()?;
     let folder = create_temp_dir();
     let b = match b.map(ServerUnderTest::etcd_binary) {
         None => "none".into(),
-        Some(Some(b)) => b,
-        Some(None) => return,
+        Some(b) => b?,
     };
     let mut command = Command::new(peers::kvorum_bench_binary());
     command
@@ -290,6 +293,17 @@ fn smoke_test_scenarios(a: ServerUnderTest, b: Option<ServerUnderTest>, scenario
         assert!(chart.expect("a chart").ends_with("</svg>\n"), "{file}");
     }
     fs::remove_dir_all(&folder).expect("the directory exists");
+    Some(raw)
+}
+
+#[test]
+fn kubernetes_load_loses_nothing_through_its_faults() {
+    let raw = smoke_test_scenarios(ServerUnderTest::Kvorum, None, "kubernetes-faults");
+    let figures = &raw.expect("Kvorum is built")["turns"][0]["outcome"]["figures"];
+    for name in ["lost", "missed", "kills"] {
+        assert_eq!(figures[name], 0.0, "{name}: {figures}");
+    }
+    assert!(figures["p99"].as_f64() > Some(0.0), "{figures}");
 }
 
 #[test]
@@ -372,7 +386,7 @@ fn bench_compare_command_runs_clientv3_scenarios() {
         smoke_test_scenarios(
             ServerUnderTest::Kvorum,
             Some(ServerUnderTest::Official371),
-            "clientv3-put-steady,clientv3-get-steady,clientv3-put,clientv3-get,clientv3-kubernetes,clientv3-kubernetes-cloud,replica-watchers,follower-leases-2-tls",
+            "clientv3-put-steady,clientv3-put-floor,clientv3-get-steady,clientv3-put,clientv3-get,clientv3-kubernetes,clientv3-kubernetes-cloud,replica-watchers,follower-leases-2-tls",
         );
     }
 }

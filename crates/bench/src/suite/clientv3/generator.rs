@@ -11,9 +11,11 @@ use serde::Deserialize;
 
 use crate::api;
 use crate::endpoint::ServerEndpoint;
+use crate::floor::grpc::BareCluster;
 use crate::latency::LatencyHistogram;
 use crate::load::LoadJob;
 use crate::measure::{self, RunDurations, RunResult};
+use crate::servers::LocalCluster;
 use crate::suite::ScenarioContext;
 use crate::tally::{MeasurementWindow, RunStats};
 use crate::usage::ThreadCpuTimes;
@@ -56,20 +58,7 @@ pub(super) fn measure_go_load_during<T: Send>(
     let members = servers.target_all_members();
     let leader = servers.wait_for_leader()?;
     let before = api::status(&members.endpoints[leader], STATUS_TIMEOUT)?;
-    let program = servers.setup.go_programs.join("load");
-    let mut generator = Command::new(&program)
-        .args(["--endpoints", &join_addresses(endpoints)])
-        .args(servers.certificate_flags())
-        .args(flags.split(' '))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .with_context(|| {
-            format!(
-                "cannot run {}, which `cargo xtask peers` builds",
-                program.display()
-            )
-        })?;
+    let mut generator = spawn_generator(servers, endpoints, flags)?;
     let result = drive_generator(
         &mut generator,
         &members.pids,
@@ -87,6 +76,46 @@ pub(super) fn measure_go_load_during<T: Send>(
         "an election disturbed the measurement"
     );
     Ok(result)
+}
+
+/// Sends the load to a bare cluster instead of the servers.
+pub(super) fn measure_go_load_on_floor(
+    context: &ScenarioContext<'_>,
+    flags: &str,
+) -> Result<GoLoadResult> {
+    let floor = BareCluster::start(context.servers.directory())?;
+    let endpoints: Vec<_> = floor
+        .addresses()
+        .into_iter()
+        .map(ServerEndpoint::from)
+        .collect();
+    let pids = floor.pids();
+    let mut generator = spawn_generator(context.servers, &endpoints, flags)?;
+    let result = drive_generator(&mut generator, &pids, pids[0], 0, context.times, |_| Ok(()));
+    generator.kill()?;
+    generator.wait()?;
+    Ok(result?.0)
+}
+
+fn spawn_generator(
+    servers: &LocalCluster,
+    endpoints: &[ServerEndpoint],
+    flags: &str,
+) -> Result<Child> {
+    let program = servers.setup.go_programs.join("load");
+    Command::new(&program)
+        .args(["--endpoints", &join_addresses(endpoints)])
+        .args(servers.certificate_flags())
+        .args(flags.split(' '))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .with_context(|| {
+            format!(
+                "cannot run {}, which `cargo xtask peers` builds",
+                program.display()
+            )
+        })
 }
 
 pub(super) fn join_addresses(endpoints: &[ServerEndpoint]) -> String {

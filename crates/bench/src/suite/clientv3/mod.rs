@@ -13,10 +13,11 @@ use crate::keys::KeySpace;
 use crate::load::{LoadConfig, LoadKind};
 use crate::results::RoundOutcome;
 use crate::servers::{self, Delays};
-use generator::{GoLoadResult, join_addresses, measure_go_load};
+use generator::{GoLoadResult, join_addresses, measure_go_load, measure_go_load_on_floor};
 
 const VOTERS: usize = 3;
 const REPLICAS: usize = 4;
+const STEADY_PUTS: &str = "--load=put --clients=3 --rate=500 --value-bytes=2048";
 const CLOUD: Delays = Delays {
     sync: Duration::from_millis(2),
     link: Duration::from_millis(1),
@@ -80,8 +81,15 @@ fn put_and_get_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
         scenario(
             "clientv3-put-steady",
             "clientv3: 500 puts of 2 KB per second, 3 clients",
-            "--load=put --clients=3 --rate=500 --value-bytes=2048",
+            STEADY_PUTS,
         ),
+        ScenarioSpec::new(
+            "clientv3-put-floor",
+            "the same, and then on a bare cluster",
+            compare_with_floor,
+        )
+        .with_figure("floor", "CPU per put of the bare cluster", "µs")
+        .with_figure("ratio", "CPU per put, relative to the bare cluster", "×"),
         scenario(
             "clientv3-get-steady",
             "clientv3: 500 linearizable gets per second, 3 clients",
@@ -106,6 +114,15 @@ fn put_and_get_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
             )
         },
     ]
+}
+
+fn compare_with_floor(context: &mut ScenarioContext<'_>) -> Result<RoundOutcome> {
+    let real = measure_go_load(context, STEADY_PUTS)?.run;
+    let floor = measure_go_load_on_floor(context, STEADY_PUTS)?.run;
+    let [real_us, floor_us] = [&real, &floor].map(|run| run.server.map_or(0.0, |it| it.cpu_us));
+    Ok(RoundOutcome::from_run(real)
+        .with_figure("floor", floor_us)
+        .with_figure("ratio", real_us / floor_us.max(1.0)))
 }
 
 fn kubernetes_scenario() -> ScenarioSpec {

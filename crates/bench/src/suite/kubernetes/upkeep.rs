@@ -1,0 +1,101 @@
+//! The periodic work of a run: compactions, leases for events, and samples of memory and disk use.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use super::{CYCLES, Run, lock};
+use crate::endpoint::ServerEndpoint;
+use crate::results::{RoundOutcome, TimeSeries};
+use crate::{api, usage};
+
+const SAMPLES_PER_CYCLE: u32 = 60;
+
+/// Events get a new lease in each cycle. Each lasts for two, or for longer than an election can take.
+pub(super) fn grant_event_lease(endpoint: &ServerEndpoint, cycle: Duration) -> Result<i64> {
+    api::grant_lease(endpoint, (2 * cycle.as_secs()).max(10).cast_signed())
+}
+
+/// Like an API server, compacts to the revision of one cycle ago.
+pub(super) fn compact_and_grant_leases(run: &Run) -> Result<()> {
+    let (mut earlier, mut compacted, mut failures) = (run.revision.load(Ordering::Relaxed), 0, 0);
+    for cycle in 1..CYCLES as usize {
+        if !run.sleep_until(run.time_of(cycle as f64)) {
+            break;
+        }
+        let revision = std::mem::replace(&mut earlier, run.revision.load(Ordering::Relaxed));
+        let endpoint = run.endpoint_near(cycle)?;
+        let done = grant_event_lease(&endpoint, run.cycle).and_then(|lease| {
+            run.lease.store(lease, Ordering::Relaxed);
+            run.is_compacting.store(true, Ordering::Relaxed);
+            ensure!(revision > compacted, "no write succeeded in a whole cycle");
+            api::compact(&endpoint, revision, true)
+        });
+        run.is_compacting.store(false, Ordering::Relaxed);
+        compacted = revision;
+        // Each of the three faults may interrupt one.
+        failures += u32::from(done.is_err());
+        if failures > 3 {
+            return done;
+        }
+    }
+    Ok(())
+}
+
+/// The highest use of any member in service, in megabytes, by seconds since the start.
+#[derive(Default)]
+pub(super) struct UsageSamples {
+    memory: Vec<(f64, f64)>,
+    disk: Vec<(f64, f64)>,
+}
+
+pub(super) fn sample_usage(run: &Run) -> Result<UsageSamples> {
+    let (mut samples, mut at) = (UsageSamples::default(), run.began);
+    while at < run.time_of(CYCLES) && run.sleep_until(at) {
+        let members = lock(&run.serving).clone();
+        let members = members.iter().flatten();
+        // A process that has just been stopped has no memory.
+        let memory = members
+            .clone()
+            .filter_map(|it| usage::approximate_anonymous_bytes(&[it.pid]).ok());
+        let disk = members.map(|it| usage::directory_disk_bytes(&it.directory));
+        let seconds = (at - run.began).as_secs_f64();
+        samples
+            .memory
+            .extend(memory.max().map(|it| (seconds, it as f64 / 1e6)));
+        samples
+            .disk
+            .extend(disk.max().map(|it| (seconds, it as f64 / 1e6)));
+        at += run.cycle / SAMPLES_PER_CYCLE;
+    }
+    ensure!(
+        !samples.memory.is_empty(),
+        "cannot read the members' memory"
+    );
+    Ok(samples)
+}
+
+impl UsageSamples {
+    pub(super) fn into_outcome(self, run: &Run) -> RoundOutcome {
+        let mut outcome = RoundOutcome::default();
+        for (name, points) in [("memory", self.memory), ("disk", self.disk)] {
+            let peak = |cycles: std::ops::Range<f64>| {
+                let within = points
+                    .iter()
+                    .filter(|it| cycles.contains(&(it.0 / run.cycle.as_secs_f64())));
+                within.map(|it| it.1).fold(0.0, f64::max)
+            };
+            let growth = peak(CYCLES - 1.0..CYCLES) / peak(3.0..4.0);
+            outcome = outcome
+                .with_figure(name, peak(0.0..CYCLES))
+                .with_figure(&format!("{name}_growth"), growth);
+            outcome.series.push(TimeSeries {
+                name: name.to_owned(),
+                unit: "MB".to_owned(),
+                points,
+            });
+        }
+        outcome
+    }
+}
