@@ -15,10 +15,11 @@
 //! | `KVORUM_SKIP_LOG` | file in which a test records why it cannot run, instead of failing |
 //! | `KVORUM_E2E_KILLS` | kills per crash scenario; default [`recorder::KILLS`] |
 //! | `KVORUM_E2E_FAULTS` | repetitions of each cluster fault; default 1. With 2 or more, official members are tested too |
-//! | `KVORUM_E2E_SOAK_MINUTES` | length of the soak, with one fault per minute; by default each fault occurs once, briefly |
+//! | `KVORUM_E2E_SOAK_MINUTES` | how long the random operator tries new seeds; default 30 |
+//! | `KVORUM_E2E_PLAN` | one plan of the random operator to replay; with `KVORUM_E2E_SHRINK=1`, a failing plan is shrunk |
 //! | `KVORUM_E2E_SEEDS` | number of random histories to compare with etcd |
 //! | `KVORUM_E2E_MEMORY_SEEDS` | seeds of the random test of the memory limit, such as `0..10` |
-//! | `KVORUM_E2E_SEED` | seed of a single history to rerun, or of the soak |
+//! | `KVORUM_E2E_SEED` | seed of a single history to rerun, or the random operator's first |
 
 pub mod certificates;
 pub mod cluster;
