@@ -354,6 +354,7 @@ impl Core {
             CoreInput::ProposeConfChange(change) => {
                 consensus::ConsensusInput::ProposeConfChange(change)
             }
+            CoreInput::LogRead(result) => consensus::ConsensusInput::LogRead(result),
             CoreInput::Read(token) => consensus::ConsensusInput::Read(token),
             CoreInput::Message(message) => consensus::ConsensusInput::Message(message),
             CoreInput::Snapshot { message, state } => {

@@ -127,6 +127,12 @@ impl SpaceRequirements {
         free_bytes < 2 * self.free.bytes + (total_bytes / 8).min(stored_bytes / 2)
     }
 
+    /// Whether obsolete WAL files should go, which comes before history has to.
+    #[must_use]
+    pub fn is_nearly_filling(self, free_bytes: u64, total_bytes: u64, stored_bytes: u64) -> bool {
+        self.is_filling(free_bytes, total_bytes / 2 * 3, stored_bytes / 2 * 3)
+    }
+
     fn is_tight(self, free: FreeBytesAndInodes) -> bool {
         !free.is_at_least(FreeBytesAndInodes {
             bytes: 2 * self.free.bytes,

@@ -168,6 +168,7 @@ metrics! {
     admission_time: Gauge["kind"] => "kvorum_admission_timestamp_seconds", "Unix time at which this member joined the cluster or replaced a member.";
     append_round_trip: Histogram["To"] in BUCKETS_FROM_100_US => "kvorum_append_round_trip_seconds", "Time from sending entries to a follower until it acknowledges them; sampled on the leader.";
     password_hashes: Counter => "kvorum_auth_password_hashes_total", "Passwords hashed or checked with bcrypt; cached logins do not count.";
+    wal_entries_read: Counter => "kvorum_wal_entries_read_total", "Entries that this member, as the leader, has read back from its WAL for a follower that lags.";
     backup_age: Gauge => "kvorum_backup_age_seconds", "Writes that were acknowledged longer ago than this can be restored. Without a base, it counts from when the backup was turned on.";
     backup_base_age: Gauge => "kvorum_backup_base_age_seconds", "Age of the newest base snapshot in this member's backup.";
     backup_enabled: Gauge => "kvorum_backup_enabled", "1 if --kvorum-backup-url is set.";

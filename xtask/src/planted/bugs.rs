@@ -5,6 +5,21 @@ use super::Bug;
 /// `BUG` expands to an expression that is true when the bug is enabled.
 pub(super) const BUGS: &[Bug] = &[
     Bug {
+        name: "a transfer outlasts the log in memory",
+        file: "member/src/consensus/retention.rs",
+        drill: Some("liveness"),
+        change: (
+            "(is_advancing || may_return) &&",
+            "!BUG && (is_advancing || may_return) &&",
+        ),
+    },
+    Bug {
+        name: "the WAL drops a transfer's entries",
+        file: "storage/src/wal/log.rs",
+        drill: Some("liveness"),
+        change: ("let is_held = has_room", "let is_held = !BUG && has_room"),
+    },
+    Bug {
         name: "apply does not check permissions",
         file: "member/src/apply/machine.rs",
         drill: None,

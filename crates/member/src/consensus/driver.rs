@@ -1,5 +1,6 @@
 //! Drives raft-rs. See the parent module for an overview.
 
+mod catch_up;
 mod history;
 mod inputs;
 mod lost_leader;
@@ -56,6 +57,8 @@ pub struct Consensus {
     /// Forwarded proposals that were refused since the last poll, by follower.
     refused: BTreeMap<MemberId, Vec<RequestId>>,
     retention: LogRetention,
+    /// The size of the replicated state.
+    state_bytes: u64,
     is_memory_critical: bool,
     has_diverged: bool,
     preference: LeaderPreference,
@@ -262,6 +265,7 @@ impl Consensus {
             submitted: SubmittedProposals::default(),
             refused: BTreeMap::new(),
             retention: LogRetention::default(),
+            state_bytes: 0,
             is_memory_critical: false,
             has_diverged: false,
             preference: LeaderPreference::default(),
@@ -359,6 +363,7 @@ impl Consensus {
         }
         match input {
             ConsensusInput::Tick => self.tick(),
+            ConsensusInput::LogRead(result) => self.on_log_read(*result),
             ConsensusInput::Propose(proposals) => self.propose(proposals),
             ConsensusInput::ProposeAsLeader(data) => self.propose_as_leader(data),
             ConsensusInput::ProposeConfChange(change) => self.propose_conf_change(&change),
@@ -428,6 +433,7 @@ impl Consensus {
             }
         }
         self.send_refusals();
+        self.read_wal_for_followers();
         self.update_history();
         self.append_checkpoint_record();
         while let Some(batch) = self.flow.next_batch() {

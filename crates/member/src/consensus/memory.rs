@@ -1,7 +1,7 @@
 //! The in-memory Raft log.
 //!
 //! Holds the entries after `trimmed_index` for replication and apply; the WAL is the durable copy. Entries
-//! share their data with the original proposal.
+//! share their data with the original proposal. Older entries that a follower needs are in the [`LogArchive`].
 //!
 //! Invariants: entries are consecutive from `trimmed_index + 1`; terms never decrease; `applied_bytes` is the
 //! total size of the applied ones.
@@ -10,6 +10,8 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, StorageError};
+
+use super::archive::LogArchive;
 
 /// Per-entry overhead in raft-rs's message size accounting.
 const ENTRY_OVERHEAD_BYTES: u64 = 24;
@@ -26,7 +28,11 @@ const RETAINED_CAPACITY: usize = 4096;
 #[derive(Debug)]
 pub(super) struct MemoryLog {
     trimmed_index: u64,
-    trimmed_term: u64,
+    archive: LogArchive,
+    /// Entries after this one move into the archive when they are trimmed.
+    held_after: Option<u64>,
+    /// Archived entries, while raft-rs puts them into messages.
+    lent: Option<Vec<Entry>>,
     entries: VecDeque<Entry>,
     /// The initial hard state, which raft-rs reads only at startup.
     initial: HardState,
@@ -34,6 +40,8 @@ pub(super) struct MemoryLog {
     applied: u64,
     /// Total [`memory_bytes`] of the applied entries still in memory.
     applied_bytes: u64,
+    /// The same of all entries in memory.
+    total_bytes: u64,
     /// The Raft configuration as of the last applied entry.
     conf_state: ConfState,
 }
@@ -48,7 +56,10 @@ impl MemoryLog {
     ) -> Self {
         MemoryLog {
             trimmed_index: trimmed.0,
-            trimmed_term: trimmed.1,
+            archive: LogArchive::after(trimmed.0, trimmed.1),
+            held_after: None,
+            lent: None,
+            total_bytes: entries.iter().map(memory_bytes).sum(),
             entries: entries.into(),
             initial: hard_state,
             applied: trimmed.0,
@@ -81,9 +92,9 @@ impl MemoryLog {
 
     pub(super) fn reset_to_snapshot(&mut self, snapshot: &SnapshotMetadata) {
         self.entries.clear();
-        self.applied_bytes = 0;
+        (self.applied_bytes, self.total_bytes) = (0, 0);
         self.trimmed_index = snapshot.index;
-        self.trimmed_term = snapshot.term;
+        self.archive = LogArchive::after(snapshot.index, snapshot.term);
         self.conf_state = snapshot.get_conf_state().clone();
     }
 
@@ -100,12 +111,15 @@ impl MemoryLog {
             self.trimmed_index,
             self.last_entry_index()
         );
-        self.entries
-            .truncate((first.index - self.trimmed_index - 1) as usize);
+        let replaced = self
+            .entries
+            .drain((first.index - self.trimmed_index - 1) as usize..);
+        self.total_bytes -= replaced.map(|it| memory_bytes(&it)).sum::<u64>();
+        self.total_bytes += entries.iter().map(memory_bytes).sum::<u64>();
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Drops the entries up to `index`, remembering only its term.
+    /// Drops the entries up to `index` from memory.
     pub(super) fn trim(&mut self, index: u64) {
         if index <= self.trimmed_index || index > self.last_entry_index() {
             return;
@@ -114,9 +128,12 @@ impl MemoryLog {
         let applied = self.count_entries_up_to(self.applied).min(count);
         let bytes = self.entries.range(..applied).map(memory_bytes);
         self.applied_bytes -= bytes.sum::<u64>();
-        self.trimmed_term = self.entries[count - 1].term;
         self.trimmed_index = index;
-        self.entries.drain(..count);
+        for entry in self.entries.drain(..count) {
+            self.total_bytes -= memory_bytes(&entry);
+            self.archive.push(entry.term, entry_bytes(&entry));
+        }
+        self.archive.release(self.held_after.unwrap_or(index));
         // Shrink the entry buffer after a backlog, but not on normal fluctuations.
         let kept = self.entries.len().max(RETAINED_CAPACITY);
         if self.entries.capacity() > kept.saturating_mul(4) {
@@ -136,6 +153,55 @@ impl MemoryLog {
             count += 1;
         }
         self.trim(self.trimmed_index + count);
+    }
+
+    pub(super) fn archive(&self) -> &LogArchive {
+        &self.archive
+    }
+
+    pub(super) fn held_after(&self) -> Option<u64> {
+        self.held_after.map(|it| it.max(self.archive.floor()))
+    }
+
+    pub(super) fn hold_after(&mut self, index: Option<u64>) {
+        self.held_after = index;
+        self.archive.release(index.unwrap_or(self.trimmed_index));
+    }
+
+    pub(super) fn release_archive(&mut self, index: u64) {
+        self.archive.release(index);
+    }
+
+    /// # Panics
+    /// If the entries differ from those that were trimmed.
+    pub(super) fn lend(&mut self, entries: Option<Vec<Entry>>) {
+        let is_same = |it: &Entry| {
+            it.index <= self.trimmed_index
+                && self
+                    .archive
+                    .term(it.index)
+                    .is_none_or(|term| term == it.term)
+        };
+        assert!(
+            entries.iter().flatten().all(is_same),
+            "entries from the WAL must be those that were applied"
+        );
+        self.lent = entries;
+    }
+
+    pub(super) fn unapplied_bytes(&self) -> u64 {
+        self.total_bytes - self.applied_bytes
+    }
+
+    fn lent_entries(&self, low: u64, budget: u64) -> Option<Vec<Entry>> {
+        let lent = self.lent.as_ref()?;
+        let Some(first) = lent.first() else {
+            return Some(Vec::new());
+        };
+        let rest = lent
+            .get(low.checked_sub(first.index)? as usize..)
+            .filter(|it| !it.is_empty())?;
+        Some(take_bytes(rest.iter(), budget))
     }
 
     pub(super) fn shrink_to_fit(&mut self) {
@@ -165,11 +231,15 @@ impl MemoryLog {
     pub(super) fn applied_bytes_is_correct(&self) -> bool {
         let applied = self.entries.range(..self.count_entries_up_to(self.applied));
         self.applied_bytes == applied.map(memory_bytes).sum::<u64>()
+            && self.total_bytes == self.entries.iter().map(memory_bytes).sum::<u64>()
     }
 
     /// Whether entries are consecutive and their terms never decrease.
     pub(super) fn is_ordered(&self) -> bool {
-        let mut previous = (self.trimmed_index, self.trimmed_term);
+        let mut previous = (
+            self.trimmed_index,
+            self.archive.term(self.trimmed_index).unwrap_or(u64::MAX),
+        );
         self.entries.iter().all(|entry| {
             let fits = entry.index == previous.0 + 1 && entry.term >= previous.1;
             previous = (entry.index, entry.term);
@@ -191,35 +261,31 @@ impl raft::Storage for MemoryLog {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        if low <= self.trimmed_index {
+        let budget = max_size.into().unwrap_or(u64::MAX);
+        if low <= self.archive.floor() || (low <= self.trimmed_index && !context.can_async()) {
             return Err(StorageError::Compacted.into());
+        }
+        if low <= self.trimmed_index {
+            return self
+                .lent_entries(low, budget)
+                .ok_or(StorageError::LogTemporarilyUnavailable.into());
         }
         if high > self.last_entry_index() + 1 {
             return Err(StorageError::Unavailable.into());
         }
         let first = (low - self.trimmed_index - 1) as usize;
         let end = (high - self.trimmed_index - 1) as usize;
-        let budget = max_size.into().unwrap_or(u64::MAX);
-        let mut bytes = 0u64;
-        let mut out = Vec::with_capacity((end - first).min(1024));
-        for entry in self.entries.range(first..end) {
-            bytes = bytes.saturating_add(entry_bytes(entry));
-            if bytes > budget && !out.is_empty() {
-                break;
-            }
-            out.push(entry.clone());
-        }
-        Ok(out)
+        Ok(take_bytes(self.entries.range(first..end), budget))
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.trimmed_index {
-            return Ok(self.trimmed_term);
-        }
-        if index < self.trimmed_index {
-            return Err(StorageError::Compacted.into());
+        if index <= self.trimmed_index {
+            return self
+                .archive
+                .term(index)
+                .ok_or(StorageError::Compacted.into());
         }
         let position = (index - self.trimmed_index - 1) as usize;
         self.entries
@@ -229,7 +295,7 @@ impl raft::Storage for MemoryLog {
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.trimmed_index + 1)
+        Ok(self.archive.floor() + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
@@ -252,6 +318,19 @@ impl raft::Storage for MemoryLog {
         snapshot.set_metadata(metadata);
         Ok(snapshot)
     }
+}
+
+/// Takes at least one entry.
+fn take_bytes<'a>(entries: impl ExactSizeIterator<Item = &'a Entry>, budget: u64) -> Vec<Entry> {
+    let (mut bytes, mut taken) = (0u64, Vec::with_capacity(entries.len().min(1024)));
+    for entry in entries {
+        bytes = bytes.saturating_add(entry_bytes(entry));
+        if bytes > budget && !taken.is_empty() {
+            break;
+        }
+        taken.push(entry.clone());
+    }
+    taken
 }
 
 fn entry_bytes(entry: &Entry) -> u64 {

@@ -41,6 +41,7 @@
 //! * tickets increase by one; a message that depends on a ticket is sent only once that is durable
 //! * a read context is never reused, even across restarts (it contains the boot nonce)
 
+mod archive;
 mod bootstrap;
 mod commit_queue;
 mod convert;
@@ -62,11 +63,12 @@ mod retention;
 mod submitted;
 #[cfg(test)]
 mod tests;
+mod wal_feed;
 
 use bytes::Bytes;
 use kvorum_proto::ids::{LogIndex, MemberId, RequestId, Term};
 use kvorum_proto::{raftpb, walpb};
-use kvorum_storage::wal::{AppendTicket, WalAppend};
+use kvorum_storage::wal::{AppendTicket, WalAppend, WalBatch, WalRead};
 
 use crate::history::{HistoryRecord, HistoryStamp};
 
@@ -124,6 +126,23 @@ pub const CATCH_UP_BYTES_ALONE: u64 = 8 * 1024 * 1024;
 
 /// Maximum number of reads waiting for a read index.
 pub const READS_WAITING_MAX: usize = 262_144;
+
+/// Says whom a read of the WAL is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogReadTicket {
+    follower: MemberId,
+    term: Term,
+    first: LogIndex,
+}
+
+/// The outcome of a read of the WAL.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LogReadResult {
+    /// That of the request.
+    pub ticket: LogReadTicket,
+    /// The entries, or the reason why there are none. A failure does not stop the member.
+    pub batch: Result<WalBatch, String>,
+}
 
 /// A member's Raft configuration.
 #[derive(Clone, Debug)]
@@ -213,6 +232,8 @@ pub struct ReadToken(pub u64);
 /// An input to [`Consensus`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum ConsensusInput {
+    /// The outcome of a [`ConsensusOutput::ReadLog`].
+    LogRead(Box<LogReadResult>),
     /// One heartbeat interval has passed.
     Tick,
     /// Proposes requests, in this order.
@@ -333,6 +354,8 @@ pub enum DataDirMismatch {
 /// An output of [`Consensus`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum ConsensusOutput {
+    /// Read these entries, and report them with [`ConsensusInput::LogRead`].
+    ReadLog(Box<(LogReadTicket, WalRead)>),
     /// Append this to the WAL and report it with [`ConsensusInput::Persisted`].
     Append(WalAppend),
     /// Append the WAL record for a checkpoint or received snapshot. Shares its ticket sequence with

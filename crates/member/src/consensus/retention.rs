@@ -2,16 +2,25 @@
 //!
 //! A fixed number is not enough: under load it is used up while a member restarts or receives a snapshot, so
 //! the member needs another snapshot, again and again. The leader therefore keeps all entries that a follower
-//! lacks, until it stops making progress. [`RaftConfig::catch_up_bytes_max`] overrides this.
+//! lacks, until it stops making progress. Beyond [`RaftConfig::catch_up_bytes_max`], it keeps them only in the WAL. So a
+//! follower catches up whenever its link is faster than the writes, however long its snapshot takes.
 
 use std::collections::BTreeMap;
 
 use raft::{ProgressState, ProgressTracker};
 
 use super::RaftConfig;
+use super::archive::LogArchive;
+use super::wal_feed::WalFeed;
 
 /// A follower's entries are released after this many election timeouts without progress.
 const PROGRESS_WAIT_ELECTIONS: u64 = 60;
+
+/// The same for the WAL, which is long enough for a host to reboot.
+const WAL_WAIT_ELECTIONS: u64 = 900;
+
+/// For an absent follower, the WAL keeps as many bytes as a snapshot would have, and at least these.
+const ABSENT_BYTES_MIN: u64 = 1 << 30;
 
 /// What each follower needs from the log, in the current term. Times are ticks.
 #[derive(Debug, Default)]
@@ -25,6 +34,14 @@ struct FollowerPosition {
     index: u64,
     advanced_at: u64,
     responded_at: Option<u64>,
+    feed: WalFeed,
+}
+
+impl FollowerPosition {
+    fn is_present(&self, now: u64, config: &RaftConfig) -> bool {
+        self.responded_at
+            .is_some_and(|at| now <= at + config.election_ticks as u64)
+    }
 }
 
 impl LogRetention {
@@ -55,18 +72,50 @@ impl LogRetention {
         }
     }
 
-    /// The index after which followers need all entries, if any do.
+    /// The index after which followers need all entries in memory, if any do.
     pub(super) fn needed_after(&self, now: u64, trimmed: u64, config: &RaftConfig) -> Option<u64> {
         let election = config.election_ticks as u64;
         let is_awaited = |follower: &&FollowerPosition| {
-            let is_present = follower.responded_at.is_some_and(|at| now <= at + election);
             let needs_snapshot = (1..trimmed).contains(&follower.index);
-            (is_present || config.keeps_log_for_absent)
+            (follower.is_present(now, config) || config.keeps_log_for_absent)
                 && !needs_snapshot
                 && now <= follower.advanced_at + PROGRESS_WAIT_ELECTIONS * election
         };
         let awaited = self.followers.values().filter(is_awaited);
         awaited.map(|follower| follower.index).min()
+    }
+
+    /// The same for the WAL.
+    pub(super) fn needed_in_wal_after(
+        &self,
+        now: u64,
+        archive: &LogArchive,
+        state_bytes: u64,
+        config: &RaftConfig,
+    ) -> Option<u64> {
+        let is_awaited = |follower: &&FollowerPosition| {
+            let waited = (now - follower.advanced_at) / config.election_ticks as u64;
+            let is_advancing = follower.is_present(now, config) && waited < PROGRESS_WAIT_ELECTIONS;
+            let may_return = config.keeps_log_for_absent
+                && waited < WAL_WAIT_ELECTIONS
+                && archive.bytes_after(follower.index) <= state_bytes.max(ABSENT_BYTES_MIN);
+            (is_advancing || may_return) && !(1..archive.floor()).contains(&follower.index)
+        };
+        self.followers
+            .values()
+            .filter(is_awaited)
+            .map(|it| it.index)
+            .min()
+    }
+
+    pub(super) fn is_present(&self, now: u64, id: u64, config: &RaftConfig) -> bool {
+        self.followers
+            .get(&id)
+            .is_some_and(|it| it.is_present(now, config))
+    }
+
+    pub(super) fn feed(&mut self, now: u64, id: u64) -> &mut WalFeed {
+        &mut self.follower(now, id).feed
     }
 
     fn follower(&mut self, now: u64, id: u64) -> &mut FollowerPosition {

@@ -139,6 +139,8 @@ impl Core {
             return;
         };
         self.log.release_entries_through(index);
+        let sizes = self.apply.store_mut().borrow_view().sizes();
+        self.consensus.set_state_bytes(sizes.in_use_bytes);
         self.apply.store_mut().on_checkpoint_durable(&segments);
         self.apply.push_effect(ApplyEffect::Checkpointed(index));
         self.route_wal_outputs();

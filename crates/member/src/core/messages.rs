@@ -13,7 +13,8 @@ use crate::apply::{Apply, ApplyEffect, ApplyResponse, ReadView, RequestError};
 use crate::backend::BackendExport;
 use crate::checkpoint;
 use crate::consensus::{
-    HistoryCheck, Leadership, Proposal, ReadToken, SnapshotNumber, StartStatusAtPeer,
+    HistoryCheck, Leadership, LogReadResult, LogReadTicket, Proposal, ReadToken, SnapshotNumber,
+    StartStatusAtPeer,
 };
 use crate::history::HistoryStamp;
 use crate::lease;
@@ -32,6 +33,8 @@ pub enum CoreInput {
     Read(ReadToken),
     /// A WAL job ([`CoreOutput::Job`]) is done. A failed job is never reported: it stops the process.
     JobDone(JobId),
+    /// The outcome of a [`CoreOutput::ReadLog`].
+    LogRead(Box<LogReadResult>),
     /// A [`CoreOutput::StateJob`] is done.
     StateDone(Box<checkpoint::StateJobDone>),
     /// A client renews a lease. Answered by [`CoreOutput::Lease`].
@@ -101,6 +104,8 @@ pub enum CoreInput {
 pub enum CoreOutput {
     /// Run this WAL job and report it with [`CoreInput::JobDone`]. If it fails, stop the process.
     Job(wal::WalJob),
+    /// Read these entries for a follower, and report the outcome with [`CoreInput::LogRead`].
+    ReadLog(Box<(LogReadTicket, wal::WalRead)>),
     /// Run this segment or manifest job and report it with [`CoreInput::StateDone`]. Jobs of one lane run
     /// sequentially. Only the next start depends on them. If one fails, stop the process.
     StateJob(Box<checkpoint::StateJob>),

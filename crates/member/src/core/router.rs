@@ -137,6 +137,7 @@ impl Router {
             ConsensusOutput::SaveHistory(record) => {
                 RoutedOutput::Shell(CoreOutput::StateJob(StateJob::History(record).into()))
             }
+            ConsensusOutput::ReadLog(read) => RoutedOutput::Shell(CoreOutput::ReadLog(read)),
             ConsensusOutput::OtherHistory => RoutedOutput::Shell(CoreOutput::OtherHistory),
             ConsensusOutput::Removed => RoutedOutput::Shell(CoreOutput::Removed),
             ConsensusOutput::Stop(reason) => RoutedOutput::Shell(CoreOutput::Stop(reason.into())),

@@ -46,6 +46,9 @@ impl Core {
             self.dispatch_routed_output(delivery);
         }
         self.deliveries.put_back(deliveries);
+        self.log
+            .hold_entries_after(self.consensus.wal_needed_after());
+        self.route_wal_outputs();
     }
 
     pub(super) fn step_log(&mut self) {

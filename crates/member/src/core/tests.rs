@@ -250,6 +250,7 @@ impl CoreFixture {
             | CoreOutput::RepliesLost
             | CoreOutput::Removed
             | CoreOutput::History(_)
+            | CoreOutput::ReadLog(_)
             | CoreOutput::OtherHistory
             | CoreOutput::Free(_)
             | CoreOutput::ReadRefused { .. }

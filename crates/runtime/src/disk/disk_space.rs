@@ -49,6 +49,7 @@ struct FreeSpaceSample {
     needs: SpaceRequirements,
     is_cleaning_due: bool,
     is_filling: bool,
+    is_nearly_filling: bool,
 }
 
 impl DiskSpaceMonitor {
@@ -116,6 +117,7 @@ impl DiskSpaceMonitor {
             needs,
             is_cleaning_due: false,
             is_filling: needs.is_filling(state.0.bytes, state.1.bytes, stored_bytes),
+            is_nearly_filling: needs.is_nearly_filling(state.0.bytes, state.1.bytes, stored_bytes),
         })
     }
 
@@ -202,7 +204,7 @@ fn publish_disk_space_to_core_and_metrics(
     metrics.disk_reserve.set(space.reserve_bytes() as f64);
     member.set_disk_filling(sample.is_filling);
     member.set_disk_space_low(space.is_low());
-    let is_tight = space.is_tight();
+    let is_tight = space.is_tight() || sample.is_nearly_filling;
     let has_changed = is_tight != reporter.is_tight || space.is_low() != reporter.is_low;
     if has_changed || sample.is_cleaning_due {
         member.send_core_input(core::CoreInput::LowDiskSpace(is_tight));

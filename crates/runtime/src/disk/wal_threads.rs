@@ -1,8 +1,9 @@
-//! The two threads that run WAL jobs.
+//! The threads that run WAL jobs.
 //!
 //! The foreground thread runs jobs that clients wait for: group writes and file rotation. The background
 //! thread runs slow ones: zero-filling ahead of the writes and removing old files. A failed job stops the
 //! process and is never retried, because the disk's contents are unknown after a failed sync.
+//! A third thread reads old entries for followers, which may take long and must not hold up the zero-filling.
 //!
 //! The core thread may run a foreground job itself ([`WalThreads::run_job_inline`]). At most one such job is in flight,
 //! so the executor's lock is never contended.
@@ -12,9 +13,11 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use kvorum_member::consensus::{LogReadResult, LogReadTicket};
+use kvorum_member::core::CoreInput;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{
-    BackgroundExecutor, WalDiskOp, WalError, WalExecutor, WalJob, WalJobLane,
+    BackgroundExecutor, WalDiskOp, WalError, WalExecutor, WalJob, WalJobLane, WalRead,
 };
 use kvorum_threads::JoinHandle;
 
@@ -57,6 +60,7 @@ pub(crate) struct WalThreads {
     executor: ForegroundJobRunner,
     foreground: Sender<WalJob>,
     background: Sender<WalJob>,
+    reads: Sender<(LogReadTicket, WalRead)>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -90,6 +94,21 @@ impl WalThreads {
                 done
             }
         };
+        let (reads, requests) = channel::<(LogReadTicket, WalRead)>();
+        let (reader, results, counted) =
+            (background.reader(), Arc::clone(done), Arc::clone(metrics));
+        let read_all = move || {
+            for (ticket, request) in requests {
+                let batch = reader
+                    .read(&request)
+                    .map_err(|error| format_error_chain(&error));
+                counted
+                    .wal_entries_read
+                    .add(batch.as_ref().map_or(0, |it| it.entries.len()) as u64);
+                let result = Box::new(LogReadResult { ticket, batch });
+                results.execute_or_send(CoreCommand::Input(CoreInput::LogRead(result)));
+            }
+        };
         let slow_run = {
             let mut background = background;
             move |job: &WalJob| background.run(job)
@@ -97,12 +116,14 @@ impl WalThreads {
         let threads = vec![
             spawn_job_thread("wal", foreground, Arc::clone(done), timed)?,
             spawn_job_thread("wal-background", slow, Arc::clone(done), slow_run)?,
+            kvorum_threads::spawn("wal-reader", read_all)?,
         ];
         Ok(Self {
             load,
             executor,
             foreground: foreground_jobs,
             background: background_jobs,
+            reads,
             threads,
         })
     }
@@ -110,6 +131,10 @@ impl WalThreads {
     /// Queues a WAL job. Send errors are ignored: a thread that has exited has already reported its failure.
     pub(crate) fn submit_job(&self, job: WalJob) {
         let _ = self.count_and_select_lane(&job).send(job);
+    }
+
+    pub(crate) fn submit_read(&self, read: (LogReadTicket, WalRead)) {
+        let _ = self.reads.send(read);
     }
 
     fn count_and_select_lane(&self, job: &WalJob) -> &Sender<WalJob> {
@@ -136,7 +161,7 @@ impl WalThreads {
 
     /// Waits for the WAL threads to finish their queued jobs and exit.
     pub(crate) fn join(self) {
-        drop((self.foreground, self.background));
+        drop((self.foreground, self.background, self.reads));
         for thread in self.threads {
             let _ = thread.join();
         }

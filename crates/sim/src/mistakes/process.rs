@@ -7,6 +7,7 @@ use kvorum_member::apply::{AppliedEntry, ApplyEffect, ApplyResponse, RequestErro
 use kvorum_member::auth::Principal;
 use kvorum_member::checkpoint::{CheckpointPolicy, StateJob, StateJobExecutor};
 use kvorum_member::cluster::{ClusterMember, Membership, PeerRoutes};
+use kvorum_member::consensus::LogReadResult;
 use kvorum_member::consensus::{DataDirMismatch, Proposal, RaftRole};
 use kvorum_member::core::{Core, CoreInput, CoreOutput};
 use kvorum_member::history::{HistoryStamp, SavedHistory};
@@ -239,6 +240,20 @@ impl Site {
             };
             match output {
                 CoreOutput::Job(job) => process.wal_jobs.push_back(job),
+                CoreOutput::ReadLog(read) => {
+                    let batch = process
+                        .executors
+                        .1
+                        .reader()
+                        .read(&read.1)
+                        .map_err(|error| error.to_string());
+                    process
+                        .core
+                        .input(CoreInput::LogRead(Box::new(LogReadResult {
+                            ticket: read.0,
+                            batch,
+                        })));
+                }
                 CoreOutput::StateJob(job) => process.state_jobs.push_back(*job),
                 CoreOutput::Notice(ApplyEffect::MembershipChanged) => {
                     process.has_new_membership = true;

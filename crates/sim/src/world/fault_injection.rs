@@ -422,7 +422,7 @@ impl Simulation {
     }
 
     fn count_interrupted_work(&mut self, process: &MemberProcess) {
-        let [_, _, state, copier] = &process.lanes;
+        let [_, _, state, copier, _] = &process.lanes;
         let activities = [
             (state.busy, "crashes during a checkpoint"),
             (copier.busy, "crashes during a segment merge"),

@@ -27,6 +27,7 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 const FAULT_LENGTH: Duration = Duration::from_secs(5);
 /// Between one and two disk timeouts.
 const HICCUP: Duration = Duration::from_millis(850);
+const SLOW_CHUNK_GAP_MICROS: (u64, u64) = (200_000, 400_000);
 const SECOND: Duration = Duration::from_secs(1);
 const HANDOVER_MAX: Duration = Duration::from_millis(1_500);
 /// The time allowed for an election or for catching up.
@@ -199,8 +200,14 @@ impl LivenessDrill<'_> {
         };
         let allowed = installed(self) + u64::from(!self.world.config.keeps_log_for_absent);
         self.isolate(self.follower(1), FAULT_LENGTH);
+        // More is written during a transfer than some seeds keep in memory.
+        let gaps = std::mem::replace(
+            &mut self.world.config.chunk_gap_micros,
+            SLOW_CHUNK_GAP_MICROS,
+        );
         self.run_for(FAULT_LENGTH)?;
         self.await_healthy_cluster()?;
+        self.world.config.chunk_gap_micros = gaps;
         self.require(
             "a lagging member must not need extra snapshots",
             installed(self) <= allowed,

@@ -127,6 +127,7 @@ impl Simulation {
         {
             match output {
                 CoreOutput::Job(job) => self.submit_disk_job(node_index, DiskJob::Log(job)),
+                CoreOutput::ReadLog(read) => self.submit_disk_job(node_index, DiskJob::Read(read)),
                 CoreOutput::StateJob(job) => self.submit_disk_job(node_index, DiskJob::State(*job)),
                 CoreOutput::Publish(view) => {
                     self.publish_view(node_index, Arc::unwrap_or_clone(view));
@@ -451,6 +452,7 @@ impl Simulation {
             DiskJob::State(checkpoint::StateJob::Store(StoreJob::Remove(_))) => {
                 self.count_event("segment removals");
             }
+            DiskJob::Read(_) => self.count_event("WAL reads for followers"),
             DiskJob::Log(_) | DiskJob::State(_) => {}
         }
         if let Some(process) = &mut self.nodes[node_index].process {
@@ -539,6 +541,7 @@ impl Simulation {
         if let Some(process) = &mut self.nodes[node_index].process {
             process.lanes[lane].busy = false;
             process.input(match done {
+                DiskJobOutput::Read(result) => CoreInput::LogRead(result),
                 DiskJobOutput::Log(job) => CoreInput::JobDone(job),
                 DiskJobOutput::State(done) => CoreInput::StateDone(Box::new(done)),
             });
@@ -584,6 +587,7 @@ impl Simulation {
 fn describe_disk_job(job: &DiskJob) -> String {
     let job = match job {
         DiskJob::Log(job) => job,
+        DiskJob::Read(read) => return format!("read the WAL from entry {}", read.1.first.0),
         DiskJob::State(job) => return describe_checkpoint_job(job),
     };
     let what = match &job.work {

@@ -10,6 +10,7 @@ use kvorum_member::checkpoint::stream::SnapshotStreamDecoder;
 use kvorum_member::checkpoint::{self, OpenError, ReceiveError};
 use kvorum_member::cluster::{self, Membership, PeerRoutes};
 use kvorum_member::consensus::{self, InitialMember};
+use kvorum_member::consensus::{LogReadResult, LogReadTicket};
 use kvorum_member::core::{Core, CoreInput};
 use kvorum_member::history::{HistoryError, HistoryFiles};
 use kvorum_member::lease::LeaseDeadlines;
@@ -108,13 +109,14 @@ pub(super) struct DiskJobQueue {
     pub(super) busy: bool,
 }
 
-/// The number of disk job queues: WAL foreground, WAL background, checkpoints and segment merges.
-pub(super) const LANES: usize = 4;
+/// The number of disk job queues: WAL foreground, WAL background, checkpoints, segment merges and WAL reads.
+pub(super) const LANES: usize = 5;
 
 #[derive(Debug)]
 pub(super) enum DiskJob {
     Log(wal::WalJob),
     State(checkpoint::StateJob),
+    Read(Box<(LogReadTicket, wal::WalRead)>),
 }
 
 impl DiskJob {
@@ -128,6 +130,7 @@ impl DiskJob {
                 checkpoint::StateLane::State => 2,
                 checkpoint::StateLane::Merge => 3,
             },
+            DiskJob::Read(_) => 4,
         }
     }
 }
@@ -136,6 +139,7 @@ impl DiskJob {
 pub(super) enum DiskJobOutput {
     Log(JobId),
     State(checkpoint::StateJobDone),
+    Read(Box<LogReadResult>),
 }
 
 #[derive(Debug)]
@@ -367,6 +371,18 @@ impl MemberProcess {
                 };
                 done.map(|()| DiskJobOutput::Log(job.id))
                     .map_err(DiskJobError::Log)
+            }
+            DiskJob::Read(read) => {
+                let (ticket, request) = *read;
+                let batch = self
+                    .background
+                    .reader()
+                    .read(&request)
+                    .map_err(|error| error.to_string());
+                Ok(DiskJobOutput::Read(Box::new(LogReadResult {
+                    ticket,
+                    batch,
+                })))
             }
             DiskJob::State(job) => {
                 let done = self.state.run(job, |_| ());

@@ -202,7 +202,9 @@ impl RunConfig {
             quota_bytes: None,
             snapshot_count: 5,
             catch_up_entries: 5,
-            catch_up_bytes_max: CATCH_UP_BYTES_MAX,
+            catch_up_bytes_max: *random
+                .derive_rng("catch up")
+                .pick(&[1_000, CATCH_UP_BYTES_MAX]),
             keeps_log_for_absent: random.chance(1, 2),
             unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
             transfer_time_per_byte: Duration::from_micros(1),

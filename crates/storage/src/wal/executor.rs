@@ -6,6 +6,7 @@ use super::error::WalError;
 use super::file_name::{WalFileName, WalTempName};
 use super::job::{WalDiskOp, WalJob};
 use super::preallocation_bytes;
+use super::reader::WalReader;
 use crate::vfs::{FILE_MODE, OpenMode, Vfs, VfsFile};
 
 /// Zeros are written in aligned chunks of this size. The page cache can hold such a chunk as one folio, which is
@@ -191,6 +192,14 @@ impl<V: Vfs> BackgroundExecutor<V> {
             directory,
             segment_bytes,
             filling: None,
+        }
+    }
+
+    /// Returns a reader of the same WAL.
+    pub fn reader(&self) -> WalReader<V> {
+        WalReader {
+            vfs: self.vfs.clone(),
+            directory: self.directory.clone(),
         }
     }
 

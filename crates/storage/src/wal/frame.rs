@@ -198,6 +198,27 @@ pub(super) struct RawWalRecord<'a> {
     pub(super) data: &'a [u8],
 }
 
+impl RawWalRecord<'_> {
+    /// Verifies the record against the running checksum, and returns the new one. The first checksum record replaces 0.
+    pub(super) fn continue_checksum(&self, crc: u32) -> Result<u32, WalDamage> {
+        let expected = match self.kind {
+            WalRecordType::Crc if crc == 0 => self.crc,
+            WalRecordType::Crc => crc,
+            WalRecordType::Metadata
+            | WalRecordType::Entry
+            | WalRecordType::State
+            | WalRecordType::Snapshot => crc32c::crc32c_append(crc, self.data),
+        };
+        match self.crc == expected {
+            true => Ok(expected),
+            false => Err(WalDamage::Checksum {
+                expected,
+                found: self.crc,
+            }),
+        }
+    }
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum FrameReadResult<'a> {
     /// A well-formed frame. Its checksum has not been verified.

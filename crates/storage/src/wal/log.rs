@@ -92,6 +92,8 @@ pub(super) struct InitialWalState {
     pub(super) crc: u32,
     pub(super) last_index: LogIndex,
     pub(super) hard_state: HardState,
+    /// Beyond this size of all files, none is kept for a follower.
+    pub(super) held_bytes_max: u64,
 }
 
 #[derive(Debug)]
@@ -129,6 +131,9 @@ pub struct WriteAheadLog {
     last_index: LogIndex,
     hard_state: HardState,
     released: LogIndex,
+    /// A follower needs the entries after this one.
+    held_after: Option<LogIndex>,
+    held_bytes_max: u64,
     is_disk_space_low: bool,
 
     /// The records buffered for the next WAL write. Either empty or starts with a checksum record.
@@ -163,6 +168,8 @@ impl WriteAheadLog {
             last_index: position.last_index,
             hard_state: position.hard_state,
             released: LogIndex(0),
+            held_after: None,
+            held_bytes_max: position.held_bytes_max,
             is_disk_space_low: false,
             group: WalEncoder::new(position.crc),
             group_ticket: None,
@@ -281,6 +288,13 @@ impl WriteAheadLog {
     pub fn release_entries_through(&mut self, index: LogIndex) {
         self.released = self.released.max(index);
         self.schedule_jobs();
+    }
+
+    /// Keeps the files with the entries after `index`, for as long as the disk has room for them.
+    pub fn hold_entries_after(&mut self, index: Option<LogIndex>) {
+        if std::mem::replace(&mut self.held_after, index) != index {
+            self.schedule_jobs();
+        }
     }
 
     /// Tells the WAL whether disk space is low. While it is, only the files needed for recovery are kept.
@@ -693,7 +707,13 @@ impl WriteAheadLog {
         let (oldest, second) = (self.segments.front()?, self.segments.get(1)?);
         // The snapshot record that released an index follows that index's entry. It is therefore in the
         // second file or later, and replay still finds it.
-        let is_obsolete = second.first_index <= self.released;
+        let has_room = !self.is_disk_space_low
+            && self.segments.len() as u64 <= self.held_bytes_max / self.options.file_bytes;
+        let is_held = has_room
+            && self
+                .held_after
+                .is_some_and(|it| second.first_index.0 > it.0 + 1);
+        let is_obsolete = second.first_index <= self.released && !is_held;
         let busy = self.pending_rotation.is_some() || self.rotation_in_flight().is_some();
         (keep != 0 && self.segments.len() > keep && is_obsolete && !busy)
             .then_some(WalDiskOp::Remove { segment: *oldest })

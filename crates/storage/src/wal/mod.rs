@@ -23,6 +23,7 @@ mod file_name;
 mod frame;
 mod job;
 mod log;
+mod reader;
 mod replay;
 #[cfg(test)]
 mod tests;
@@ -39,6 +40,7 @@ pub use file_name::{WalFileName, WalTempName};
 pub use frame::WalMetadata;
 pub use job::{JobId, WalDiskOp, WalJob, WalJobLane};
 pub use log::{AppendTicket, WalAppend, WalOutput, WriteAheadLog};
+pub use reader::{WalBatch, WalPosition, WalRead, WalReader};
 
 use crate::vfs::{DIRECTORY_MODE, OpenMode, Vfs, VfsFile};
 use file_name::{BROKEN_SUFFIX, NEW_DIRECTORY_SUFFIX};
@@ -52,6 +54,9 @@ use replay::WalReplayer;
 pub const WAL_FILE_BYTES: u64 = 64_000_000;
 /// A WAL file takes at most the disk size divided by this, to leave space for segments.
 const WAL_FILE_DISK_DIVISOR: u64 = 16;
+/// The files that are kept for a follower take at most the disk size divided by this.
+const HELD_DISK_DIVISOR: u64 = 4;
+
 /// Minimum WAL file size, even on a small disk.
 const WAL_FILE_BYTES_MIN: u64 = 1 << 20;
 /// Space preallocated for a nearly empty WAL file; see [`preallocation_bytes`].
@@ -90,10 +95,7 @@ impl Default for WalOptions {
 impl WalOptions {
     /// On a small disk, uses smaller files and retains at most two, unless retention is unlimited.
     fn adjust_for_disk_size(self, vfs: &impl Vfs, directory: &Path) -> Self {
-        // Assume a large disk if its size is unknown.
-        let total_bytes = vfs
-            .disk_space(directory)
-            .map_or(u64::MAX, |disk| disk.total_bytes);
+        let total_bytes = disk_bytes(vfs, directory);
         let part = (total_bytes / WAL_FILE_DISK_DIVISOR).max(WAL_FILE_BYTES_MIN);
         if part >= self.file_bytes {
             return self;
@@ -108,6 +110,12 @@ impl WalOptions {
             ..self
         }
     }
+}
+
+/// Assumes a large disk if its size is unknown.
+fn disk_bytes(vfs: &impl Vfs, directory: &Path) -> u64 {
+    vfs.disk_space(directory)
+        .map_or(u64::MAX, |disk| disk.total_bytes)
 }
 
 /// The Raft state recovered from a WAL.
@@ -357,6 +365,7 @@ fn assemble_open_wal<V: Vfs>(
             crc: end.crc,
             last_index: replay::last_index(&recovered),
             hard_state: recovered.hard_state,
+            held_bytes_max: disk_bytes(vfs, directory) / HELD_DISK_DIVISOR,
         },
         options,
     );

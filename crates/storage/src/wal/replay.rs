@@ -167,9 +167,12 @@ impl WalReplayer {
                     return Ok(scan);
                 }
             };
-            if let Err(damage) = self.verify_running_checksum(&record) {
-                scan.damage = Some(damage);
-                return Ok(scan);
+            match record.continue_checksum(self.crc) {
+                Ok(crc) => self.crc = crc,
+                Err(damage) => {
+                    scan.damage = Some(damage);
+                    return Ok(scan);
+                }
             }
             let head = [WalRecordType::Crc, WalRecordType::Metadata];
             if head
@@ -195,26 +198,6 @@ impl WalReplayer {
             scan.records += 1;
             scan.offset = end;
         }
-    }
-
-    /// Verifies a WAL record against the running checksum, which the first checksum record initializes.
-    fn verify_running_checksum(&mut self, record: &RawWalRecord<'_>) -> Result<(), WalDamage> {
-        let expected = match record.kind {
-            WalRecordType::Crc if self.crc == 0 => record.crc,
-            WalRecordType::Crc => self.crc,
-            WalRecordType::Metadata
-            | WalRecordType::Entry
-            | WalRecordType::State
-            | WalRecordType::Snapshot => crc32c::crc32c_append(self.crc, record.data),
-        };
-        if record.crc != expected {
-            return Err(WalDamage::Checksum {
-                expected,
-                found: record.crc,
-            });
-        }
-        self.crc = expected;
-        Ok(())
     }
 
     fn apply_record(&mut self, record: &RawWalRecord<'_>) -> Result<(), WalDamage> {

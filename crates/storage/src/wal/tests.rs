@@ -6,7 +6,7 @@ mod harness;
 
 use std::path::Path;
 
-use kvorum_proto::ids::LogIndex;
+use kvorum_proto::ids::{LogIndex, Term};
 
 use super::*;
 use crate::vfs::crash_disk::CrashDisk;
@@ -527,4 +527,54 @@ fn creating_wal_removes_temp_directory_left_by_etcd() {
     disk.replace_file_durably(&abandoned.join(WalFileName::FIRST.to_string()), b"half");
     drop(create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap());
     assert!(!disk.exists(abandoned).unwrap());
+}
+
+#[test]
+fn held_entries_are_read_back_without_the_overwritten_ones() {
+    let disk = CrashDisk::new();
+    let mut wal = create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap();
+    // The second leader overwrites entries that are in earlier files.
+    let written = (1..=40)
+        .map(|index| (1, index))
+        .chain((15..=70).map(|index| (2, index)));
+    for (ticket, (term, index)) in (1..).zip(written) {
+        let entries = vec![test_entry(term, index, 300)];
+        wal.log.append(WalAppend {
+            ticket: AppendTicket(ticket),
+            entries,
+            ..WalAppend::default()
+        });
+        run_jobs_until_idle(&mut wal);
+    }
+    let read_from = |wal: &OpenWal<CrashDisk>, first: u64, bytes_max| {
+        let terms = [(14, 1), (70, 2)]
+            .map(|(last, term)| (LogIndex(last), Term(term)))
+            .to_vec();
+        let mut request = WalRead {
+            first: LogIndex(first),
+            terms,
+            bytes_max,
+            resume: None,
+        };
+        let mut entries = Vec::new();
+        while request.first.0 <= 70 {
+            let batch = wal.background.reader().read(&request)?;
+            (request.first, request.resume) = (batch.bounds[1].next, Some(batch.bounds[1]));
+            entries.extend(batch.entries);
+        }
+        Ok::<_, WalError>(entries)
+    };
+    wal.log.hold_entries_after(Some(LogIndex(4)));
+    wal.log.release_entries_through(LogIndex(70));
+    run_jobs_until_idle(&mut wal);
+    for (first, bytes_max) in (5..=70).flat_map(|first| [(first, 1), (first, 5000)]) {
+        let expected = (first..=70).map(|index| test_entry(1 + u64::from(index >= 15), index, 300));
+        assert_eq!(
+            read_from(&wal, first, bytes_max).unwrap(),
+            Vec::from_iter(expected)
+        );
+    }
+    wal.log.set_disk_space_low(true);
+    run_jobs_until_idle(&mut wal);
+    assert!(read_from(&wal, 5, 1).is_err());
 }

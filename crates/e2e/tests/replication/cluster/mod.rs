@@ -1,6 +1,7 @@
 //! Tests for multi-member clusters: elections, replication and membership changes.
 
 mod absences;
+mod catch_up;
 mod discovery;
 mod disk_space;
 mod drop_in;

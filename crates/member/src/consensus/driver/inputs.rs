@@ -33,6 +33,7 @@ impl Consensus {
         self.abandon_proposals_of_former_leaders();
         self.track_followers();
         self.trim_log();
+        self.probe_stalled_followers();
         let oldest = self.now.saturating_sub(self.config.request_timeout_ticks);
         for token in self.reads.expire_reads(self.now, oldest) {
             self.outputs.push_back(ConsensusOutput::ReadRefused {
@@ -215,6 +216,10 @@ impl Consensus {
         }
         if is_append && self.disk.condition() == DiskCondition::Bypassed {
             // The entries would pile up in memory for as long as the disk hangs.
+            return;
+        }
+        if self.is_append_too_far_ahead_of_apply(&message) {
+            // The leader will send it again.
             return;
         }
         if !self.enforce_first_start_rules(&message, sender_history)

@@ -154,6 +154,8 @@ impl Consensus {
             let is_snapshot = message.msg_type == MessageType::MsgSnapshot;
             let message = convert::message_to_wire(message);
             let output = if is_snapshot {
+                // The entries after the snapshot may leave memory before the next tick.
+                self.track_followers();
                 self.register_outgoing_snapshot(message)
             } else {
                 to_send_output(message)

@@ -64,6 +64,7 @@ impl Consensus {
             self.retention
                 .update(self.now, raft.prs(), raft.raft_log.applied);
         }
+        self.update_wal_hold();
     }
 
     /// Drops the oldest applied entries beyond `bytes_max`, unless a follower still needs some.

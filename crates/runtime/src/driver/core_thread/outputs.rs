@@ -61,6 +61,7 @@ impl CoreThread {
             match output {
                 core::CoreOutput::Job(job) => self.start_wal_job(job),
                 core::CoreOutput::Free(freed) => self.checkpoint_threads.free_in_background(freed),
+                core::CoreOutput::ReadLog(read) => self.wal_threads.submit_read(*read),
                 core::CoreOutput::StateJob(job) => self.checkpoint_threads.submit_job(*job),
                 core::CoreOutput::Publish(view) => {
                     self.has_unreported_view = true;

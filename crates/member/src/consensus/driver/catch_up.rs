@@ -1,0 +1,153 @@
+//! Serves followers whose next entries are only in the WAL; see `retention` and `wal_feed`.
+//!
+//! raft-rs takes those entries for temporarily unavailable, and sends nothing. Once they are read, they are lent to the
+//! log for as long as it takes raft-rs to put them into messages.
+
+use kvorum_proto::ids::{LogIndex, MemberId, Term};
+use kvorum_storage::wal::WalRead;
+use raft::ProgressState;
+use raft::eraftpb::{Entry, Message, MessageType};
+
+use super::super::{ConsensusOutput, LogReadResult, LogReadTicket, convert};
+use super::Consensus;
+
+impl Consensus {
+    /// The size of the replicated state, beyond which a snapshot is cheaper than the log.
+    pub fn set_state_bytes(&mut self, bytes: u64) {
+        self.state_bytes = bytes;
+    }
+
+    /// The WAL should keep all entries after this one.
+    pub fn wal_needed_after(&self) -> Option<LogIndex> {
+        self.node.store().held_after().map(LogIndex)
+    }
+
+    pub(super) fn update_wal_hold(&mut self) {
+        let (log, bytes) = (self.node.store(), self.state_bytes);
+        let needed =
+            self.retention
+                .needed_in_wal_after(self.now, log.archive(), bytes, &self.config);
+        self.node.mut_store().hold_after(needed);
+    }
+
+    /// The followers whose next entry is in the archive, with that index and the last that they have.
+    fn followers_in_archive(&self) -> Vec<(u64, u64, u64)> {
+        let log = self.node.store();
+        let archived = log.archive().floor() + 1..=log.trimmed_index();
+        if archived.is_empty() || !self.is_leader() {
+            return Vec::new();
+        }
+        let followers = self.node.raft.prs().iter().filter(|(id, progress)| {
+            archived.contains(&progress.next_idx)
+                && !progress.is_paused()
+                && self.retention.is_present(self.now, **id, &self.config)
+        });
+        let mut found = Vec::from_iter(followers.map(|(id, it)| (*id, it.next_idx, it.matched)));
+        found.sort_unstable();
+        found
+    }
+
+    pub(super) fn read_wal_for_followers(&mut self) {
+        for (id, next, matched) in self.followers_in_archive() {
+            let Some(resume) = self.retention.feed(self.now, id).start_read(matched, next) else {
+                continue;
+            };
+            let bytes_max = self.config.message_bytes_max;
+            let terms = self.node.store().archive().terms_from(next, bytes_max);
+            let read = WalRead {
+                first: LogIndex(next),
+                terms,
+                bytes_max,
+                resume,
+            };
+            let ticket = LogReadTicket {
+                follower: MemberId(id),
+                term: Term(self.node.raft.term),
+                first: read.first,
+            };
+            self.outputs
+                .push_back(ConsensusOutput::ReadLog(Box::new((ticket, read))));
+        }
+    }
+
+    pub(super) fn on_log_read(&mut self, LogReadResult { ticket, batch }: LogReadResult) {
+        let id = ticket.follower.0;
+        if !self.is_leader()
+            || ticket.term.0 != self.node.raft.term
+            || self.node.raft.prs().get(id).is_none()
+        {
+            return;
+        }
+        self.retention
+            .feed(self.now, id)
+            .on_read(batch.iter().flat_map(|it| it.bounds));
+        let entries = batch.and_then(|batch| {
+            let entries = batch.entries.into_iter().map(convert::entry_from_wire);
+            entries
+                .collect::<Result<Vec<_>, _>>()
+                .map_err(|error| error.to_string())
+        });
+        match entries {
+            Ok(entries) => self.send_archived(id, entries),
+            Err(error) => {
+                tracing::warn!(follower = %ticket.follower, error, "cannot read the entries that a follower lacks; it will get a snapshot");
+                self.node.mut_store().release_archive(ticket.first.0);
+            }
+        }
+    }
+
+    /// Sends whatever the follower still needs of `entries`, or an empty append if there are none.
+    fn send_archived(&mut self, id: u64, entries: Vec<Entry>) {
+        let next = |it: &Self| {
+            it.node
+                .raft
+                .prs()
+                .get(id)
+                .map_or(0, |progress| progress.next_idx)
+        };
+        let last = entries.last().map_or(0, |it| it.index);
+        self.node.mut_store().lend(Some(entries));
+        loop {
+            let before = next(self);
+            self.node.raft.send_append(id);
+            if next(self) == before || next(self) > last {
+                break;
+            }
+        }
+        self.node.mut_store().lend(None);
+    }
+
+    /// If the last batches were lost, the follower rejects an empty append, and raft-rs goes back.
+    pub(super) fn probe_stalled_followers(&mut self) {
+        if !self.now.is_multiple_of(self.config.election_ticks as u64) {
+            return;
+        }
+        for (id, next, matched) in self.followers_in_archive() {
+            let is_waiting = self
+                .node
+                .raft
+                .prs()
+                .get(id)
+                .is_some_and(|it| it.state == ProgressState::Replicate);
+            if self.retention.feed(self.now, id).has_stalled(matched)
+                && is_waiting
+                && matched + 1 < next
+            {
+                self.send_archived(id, Vec::new());
+            }
+        }
+    }
+
+    /// Whether `message` has only entries that no quorum waits for, and that would pile up before apply.
+    pub(super) fn is_append_too_far_ahead_of_apply(&self, message: &Message) -> bool {
+        let log = &self.node.raft.raft_log;
+        // Uncommitted entries may never be applied, and this very message may have to replace them.
+        message.msg_type == MessageType::MsgAppend
+            && self.node.store().unapplied_bytes() > self.config.unapplied_bytes_max
+            && log.committed == log.last_index()
+            && message
+                .entries
+                .last()
+                .is_some_and(|it| it.index <= message.commit)
+    }
+}
