@@ -15,7 +15,6 @@ use super::flags;
 use super::names::{self, SettingName};
 use super::problem::Problem;
 use super::settings::Config;
-use super::unknown_keys::UnknownKey;
 use super::url::Url;
 use super::value::FlagValueType;
 use super::yaml::{self, ScalarValue, YamlError, YamlMapEntry, YamlNode};
@@ -79,10 +78,20 @@ pub(super) struct ParsedConfigFile {
     pub(super) lines: Vec<LogLine>,
     /// Names of the flags whose value is invalid.
     pub(super) invalid: BTreeSet<&'static str>,
-    /// Unknown keys and invalid values.
+    /// Invalid values, and unknown keys once they are judged.
     pub(super) errors: Vec<ConfigFileError>,
-    /// These are judged last, when all settings are known.
-    unknown: Vec<UnknownKey>,
+    /// `unknown_keys` judges these once all settings are known.
+    pub(super) unknown: Vec<UnknownKey>,
+}
+
+#[derive(Debug)]
+pub(super) struct UnknownKey {
+    /// Empty, or the enclosing keys with a dot after each.
+    pub(super) section: String,
+    pub(super) key: String,
+    pub(super) line: usize,
+    pub(super) is_alias_target: bool,
+    pub(super) value: Rc<YamlNode>,
 }
 
 /// Reads the file into `config`. Fails only if the file as a whole is unusable.
@@ -118,12 +127,6 @@ pub(super) fn apply_config_text(
             return Err(ConfigFileError::NotAMap { hint });
         }
     }
-    for key in std::mem::take(&mut settings.unknown) {
-        match key.judge(config) {
-            Ok(warning) => settings.lines.extend(warning),
-            Err(error) => settings.errors.push(error),
-        }
-    }
     Ok(settings)
 }
 
@@ -145,6 +148,8 @@ impl ParsedConfigFile {
                     section: section.to_owned(),
                     key: entry.key.clone(),
                     line: entry.line,
+                    // This counts references, so it has to come before the clone.
+                    is_alias_target: entry.value.is_referenced_by_alias(),
                     value: Rc::clone(&entry.value),
                 });
                 Ok(())

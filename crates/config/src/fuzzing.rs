@@ -42,9 +42,10 @@ pub fn fuzz_flags(bytes: &[u8]) -> bool {
 pub fn fuzz_file(bytes: &[u8]) -> bool {
     let _ = crate::quota_file::parse(bytes);
     let (mut config, mut lines) = (Config::defaults(), Vec::new());
-    let Ok(read) = file::apply_config_text(bytes, &mut config) else {
+    let Ok(mut read) = file::apply_config_text(bytes, &mut config) else {
         return false;
     };
+    crate::unknown_keys::judge_all(&mut read, &config);
     startup::replace_zeros_with_defaults(&mut config);
     let is_valid =
         validate::validate_config(&config, &mut lines).is_empty() && read.errors.is_empty();

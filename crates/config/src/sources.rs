@@ -130,7 +130,7 @@ fn replace_config_from_file(config: &mut Config) -> SettingsReadOutcome {
     // A configuration file replaces all command-line flags, so start again from the defaults.
     *config = Config::defaults();
     config.config_file.clone_from(&path);
-    let read = match file::apply_config_file(&path, config) {
+    let mut read = match file::apply_config_file(&path, config) {
         Ok(read) => read,
         Err(error) => {
             return SettingsReadOutcome {
@@ -140,6 +140,7 @@ fn replace_config_from_file(config: &mut Config) -> SettingsReadOutcome {
             };
         }
     };
+    super::unknown_keys::judge_all(&mut read, config);
     keep_one_time_commands(given, config);
     let line = LogLine::info(
         "loaded server configuration, other configuration command line flags and environment \

@@ -4,11 +4,11 @@
 //! with and without what it asks for. It stops the start otherwise: with `data_dir`, the member would start on an
 //! empty store, and with `client_cert_auth` it would let everyone in.
 
-use std::rc::Rc;
-
 use kvorum_logging::LogLine;
 
-use super::file::{ConfigFileError, find_setting, set_flag_from_yaml};
+use super::file::{
+    ConfigFileError, ParsedConfigFile, UnknownKey, find_setting, set_flag_from_yaml,
+};
 use super::flags::{self, ServerFlag};
 use super::names::SettingName;
 use super::settings::Config;
@@ -35,18 +35,19 @@ const SECURITY_WORDS: [&str; 16] = [
     "whitelist",
 ];
 
-#[derive(Debug)]
-pub(super) struct UnknownKey {
-    /// Empty, or the enclosing keys with a dot after each.
-    pub(super) section: String,
-    pub(super) key: String,
-    pub(super) line: usize,
-    pub(super) value: Rc<YamlNode>,
+/// Turns the file's unknown keys into warnings and errors. `config` has all of its known keys.
+pub(super) fn judge_all(file: &mut ParsedConfigFile, config: &Config) {
+    for key in std::mem::take(&mut file.unknown) {
+        match key.judge(config) {
+            Ok(warning) => file.lines.extend(warning),
+            Err(error) => file.errors.push(error),
+        }
+    }
 }
 
 impl UnknownKey {
-    /// Returns the warning, if the key deserves one. `config` has all known keys of the file.
-    pub(super) fn judge(&self, config: &Config) -> Result<Option<LogLine>, ConfigFileError> {
+    /// Returns the warning, if the key deserves one.
+    fn judge(&self, config: &Config) -> Result<Option<LogLine>, ConfigFileError> {
         let (section, name) = (&self.section, self.key.to_lowercase());
         let warning = |text| Ok(Some(LogLine::warn(text).field("key", self.key.clone())));
         if retired::FLAGS.contains(&&*name) {
@@ -61,7 +62,7 @@ impl UnknownKey {
         if retired::WITHOUT_EFFECT.contains(&&*format!("{section}{name}")) {
             return warning("configuration file setting is accepted but has no effect");
         }
-        if name.starts_with("x-") || self.value.is_referenced_by_alias() {
+        if name.starts_with("x-") || self.is_alias_target {
             return Ok(None);
         }
         let meant = suggest_key(section, &name);
