@@ -88,6 +88,9 @@ impl LeaderPreference {
             None => {}
         }
         self.successor = None;
+        for peer in self.peers.values_mut() {
+            peer.healthy_rounds = 0;
+        }
         true
     }
 
