@@ -83,15 +83,22 @@ fn real_data_outlasts_a_cluster_that_was_founded_without_its_volumes() {
 
 #[test]
 fn snapshot_of_an_empty_cluster_does_not_overwrite_data_without_an_id() {
-    check_data_without_id_is_kept(false);
-    check_data_without_id_is_kept(true);
+    check_data_without_id_is_kept(false, 0);
+    check_data_without_id_is_kept(true, 0);
+}
+
+/// Guards against a member that wins the election of the new cluster, and then leads it without any progress.
+#[test]
+fn data_without_an_id_and_with_a_higher_term_is_told_apart() {
+    check_data_without_id_is_kept(true, 3);
 }
 
 /// A log that has lost its beginning leaves only the keys to compare.
-fn check_data_without_id_is_kept(has_checkpoint: bool) {
+fn check_data_without_id_is_kept(has_checkpoint: bool, leader_moves: usize) {
     let Some(mut cluster) = start_with_data(3, &[]) else {
         return;
     };
+    (0..leader_moves).for_each(|member| cluster.move_leader_to(member));
     if has_checkpoint {
         cluster.add_flags(0, &SHORT_LOG);
         cluster.restart(0);

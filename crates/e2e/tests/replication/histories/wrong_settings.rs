@@ -188,6 +188,7 @@ fn clone_is_told_whose_data_it_has() {
     assert!(run_to_exit(&mut cluster, clone).1.contains("is a copy"));
     cluster.restart(2);
     assert_eq!(expect_voters(&cluster, 3), members);
+    cluster.replace_flags(clone, &[&join]);
     relaunch_empty(&mut cluster, clone);
     supervise_until_joined(&mut cluster, clone);
     expect_voters(&cluster, 4);

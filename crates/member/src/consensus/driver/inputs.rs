@@ -225,6 +225,7 @@ impl Consensus {
         if !self.enforce_first_start_rules(&message, sender_history)
             || self.detect_lost_entries(&message)
             || self.halt_if_history_conflicts(&message)
+            || self.halt_if_leading_other_history(&message, sender_history)
         {
             return;
         }
@@ -387,6 +388,27 @@ impl Consensus {
         };
         self.halt_for_data_dir_mismatch(DataDirMismatch::OtherHistory { index });
         true
+    }
+
+    /// Without an ID, a member whose last term is higher can win an election in a cluster that was founded again. A
+    /// follower then reports committed entries beyond this log, which no leader of its own history would lack.
+    fn halt_if_leading_other_history(
+        &mut self,
+        message: &eraftpb::Message,
+        sender: HistoryStamp,
+    ) -> bool {
+        let last = self.node.raft.raft_log.last_index();
+        let is_foreign = message.msg_type == MessageType::MsgAppendResponse
+            && !message.reject
+            && message.index > last
+            && message.term == self.node.raft.term
+            && self.is_leader()
+            && self.history_stamp().id().is_none()
+            && matches!(sender, HistoryStamp::Known(_));
+        if is_foreign {
+            self.halt_for_data_dir_mismatch(DataDirMismatch::OtherHistory { index: last });
+        }
+        is_foreign
     }
 
     /// Whether our Raft log was compared with this peer's; see [`Consensus::require_history_check`].
