@@ -8,7 +8,7 @@ mod responses;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use kvorum_auth::Authenticator;
@@ -50,6 +50,8 @@ pub struct PublishedState {
     leader: AtomicU64,
     /// Wakes the tasks that wait for a change of `leader`.
     leader_changes: watch::Sender<MemberId>,
+    leader_lost_at: Mutex<Option<Instant>>,
+    is_settled: AtomicBool,
     is_removed: AtomicBool,
     /// Whether linearizable reads need no read index; see [`Leadership::alone`].
     is_sole_voter: AtomicBool,
@@ -83,6 +85,8 @@ impl PublishedState {
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
             leader_changes: watch::Sender::new(MemberId(0)),
+            leader_lost_at: Mutex::new(None),
+            is_settled: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
             is_sole_voter: AtomicBool::new(false),
             replica_state: ArcSwap::default(),
@@ -278,6 +282,27 @@ impl PublishedState {
         self.leader() != MemberId(0)
     }
 
+    /// Whether this member knows a leader, or has known one within `period`.
+    #[must_use]
+    pub fn had_leader_within(&self, period: Duration) -> bool {
+        self.has_leader()
+            || self
+                .lock_leader_lost_at()
+                .is_some_and(|at| at.elapsed() < period)
+    }
+
+    fn lock_leader_lost_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.leader_lost_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether this member leads and has the leases' deadlines, which a new leader has only after its first commit.
+    #[must_use]
+    pub fn has_lease_deadlines(&self) -> bool {
+        self.is_leader() && self.is_settled.load(Ordering::Relaxed)
+    }
+
     /// Whether this member is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
@@ -337,6 +362,10 @@ impl PublishedState {
     /// Publishes the current Raft term and leader.
     pub(super) fn set_leadership(&self, leadership: &Leadership) {
         self.term.store(leadership.term.0, Ordering::Relaxed);
+        if self.has_leader() && leadership.leader == MemberId(0) {
+            *self.lock_leader_lost_at() = Some(Instant::now());
+        }
+        self.is_settled.store(leadership.settled, Ordering::Relaxed);
         self.leader.store(leadership.leader.0, Ordering::Relaxed);
         self.leader_changes
             .send_if_modified(|it| std::mem::replace(it, leadership.leader) != leadership.leader);

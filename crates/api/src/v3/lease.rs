@@ -64,7 +64,7 @@ pub(super) fn time_to_live(
 ) {
     let request: LeaseTimeToLiveRequest = decode_or_reject!(message, reply);
     let id = LeaseId(request.id);
-    if request.keys || !api.member.is_leader() {
+    if request.keys || !api.member.has_lease_deadlines() {
         return lease_lists::time_to_live_in_task(api, call, request, reply);
     }
     let member = api.member.clone();
@@ -223,7 +223,7 @@ impl KeepAliveProcessor {
             number,
             credit,
         };
-        if !member.is_leader() {
+        if !member.has_lease_deadlines() {
             return member.forward_keep_alive(id, waiter);
         }
         let make_input = |token, id| CoreInput::KeepAlive { token, id };

@@ -293,7 +293,10 @@ impl GrpcApi {
                 return Err(refusal_status(refusal));
             }
         }
-        if requires_leader(&call.metadata) && !self.member.has_leader() {
+        // A dead leader's watchers arrive during the election, and `clientv3` gives up a watch that is refused. etcd
+        // takes them, because it needs this long to notice the loss.
+        let grace = message.map_or(self.limits.election_timeout, |_| std::time::Duration::ZERO);
+        if requires_leader(&call.metadata) && !self.member.had_leader_within(grace) {
             return Err(to_grpc_status(kvorum_member::apply::RequestError::NoLeader));
         }
         Ok(())

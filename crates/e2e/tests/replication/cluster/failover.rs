@@ -18,6 +18,7 @@ on_each_server!(
     any_member_renews_and_reports_leases,
     minority_rejects_writes_and_linearizable_reads,
     require_leader_watch_fails_on_leader_loss,
+    require_leader_watch_starts_right_after_leader_loss,
     automatic_compaction_applies_to_every_member,
     timeout_error_mentions_leader_failure
 );
@@ -241,6 +242,26 @@ fn require_leader_watch_fails_on_leader_loss(subject: ServerUnderTest) {
             .expect("the stream is open")
             .expect("an event");
         assert_eq!(event.events.len(), 1, "{event:?}");
+    });
+}
+
+/// The clients of a dead leader reconnect at this very moment, and would give up their watches.
+fn require_leader_watch_starts_right_after_leader_loss(subject: ServerUnderTest) {
+    let flags = ["--heartbeat-interval=500", "--election-timeout=5000"];
+    let Some(mut cluster) = TestCluster::start(&[subject; 3], &flags) else {
+        return;
+    };
+    let leader = cluster.wait_for_leader();
+    let survivor = (leader + 1) % 3;
+    cluster.kill((leader + 2) % 3);
+    cluster.kill(leader);
+    if subject == ServerUnderTest::Kvorum {
+        assert!(cluster.wait_for_log_line(survivor, "lost its leader", Duration::from_secs(60)));
+    }
+    block_on(async {
+        let open = RawGrpcConnection::open(cluster.client_port(survivor)).await;
+        let connection = open.expect("the server accepts connections");
+        open_watch(&connection, &[("hasleader", "true")]).await;
     });
 }
 
