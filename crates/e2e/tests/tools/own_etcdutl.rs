@@ -106,9 +106,10 @@ fn normalize_line(line: &str) -> Option<String> {
         {
             None
         }
-        // Our extra flags in the help for `migrate`, and our extra command.
+        // Our extra flags in the help for `migrate`, and our extra commands.
         _ if line.contains("Kvorum only")
             || line.starts_with("  init ")
+            || line.starts_with("  save ")
             || line.starts_with("  backup ") =>
         {
             None
@@ -168,8 +169,8 @@ fn status_and_hashkv_match_official_etcdutl() {
             // Use a copy, because the official `hashkv` opens the file for writing.
             let name = file.file_name().and_then(|name| name.to_str());
             let name = name.expect("a UTF-8 file name");
-            fs::copy(file, folder.join(name)).expect("a copy");
             for format in FORMATS {
+                fs::copy(file, folder.join(name)).expect("a copy");
                 assert_same_output(&tools, &folder, &["-w", format, "snapshot", "status", name]);
                 assert_same_output(&tools, &folder, &["-w", format, "hashkv", name]);
             }

@@ -291,7 +291,12 @@ fn applicant_asks_only_the_cluster_that_is_clearly_its_own() {
             vec![stranger()],
             "none of the members in --initial-cluster",
         ),
-        (None, vec![stranger(), unlisting()], "different clusters"),
+        (None, vec![stranger(), unlisting()], "Ok([\"http://a:1\"])"),
+        (
+            None,
+            vec![list("x", 8, 3, &all[..2]), unlisting()],
+            "different clusters",
+        ),
         (
             None,
             vec![own(), refounded()],

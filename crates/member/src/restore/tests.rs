@@ -174,7 +174,10 @@ fn receipt_keeps_the_old_state_from_returning_after_all_disks_are_lost() {
     };
     assert_eq!(step(true, None), RestoreStep::Propose);
     assert_eq!(step(false, Some("used")), RestoreStep::Skip(None));
-    assert_waits(step(true, Some("used")), "no other member runs; used");
+    assert_waits(
+        step(true, Some("used")),
+        "none of the members in its settings runs; used",
+    );
 }
 
 /// Later releases must keep reading this text, and derive the same ID from the same settings.

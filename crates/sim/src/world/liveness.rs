@@ -205,9 +205,9 @@ impl LivenessDrill<'_> {
             &mut self.world.config.chunk_gap_micros,
             SLOW_CHUNK_GAP_MICROS,
         );
-        self.run_for(FAULT_LENGTH)?;
-        self.await_healthy_cluster()?;
+        self.run_for(2 * FAULT_LENGTH)?;
         self.world.config.chunk_gap_micros = gaps;
+        self.await_healthy_cluster()?;
         self.require(
             "a lagging member must not need extra snapshots",
             installed(self) <= allowed,

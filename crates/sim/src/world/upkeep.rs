@@ -48,7 +48,9 @@ impl Simulation {
         if self.config.promotes_learners {
             self.promote_caught_up_learners(node_index);
         }
-        if self.upkeep_rng.chance(1, DISK_NEWS_ONE_IN) {
+        // A tight disk keeps no WAL for followers, which would excuse a second snapshot.
+        let is_liveness = self.config.drill == Some(super::FaultDrill::Liveness);
+        if !is_liveness && self.upkeep_rng.chance(1, DISK_NEWS_ONE_IN) {
             let input = match self.upkeep_rng.below(4) {
                 0 => CoreInput::Checkpoint,
                 news => CoreInput::LowDiskSpace(news == 1),

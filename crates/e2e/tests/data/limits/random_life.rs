@@ -40,7 +40,7 @@ enum Step {
     Revoke,
     Compact,
     Restart,
-    /// A follower misses writes, and gets a snapshot.
+    /// A follower misses writes, and catches up.
     Absence,
     Watch,
     List,
@@ -59,6 +59,8 @@ struct Life {
     /// Calls whose responses nobody reads.
     unread: Vec<RawGrpcStream>,
     was_full: bool,
+    /// Whether an absent follower is served from the WAL, instead of by a snapshot.
+    keeps_log: bool,
 }
 
 #[test]
@@ -71,9 +73,18 @@ fn members_stay_within_their_memory_limit() {
 }
 
 async fn live(seed: u64) {
+    let keeps_log = seed % 2 == 1;
+    let catch_up = format!(
+        "--snapshot-catchup-entries={}",
+        if keeps_log { 5000 } else { 4999 }
+    );
     let Some(mut cluster) = TestCluster::new_unstarted(
         &[Kvorum; 3],
-        &["--unsafe-no-fsync", "--quota-backend-bytes=20000000000"],
+        &[
+            "--unsafe-no-fsync",
+            "--quota-backend-bytes=20000000000",
+            &catch_up,
+        ],
     ) else {
         return;
     };
@@ -95,6 +106,7 @@ async fn live(seed: u64) {
         leases: Vec::new(),
         unread: Vec::new(),
         was_full: false,
+        keeps_log,
     };
     use Step::*;
     let mut steps = vec![
@@ -420,7 +432,8 @@ impl Life {
         self.cluster.wait_ready(follower);
         let page = kvorum_e2e::http::get(self.cluster.client_port(follower), "/metrics");
         let page = page.expect("the member is alive").body;
-        assert!(page.contains("etcd_network_snapshot_receive_success{"));
+        let got_snapshot = page.contains("etcd_network_snapshot_receive_success{");
+        assert_eq!(got_snapshot, !self.keeps_log);
     }
 
     async fn empty(&mut self, new_bytes: u64) {

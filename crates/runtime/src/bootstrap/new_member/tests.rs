@@ -144,9 +144,13 @@ async fn wiped_replacement_member_is_recognized_by_peer_url() {
             error.contains("member 9 has already been bootstrapped"),
             "{error}"
         );
-        let remove = "`etcdctl member remove 9 --endpoints=http://c`";
+        let remove = "`etcdctl member remove 9`";
         assert!(error.contains(remove), "{error}");
-        let add = "`etcdctl member add b --peer-urls=http://localhost:2 --endpoints=http://c`";
+        let add = "`etcdctl member add b --peer-urls=http://localhost:2`";
+        assert!(
+            error.ends_with("the other members serve at http://c"),
+            "{error}"
+        );
         assert!(error.contains(add), "{error}");
     }
 }
