@@ -200,6 +200,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-logging",
             "kvorum-member",
             "kvorum-metrics",
+            "kvorum-net",
             "kvorum-proxy",
             "kvorum-runtime",
             "kvorum-traces",

@@ -1,6 +1,6 @@
 //! Looks up the addresses of a host, and the names of an address, for connections that are being opened.
 //!
-//! Addresses come from the system's resolver, so `nsswitch.conf` and `gai.conf` apply.
+//! Addresses come from the system's resolver, so `gai.conf` applies, and in a dynamically linked program `nsswitch.conf`.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};

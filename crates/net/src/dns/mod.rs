@@ -15,6 +15,7 @@ pub mod fuzzing;
 mod host;
 mod lookup;
 mod message;
+mod name_services;
 mod shared;
 
 use std::net::IpAddr;
@@ -23,6 +24,7 @@ use configuration::ResolverConfig;
 pub use host::{look_up_host, look_up_names};
 use lookup::look_up_records;
 use message::{PTR, SRV, SrvRecord, parse_name};
+pub use name_services::use_built_in_name_services;
 
 const HOSTS_FILE: &str = "/etc/hosts";
 
