@@ -15,8 +15,16 @@ use crate::root;
 pub(crate) const BINARIES: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
 pub(crate) const PACKAGES: [&str; 3] = ["kvorum-server", "kvorum-etcdctl", "kvorum-etcdutl"];
 
-/// Builds release binaries that embed their dependency list but no local paths. Returns their directory.
-pub(super) fn build(target: &str, binaries: &[&str], rust_flags: &[String]) -> Result<PathBuf> {
+/// Links glibc statically. musl would resolve names differently from etcd: it skips the search list for a name with
+/// `ndots` dots, and asks all name servers at once.
+pub(crate) const STATIC_FLAGS: [&str; 2] = [
+    "-Ctarget-feature=+crt-static",
+    // The default finds the system call with `dlsym`, which fails in a static program, and then needs /dev/urandom.
+    r#"--cfg=getrandom_backend="linux_getrandom""#,
+];
+
+/// Builds static release binaries that embed their dependency list but no local paths. Returns their directory.
+pub(crate) fn build(target: &str, binaries: &[&str], rust_flags: &[String]) -> Result<PathBuf> {
     let cargo_home = env::var_os("CARGO_HOME")
         .map(PathBuf::from)
         .or_else(|| Some(env::home_dir()?.join(".cargo")))
@@ -44,9 +52,13 @@ pub(super) fn build(target: &str, binaries: &[&str], rust_flags: &[String]) -> R
             .env("CARGO_TARGET_DIR", root().join("target"))
             .env(
                 "CARGO_ENCODED_RUSTFLAGS",
-                [&remap("--remap-path-prefix"), rust_flags]
-                    .concat()
-                    .join("\x1f"),
+                [
+                    &remap("--remap-path-prefix"),
+                    &STATIC_FLAGS.map(str::to_owned),
+                    rust_flags,
+                ]
+                .concat()
+                .join("\x1f"),
             )
             .env("CARGO_PROFILE_RELEASE_DEBUG", "line-tables-only")
             .env(
@@ -80,7 +92,8 @@ pub(super) fn strip_and_save_debug_info(release: &Release, built: &Path) -> Resu
     Ok(())
 }
 
-/// Returns the oldest glibc version that can run the staged binaries, or `None` if they are static.
+/// Returns the oldest glibc version that can run the staged binaries, or `None` if they are static. Only `--binaries`
+/// brings in others.
 pub(super) fn required_glibc(release: &Release) -> Result<Option<String>> {
     let binaries = BINARIES.map(|name| release.staged_path(name));
     let headers = output(

@@ -57,6 +57,7 @@ const FILES: &[(Origin, u32, &[Destination])] = &[
         (&[Deb], "etc/default/kvorum"), (&[Rpm], "etc/sysconfig/kvorum")]),
 
     (Repository("LICENSE"), 0o644, &[(TAR, "LICENSE"), (&[Rpm, Image], "usr/share/doc/kvorum/LICENSE")]),
+    (Staged("LICENSE-glibc"), 0o644, &[(TAR, "LICENSE-glibc"), (&[Deb, Rpm, Image], "usr/share/doc/kvorum/LICENSE-glibc")]),
     (Staged("sbom.cdx.json"), 0o644, &[(&[Deb, Rpm, Image], "usr/share/doc/kvorum/sbom.cdx.json")]),
     (Staged("changelog.gz"), 0o644, &[(SYSTEM, "usr/share/doc/kvorum/changelog.gz")]),
     (Staged("changelog.Debian.gz"), 0o644, &[(&[Deb], "usr/share/doc/kvorum/changelog.Debian.gz")]),

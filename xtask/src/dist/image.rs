@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -21,13 +21,21 @@ const REPOSITORY: &str = "localhost/kvorum/etcd";
 pub(super) fn write_images(release: &Release) -> Result<()> {
     let debian = tools::ensure_unpacked_image_packages()?;
     let minimal = minimal_file_system(release, &debian)?;
-    let with_shell = [minimal.clone(), busybox_entries(&debian)?].concat();
+    let with_shell = [
+        minimal.clone(),
+        busybox_entries(&debian)?,
+        bash_entries(&debian)?,
+    ]
+    .concat();
     for (variant, entries) in [("", minimal), ("-shell", with_shell)] {
         // kubeadm parses the tag as the etcd version.
         let tag = format!("v{}-kvorum{VERSION}{variant}", release.etcd_version);
+        // Some operators build the tag from a plain version number.
+        let plain_tag = format!("v{}{variant}", release.etcd_version);
         let image = oci::Image {
-            name: format!("{REPOSITORY}:{tag}"),
+            repository: REPOSITORY,
             config: image_config(release, &tag),
+            tags: vec![tag, plain_tag],
             layer: archive::write_tar(Vec::new(), entries, release.timestamp)?,
         };
         image.write(
@@ -98,12 +106,8 @@ fn ca_bundle(debian: &Path) -> Result<String> {
 }
 
 fn busybox_entries(debian: &Path) -> Result<Vec<Entry>> {
-    let candidates = ["bin/busybox", "usr/bin/busybox"].map(|path| debian.join(path));
-    let binary = candidates
-        .iter()
-        .find(|path| path.exists())
-        .context("the unpacked Debian package contains no busybox binary")?;
-    let applets = output(Command::new(binary).arg("--list"))?;
+    let binary = find_program(debian, "busybox")?;
+    let applets = output(Command::new(&binary).arg("--list"))?;
     let links = applets
         .lines()
         .filter(|name| *name != "busybox")
@@ -113,6 +117,24 @@ fn busybox_entries(debian: &Path) -> Result<Vec<Entry>> {
         copyright_notice(debian, "busybox-static"),
     ];
     Ok(links.chain(files).collect())
+}
+
+fn bash_entries(debian: &Path) -> Result<Vec<Entry>> {
+    Ok(vec![
+        Entry::file("bin/bash", find_program(debian, "bash-static")?, 0o755),
+        // For scripts that begin with `#!/usr/bin/env bash`.
+        Entry::symlink("usr/bin/env", "../../bin/busybox"),
+        copyright_notice(debian, "bash-static"),
+    ])
+}
+
+fn find_program(debian: &Path, name: &str) -> Result<PathBuf> {
+    let mut candidates = ["bin", "usr/bin"]
+        .iter()
+        .map(|it| debian.join(it).join(name));
+    candidates
+        .find(|path| path.exists())
+        .with_context(|| format!("the unpacked Debian packages contain no program {name}"))
 }
 
 fn copyright_notice(tree: &Path, package: &str) -> Entry {

@@ -26,6 +26,7 @@ use anyhow::Result;
 use self::archive::Entry;
 use self::files::Format;
 use self::options::Options;
+pub(crate) use self::options::host_target;
 use self::release::Release;
 use crate::{root, source};
 

@@ -20,8 +20,8 @@ const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 const TAG_ANNOTATION: &str = "org.opencontainers.image.ref.name";
 
 pub(super) struct Image {
-    /// The image name as `REPOSITORY:TAG`.
-    pub(super) name: String,
+    pub(super) repository: &'static str,
+    pub(super) tags: Vec<String>,
     /// The image configuration without `rootfs`.
     pub(super) config: Value,
     /// The image layer as a tar archive. It stays uncompressed so that digests do not depend on a compressor.
@@ -30,10 +30,6 @@ pub(super) struct Image {
 
 impl Image {
     pub(super) fn write(mut self, path: &Path, mtime: DateTime<Utc>) -> Result<()> {
-        let (_, tag) = self
-            .name
-            .rsplit_once(':')
-            .context("container image name has no tag")?;
         let mut layout = OciImageLayout::default();
         let layer = layout.add_blob(LAYER, self.layer);
         self.config["rootfs"] = json!({ "type": "layers", "diff_ids": [layer["digest"]] });
@@ -41,11 +37,13 @@ impl Image {
         let manifest = json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": [layer] });
         let mut descriptor = layout.add_blob(MANIFEST, manifest.to_string());
         descriptor["platform"] = platform(&self.config);
-        descriptor["annotations"] =
-            json!({ TAG_ANNOTATION: tag, "io.containerd.image.name": self.name });
-        let docker = json!([{ "Config": blob_path(&config), "RepoTags": [self.name], "Layers": [blob_path(&layer)] }]);
+        let name = |tag: &String| format!("{}:{tag}", self.repository);
+        let names: Vec<String> = self.tags.iter().map(name).collect();
+        let docker = json!([{ "Config": blob_path(&config), "RepoTags": names, "Layers": [blob_path(&layer)] }]);
         layout.add_json("manifest.json", &docker);
-        layout.write(path, descriptor, mtime)
+        let annotate = |tag| json!({ TAG_ANNOTATION: tag, "io.containerd.image.name": name(tag) });
+        let annotations: Vec<Value> = self.tags.iter().map(annotate).collect();
+        layout.write(path, &descriptor, &annotations, mtime)
     }
 }
 
@@ -63,8 +61,8 @@ pub(super) fn merge_into_multiarch_image(inputs: &[PathBuf], output: &Path) -> R
         let (descriptor, names) = layout
             .single_image_descriptor_and_annotations()
             .with_context(|| format!("cannot find the image in archive {name}"))?;
-        let tag = &names[TAG_ANNOTATION];
-        let expected = &annotations.get_or_insert_with(|| names.clone())[TAG_ANNOTATION];
+        let tag = &names[0][TAG_ANNOTATION];
+        let expected = &annotations.get_or_insert_with(|| names.clone())[0][TAG_ANNOTATION];
         ensure!(
             tag == expected,
             "cannot merge container images with different tags: {name} has {tag}, but the first \
@@ -81,12 +79,13 @@ pub(super) fn merge_into_multiarch_image(inputs: &[PathBuf], output: &Path) -> R
             merged.files.entry(path).or_insert(bytes);
         }
     }
-    let mut descriptor = merged.add_blob(INDEX, image_index(&manifests).to_string());
-    descriptor["annotations"] = annotations.context("no container images to merge")?;
+    let descriptor = merged.add_blob(INDEX, image_index(&manifests).to_string());
+    let annotations = annotations.context("no container images to merge")?;
     let stem = inputs[0].file_stem().unwrap_or_default().display();
     merged.write(
         &output.join(format!("{stem}-multiarch.tar")),
-        descriptor,
+        &descriptor,
+        &annotations,
         source_date()?,
     )
 }
@@ -117,12 +116,14 @@ impl OciImageLayout {
         Ok(layout)
     }
 
-    /// Returns the descriptor of the only image, and separately the annotations that name it.
-    fn single_image_descriptor_and_annotations(&self) -> Result<(Value, Value)> {
+    /// Returns the descriptor of the only image, and separately the annotations of each of its names.
+    fn single_image_descriptor_and_annotations(&self) -> Result<(Value, Vec<Value>)> {
         let index = self.parse_json("index.json")?;
         let image = &index["manifests"][0];
+        let entries = index["manifests"].as_array().map_or(&[][..], Vec::as_slice);
         ensure!(
-            image["mediaType"] == MANIFEST && index["manifests"][1].is_null(),
+            image["mediaType"] == MANIFEST
+                && entries.iter().all(|it| it["digest"] == image["digest"]),
             "the archive must contain exactly one single-platform image"
         );
         let manifest = self.parse_json(&blob_path(image))?;
@@ -133,7 +134,8 @@ impl OciImageLayout {
             "size": image["size"],
             "platform": platform(&config),
         });
-        Ok((descriptor, image["annotations"].clone()))
+        let annotations = entries.iter().map(|entry| entry["annotations"].clone());
+        Ok((descriptor, annotations.collect()))
     }
 
     fn parse_json(&self, path: &str) -> Result<Value> {
@@ -158,8 +160,19 @@ impl OciImageLayout {
         descriptor
     }
 
-    fn write(mut self, path: &Path, image: Value, mtime: DateTime<Utc>) -> Result<()> {
-        self.add_json("index.json", &image_index(&[image]));
+    /// Lists the image once for each of its names, as `docker save` does.
+    fn write(
+        mut self,
+        path: &Path,
+        image: &Value,
+        names: &[Value],
+        mtime: DateTime<Utc>,
+    ) -> Result<()> {
+        let mut manifests = vec![image.clone(); names.len()];
+        for (manifest, annotations) in manifests.iter_mut().zip(names) {
+            manifest["annotations"] = annotations.clone();
+        }
+        self.add_json("index.json", &image_index(&manifests));
         self.add_json("oci-layout", &json!({ "imageLayoutVersion": "1.0.0" }));
         let entries = self
             .files

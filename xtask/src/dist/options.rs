@@ -23,7 +23,7 @@ pub(super) struct Options {
     pub(super) merge: Vec<PathBuf>,
 }
 
-pub(super) fn host_target() -> String {
+pub(crate) fn host_target() -> String {
     format!("{}-unknown-linux-gnu", std::env::consts::ARCH)
 }
 

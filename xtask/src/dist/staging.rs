@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
@@ -50,12 +50,19 @@ pub(super) fn generate_staged_files(release: &Release, built: &Path) -> Result<(
         "sbom.cdx.json",
         &format!("{:#}\n", sbom::generate_cyclonedx_sbom(release)?),
     )?;
+    stage("LICENSE-glibc", &glibc_license()?)?;
     stage_gzipped(
         "changelog.gz",
         &fs::read_to_string(root().join("CHANGELOG.md"))?,
     )?;
     stage_gzipped("changelog.Debian.gz", &debian_changelog(release))?;
     Ok(())
+}
+
+/// The binaries contain the build machine's glibc, whose license has to accompany them.
+fn glibc_license() -> Result<String> {
+    let read = |path| fs::read_to_string(path).with_context(|| format!("cannot read {path}"));
+    Ok(read("/usr/share/doc/libc6/copyright")? + &read("/usr/share/common-licenses/LGPL-2.1")?)
 }
 
 fn debian_changelog(release: &Release) -> String {

@@ -39,7 +39,7 @@ pub(super) fn ensure_cargo_auditable() -> Result<PathBuf> {
 pub(super) fn ensure_unpacked_image_packages() -> Result<PathBuf> {
     let directory = install_cached(
         "image",
-        &["busybox-static", "ca-certificates"],
+        &["bash-static", "busybox-static", "ca-certificates"],
         |directory, packages| unpack_debian_packages(directory, packages).map(drop),
     )?;
     Ok(directory.join("unpacked"))
@@ -77,18 +77,23 @@ pub(crate) fn install_for_tests() -> Result<()> {
 /// `cargo xtask package-tools --kubernetes`: installs the control plane that the full tier runs the chart on.
 pub(crate) fn install_kubernetes() -> Result<()> {
     let packages = ["kubernetes-server=1.34.3", "kubernetes-client=1.34.3"];
-    install_cached("kubernetes", &packages, |directory, packages| {
-        conda_install(&directory.join("prefix"), packages)
-    })
-    .map(drop)
+    install_cached("kubernetes", &packages, conda_install_prefix).map(drop)
+}
+
+/// `cargo xtask package-tools --consumers`: installs programs that the full tier runs on a cluster.
+pub(crate) fn install_consumers() -> Result<()> {
+    let packages = ["vault=2.0.1", "coredns=1.8.4"];
+    install_cached("consumers", &packages, conda_install_prefix).map(drop)
+}
+
+fn conda_install_prefix(directory: &Path, packages: &[&str]) -> Result<()> {
+    conda_install(&directory.join("prefix"), packages)
 }
 
 /// Prefers conda-forge's binary, because compiling Helm takes minutes.
 fn install_helm() -> Result<PathBuf> {
     if is_on_path("micromamba") {
-        return install_cached("helm", &["kubernetes-helm=4.2.0"], |directory, packages| {
-            conda_install(&directory.join("prefix"), packages)
-        });
+        return install_cached("helm", &["kubernetes-helm=4.2.0"], conda_install_prefix);
     }
     install_cached(
         "helm",

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::dist::binaries::{BINARIES, PACKAGES};
+use crate::dist::binaries::{BINARIES, PACKAGES, STATIC_FLAGS};
 use crate::installer::{CannotInstall, apt_install_if_command_missing};
 use crate::process::{is_on_path, run, run_verbose};
 use crate::root;
@@ -15,16 +15,16 @@ use crate::root;
 const TARGET: &str = "aarch64-unknown-linux-gnu";
 const COMPILER: &str = "aarch64-linux-gnu-gcc";
 const EMULATOR: &str = "qemu-aarch64";
-/// Where Debian puts the dynamic loader and the C library of the target.
-const SYSTEM_ROOT: &str = "/usr/aarch64-linux-gnu";
 
-/// Builds the server and the tools. Returns the name of each, with a script that starts it in the emulator.
+/// Builds the server and the tools, linked as in the packages. Returns the name of each, with a script that starts it
+/// in the emulator, where it finds no libraries.
 pub(super) fn build_emulated_programs() -> Result<Vec<(&'static str, PathBuf)>> {
     install_toolchain()?;
     run_verbose(
         Command::new(env!("CARGO"))
             .current_dir(root())
             .env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", COMPILER)
+            .env("CARGO_ENCODED_RUSTFLAGS", STATIC_FLAGS.join("\x1f"))
             .args(["build", "--locked", "--quiet", "--profile=quick"])
             .args(["--target-dir=target", "--target", TARGET])
             .args(PACKAGES.map(|package| format!("--package={package}"))),
@@ -34,8 +34,7 @@ pub(super) fn build_emulated_programs() -> Result<Vec<(&'static str, PathBuf)>> 
     let write_script = |name| {
         let path = scripts.join(name);
         // With `exec`, the tests' signals reach the program.
-        let command =
-            format!(r#"exec {EMULATOR} -L {SYSTEM_ROOT} "${{0%/*}}/../quick/{name}" "$@""#);
+        let command = format!(r#"exec {EMULATOR} "${{0%/*}}/../quick/{name}" "$@""#);
         fs::write(&path, format!("#!/bin/sh\n{command}\n"))?;
         fs::set_permissions(&path, Permissions::from_mode(0o755))?;
         Ok((name, path))

@@ -2,12 +2,14 @@
 
 use std::fs::File;
 use std::io::{self, Seek as _};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, bail};
 
 use super::nextest::{self, TestResults};
 use super::{Tier, arm64};
+use crate::dist::{binaries, host_target};
 use crate::installer::CannotInstall;
 use crate::process::run_verbose;
 use crate::{dashboard, developer_tools, docs, lint, peers, previous_release, root, sim, tidy};
@@ -25,8 +27,8 @@ enum Action {
     Tests,
     /// Runs the test functions that match this nextest filter, whatever their tier.
     FilteredTests(&'static str),
-    /// Runs the tests of the profile `arm64` on an emulated server and tools.
-    Arm64Tests,
+    /// Runs the tests of the profile with the stage's name, on another build of the server and the tools.
+    TestsOnBuild(fn() -> Result<Vec<(&'static str, PathBuf)>>),
     /// Runs a cargo command beside all other stages, whenever they leave a core idle.
     Background(&'static str),
 }
@@ -65,7 +67,12 @@ pub(super) const STAGES: &[Stage] = &[
     Stage {
         name: "arm64",
         tiers: &[Tier::Full],
-        action: Action::Arm64Tests,
+        action: Action::TestsOnBuild(arm64::build_emulated_programs),
+    },
+    Stage {
+        name: "static",
+        tiers: &[Tier::Full],
+        action: Action::TestsOnBuild(build_shipped_programs),
     },
     check("seeds", &[Tier::Check], || {
         run_verbose(Command::new(nextest::built_binary("sim")?).args(["--seeds", "0..100"]))
@@ -128,9 +135,9 @@ impl Stage {
             Action::FilteredTests(filter) => {
                 build_everything().and_then(|()| nextest::run("full", filter, &[]))
             }
-            Action::Arm64Tests => build_everything()
-                .and_then(|()| arm64::build_emulated_programs())
-                .and_then(|programs| nextest::run("arm64", "all()", &programs)),
+            Action::TestsOnBuild(build) => build_everything()
+                .and_then(|()| build())
+                .and_then(|programs| nextest::run(self.name, "all()", &programs)),
         };
         outcome.or_else(|error| match error.downcast() {
             Ok(missing) => Err(missing),
@@ -194,6 +201,14 @@ impl BackgroundCargo {
 /// Features are resolved per selection of packages, so selecting fewer would rebuild most of the workspace.
 fn build_everything() -> Result<()> {
     run_cargo("build --workspace --all-targets --quiet")
+}
+
+/// Builds the static programs that `cargo xtask dist` packages.
+fn build_shipped_programs() -> Result<Vec<(&'static str, PathBuf)>> {
+    let directory = binaries::build(&host_target(), &binaries::BINARIES, &[])?;
+    Ok(binaries::BINARIES
+        .map(|name| (name, directory.join(name)))
+        .into())
 }
 
 fn build_docs() -> Result<()> {
