@@ -23,6 +23,14 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped."
+      # A pod without a node is no scrape target, so only its peers can report it. Removed members are known as 0.
+      - alert: KvorumMemberUnreachable
+        expr: max by (job, Remote) (etcd_network_active_peers unless etcd_network_known_peers == 0) == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "No peer in {{ $labels.job }} reaches member {{ $labels.Remote }}."
       - alert: KvorumUnstableLeadership
         expr: sum by (job) (resets(etcd_server_is_leader[15m])) >= 4
         for: 0s

@@ -1,0 +1,19 @@
+rule_files: [../alerts.yml]
+tests:
+  # Member c is gone from minute 11 on, and has no series of its own. Member d was removed. Only a has lost contact with e.
+  - interval: 1m
+    input_series:
+      - { series: 'etcd_network_active_peers{job="k",instance="a",Local="a",Remote="c"}', values: 1x10 0x20 }
+      - { series: 'etcd_network_active_peers{job="k",instance="b",Local="b",Remote="c"}', values: 1x10 0x20 }
+      - { series: 'etcd_network_known_peers{job="k",instance="a",Local="a",Remote="c"}', values: 1x30 }
+      - { series: 'etcd_network_active_peers{job="k",instance="a",Local="a",Remote="d"}', values: 0x30 }
+      - { series: 'etcd_network_known_peers{job="k",instance="a",Local="a",Remote="d"}', values: 0x30 }
+      - { series: 'etcd_network_active_peers{job="k",instance="a",Local="a",Remote="e"}', values: 0x30 }
+      - { series: 'etcd_network_active_peers{job="k",instance="b",Local="b",Remote="e"}', values: 1x30 }
+    alert_rule_test:
+      - { eval_time: 15m, alertname: KvorumMemberUnreachable }
+      - eval_time: 17m
+        alertname: KvorumMemberUnreachable
+        exp_alerts:
+          - exp_labels: { job: k, Remote: c, severity: warning }
+            exp_annotations: { summary: No peer in k reaches member c. }
