@@ -15,6 +15,17 @@ spec:
       app.kubernetes.io/instance: "kvorum"
 
 ---
+# Source: kvorum/templates/check.yaml
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: kvorum-check
+  labels:
+    app.kubernetes.io/name: kvorum-check
+    app.kubernetes.io/instance: "kvorum"
+data:
+  restart-key: "1cd4a684b9818022"
+---
 # Source: kvorum/templates/bootstrap.yaml
 apiVersion: v1
 kind: Service
@@ -82,6 +93,8 @@ spec:
   replicas: 3
   # The first pod is not ready until a quorum is running.
   podManagementPolicy: Parallel
+  # The default, spelled out: the API server refuses OnDelete with a partition, and Helm removes only what it has set.
+  updateStrategy: { type: RollingUpdate, rollingUpdate: { partition: 0 } }
   selector:
     matchLabels:
       app.kubernetes.io/name: kvorum

@@ -13,6 +13,9 @@ replicas: 3
 membership: ""
 # "existing" never creates a cluster. With manual membership, set it before an empty pod joins.
 initialClusterState: new
+# How an upgrade restarts the pods. "safe": one at a time, but the upgrade fails if that would cost the quorum.
+# "force": one at a time, unchecked. "manual": each pod changes when you delete it.
+restarts: safe
 clusterDomain: cluster.local
 
 tls:
@@ -103,6 +106,8 @@ resources:
   requests:
     cpu: 100m
     memory: 256Mi
+# The user and group of all pods. "auto" leaves them to the platform, as OpenShift's restricted profile requires.
+userId: 65532
 podAnnotations: {}
 # An existing service account, for example one whose web identity may write to the bucket.
 serviceAccountName: ""

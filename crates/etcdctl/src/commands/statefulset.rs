@@ -1,17 +1,25 @@
 //! Command definitions for `statefulset`. Help omits it, because only the Helm chart runs it.
 
-use kvorum_cli::{CommandSpec, FlagSpec};
+use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
 
 use super::{EtcdctlAction, leaf_command};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StatefulSetStep {
     Bootstrap,
+    Check,
     Prepare,
     Shrink,
 }
 
 const REPLICAS: FlagSpec = FlagSpec::int("replicas", "0", "Number of pods");
+/// Members refuse changes for some seconds after an election or a restart.
+const TIMEOUT: FlagSpec = FlagSpec::new(
+    "timeout",
+    FlagType::Duration,
+    "2m0s",
+    "How long to wait for the cluster",
+);
 
 pub(super) const STATEFULSET: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "statefulset",
@@ -40,6 +48,20 @@ pub(super) const STATEFULSET: CommandSpec<EtcdctlAction> = CommandSpec {
         },
         CommandSpec {
             flags: &[
+                FlagSpec::text("current-key", "", "Hash of the pod template in use"),
+                FlagSpec::text("new-key", "", "Hash of the pod template after the update"),
+                REPLICAS,
+                TIMEOUT,
+            ],
+            ..leaf_command(
+                "check",
+                "check",
+                "Fails if a rolling update would cost the quorum",
+                EtcdctlAction::StatefulSet(StatefulSetStep::Check),
+            )
+        },
+        CommandSpec {
+            flags: &[
                 FlagSpec::text("attempt", "", "A new text allows the same restore again"),
                 FlagSpec::bytes("data-dir", "", "Data directory of the member"),
                 FlagSpec::text("initial-advertise-peer-urls", "", "Peer URL of the member"),
@@ -59,7 +81,7 @@ pub(super) const STATEFULSET: CommandSpec<EtcdctlAction> = CommandSpec {
             )
         },
         CommandSpec {
-            flags: &[REPLICAS],
+            flags: &[REPLICAS, TIMEOUT],
             ..leaf_command(
                 "shrink",
                 "shrink",

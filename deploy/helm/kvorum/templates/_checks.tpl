@@ -1,6 +1,11 @@
-{{/* Empty for manual membership. Kvorum 0.1 cannot join by itself. */}}
+{{/* Empty unless the image has Kvorum 0.1, which lacks the chart's flags and Jobs. */}}
+{{- define "kvorum.isFirstRelease" -}}
+{{- if toString .Values.image.tag | contains "kvorum0.1." }}true{{ end }}
+{{- end }}
+
+{{/* Empty for manual membership. */}}
 {{- define "kvorum.isAutomatic" -}}
-{{- $default := toString .Values.image.tag | contains "kvorum0.1." | ternary "manual" "automatic" }}
+{{- $default := include "kvorum.isFirstRelease" . | empty | ternary "automatic" "manual" }}
 {{- if eq (.Values.membership | default $default) "automatic" }}true{{ end }}
 {{- end }}
 
@@ -12,7 +17,7 @@
 {{- else if not $age }}
 {{- $age = lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "metadata" "annotations" "kvorum/compact-when-full" "" }}
 {{- end }}
-{{- if and (ne $age "0") (toString .Values.image.tag | contains "kvorum0.1." | not) }}{{ $age }}{{ end }}
+{{- if and (ne $age "0") (not (include "kvorum.isFirstRelease" .)) }}{{ $age }}{{ end }}
 {{- end }}
 
 {{/* Rejects combinations of values. values.schema.json checks each by itself. */}}

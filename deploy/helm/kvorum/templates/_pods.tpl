@@ -5,9 +5,12 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
+  {{- if ne (toString .Values.userId) "auto" }}
+  {{- $id := .Values.userId | default 65532 | int64 }}
+  runAsUser: {{ $id }}
+  runAsGroup: {{ $id }}
+  fsGroup: {{ $id }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }
 {{- with .Values.image.pullSecrets }}
@@ -44,6 +47,18 @@ securityContext:
 {{- define "kvorum.jobResources" -}}
 requests: { cpu: 10m, memory: 32Mi }
 limits: { cpu: 500m, memory: 128Mi }
+{{- end }}
+
+{{- define "kvorum.hookPolicies" -}}
+helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+helm.sh/hook-output-log-policy: hook-failed
+{{- end }}
+
+{{- define "kvorum.hookLimits" -}}
+backoffLimit: 0
+# Below Helm's default timeout, so that a late pod does not act after Helm gave up.
+activeDeadlineSeconds: 280
+ttlSecondsAfterFinished: 3600
 {{- end }}
 
 {{/* Tells `etcdctl statefulset` how to find the pods. */}}

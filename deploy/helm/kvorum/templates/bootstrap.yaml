@@ -3,6 +3,18 @@ A cluster can be created only while this Job runs, and the Job ends as soon as a
 remembers that the cluster has formed, whatever happens to the volumes.
 */}}
 
+{{- /* How many pods have to report an empty volume. A larger release may have left claims with data. */}}
+{{- define "kvorum.volumeCount" -}}
+{{- $count := int .Values.replicas }}
+{{- $prefix := printf "data-%s-" .Release.Name }}
+{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+{{- if and (regexMatch (printf "^%s[0-9]+$" $prefix) .metadata.name) (ne .status.phase "Pending") }}
+{{- $count = trimPrefix $prefix .metadata.name | atoi | add1 | max $count }}
+{{- end }}
+{{- end }}
+{{- $count }}
+{{- end }}
+
 {{- define "kvorum.bootstrapPod" -}}
 metadata:
   labels: {{- include "kvorum.jobLabels" (list . "bootstrap") | nindent 4 }}
@@ -15,7 +27,7 @@ spec:
       command: [/usr/local/bin/etcdctl, statefulset, bootstrap]
       args:
         {{- include "kvorum.statefulSetFlags" . | nindent 8 }}
-        - --replicas={{ .Values.replicas }}
+        - --replicas={{ include "kvorum.volumeCount" . }}
       env: {{- include "kvorum.podVariables" . | nindent 8 }}
       resources: {{- include "kvorum.jobResources" . | nindent 8 }}
 {{- end }}

@@ -12,13 +12,9 @@ metadata:
   labels: {{- include "kvorum.jobLabels" (list . "shrink") | nindent 4 }}
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-output-log-policy: hook-failed
+    {{- include "kvorum.hookPolicies" . | nindent 4 }}
 spec:
-  backoffLimit: 0
-  # Below Helm's default timeout, so that a late pod does not remove members after Helm gave up.
-  activeDeadlineSeconds: 280
-  ttlSecondsAfterFinished: 3600
+  {{- include "kvorum.hookLimits" . | nindent 2 }}
   template:
     metadata:
       labels: {{- include "kvorum.jobLabels" (list . "shrink") | nindent 8 }}

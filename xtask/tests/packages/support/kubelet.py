@@ -2,7 +2,8 @@
 
 Each pod gets a network namespace with its name and a new address. Its containers run from ./bundle, with the server
 from ./images/TAG if that exists, and log to ./POD.log. ./starts lists each container start. Services are entries in
-./hosts. Placement rules, resource limits and network policies are ignored.
+./hosts. A new pod stays pending while ./unschedulable/POD exists. Placement rules, resource limits and network policies
+are ignored.
 """
 
 import base64
@@ -25,6 +26,8 @@ DOMAIN = "test.svc.cluster.local"
 POLL_SECONDS = 0.5
 RESTART_DELAY_SECONDS = 3
 HOSTS_BYTES = 4096
+# The user and group of a pod that names none. OpenShift assigns one like it.
+ASSIGNED_ID = 1000680000
 
 
 def call_api(path: str, method: str = "GET", body: Json | None = None) -> Json:
@@ -91,6 +94,8 @@ class Pod(threading.Thread):
         self.ready = False
 
     def run(self) -> None:
+        while Path("unschedulable", self.name).exists() and not self.deleted.wait(POLL_SECONDS):
+            pass
         binding = {"metadata": self.identity, "target": {"name": "node"}}
         call_api(f"pods/{self.name}/binding", "POST", binding)
         volumes = self.wait_for_volumes()
@@ -127,6 +132,7 @@ class Pod(threading.Thread):
             claim = call_api(f"persistentvolumeclaims/{source['claimName']}")
             if not claim or "deletionTimestamp" in claim["metadata"]:
                 raise FileNotFoundError(f"claim {source['claimName']}")
+            call_api(f"persistentvolumeclaims/{source['claimName']}/status", "PATCH", {"status": {"phase": "Bound"}})
             path = Path("volumes", claim["metadata"]["uid"])
         elif source := volume.get("secret"):
             files = read_secret(source["secretName"], source.get("optional", False))
@@ -135,7 +141,7 @@ class Pod(threading.Thread):
         else:
             assert "emptyDir" in volume, f"unsupported volume {volume}"
         path.mkdir(parents=True, exist_ok=True)
-        shutil.chown(path, group=self.spec["securityContext"]["fsGroup"])
+        shutil.chown(path, group=self.spec["securityContext"].get("fsGroup", ASSIGNED_ID))
         path.chmod(0o2775)
         for name, text in files.items():
             (path / name).write_text(text)
@@ -155,13 +161,18 @@ class Pod(threading.Thread):
                     value = self.read_field(reference)
                 case {"valueFrom": {"secretKeyRef": reference}}:
                     value = read_secret(reference["name"])[reference["key"]]
+                case {"valueFrom": {"configMapKeyRef": {"optional": True} as reference}}:
+                    if not (config_map := call_api(f"configmaps/{reference['name']}")):
+                        continue
+                    value = config_map["data"][reference["key"]]
                 case _:
                     value = variable["value"]
             variables[variable["name"]] = value
         return variables
 
     def command_line(self, container: Json, volumes: dict[str, Path]) -> list[str]:
-        words = ["nsenter", f"--net=/run/netns/{self.name}", "run-container", "-v", "hosts:/etc/hosts"]
+        user = str(self.spec["securityContext"].get("runAsUser", ASSIGNED_ID))
+        words = ["nsenter", f"--net=/run/netns/{self.name}", "run-container", "-u", user, "-v", "hosts:/etc/hosts"]
         server = Path("images", container["image"].rpartition(":")[2])
         if server.exists():
             words += ["-v", f"{server}:/usr/local/bin/etcd"]
@@ -171,7 +182,9 @@ class Pod(threading.Thread):
         for name, value in variables.items():
             words += ["-e", f"{name}={value}"]
         command = container["command"] + container["args"]
-        return words + [re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], word) for word in command]
+        return words + [
+            re.sub(r"\$\((\w+)\)", lambda found: variables.get(found[1], found[0]), word) for word in command
+        ]
 
     def run_with_restarts(self, container: Json, volumes: dict[str, Path]) -> bool:
         is_main = container in self.spec["containers"]

@@ -2,7 +2,7 @@
 //!
 //! Empty pods cannot tell a new installation from lost volumes behind a partition. So they ask a Job, which ends for
 //! good once a server runs. Tools may create that Job again, so it also requires *every* pod to report that it is
-//! empty. A pod with data never does.
+//! empty, including pods beyond `--replicas`. A pod with data never does.
 //!
 //! A report is one TCP connection: the pod sends a line with its name, and gets [`PERMISSION`] or a reason to wait.
 
@@ -16,7 +16,7 @@ use tokio::io::{
 };
 use tokio::time::timeout;
 
-use super::pods::{Pods, REQUEST_TIMEOUT};
+use super::pods::{Pods, REQUEST_TIMEOUT, surplus_ordinals};
 use super::progress::Progress;
 
 const PORT: u16 = 2382;
@@ -65,7 +65,7 @@ pub(super) async fn serve_until_formed(pods: &Pods, replicas: usize) -> Result<(
 /// Returns only if it finds a running server, or the port fails.
 async fn answer_reports(pods: &Pods, replicas: usize) -> io::Result<()> {
     let listener = kvorum_net::listen(&format!(":{PORT}"), false)?;
-    let mut reports: Vec<Option<Instant>> = vec![None; replicas];
+    let mut reports: Vec<Option<Instant>> = vec![None; surplus_ordinals(replicas).end];
     loop {
         let (mut pod, _) = listener.accept().await?;
         let Ok(Ok(name)) = timeout(REQUEST_TIMEOUT, read_line(&mut pod)).await else {
@@ -75,19 +75,33 @@ async fn answer_reports(pods: &Pods, replicas: usize) -> io::Result<()> {
         if let Some(report) = ordinal.and_then(|ordinal| reports.get_mut(ordinal)) {
             *report = Some(Instant::now());
         }
-        let missing = reports
-            .iter()
-            .position(|report| report.is_none_or(|time| time.elapsed() > REPORT_LIFETIME));
-        let answer = match missing {
-            Some(missing) => format!("{} has not reported an empty volume", pods.name(missing)),
-            None if ordinal != Some(0) => format!("{} is creating the cluster", pods.name(0)),
-            // `kubectl scale` may have added pods beyond `replicas`.
-            None if pods.any_server_answers().await => return Ok(()),
-            None => PERMISSION.to_owned(),
+        let answer = match check_all_empty(pods, replicas, &reports).await {
+            Err(reason) => reason,
+            Ok(()) if ordinal != Some(0) => format!("{} is creating the cluster", pods.name(0)),
+            Ok(()) if pods.any_server_answers().await => return Ok(()),
+            Ok(()) => PERMISSION.to_owned(),
         };
         // A pod that misses the answer asks again.
         let _ = pod.write_all(format!("{answer}\n").as_bytes()).await;
     }
+}
+
+/// Returns the reason to wait if a pod may have data. `reports` has the time of each ordinal's last report.
+async fn check_all_empty(
+    pods: &Pods,
+    replicas: usize,
+    reports: &[Option<Instant>],
+) -> Result<(), String> {
+    for (ordinal, report) in reports.iter().enumerate() {
+        let is_empty = report.is_some_and(|time| time.elapsed() <= REPORT_LIFETIME);
+        if !is_empty && (ordinal < replicas || pods.find_address(ordinal).await?.is_some()) {
+            return Err(format!(
+                "{} has not reported an empty volume",
+                pods.name(ordinal)
+            ));
+        }
+    }
+    Ok(())
 }
 
 async fn read_line(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {

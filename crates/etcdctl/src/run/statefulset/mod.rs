@@ -1,9 +1,11 @@
 //! `statefulset`: the steps that the Helm chart runs. They need neither a shell nor access to the Kubernetes API.
 //!
 //! The chart's servers only ever join. The cluster is created once, by the init container of pod 0 ([`prepare`]) with
-//! the permission of a Job ([`bootstrap`]). Before an upgrade deletes pods, [`shrink`] removes their members.
+//! the permission of a Job ([`bootstrap`]). Before an upgrade, [`check`] makes sure that the cluster can spare a pod, and
+//! [`shrink`] removes the members of surplus pods.
 
 mod bootstrap;
+mod check;
 mod pods;
 mod prepare;
 mod progress;
@@ -24,6 +26,9 @@ pub(super) async fn run_step(step: StatefulSetStep, line: ParsedArgs) -> Result<
         match step {
             StatefulSetStep::Bootstrap => {
                 bootstrap::serve_until_formed(&pods, replicas_flag(&line)?).await
+            }
+            StatefulSetStep::Check => {
+                check::wait_until_restarts_are_safe(&pods, replicas_flag(&line)?, &line).await
             }
             StatefulSetStep::Prepare => prepare::wait_for_data_or_cluster(&pods, &line).await,
             StatefulSetStep::Shrink => {

@@ -1,6 +1,8 @@
 //! Finds the pods of a release by the DNS names and ports that `deploy/helm` gives them.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::ops::Range;
 use std::time::Duration;
 
 use kvorum_cli::ParsedArgs;
@@ -11,6 +13,13 @@ use tokio::task::JoinSet;
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const METRICS_PORT: u16 = 2381;
+/// How many ordinals beyond `--replicas` are checked for a pod.
+const SURPLUS_PODS_MAX: usize = 8;
+
+/// Returns the ordinals at which `kubectl scale` or an earlier revision may have left pods.
+pub(super) fn surplus_ordinals(replicas: usize) -> Range<usize> {
+    replicas..replicas + SURPLUS_PODS_MAX
+}
 
 /// Whether a pod runs a server.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,23 +77,41 @@ impl Pods {
             look_up_host(&self.service_host("headless"), METRICS_PORT, Duration::MAX).await;
         let mut probes = JoinSet::new();
         for address in addresses.into_iter().flatten() {
-            let mut config = Config::new(vec![format!("http://{address}")]);
-            config.dial_timeout = REQUEST_TIMEOUT;
-            probes.spawn(async move { fetch_page_directly(&config, "/livez").await.is_ok() });
+            probes.spawn(async move { fetch_from(address, "/livez").await.is_some() });
         }
         probes.join_all().await.contains(&true)
     }
 
-    pub(super) async fn server_state(&self, ordinal: usize) -> ServerState {
+    /// Returns the address of a pod's metrics port, or `None` if the pod does not exist or has not been scheduled.
+    pub(super) async fn find_address(&self, ordinal: usize) -> Result<Option<SocketAddr>, String> {
         let host = format!("{}.{}", self.name(ordinal), self.service_host("headless"));
         let addresses = look_up_host(&host, METRICS_PORT, Duration::MAX).await;
-        let Some(address) = addresses.into_iter().flatten().next() else {
+        let address = addresses.into_iter().flatten().next();
+        if address.is_none() {
             // A name that always exists tells a missing pod from a DNS outage.
             let control = format!("kubernetes.default.svc.{}", self.cluster_domain);
-            return match look_up_host(&control, 0, Duration::MAX).await {
-                Ok(_) => ServerState::Absent,
-                Err(_) => ServerState::Unknown,
-            };
+            look_up_host(&control, 0, Duration::MAX).await?;
+        }
+        Ok(address)
+    }
+
+    /// Returns a page of a pod's metrics port, or `None` if the pod does not answer with success. Fails if DNS is down.
+    pub(super) async fn fetch_page(
+        &self,
+        ordinal: usize,
+        path: &str,
+    ) -> Result<Option<String>, String> {
+        Ok(match self.find_address(ordinal).await? {
+            Some(address) => fetch_from(address, path).await,
+            None => None,
+        })
+    }
+
+    pub(super) async fn server_state(&self, ordinal: usize) -> ServerState {
+        let address = match self.find_address(ordinal).await {
+            Ok(Some(address)) => address,
+            Ok(None) => return ServerState::Absent,
+            Err(_) => return ServerState::Unknown,
         };
         match dial_addresses(&[address], &DialOptions::new(REQUEST_TIMEOUT)).await {
             Ok(_) => ServerState::Running,
@@ -92,4 +119,10 @@ impl Pods {
             _ => ServerState::Unknown,
         }
     }
+}
+
+async fn fetch_from(address: SocketAddr, path: &str) -> Option<String> {
+    let mut config = Config::new(vec![format!("http://{address}")]);
+    config.dial_timeout = REQUEST_TIMEOUT;
+    fetch_page_directly(&config, path).await.ok()
 }

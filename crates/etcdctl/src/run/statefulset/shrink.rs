@@ -1,23 +1,19 @@
 //! The hook before an upgrade: removes the members whose pods are about to be deleted.
 //!
 //! It runs before every upgrade, including the one that fixes a broken cluster. So it needs the cluster only if a
-//! surplus pod may be running a server. Deleting other pods cannot cost the quorum.
+//! surplus pod may be running a server, or a remaining pod counts more members than there will be pods.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use kvorum_cli::{CommandError, ParsedArgs, print_stderr};
 use kvorum_client::{Client, Code, Error};
 use kvorum_proto::etcdserverpb::Member;
 use kvorum_proto::ids::MemberId;
 
-use super::pods::{Pods, ServerState};
+use super::pods::{Pods, ServerState, surplus_ordinals};
 use super::progress::Progress;
 use crate::settings::GlobalSettings;
 
-/// Members refuse changes for some seconds after an election or a restart.
-const SHRINK_TIMEOUT: Duration = Duration::from_secs(120);
-/// How many ordinals beyond `--replicas` are checked for a server. The member list has no such limit.
-const PROBED_PODS_MAX: usize = 8;
 /// The gRPC code for a missing user name or a wrong password.
 const INVALID_ARGUMENT: Code = Code(3);
 
@@ -55,12 +51,13 @@ pub(super) async fn shrink_cluster(
     replicas: usize,
     mut line: ParsedArgs,
 ) -> Result<(), CommandError> {
+    let timeout = line.duration_flag("timeout");
     let settings = GlobalSettings::from_flags_and_env(&mut line, false).await;
     let (start, mut progress) = (Instant::now(), Progress::default());
     loop {
         match try_shrink(pods, replicas, settings.as_ref()).await {
             Ok(()) => return Ok(()),
-            Err(Obstacle::Temporary(reason)) if start.elapsed() < SHRINK_TIMEOUT => {
+            Err(Obstacle::Temporary(reason)) if start.elapsed() < timeout => {
                 progress.pause(reason).await;
             }
             Err(Obstacle::Temporary(reason) | Obstacle::Permanent(reason)) => {
@@ -78,7 +75,7 @@ async fn try_shrink(
     settings: Result<&GlobalSettings, &CommandError>,
 ) -> Result<(), Obstacle> {
     let mut servers = Vec::new();
-    for ordinal in replicas..replicas + PROBED_PODS_MAX {
+    for ordinal in surplus_ordinals(replicas) {
         servers.push(pods.server_state(ordinal).await);
     }
     let listing = async {
@@ -87,13 +84,8 @@ async fn try_shrink(
         Ok::<_, Obstacle>((client, members))
     };
     let (client, members) = match listing.await {
-        Err(Obstacle::Temporary(reason) | Obstacle::Permanent(reason))
-            if servers.iter().all(|state| *state == ServerState::Absent) =>
-        {
-            print_stderr(&format!(
-                "No surplus pod runs a server. Skipped the member list: {reason}"
-            ));
-            return Ok(());
+        Err(obstacle) if servers.iter().all(|state| *state == ServerState::Absent) => {
+            return check_member_count(pods, replicas, obstacle).await;
         }
         listed => listed?,
     };
@@ -119,6 +111,41 @@ async fn try_shrink(
         ))),
         None => Ok(()),
     }
+}
+
+/// Lets the upgrade pass without the member list, unless it would leave members without pods. The metrics need neither
+/// a quorum nor a user.
+async fn check_member_count(
+    pods: &Pods,
+    replicas: usize,
+    mut obstacle: Obstacle,
+) -> Result<(), Obstacle> {
+    let (Obstacle::Temporary(reason) | Obstacle::Permanent(reason)) = &mut obstacle;
+    for ordinal in 0..replicas {
+        let metrics = pods.fetch_page(ordinal, "/metrics").await;
+        let count = count_members(&metrics.map_err(Obstacle::Temporary)?.unwrap_or_default());
+        if count > replicas {
+            *reason = format!(
+                "the cluster has {count} members, and the surplus ones cannot be removed: {reason}"
+            );
+            return Err(obstacle);
+        }
+    }
+    print_stderr(&format!(
+        "No surplus pod runs a server. Skipped the member list: {reason}"
+    ));
+    Ok(())
+}
+
+/// Counts the members in a page of metrics, except read replicas, which run outside the release and have no vote.
+fn count_members(metrics: &str) -> usize {
+    let sum = |name: &str| -> usize {
+        let samples = metrics.lines().filter(|line| line.starts_with(name));
+        let values = samples.filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok());
+        values.sum()
+    };
+    // A removed member has the value 0.
+    sum("etcd_network_known_peers{").saturating_sub(sum("kvorum_known_replicas "))
 }
 
 async fn connect(settings: &GlobalSettings) -> Result<Client, Obstacle> {
@@ -159,4 +186,21 @@ async fn remove_members(client: &Client, surplus: &[Member]) -> Result<(), Error
         }
     }
     outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use super::count_members;
+
+    #[test]
+    fn removed_members_and_read_replicas_are_not_counted() {
+        let metrics = r#"# HELP etcd_network_known_peers 1 for each peer that is known.
+etcd_network_known_peers{Local="a",Remote="a"} 1
+etcd_network_known_peers{Local="a",Remote="b"} 0
+etcd_network_known_peers{Local="a",Remote="c"} 1
+etcd_network_known_peers{Local="a",Remote="d"} 1
+kvorum_known_replicas 1
+"#;
+        assert_eq!(count_members(metrics), 2);
+    }
 }

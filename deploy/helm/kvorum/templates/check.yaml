@@ -1,0 +1,48 @@
+{{- /*
+Refuses a rolling update that would cost the quorum. The hook runs before the ConfigMap changes, so comparing the two
+keys tells it whether any pod restarts. Unlike `lookup`, that also works in a rollback and with `helm template`.
+*/ -}}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}-check
+  labels: {{- include "kvorum.jobLabels" (list . "check") | nindent 4 }}
+data:
+  restart-key: {{ include "kvorum.restartKey" . | quote }}
+{{- if and .Values.replicas (eq (.Values.restarts | default "safe") "safe") (not (include "kvorum.isFirstRelease" .)) }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ .Release.Name }}-check
+  labels: {{- include "kvorum.jobLabels" (list . "check") | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    # Before the members are removed, so that a refusal changes nothing.
+    helm.sh/hook-weight: "-1"
+    {{- include "kvorum.hookPolicies" . | nindent 4 }}
+spec:
+  {{- include "kvorum.hookLimits" . | nindent 2 }}
+  template:
+    metadata:
+      labels: {{- include "kvorum.jobLabels" (list . "check") | nindent 8 }}
+    spec:
+      restartPolicy: Never
+      {{- include "kvorum.podSettings" . | nindent 6 }}
+      containers:
+        - name: check
+          {{- include "kvorum.containerSettings" . | nindent 10 }}
+          command: [/usr/local/bin/etcdctl, statefulset, check]
+          args:
+            {{- include "kvorum.statefulSetFlags" . | nindent 12 }}
+            - --replicas={{ .Values.replicas }}
+            - --timeout=20s
+            - --current-key=$(CURRENT_KEY)
+            - --new-key={{ include "kvorum.restartKey" . }}
+          env:
+            {{- include "kvorum.podVariables" . | nindent 12 }}
+            - name: CURRENT_KEY
+              valueFrom:
+                configMapKeyRef: { name: {{ .Release.Name }}-check, key: restart-key, optional: true }
+          resources: {{- include "kvorum.jobResources" . | nindent 12 }}
+{{- end }}
