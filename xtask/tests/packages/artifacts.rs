@@ -52,11 +52,11 @@ fn build_once_per_run() -> Result<PathBuf> {
     Ok(directory)
 }
 
-/// Installs the Kubernetes control plane, which only the full tier needs.
-pub(crate) fn install_kubernetes(artifacts: &Path) -> Result<()> {
+/// Runs an xtask command that installs programs which only the full tier needs.
+pub(crate) fn install_tools(artifacts: &Path, command: &str) -> Result<()> {
     let lock = File::create(artifacts.with_extension("lock"))?;
     lock.lock()?;
-    run(Command::new(artifacts.join("bin/xtask")).args(["package-tools", "--kubernetes"]))
+    run(Command::new(artifacts.join("bin/xtask")).args(command.split(' ')))
 }
 
 fn build_artifacts(directory: &Path) -> Result<()> {
@@ -67,7 +67,10 @@ fn build_artifacts(directory: &Path) -> Result<()> {
     let bin = directory.join("bin");
     fs::create_dir_all(&bin)?;
     for name in ["xtask", "etcd", "etcdctl", "etcdutl"] {
-        let built = Path::new(env!("CARGO_BIN_EXE_xtask")).with_file_name(name);
+        let built = env::var_os(format!("KVORUM_{}", name.to_uppercase())).map_or_else(
+            || Path::new(env!("CARGO_BIN_EXE_xtask")).with_file_name(name),
+            PathBuf::from,
+        );
         ensure!(
             built.exists(),
             "{name} is not built; run `./run test packages`"

@@ -2,15 +2,12 @@
 
 use anyhow::Result;
 
-use crate::sandbox::System;
-use crate::{artifacts, run_and_verify_transcript};
+use crate::{run_with_tools, transcript};
+
+const KUBERNETES: &str = "package-tools --kubernetes";
 
 fn run_on_kubernetes(transcript: &str) -> Result<()> {
-    let Some(artifacts) = artifacts::build_or_skip()? else {
-        return Ok(());
-    };
-    artifacts::install_kubernetes(artifacts)?;
-    run_and_verify_transcript(System::Host, transcript)
+    run_with_tools(&[KUBERNETES], transcript)
 }
 
 #[test]
@@ -31,4 +28,28 @@ fn upgrade_from_previous_release_loses_no_write() -> Result<()> {
 #[test]
 fn chart_installs_from_its_own_encrypted_backup() -> Result<()> {
     run_on_kubernetes(include_str!("transcripts/kubernetes-backup.txt"))
+}
+
+#[test]
+fn upgrades_keep_the_quorum_while_a_pod_is_down() -> Result<()> {
+    run_on_kubernetes(include_str!("transcripts/kubernetes-quorum.txt"))
+}
+
+#[test]
+fn stuck_rollout_can_be_corrected_and_the_check_overridden() -> Result<()> {
+    run_on_kubernetes(include_str!("transcripts/kubernetes-rollouts.txt"))
+}
+
+#[test]
+fn smaller_release_creates_no_cluster_beside_old_data() -> Result<()> {
+    run_on_kubernetes(include_str!("transcripts/kubernetes-leftovers.txt"))
+}
+
+#[test]
+fn bitnami_page_keeps_data_users_and_names() -> Result<()> {
+    let page = transcript::console_blocks(include_str!("../../../docs/manual/bitnami.md"));
+    let (before, after) = include_str!("transcripts/kubernetes-bitnami.txt")
+        .split_once("# The page's commands run here.\n")
+        .expect("the transcript has a place for the page");
+    run_with_tools(&[KUBERNETES, "peers"], &[before, &page, after].concat())
 }

@@ -1,8 +1,10 @@
-//! Packages the debug binaries with `cargo xtask dist`, then installs and uses each artifact.
+//! Packages the debug binaries with `cargo xtask dist`, then installs and uses each artifact. As in the end-to-end tests,
+//! `KVORUM_ETCD`, `KVORUM_ETCDCTL` and `KVORUM_ETCDUTL` select other binaries.
 //!
 //! The tests are the shell transcripts in `transcripts/`. They need root on Debian and the test tiers skip them elsewhere.
 
 mod artifacts;
+mod consumers;
 mod control_plane;
 mod sandbox;
 mod transcript;
@@ -18,6 +20,17 @@ fn run_and_verify_transcript(system: System, text: &str) -> Result<()> {
     let steps = transcript::parse(text)?;
     let output = sandbox::run_script(system, artifacts, &transcript::to_script(&steps))?;
     transcript::verify(&steps, &output)
+}
+
+/// Runs a transcript on this machine, after the xtask commands that install its programs.
+fn run_with_tools(installers: &[&str], text: &str) -> Result<()> {
+    let Some(artifacts) = artifacts::build_or_skip()? else {
+        return Ok(());
+    };
+    for command in installers {
+        artifacts::install_tools(artifacts, command)?;
+    }
+    run_and_verify_transcript(System::Host, text)
 }
 
 #[test]
@@ -46,6 +59,11 @@ fn packages_ship_the_manual_without_dead_links() -> Result<()> {
 #[test]
 fn tarball_binaries_serve_and_back_up() -> Result<()> {
     run_and_verify_transcript(System::Host, include_str!("transcripts/tarball.txt"))
+}
+
+#[test]
+fn static_binaries_serve_in_an_empty_root() -> Result<()> {
+    run_and_verify_transcript(System::Host, include_str!("transcripts/static.txt"))
 }
 
 #[test]
@@ -109,6 +127,11 @@ fn kubernetes_manifests_match_helm_chart_and_start_tls_cluster() -> Result<()> {
 #[test]
 fn bootstrap_requires_all_pods_to_be_empty() -> Result<()> {
     run_and_verify_transcript(System::Host, include_str!("transcripts/bootstrap.txt"))
+}
+
+#[test]
+fn upgrade_hooks_protect_the_quorum() -> Result<()> {
+    run_and_verify_transcript(System::Host, include_str!("transcripts/hooks.txt"))
 }
 
 #[test]

@@ -56,8 +56,8 @@ fn every_page_with_commands_has_a_test() {
     let mut pages: BTreeSet<_> = markdown_files(&repository_root().join("docs/manual"))
         .into_iter()
         .collect();
-    // The package tests run install.md.
-    for tested in PAGES.iter().chain(&["install.md"]) {
+    // The package tests run these two.
+    for tested in PAGES.iter().chain(&["bitnami.md", "install.md"]) {
         pages.remove(&repository_root().join("docs/manual").join(tested));
     }
     pages.retain(|page| !transcript::parse(&read_repository_file(page)).is_empty());
