@@ -184,7 +184,8 @@ impl WatchHub {
     }
 
     fn open_stream(&mut self, id: StreamId, window: MessagesAndBytes, requires_leader: bool) {
-        if requires_leader && self.leader != LeaderPresence::Known {
+        // Until the deadline, a new stream rides out the election like the open ones.
+        if requires_leader && self.leader == (LeaderPresence::Missing { deadline: None }) {
             self.outputs
                 .push_back(WatchHubOutput::NoLeader { stream: id });
             return;
