@@ -17,6 +17,9 @@ use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_
 /// Huge pages are enabled once anonymous memory exceeds this size.
 const HUGE_PAGE_THRESHOLD_BYTES: u64 = 16 << 20;
 
+/// Below this size, they are also off after the process has halved. They would keep it above the threshold themselves.
+const SHRUNK_BYTES_MAX: u64 = 256 << 20;
+
 /// The interval between checks starts short and doubles, because loading a large checkpoint grows the process
 /// at startup.
 const CHECK_INTERVAL_INITIAL: Duration = Duration::from_millis(20);
@@ -30,6 +33,32 @@ const LIMIT_DIVISOR: u64 = 4;
 #[must_use = "huge pages stay disabled unless `follow_process_size` is called"]
 pub(crate) struct DeferredHugePages {
     are_enabled: bool,
+    trend: Trend,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Trend {
+    Growing { peak_bytes: u64 },
+    Shrunk { lowest_bytes: u64 },
+}
+
+impl Trend {
+    fn after(self, bytes: u64) -> Self {
+        match self {
+            Self::Growing { peak_bytes } if bytes > SHRUNK_BYTES_MAX.min(peak_bytes / 2) => {
+                let peak_bytes = peak_bytes.max(bytes);
+                Self::Growing { peak_bytes }
+            }
+            Self::Growing { .. } => Self::Shrunk {
+                lowest_bytes: bytes,
+            },
+            Self::Shrunk { lowest_bytes } if bytes < 2 * lowest_bytes => {
+                let lowest_bytes = lowest_bytes.min(bytes);
+                Self::Shrunk { lowest_bytes }
+            }
+            Self::Shrunk { .. } => Self::Growing { peak_bytes: bytes },
+        }
+    }
 }
 
 impl DeferredHugePages {
@@ -37,8 +66,10 @@ impl DeferredHugePages {
     /// stay so.
     pub(crate) fn disable_for_now() -> Option<Self> {
         let was_enabled = !transparent_huge_pages_are_disabled().ok()?;
-        (was_enabled && disable_transparent_huge_pages(true).is_ok())
-            .then_some(Self { are_enabled: false })
+        (was_enabled && disable_transparent_huge_pages(true).is_ok()).then_some(Self {
+            are_enabled: false,
+            trend: Trend::Growing { peak_bytes: 0 },
+        })
     }
 
     /// Calls [`DeferredHugePages::adjust`] forever.
@@ -51,12 +82,14 @@ impl DeferredHugePages {
         }
     }
 
-    /// Enables huge pages if the process is large, but far from `limit_bytes`, and disables them otherwise.
+    /// Enables huge pages if the process has grown large, but is far from `limit_bytes`, and disables them otherwise.
     pub(crate) fn adjust(&mut self, limit_bytes: u64) {
         // Their overhead alone would take a small limit's share.
         let bytes_max = (limit_bytes / LIMIT_DIVISOR).saturating_sub(2 * HUGE_PAGE_THRESHOLD_BYTES);
-        let are_wanted =
-            (HUGE_PAGE_THRESHOLD_BYTES..bytes_max).contains(&anonymous_resident_bytes());
+        let bytes = anonymous_resident_bytes();
+        self.trend = self.trend.after(bytes);
+        let are_wanted = matches!(self.trend, Trend::Growing { .. })
+            && (HUGE_PAGE_THRESHOLD_BYTES..bytes_max).contains(&bytes);
         if std::mem::replace(&mut self.are_enabled, are_wanted) != are_wanted {
             // A failure only affects performance.
             let _ = disable_transparent_huge_pages(!are_wanted);

@@ -28,6 +28,13 @@ fn huge_pages_are_enabled_only_in_a_large_process_far_from_its_limit() {
     let grown = std::hint::black_box(vec![1_u8; GROWTH_BYTES]);
     assert!(!are_enabled(256 << 20));
     assert!(are_enabled(u64::MAX));
-    drop(grown);
+
+    let burst = std::hint::black_box(vec![1_u8; 2 * GROWTH_BYTES]);
+    assert!(are_enabled(u64::MAX));
+    drop(burst);
+    assert!(!are_enabled(u64::MAX), "the process has shrunk");
+    let regrown = std::hint::black_box(vec![1_u8; 2 * GROWTH_BYTES]);
+    assert!(are_enabled(u64::MAX));
+    drop((grown, regrown));
     assert!(!are_enabled(u64::MAX));
 }

@@ -27,8 +27,7 @@ const DEFAULT_SEEDS: &str = "0..1";
 /// A write that takes longer is taken as held back, if the member says so too.
 const HELD_BACK: Duration = Duration::from_secs(1);
 
-/// After such a life, a few blocks keep some of the allocator's pages resident: this much, plus a
-/// sixteenth of the limit.
+/// After such a life, a few blocks keep about one page of the allocator resident for each thread and block size.
 const SCATTERED_BYTES_MAX: u64 = 24 * MIB;
 
 #[derive(Clone, Copy, Debug)]
@@ -474,7 +473,7 @@ impl Life {
             let used = Vec::from_iter((0..3).map(|it| anonymous_bytes(self.cluster.pid(it))));
             if used
                 .iter()
-                .all(|bytes| *bytes <= new_bytes + SCATTERED_BYTES_MAX + self.limit / 16)
+                .all(|bytes| *bytes <= new_bytes + SCATTERED_BYTES_MAX)
             {
                 return eprintln!(
                     "{used:?} bytes after {:.1?}; a new member used {new_bytes}",
