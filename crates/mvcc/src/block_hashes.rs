@@ -3,10 +3,18 @@
 //! A CRC cannot lose a record from its middle. When a record dies, its block is read again, and the hashes of all blocks
 //! are joined. Each block also knows which of its records are dead, so that needs no lookup in the index.
 
+use std::ops::Range;
+
+use kvorum_storage::segment::Segment;
+
 use crate::hash::SegmentHash;
 
 /// A larger block saves memory, and costs more for each record that dies.
-pub(crate) const BLOCK_ROWS: usize = u16::BITS as usize;
+const BLOCK_ROWS_MAX: usize = u16::BITS as usize;
+/// Large records get smaller blocks, because theirs may have to come from the disk.
+const BLOCK_BYTES_MAX: u64 = 12 << 10;
+/// This many blocks are requested from the disk together.
+const PREFETCHED_BLOCKS: usize = 64;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum BlockState {
@@ -51,36 +59,95 @@ impl Block {
 }
 
 #[derive(Debug)]
-pub(crate) struct BlockHashes(Box<[Block]>);
+pub(crate) struct BlockHashes {
+    blocks: Box<[Block]>,
+    rows: usize,
+    block_rows: usize,
+    /// The running pass has prefetched what it needs of the blocks before this one.
+    prefetched: usize,
+}
 
 impl BlockHashes {
-    pub(crate) fn new(rows: usize, are_all_live: bool) -> Self {
+    pub(crate) fn for_segment(segment: &Segment, are_all_live: bool) -> Self {
+        Self::new(segment.change_count(), segment.stored_bytes(), are_all_live)
+    }
+
+    fn new(rows: usize, bytes: u64, are_all_live: bool) -> Self {
         let state = if are_all_live {
             BlockState::Stale
         } else {
             BlockState::Unknown
         };
-        Self(
-            vec![
-                Block {
-                    state,
-                    ..Block::default()
-                };
-                rows.div_ceil(BLOCK_ROWS)
-            ]
-            .into(),
-        )
+        let fitting_rows = BLOCK_BYTES_MAX * rows as u64 / bytes.max(1);
+        let block_rows = (fitting_rows as usize).clamp(1, BLOCK_ROWS_MAX);
+        let block = Block {
+            state,
+            ..Block::default()
+        };
+        Self {
+            blocks: vec![block; rows.div_ceil(block_rows)].into(),
+            rows,
+            block_rows,
+            prefetched: 0,
+        }
     }
 
-    pub(crate) fn block_of(&mut self, row: usize) -> &mut Block {
-        &mut self.0[row / BLOCK_ROWS]
+    /// Returns the block that has `row`, and all of its rows.
+    pub(crate) fn block_of(&mut self, row: usize) -> (&mut Block, Range<usize>) {
+        let index = row / self.block_rows;
+        let rows = self.rows_of(index);
+        (&mut self.blocks[index], rows)
+    }
+
+    fn rows_of(&self, index: usize) -> Range<usize> {
+        index * self.block_rows..self.rows.min((index + 1) * self.block_rows)
     }
 
     pub(crate) fn mark_dead(&mut self, row: usize) {
-        let block = self.block_of(row);
+        let (block, rows) = self.block_of(row);
         if block.state != BlockState::Unknown {
-            block.dead |= 1 << (row % BLOCK_ROWS);
+            block.dead |= 1 << (row - rows.start);
             block.state = BlockState::Stale;
         }
+    }
+
+    /// Returns the rows to prefetch for a pass that has come to `row`: those of the next blocks without a hash. A plain
+    /// read-ahead would fetch the whole store for a few scattered blocks.
+    pub(crate) fn rows_to_prefetch(&mut self, row: usize) -> Vec<Range<usize>> {
+        let (first, mut ranges) = (row / self.block_rows, Vec::<Range<usize>>::new());
+        if row > 0 && first < self.prefetched {
+            return ranges;
+        }
+        let unhashed = (first..self.blocks.len()).filter(|it| self.blocks[*it].hash().is_none());
+        let batch = Vec::from_iter(unhashed.take(PREFETCHED_BLOCKS));
+        self.prefetched = batch.last().map_or(self.blocks.len(), |last| last + 1);
+        for rows in batch.into_iter().map(|index| self.rows_of(index)) {
+            match ranges.last_mut() {
+                Some(last) if last.end == rows.start => last.end = rows.end,
+                _ => ranges.push(rows),
+            }
+        }
+        ranges
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Block, BlockHashes, SegmentHash};
+
+    #[test]
+    fn only_blocks_that_lose_a_record_are_prefetched() {
+        let mut blocks = BlockHashes::new(1001, 1001 * 2500, true);
+        assert_eq!(blocks.rows_to_prefetch(0).pop(), Some(0..256));
+        assert_eq!(blocks.rows_to_prefetch(252), []);
+        assert_eq!(blocks.rows_to_prefetch(256).pop(), Some(256..512));
+        for row in 0..1001 {
+            *blocks.block_of(row).0 = Block::hashed(SegmentHash::default(), 0);
+        }
+        for row in [5, 9, 700, 1000] {
+            blocks.mark_dead(row);
+        }
+        assert_eq!(blocks.rows_to_prefetch(0), [4..12, 700..704, 1000..1001]);
+        assert_eq!(blocks.block_of(5).0.is_dead(1), Some(true));
     }
 }

@@ -23,9 +23,10 @@ use std::ops::Range;
 
 use kvorum_storage::segment::{Segment, SegmentDamage};
 
-use crate::block_hashes::{BLOCK_ROWS, Block, BlockHashes};
+use crate::block_hashes::{Block, BlockHashes};
 use crate::compaction_pass::{CompactionPass, CompactionStage};
 use crate::hash::{HashKvBuilder, SegmentHash};
+use crate::record_log::decode_record;
 use crate::store::Store;
 use crate::{ChangeMeta, CompactError, HashKv, KvRecord, Revision, View};
 
@@ -249,16 +250,16 @@ impl Store {
             .segments
             .block_hashes
             .entry(id)
-            .or_insert_with(|| BlockHashes::new(rows, false));
+            .or_insert_with(|| BlockHashes::for_segment(segment, false));
         let (mut row, mut visited) = (segment.lower_bound((*next).into()), 0);
         while row < rows && visited < budget {
-            let end = (row + 1).next_multiple_of(BLOCK_ROWS).min(rows);
-            visited += hash_block(
-                &self.view,
-                (segment, row..end),
-                blocks.block_of(row),
-                hasher,
-            )?;
+            for ahead in blocks.rows_to_prefetch(row) {
+                segment.prefetch_rows(ahead);
+            }
+            let (block, Range { start, end }) = blocks.block_of(row);
+            // A merge may have replaced the segment during the pass, which then goes on in the middle of a block.
+            let block = (start == row).then_some(block);
+            visited += hash_block(&self.view, (segment, row..end), block, hasher)?;
             row = end;
         }
         *next = if row < rows {
@@ -382,40 +383,39 @@ impl Store {
     }
 }
 
-/// Adds the rows of one block to the hash. Returns the number of records visited; a cached hash counts as one.
+/// Adds the rows of one block to the hash; `block` is `None` for a part of one. Returns the number of records visited; a cached hash counts as one.
 fn hash_block(
     view: &View,
     (segment, rows): (&Segment, Range<usize>),
-    block: &mut Block,
+    block: Option<&mut Block>,
     hasher: &mut HashKvBuilder,
 ) -> Result<usize, SegmentDamage> {
-    // A merge may have replaced the segment during the pass, which then goes on in the middle of a block.
-    let is_by_record = hasher.needs_every_record() || !rows.start.is_multiple_of(BLOCK_ROWS);
-    if let Some(hash) = block.hash().filter(|_| !is_by_record) {
+    let read = |row| decode_record(segment, segment.read_row(row)?);
+    let Some(block) = block.filter(|_| !hasher.needs_every_record()) else {
+        for row in rows.clone() {
+            hasher.add_record(&read(row)?, &view.index);
+        }
+        return Ok(rows.len());
+    };
+    if let Some(hash) = block.hash() {
         hasher.add_block(hash);
         return Ok(1);
     }
     let (mut hash, mut dead) = (SegmentHash::default(), 0);
-    let records = view.log.iter_from(segment.revision_at(rows.start).into());
-    for (row, record) in records.take(rows.len()).enumerate() {
-        let record = record?;
-        let is_superseded = || {
-            block
-                .is_dead(row)
-                .unwrap_or_else(|| !hasher.is_still_visible(&record, &view.index))
+    for (position, row) in rows.clone().enumerate() {
+        let known = block.is_dead(position);
+        let record = (known != Some(true)).then(|| read(row)).transpose()?;
+        let is_live = |record: &KvRecord| {
+            !record.is_tombstone()
+                && (known.is_some() || hasher.is_still_visible(record, &view.index))
         };
-        if is_by_record {
-            hasher.add_record(&record, &view.index);
-        } else if record.is_tombstone() || is_superseded() {
-            dead |= 1 << row;
-        } else {
-            hash.append(&record);
+        match record.filter(is_live) {
+            Some(record) => hash.append(&record),
+            None => dead |= 1 << position,
         }
     }
-    if !is_by_record {
-        *block = Block::hashed(hash, dead);
-        hasher.add_block(hash);
-    }
+    *block = Block::hashed(hash, dead);
+    hasher.add_block(hash);
     Ok(rows.len())
 }
 

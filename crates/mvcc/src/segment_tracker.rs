@@ -134,7 +134,7 @@ impl SegmentTracker {
             .is_some_and(|it| it.changes == rows as u64)
         {
             self.block_hashes
-                .insert(segment.id(), BlockHashes::new(rows, true));
+                .insert(segment.id(), BlockHashes::for_segment(segment, true));
         }
     }
 

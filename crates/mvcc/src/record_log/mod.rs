@@ -31,8 +31,8 @@ use lengths::RecordLengthIter;
 pub(crate) use memory::InMemoryRecords;
 pub(crate) use packed::PackedRecords;
 pub(crate) use queue::{LocatedRecord, RecordQueue};
-pub(crate) use run::RunRecords;
 use run::{ChecksumMode, RecordSummaryIter, RunIter, SealedRun};
+pub(crate) use run::{RunRecords, decode_record};
 
 /// Runs that a segment has replaced. Dropping them can take milliseconds, so it should happen off the
 /// writer's thread.

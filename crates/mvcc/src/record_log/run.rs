@@ -110,7 +110,10 @@ pub(super) fn read_from_segment(
     decode_record(segment, stored)
 }
 
-fn decode_record(segment: &Segment, stored: StoredChange) -> Result<KvRecord, SegmentDamage> {
+pub(crate) fn decode_record(
+    segment: &Segment,
+    stored: StoredChange,
+) -> Result<KvRecord, SegmentDamage> {
     let at = stored.revision.into();
     KvRecord::decode(at, stored.encoded).ok_or_else(|| malformed_record_error(segment, at))
 }

@@ -262,6 +262,15 @@ impl Segment {
             .prefetch_blocks_unless_recent(start..start + bytes)
     }
 
+    /// Prefetches the changes in `rows`, which must exist, and nothing else.
+    pub fn prefetch_rows(&self, rows: Range<usize>) {
+        let end = match rows.end < self.rows {
+            true => self.frame_offset(rows.end),
+            false => self.rows_offset,
+        };
+        self.prefetch(self.frame_offset(rows.start)..end);
+    }
+
     /// Reads and verifies the change in `row`.
     ///
     /// # Errors
