@@ -229,18 +229,12 @@ pub(super) fn set_flag_from_yaml(
             *field(config) = expect_integer(key, "an unsigned 32-bit integer", node)?;
         }
         FlagValueType::Int(field) => *field(config) = expect_integer(key, "an integer", node)?,
+        FlagValueType::Duration(field) if key.starts_with("kvorum-") => {
+            *field(config) = own_duration(key, node)?;
+        }
         FlagValueType::Duration(field) => {
-            // etcd takes only numbers. Our own keys also take what their flags do.
-            let written = node
-                .scalar_text()
-                .filter(|_| key.starts_with("kvorum-"))
-                .and_then(GoDuration::parse);
-            *field(config) = match written {
-                Some(duration) => duration,
-                None => {
-                    GoDuration::from_nanos(expect_integer(key, "a number of nanoseconds", node)?)
-                }
-            };
+            *field(config) =
+                GoDuration::from_nanos(expect_integer(key, "a number of nanoseconds", node)?);
         }
         // Values from a fixed set of choices are validated later, to produce etcd's error message for files.
         FlagValueType::Text(field) | FlagValueType::Choice(_, field) => {
@@ -289,6 +283,21 @@ pub(super) fn set_flag_from_yaml(
         FlagValueType::Ignored => {}
     }
     Ok(())
+}
+
+/// etcd's keys take only nanoseconds. Ours also take what their flags do.
+fn own_duration(key: &str, node: &YamlNode) -> Result<GoDuration, ConfigFileError> {
+    const EXPECTED: &str = "a duration such as 72h or 500ms";
+    if let Some(duration) = node.scalar_text().and_then(GoDuration::parse) {
+        return Ok(duration);
+    }
+    match expect_integer(key, EXPECTED, node)? {
+        // Its unit was forgotten, and all history would be old enough.
+        1..1_000_000 if key == "kvorum-compact-when-full" => {
+            Err(wrong_type_error(key, EXPECTED, node))
+        }
+        nanoseconds => Ok(GoDuration::from_nanos(nanoseconds)),
+    }
 }
 
 fn expect_integer<T: TryFrom<i128>>(

@@ -316,7 +316,7 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
         flag("key-file", Path(|c| &mut c.client_tls.key_file), "", Works,
             "Private key for --cert-file.").with_config_file_key("client-transport-security.key-file"),
         flag("client-cert-file", Path(|c| &mut c.client_tls.client_cert_file), "", Works,
-            "Client certificate for outgoing connections. Defaults to --cert-file.")
+            "Certificate that the v2 proxy presents to members; a member does not use it. Defaults to --cert-file.")
             .with_config_file_key("client-transport-security.client-cert-file"),
         flag("client-key-file", Path(|c| &mut c.client_tls.client_key_file), "", Works,
             "Private key for --client-cert-file.").with_config_file_key("client-transport-security.client-key-file"),
@@ -443,10 +443,6 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
             Text(|c| &mut c.log.rotation_json),
             "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", Works,
             "Rotation as JSON: maxsize in MiB, maxage in days, maxbackups in files (0 keeps all)."),
-        flag("kvorum-audit-log", Path(|c| &mut c.kvorum_audit_log), "", Works,
-            "File that gets a JSON line for each write, login and denied request. It is rotated as --log-rotation-config-json says."),
-        flag("kvorum-audit-exclude", Paths(|c| &mut c.kvorum_audit_exclude), "", Works,
-            "Comma-separated key prefixes. Writes that change only such keys are left out of the audit log."),
     ]),
     ("Features and maintenance", &[
         flag("feature-gates", Gates, "", Works,
@@ -507,6 +503,10 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
             "Let etcd 3.4 join a cluster of etcd 3.5."),
     ]),
     ("Kvorum extensions", &[
+        flag("kvorum-audit-log", Path(|c| &mut c.kvorum_audit_log), "", Works,
+            "File that gets a JSON line for each write, login and denied request. It is rotated as --log-rotation-config-json says."),
+        flag("kvorum-audit-exclude", Paths(|c| &mut c.kvorum_audit_exclude), "", Works,
+            "Comma-separated key prefixes. Writes that change only such keys are left out of the audit log."),
         flag("kvorum-backup-url", Text(|c| &mut c.kvorum_backup_url), "", Works,
             "Back up continuously to s3://bucket/prefix or file:///path. S3 settings come from the AWS_* variables."),
         flag("kvorum-backup-interval", Duration(|c| &mut c.kvorum_backup_interval), "500ms", Works,

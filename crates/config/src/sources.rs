@@ -28,7 +28,7 @@ pub(super) struct SettingsReadOutcome {
     pub(super) is_file_unusable: bool,
 }
 
-/// Prefixes of the variables that count beside a configuration file; see `keep_one_time_commands`.
+/// Prefixes of the variables that count beside a configuration file; see `keep_flags_beside_file`.
 const ONE_TIME_VARIABLES: [&str; 2] = ["ETCD_KVORUM_RECOVER", "ETCD_KVORUM_RESTORE"];
 
 impl SettingsReadOutcome {
@@ -141,7 +141,7 @@ fn replace_config_from_file(config: &mut Config) -> SettingsReadOutcome {
         }
     };
     super::unknown_keys::judge_all(&mut read, config);
-    keep_one_time_commands(given, config);
+    keep_flags_beside_file(given, config);
     let line = LogLine::info(
         "loaded server configuration, other configuration command line flags and environment \
          variables will be ignored if provided",
@@ -165,8 +165,10 @@ fn replace_config_from_file(config: &mut Config) -> SettingsReadOutcome {
     }
 }
 
-/// Nobody should have to write a recovery or a restore into the file.
-fn keep_one_time_commands(given: Config, config: &mut Config) {
+/// Nobody should have to write a recovery or a restore into the file. The marker is set for an image or a start
+/// script, whose file may not be the operator's to change.
+fn keep_flags_beside_file(given: Config, config: &mut Config) {
+    config.kvorum_db_marker |= given.kvorum_db_marker;
     if !given.kvorum_recover.is_empty() {
         config.kvorum_recover = given.kvorum_recover;
     }

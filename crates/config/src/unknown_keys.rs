@@ -16,7 +16,8 @@ use super::yaml::{ScalarValue, YamlNode};
 use super::{retired, spelling};
 
 /// A key with one of these in its name may be meant to keep someone out.
-const SECURITY_WORDS: [&str; 16] = [
+const SECURITY_WORDS: [&str; 19] = [
+    "acl",
     "allow",
     "auth",
     "cafile",
@@ -25,7 +26,9 @@ const SECURITY_WORDS: [&str; 16] = [
     "cors",
     "crl",
     "encrypt",
+    "https",
     "keyfile",
+    "login",
     "password",
     "secur",
     "ssl",
@@ -34,6 +37,9 @@ const SECURITY_WORDS: [&str; 16] = [
     "verif",
     "whitelist",
 ];
+
+pub(super) const MAY_MATTER_HINT: &str =
+    "; it looks like a setting but has no effect, so remove it, or put \"x-\" before it";
 
 /// Turns the file's unknown keys into warnings and errors. `config` has all of its known keys.
 pub(super) fn judge_all(file: &mut ParsedConfigFile, config: &Config) {
@@ -71,8 +77,10 @@ impl UnknownKey {
             None => !may_matter(&format!("{section}{name}"), &self.value),
         };
         if !is_harmless {
-            let hint = meant.map(|key| format!("; did you mean {key:?}?"));
-            return Err(self.error(hint.unwrap_or_default()));
+            return Err(self.error(match meant {
+                Some(key) => format!("; did you mean {key:?}?"),
+                None => MAY_MATTER_HINT.to_owned(),
+            }));
         }
         let line = LogLine::warn("ignoring an unknown key in the configuration file, as etcd does")
             .field("key", format!("{section}{}", self.key))
@@ -124,31 +132,53 @@ fn may_matter(key: &str, value: &YamlNode) -> bool {
         // One level is enough for a wrapper such as `etcd:`, and aliases could make a full walk very long.
         let is_setting = |key: &str| suggest_key("", key).is_some() || is_sensitive(key);
         let may_hold_settings = |node: &YamlNode| matches!(node, YamlNode::Map(_));
-        if entries
-            .iter()
-            .any(|it| is_setting(&it.key.to_lowercase()) || may_hold_settings(&it.value))
+        if !is_off(value)
+            && entries
+                .iter()
+                .any(|it| is_setting(&it.key.to_lowercase()) || may_hold_settings(&it.value))
         {
             return true;
         }
     }
-    let is_off = value.scalar_text() == Some("")
-        || matches!(value, YamlNode::List(items) if items.is_empty())
-        || matches!(
-            value.typed_value_ignoring_quotes(),
-            Some(ScalarValue::Bool(false))
-        );
     // `insecure: false` tightens security.
     let is_negated = ["insecure", "skip", "allow", "disable"]
         .iter()
         .any(|it| key.contains(it));
-    is_sensitive(key) && (!is_off || is_negated)
+    is_sensitive(key) && (!is_off(value) || is_negated)
+}
+
+fn is_off(value: &YamlNode) -> bool {
+    let is_false = |it: &YamlNode| {
+        matches!(
+            it.typed_value_ignoring_quotes(),
+            Some(ScalarValue::Bool(false))
+        )
+    };
+    match value {
+        YamlNode::List(items) => items.is_empty(),
+        YamlNode::Map(entries) => entries
+            .iter()
+            .all(|it| it.key == "enabled" && is_false(&it.value)),
+        _ => value.scalar_text() == Some("") || is_false(value),
+    }
 }
 
 fn is_sensitive(key: &str) -> bool {
     let letters = spelling::lowercase_alphanumerics(key);
+    let is_about_security = SECURITY_WORDS.iter().any(|word| letters.contains(word));
     letters.contains("kvorum")
         || letters == "configfile"
-        || SECURITY_WORDS.iter().any(|word| letters.contains(word))
+        || (is_about_security && !matches!(&*letters, "author" | "authors"))
+}
+
+/// Whether `written` has some of a setting's words in their order, as `cluster-state` has of `initial-cluster-state`.
+fn is_abbreviation(written: &str, setting: &str) -> bool {
+    let mut words = written.split(['-', '_']).map(|word| match word {
+        "path" | "folder" | "directory" => "dir",
+        _ => word,
+    });
+    let mut available = setting.split('-');
+    written.contains(['-', '_']) && words.all(|word| available.any(|it| it == word))
 }
 
 fn suggest_key(section: &str, name: &str) -> Option<&'static str> {
@@ -169,6 +199,8 @@ fn suggest_key(section: &str, name: &str) -> Option<&'static str> {
     find_key(&|flag| spelling::eq_ignoring_case_and_separators(flag.file_key, &whole))
         .or_else(|| by_name(&with_side))
         .or_else(|| by_name(name))
+        .or_else(|| by_name(&format!("kvorum-{name}")))
+        .or_else(|| find_key(&|flag| section.is_empty() && is_abbreviation(name, flag.file_key)))
         .or_else(|| {
             let here = flags().filter_map(|flag| flag.file_key.strip_prefix(section));
             let near =

@@ -108,6 +108,13 @@ fn unknown_keys_are_rejected_with_a_suggestion() {
         ("wal-dri", "wal-dir"),
         ("cert-file", "client-transport-security.cert-file"),
         ("peer_cert_file", "peer-transport-security.cert-file"),
+        ("backup-recipients", "kvorum-backup-recipients"),
+        ("dashboard", "kvorum-dashboard"),
+        ("cluster-state", "initial-cluster-state"),
+        ("client-urls", "listen-client-urls"),
+        ("metrics-urls", "listen-metrics-urls"),
+        ("auto-compaction", "auto-compaction-retention"),
+        ("data_path", "data-dir"),
         ("reuse-port", "socket-options.reuse-port"),
         ("discovery-token", "discovery-config.token"),
     ] {
@@ -144,10 +151,23 @@ fn unknown_keys_are_rejected_with_a_suggestion() {
         "ETCD_DATA_DIR",
         "; did you mean \"data-dir\"?",
     );
-    check("etcd: {data-dir: a}", 1, "etcd", "");
-    check("require-tls: true", 1, "require-tls", "");
-    check("insecure-port: false", 1, "insecure-port", "");
-    check("kvorum-something: 1", 1, "kvorum-something", "");
+    for (key, value) in [
+        ("etcd", "{data-dir: a}"),
+        ("require-tls", "true"),
+        ("require-login", "true"),
+        ("https", "true"),
+        ("ssl", "{enabled: true}"),
+        ("insecure-port", "false"),
+        ("kvorum-something", "1"),
+        ("config-file", "other.yaml"),
+    ] {
+        check(
+            &format!("{key}: {value}"),
+            1,
+            key,
+            crate::unknown_keys::MAY_MATTER_HINT,
+        );
+    }
     check(
         "peer-transport-security: {peer-client-cert-auth: true}",
         1,
@@ -160,7 +180,6 @@ fn unknown_keys_are_rejected_with_a_suggestion() {
         "client-transport-security.client_cert_auth",
         "; did you mean \"client-transport-security.client-cert-auth\"?",
     );
-    check("config-file: other.yaml", 1, "config-file", "");
 }
 
 #[test]
@@ -169,6 +188,9 @@ fn unknown_key_that_changes_nothing_gets_a_warning() {
         ("something: else", "something"),
         ("owner: {team: storage}", "owner"),
         ("require-tls: false", "require-tls"),
+        ("author: Bob", "author"),
+        ("security: {}", "security"),
+        ("ssl: {enabled: false}", "ssl"),
         ("data_dir: /a\ndata-dir: /a", "data_dir"),
         ("heartbeat_interval: 100", "heartbeat_interval"),
         ("peer-client-cert-auth: false", "peer-client-cert-auth"),
@@ -196,6 +218,19 @@ fn own_durations_are_written_with_units_or_in_nanoseconds() {
         let config = parse_valid_file(format!("kvorum-backup-keep: {value}"));
         assert_eq!(config.kvorum_backup_keep.to_string(), "72h0m0s");
     }
+    for value in ["3d", "72"] {
+        let error = parse_file(format!("kvorum-compact-when-full: {value}")).map(drop);
+        assert!(format!("{error:?}").contains("such as 72h"), "{error:?}");
+    }
+}
+
+#[test]
+fn marker_can_be_set_beside_the_file() {
+    let file = tempfile::NamedTempFile::new().expect("a temporary file");
+    std::fs::write(&file, "name: a").expect("it is writable");
+    let path = file.path().to_str().expect("its path is text");
+    let parsed = parse(&["--config-file", path, "--kvorum-db-marker"], &[]);
+    assert!(parsed.expect("valid configuration").config.kvorum_db_marker);
 }
 
 #[test]

@@ -10,10 +10,10 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/manual/flags
 const UPDATE_COMMAND: &str = "KVORUM_UPDATE_DOCS=1 cargo test -p kvorum-config reference";
 
 const INTRODUCTION: &str = "\
-The flags of the server, `etcd`. For the tools and proxies, see `--help` or their man pages.
+The flags of the server, `etcd`. The tools have [a page of their own](commands.md), and the proxies `--help`.
 
 - Each flag has a **variable**: `--data-dir` is `ETCD_DATA_DIR`. Setting both is an error.
-- With `--config-file`, all other flags and variables are ignored. A flag's **key** in that YAML file is its name, unless the table gives
+- With `--config-file`, other flags and variables are ignored, except those of a restore, a recovery and the marker. A flag's **key** in that YAML file is its name, unless the table gives
   another; `a.b` means `b` nested under `a`.
 - **Durations** are written like `500ms` or `1h30m`, but in the file as integer nanoseconds. `kvorum-*` keys take both.
 ";
