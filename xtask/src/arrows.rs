@@ -251,6 +251,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-etcdutl",
         &[
+            "kvorum-go",
             "kvorum-snapshot",
             "kvorum-backup",
             "kvorum-backup-store",

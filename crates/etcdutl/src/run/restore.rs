@@ -96,9 +96,19 @@ pub(super) fn run_restore(line: &ParsedArgs) -> Result<(), CommandError> {
     let restore = || official::restore_member(&vfs, path, reader, &founding, site);
     show_growth("Writing the data directory", data, restore)
         .map_err(|error| files::error_with_causes(&error))?;
+    // A start script would take the restored member for empty before the server can write the marker.
+    if wants_marker() {
+        official::set_marker(&vfs, &data.join("member"), true)
+            .map_err(|error| files::error_with_causes(&error))?;
+    }
     log_added_members(&founding.members);
     log_with_restore_paths("restored snapshot", path, &log, data, line);
     Ok(())
+}
+
+fn wants_marker() -> bool {
+    let value = std::env::var_os("ETCD_KVORUM_DB_MARKER").unwrap_or_default();
+    kvorum_go::parse_bool(value.as_encoded_bytes()) == Ok(true)
 }
 
 fn log_with_restore_paths(message: &str, path: &Path, log: &Path, data: &Path, line: &ParsedArgs) {

@@ -23,7 +23,12 @@ To go back to etcd:    etcdutl migrate --to-etcd VERSION --data-dir DIRECTORY
 // Restoring tools take the last 32 bytes of a file with this remainder for a checksum.
 const _: () = assert!((MARKER_FIRST_LINE.len() + EXPLANATION.len()) % 512 != 32);
 
-pub(super) fn has_marker<V: Vfs>(vfs: &V, member: &Path) -> Result<bool, ConversionError> {
+/// Whether `member/snap/db` is the marker.
+///
+/// # Errors
+///
+/// [`ConversionError::Disk`].
+pub fn has_marker<V: Vfs>(vfs: &V, member: &Path) -> Result<bool, ConversionError> {
     let path = member.join(SNAP).join(DATABASE);
     if !exists(vfs, &path)? {
         return Ok(false);
@@ -61,6 +66,7 @@ pub fn set_marker<V: Vfs>(vfs: &V, member: &Path, is_wanted: bool) -> Result<(),
     }
     if !is_wanted {
         snap_directory::remove_file(vfs, &path)?;
+        tracing::warn!("removed member/snap/db, because --kvorum-db-marker is not set");
     }
     sync_directory(vfs, &directory)
 }

@@ -64,7 +64,7 @@ pub use directory_history::{
     committed_membership, founding_stamp, is_state_just_restored, is_unused_and_empty, read_history,
 };
 pub use lineage::has_own_state;
-pub use marker::{MARKER_FIRST_LINE, has_etcd_database, set_marker};
+pub use marker::{MARKER_FIRST_LINE, has_etcd_database, has_marker, set_marker};
 pub use membership::correct_membership_from_snapshot;
 pub use plan::{StartReport, examine_start};
 pub use replay::OfflineReplay;

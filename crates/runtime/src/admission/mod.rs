@@ -286,6 +286,7 @@ fn is_wal_lost(error: &MemberStartError) -> bool {
     match error {
         MemberStartError::Log(WalError::Damaged { .. } | WalError::SequenceGap { .. })
         | MemberStartError::StateWithoutLog { .. }
+        | MemberStartError::MarkerWithoutLog { .. }
         | MemberStartError::State(OpenError::WalMismatch { .. }) => true,
         MemberStartError::Unrepaired { source, .. } => matches!(
             **source,

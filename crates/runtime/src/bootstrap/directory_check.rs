@@ -80,7 +80,10 @@ fn find_problems(config: &Config, warning: &mut Option<LogLine>) -> Vec<Director
         }
         Ok(false) => {
             if let Err(error) = check_no_data_without_wal(config) {
-                let remedy = "pass the --wal-dir that the member has been running with";
+                let remedy = match error {
+                    MemberStartError::MarkerWithoutLog { .. } => REPLACE_MEMBER,
+                    _ => "pass the --wal-dir that the member has been running with",
+                };
                 report(&error, remedy);
             }
         }

@@ -103,6 +103,15 @@ pub enum MemberStartError {
         /// Path of the etcd data directory.
         directory: String,
     },
+    /// Only the marker is left of a member, as after "restoring" a copy of `member/snap/db`.
+    #[error(
+        "{directory} has no WAL and no data: its member/snap/db is only the marker of --kvorum-db-marker, and no \
+         backup; restore a snapshot, or delete that file to start empty"
+    )]
+    MarkerWithoutLog {
+        /// Path of the data directory.
+        directory: String,
+    },
     /// An earlier process found this member running elsewhere.
     #[error(
         "this data directory is a copy: its member was found running elsewhere; if this host is a clone, empty the \
@@ -221,6 +230,8 @@ fn check_no_data_without_wal(config: &Config) -> Result<(), MemberStartError> {
         Err(MemberStartError::StateWithoutLog { directory, wal })
     } else if has_official_backend(&member) {
         Err(MemberStartError::OfficialWithoutLog { directory })
+    } else if official::has_marker(&configured_vfs(config), &member)? {
+        Err(MemberStartError::MarkerWithoutLog { directory })
     } else {
         Ok(())
     }

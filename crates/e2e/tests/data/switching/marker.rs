@@ -58,3 +58,36 @@ fn own_tools_work_on_a_directory_with_the_marker() {
         assert_eq!(outcome.code, Some(0), "{arguments}: {outcome:?}");
     }
 }
+
+#[test]
+fn restore_writes_the_marker_on_request_and_no_member_starts_on_it_alone() {
+    let server = stopped_member_with_marker();
+    let mut tool = offline_tool(Kvorum);
+    tool.env("ETCD_KVORUM_DB_MARKER", "true");
+    run_in(
+        &server,
+        offline_tool(Kvorum),
+        "snapshot save --data-dir=. ../saved.db",
+    );
+    let restored = run_in(
+        &server,
+        tool,
+        "snapshot restore ../saved.db --data-dir=../copy",
+    );
+    assert_eq!(restored.code, Some(0), "{restored:?}");
+    let member = server.data_directory().join("../copy/member");
+    assert!(member.join("snap/db").exists());
+
+    for directory in ["wal", "state"] {
+        fs::remove_dir_all(member.join(directory)).expect("the restore has written it");
+    }
+    let listen = "--listen-peer-urls=http://127.0.0.1:0 --listen-client-urls=http://127.0.0.1:0";
+    for mode in ["--kvorum-check", "--force-new-cluster"] {
+        let etcd = Command::new(Kvorum.etcd_binary().expect("Kvorum is built"));
+        let flags =
+            format!("{mode} --data-dir=../copy {listen} --advertise-client-urls=http://a:1");
+        let outcome = run_in(&server, etcd, &flags);
+        assert_eq!(outcome.code, Some(1), "{outcome:?}");
+        assert!((outcome.stdout + &outcome.stderr).contains("only the marker"));
+    }
+}
