@@ -5,7 +5,7 @@
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
-const RESOLV_CONF: &str = "/etc/resolv.conf";
+pub(super) const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
 const DNS_PORT: u16 = 53;
 /// Maximum number of name servers. Additional ones are ignored, as in other resolvers.

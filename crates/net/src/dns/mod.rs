@@ -87,13 +87,19 @@ pub async fn reverse_lookup(address: IpAddr) -> Result<Vec<String>, String> {
     Ok(bare.collect())
 }
 
-fn names_in_hosts_file(hosts: &str, address: IpAddr) -> Vec<String> {
+/// Returns each name in a hosts file, after its address.
+fn hosts_entries(hosts: &str) -> impl Iterator<Item = (IpAddr, &str)> {
     let lines = hosts.lines().filter_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
-        let own = words.next()?.parse::<IpAddr>().ok()?;
-        (own == address).then_some(words)
+        let address = words.next()?.parse::<IpAddr>().ok()?;
+        Some(words.map(move |name| (address, name)))
     });
-    lines.flatten().map(str::to_owned).collect()
+    lines.flatten()
+}
+
+fn names_in_hosts_file(hosts: &str, address: IpAddr) -> Vec<String> {
+    let entries = hosts_entries(hosts).filter(|(own, _)| *own == address);
+    entries.map(|(_, name)| name.to_owned()).collect()
 }
 
 fn reverse_dns_name(address: IpAddr) -> String {
