@@ -11,8 +11,8 @@ use crate::installer::build_cached;
 use crate::process::{run, run_verbose};
 use crate::root;
 
-/// The last build of 0.1.0 that was released.
-const COMMIT: &str = "36e8f91d13b0ab0a7c6262445c81c0f636ff73de";
+/// The release 0.2.0.
+const COMMIT: &str = "28fb23312f82f95d8972e418787aac53c885f8cc";
 
 /// Builds `target/previous-release/etcd`, unless `KVORUM_ETCD_RELEASED` gives the tests another binary.
 pub(crate) fn build() -> Result<()> {

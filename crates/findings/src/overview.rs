@@ -65,7 +65,7 @@ pub struct MemberOverview {
     pub role: Role,
     /// Whether it can be counted on.
     pub health: Health,
-    /// What it runs, such as `Kvorum 0.2.0`.
+    /// What it runs, such as `Kvorum 0.3.0`.
     pub release: Option<String>,
     /// The log entries that the leader has applied and it has not.
     pub lag: Option<u64>,

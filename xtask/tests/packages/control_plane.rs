@@ -22,6 +22,11 @@ fn wiped_founders_never_create_a_second_cluster() -> Result<()> {
 
 #[test]
 fn upgrade_from_previous_release_loses_no_write() -> Result<()> {
+    run_on_kubernetes(include_str!("transcripts/kubernetes-upgrade-0.2.txt"))
+}
+
+#[test]
+fn upgrade_from_the_first_chart_and_previous_release_loses_no_write() -> Result<()> {
     run_on_kubernetes(include_str!("transcripts/kubernetes-upgrade.txt"))
 }
 

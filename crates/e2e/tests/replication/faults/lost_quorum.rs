@@ -83,7 +83,7 @@ fn check_recovery(lagging: ServerUnderTest, others: ServerUnderTest) {
     );
     assert_eq!(
         plan.contains("cannot be compared"),
-        lagging != Kvorum,
+        lagging == Official371,
         "{plan}"
     );
     let kept = plan

@@ -349,13 +349,6 @@ fn repair_says_that_etcd_cannot_send_its_state() {
 }
 
 #[test]
-fn repair_says_that_previous_release_cannot_send() {
-    if let Some(mut cluster) = start_and_stop_victim(PreviousRelease) {
-        check_without_sender(&mut cluster, "it runs etcd or an older Kvorum");
-    }
-}
-
-#[test]
 fn repair_with_users_needs_peer_certificates() {
     let Some(mut cluster) = start_and_stop_victim(Kvorum) else {
         return;
