@@ -24,7 +24,7 @@ metadata:
     app.kubernetes.io/name: kvorum-check
     app.kubernetes.io/instance: "kvorum"
 data:
-  restart-key: "1cd4a684b9818022"
+  restart-key: "79effee8d0c4b0e5"
 ---
 # Source: kvorum/templates/bootstrap.yaml
 apiVersion: v1
@@ -87,7 +87,8 @@ metadata:
     app.kubernetes.io/name: kvorum
     app.kubernetes.io/instance: "kvorum"
   annotations:
-    kvorum/bootstrap: kvorum-bootstrap-32ff4350
+    kvorum/restart-key: "79effee8d0c4b0e5"
+    kvorum/bootstrap: kvorum-bootstrap-36ce95c3
 spec:
   serviceName: kvorum-headless
   replicas: 3
@@ -133,7 +134,7 @@ spec:
                     app.kubernetes.io/instance: "kvorum"
       initContainers:
         - name: prepare
-          image: localhost/kvorum/etcd:v3.7.1-kvorum0.2.0
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.3.0
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -166,7 +167,7 @@ spec:
             - { name: tmp, mountPath: /tmp }
       containers:
         - name: etcd
-          image: localhost/kvorum/etcd:v3.7.1-kvorum0.2.0
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.3.0
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -257,7 +258,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: kvorum-bootstrap-32ff4350
+  name: kvorum-bootstrap-36ce95c3
   labels:
     app.kubernetes.io/name: kvorum-bootstrap
     app.kubernetes.io/instance: "kvorum"
@@ -281,7 +282,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: bootstrap
-          image: localhost/kvorum/etcd:v3.7.1-kvorum0.2.0
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.3.0
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:

@@ -53,5 +53,13 @@
 {{- if and $automatic $wasManual .spec.replicas (gt (int $.Values.replicas) (int .spec.replicas)) }}
 {{- fail (printf "the running members do not admit new ones yet: upgrade with replicas=%v first, then grow" .spec.replicas) }}
 {{- end }}
+{{- /* The members would go on calling each other at the stored URLs, and the rollout notices that only at the last pod. */}}
+{{- $flags := include "kvorum.identityFlags" $ }}
+{{- $isGuarded := and (dig "status" "readyReplicas" 0 .) (eq ($.Values.restarts | default "safe") "safe") }}
+{{- range (first .spec.template.spec.containers).args }}
+{{- if and $isGuarded (hasPrefix "--initial-advertise-peer-urls=" .) (not (contains . $flags)) }}
+{{- fail "tls.enabled and clusterDomain cannot change while the members run, because the cluster stores their peer URLs: restore a backup into a new release" }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- end }}

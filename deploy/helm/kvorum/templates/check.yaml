@@ -1,14 +1,20 @@
 {{- /*
 Refuses a rolling update that would cost the quorum. The hook runs before the ConfigMap changes, so comparing the two
 keys tells it whether any pod restarts. Unlike `lookup`, that also works in a rollback and with `helm template`.
+The ConfigMap can be ahead of the pods, after a failed upgrade or during a rollout. The hook then gets no key.
 */ -}}
+{{- $key := include "kvorum.restartKey" . }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $isPublished := eq $key (lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-check") | dig "data" "restart-key" "") }}
+{{- $isApplied := eq $key (dig "metadata" "annotations" "kvorum/restart-key" "" $live) }}
+{{- $isRolledOut := eq (dig "status" "updatedReplicas" 0 $live | int) (dig "status" "replicas" 0 $live | int) -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ .Release.Name }}-check
   labels: {{- include "kvorum.jobLabels" (list . "check") | nindent 4 }}
 data:
-  restart-key: {{ include "kvorum.restartKey" . | quote }}
+  restart-key: {{ quote $key }}
 {{- if and .Values.replicas (eq (.Values.restarts | default "safe") "safe") (not (include "kvorum.isFirstRelease" .)) }}
 ---
 apiVersion: batch/v1
@@ -38,7 +44,9 @@ spec:
             - --replicas={{ .Values.replicas }}
             - --timeout=20s
             - --current-key=$(CURRENT_KEY)
-            - --new-key={{ include "kvorum.restartKey" . }}
+            {{- if or (not $isPublished) (and $isApplied $isRolledOut) }}
+            - --new-key={{ $key }}
+            {{- end }}
           env:
             {{- include "kvorum.podVariables" . | nindent 12 }}
             - name: CURRENT_KEY

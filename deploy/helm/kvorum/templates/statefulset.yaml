@@ -6,15 +6,14 @@ kind: StatefulSet
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "kvorum.labels" . | nindent 4 }}
-  {{- if or $automatic $compactWhenFull }}
   annotations:
+    kvorum/restart-key: {{ include "kvorum.restartKey" . | quote }}
     {{- if $automatic }}
     kvorum/bootstrap: {{ include "kvorum.bootstrapState" . }}
     {{- end }}
     {{- with $compactWhenFull }}
     kvorum/compact-when-full: {{ quote . }}
     {{- end }}
-  {{- end }}
 spec:
   serviceName: {{ .Release.Name }}-headless
   replicas: {{ .Values.replicas }}

@@ -65,17 +65,18 @@ pub(super) async fn serve_until_formed(pods: &Pods, replicas: usize) -> Result<(
 /// Returns only if it finds a running server, or the port fails.
 async fn answer_reports(pods: &Pods, replicas: usize) -> io::Result<()> {
     let listener = kvorum_net::listen(&format!(":{PORT}"), false)?;
-    let mut reports: Vec<Option<Instant>> = vec![None; surplus_ordinals(replicas).end];
+    let mut volumes = vec![Volume::Unknown; replicas];
+    volumes.resize(surplus_ordinals(replicas).end, Volume::NoPod);
     loop {
         let (mut pod, _) = listener.accept().await?;
         let Ok(Ok(name)) = timeout(REQUEST_TIMEOUT, read_line(&mut pod)).await else {
             continue;
         };
         let ordinal = pods.ordinal_of_name(&name);
-        if let Some(report) = ordinal.and_then(|ordinal| reports.get_mut(ordinal)) {
-            *report = Some(Instant::now());
+        if let Some(volume) = ordinal.and_then(|ordinal| volumes.get_mut(ordinal)) {
+            *volume = Volume::EmptyAt(Instant::now());
         }
-        let answer = match check_all_empty(pods, replicas, &reports).await {
+        let answer = match check_all_empty(pods, replicas, &mut volumes).await {
             Err(reason) => reason,
             Ok(()) if ordinal != Some(0) => format!("{} is creating the cluster", pods.name(0)),
             Ok(()) if pods.any_server_answers().await => return Ok(()),
@@ -86,22 +87,40 @@ async fn answer_reports(pods: &Pods, replicas: usize) -> io::Result<()> {
     }
 }
 
-/// Returns the reason to wait if a pod may have data. `reports` has the time of each ordinal's last report.
+/// What the Job knows about the volume of one ordinal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Volume {
+    NoPod,
+    /// It may have data. That stays so when its pod goes away, which may only be a restart.
+    Unknown,
+    EmptyAt(Instant),
+}
+
+/// Returns the reason to wait if a pod may have data.
 async fn check_all_empty(
     pods: &Pods,
     replicas: usize,
-    reports: &[Option<Instant>],
+    volumes: &mut [Volume],
 ) -> Result<(), String> {
-    for (ordinal, report) in reports.iter().enumerate() {
-        let is_empty = report.is_some_and(|time| time.elapsed() <= REPORT_LIFETIME);
-        if !is_empty && (ordinal < replicas || pods.find_address(ordinal).await?.is_some()) {
-            return Err(format!(
-                "{} has not reported an empty volume",
-                pods.name(ordinal)
-            ));
+    for (ordinal, volume) in volumes.iter_mut().enumerate() {
+        let is_recent =
+            matches!(*volume, Volume::EmptyAt(time) if time.elapsed() <= REPORT_LIFETIME);
+        if !is_recent && *volume != Volume::Unknown {
+            let exists = ordinal < replicas || pods.find_address(ordinal).await?.is_some();
+            *volume = if exists {
+                Volume::Unknown
+            } else {
+                Volume::NoPod
+            };
         }
     }
-    Ok(())
+    match volumes.iter().position(|it| *it == Volume::Unknown) {
+        Some(ordinal) => Err(format!(
+            "{} has not reported an empty volume",
+            pods.name(ordinal)
+        )),
+        None => Ok(()),
+    }
 }
 
 async fn read_line(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
