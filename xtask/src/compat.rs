@@ -1,7 +1,7 @@
 //! Checks that a test proves each row of docs/compatibility.md.
 //!
-//! A row is `| subject | state | note |`. [`TESTS_FILE`] lists the test functions for each subject. `tidy`
-//! checks that they exist, and a full test run checks that they ran.
+//! A row is `| subject | note |`. [`TESTS_FILE`] lists the test functions for each subject, also for those that are no
+//! difference. `tidy` checks that they exist, and a full test run checks that they ran.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,15 +41,14 @@ fn match_rows_with_tests(page: &str, list: &str) -> Vec<String> {
     for row in page.lines().filter_map(|line| line.strip_prefix("| ")) {
         let mut cells = row.split(" |").map(str::trim);
         let subject = cells.next().unwrap_or_default();
-        let problem = match (cells.next(), tests.remove(subject)) {
-            (Some("state" | "missing"), _) | (Some("same" | "different"), Some(_)) => continue,
-            (Some("same" | "different"), None) => {
-                format!("this row has no test listed in {TESTS_FILE}")
-            }
-            _ => "the state column must be same, different or missing".to_owned(),
-        };
-        findings.push(format!("docs/compatibility.md: {subject}: {problem}"));
+        let needs_test = subject != "subject" && !cells.any(|it| it.starts_with("Missing."));
+        if tests.remove(subject).is_none() && needs_test {
+            findings.push(format!(
+                "docs/compatibility.md: {subject}: this row has no test listed in {TESTS_FILE}"
+            ));
+        }
     }
+    tests.retain(|subject, _| !subject.starts_with(['=', '+']));
     for subject in tests.keys() {
         findings.push(format!(
             "{TESTS_FILE}: {subject}: this entry has no row in docs/compatibility.md"
@@ -108,13 +107,12 @@ mod tests {
 
     #[test]
     fn compat_check_reports_unmatched_rows_and_tests() {
-        let page = "| a | same |  |\n| b | different | x |\n| c | missing |  |\n| d | odd |  |";
-        let list = "# Heading\na\n    one\nb\ne\n    two\n";
+        let page = "| subject | note |\n| a | x |\n| b | x |\n| c | Missing. x |";
+        let list = "# Heading\na\n    one\nb\ne\n    two\n= f\n    one\n";
         assert_eq!(
             match_rows_with_tests(page, list),
             [
                 "docs/compatibility.md: b: this row has no test listed in xtask/compat-tests.txt",
-                "docs/compatibility.md: d: the state column must be same, different or missing",
                 "xtask/compat-tests.txt: e: this entry has no row in docs/compatibility.md",
             ]
         );

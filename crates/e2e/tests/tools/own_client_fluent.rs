@@ -109,7 +109,7 @@ fn fluent_client_request_options_take_effect(subject: ServerUnderTest) {
     });
 }
 
-/// Returns the lines in the body of each top-level function of a formatted Rust or Go file.
+/// Returns the lines in the body of each top-level function of a formatted Rust file.
 fn function_bodies(source: &str) -> Vec<Vec<&str>> {
     let mut functions: Vec<&str> = source.split("\n}\n").collect();
     functions.pop();
@@ -125,23 +125,14 @@ fn function_bodies(source: &str) -> Vec<Vec<&str>> {
 }
 
 #[test]
-fn client_guide_shows_the_tested_code_and_true_line_counts() {
+fn client_guide_shows_the_tested_code() {
     let guide = include_str!("../../../../docs/client.md");
-    let libraries = [
-        include_str!("../../../client/docs/tasks.rs"),
-        include_str!("../../clients/rust/src/tasks.rs"),
-        include_str!("../../clients/go/tasks/tasks.go"),
-    ]
-    .map(function_bodies);
+    let bodies = function_bodies(include_str!("../../../client/docs/tasks.rs"));
     let sections: Vec<&str> = guide.split("\n### ").skip(1).collect();
     assert_eq!(sections.len(), 10);
     for (task, section) in sections.into_iter().enumerate() {
         let title = section.lines().next().expect("a title");
-        let code = format!("```rust\n{}\n```", libraries[0][task].join("\n"));
+        let code = format!("```rust\n{}\n```", bodies[task].join("\n"));
         assert!(section.contains(&code), "{title} should show\n{code}");
-        let [ours, rust, go] = libraries.each_ref().map(|bodies| bodies[task].len());
-        let row = format!("| {title} | {ours} | {rust} | {go} |");
-        assert!(guide.contains(&row), "the table lacks {row}");
-        assert!(ours <= rust.min(go), "another library is shorter: {row}");
     }
 }

@@ -2,7 +2,6 @@
 //! comes back.
 
 mod failover;
-mod tasks;
 
 use std::time::Duration;
 
