@@ -8,6 +8,8 @@ mod first_key;
 mod grpc;
 mod method;
 mod process;
+#[cfg(test)]
+mod reference;
 mod slow_calls;
 mod stages;
 mod table;

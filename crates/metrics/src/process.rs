@@ -4,6 +4,12 @@ use std::fs;
 
 use super::text::{PrometheusTextWriter, write_sample};
 
+/// The name and help text of the one metric here that etcd lacks.
+pub(super) const DROPPED_LINES: (&str, &str) = (
+    "kvorum_log_dropped_lines_total",
+    "Log lines that an output did not accept.",
+);
+
 /// `USER_HZ`, the unit of times in `/proc`, which is 100 on all supported platforms.
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -136,8 +142,8 @@ pub(super) fn write_process_metrics(writer: &mut PrometheusTextWriter) {
             stats.open_descriptors,
         ),
         (
-            "kvorum_log_dropped_lines_total",
-            "Log lines that an output did not accept.",
+            DROPPED_LINES.0,
+            DROPPED_LINES.1,
             Some(kvorum_logging::dropped_lines() as f64),
         ),
     ];

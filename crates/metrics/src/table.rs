@@ -29,6 +29,11 @@ macro_rules! metrics {
             $( #[doc = concat!("`", $name, "`: ", $help)] pub $field: metrics!(@type $kind $([$($label),+])?), )+
         }
 
+        /// The name, type, labels and help text of each metric.
+        #[cfg(test)]
+        pub(super) const DESCRIPTIONS: &[(&str, &str, &[&str], &str)] =
+            &[$( ($name, stringify!($kind), &[$($($label),+)?], $help), )+];
+
         impl Table {
             pub(super) fn new() -> Self {
                 Self { $( $field: metrics!(@new $kind $([$($label),+])? $(in $buckets)?), )+ }
@@ -124,7 +129,7 @@ metrics! {
     audit_lost: Counter => "kvorum_audit_log_lost_total", "Log entries and calls missing from the audit log because its file was too slow or could not be written.";
     appends_received: Counter => "kvorum_raft_appends_received_total", "Append messages received from leaders.";
     appends_sent: Counter => "kvorum_raft_appends_sent_total", "Append messages sent to followers.";
-    raft_log_entries: Gauge => "kvorum_raft_log_entries", "Log entries in memory. A follower that is further behind needs a snapshot.";
+    raft_log_entries: Gauge => "kvorum_raft_log_entries", "Log entries in memory. A follower that is further behind is served from the WAL.";
     peer_received_bytes: Counter["From"] => "etcd_network_peer_received_bytes_total", "Bytes received from peers.";
     peer_received_failures: Counter["From"] => "etcd_network_peer_received_failures_total", "Failed requests from peers.";
     peer_round_trip: Histogram["To"] in exponential_buckets(0.0001, 2.0, 16) => "etcd_network_peer_round_trip_time_seconds", "Round-trip time to a peer.";
@@ -204,7 +209,7 @@ metrics! {
     full_compactions: Counter["cause"] => "kvorum_compact_when_full_total", "Compactions that this member proposed because its quota, memory or disk was nearly full.";
     full_compaction_time: Gauge["cause"] => "kvorum_compact_when_full_timestamp_seconds", "Unix time of the last such compaction.";
     prefix_quota_used: Gauge["prefix", "resource"] => "kvorum_prefix_quota_used", "Bytes or keys in use below a prefix of the quota file.";
-    prefix_quota_limit: Gauge["prefix", "resource"] => "kvorum_prefix_quota_limit", "The limit on them.";
+    prefix_quota_limit: Gauge["prefix", "resource"] => "kvorum_prefix_quota_limit", "The limit on the bytes or keys below a prefix.";
     prefix_quota_refused: Counter => "kvorum_prefix_quota_refused_total", "Writes refused because of the limit of a prefix.";
     quota_file_invalid: Gauge => "kvorum_quota_file_invalid", "1 while the quota file cannot be reloaded, so that its previous limits apply.";
     watchers_refused: Counter => "kvorum_watchers_refused_total", "Watchers refused because watchers have used up their share of the memory limit.";

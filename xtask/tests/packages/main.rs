@@ -42,10 +42,10 @@ fn install_guide_commands_work_on_fresh_debian() -> Result<()> {
 #[test]
 fn readme_first_steps_work_with_the_deb() -> Result<()> {
     const START: &str = "$ dpkg -i kvorum_*-1_amd64.deb\n...\n$ etcd 2>etcd.log &\n$ retry etcdctl endpoint health\n";
-    // The later steps need curl and Ctrl-C; the manual's tests run them.
+    // The later steps have placeholders, which only the manual's tests fill in.
     let (first_steps, _) = include_str!("../../../README.md")
-        .split_once("$ etcdctl watch")
-        .expect("the README shows a watch");
+        .split_once("$ etcdctl history")
+        .expect("the README shows the history");
     let steps = transcript::console_blocks(first_steps);
     assert!(steps.contains("$ etcdctl put"), "{steps}");
     run_and_verify_transcript(System::FreshDebian, &format!("{START}{steps}"))

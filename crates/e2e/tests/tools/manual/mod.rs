@@ -1,113 +1,103 @@
 //! Runs the `console` blocks of the manual and the READMEs.
 //!
-//! [`transcript`] describes the syntax of a block.
+//! [`transcript`] describes the syntax of a block, and [`route`] how a test puts blocks together.
 
-mod one_cluster;
+mod commands;
+mod route;
 mod shell;
 mod transcript;
 
-use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
 
 use shell::Shell;
 
-/// Defines one test per page, and `PAGES`. Each page names the function that prepares its shell.
-macro_rules! pages {
-    ($($test:ident: $file:literal, $prepare:path;)*) => {
-        const PAGES: &[&str] = &[$($file),*];
+/// Defines one test per route, and `ROUTES`. Each names the function that prepares its shell.
+macro_rules! routes {
+    ($($test:ident: $route:literal, $prepare:path;)*) => {
+        const ROUTES: &[&str] = &[$($route),*];
 
         $(#[test]
         fn $test() {
             if let Some(shell) = $prepare() {
-                shell.run_steps_and_check_output(&transcript::parse(&read_repository_file(concat!("docs/manual/", $file))));
+                shell.run(&route::steps($route));
             }
         })*
     };
 }
 
-pages! {
-    backup_page_works: "backup.md", shell_with_lab;
-    concepts_page_works: "concepts.md", shell_with_lab;
-    continuous_backup_page_works: "continuous-backup.md", shell_with_age_and_official_etcd;
-    enable_tls_page_works: "enable-tls.md", shell_with_lab;
-    doctor_page_works: "doctor.md", shell_with_lab;
-    failures_page_works: "failures.md", shell_with_lab;
-    first_cluster_page_works: "first-cluster.md", Shell::new;
-    inspect_page_works: "inspect.md", shell_with_lab;
-    members_page_works: "members.md", shell_with_lab;
-    migrate_page_works: "migrate.md", shell_with_official_etcd;
-    monitor_page_works: "monitor.md", shell_with_promtool;
-    quotas_page_works: "quotas.md", shell_with_lab;
-    replicas_page_works: "replicas.md", shell_with_lab;
-    sites_page_works: "sites.md", shell_with_lab;
-    tls_page_works: "tls.md", shell_with_lab;
-    troubleshoot_page_works: "troubleshoot.md", shell_with_lab;
-    tune_page_works: "tune.md", shell_with_lab;
-    undo_page_works: "undo.md", shell_with_lab;
-    upgrade_page_works_with_the_previous_release: "upgrade.md", shell_with_previous_release;
-    users_page_works: "users.md", shell_with_lab;
+routes! {
+    backup_page_works: "backup", Shell::new;
+    chinese_quick_start_works: "readme-chinese", Shell::new;
+    continuous_backup_page_works: "continuous-backup", shell_with_age;
+    doctor_page_works: "doctor", Shell::new;
+    enable_tls_page_works: "enable-tls", Shell::new;
+    first_session_in_the_readme_works: "readme", Shell::new;
+    inspect_page_works: "inspect", Shell::new;
+    members_page_works: "members", Shell::new;
+    migrate_page_works: "migrate", shell_with_official_etcd;
+    monitor_page_works: "monitor", shell_with_promtool;
+    pages_about_keys_work: "keys", Shell::new;
+    runbook_repairs_a_cluster_with_tls_and_users: "emergencies", Shell::new;
+    runbook_changes_a_cluster_with_tls_and_users: "routine", Shell::new;
+    sites_page_works: "sites", Shell::new;
+    tls_page_works: "tls", Shell::new;
+    tune_page_works: "tune", Shell::new;
+    upgrade_page_works_with_the_previous_release: "upgrade", shell_with_previous_release;
 }
 
 #[test]
-fn every_page_with_commands_has_a_test() {
-    let mut pages: BTreeSet<_> = markdown_files(&repository_root().join("docs/manual"))
-        .into_iter()
-        .collect();
+fn follower_cannot_forward_a_promotion_so_the_tool_asks_the_leader() {
+    let steps = transcript::parse_block(
+        "$ start_cluster m1 m2 m3 && etcdctl user add root:secret >/dev/null && etcdctl auth enable >/dev/null
+$ etcdutl init --add --replica m4=10.0.0.4 >/dev/null && install_member m4
+$ eventually sh -c \"etcdctl status | grep 'm4 *replica *ok'\" && etcdctl move-leader m2 >/dev/null
+$ eventually etcdctl member promote m4",
+    );
+    if let Some(shell) = Shell::new() {
+        shell.run(&steps);
+    }
+}
+
+#[test]
+fn every_command_of_the_manual_is_on_a_route() {
+    let files = fs::read_dir(repository_root().join(route::DIRECTORY));
+    assert_eq!(files.expect("routes exist").count(), ROUTES.len());
+    let tested = String::from_iter(ROUTES.iter().map(|name| route::expand(name)));
+    let manual = fs::read_dir(repository_root().join("docs/manual"));
+    let manual = manual.expect("the manual exists").flatten();
+    let readmes = ["README.md", "README.zh-CN.md"].map(Into::into);
     // The package tests run these two.
-    for tested in PAGES.iter().chain(&["bitnami.md", "install.md"]) {
-        pages.remove(&repository_root().join("docs/manual").join(tested));
+    let pages = manual.map(|entry| entry.path()).chain(readmes);
+    let pages = pages.filter(|it| !it.ends_with("bitnami.md") && !it.ends_with("install.md"));
+    for page in pages {
+        for (heading, block) in transcript::console_blocks(&read_repository_file(&page)) {
+            let page = page.display();
+            assert!(tested.contains(&block), "untested: {page}: {heading}");
+        }
     }
-    pages.retain(|page| !transcript::parse(&read_repository_file(page)).is_empty());
-    assert!(pages.is_empty(), "add to `pages!`: {pages:?}");
-}
-
-#[test]
-fn first_session_in_the_readme_works() {
-    const START_SERVER: &str = "```console
-$ etcd 2> etcd.log &
-$ until etcdctl endpoint health &> /dev/null; do sleep 0.2; done
-```";
-    let readme = read_repository_file("README.md");
-    let mut steps = transcript::parse(START_SERVER);
-    steps.extend(transcript::parse_section(&readme, "A first session"));
-    if let Some(shell) = Shell::new() {
-        shell.run_steps_and_check_output(&steps);
-    }
-}
-
-#[test]
-fn chinese_quick_start_works() {
-    let steps = transcript::parse(&read_repository_file("README.zh-CN.md"));
-    if let Some(shell) = Shell::new() {
-        shell.run_steps_and_check_output(&steps);
-    }
-}
-
-fn shell_with_lab() -> Option<Shell> {
-    Some(Shell::new()?.with_file(repository_root().join("docs/manual/lab.sh")))
 }
 
 fn shell_with_official_etcd() -> Option<Shell> {
-    Some(shell_with_lab()?.with_variable("OFFICIAL", ServerUnderTest::Official3614.etcd_binary()?))
+    let official = ServerUnderTest::Official3614.etcd_binary()?;
+    Some(Shell::new()?.with_program("etcd/etcd", &official))
 }
 
 fn shell_with_previous_release() -> Option<Shell> {
     let previous = ServerUnderTest::PreviousRelease.etcd_binary()?;
-    Some(shell_with_lab()?.with_variable("PREVIOUS", previous))
+    Some(Shell::new()?.with_program("previous/etcd", &previous))
 }
 
-fn shell_with_age_and_official_etcd() -> Option<Shell> {
+fn shell_with_age() -> Option<Shell> {
     let keygen = third_party_file("age", "unpacked/usr/bin/age-keygen")?;
-    Some(shell_with_official_etcd()?.with_program("age-keygen", &keygen))
+    Some(Shell::new()?.with_program("test/age-keygen", &keygen))
 }
 
 fn shell_with_promtool() -> Option<Shell> {
-    let shell =
-        shell_with_lab()?.with_program("promtool", &third_party_file("promtool", "promtool")?);
-    Some(shell.with_file(repository_root().join("monitoring/alerts.yml")))
+    let promtool = third_party_file("promtool", "promtool")?;
+    Some(Shell::new()?.with_program("test/promtool", &promtool))
 }
 
 fn repository_root() -> &'static Path {
@@ -120,12 +110,4 @@ fn repository_root() -> &'static Path {
 
 fn read_repository_file(file: impl AsRef<Path>) -> String {
     fs::read_to_string(repository_root().join(file)).expect("the page is readable")
-}
-
-fn markdown_files(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).expect("the directory is readable");
-    let paths = entries.flatten().map(|entry| entry.path());
-    paths
-        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
-        .collect()
 }

@@ -1,7 +1,7 @@
-//! Runs the commands of one page in a bash with its own namespaces.
+//! Runs the manual's commands in a bash with its own namespaces, from which `hosts/setup.sh` reaches further hosts.
 //!
 //! The network namespace lets every page use etcd's real ports. The PID namespace ends all servers with the shell. The mount
-//! namespace holds a tmpfs as the working directory, so that a stalled disk cannot cause elections and timeouts.
+//! namespace keeps all files on a tmpfs, so that a stalled disk cannot cause elections and timeouts.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,17 +13,24 @@ use kvorum_e2e::peers::{self, ServerUnderTest};
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::create_temp_dir;
 
-use crate::manual::transcript::CommandWithExpectedOutput;
+use super::repository_root;
+use super::transcript::{Placeholders, Step};
 
 const UNSHARE_FLAGS: [&str; 4] = ["--net", "--pid", "--mount-proc", "--kill-child"];
-/// The script's arguments are the files to copy into the working directory.
-const SETUP: &str = r#"set -e
-ip link set lo up
-mkdir work; mount -t tmpfs tmpfs work; cd work
-for file; do cp "$file" .; done
-set +e --
+/// Mounts the programs under `/opt`, where every user can run them. Then runs the file `step` for each line of input.
+const SCRIPT: &str = r#"set -e
+support=crates/e2e/tests/tools/manual/hosts
+mkdir work opt; mount -t tmpfs tmpfs work; mount -t tmpfs -o mode=755 tmpfs opt
+install -D -t opt/test "$REPOSITORY"/$support/bin/*
+for link in programs/*/*; do
+  install -D /dev/null "opt/${link#*/}"; mount --bind "$link" "opt/${link#*/}"
+done
+mkdir opt/repository; mount --bind "$REPOSITORY" opt/repository; mount --rbind opt /opt
+REPOSITORY=/opt/repository step=$PWD/step
+cd work; source $REPOSITORY/$support/setup.sh
+set +e
+while read -r; do source "$step" </dev/null; printf '\n@@ exit status %d\n' $?; done
 "#;
-/// Printed after each command, followed by its exit status.
 const STATUS_MARKER: &str = "@@ exit status ";
 /// Timeout for one command of a manual page. `etcdctl check perf` alone takes a minute.
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
@@ -33,7 +40,6 @@ const LOG_LINES: &str = "15";
 /// A shell that has not started yet, with Kvorum's programs on its `PATH`.
 pub(crate) struct Shell {
     directory: PathBuf,
-    command: Command,
 }
 
 impl Shell {
@@ -48,72 +54,62 @@ impl Shell {
             return None;
         }
         let directory = create_temp_dir();
-        let path = std::env::var("PATH").expect("PATH is set");
-        let mut command = Command::new("unshare");
-        command
-            .args(UNSHARE_FLAGS)
-            .args(["bash", "page.sh"])
-            .current_dir(&directory)
-            .env_clear()
-            .env("PATH", format!("{}:{path}", directory.display()));
-        let shell = Self { directory, command }
-            .with_program("etcd", &ServerUnderTest::Kvorum.etcd_binary()?)
-            .with_program("etcdctl", &peers::kvorum_etcdctl_binary())
-            .with_program("etcdutl", &peers::kvorum_etcdutl_binary());
+        let shell = Self { directory }
+            .with_program("kvorum/etcd", &ServerUnderTest::Kvorum.etcd_binary()?)
+            .with_program("kvorum/etcdctl", &peers::kvorum_etcdctl_binary())
+            .with_program("kvorum/etcdutl", &peers::kvorum_etcdutl_binary());
         Some(shell)
     }
 
-    pub(crate) fn with_program(self, name: &str, program: &Path) -> Self {
-        symlink(program, self.directory.join(name)).expect("the directory is writable");
-        self
-    }
-
-    /// Copies a file into the working directory.
-    pub(crate) fn with_file(mut self, file: PathBuf) -> Self {
-        self.command.arg(file);
-        self
-    }
-
-    pub(crate) fn with_variable(mut self, name: &str, value: PathBuf) -> Self {
-        self.command.env(name, value);
+    /// Makes a program appear at `path` below `/opt`. Those in `test` are on the `PATH`.
+    pub(crate) fn with_program(self, path: &str, program: &Path) -> Self {
+        let link = self.directory.join("programs").join(path);
+        let folder = link.parent().expect("the path has a folder");
+        fs::create_dir_all(folder).expect("the directory is writable");
+        symlink(program, link).expect("the directory is writable");
         self
     }
 
     /// Runs the steps, and panics at the first one that does not behave as the page says.
-    pub(crate) fn run_steps_and_check_output(mut self, steps: &[CommandWithExpectedOutput]) {
+    pub(crate) fn run(self, steps: &[Step]) {
         assert!(!steps.is_empty(), "the page has no commands");
-        let script = SETUP.to_owned() + &steps.iter().map(script_for).collect::<String>();
-        fs::write(self.directory.join("page.sh"), script).expect("the directory is writable");
-        let mut bash = BackgroundProcess::spawn_with_input(&mut self.command);
-        let mut start = 0;
+        let mut command = Command::new("unshare");
+        command
+            .args(UNSHARE_FLAGS)
+            .args(["bash", "-c", SCRIPT])
+            .current_dir(&self.directory)
+            .env_clear()
+            .env("PATH", std::env::var("PATH").expect("PATH is set"))
+            .env("REPOSITORY", repository_root());
+        let mut bash = BackgroundProcess::spawn_with_input(&mut command);
+        let (mut start, mut placeholders) = (0, Placeholders::default());
         for step in steps {
+            let script = script_for(step, &placeholders);
+            fs::write(self.directory.join("step"), &script).expect("the directory is writable");
+            bash.write_stdin("\n");
             let end = bash.wait_for_output_line(STATUS_MARKER, start, STEP_TIMEOUT);
             let lines = bash.output_lines();
-            match end {
-                Some(end)
-                    if step.matches_output_and_status(
-                        &lines[start..end],
-                        lines[end].ends_with(" 0"),
-                    ) =>
-                {
-                    start = end + 1;
-                }
-                _ => panic!(
-                    "$ {}\n--- expected\n{}\n--- actual\n{}\n--- logs\n{}",
-                    step.command,
+            let as_expected = |end: &usize| {
+                let succeeded = lines[*end].ends_with(" 0");
+                step.accepts(&lines[start..*end], succeeded, &mut placeholders)
+            };
+            let Some(end) = end.filter(as_expected) else {
+                panic!(
+                    "$ {script}\n--- expected\n{}\n--- actual\n{}\n--- logs\n{}",
                     step.expected.join("\n"),
                     lines[start..].join("\n"),
                     self.server_log_tails(&bash),
-                ),
-            }
-            bash.write_stdin("\n");
+                );
+            };
+            start = end + 1;
         }
     }
 
     fn server_log_tails(&self, bash: &BackgroundProcess) -> String {
         let work = format!("/proc/{}/root{}/work", bash.pid(), self.directory.display());
+        let tail = r#"cd "$1" && tail -n "$0" *.log hosts/*/log/*.log"#;
         let tails = Command::new("sh")
-            .args(["-c", r#"tail -n "$0" "$1"/*.log"#, LOG_LINES, &work])
+            .args(["-c", tail, LOG_LINES, &work])
             .output();
         String::from_utf8_lossy(&tails.expect("sh starts").stdout).into_owned()
     }
@@ -125,14 +121,14 @@ impl Drop for Shell {
     }
 }
 
-/// Runs the command, prints its status, and waits for a line of input before the next step.
-fn script_for(step: &CommandWithExpectedOutput) -> String {
-    let mut command = step.command.clone();
-    if step.is_interrupted {
-        command = format!(
-            "{{ head -n {}; kill $!; }} < <(exec {command} 2>&1)",
-            step.expected.len()
-        );
+fn script_for(step: &Step, placeholders: &Placeholders) -> String {
+    let command = placeholders.fill_in(&step.command);
+    match &step.host {
+        Some(host) => format!("ssh {host} '{}'", command.replace('\'', r"'\''")),
+        None if step.is_interrupted => {
+            let lines = step.expected.len();
+            format!("{{ head -n {lines}; kill $!; }} < <(exec {command} 2>&1)")
+        }
+        None => command,
     }
-    format!("{{\n{command}\n}} < /dev/null\nprintf '\\n{STATUS_MARKER}%d\\n' $?\nread -r || exit\n")
 }

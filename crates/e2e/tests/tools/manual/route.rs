@@ -1,0 +1,43 @@
+//! A route is the script of one test, in `routes`. It takes the commands of the pages as they are written, and adds what
+//! happens around them: faults, waits and checks.
+//!
+//! - `@ PAGE` stands for all `console` blocks of a page of the manual, `@ PAGE: HEADING` for those of one section, and
+//!   `@ PAGE: HEADING: 2` for its second one.
+//! - `# ` starts a comment.
+//! - Other lines are like those of a `console` block, and can use the functions of `hosts/setup.sh`.
+
+use super::read_repository_file;
+use super::transcript::{Step, console_blocks, parse_block};
+
+pub(super) const DIRECTORY: &str = "crates/e2e/tests/tools/manual/routes";
+
+pub(super) fn steps(name: &str) -> Vec<Step> {
+    parse_block(&expand(name))
+}
+
+/// Returns the route with the pages' blocks in place of the references to them.
+pub(super) fn expand(name: &str) -> String {
+    let route = read_repository_file(format!("{DIRECTORY}/{name}.txt"));
+    let lines = route.lines();
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("# "));
+    let expanded = lines.map(|line| match line.strip_prefix("@ ") {
+        Some(reference) => referenced_blocks(reference),
+        None => format!("{line}\n"),
+    });
+    expanded.collect()
+}
+
+fn referenced_blocks(reference: &str) -> String {
+    let mut parts = reference.split(": ");
+    let page = read_repository_file(format!("docs/manual/{}", parts.next().unwrap_or_default()));
+    let mut blocks = console_blocks(&page);
+    if let Some(section) = parts.next() {
+        blocks.retain(|(heading, _)| heading == section);
+    }
+    if let Some(number) = parts.next() {
+        let number: usize = number.parse().expect("the third part is a number");
+        blocks = Vec::from_iter(blocks.into_iter().nth(number - 1));
+    }
+    assert!(!blocks.is_empty(), "no commands at {reference}");
+    blocks.into_iter().map(|(_, block)| block).collect()
+}
