@@ -90,8 +90,7 @@ const FIGURES: [(&str, &str, &str); 17] = [
 ];
 
 pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
-    let description = "3 members of 2 GiB with mutual TLS: 10,000 heartbeats per second, a million \
-                       objects, watchers, lists and compactions; an absence, a replacement and a kill";
+    let description = "Kubernetes through faults";
     let scenario = ScenarioSpec::new("kubernetes-faults", description, run_round).single_round();
     let scenario = FIGURES.iter().fold(scenario, |spec, (name, what, unit)| {
         spec.with_figure(name, what, unit)
