@@ -170,7 +170,7 @@ fn wait_until_voter(cluster: &TestCluster, member: usize) {
     });
 }
 
-/// Other releases admit nobody. The command fails unless member 1 leads.
+/// etcd admits nobody. The command fails unless member 1 leads.
 fn take_leadership_from_other_release(cluster: &TestCluster) {
     if cluster.server_under_test(1) != Kvorum {
         let _ = cluster.etcdctl_on(1, &["move-leader", &cluster.member_id_hex(0)]);
@@ -210,7 +210,11 @@ fn replace_and_join_beside(other: ServerUnderTest) {
         cluster.move_leader_to(1);
         cluster.add_flags(2, &["--kvorum-join", &cluster.peer_url(1)]);
         relaunch_empty(cluster, 2);
-        expect_line_under_leader(cluster, 1, 2, "it runs etcd or an older release");
+        let answer = match other {
+            ServerUnderTest::PreviousRelease => FINISHED,
+            _ => "it runs etcd or an older release",
+        };
+        expect_line_under_leader(cluster, 1, 2, answer);
         cluster.launch(3);
         for member in [2, 3] {
             expect_line_under_leader(cluster, 0, member, FINISHED);
