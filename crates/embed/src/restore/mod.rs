@@ -13,8 +13,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 use kvorum_config::Config;
-use kvorum_member::cluster::ClusterMember;
-use kvorum_member::cluster::identity::cluster_id;
 use kvorum_member::recovery::revision_after_recovery;
 use kvorum_member::restore::{
     Agreement, PendingRestore, Proposal, RestoreFiles, RestoreRecord, RestoreReport,
@@ -280,7 +278,7 @@ impl Restore {
         let snapshot_revision = kvorum_snapshot::newest_revision(&snapshot, &mut |_, _| ())?;
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         let proposal = Proposal {
-            cluster: cluster_id(self.settings.founders.iter().map(ClusterMember::id)).0,
+            cluster: self.settings.cluster(),
             checksum,
             snapshot_revision,
             revision_min: revision_after_recovery(
@@ -336,7 +334,7 @@ impl Restore {
         let (path, founders) = (self.source.snapshot_path(), &self.settings.founders);
         let proposed = self.record.pending.as_ref().map(|it| &it.proposal);
         let own = founders.iter().find(|it| it.name == self.settings.name);
-        let cluster = cluster_id(founders.iter().map(ClusterMember::id)).0;
+        let cluster = self.settings.cluster();
         let own = own.filter(|_| proposed.is_some_and(|it| it.cluster == cluster));
         let own =
             own.context("--initial-cluster has changed since the members agreed; change it back")?;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::files::FormerData;
 use super::record::{Agreement, Proposal, RestoreId, RestoreReport};
 use crate::cluster::ClusterMember;
+use crate::cluster::identity::cluster_id;
 use crate::history::Relation;
 
 /// The report from each peer URL, or the reason why there is none.
@@ -23,6 +24,13 @@ pub struct RestoreSettings {
     pub peer_urls: BTreeSet<String>,
     /// Whether the source is a continuous backup, which changes for as long as the old cluster runs.
     pub is_source_live: bool,
+}
+
+impl RestoreSettings {
+    /// The ID of the cluster that the founders make.
+    pub fn cluster(&self) -> u64 {
+        cluster_id(self.founders.iter().map(ClusterMember::id)).0
+    }
 }
 
 /// A member's next step.
@@ -161,8 +169,11 @@ impl Restorer {
 
     /// The error is the reason to wait.
     fn agree_with_founders(&mut self, answers: &RestoreAnswers) -> Result<RestoreStep, String> {
+        // The operator may have taken a founder out of the list since the last process proposed.
+        let cluster = self.settings.cluster();
+        let own = self.proposal.as_ref().filter(|it| it.cluster == cluster);
         // A file is checked at once, so that a bad one shows before the other members are stopped.
-        if self.proposal.is_none() && !self.settings.is_source_live {
+        if own.is_none() && !self.settings.is_source_live {
             return Ok(RestoreStep::Propose);
         }
         if let Some(url) = self.find_old_member(answers) {
@@ -176,7 +187,7 @@ impl Restorer {
         let others = others.filter(|it| it.name != self.settings.name);
         let reports = others.map(|it| Ok((&it.name, report_of(it, answers)?)));
         let reports = reports.collect::<Result<Vec<_>, String>>()?;
-        let Some(own) = &self.proposal else {
+        let Some(own) = own else {
             return Ok(RestoreStep::Propose);
         };
         let mut agreement = Agreement {

@@ -7,6 +7,7 @@ use super::{
     RestoreRecord, RestoreReport, RestoreSettings, RestoreStage, RestoreStep, Restorer,
 };
 use crate::cluster::ClusterMember;
+use crate::cluster::identity::cluster_id;
 use crate::history::{HistoryId, HistoryStamp};
 
 fn id() -> RestoreId {
@@ -19,7 +20,7 @@ fn history(number: u64) -> HistoryStamp {
 
 fn proposal(checksum: &str, nonce: u64) -> Proposal {
     Proposal {
-        cluster: 7,
+        cluster: cluster_id([MemberId(1); 2]).0,
         checksum: checksum.to_owned(),
         snapshot_revision: 5,
         revision_min: 100 + nonce as i64,
@@ -128,6 +129,16 @@ fn founders_agree_only_on_one_state_and_one_cluster() {
 }
 
 #[test]
+fn proposal_for_other_founders_is_made_again() {
+    let outdated = |nonce| Proposal {
+        cluster: 8,
+        ..proposal("x", nonce)
+    };
+    let step = restorer("a", false, Some(outdated(1))).next_step(&from_b(restoring(outdated(2))));
+    assert_eq!(step, RestoreStep::Propose);
+}
+
+#[test]
 fn former_member_that_still_runs_holds_the_restore_back_but_a_stranger_does_not() {
     for (cluster, must_wait) in [(None, true), (Some(7), true), (Some(9), false)] {
         let mut answers = from_b(restoring(proposal("x", 2)));
@@ -187,7 +198,11 @@ fn record_of_format_1_is_read() {
     let record: RestoreRecord = serde_json::from_str(text).expect("a record");
     assert_eq!(record.finished, finished(history(1)).record.finished);
     let pending = record.pending.clone().expect("a pending restore");
-    assert_eq!(pending.proposal, proposal("x", 1));
+    let expected = Proposal {
+        cluster: 7,
+        ..proposal("x", 1)
+    };
+    assert_eq!(pending.proposal, expected);
     assert_eq!(
         pending.progress,
         Some((agreement(), RestoreStage::SetAside))

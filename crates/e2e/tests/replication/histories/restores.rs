@@ -121,6 +121,24 @@ fn members_with_different_snapshots_restore_nothing() {
 }
 
 #[test]
+fn restore_finishes_once_a_lost_founder_is_out_of_the_list() {
+    let Some(mut cluster) = start_with_data(3, &[]) else {
+        return;
+    };
+    let setting = save_snapshot(&cluster, "s.db");
+    cluster.put(KEY, "spoiled");
+    cluster.kill(2);
+    (0..2).for_each(|member| relaunch(&mut cluster, member, &[&setting]));
+    (0..2).for_each(|member| assert_waits(&cluster, member, "n2 does not answer"));
+    let (n0, n1) = (cluster.peer_url(0), cluster.peer_url(1));
+    let list = format!("--initial-cluster=n0={n0},n1={n1}");
+    (0..2).for_each(|member| relaunch(&mut cluster, member, &[&setting, &list]));
+    (0..2).for_each(|member| cluster.wait_ready(member));
+    let value = cluster.etcdctl_ok_on(0, &["get", KEY, "--print-value-only"]);
+    assert_eq!(value.trim(), "v");
+}
+
+#[test]
 fn backup_goes_on_under_the_url_that_was_restored() {
     let Some(mut cluster) = start_with_data(3, &[]) else {
         return;
