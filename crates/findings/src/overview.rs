@@ -155,12 +155,10 @@ impl Overview {
             (cluster.lacks_member_list, "no member tells its member list"),
             (!cluster.corrupt.is_empty(), "the CORRUPT alarm is raised"),
             (!cluster.no_space.is_empty(), "the NOSPACE alarm is raised"),
-            // Such as a member that has yet to join.
+            // Such as a member that has yet to join, or a removed one that has not noticed.
             (
-                cluster
-                    .silent_endpoints
-                    .iter()
-                    .any(|(endpoint, _)| !is_listed(endpoint)),
+                (cluster.silent_endpoints.iter()).any(|(endpoint, _)| !is_listed(endpoint))
+                    || own_answers(cluster).any(|it| cluster.member(it.member).is_none()),
                 "one of --endpoints does not answer as a member",
             ),
         ];
@@ -303,6 +301,13 @@ mod tests {
             [1, 2, 3].map(|it| overview.check_stop(id(it)).is_ok()),
             [false, true, true]
         );
+    }
+
+    #[test]
+    fn endpoint_that_answers_as_a_removed_member_is_a_problem() {
+        let mut cluster = healthy();
+        cluster.members.pop();
+        assert!(!Overview::new(&cluster, None).is_healthy());
     }
 
     #[test]

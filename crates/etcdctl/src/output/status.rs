@@ -56,16 +56,30 @@ pub(crate) fn print_status(overview: &Overview, verdict: Option<&StopVerdict>, i
     print_text(&text);
 }
 
+/// Says what keeps `--wait` from ending.
+pub(crate) fn describe_wait(overview: &Overview) -> String {
+    let unwell = overview.members.iter().filter(|it| it.health != Health::Ok);
+    let unwell = unwell.map(|it| format!("{} ({})", it.name, word(&json!(it.health))));
+    let reasons = Vec::from_iter(unwell.chain(overview.problem.map(str::to_owned)));
+    match reasons.is_empty() {
+        true => "too few voters would be left".to_owned(),
+        false => escape(reasons.join(", ").as_bytes()),
+    }
+}
+
+fn word(value: &serde_json::Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
 fn render_members(members: &[MemberOverview]) -> String {
-    let word = |value: serde_json::Value| value.as_str().unwrap_or_default().to_owned();
     let known = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let headings = ["NAME", "ROLE", "HEALTH", "RELEASE", "LAG", "SIZE", "BACKUP"];
     let mut rows = vec![Vec::from(headings.map(str::to_owned))];
     rows.extend(members.iter().map(|it| {
         vec![
             escape(it.name.as_bytes()),
-            word(json!(it.role)),
-            word(json!(it.health)),
+            word(&json!(it.role)),
+            word(&json!(it.health)),
             known(it.release.as_ref().map(|it| escape(it.as_bytes()))),
             known(it.lag.map(format_count)),
             known(it.size_bytes.map(format_bytes)),

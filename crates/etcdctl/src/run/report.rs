@@ -43,6 +43,7 @@ pub(super) fn error_text(error: &Error) -> String {
         Error::DeadlineExceeded { endpoints, .. } => {
             let hint = troubleshooting_hint(error).unwrap_or_default();
             hint.replace(&format!("connection error: {endpoints}: "), "")
+                .replace(".\n", "\n")
                 .replace('\n', ". ")
         }
         _ => error.to_string(),

@@ -2,19 +2,21 @@
 
 use std::time::{Duration, Instant};
 
-use kvorum_cli::{CommandError, ParsedArgs, go};
+use kvorum_cli::{CommandError, ParsedArgs, go, print_stderr};
 use kvorum_client::{Code, Error};
 use kvorum_findings::{EndpointFacts, Health, Overview};
 
 use super::load_settings;
 use super::survey::facts;
 use super::survey::probe::{self, Probe};
-use crate::output::status::{StopVerdict, print_status};
+use crate::output::status::{StopVerdict, describe_wait, print_status};
 use crate::settings::GlobalSettings;
 
 const NOT_WELL: u8 = 1;
 /// Also the time that a member has to apply what the leader had at the last look.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// A restart takes less, so scripts normally print only the result.
+const QUIET_WAIT: Duration = Duration::from_secs(10);
 const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run_status(line: ParsedArgs) -> Result<(), CommandError> {
@@ -44,12 +46,15 @@ async fn print_when_ready(mut line: ParsedArgs) -> Result<bool, CommandError> {
     if line.is_flag_set("timeout") && !waits {
         return Err(CommandError::error("--timeout needs --wait"));
     }
-    let (started, mut goal) = (Instant::now(), None);
+    let (started, mut goal, mut reported) = (Instant::now(), None, String::new());
     loop {
         let may_wait = waits && (timeout.is_zero() || started.elapsed() < timeout);
-        match look(&settings, goal, name.is_some()).await? {
+        let reason = match look(&settings, goal, name.is_some()).await? {
             Err(nobody) if !may_wait => return Err(nobody),
-            Err(_) => goal = None,
+            Err(_) => {
+                goal = None;
+                "no member answers".to_owned()
+            }
             Ok(overview) => {
                 let verdict = name
                     .as_deref()
@@ -68,7 +73,12 @@ async fn print_when_ready(mut line: ParsedArgs) -> Result<bool, CommandError> {
                     return Ok(is_well);
                 }
                 goal = overview.leader_applied;
+                describe_wait(&overview)
             }
+        };
+        if may_wait && started.elapsed() >= QUIET_WAIT && reason != reported {
+            print_stderr(&format!("Waiting: {reason}"));
+            reported = reason;
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
     }

@@ -45,7 +45,7 @@ pub enum SettingsRefusal {
     #[error(
         "the data directory belongs to member {name:?} ({id}) at {urls}, but the settings ask to join with \
          another name and peer URL; if this host is a clone, empty the directory; if the \
-         member has moved, run `etcdctl member update {id}` first"
+         member has moved, run `etcdctl member update {id} --peer-urls {configured_urls}` first"
     )]
     OtherMember {
         /// The member's name in the directory.
@@ -54,6 +54,8 @@ pub enum SettingsRefusal {
         id: MemberId,
         /// Its peer URLs.
         urls: String,
+        /// The peer URLs in the settings.
+        configured_urls: String,
     },
     /// The settings name a member that runs in another cluster.
     #[error(
@@ -128,6 +130,7 @@ impl SettingsConflict {
                 name: self.listed.name.clone(),
                 id: self.listed.id(),
                 urls: self.listed.peer_urls.join(","),
+                configured_urls: self.configured.peer_urls.join(","),
             });
         }
         // Later on, a founder's address may have passed to an unrelated cluster, which must not keep this one down.
@@ -173,8 +176,8 @@ impl fmt::Display for SettingsConflict {
         }
         if self.has_other_urls {
             parts.push(format!(
-                "it belongs to member {name:?} with the peer URL {}, not {}; if that member has moved here, run \
-                 `etcdctl member update {id}`",
+                "it belongs to member {name:?} with the peer URL {0}, not {1}; if that member has moved here, run \
+                 `etcdctl member update {id} --peer-urls {1}`",
                 listed.join(","),
                 configured.join(",")
             ));

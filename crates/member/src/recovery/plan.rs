@@ -392,9 +392,9 @@ impl fmt::Display for RecoveryPlan<'_> {
                 " cannot be compared, and may be more recent.",
             ),
             (
-                "Power off or wipe",
+                "Power off",
                 labels(silent()),
-                ".\nMembers that are only cut off go on as a second cluster.",
+                ", or disable the service there.\nMembers that are only cut off go on as a second cluster.",
             ),
             ("Stop", labels(self.running()), " and move the data aside."),
         ] {

@@ -61,6 +61,7 @@ fn status_says_which_member_may_stop(subject: ServerUnderTest) {
     );
     assert_eq!(run(&mut status("--wait --timeout 1s")).code, Some(1));
     let waiting = BackgroundProcess::spawn(&mut status("--wait"));
+    wait_for_line(&waiting, "Waiting: n2 (down)");
     cluster.restart(2);
     wait_for_line(&waiting, "The cluster can lose 1 voter.");
 }
