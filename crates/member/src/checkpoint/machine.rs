@@ -23,7 +23,8 @@ pub struct CheckpointPolicy {
     pub log_bytes_max: u64,
     /// A checkpoint is due this long after the last one started. Limits checkpoint overhead under load.
     pub interval: Duration,
-    /// The memory that the entries since the checkpoint may take at the next start, however few they are.
+    /// The memory that the entries since the checkpoint may take at the next start, however few they are. It also
+    /// bounds the disk space of the WAL and of merged segments, which only a checkpoint releases.
     pub replay_bytes_max: u64,
 }
 
@@ -34,7 +35,7 @@ impl Default for CheckpointPolicy {
             entries_min: 10_000,
             log_bytes_max: 32 << 20,
             interval: Duration::from_secs(5),
-            replay_bytes_max: u64::MAX,
+            replay_bytes_max: 256 << 20,
         }
     }
 }
@@ -261,5 +262,24 @@ impl Checkpointer {
                 "the checkpoint manifest lists a segment file that is not written yet"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_large_entries_make_a_checkpoint_due() {
+        let mut checkpointer = Checkpointer::new(LogIndex(0), &[]);
+        let entry = [raftpb::Entry {
+            data: Some(vec![0; 1 << 20].into()),
+            ..raftpb::Entry::default()
+        }];
+        let first_due = (1..1000).find(|&index| {
+            checkpointer.count_entry_bytes(&entry);
+            checkpointer.is_due(LogIndex(index), Moment::default())
+        });
+        assert_eq!(first_due, Some(256));
     }
 }

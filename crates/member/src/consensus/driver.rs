@@ -4,6 +4,7 @@ mod catch_up;
 mod history;
 mod inputs;
 mod lost_leader;
+mod pacing;
 mod priority;
 mod ready;
 mod removal;
@@ -37,6 +38,7 @@ use super::{
 };
 use crate::spare::ReusableVec;
 use history::HistoryTracker;
+use pacing::FollowerPace;
 
 /// The committed entries in one `Ready` are limited to apply's byte budget divided by this.
 const READIES_PER_CREDIT: u64 = 4;
@@ -57,6 +59,7 @@ pub struct Consensus {
     /// Forwarded proposals that were refused since the last poll, by follower.
     refused: BTreeMap<MemberId, Vec<RequestId>>,
     retention: LogRetention,
+    paces: BTreeMap<u64, FollowerPace>,
     /// The size of the replicated state.
     state_bytes: u64,
     is_memory_critical: bool,
@@ -265,6 +268,7 @@ impl Consensus {
             submitted: SubmittedProposals::default(),
             refused: BTreeMap::new(),
             retention: LogRetention::default(),
+            paces: BTreeMap::new(),
             state_bytes: 0,
             is_memory_critical: false,
             has_diverged: false,
@@ -420,6 +424,7 @@ impl Consensus {
         self.end_first_start_if_new_term_is_durable();
         self.report_leadership_change();
         loop {
+            self.pace_followers();
             self.flush_proposals();
             self.request_read_index_for_pending_reads();
             self.set_seeded_election_timeout();
@@ -596,8 +601,8 @@ impl Consensus {
         let trimmed = self.node.store().trimmed_index();
         let applied = self.node.raft.raft_log.applied;
         assert!(
-            self.node.store().applied_bytes_is_correct(),
-            "the tracked size of the applied entries in the in-memory raft log is wrong"
+            self.node.store().has_correct_offsets(),
+            "the tracked sizes of the entries in the in-memory raft log are wrong"
         );
         assert!(
             trimmed <= applied || trimmed == self.conf_snapshot_index.0,

@@ -3,8 +3,7 @@
 //! Holds the entries after `trimmed_index` for replication and apply; the WAL is the durable copy. Entries
 //! share their data with the original proposal. Older entries that a follower needs are in the [`LogArchive`].
 //!
-//! Invariants: entries are consecutive from `trimmed_index + 1`; terms never decrease; `applied_bytes` is the
-//! total size of the applied ones.
+//! Invariants: entries are consecutive from `trimmed_index + 1`; terms never decrease.
 
 use std::collections::VecDeque;
 
@@ -19,7 +18,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 24;
 /// The memory that an entry takes besides its data. For small writes, this is most of it.
 const ENTRY_MEMORY_BYTES: u64 = 124;
 
-const _: () = assert!(size_of::<Entry>() as u64 <= ENTRY_MEMORY_BYTES);
+const _: () = assert!(size_of::<(Entry, u64)>() as u64 <= ENTRY_MEMORY_BYTES);
 
 /// The in-memory log's capacity never shrinks below this many entries.
 const RETAINED_CAPACITY: usize = 4096;
@@ -31,17 +30,15 @@ pub(super) struct MemoryLog {
     archive: LogArchive,
     /// Entries after this one move into the archive when they are trimmed.
     held_after: Option<u64>,
-    /// Archived entries, while raft-rs puts them into messages.
+    /// Archived entries, while raft-rs puts them into messages. An empty list makes any message empty.
     lent: Option<Vec<Entry>>,
     entries: VecDeque<Entry>,
+    /// Running totals of [`memory_bytes`]: before each entry, and after the last.
+    offsets: VecDeque<u64>,
     /// The initial hard state, which raft-rs reads only at startup.
     initial: HardState,
     /// The last applied entry.
     applied: u64,
-    /// Total [`memory_bytes`] of the applied entries still in memory.
-    applied_bytes: u64,
-    /// The same of all entries in memory.
-    total_bytes: u64,
     /// The Raft configuration as of the last applied entry.
     conf_state: ConfState,
 }
@@ -59,20 +56,17 @@ impl MemoryLog {
             archive: LogArchive::after(trimmed.0, trimmed.1),
             held_after: None,
             lent: None,
-            total_bytes: entries.iter().map(memory_bytes).sum(),
+            offsets: std::iter::once(0)
+                .chain(running_totals(0, &entries))
+                .collect(),
             entries: entries.into(),
             initial: hard_state,
             applied: trimmed.0,
-            applied_bytes: 0,
             conf_state,
         }
     }
 
     pub(super) fn set_applied(&mut self, index: u64) {
-        let first = self.count_entries_up_to(self.applied);
-        let end = self.count_entries_up_to(index).max(first);
-        let bytes = self.entries.range(first..end).map(memory_bytes);
-        self.applied_bytes += bytes.sum::<u64>();
         self.applied = index;
     }
 
@@ -92,7 +86,7 @@ impl MemoryLog {
 
     pub(super) fn reset_to_snapshot(&mut self, snapshot: &SnapshotMetadata) {
         self.entries.clear();
-        (self.applied_bytes, self.total_bytes) = (0, 0);
+        self.offsets.truncate(1);
         self.trimmed_index = snapshot.index;
         self.archive = LogArchive::after(snapshot.index, snapshot.term);
         self.conf_state = snapshot.get_conf_state().clone();
@@ -111,11 +105,11 @@ impl MemoryLog {
             self.trimmed_index,
             self.last_entry_index()
         );
-        let replaced = self
-            .entries
-            .drain((first.index - self.trimmed_index - 1) as usize..);
-        self.total_bytes -= replaced.map(|it| memory_bytes(&it)).sum::<u64>();
-        self.total_bytes += entries.iter().map(memory_bytes).sum::<u64>();
+        let kept = self.count_entries_up_to(first.index - 1);
+        self.entries.truncate(kept);
+        self.offsets.truncate(kept + 1);
+        self.offsets
+            .extend(running_totals(self.offsets[kept], entries));
         self.entries.extend(entries.iter().cloned());
     }
 
@@ -125,12 +119,9 @@ impl MemoryLog {
             return;
         }
         let count = self.count_entries_up_to(index);
-        let applied = self.count_entries_up_to(self.applied).min(count);
-        let bytes = self.entries.range(..applied).map(memory_bytes);
-        self.applied_bytes -= bytes.sum::<u64>();
+        self.offsets.drain(..count);
         self.trimmed_index = index;
         for entry in self.entries.drain(..count) {
-            self.total_bytes -= memory_bytes(&entry);
             self.archive.push(entry.term, entry_bytes(&entry));
         }
         self.archive.release(self.held_after.unwrap_or(index));
@@ -138,21 +129,17 @@ impl MemoryLog {
         let kept = self.entries.len().max(RETAINED_CAPACITY);
         if self.entries.capacity() > kept.saturating_mul(4) {
             self.entries.shrink_to(kept.saturating_mul(2));
+            self.offsets.shrink_to(kept.saturating_mul(2));
         }
     }
 
     /// Drops the oldest applied entries until the remaining ones fit in `bytes_max`.
     pub(super) fn trim_to_bytes(&mut self, bytes_max: u64) {
-        let mut over = self.applied_bytes.saturating_sub(bytes_max);
-        let mut count = 0;
-        for entry in &self.entries {
-            if over == 0 {
-                break;
-            }
-            over = over.saturating_sub(memory_bytes(entry));
-            count += 1;
+        let start = self.offset_after(self.applied).saturating_sub(bytes_max);
+        if self.offsets[0] < start {
+            let count = self.offsets.partition_point(|&it| it < start);
+            self.trim(self.trimmed_index + count as u64);
         }
-        self.trim(self.trimmed_index + count);
     }
 
     pub(super) fn archive(&self) -> &LogArchive {
@@ -190,7 +177,20 @@ impl MemoryLog {
     }
 
     pub(super) fn unapplied_bytes(&self) -> u64 {
-        self.total_bytes - self.applied_bytes
+        self.offset_after(u64::MAX) - self.offset_after(self.applied)
+    }
+
+    /// The size of the entries after `index`. That of archived ones is rounded up.
+    pub(super) fn bytes_after(&self, index: u64) -> u64 {
+        let archived = match index < self.trimmed_index {
+            true => self.archive.bytes_after(index),
+            false => 0,
+        };
+        archived + self.offset_after(u64::MAX) - self.offset_after(index)
+    }
+
+    fn offset_after(&self, index: u64) -> u64 {
+        self.offsets[self.count_entries_up_to(index)]
     }
 
     fn lent_entries(&self, low: u64, budget: u64) -> Option<Vec<Entry>> {
@@ -206,6 +206,7 @@ impl MemoryLog {
 
     pub(super) fn shrink_to_fit(&mut self) {
         self.entries.shrink_to_fit();
+        self.offsets.shrink_to_fit();
     }
 
     /// The index of the last entry trimmed from memory, or 0.
@@ -228,10 +229,9 @@ impl MemoryLog {
         usize::try_from(count).map_or(self.entries.len(), |count| count.min(self.entries.len()))
     }
 
-    pub(super) fn applied_bytes_is_correct(&self) -> bool {
-        let applied = self.entries.range(..self.count_entries_up_to(self.applied));
-        self.applied_bytes == applied.map(memory_bytes).sum::<u64>()
-            && self.total_bytes == self.entries.iter().map(memory_bytes).sum::<u64>()
+    pub(super) fn has_correct_offsets(&self) -> bool {
+        let expected = running_totals(self.offsets[0], &self.entries);
+        self.offsets.iter().copied().skip(1).eq(expected)
     }
 
     /// Whether entries are consecutive and their terms never decrease.
@@ -267,7 +267,7 @@ impl raft::Storage for MemoryLog {
         if low <= self.archive.floor() || (low <= self.trimmed_index && !context.can_async()) {
             return Err(StorageError::Compacted.into());
         }
-        if low <= self.trimmed_index {
+        if low <= self.trimmed_index || self.lent.as_ref().is_some_and(Vec::is_empty) {
             return self
                 .lent_entries(low, budget)
                 .ok_or(StorageError::LogTemporarilyUnavailable.into());
@@ -331,6 +331,16 @@ fn take_bytes<'a>(entries: impl ExactSizeIterator<Item = &'a Entry>, budget: u64
         taken.push(entry.clone());
     }
     taken
+}
+
+fn running_totals<'a>(
+    start: u64,
+    entries: impl IntoIterator<Item = &'a Entry>,
+) -> impl Iterator<Item = u64> {
+    entries.into_iter().scan(start, |total, entry| {
+        *total += memory_bytes(entry);
+        Some(*total)
+    })
 }
 
 fn entry_bytes(entry: &Entry) -> u64 {
@@ -430,12 +440,9 @@ mod tests {
         log.set_applied(9);
         log.append(&[entry(10, 3)]);
         log.set_applied(10);
-        assert!(log.applied_bytes_is_correct());
+        assert!(log.has_correct_offsets());
         log.trim_to_bytes(199);
-        assert_eq!(
-            (log.trimmed_index(), log.applied_bytes_is_correct()),
-            (10, true)
-        );
+        assert_eq!((log.trimmed_index(), log.has_correct_offsets()), (10, true));
     }
 
     #[test]

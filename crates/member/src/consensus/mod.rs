@@ -99,6 +99,9 @@ pub const MESSAGE_BYTES_MAX: u64 = 1024 * 1024;
 /// Source: etcd 3.7.1 `server/etcdserver/raft.go`, `maxInflightMsgs`.
 pub const MESSAGES_IN_FLIGHT_MAX: usize = 512;
 
+/// The default limit on the bytes in those messages. With a round trip of 100 ms, it allows 330 MB/s.
+pub const IN_FLIGHT_BYTES_MAX: u64 = 32 * 1024 * 1024;
+
 /// The default limit on the bytes between proposal and apply. Committed entries count too, or
 /// overload would build a backlog in which every request times out.
 pub const UNAPPLIED_BYTES_MAX: u64 = 512 * 1024 * 1024;
@@ -116,8 +119,8 @@ pub const APPLY_CREDIT_BYTES: u64 = 32 * 1024 * 1024;
 /// Source: etcd 3.7.1 `server/etcdserver/server.go`, `DefaultSnapshotCatchUpEntries`.
 pub const CATCH_UP_ENTRIES: u64 = 5_000;
 
-/// The default limit on applied entries kept in memory for slow followers; a follower further behind gets a
-/// snapshot. etcd limits only their number, which can mean gigabytes with large values.
+/// The default limit on applied entries kept in memory for slow followers; a follower further behind is served from the
+/// WAL. etcd limits only their number, which can mean gigabytes with large values.
 pub const CATCH_UP_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// The limit on applied entries kept in memory in a single-member cluster, where only a new member needs
@@ -177,6 +180,8 @@ pub struct RaftConfig {
     pub apply_credit_bytes: u64,
     /// Maximum entry bytes per Raft message. A single entry may exceed it.
     pub message_bytes_max: u64,
+    /// No further message goes to a follower while this many bytes are unacknowledged.
+    pub in_flight_bytes_max: u64,
     /// How long a proposal or read stays queued without a leader.
     pub request_timeout_ticks: u64,
     /// Acknowledged writes may be lost on power failure (`--unsafe-no-fsync`).
@@ -207,6 +212,7 @@ impl RaftConfig {
             disk_timeout_ticks: 5,
             apply_credit_bytes: APPLY_CREDIT_BYTES,
             message_bytes_max: MESSAGE_BYTES_MAX,
+            in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
             request_timeout_ticks: 70,
             unsafe_disk: false,
             serves_as_learner: false,

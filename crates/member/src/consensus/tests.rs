@@ -10,6 +10,7 @@ mod random_disks;
 mod render;
 mod replicas;
 mod scripts;
+mod slow_links;
 
 use kvorum_proto::{raftpb, walpb};
 

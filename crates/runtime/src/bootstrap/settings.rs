@@ -106,6 +106,9 @@ pub(super) fn consensus_config(config: &Config, member: MemberId) -> consensus::
         request_timeout_ticks: request_timeout(config).as_millis() as u64
             / config.heartbeat_interval_ms.max(1),
         catch_up_bytes_max: memory.catch_up_bytes_max(),
+        // The other half of the queue to a peer is for the last message, and for copies of a probe.
+        in_flight_bytes_max: consensus::IN_FLIGHT_BYTES_MAX
+            .min(memory.queue_bytes_max() as u64 / 2),
         unapplied_bytes_max: memory.unapplied_bytes_max(config.max_request_bytes),
         ..defaults
     }

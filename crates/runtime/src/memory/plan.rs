@@ -2,6 +2,7 @@
 
 use kvorum_config::Config;
 use kvorum_member::apply::ReadView;
+use kvorum_member::checkpoint::CheckpointPolicy;
 use kvorum_member::consensus::{CATCH_UP_BYTES_MAX, UNAPPLIED_BYTES_MAX};
 use kvorum_member::core::APPLY_SLICE_COST;
 use kvorum_mvcc::RUN_RECORD_BYTES;
@@ -129,6 +130,7 @@ impl MemoryPlan {
 
     pub(crate) fn replay_bytes_max(&self) -> u64 {
         self.percent(if self.is_on_tmpfs { 3 } else { 8 })
+            .min(CheckpointPolicy::default().replay_bytes_max)
     }
 
     /// The memory to keep free, so that the member can delete or compact all its data, or receive it as a snapshot.

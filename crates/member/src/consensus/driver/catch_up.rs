@@ -1,12 +1,11 @@
-//! Serves followers whose next entries are only in the WAL; see `retention` and `wal_feed`.
+//! Serves followers whose next entries are only in the WAL; see `retention`, `wal_feed` and `pacing`.
 //!
 //! raft-rs takes those entries for temporarily unavailable, and sends nothing. Once they are read, they are lent to the
 //! log for as long as it takes raft-rs to put them into messages.
 
 use kvorum_proto::ids::{LogIndex, MemberId, Term};
 use kvorum_storage::wal::WalRead;
-use raft::ProgressState;
-use raft::eraftpb::{Entry, Message, MessageType};
+use raft::eraftpb::{Message, MessageType};
 
 use super::super::{ConsensusOutput, LogReadResult, LogReadTicket, convert};
 use super::Consensus;
@@ -39,7 +38,7 @@ impl Consensus {
         }
         let followers = self.node.raft.prs().iter().filter(|(id, progress)| {
             archived.contains(&progress.next_idx)
-                && !progress.is_paused()
+                && self.has_room_for(progress)
                 && self.retention.is_present(self.now, **id, &self.config)
         });
         let mut found = Vec::from_iter(followers.map(|(id, it)| (*id, it.next_idx, it.matched)));
@@ -90,50 +89,8 @@ impl Consensus {
         match entries {
             Ok(entries) => self.send_archived(id, entries),
             Err(error) => {
-                tracing::warn!(follower = %ticket.follower, error, "cannot read the entries that a follower lacks; it will get a snapshot");
+                tracing::warn!(follower = %ticket.follower, error, "cannot read the entries that a follower lacks, which the WAL keeps only while the disk has room; it will get a snapshot");
                 self.node.mut_store().release_archive(ticket.first.0);
-            }
-        }
-    }
-
-    /// Sends whatever the follower still needs of `entries`, or an empty append if there are none.
-    fn send_archived(&mut self, id: u64, entries: Vec<Entry>) {
-        let next = |it: &Self| {
-            it.node
-                .raft
-                .prs()
-                .get(id)
-                .map_or(0, |progress| progress.next_idx)
-        };
-        let last = entries.last().map_or(0, |it| it.index);
-        self.node.mut_store().lend(Some(entries));
-        loop {
-            let before = next(self);
-            self.node.raft.send_append(id);
-            if next(self) == before || next(self) > last {
-                break;
-            }
-        }
-        self.node.mut_store().lend(None);
-    }
-
-    /// If the last batches were lost, the follower rejects an empty append, and raft-rs goes back.
-    pub(super) fn probe_stalled_followers(&mut self) {
-        if !self.now.is_multiple_of(self.config.election_ticks as u64) {
-            return;
-        }
-        for (id, next, matched) in self.followers_in_archive() {
-            let is_waiting = self
-                .node
-                .raft
-                .prs()
-                .get(id)
-                .is_some_and(|it| it.state == ProgressState::Replicate);
-            if self.retention.feed(self.now, id).has_stalled(matched)
-                && is_waiting
-                && matched + 1 < next
-            {
-                self.send_archived(id, Vec::new());
             }
         }
     }

@@ -151,16 +151,19 @@ impl Consensus {
                 // The learner gets these entries after its next heartbeat.
                 continue;
             }
+            if self.is_premature_probe(&message) {
+                continue;
+            }
             let is_snapshot = message.msg_type == MessageType::MsgSnapshot;
             let message = convert::message_to_wire(message);
-            let output = if is_snapshot {
+            if is_snapshot {
                 // The entries after the snapshot may leave memory before the next tick.
                 self.track_followers();
-                self.register_outgoing_snapshot(message)
+                let output = self.register_outgoing_snapshot(message);
+                self.outputs.push_back(output);
             } else {
-                to_send_output(message)
-            };
-            self.outputs.push_back(output);
+                self.send_in_parts(message);
+            }
         }
         for state in ready.take_read_states() {
             progress = true;

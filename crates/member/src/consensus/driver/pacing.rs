@@ -1,0 +1,187 @@
+//! Limits the bytes on their way to a follower.
+//!
+//! raft-rs limits only the number of messages, which can be far more than the queue to a peer holds. After each dropped
+//! message it sends everything again, so a slow link would carry little but duplicates. While a follower lacks more than
+//! [`RaftConfig::in_flight_bytes_max`](super::RaftConfig), raft-rs therefore has no window for it, and this module sends.
+
+use kvorum_proto::raftpb;
+use raft::eraftpb::{Entry, Message, MessageType};
+use raft::{Progress, ProgressState};
+
+use super::super::MESSAGES_IN_FLIGHT_MAX;
+use super::{Consensus, to_send_output};
+
+/// A larger probe is not repeated with every heartbeat.
+const CHEAP_PROBE_BYTES: usize = 64 << 10;
+
+/// Outlives a term, as the size of the window in raft-rs does.
+#[derive(Debug, Default)]
+pub(super) struct FollowerPace {
+    is_paced: bool,
+    /// What the follower had at the last check for a stall.
+    checked: u64,
+    probe: Option<LargeProbe>,
+}
+
+/// Times are ticks.
+#[derive(Clone, Copy, Debug)]
+struct LargeProbe {
+    term_and_index: (u64, u64),
+    first_at: u64,
+    next_at: u64,
+}
+
+impl Consensus {
+    /// Whether a follower can take another message.
+    pub(super) fn has_room_for(&self, progress: &Progress) -> bool {
+        if progress.state != ProgressState::Replicate {
+            return !progress.is_paused();
+        }
+        let log = self.node.store();
+        let in_flight = log.bytes_after(progress.matched) - log.bytes_after(progress.next_idx - 1);
+        in_flight < self.config.in_flight_bytes_max && progress.ins.count() < MESSAGES_IN_FLIGHT_MAX
+    }
+
+    pub(super) fn pace_followers(&mut self) {
+        if !self.is_leader() {
+            return;
+        }
+        let followers = self.node.raft.prs().iter().filter_map(|(&id, progress)| {
+            let lacks = self.node.store().bytes_after(progress.matched);
+            let is_far = id != self.config.member.0 && lacks > self.config.in_flight_bytes_max;
+            (is_far || self.is_paced(id)).then_some((id, is_far))
+        });
+        let mut followers = Vec::from_iter(followers);
+        followers.sort_unstable();
+        for (id, is_far) in followers {
+            self.paces.entry(id).or_default().is_paced = is_far;
+            self.restore_window(id);
+            let is_replicating = |it: &Progress| it.state == ProgressState::Replicate;
+            if self.node.raft.prs().get(id).is_some_and(is_replicating) {
+                self.fill_window(id, self.node.raft.raft_log.last_index());
+            }
+        }
+    }
+
+    fn is_paced(&self, id: u64) -> bool {
+        self.paces.get(&id).is_some_and(|it| it.is_paced)
+    }
+
+    fn restore_window(&mut self, id: u64) {
+        let messages = match self.is_paced(id) {
+            true => 0,
+            false => MESSAGES_IN_FLIGHT_MAX,
+        };
+        self.node.raft.adjust_max_inflight_msgs(id, messages);
+    }
+
+    fn send_one_append(&mut self, id: u64) {
+        self.node
+            .raft
+            .adjust_max_inflight_msgs(id, MESSAGES_IN_FLIGHT_MAX);
+        self.node.raft.send_append(id);
+        self.restore_window(id);
+    }
+
+    /// Sends entries up to about `last`, for as long as the follower has room and the log has them at hand.
+    fn fill_window(&mut self, id: u64, last: u64) {
+        let mut previous = 0;
+        while let Some(progress) = self.node.raft.prs().get(id)
+            && (previous + 1..=last).contains(&progress.next_idx)
+            && self.has_room_for(progress)
+        {
+            previous = progress.next_idx;
+            self.send_one_append(id);
+        }
+    }
+
+    /// Sends what the follower still needs of these entries from the WAL.
+    pub(super) fn send_archived(&mut self, id: u64, entries: Vec<Entry>) {
+        if let Some(last) = entries.last().map(|it| it.index) {
+            self.node.mut_store().lend(Some(entries));
+            self.fill_window(id, last);
+            self.node.mut_store().lend(None);
+        }
+    }
+
+    /// raft-rs merges all appends to a follower, up to the whole window. Both sides would need a buffer of that size, and
+    /// the link would be idle while the follower writes it.
+    pub(super) fn send_in_parts(&mut self, mut message: raftpb::Message) {
+        let size = |entry: &raftpb::Entry| entry.data().len() as u64;
+        let bytes_max = self.config.message_bytes_max;
+        if message.r#type() == raftpb::MessageType::MsgApp
+            && message.entries.iter().map(size).sum::<u64>() > 2 * bytes_max
+        {
+            let mut bytes = 0;
+            for entry in std::mem::take(&mut message.entries) {
+                if bytes >= bytes_max {
+                    let entries = std::mem::take(&mut message.entries);
+                    let last = entries.last().map(|it| (it.index, it.term));
+                    let part = raftpb::Message {
+                        entries,
+                        ..message.clone()
+                    };
+                    self.outputs.push_back(to_send_output(part));
+                    (message.index, message.log_term) = last.expect("the part has bytes");
+                    bytes = 0;
+                }
+                bytes += size(&entry);
+                message.entries.push(entry);
+            }
+        }
+        self.outputs.push_back(to_send_output(message));
+    }
+
+    /// If the last messages were lost, the follower rejects an empty append, and raft-rs goes back.
+    pub(super) fn probe_stalled_followers(&mut self) {
+        if !self.is_leader() || !self.now.is_multiple_of(self.config.election_ticks as u64) {
+            return;
+        }
+        let (tracker, mut stalled) = (self.node.raft.prs(), Vec::new());
+        self.paces.retain(|id, _| tracker.get(*id).is_some());
+        for (&id, progress) in tracker.iter() {
+            let pace = self.paces.entry(id).or_default();
+            // Otherwise raft-rs sends something after each heartbeat.
+            let is_silent = pace.is_paced || progress.next_idx <= self.node.store().trimmed_index();
+            if std::mem::replace(&mut pace.checked, progress.matched) == progress.matched
+                && is_silent
+                && progress.state == ProgressState::Replicate
+                && progress.matched + 1 < progress.next_idx
+                && self.retention.is_present(self.now, id, &self.config)
+            {
+                stalled.push(id);
+            }
+        }
+        stalled.sort_unstable();
+        self.node.mut_store().lend(Some(Vec::new()));
+        stalled.into_iter().for_each(|id| self.send_one_append(id));
+        self.node.mut_store().lend(None);
+    }
+
+    /// raft-rs repeats a probe after every heartbeat and read index round, even if the first is still on its way. The pauses
+    /// between large ones double instead, up to an election timeout.
+    pub(super) fn is_premature_probe(&mut self, message: &Message) -> bool {
+        let progress = self.node.raft.prs().get(message.to);
+        let bytes = message.entries.iter().map(|it| it.data.len());
+        if message.msg_type != MessageType::MsgAppend
+            || progress.is_none_or(|it| it.state != ProgressState::Probe)
+            || bytes.sum::<usize>() <= CHEAP_PROBE_BYTES
+        {
+            return false;
+        }
+        let term_and_index = (message.term, message.index);
+        let probe = &mut self.paces.entry(message.to).or_default().probe;
+        let earlier = probe.filter(|it| it.term_and_index == term_and_index);
+        if earlier.is_some_and(|it| self.now < it.next_at) {
+            return true;
+        }
+        let first_at = earlier.map_or(self.now, |it| it.first_at);
+        let pause = (self.now - first_at).clamp(1, self.config.election_ticks as u64);
+        *probe = Some(LargeProbe {
+            term_and_index,
+            first_at,
+            next_at: self.now + pause,
+        });
+        false
+    }
+}
