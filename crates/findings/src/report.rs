@@ -51,6 +51,8 @@ pub struct MemberStatusReport {
     pub disconnected: BTreeMap<HexMemberId, f32>,
     /// On the leader: how long each follower has left a heartbeat unanswered.
     pub silences: BTreeMap<HexMemberId, f32>,
+    /// On the leader: how far each follower is behind.
+    pub lags: BTreeMap<HexMemberId, f32>,
     pub latency: LatencyReport,
     /// How long the 99th percentile of commit latency has been above the heartbeat interval.
     pub slow_for: f32,

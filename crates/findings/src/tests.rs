@@ -126,6 +126,8 @@ const CASES: &[Case] = &[
     (|c| { silence(c, 1, 0.0); silence(c, 2, 0.0); live(c, 0).silences.insert(id(1), 0.1); }, ""),
     (|c| c.own.leader = None, "Fail Electing for 60 s."),
     (|c| live(c, 1).leader = None, "Fail m1 is running, but cut off from the leader."),
+    (|c| live(c, 0).lags = [(id(1), 4.0), (id(2), 12.0)].into(), "Warn m2 is 12 s behind the leader."),
+    (|c| { live(c, 0).lags.insert(id(2), 12.0); silence(c, 2, 4.0); }, ""),
     (|c| c.silent_endpoints.push(("a:1".into(), "refused".into())), "Warn Cannot examine a:1."),
     (|c| endpoint_b(c).history = None, ""),
     (|c| { endpoint_b(c).history = Some("2".into()); silence(c, 2, 5.0); }, "Fail a and b are separate clusters: they have different histories (1 and 2)."),

@@ -108,6 +108,11 @@ impl MemberMetricsSampler {
         let silences = member
             .leader_latency()
             .unanswered_heartbeat_ages(Instant::now());
+        let in_seconds = |ages: BTreeMap<MemberId, Duration>| {
+            let ages = ages.into_iter();
+            ages.map(|(id, age)| (HexMemberId(id), age.as_secs_f32()))
+                .collect()
+        };
         let rate = |(first, last): (&PerSecondSample, &PerSecondSample)| {
             (last.requests - first.requests) as f32 / (last.at - first.at).max(TICK).as_secs_f32()
         };
@@ -132,10 +137,8 @@ impl MemberMetricsSampler {
                 .iter()
                 .map(|(id, since)| (HexMemberId(*id), seconds_since(*since)))
                 .collect(),
-            silences: silences
-                .iter()
-                .map(|(id, time)| (HexMemberId(*id), time.as_secs_f32()))
-                .collect(),
+            silences: in_seconds(silences),
+            lags: in_seconds(member.leader_latency().lags(Instant::now())),
             latency: self.recent_latency(),
             slow_for: self.slow_since.map_or(0.0, seconds_since),
             is_disk_stalled: metrics.disk_stalled.value() > 0.0,

@@ -190,6 +190,26 @@ pub(super) fn isolated(cluster: &ClusterFacts, member: &MemberFacts) -> Option<F
     })
 }
 
+pub(super) fn behind(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    let lag = *cluster.leader_report()?.lags.get(&member.id)?;
+    // The others have findings of their own.
+    let is_following = member
+        .live
+        .as_ref()
+        .is_some_and(|it| it.leader.is_some() && !it.is_disk_stalled)
+        && member.failure.is_none()
+        && !member.upkeep().is_some_and(|it| it.is_joining);
+    (is_following && lag >= UNREACHABLE_SECONDS).then(|| {
+        let lag = Seconds(lag.into());
+        let summary = text!("{member} is {lag} behind the leader.", "{member} 落后领导者 {lag:#}。");
+        let remedy = text!(
+            "Stop no other member until it has caught up. If it does not, its link or disk is slower than the writes.",
+            "在它追上之前，请勿停止其他成员。如果一直追不上，说明其网络或磁盘慢于写入速度。"
+        );
+        Finding::new(Warn, summary, remedy)
+    })
+}
+
 pub(super) fn unstable(cluster: &ClusterFacts) -> Option<Finding> {
     // A rolling restart is over once the last leader has lasted.
     let unsettled = cluster

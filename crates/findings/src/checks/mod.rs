@@ -56,6 +56,7 @@ pub const CHECKS: &[Check] = &[
     check("stalled-disk", Needs::Upkeep, EachMember(resources::stalled_disk)),
     check("unreachable", Needs::Nothing, EachMember(availability::unreachable)),
     check("isolated", Needs::Status, EachMember(availability::isolated)),
+    check("behind", Needs::FullReport, EachMember(availability::behind)),
     check("endpoint", Needs::Nothing, Several(agreement::endpoints)),
     check("certificate", Needs::Upkeep, EachMember(setup::certificate)),
     check("own-certificate", Needs::Nothing, Cluster(setup::client_certificate)),

@@ -107,6 +107,7 @@ struct LeaderLatencyState {
 struct FollowerLatency {
     append: RoundTripTimer,
     heartbeat: RoundTripTimer,
+    lag: LagTimer,
     append_histogram: Arc<Histogram>,
     heartbeat_histogram: Arc<Histogram>,
 }
@@ -117,6 +118,40 @@ struct RoundTripTimer {
     in_flight: Option<(u64, Instant)>,
     window: LatencySummary,
     total: LatencySummary,
+}
+
+/// Times how long a follower takes to acknowledge what the leader had at some moment.
+#[derive(Default)]
+struct LagTimer {
+    acknowledged: u64,
+    awaited: Option<(u64, Instant)>,
+    /// The last result, unless the follower has had all entries since.
+    previous: Duration,
+}
+
+impl LagTimer {
+    fn start(&mut self, last: LogIndex, now: Instant) {
+        if self.acknowledged < last.0 {
+            self.awaited.get_or_insert((last.0, now));
+        }
+    }
+
+    fn on_acknowledged(&mut self, index: u64, last: LogIndex, now: Instant) {
+        self.acknowledged = self.acknowledged.max(index);
+        if let Some((_, start)) = self.awaited.take_if(|(awaited, _)| *awaited <= index) {
+            self.previous = now.saturating_duration_since(start);
+        }
+        if index >= last.0 {
+            self.previous = Duration::ZERO;
+        }
+    }
+
+    fn lag(&self, now: Instant) -> Duration {
+        let age = self
+            .awaited
+            .map(|(_, start)| now.saturating_duration_since(start));
+        age.unwrap_or_default().max(self.previous)
+    }
 }
 
 impl LeaderLatency {
@@ -131,6 +166,12 @@ impl LeaderLatency {
     pub fn unanswered_heartbeat_ages(&self, now: Instant) -> BTreeMap<MemberId, Duration> {
         self.lock()
             .map_followers(|follower| follower.heartbeat.in_flight_age(now))
+    }
+
+    /// About how old the oldest entry is that each follower lacks.
+    #[must_use]
+    pub fn lags(&self, now: Instant) -> BTreeMap<MemberId, Duration> {
+        self.lock().map_followers(|follower| follower.lag.lag(now))
     }
 
     /// Takes the latency samples since the last call. An overdue response counts with its age so far, so the
@@ -160,30 +201,36 @@ impl LeaderLatency {
 
     pub(crate) fn on_message_sent(&self, message: &Message, now: Instant, metrics: &Metrics) {
         let (to, mut state) = (MemberId(message.to()), self.lock());
+        let last = state.last_index;
         let follower = state
             .followers
             .entry(to)
             .or_insert_with(|| FollowerLatency {
                 append: RoundTripTimer::default(),
                 heartbeat: RoundTripTimer::default(),
+                lag: LagTimer::default(),
                 append_histogram: metrics.append_round_trip.with_labels(&[&to.to_string()]),
                 heartbeat_histogram: metrics.heartbeat_round_trip.with_labels(&[&to.to_string()]),
             });
         match (message.r#type(), message.entries.last()) {
             (MessageType::MsgApp, Some(entry)) => follower.append.start(entry.index(), now),
-            (MessageType::MsgHeartbeat, _) => follower.heartbeat.start(heartbeat_tag(message), now),
+            (MessageType::MsgHeartbeat, _) => {
+                follower.heartbeat.start(heartbeat_tag(message), now);
+                follower.lag.start(last, now);
+            }
             _ => {}
         }
     }
 
     pub(crate) fn on_message_received(&self, message: &Message, now: Instant) {
         let mut state = self.lock();
-        let interval = state.heartbeat_interval;
+        let (interval, last) = (state.heartbeat_interval, state.last_index);
         let Some(follower) = state.followers.get_mut(&MemberId(message.from())) else {
             return;
         };
         match message.r#type() {
             MessageType::MsgAppResp if !message.reject() => {
+                follower.lag.on_acknowledged(message.index(), last, now);
                 let covers = |index| index <= message.index();
                 follower.append.record_sample_if_response_matches(
                     covers,
@@ -345,6 +392,23 @@ mod tests {
         let means =
             [5, 20, 30].map(|now| latency.take_window(at(now)).heartbeats[&FOLLOWER].mean());
         assert_eq!(means, [None, Some(20.0), Some(30.0)]);
+    }
+
+    #[test]
+    fn lag_lasts_until_the_follower_has_all_entries() {
+        let (latency, metrics, at) = leader_fixture();
+        let lags =
+            [(0, 5, 1), (9, 8, 4), (10, 9, 5), (11, 9, 9), (20, 9, 9)].map(|(now, last, has)| {
+                latency.track_commit_latency(LogIndex(last), LogIndex(last), at(now), &metrics);
+                latency.on_message_sent(
+                    &test_message(MessageType::MsgHeartbeat, 0),
+                    at(now),
+                    &metrics,
+                );
+                latency.on_message_received(&test_message(MessageType::MsgAppResp, has), at(now));
+                latency.lags(at(now))[&FOLLOWER].as_secs()
+            });
+        assert_eq!(lags, [0, 9, 10, 0, 0]);
     }
 
     #[test]
