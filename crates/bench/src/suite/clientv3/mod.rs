@@ -85,7 +85,7 @@ fn put_and_get_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
         ),
         ScenarioSpec::new(
             "clientv3-put-floor",
-            "the same, and then on a bare cluster",
+            "clientv3: 500 puts per second, beside a bare cluster",
             compare_with_floor,
         )
         .with_figure("floor", "CPU per put of the bare cluster", "µs")

@@ -224,6 +224,9 @@ fn run_round(context: &mut ScenarioContext<'_>) -> Result<RoundOutcome> {
         let written = written();
         run.is_over.store(true, Ordering::Relaxed);
         let (operated, written) = (operated?, written?);
+        for (cause, count) in &written.causes {
+            eprintln!("{count} writes failed: {cause}");
+        }
         let missed = watchers.map(join).into_iter().sum::<Result<u64>>()?;
         listers.map(join).into_iter().collect::<Result<()>>()?;
         join(compactor)?;

@@ -45,6 +45,8 @@ pub(super) struct WriteReport {
     pub(super) latencies: BTreeMap<Phase, LatencyHistogram>,
     /// When each failed write was due.
     pub(super) failures: Vec<Instant>,
+    /// How many failed for each reason.
+    pub(super) causes: BTreeMap<String, u64>,
     /// Writes that found their key older than it was acknowledged to be.
     pub(super) lost: u64,
     /// The highest latency of the writes of each second.
@@ -57,6 +59,11 @@ impl WriteReport {
     pub(super) fn count_missing(&self, revisions: &[i64]) -> u64 {
         let keys = self.keys.iter().zip(revisions);
         keys.filter(|(key, found)| key.contradicts(**found)).count() as u64
+    }
+
+    fn count_failure(&mut self, due: Instant, cause: &str) {
+        self.failures.push(due);
+        *self.causes.entry(cause.to_owned()).or_default() += 1;
     }
 
     pub(super) fn slowest_per_second(&self) -> TimeSeries {
@@ -147,7 +154,7 @@ impl<'a> Writer<'a> {
             self.close(index);
         }
         while let Some(write) = self.waiting.pop_front() {
-            self.fail(write);
+            self.fail(write, "it was never sent");
         }
         Ok(self.report)
     }
@@ -177,8 +184,9 @@ impl<'a> Writer<'a> {
                 let number = resources.number_of(kind, *sequence);
                 *sequence += 1;
                 match self.report.keys.get_mut(number) {
-                    // The node's previous heartbeat is still unanswered.
-                    Some(key) if key.is_being_written => self.report.failures.push(due),
+                    Some(key) if key.is_being_written => self
+                        .report
+                        .count_failure(due, "the previous write of its key is unanswered"),
                     key => {
                         key.into_iter().for_each(|it| it.is_being_written = true);
                         self.waiting.push_back(Write { number, due, phase });
@@ -245,7 +253,9 @@ impl<'a> Writer<'a> {
                     let call = calls.get_mut(&stream).context("a response to no call")?;
                     call.1 = Some(TxnResponse::decode(message)?);
                 }
-                ConnectionEvent::End { stream, .. } => ended.extend(calls.remove(&stream)),
+                ConnectionEvent::End { stream, end } => {
+                    ended.extend(calls.remove(&stream).map(|it| (it, end)))
+                }
                 ConnectionEvent::GoAway { last_stream } => {
                     *is_draining = true;
                     unseen.append(&mut calls.split_off(&(last_stream + 1)));
@@ -255,10 +265,10 @@ impl<'a> Writer<'a> {
         });
         // Like etcd's client, repeat only what no server has seen.
         self.waiting.extend(unseen.into_values().map(|it| it.0));
-        for (write, response) in ended {
+        for ((write, response), end) in ended {
             match response {
                 Some(response) => self.finish(write, &response)?,
-                None => self.fail(write),
+                None => self.fail(write, &end.text),
             }
         }
         if received.is_err() {
@@ -311,8 +321,8 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    fn fail(&mut self, write: Write) {
-        self.report.failures.push(write.due);
+    fn fail(&mut self, write: Write, cause: &str) {
+        self.report.count_failure(write.due, cause);
         if let Some(key) = self.report.keys.get_mut(write.number) {
             (key.is_being_written, key.is_in_doubt) = (false, true);
         }
@@ -324,7 +334,7 @@ impl<'a> Writer<'a> {
             .into_iter()
             .flat_map(|it| it.calls.into_values())
         {
-            self.fail(write);
+            self.fail(write, "its connection broke");
         }
     }
 }
