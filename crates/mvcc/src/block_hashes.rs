@@ -44,6 +44,11 @@ impl Block {
         (self.state != BlockState::Unknown).then_some(self.dead >> row & 1 == 1)
     }
 
+    /// Hashing marks all tombstones as dead, and only hashing gives a block a length.
+    pub(crate) fn dead_rows_if_the_rest_are_puts(self) -> Option<u16> {
+        (self.bytes > 0).then_some(self.dead)
+    }
+
     pub(crate) fn hashed(hash: SegmentHash, dead: u16) -> Self {
         let (crc, bytes) = hash.crc_and_length();
         let bytes = bytes

@@ -33,6 +33,9 @@ use crate::{ChangeMeta, CompactError, HashKv, KvRecord, Revision, View};
 /// Records per batch when compacting synchronously.
 const SYNC_COMPACTION_BATCH: usize = 1024;
 
+/// Hashing this many rows, without decoding them, takes about as long as visiting one record with the index.
+const REHASHED_ROWS_PER_RECORD: usize = 8;
+
 /// The result of [`Store::compact_step`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionStepResult {
@@ -400,6 +403,16 @@ fn hash_block(
     if let Some(hash) = block.hash() {
         hasher.add_block(hash);
         return Ok(1);
+    }
+    if let Some(dead) = block.dead_rows_if_the_rest_are_puts() {
+        let mut hash = SegmentHash::default();
+        for row in rows.clone().filter(|it| dead >> (it - rows.start) & 1 == 0) {
+            let (revision, encoded) = segment.borrow_row(row)?;
+            hash.append_put(revision.into(), encoded);
+        }
+        *block = Block::hashed(hash, dead);
+        hasher.add_block(hash);
+        return Ok(rows.len().div_ceil(REHASHED_ROWS_PER_RECORD));
     }
     let (mut hash, mut dead) = (SegmentHash::default(), 0);
     for (position, row) in rows.clone().enumerate() {

@@ -219,6 +219,13 @@ impl SegmentHash {
         self.bytes += bytes as u64;
     }
 
+    /// The same for a put that has not been decoded.
+    pub(crate) fn append_put(&mut self, revision: Revision, encoded: &[u8]) {
+        let (hash, bytes) = add_change_to_crc(self.hash, revision, false, encoded);
+        self.hash = hash;
+        self.bytes += bytes as u64;
+    }
+
     /// Extends the CRC `before` with this segment's bytes.
     fn extend_crc(&self, before: u32) -> u32 {
         crc::crc_of_concatenation(before, self.hash, self.bytes)
@@ -232,17 +239,25 @@ impl SegmentHash {
     }
 }
 
-/// Hashes etcd's revision key and the stored pair. Returns the new CRC and the number of bytes hashed.
 fn add_record_to_crc(hash: u32, record: &KvRecord) -> (u32, usize) {
-    let Revision { main, sub } = record.mod_revision();
+    let (revision, stored) = (record.mod_revision(), record.storage_encoding());
+    add_change_to_crc(hash, revision, record.is_tombstone(), stored)
+}
+
+/// Hashes etcd's revision key and the stored pair. Returns the new CRC and the number of bytes hashed.
+fn add_change_to_crc(
+    hash: u32,
+    Revision { main, sub }: Revision,
+    is_tombstone: bool,
+    stored: &[u8],
+) -> (u32, usize) {
     let mut key = [0; 18];
     key[..8].copy_from_slice(&main.to_be_bytes());
     key[8] = b'_';
     key[9..17].copy_from_slice(&sub.to_be_bytes());
     key[17] = b't';
-    let key_bytes = if record.is_tombstone() { 18 } else { 17 };
+    let key_bytes = if is_tombstone { 18 } else { 17 };
     let hash = crc32c::crc32c_append(hash, &key[..key_bytes]);
-    let stored = record.storage_encoding();
     (
         crc32c::crc32c_append(hash, stored),
         key_bytes + stored.len(),
