@@ -25,6 +25,10 @@ const RECORDS_PER_CHANGE: u64 = 12;
 /// While the compaction is behind, a slice may be this many times as long.
 const SLICE_FACTOR_MAX: usize = 10;
 
+/// An overloaded member applies thousands of changes between two slices, and short ones would never catch up. A slice
+/// therefore also takes half of what those changes have earned, up to this many records.
+const OVERLOAD_SLICE_RECORDS_MAX: usize = 16_384;
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CompactionPacer {
     records: usize,
@@ -53,10 +57,11 @@ impl CompactionPacer {
     /// Returns the records of the next slice, given the number of changes that the store has had so far.
     pub(crate) fn start_slice(&mut self, changes: u64) -> usize {
         let written = changes.saturating_sub(self.changes.replace(changes).unwrap_or(changes));
-        self.earned += (written * RECORDS_PER_CHANGE) as usize;
-        let records = self
-            .earned
-            .clamp(self.records, SLICE_FACTOR_MAX * self.records);
+        let earned = (written * RECORDS_PER_CHANGE) as usize;
+        self.earned += earned;
+        let records_max =
+            (earned / 2).clamp(SLICE_FACTOR_MAX * self.records, OVERLOAD_SLICE_RECORDS_MAX);
+        let records = self.earned.clamp(self.records, records_max);
         self.earned = self.earned.saturating_sub(records);
         records
     }
@@ -125,6 +130,10 @@ mod tests {
         assert_eq!(pacer.next_slice_at(), now + MILLISECOND);
         pacer.on_finished();
         assert_eq!(pacer.start_slice(9000), 100);
+        assert_eq!(
+            [10_000, 10_000, 90_000].map(|changes| pacer.start_slice(changes)),
+            [6000, 1000, 16_384]
+        );
     }
 
     #[test]
