@@ -228,6 +228,16 @@ impl TestCluster {
         node.peer_url()
     }
 
+    /// Switches a member's peer URL between `http` and `https` for its next start, and returns it.
+    pub fn toggle_peer_tls(&mut self, index: usize) -> String {
+        let node = &mut self.nodes[index];
+        node.peer_scheme = match node.peer_scheme {
+            "http" => "https",
+            _ => "http",
+        };
+        node.peer_url()
+    }
+
     /// The server that the member runs, or will run at its next start.
     pub fn server_under_test(&self, index: usize) -> ServerUnderTest {
         self.nodes[index].subject

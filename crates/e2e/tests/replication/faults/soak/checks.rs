@@ -22,8 +22,8 @@ use super::site::{MEMORY_LIMIT_BYTES, METRICS_PORT, Site};
 use super::supervisor::BOUND;
 use super::truth::{Disk, Host, Trouble, Vote};
 
-/// While a majority of the voters runs with its data, writes succeed and each healthy member serves.
-pub(super) fn check_service(site: &mut Site, recording: Option<&RecordingWorkload>) {
+/// While a majority of the voters runs with its data, each healthy member serves.
+pub(super) fn check_members_serve(site: &mut Site) {
     if !site.truth.must_serve() {
         return;
     }
@@ -41,6 +41,14 @@ pub(super) fn check_service(site: &mut Site, recording: Option<&RecordingWorkloa
             |site| site.serves(host),
         );
     }
+}
+
+/// Under the same condition, writes succeed too.
+pub(super) fn check_service(site: &mut Site, recording: Option<&RecordingWorkload>) {
+    if !site.truth.must_serve() {
+        return;
+    }
+    check_members_serve(site);
     let (now, goal) = (
         Instant::now(),
         recording.map(|it| it.acknowledged_writes() + 50),

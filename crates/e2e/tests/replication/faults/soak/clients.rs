@@ -1,5 +1,6 @@
 //! The soak's certificates and users, and the clients that are not recorded.
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -98,11 +99,12 @@ pub(crate) fn connector(folder: &Path, user: &str) -> Connector {
         key_file: Some(folder.join(format!("{user}.key"))),
         ..TlsOptions::default()
     };
-    let tls = Tls::new(&options).expect("valid TLS files");
     Arc::new(move |member: SocketAddr| {
-        let tls = TlsConnector::from(tls.config());
+        // The files change while the operator renews them.
+        let tls = Tls::new(&options).map_err(|error| io::Error::other(error.to_string()));
         Box::pin(async move {
             let secured = async {
+                let tls = TlsConnector::from(tls?.config());
                 let socket = TcpStream::connect(member).await?;
                 socket.set_nodelay(true)?;
                 tls.connect(member.ip().into(), socket).await
@@ -277,4 +279,22 @@ pub(super) async fn write_and_delete_burst(
         .call::<()>("etcdserverpb.KV/DeleteRange", &delete)
         .await?;
     watchers[0].next_bytes().await.map(drop)
+}
+
+/// Overwrites one key with up to `mebibytes` of history, and stops at the first error.
+pub(super) async fn fill_history(
+    root: &Connector,
+    member: SocketAddr,
+    mebibytes: u64,
+) -> Result<(), RawGrpcError> {
+    let put = PutRequest {
+        key: "~full".into(),
+        value: vec![b'x'; 1 << 20].into(),
+        ..PutRequest::default()
+    };
+    let writer = root(member).await?;
+    for _ in 0..mebibytes {
+        writer.call::<()>("etcdserverpb.KV/Put", &put).await?;
+    }
+    Ok(())
 }

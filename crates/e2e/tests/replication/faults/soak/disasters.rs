@@ -8,13 +8,8 @@ use kvorum_e2e::rng::TestRng;
 
 use super::checks::{backed_up_until, backup_metric, expect_from_doctor};
 use super::mistakes::{mount, unmount};
-use super::site::Site;
+use super::site::{Site, shuffled};
 use super::truth::{Disk, Host, Role, Vote};
-
-fn shuffled(mut hosts: Vec<usize>, rng: &mut TestRng) -> Vec<usize> {
-    hosts.sort_by_cached_key(|_| rng.next_u64());
-    hosts
-}
 
 /// Until the round ends, nothing is expected of any member.
 fn occupy_all(site: &mut Site) -> Vec<usize> {

@@ -6,7 +6,7 @@
 //!
 //! | to add | see |
 //! |---|---|
-//! | a step | a function in `faults`, `procedures`, `mistakes` or `disasters`, and a row in `plan::KINDS` |
+//! | a step | a function in `faults`, `procedures`, `rollouts`, `mistakes` or `disasters`, and a row in `plan::KINDS` |
 //! | a check | `checks`, called from `round` |
 
 mod bucket;
@@ -20,6 +20,7 @@ mod mistakes;
 mod plan;
 mod procedures;
 mod resources;
+mod rollouts;
 mod round;
 mod site;
 mod supervisor;

@@ -8,18 +8,22 @@ use std::str::FromStr;
 use kvorum_e2e::rng::TestRng;
 
 use super::site::Site;
-use super::{disasters, faults, mistakes, procedures};
+use super::{disasters, faults, mistakes, procedures, rollouts};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
-    /// Ends by itself, and destroys no data.
+    /// Of a member's process, link or disk. Ends by itself, and destroys no data.
     Fault,
+    /// Like a fault, but of the services around the members, or of a part of the network.
+    Outage,
     /// Changes members, disks or settings.
     Change,
     /// Writes or compacts, which a recorded history could not explain.
     Traffic,
-    /// Takes the whole cluster down or back. Only faults overlap with it.
+    /// Takes the whole cluster down or back. Only faults and outages overlap with it.
     Disaster,
+    /// Runs other servers for a round. Only faults overlap with it, because those servers are known to fail in more.
+    Mixture,
 }
 
 /// A step does nothing where it would lose data that no product can keep.
@@ -32,19 +36,19 @@ const KINDS: &[(&str, Class, usize, Action)] = &[
     ("power-failure", Class::Fault, 2, faults::power_failure),
     ("pause", Class::Fault, 2, faults::pause),
     ("cut-off", Class::Fault, 4, faults::cut_off),
-    ("one-way-loss", Class::Fault, 2, faults::one_way_loss),
-    ("dead-ipv6", Class::Fault, 2, faults::dead_ipv6),
+    ("one-way-loss", Class::Outage, 2, faults::one_way_loss),
+    ("dead-ipv6", Class::Outage, 2, faults::dead_ipv6),
     (
         "silent-name-server",
-        Class::Fault,
+        Class::Outage,
         2,
         faults::silent_name_server,
     ),
-    ("no-name-server", Class::Fault, 1, faults::no_name_server),
+    ("no-name-server", Class::Outage, 1, faults::no_name_server),
     ("hung-disk", Class::Fault, 2, faults::hung_disk),
     ("failing-disk", Class::Fault, 2, faults::failing_disk),
-    ("clock", Class::Fault, 3, faults::clock),
-    ("bucket", Class::Fault, 3, faults::bucket),
+    ("clock", Class::Outage, 3, faults::clock),
+    ("bucket", Class::Outage, 3, faults::bucket),
     ("wipe", Class::Change, 3, faults::wipe),
     ("damage", Class::Change, 3, faults::damage),
     ("burst", Class::Traffic, 1, faults::burst),
@@ -52,6 +56,12 @@ const KINDS: &[(&str, Class, usize, Action)] = &[
     ("add", Class::Change, 4, procedures::add),
     ("remove", Class::Change, 3, procedures::remove),
     ("new-address", Class::Change, 1, procedures::new_address),
+    ("switch-tls", Class::Change, 2, procedures::switch_tls),
+    ("change-ca", Class::Change, 1, procedures::change_authority),
+    ("change-setting", Class::Change, 2, rollouts::change_setting),
+    ("upgrade", Class::Mixture, 4, rollouts::upgrade),
+    ("migrate", Class::Mixture, 3, rollouts::migrate),
+    ("full-store", Class::Traffic, 1, procedures::full_store),
     ("maintain", Class::Change, 2, procedures::maintain),
     ("renew", Class::Change, 1, procedures::renew_certificates),
     ("prefer", Class::Change, 1, procedures::prefer),
@@ -118,7 +128,8 @@ impl Step {
 
     fn may_overlap(self, other: Self) -> bool {
         let classes = [self.class, other.class];
-        !classes.contains(&Class::Disaster) || classes.contains(&Class::Fault)
+        let has = |class| classes.contains(&class);
+        has(Class::Fault) || !has(Class::Mixture) && (has(Class::Outage) || !has(Class::Disaster))
     }
 }
 

@@ -1,12 +1,17 @@
 //! The manual's routine procedures. A fault in the same round interrupts them, and [mending](super::mending) repeats them.
 
+use std::fs;
 use std::time::{Duration, Instant};
 
+use kvorum_e2e::certificates::TestCa;
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::rng::TestRng;
 
-use super::ledger;
-use super::site::Site;
+use super::checks::expect_from_doctor;
+use super::site::{QUOTA_BYTES, Site};
 use super::truth::{Host, Role, Trouble, Vote};
+use super::{clients, ledger};
 
 const VOTERS_MAX: usize = 5;
 
@@ -88,10 +93,24 @@ pub(super) fn remove(site: &mut Site, rng: &mut TestRng) {
     site.try_to_mend();
 }
 
-/// The member restarts with its new port before or after `member update`.
 pub(super) fn new_address(site: &mut Site, rng: &mut TestRng) {
+    change_peer_url(site, rng, TestCluster::change_peer_port);
+}
+
+/// Turns TLS off or on for one member's peer port, so later rounds meet a cluster that is halfway.
+pub(super) fn switch_tls(site: &mut Site, rng: &mut TestRng) {
+    change_peer_url(site, rng, TestCluster::toggle_peer_tls);
+}
+
+/// The member restarts with its new URL before or after `member update`.
+fn change_peer_url(
+    site: &mut Site,
+    rng: &mut TestRng,
+    change: fn(&mut TestCluster, usize) -> String,
+) {
     if let Some(host) = site.truth.pick_expendable(rng) {
-        let (id, url) = (member_id(site, host), site.cluster.change_peer_port(host));
+        let (id, url) = (member_id(site, host), change(&mut site.cluster, host));
+        eprintln!("    to {url}");
         site.truth.hosts[host].is_busy = true;
         if let Some(id) = id.filter(|_| rng.once_in(2)) {
             site.etcdctl(&format!("member update {id:x} --peer-urls {url}"));
@@ -132,6 +151,60 @@ pub(super) fn renew_certificates(site: &mut Site, _: &mut TestRng) {
         .select(Host::is_member)
         .into_iter()
         .for_each(|host| site.issue_certificate(host));
+}
+
+/// The last of the manual's three steps may have to wait until the faults have ended.
+pub(super) fn change_authority(site: &mut Site, rng: &mut TestRng) {
+    let read = |site: &Site, name| fs::read_to_string(site.path(name)).expect("the file exists");
+    site.authority = TestCa::new(site.cluster.folder(), "new-ca");
+    site.replace_file(
+        "ca.pem",
+        &(read(site, "ca.pem") + &read(site, "new-ca.pem")),
+    );
+    site.pass_time(rng.pick(&[0, 1000]));
+    site.issue_all_certificates();
+    let finish = move |site: &mut Site| site.replace_file("ca.pem", &read(site, "new-ca.pem"));
+    match rng.once_in(2) {
+        true => finish(site),
+        false => site.errands.push(Box::new(finish)),
+    }
+}
+
+/// A client fills the store with history, and the operator follows the runbook.
+pub(super) fn full_store(site: &mut Site, rng: &mut TestRng) {
+    let Some(host) = site
+        .truth
+        .pick(rng, |it| it.is_healthy() && it.is_voter())
+        .filter(|_| site.truth.must_serve())
+    else {
+        return;
+    };
+    let address = site.cluster.client_address(host);
+    site.wait_for("no quota: the store does not fill", |site| {
+        let filled = block_on(clients::fill_history(
+            &site.root,
+            address,
+            QUOTA_BYTES >> 22,
+        ));
+        filled.is_err_and(|it| it.to_string().contains("database space exceeded"))
+    });
+    expect_from_doctor(
+        site,
+        "blind doctor: the store is full",
+        |site| site.etcdctl_at(&[host], "doctor"),
+        |it| it.code == Some(2),
+    );
+    let now = Instant::now();
+    site.wait_for("no way out: of a full store", |site| {
+        let usage = site.etcdctl_at(&[host], "du").stdout;
+        if let Some((_, revision)) = usage.split_once("etcdctl compaction ") {
+            site.etcdctl(&format!("compaction {revision}"));
+        }
+        site.etcdctl("alarm disarm");
+        site.wait_up_to(Duration::from_secs(5), |site| {
+            site.ledger.has_write_since(now)
+        })
+    });
 }
 
 /// Gives one voter the highest priority, or makes it an arbiter.

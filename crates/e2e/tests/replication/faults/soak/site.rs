@@ -30,6 +30,7 @@ use super::truth::{Disk, HOSTS, Host, Role, Truth, Vote};
 use crate::faults::worker_threads::build_eight_cores_library;
 
 pub(super) const MEMORY_LIMIT_BYTES: u64 = 192 << 20;
+pub(super) const QUOTA_BYTES: u64 = 64 << 20;
 /// Each host has addresses of its own, so these ports are free.
 pub(super) const METRICS_PORT: u16 = 2381;
 const PROXY_PORT: u16 = 23790;
@@ -70,13 +71,23 @@ pub(super) struct Site {
     pub(super) errands: Vec<Errand>,
     pub(super) root: Connector,
     root_flags: Vec<String>,
-    authority: TestCa,
+    pub(super) authority: TestCa,
     /// The server's `--help`. An older release lacks some flags, and its operator does without them.
     help: String,
 }
 
 pub(super) fn host_name(host: usize) -> String {
     format!("n{host}.kvorum.test")
+}
+
+pub(super) fn shuffled(mut hosts: Vec<usize>, rng: &mut TestRng) -> Vec<usize> {
+    hosts.sort_by_cached_key(|_| rng.next_u64());
+    hosts
+}
+
+pub(super) fn help_of(server: ServerUnderTest) -> Option<String> {
+    let help = run_to_completion(Command::new(server.etcd_binary()?).arg("--help"), "", LIMIT);
+    Some(help.stdout + &help.stderr)
 }
 
 impl Layout {
@@ -111,15 +122,6 @@ impl Site {
         let bucket = Bucket::new(cluster.folder(), layout.has_s3.then_some(&address))?;
         prepare_hosts(&mut cluster, &network, &bucket)?;
         let authority = TestCa::new(cluster.folder(), "ca");
-        for user in ["root", "worker", "member"] {
-            authority.issue_certificate(user, user, &[]);
-        }
-        authority.issue_certificate("proxy", "", &[]);
-        let help = run_to_completion(
-            Command::new(ServerUnderTest::Kvorum.etcd_binary()?).arg("--help"),
-            "",
-            LIMIT,
-        );
         let mut site = Self {
             ledger: Ledger::default(),
             disk_faults: Vec::new(),
@@ -132,7 +134,7 @@ impl Site {
             token: 0,
             backup_restores: 0,
             errands: Vec::new(),
-            help: help.stdout + &help.stderr,
+            help: help_of(ServerUnderTest::Kvorum)?,
             bucket,
             cluster,
             name_servers,
@@ -145,10 +147,8 @@ impl Site {
     }
 
     fn found_cluster(&mut self) {
-        for host in 0..HOSTS {
-            self.issue_certificate(host);
-            self.set_clock(host, "+0");
-        }
+        self.issue_all_certificates();
+        (0..HOSTS).for_each(|host| self.set_clock(host, "+0"));
         self.wait_for("setup: the bucket", |site| site.bucket.is_ready());
         let voters = self.layout.voters;
         self.truth.hosts[..voters].fill(Host {
@@ -172,6 +172,14 @@ impl Site {
         self.cluster.folder().join(name)
     }
 
+    pub(super) fn issue_all_certificates(&self) {
+        (0..HOSTS).for_each(|host| self.issue_certificate(host));
+        for user in ["root", "worker", "member"] {
+            self.authority.issue_certificate(user, user, &[]);
+        }
+        self.authority.issue_certificate("proxy", "", &[]);
+    }
+
     pub(super) fn issue_certificate(&self, host: usize) {
         let names = [
             host_name(host),
@@ -187,10 +195,14 @@ impl Site {
 
     /// Sets the offset of a host's wall clock, such as `-10` or `+30d`.
     pub(super) fn set_clock(&self, host: usize, offset: &str) {
-        // libfaketime may read the file at any moment.
-        let (new, file) = (self.path("clock.new"), self.path(&format!("clock{host}")));
-        fs::write(&new, offset)
-            .and_then(|()| fs::rename(new, file))
+        self.replace_file(&format!("clock{host}"), offset);
+    }
+
+    /// For a file that may be read at any moment.
+    pub(super) fn replace_file(&self, name: &str, text: &str) {
+        let new = self.path("file.new");
+        fs::write(&new, text)
+            .and_then(|()| fs::rename(new, self.path(name)))
             .expect("the test's folder is writable");
     }
 

@@ -11,7 +11,7 @@ use kvorum_e2e::folder::copy_recursively;
 use kvorum_e2e::machine_time::StallTolerantStopwatch;
 use rustix::process::Signal;
 
-use super::site::{MEMORY_LIMIT_BYTES, METRICS_PORT, Site};
+use super::site::{MEMORY_LIMIT_BYTES, METRICS_PORT, QUOTA_BYTES, Site};
 use super::truth::{HOSTS, Host, Role, Trouble};
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -32,6 +32,8 @@ pub(super) struct Service {
     /// It starts with only what it needs to listen.
     pub(super) is_bare: bool,
     pub(super) is_frozen: bool,
+    /// The `--help` of its server, if that is another than the site's.
+    pub(super) other_help: Option<String>,
     /// Its exit codes since the operator started it.
     pub(super) exits: Vec<i32>,
     restart_at: Option<Instant>,
@@ -108,6 +110,7 @@ impl Site {
             "kvorum-serve-as-learner",
             &true,
         );
+        set(true, "quota-backend-bytes", &QUOTA_BYTES);
         set(true, "snapshot-count", &layout.snapshot_count);
         set(true, "snapshot-catchup-entries", &layout.snapshot_count);
         set(true, "kvorum-backup-url", &self.bucket.url());
@@ -117,9 +120,11 @@ impl Site {
     }
 
     fn write_settings(&mut self, host: usize) {
+        let help = self.services[host].other_help.as_ref();
         let flags = Vec::from_iter(
             self.flags(host)
                 .iter()
+                .filter(|(name, _)| help.is_none_or(|it| it.contains(&format!("--{name}"))))
                 .map(|(name, value)| format!("--{name}={value}")),
         );
         self.cluster
