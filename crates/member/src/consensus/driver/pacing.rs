@@ -114,15 +114,16 @@ impl Consensus {
         {
             let mut bytes = 0;
             for entry in std::mem::take(&mut message.entries) {
-                if bytes >= bytes_max {
+                if bytes >= bytes_max
+                    && let Some(last) = message.entries.last().map(|it| (it.index, it.term))
+                {
                     let entries = std::mem::take(&mut message.entries);
-                    let last = entries.last().map(|it| (it.index, it.term));
                     let part = raftpb::Message {
                         entries,
                         ..message.clone()
                     };
                     self.outputs.push_back(to_send_output(part));
-                    (message.index, message.log_term) = last.expect("the part has bytes");
+                    (message.index, message.log_term) = last;
                     bytes = 0;
                 }
                 bytes += size(&entry);
