@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use raft::{ProgressState, ProgressTracker};
+use raft::{Progress, ProgressState, ProgressTracker};
 
 use super::RaftConfig;
 use super::archive::LogArchive;
@@ -34,10 +34,27 @@ struct FollowerPosition {
     index: u64,
     advanced_at: u64,
     responded_at: Option<u64>,
+    /// Such a follower is busy, and may be silent for a moment. Giving up on it would start the next snapshot.
+    is_behind_since_snapshot: bool,
     feed: WalFeed,
 }
 
 impl FollowerPosition {
+    fn update(&mut self, now: u64, progress: &Progress, applied: u64, config: &RaftConfig) {
+        let index = progress.matched.max(progress.pending_snapshot);
+        // A snapshot in flight counts as progress, because the transport ends one that stalls.
+        let is_receiving = progress.state == ProgressState::Snapshot;
+        if is_receiving {
+            self.responded_at = Some(now);
+        }
+        if is_receiving || index > self.index || index >= applied {
+            self.index = self.index.max(index);
+            self.advanced_at = now;
+        }
+        self.is_behind_since_snapshot = (is_receiving || self.is_behind_since_snapshot)
+            && applied.saturating_sub(self.index) > config.catch_up_entries;
+    }
+
     fn is_present(&self, now: u64, config: &RaftConfig) -> bool {
         self.responded_at
             .is_some_and(|at| now <= at + config.election_ticks as u64)
@@ -45,20 +62,17 @@ impl FollowerPosition {
 }
 
 impl LogRetention {
-    pub(super) fn update(&mut self, now: u64, tracker: &ProgressTracker, applied: u64) {
+    pub(super) fn update(
+        &mut self,
+        now: u64,
+        tracker: &ProgressTracker,
+        applied: u64,
+        config: &RaftConfig,
+    ) {
         self.followers.retain(|id, _| tracker.get(*id).is_some());
         for (id, progress) in tracker.iter() {
-            let follower = self.follower(now, *id);
-            let index = progress.matched.max(progress.pending_snapshot);
-            // A snapshot in flight counts as progress, because the transport ends one that stalls.
-            let is_receiving = progress.state == ProgressState::Snapshot;
-            if is_receiving {
-                follower.responded_at = Some(now);
-            }
-            if is_receiving || index > follower.index || index >= applied {
-                follower.index = follower.index.max(index);
-                follower.advanced_at = now;
-            }
+            self.follower(now, *id)
+                .update(now, progress, applied, config);
         }
     }
 
@@ -95,7 +109,9 @@ impl LogRetention {
     ) -> Option<u64> {
         let is_awaited = |follower: &&FollowerPosition| {
             let waited = (now - follower.advanced_at) / config.election_ticks as u64;
-            let is_advancing = follower.is_present(now, config) && waited < PROGRESS_WAIT_ELECTIONS;
+            let is_advancing = (follower.is_present(now, config)
+                || follower.is_behind_since_snapshot)
+                && waited < PROGRESS_WAIT_ELECTIONS;
             let may_return = config.keeps_log_for_absent
                 && waited < WAL_WAIT_ELECTIONS
                 && archive.bytes_after(follower.index) <= state_bytes.max(ABSENT_BYTES_MIN);
@@ -123,5 +139,31 @@ impl LogRetention {
             advanced_at: now,
             ..FollowerPosition::default()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_proto::ids::MemberId;
+
+    use super::*;
+
+    #[test]
+    fn short_log_is_kept_for_a_silent_follower_only_until_it_has_caught_up_with_its_snapshot() {
+        let mut config = RaftConfig::new(MemberId(1), 0, 0);
+        (config.catch_up_entries, config.keeps_log_for_absent) = (5, false);
+        let (mut retention, archive) = (LogRetention::default(), LogArchive::after(10, 1));
+        let needed = |retention: &LogRetention, elections| {
+            let now = elections * config.election_ticks as u64;
+            retention.needed_in_wal_after(now, &archive, 0, &config)
+        };
+        let mut progress = Progress::new(1, 1);
+        progress.become_snapshot(10);
+        retention.follower(0, 2).update(0, &progress, 100, &config);
+        assert_eq!([3, 60].map(|it| needed(&retention, it)), [Some(10), None]);
+        progress.become_probe();
+        progress.matched = 98;
+        retention.follower(0, 2).update(0, &progress, 100, &config);
+        assert_eq!([1, 3].map(|it| needed(&retention, it)), [Some(98), None]);
     }
 }

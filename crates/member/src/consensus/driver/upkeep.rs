@@ -62,7 +62,7 @@ impl Consensus {
         if self.is_leader() {
             let raft = &self.node.raft;
             self.retention
-                .update(self.now, raft.prs(), raft.raft_log.applied);
+                .update(self.now, raft.prs(), raft.raft_log.applied, &self.config);
         }
         self.update_wal_hold();
     }
