@@ -254,7 +254,7 @@ impl<'a> Writer<'a> {
                     call.1 = Some(TxnResponse::decode(message)?);
                 }
                 ConnectionEvent::End { stream, end } => {
-                    ended.extend(calls.remove(&stream).map(|it| (it, end)))
+                    ended.extend(calls.remove(&stream).map(|it| (it, end)));
                 }
                 ConnectionEvent::GoAway { last_stream } => {
                     *is_draining = true;
