@@ -254,6 +254,9 @@ impl Consensus {
         {
             self.preference.on_handover();
         }
+        if self.is_overtaken_rejection(&message) {
+            return;
+        }
         if self.read_request_proves_quorum(&message) {
             return self.respond_with_read_index(message);
         }

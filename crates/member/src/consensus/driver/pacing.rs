@@ -159,6 +159,19 @@ impl Consensus {
         self.node.mut_store().lend(None);
     }
 
+    /// A late rejection of an append that the follower has acknowledged since. While it probes, raft-rs would go back
+    /// before the acknowledged entries, which are no longer kept, and send a snapshot.
+    pub(super) fn is_overtaken_rejection(&self, message: &Message) -> bool {
+        let is_overtaken =
+            |it: &Progress| it.state == ProgressState::Probe && message.index <= it.matched;
+        message.msg_type == MessageType::MsgAppendResponse
+            && message.reject
+            // A member without a log rejects without a hint.
+            && message.reject_hint > 0
+            && message.term == self.node.raft.term
+            && self.node.raft.prs().get(message.from).is_some_and(is_overtaken)
+    }
+
     /// raft-rs repeats a probe after every heartbeat and read index round, even if the first is still on its way. The pauses
     /// between large ones double instead, up to an election timeout.
     pub(super) fn is_premature_probe(&mut self, message: &Message) -> bool {

@@ -127,3 +127,27 @@ fn full_window_that_is_lost_is_sent_again() {
     (0..30).for_each(|_| link.tick(10));
     assert_eq!(link.lag(), 0);
 }
+
+#[test]
+fn late_rejection_does_not_repeat_acknowledged_entries() {
+    let mut link = SlowLink::after_absence(3);
+    (0..5).for_each(|_| link.tick(10));
+    link.write();
+    link.tick(0);
+    let append = link.queue.pop_back().unwrap();
+    link.report_unreachable();
+    link.queue.clear();
+    link.cluster.deliver(Message {
+        r#type: Some(MessageType::MsgAppResp as i32),
+        from: append.to,
+        to: append.from,
+        term: append.term,
+        index: Some(append.index().min(append.commit() - 1)),
+        reject: Some(true),
+        reject_hint: Some(1),
+        ..Message::default()
+    });
+    link.tick(0);
+    assert_eq!(link.queue[0].entries.len(), 1);
+    assert_eq!(link.queue[0].entries[0].index(), append.commit());
+}
