@@ -33,7 +33,7 @@ use crate::{ChangeMeta, CompactError, HashKv, KvRecord, Revision, View};
 /// Records per batch when compacting synchronously.
 const SYNC_COMPACTION_BATCH: usize = 1024;
 
-/// Hashing this many rows, without decoding them, takes about as long as visiting one record with the index.
+/// This many rehashed rows count as one record of a step's budget, because they need no decoding and no index lookup.
 const REHASHED_ROWS_PER_RECORD: usize = 8;
 
 /// The result of [`Store::compact_step`].

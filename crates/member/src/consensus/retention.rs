@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_log_is_kept_for_a_silent_follower_only_until_it_has_caught_up_with_its_snapshot() {
+    fn wal_is_kept_for_silent_follower_until_it_catches_up_after_snapshot() {
         let mut config = RaftConfig::new(MemberId(1), 0, 0);
         (config.catch_up_entries, config.keeps_log_for_absent) = (5, false);
         let (mut retention, archive) = (LogRetention::default(), LogArchive::after(10, 1));

@@ -12,7 +12,7 @@ use super::{disasters, faults, mistakes, procedures, rollouts};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
-    /// Of a member's process, link or disk. Ends by itself, and destroys no data.
+    /// Hits a member's process, link or disk. It ends by itself and destroys no data.
     Fault,
     /// Like a fault, but of the services around the members, or of a part of the network.
     Outage,
