@@ -11,6 +11,7 @@ use super::fair_pool::Reservation;
 use super::framing::MessageDecoder;
 use super::head::ParsedHeaders;
 use super::{Code, GrpcMethod, Status, arena};
+use crate::budget::IdleChecks;
 use kvorum_metrics::{CallProgress, CallStartTime, SlowCall};
 
 /// A unary call whose request is still arriving.
@@ -32,13 +33,13 @@ pub(super) struct RequestMemory {
     pub(super) _reservation: Reservation,
     /// Until the reservation is granted: the part that the client may send anyway.
     pub(super) waiting: Option<Charge>,
-    pub(super) is_idle: bool,
+    pub(super) idle: IdleChecks,
 }
 
 impl RequestMemory {
-    /// Returns whether the request has held its memory without receiving data since the last call.
+    /// Counts a check for stalls. Returns whether the request has held its memory for too long without receiving data.
     pub(super) fn mark_idle(&mut self) -> bool {
-        self.waiting.is_none() && std::mem::replace(&mut self.is_idle, true)
+        self.waiting.is_none() && self.idle.count().has_timed_out()
     }
 }
 
@@ -91,7 +92,7 @@ impl UnaryReceivingRequest {
             .get_or_insert_with(|| Box::new(MessageDecoder::new(message_bytes_max, uses_gzip)));
         match &mut self.memory {
             Some(memory) if memory.waiting.is_none() => {
-                memory.is_idle = false;
+                memory.idle = IdleChecks::default();
                 decoder.push(data);
             }
             _ => decoder.push_without_reserving(data),

@@ -173,6 +173,7 @@ impl MemoryGate {
         is_critical.store(is_full, Ordering::Relaxed);
         self.budget
             .set_spare_bytes(self.plan.spare_bytes(needed_bytes));
+        self.budget.set_writes_held_back(own_bytes_max < u64::MAX);
         let waiting = self.metrics.overload_waiting.with_labels(&["writes"]);
         waiting.set(self.relief.receiver_count() as f64);
         self.budget.update_metrics(&self.metrics);

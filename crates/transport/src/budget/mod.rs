@@ -4,6 +4,7 @@
 //! queues: its unsent replies are only counted, and all send buffers shrink when they add up.
 
 mod meter;
+mod stalls;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +16,7 @@ use crate::fair_pool::{ClientKey, FairPool, Reservation};
 use crate::{RemoteClient, ReplyBody, Status};
 pub(crate) use meter::Charge;
 pub use meter::MemoryMeter;
+pub(crate) use stalls::IdleChecks;
 
 /// Larger requests reserve their memory before they are received.
 pub(crate) const SMALL_REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -88,6 +90,7 @@ pub struct ClientBudget {
     pub(crate) waiting_requests: Arc<MemoryMeter>,
     unsent: Arc<MemoryMeter>,
     is_short: AtomicBool,
+    are_writes_held_back: AtomicBool,
     heavy_reads: Counter,
     stalls: Counter,
 }
@@ -104,6 +107,7 @@ impl ClientBudget {
             waiting_requests: MemoryMeter::new(limits.waiting_request_bytes),
             unsent: MemoryMeter::new(limits.unsent_bytes),
             is_short: AtomicBool::new(false),
+            are_writes_held_back: AtomicBool::new(false),
             heavy_reads: Counter::default(),
             stalls: Counter::default(),
         }
@@ -184,25 +188,6 @@ impl ClientBudget {
             .await;
         self.run_in_pool(client, move || ((read.work)(), memory))
             .await
-    }
-
-    /// Whether unread replies keep other clients waiting.
-    pub(crate) fn needs_reply_memory(&self) -> bool {
-        self.needs_unsent_memory() || self.reads.waiters() > 0
-    }
-
-    /// A reply that is encoded while it is sent counts little, but may keep an old state of the store alive.
-    pub(crate) fn needs_unsent_memory(&self) -> bool {
-        self.unsent.is_full() || self.is_short()
-    }
-
-    pub(crate) fn record_stalled_calls(&self, peer: &RemoteClient, calls: usize) {
-        self.stalls.add(calls as u64);
-        tracing::warn!(
-            "remote-addr" = peer.address,
-            calls,
-            "ended the calls of a client that stopped reading or sending, because other clients need the memory"
-        );
     }
 
     /// Copies the current use of the budget into `metrics`.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::{CallState, Http2ServerConnection};
+use crate::budget::IdleChecks;
 use crate::budget::{Charge, SMALL_REQUEST_BYTES_MAX};
 use crate::completion::Completion;
 use crate::unary::RequestMemory;
@@ -76,7 +77,7 @@ impl Http2ServerConnection {
         receiving.memory = Some(Box::new(RequestMemory {
             _reservation: reservation,
             waiting,
-            is_idle: false,
+            idle: IdleChecks::default(),
         }));
         self.needs_stall_check = true;
         Ok(())

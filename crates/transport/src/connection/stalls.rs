@@ -1,7 +1,4 @@
 //! Takes memory back from calls whose client has stopped reading or sending, if other clients need it.
-//!
-//! Each check marks the transfers as idle, and progress clears the mark. A transfer that is still marked at the next
-//! check has stalled.
 
 use std::task::Context;
 
@@ -11,10 +8,10 @@ impl Http2ServerConnection {
     /// Returns whether a check was due. The timer runs only while the connection holds memory.
     #[cold]
     pub(super) fn poll_stall_check(&mut self, cx: &mut Context<'_>) -> bool {
-        let timeout = self.shared.settings.budget.limits.stall_timeout;
+        let interval = self.shared.settings.budget.stall_check_interval();
         let timer = self
             .stall_timer
-            .get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(interval)));
         if timer.as_mut().poll(cx).is_pending() {
             return false;
         }
@@ -37,7 +34,7 @@ impl Http2ServerConnection {
 
     fn mark_and_check_if_blocking_others(&mut self, stream: u32) -> bool {
         let budget = &self.shared.settings.budget;
-        let is_unread = self.http2.mark_send_buffer_idle(stream);
+        let unread = self.http2.mark_send_buffer_idle(stream);
         match self.http2.call_mut(stream) {
             Some(CallState::ReceivingRequest(receiving)) => {
                 self.needs_stall_check |= receiving.memory.is_some();
@@ -54,10 +51,10 @@ impl Http2ServerConnection {
                 false
             }
             Some(CallState::Streaming(call)) if !call.reserves_memory() => {
-                is_unread && budget.needs_unsent_memory()
+                budget.ends_unread_stream(unread)
             }
             Some(CallState::Streaming(_) | CallState::Draining | CallState::Page(_)) => {
-                is_unread && budget.needs_reply_memory()
+                budget.ends_unread_reply(unread)
             }
             None => false,
         }

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::time::{Sleep, sleep, timeout};
 
+use crate::budget::IdleChecks;
 use crate::budget::SMALL_REQUEST_BYTES_MAX;
 use crate::{ClientBudget, ClientKey, RemoteClient, StreamingResponseFuture, TransportSettings};
 
@@ -39,6 +40,7 @@ pub(super) struct WriteStallGuard {
     budget: Arc<ClientBudget>,
     peer: Arc<RemoteClient>,
     timer: Option<Pin<Box<Sleep>>>,
+    idle: IdleChecks,
 }
 
 impl WriteStallGuard {
@@ -47,6 +49,7 @@ impl WriteStallGuard {
             budget,
             peer,
             timer: None,
+            idle: IdleChecks::default(),
         }
     }
 
@@ -57,14 +60,14 @@ impl WriteStallGuard {
         write: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         if write.is_ready() {
-            self.timer = None;
+            (self.timer, self.idle) = (None, IdleChecks::default());
             return write;
         }
         loop {
-            let start = || Box::pin(sleep(self.budget.limits.stall_timeout));
+            let start = || Box::pin(sleep(self.budget.stall_check_interval()));
             ready!(self.timer.get_or_insert_with(start).as_mut().poll(cx));
             self.timer = None;
-            if self.budget.needs_reply_memory() {
+            if self.budget.ends_unread_reply(self.idle.count()) {
                 self.budget.record_stalled_calls(&self.peer, 1);
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }

@@ -5,6 +5,7 @@ use super::super::head::{HeaderRejection, percent_encode_truncated};
 use super::super::hpack::HpackEncoder;
 use super::super::{HttpResponse, ReplyBody, Status};
 use super::{FrameOutbox, Http2Session};
+use crate::budget::IdleChecks;
 
 /// HTTP status "Request Header Fields Too Large".
 const TOO_LARGE: u16 = 431;
@@ -169,13 +170,13 @@ impl<C> Http2Session<C> {
             .map_or(0, super::Http2Stream::buffered_bytes)
     }
 
-    /// Returns whether the stream has buffered data, of which nothing was sent since the last call.
-    pub(crate) fn mark_send_buffer_idle(&mut self, stream: u32) -> bool {
+    /// Counts a check for stalls, if the stream has buffered data.
+    pub(crate) fn mark_send_buffer_idle(&mut self, stream: u32) -> IdleChecks {
         let buffer = self
             .streams
             .get_mut(stream)
             .and_then(|it| it.send_buffer.as_mut());
-        buffer.is_some_and(|it| std::mem::replace(&mut it.is_idle, true))
+        buffer.map(|it| it.idle.count()).unwrap_or_default()
     }
 
     /// Resets a stream, even in the middle of a message. gRPC clients report `Internal`: they resume a watch, and do not

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::window::ReceiveWindow;
 use crate::Status;
 use crate::body::LazyChunks;
+use crate::budget::IdleChecks;
 
 /// Largest request body that is read to its end although its HTTP response has already been sent.
 const DISCARDED_BYTES_MAX: u64 = 64 * 1024;
@@ -43,8 +44,7 @@ pub(super) struct SendBuffer {
     pub(super) end: Option<Result<(), Status>>,
     /// The stream is in the send queue.
     pub(super) queued: bool,
-    /// Nothing was sent since the last check for stalls.
-    pub(super) is_idle: bool,
+    pub(super) idle: IdleChecks,
 }
 
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl SendBuffer {
                         self.chunks.pop_front();
                     }
                     self.bytes -= data.len();
-                    self.is_idle = false;
+                    self.idle = IdleChecks::default();
                     return Some(data);
                 }
                 BufferedChunk::Lazy(rest) => match rest.next() {

@@ -173,6 +173,21 @@ fn stalled_transfers_give_their_memory_to_waiting_clients() {
 }
 
 #[test]
+fn unread_reply_ends_once_writes_are_held_back() {
+    block_on_with_timeout(async {
+        let (server, budget) = start_with_budget(|it| it.stall_timeout = Duration::from_millis(20));
+        let stalled = connect(&server).await;
+        let (_unread, sink) = hold(&server, &stalled, 0).await;
+        reply_from_pool(sink, 100);
+        wait_until(|| budget.reads.held() > 0).await;
+        tokio::time::sleep(5 * budget.limits.stall_timeout).await;
+        assert!(budget.reads.held() > 0, "nobody needs its memory");
+        budget.set_writes_held_back(true);
+        wait_until(|| budget.reads.held() == 0).await;
+    });
+}
+
+#[test]
 fn stream_queues_shrink_while_memory_is_tight() {
     block_on_with_timeout(async {
         let (server, budget) = start_with_budget(|it| it.unsent_bytes = 12 * MIB);
