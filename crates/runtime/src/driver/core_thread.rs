@@ -697,8 +697,17 @@ impl CoreThread {
         self.published.watch_handle().stop();
         // Flush the commit index, so that the next start immediately knows which entries are committed.
         self.core.input(core::CoreInput::Flush);
-        // Apply gets no more time: the next start replays its entries anyway.
-        while let Some(machine) = self.next_ready_machine(self.clock.now(), Duration::MAX) {
+        // The next start replays the entries and resumes a compaction, which may have minutes to go.
+        let is_needed = |machine: &MemberComponent| {
+            !matches!(
+                machine,
+                MemberComponent::Apply | MemberComponent::Compaction
+            )
+        };
+        loop {
+            let Some(machine) = self.core.ready_machines(self.clock.now()).find(is_needed) else {
+                break;
+            };
             self.core.step(machine, self.clock.now());
             while let Some(output) = self.core.take_output() {
                 if let core::CoreOutput::Job(job) = output {
