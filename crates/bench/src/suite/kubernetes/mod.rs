@@ -215,7 +215,8 @@ fn run_round(context: &mut ScenarioContext<'_>) -> Result<RoundOutcome> {
             [0, 1, 2].map(|member| scope.spawn(move || readers::watch(run, member, revision)));
         let listers =
             [0, 1, 2].map(|member| scope.spawn(move || readers::list_in_pages(run, member)));
-        let compactor = scope.spawn(|| upkeep::compact_and_grant_leases(run));
+        let compactor = scope.spawn(|| upkeep::compact(run, revision));
+        let granter = scope.spawn(|| upkeep::grant_leases(run));
         let sampler = scope.spawn(|| upkeep::sample_usage(run));
         let writer = scope.spawn(|| writer.run());
         let (operated, written) = (operator.cause_faults(), || join(writer));
@@ -230,6 +231,7 @@ fn run_round(context: &mut ScenarioContext<'_>) -> Result<RoundOutcome> {
         let missed = watchers.map(join).into_iter().sum::<Result<u64>>()?;
         listers.map(join).into_iter().collect::<Result<()>>()?;
         join(compactor)?;
+        join(granter)?;
         let mut lost = written.lost;
         for member in 0..MEMBERS {
             lost += written.count_missing(&resources.read_revisions(&run.endpoint_near(member)?)?);

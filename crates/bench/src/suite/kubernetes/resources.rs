@@ -22,6 +22,7 @@ const EVENT_BYTES: usize = 512;
 const HEARTBEAT_SECONDS: f64 = 10.0;
 /// The default of `--max-txn-ops`.
 const KEYS_PER_TXN: usize = 128;
+const LOADERS: usize = 4;
 const KEYS_PER_SCAN: usize = 20_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -135,9 +136,22 @@ impl Resources {
         }
     }
 
+    /// Writes all keys, and gives them a past in which they have outlived compactions, as in any real cluster.
     pub(super) fn create(self, endpoint: &ServerEndpoint) -> Result<()> {
-        let mut rng = XorshiftRng::new(1);
-        for first in (0..self.count()).step_by(KEYS_PER_TXN) {
+        std::thread::scope(|scope| {
+            let loaders = (0..LOADERS).map(|it| scope.spawn(move || self.load(endpoint, it)));
+            Vec::from_iter(loaders)
+                .into_iter()
+                .try_for_each(super::join)
+        })?;
+        let (_, revision) = api::key_count_and_revision(endpoint)?;
+        api::compact(endpoint, revision - 1, true)?;
+        api::compact(endpoint, revision, true)
+    }
+
+    fn load(self, endpoint: &ServerEndpoint, loader: usize) -> Result<()> {
+        let mut rng = XorshiftRng::new(1 + loader as u64);
+        for first in (loader * KEYS_PER_TXN..self.count()).step_by(LOADERS * KEYS_PER_TXN) {
             let numbers = first..self.count().min(first + KEYS_PER_TXN);
             let txn = TxnRequest {
                 success: numbers.map(|it| self.put(it, 0, &mut rng)).collect(),

@@ -1,7 +1,7 @@
 //! The periodic work of a run: compactions, leases for events, and samples of memory and disk use.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
@@ -17,23 +17,17 @@ pub(super) fn grant_event_lease(endpoint: &ServerEndpoint, cycle: Duration) -> R
     api::grant_lease(endpoint, (2 * cycle.as_secs()).max(10).cast_signed())
 }
 
-/// Like an API server, compacts to the revision of one cycle ago.
-pub(super) fn compact_and_grant_leases(run: &Run) -> Result<()> {
-    let (mut earlier, mut compacted, mut failures) = (run.revision.load(Ordering::Relaxed), 0, 0);
+/// Calls `work` at the start of each cycle, unless the last call has taken all of that cycle.
+fn each_cycle(run: &Run, mut work: impl FnMut(&ServerEndpoint) -> Result<()>) -> Result<()> {
+    let mut failures = 0;
     for cycle in 1..CYCLES as usize {
+        if Instant::now() > run.time_of(cycle as f64 + 1.0) {
+            continue;
+        }
         if !run.sleep_until(run.time_of(cycle as f64)) {
             break;
         }
-        let revision = std::mem::replace(&mut earlier, run.revision.load(Ordering::Relaxed));
-        let endpoint = run.endpoint_near(cycle)?;
-        let done = grant_event_lease(&endpoint, run.cycle).and_then(|lease| {
-            run.lease.store(lease, Ordering::Relaxed);
-            run.is_compacting.store(true, Ordering::Relaxed);
-            ensure!(revision > compacted, "no write succeeded in a whole cycle");
-            api::compact(&endpoint, revision, true)
-        });
-        run.is_compacting.store(false, Ordering::Relaxed);
-        compacted = revision;
+        let done = work(&run.endpoint_near(cycle)?);
         // Each of the three faults may interrupt one.
         failures += u32::from(done.is_err());
         if failures > 3 {
@@ -41,6 +35,29 @@ pub(super) fn compact_and_grant_leases(run: &Run) -> Result<()> {
         }
     }
     Ok(())
+}
+
+pub(super) fn grant_leases(run: &Run) -> Result<()> {
+    each_cycle(run, |endpoint| {
+        let lease = grant_event_lease(endpoint, run.cycle)?;
+        run.lease.store(lease, Ordering::Relaxed);
+        Ok(())
+    })
+}
+
+/// Like an API server, compacts to the revision that it saw the last time.
+pub(super) fn compact(run: &Run, mut compacted: i64) -> Result<()> {
+    let mut earlier = compacted;
+    each_cycle(run, |endpoint| {
+        let revision = std::mem::replace(&mut earlier, run.revision.load(Ordering::Relaxed));
+        if std::mem::replace(&mut compacted, revision) == revision {
+            return Ok(());
+        }
+        run.is_compacting.store(true, Ordering::Relaxed);
+        let done = api::compact(endpoint, revision, true);
+        run.is_compacting.store(false, Ordering::Relaxed);
+        done
+    })
 }
 
 /// The highest use of any member in service, in megabytes, by seconds since the start.
