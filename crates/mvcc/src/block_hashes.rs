@@ -68,6 +68,8 @@ pub(crate) struct BlockHashes {
     blocks: Box<[Block]>,
     rows: usize,
     block_rows: usize,
+    /// It is cheaper to prefetch a gap of fewer rows than this than to make another system call.
+    gap_rows: usize,
     /// The running pass has prefetched what it needs of the blocks before this one.
     prefetched: usize,
 }
@@ -93,6 +95,7 @@ impl BlockHashes {
             blocks: vec![block; rows.div_ceil(block_rows)].into(),
             rows,
             block_rows,
+            gap_rows: (fitting_rows as usize).max(1),
             prefetched: 0,
         }
     }
@@ -128,7 +131,7 @@ impl BlockHashes {
         self.prefetched = batch.last().map_or(self.blocks.len(), |last| last + 1);
         for rows in batch.into_iter().map(|index| self.rows_of(index)) {
             match ranges.last_mut() {
-                Some(last) if last.end == rows.start => last.end = rows.end,
+                Some(last) if rows.start - last.end < self.gap_rows => last.end = rows.end,
                 _ => ranges.push(rows),
             }
         }
@@ -154,5 +157,8 @@ mod tests {
         }
         assert_eq!(blocks.rows_to_prefetch(0), [4..12, 700..704, 1000..1001]);
         assert_eq!(blocks.block_of(5).0.is_dead(1), Some(true));
+        // These rows are small.
+        blocks.gap_rows = 300;
+        assert_eq!(blocks.rows_to_prefetch(0), [4..12, 700..1001]);
     }
 }

@@ -33,8 +33,9 @@ use crate::{ChangeMeta, CompactError, HashKv, KvRecord, Revision, View};
 /// Records per batch when compacting synchronously.
 const SYNC_COMPACTION_BATCH: usize = 1024;
 
-/// This many rehashed rows count as one record of a step's budget, because they need no decoding and no index lookup.
-const REHASHED_ROWS_PER_RECORD: usize = 8;
+/// The cost of a record of a step's budget. A cached block or a rehashed row costs 1, because it needs no decoding and
+/// no index lookup.
+const RECORD_COST: usize = 8;
 
 /// The result of [`Store::compact_step`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -254,15 +255,15 @@ impl Store {
             .block_hashes
             .entry(id)
             .or_insert_with(|| BlockHashes::for_segment(segment, false));
-        let (mut row, mut visited) = (segment.lower_bound((*next).into()), 0);
-        while row < rows && visited < budget {
+        let (mut row, mut cost) = (segment.lower_bound((*next).into()), 0);
+        while row < rows && cost / RECORD_COST < budget {
             for ahead in blocks.rows_to_prefetch(row) {
                 segment.prefetch_rows(ahead);
             }
             let (block, Range { start, end }) = blocks.block_of(row);
             // A merge may have replaced the segment during the pass, which then goes on in the middle of a block.
             let block = (start == row).then_some(block);
-            visited += hash_block(&self.view, (segment, row..end), block, hasher)?;
+            cost += hash_block(&self.view, (segment, row..end), block, hasher)?;
             row = end;
         }
         *next = if row < rows {
@@ -277,7 +278,7 @@ impl Store {
             self.segments.cache_hash(id, section);
         }
         self.view.compaction_hashes.record_progress(hasher, *next);
-        Ok(visited)
+        Ok(cost.div_ceil(RECORD_COST))
     }
 
     /// Adds the records after the last cacheable segment to the compaction's HashKV.
@@ -386,7 +387,7 @@ impl Store {
     }
 }
 
-/// Adds the rows of one block to the hash; `block` is `None` for a part of one. Returns the number of records visited; a cached hash counts as one.
+/// Adds the rows of one block to the hash; `block` is `None` for a part of one. Returns its cost.
 fn hash_block(
     view: &View,
     (segment, rows): (&Segment, Range<usize>),
@@ -398,7 +399,7 @@ fn hash_block(
         for row in rows.clone() {
             hasher.add_record(&read(row)?, &view.index);
         }
-        return Ok(rows.len());
+        return Ok(rows.len() * RECORD_COST);
     };
     if let Some(hash) = block.hash() {
         hasher.add_block(hash);
@@ -412,7 +413,7 @@ fn hash_block(
         }
         *block = Block::hashed(hash, dead);
         hasher.add_block(hash);
-        return Ok(rows.len().div_ceil(REHASHED_ROWS_PER_RECORD));
+        return Ok(rows.len());
     }
     let (mut hash, mut dead) = (SegmentHash::default(), 0);
     for (position, row) in rows.clone().enumerate() {
@@ -429,7 +430,7 @@ fn hash_block(
     }
     *block = Block::hashed(hash, dead);
     hasher.add_block(hash);
-    Ok(rows.len())
+    Ok(rows.len() * RECORD_COST)
 }
 
 /// Reads at most `budget` records from `next` up to and including revision `through`.

@@ -19,8 +19,9 @@ const SLICE_RECORDS: usize = 100;
 /// Shortens the pause after a compaction step that removed no records.
 const SCAN_PAUSE_DIVISOR: u32 = 4;
 
-/// Three passes visit each change, so a compaction takes at most a quarter of the time in which its changes were written.
-const RECORDS_PER_CHANGE: u64 = 12;
+/// Three passes visit each change, so a compaction takes about half the time in which its changes were written. At twice
+/// this pace it would need as much CPU as the writes, which a busy member does not have.
+const RECORDS_PER_CHANGE: u64 = 6;
 
 /// While the compaction is behind, a slice may be this many times as long.
 const SLICE_FACTOR_MAX: usize = 10;
@@ -120,19 +121,19 @@ mod tests {
             CompactionPacer::new(1000, 10 * MILLISECOND),
         );
         assert_eq!(
-            [5000, 5100].map(|changes| pacer.start_slice(changes)),
+            [5000, 5200].map(|changes| pacer.start_slice(changes)),
             [100, 1000]
         );
         pacer.schedule_next_slice(now, 1);
         assert!(pacer.next_slice_at() < now + MILLISECOND / 100);
-        assert_eq!(pacer.start_slice(5100), 200);
+        assert_eq!(pacer.start_slice(5200), 200);
         pacer.schedule_next_slice(now, 1);
         assert_eq!(pacer.next_slice_at(), now + MILLISECOND);
         pacer.on_finished();
         assert_eq!(pacer.start_slice(9000), 100);
         assert_eq!(
             [10_000, 10_000, 90_000].map(|changes| pacer.start_slice(changes)),
-            [6000, 1000, 16_384]
+            [3000, 1000, 16_384]
         );
     }
 
