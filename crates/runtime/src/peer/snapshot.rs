@@ -26,8 +26,8 @@ use tokio::sync::{mpsc, oneshot};
 /// POST sends a snapshot as checkpoint files. GET returns the newest supported format version.
 pub(super) const FILES_PATH: &str = "/kvorum/snapshot";
 
-/// How long either side may stall during a snapshot transfer.
-/// Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/peer.go`, `ConnReadTimeout` and `ConnWriteTimeout`.
+/// How long a snapshot transfer may go without receiving a byte.
+/// Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/peer.go`, `ConnReadTimeout`.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// "Insufficient Storage": the snapshot does not fit on the receiver's disk. etcd treats it like any other

@@ -35,6 +35,10 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// Key-value pairs visited per step when computing the size of the snapshot's database file.
 const SIZING_PAIRS: usize = 10_000;
 
+/// A full socket takes more only once a third of its buffer has drained, which may be over a megabyte. So a slow link
+/// seems stalled for much longer than it does to the receiver, which ends a transfer that has really stalled.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// How long the peer may take to install the snapshot after its last byte. TCP keepalive detects a dead host
 /// sooner.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
@@ -66,7 +70,7 @@ impl BodyChunkSource for SnapshotRequestBody {
 /// Completes if the peer stops reading, or does not confirm the snapshot in time.
 async fn wait_for_transfer_timeout(mut progress: watch::Receiver<bool>) {
     while !*progress.borrow_and_update() {
-        match timeout(IDLE_TIMEOUT, progress.changed()).await {
+        match timeout(WRITE_TIMEOUT, progress.changed()).await {
             Ok(Ok(())) => {}
             // The snapshot's HTTP body was dropped with its connection. The pending HTTP request reports the
             // error.
