@@ -198,6 +198,16 @@ impl Store {
         true
     }
 
+    /// Whether a segment merge is running.
+    pub fn is_merging(&self) -> bool {
+        self.segments.running_merge.is_some()
+    }
+
+    /// The segments that merges have replaced, and whose files wait for a checkpoint.
+    pub fn retired_segments(&self) -> impl Iterator<Item = SegmentId> + '_ {
+        self.segments.retired.iter().copied()
+    }
+
     /// Returns segment statistics.
     pub fn segment_counts(&self) -> SegmentCounts {
         let mut counts = SegmentCounts {

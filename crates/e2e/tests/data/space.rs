@@ -233,3 +233,39 @@ fn full_disk_blocks_writes_until_space_is_reclaimed() {
             .expect("puts succeed after space is freed");
     });
 }
+
+#[test]
+fn idle_member_frees_the_space_of_a_compaction() {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
+        return;
+    };
+    let segment_bytes = || -> u64 {
+        let files = std::fs::read_dir(server.data_directory().join("member/state"));
+        let files = files.expect("the member has data").flatten();
+        let segments = files.filter(|it| it.path().extension().is_some_and(|it| it == "seg"));
+        segments
+            .flat_map(|it| it.metadata())
+            .map(|it| it.len())
+            .sum()
+    };
+    block_on(async {
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
+        let mut revision = 0;
+        while segment_bytes() < 64 << 20 {
+            revision = put(&connection, 1 << 20).await.expect("there is space");
+        }
+        let request = CompactionRequest {
+            revision,
+            physical: true,
+        };
+        let _: CompactionResponse = connection
+            .call("etcdserverpb.KV/Compact", &request)
+            .await
+            .expect("compact");
+    });
+    server.poll_until("the removal of the segments", || {
+        (segment_bytes() < 32 << 20).then_some(())
+    });
+}

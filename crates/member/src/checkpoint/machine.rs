@@ -14,6 +14,10 @@ use super::seal::CapturedCheckpoint;
 /// The memory that an entry takes at startup beyond its data.
 const REPLAYED_ENTRY_BYTES: u64 = 200;
 
+/// Replaced segments of this size are worth a checkpoint. It is far above that of the small segments which checkpoints
+/// leave behind, or merging those would call for the next one.
+const RETIRED_BYTES_MIN: u64 = 32 << 20;
+
 /// A checkpoint is due when `entries_min` and at least one of the next two thresholds are reached, or `replay_bytes_max`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointPolicy {
@@ -118,6 +122,12 @@ impl Checkpointer {
     /// Requests a checkpoint regardless of the policy, provided that there are new entries.
     pub(crate) fn request_checkpoint(&mut self) {
         self.is_requested = true;
+    }
+
+    /// Only a checkpoint frees the space of `retired`, and a quiet member might not take one for days.
+    pub(crate) fn on_merges_finished(&mut self, retired: impl Iterator<Item = SegmentId>) {
+        let files = retired.filter_map(|id| self.files.get(&id));
+        self.is_requested |= files.map(|it| it.file_bytes).sum::<u64>() >= RETIRED_BYTES_MIN;
     }
 
     /// When a checkpoint becomes due without any further entries.

@@ -58,6 +58,7 @@ impl Core {
     }
 
     pub(super) fn step_checkpoint(&mut self, now: Moment) {
+        let was_merging = self.apply.store_mut().is_merging();
         while let Some(done) = self.queues.state_done.pop_front() {
             self.on_state_job_done(done);
         }
@@ -69,6 +70,11 @@ impl Core {
             self.submit_state_job(StateJob::Manifest(Box::new(manifest)));
         }
         self.schedule_segment_merge();
+        let store = self.apply.store_mut();
+        if was_merging && !store.is_merging() {
+            self.checkpoints
+                .on_merges_finished(store.retired_segments());
+        }
         self.route_apply_effects(false, 0);
     }
 
