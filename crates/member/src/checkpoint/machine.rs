@@ -14,8 +14,8 @@ use super::seal::CapturedCheckpoint;
 /// The memory that an entry takes at startup beyond its data.
 const REPLAYED_ENTRY_BYTES: u64 = 200;
 
-/// Replaced segments of this size are worth a checkpoint. It is far above that of the small segments which checkpoints
-/// leave behind, or merging those would call for the next one.
+/// Replaced segments of this size are worth a checkpoint. Each checkpoint leaves a small segment, so with a low
+/// threshold, merging those would trigger checkpoints without end.
 const RETIRED_BYTES_MIN: u64 = 32 << 20;
 
 /// A checkpoint is due when `entries_min` and at least one of the next two thresholds are reached, or `replay_bytes_max`.

@@ -19,8 +19,8 @@ const SLICE_RECORDS: usize = 100;
 /// Shortens the pause after a compaction step that removed no records.
 const SCAN_PAUSE_DIVISOR: u32 = 4;
 
-/// Three passes visit each change, so a compaction takes about half the time in which its changes were written. At twice
-/// this pace it would need as much CPU as the writes, which a busy member does not have.
+/// Three passes visit each change, so a compaction takes about half the time in which its changes were written, or
+/// less. A faster pace would take more CPU from the writes of a busy member.
 const RECORDS_PER_CHANGE: u64 = 6;
 
 /// While the compaction is behind, a slice may be this many times as long.

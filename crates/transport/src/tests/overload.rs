@@ -180,8 +180,9 @@ fn unread_reply_ends_once_writes_are_held_back() {
         let (_unread, sink) = hold(&server, &stalled, 0).await;
         reply_from_pool(sink, 100);
         wait_until(|| budget.reads.held() > 0).await;
+        // No event shows that a stall check has spared the call.
         tokio::time::sleep(5 * budget.limits.stall_timeout).await;
-        assert!(budget.reads.held() > 0, "nobody needs its memory");
+        assert!(budget.reads.held() > 0, "it ended without a shortage");
         budget.set_writes_held_back(true);
         wait_until(|| budget.reads.held() == 0).await;
     });
