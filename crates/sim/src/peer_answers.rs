@@ -23,12 +23,7 @@ pub(crate) fn start_status(
     list: &PeerMemberList,
     listed: Option<&ClusterMember>,
 ) -> StartStatusAtPeer {
-    match StartStatusAtPeer::of(list, listed, revision(own)) {
-        StartStatusAtPeer::Unreachable => StartStatusAtPeer::Unreachable,
-        // A successor has this member's URL.
-        _ if listed.map(ClusterMember::id) != Some(id(own)) => StartStatusAtPeer::Started,
-        status => status,
-    }
+    StartStatusAtPeer::of(list, listed, (id(own), revision(own)))
 }
 
 /// The result of asking `peer` for its last committed entry.

@@ -20,6 +20,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kvorum_proto::ids::MemberId;
+
 use raft::eraftpb::{self, MessageType};
 
 use super::DataDirMismatch;
@@ -42,21 +44,28 @@ pub enum StartStatusAtPeer {
 }
 
 impl StartStatusAtPeer {
-    /// How long the shell withholds [`Self::Unreachable`], and so the first election. Hosts that are started together do
-    /// not come up at the same moment. After a restore, a peer that was left out may be the only one to reveal that.
-    pub fn grace_period(is_restored: bool) -> Duration {
-        Duration::from_secs(if is_restored { 3 } else { 1 })
+    /// Whether the core gets this answer now. [`Self::Unreachable`] allows the first election, so it is withheld for a
+    /// while: hosts that are started together do not come up at the same moment. After a restore, a peer that was left
+    /// out may be the only one to reveal that.
+    pub fn is_due(self, uptime: Duration, is_restored: bool) -> bool {
+        self != Self::Unreachable || uptime >= Duration::from_secs(if is_restored { 3 } else { 1 })
     }
 
-    /// Judges the `list` of a peer in the same cluster, in which this member is `listed`. This member's store is at
-    /// `revision`.
-    pub fn of(list: &PeerMemberList, listed: Option<&ClusterMember>, revision: i64) -> Self {
+    /// Judges the `list` of a peer in the same cluster, in which `listed` has the ID or the peer URL of the member
+    /// `own`. That member's store is at `revision`.
+    pub fn of(
+        list: &PeerMemberList,
+        listed: Option<&ClusterMember>,
+        (own, revision): (MemberId, i64),
+    ) -> Self {
         match (listed, list.founding_revision) {
             // The two were not restored from the same snapshot. The majority determines the cluster's data.
             (_, Some(other)) if other != revision => Self::Unreachable,
             // A founder's list is empty until it has the founding entries. That of a joining peer is empty until
             // there is a leader, which may have to be elected without it.
             (None, _) => Self::Unreachable,
+            // A successor has this member's URL.
+            (Some(listed), _) if listed.id() != own => Self::Started,
             (Some(listed), _) if listed.has_published() => Self::Started,
             (Some(_), Some(_)) => Self::Founding,
             (Some(_), None) => Self::NotStarted,

@@ -71,10 +71,9 @@ async fn poll_peer_for_own_start_status(
     (peer, urls): (MemberId, Vec<String>),
 ) {
     let mut backoff = BACKOFF_MIN;
-    let grace_deadline =
-        Instant::now() + StartStatusAtPeer::grace_period(revision > EMPTY_REVISION);
+    let started = Instant::now();
     let needs_peer = requires_all_founders && revision == EMPTY_REVISION;
-    let mut next_warning = grace_deadline;
+    let mut next_warning = started;
     loop {
         let mut record = StartStatusAtPeer::Unreachable;
         for url in &urls {
@@ -86,7 +85,8 @@ async fn poll_peer_for_own_start_status(
             }
         }
         let is_missing = record == StartStatusAtPeer::Unreachable;
-        if !is_missing || Instant::now() >= grace_deadline {
+        let is_due = record.is_due(started.elapsed(), revision > EMPTY_REVISION);
+        if is_due {
             member.send_core_input(CoreInput::PeerRecord(peer, record));
         }
         // A founder must stay present until the cluster is founded.
@@ -94,7 +94,7 @@ async fn poll_peer_for_own_start_status(
         if !is_missing && !is_watched {
             return;
         }
-        if is_missing && needs_peer && Instant::now() >= next_warning {
+        if is_missing && is_due && needs_peer && Instant::now() >= next_warning {
             next_warning = Instant::now() + WARNING_INTERVAL;
             warn!(
                 "remote-peer-id" = %peer,
@@ -141,9 +141,9 @@ async fn fetch_own_start_status_from_peer(
         );
     }
     let listed = find_by_id_or_url(&response.members, own).await;
-    let status = StartStatusAtPeer::of(&response, listed, revision);
+    let status = StartStatusAtPeer::of(&response, listed, (own.id(), revision));
     let successor = listed.filter(|it| it.id() != own.id());
-    if let Some(successor) = successor.filter(|_| status != StartStatusAtPeer::Unreachable) {
+    if let Some(successor) = successor.filter(|_| status == StartStatusAtPeer::Started) {
         stop_as_replaced_member(member, own, successor.id(), &response.members);
         return None;
     }

@@ -174,13 +174,11 @@ impl Site {
         let mut inputs = Vec::new();
         if process.core.is_first_start() {
             let uptime = TICK * (self.ticks - process.started_at) as u32;
-            let grace_period =
-                StartStatusAtPeer::grace_period(process.origin == DataOrigin::Restored);
             let peers = process.routes.iter();
             let peers = peers.filter_map(|(id, _)| Some((id, self.host_of(process, id)?)));
             for (peer, host) in peers {
                 let status = self.start_status_at(index, process, host);
-                if status != StartStatusAtPeer::Unreachable || uptime >= grace_period {
+                if status.is_due(uptime, process.origin == DataOrigin::Restored) {
                     inputs.push(CoreInput::PeerRecord(peer, status));
                 }
             }

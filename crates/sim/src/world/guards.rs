@@ -45,7 +45,7 @@ impl Simulation {
         else {
             return;
         };
-        let is_late = self.now.since(since) >= StartStatusAtPeer::grace_period(false);
+        let uptime = self.now.since(since);
         let own = self.nodes[from].id;
         let ask = |(peer, _)| {
             let list = self
@@ -55,7 +55,8 @@ impl Simulation {
                 let listed = list.members.iter().find(|it| it.id() == own);
                 peer_answers::start_status(&process.core, &list, listed)
             });
-            (is_late || status != StartStatusAtPeer::Unreachable)
+            status
+                .is_due(uptime, false)
                 .then_some((peer, CoreInput::PeerRecord(peer, status)))
         };
         let answers = process.routes.iter().filter_map(ask).collect();
