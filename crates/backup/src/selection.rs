@@ -69,10 +69,11 @@ fn other_eras(catalog: &Catalog, target: Target) -> Vec<ChainId> {
             (true, false) if at < end => first = at,
             _ => {}
         }
-        for position in catalog[id].positions() {
-            earlier.revision = earlier.revision.max(position.revision);
-            earlier.time = earlier.time.max(position.time);
-        }
+        // Its highest time may come from a clock that was ahead for a moment, long before the end.
+        let last = catalog[id].positions().max_by_key(|it| (it.index, it.time));
+        let last = last.unwrap_or(*start);
+        earlier.revision = earlier.revision.max(last.revision);
+        earlier.time = earlier.time.max(last.time);
     }
     let others = starts[..first].iter().chain(&starts[end..]);
     others.map(|(_, id)| *id).collect()
@@ -113,7 +114,8 @@ mod tests {
         const BUMPED: i64 = 2_000_000_000;
         let at = |seconds: u64| Target::Time(WallTime(seconds * 1000));
         // Each chain is a list of bases, with their revisions and times in seconds.
-        let old = [(1, 0), (50, 100)];
+        // The clock of the old one was far ahead for a moment.
+        let old = [(1, 0), (20, 9000), (50, 100)];
         let cases: [(Bases<'_>, Target, &[u64]); 7] = [
             (&[(BUMPED, 200)], Target::Latest, &[0]),
             (&[(BUMPED, 200)], at(200), &[0]),
