@@ -5,8 +5,9 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kvorum_e2e::grpc::LIMIT;
 use kvorum_e2e::peers::third_party_file;
-use kvorum_e2e::process::BackgroundProcess;
+use kvorum_e2e::process::{BackgroundProcess, run_to_completion};
 use kvorum_e2e::server::free_port;
 use rustix::process::Signal;
 
@@ -114,4 +115,16 @@ impl Bucket {
         let (here, flags) = (rustix::fs::CWD, rustix::fs::RenameFlags::EXCHANGE);
         rustix::fs::renameat_with(here, &self.folder, here, &other, flags).expect("both exist");
     }
+}
+
+/// Writes the private key `identity.txt`, and its public key to `recipients.txt`.
+pub(super) fn write_age_keys(folder: &Path) -> Option<()> {
+    let keygen = third_party_file("age", "unpacked/usr/bin/age-keygen")?;
+    for arguments in ["-o identity.txt", "-y -o recipients.txt identity.txt"] {
+        let mut command = Command::new(&keygen);
+        command.args(arguments.split(' ')).current_dir(folder);
+        let output = run_to_completion(&mut command, "", LIMIT);
+        assert_eq!(output.code, Some(0), "setup: {output:?}");
+    }
+    Some(())
 }

@@ -59,6 +59,13 @@ pub(super) fn check_service(site: &mut Site, recording: Option<&RecordingWorkloa
     });
 }
 
+pub(super) fn check_proxy_serves(site: &mut Site) {
+    let now = Instant::now();
+    site.wait_for("no proxy: all members serve", |site| {
+        site.ledger.has_proxied_write_since(now)
+    });
+}
+
 pub(super) fn has_lease(site: &Site, host: usize) -> Option<bool> {
     let request = LeaseTimeToLiveRequest {
         id: ledger::LEASE,
@@ -72,7 +79,7 @@ pub(super) fn has_lease(site: &Site, host: usize) -> Option<bool> {
 }
 
 /// Asks until the member answers, which an election may delay.
-fn ask<T>(site: &mut Site, host: usize, question: impl Fn(&Site) -> Option<T>) -> T {
+pub(super) fn ask<T>(site: &mut Site, host: usize, question: impl Fn(&Site) -> Option<T>) -> T {
     let mut answer = None;
     site.wait_for(&format!("no service: n{host} does not answer"), |site| {
         answer = question(site);
@@ -163,10 +170,12 @@ pub(super) fn check_doctor_sees_trouble(site: &mut Site) {
 
 /// Asks as root, or as another user through the proxy.
 pub(super) fn check_doctor_is_content(site: &mut Site, rng: &mut TestRng) {
-    let (members, proxy) = (site.truth.select(Host::is_member), site.proxy_endpoint());
+    let (members, proxy) = (site.truth.select(Host::is_member), site.proxy_address());
     let uses_proxy = rng.once_in(2);
     let doctor = |site: &Site| match uses_proxy {
-        true => site.anonymous_etcdctl(&format!("doctor --endpoints={proxy} --user=reader:secret")),
+        true => site.anonymous_etcdctl(&format!(
+            "doctor --endpoints=http://{proxy} --user=reader:secret"
+        )),
         false => site.etcdctl_at(&members, "doctor"),
     };
     expect_from_doctor(site, "false alarm: all members serve", doctor, |it| {
@@ -200,12 +209,17 @@ pub(super) fn backed_up_until(site: &Site) -> Option<Instant> {
     claims.max()
 }
 
-pub(super) fn check_backup_catches_up(site: &mut Site) {
+pub(super) fn check_backup_catches_up(site: &mut Site, rng: &mut TestRng) {
     let now = Instant::now();
     site.wait_for("stale backup: all members serve", |site| {
         backed_up_until(site) > Some(now)
     });
     check_backup(site);
+    if rng.once_in(3) && !site.bucket.has_rival_chains {
+        let folder = site.bucket.contents().display().to_string();
+        let output = site.etcdutl(&format!("backup verify {folder} --identity identity.txt"));
+        assert_eq!(output.code, Some(0), "unverified backup: {output:?}");
+    }
 }
 
 /// An export has every write that is older than the backup's age.
@@ -216,7 +230,7 @@ pub(super) fn check_backup(site: &mut Site) {
     let folder = site.bucket.contents().display().to_string();
     let export = |flags: &str| {
         let output = site.etcdutl(&format!(
-            "backup export {folder} --output export.db {flags}"
+            "backup export {folder} --output export.db --identity identity.txt {flags}"
         ));
         let bytes = fs::read(site.path("export.db"))
             .ok()
@@ -244,11 +258,14 @@ pub(super) fn check_backup(site: &mut Site) {
             .stdout,
     )
     .unwrap_or_default();
-    let mut chains = spans.iter().rev().filter_map(|span| span["chain"].as_str());
-    assert!(
-        chains.any(|chain| export(&format!("--chain {chain}")).is_ok()),
-        "incomplete backup: no chain has all writes"
-    );
+    let mut problems = Vec::new();
+    for chain in spans.iter().rev().filter_map(|span| span["chain"].as_str()) {
+        match export(&format!("--chain {chain}")) {
+            Ok(()) => return,
+            Err(problem) => problems.push(problem),
+        }
+    }
+    panic!("incomplete backup: no chain has all writes\n{problems:#?}");
 }
 
 pub(super) fn check_resources(site: &mut Site) {

@@ -26,9 +26,9 @@ use tokio_rustls::TlsConnector;
 use super::ledger;
 
 /// The heavy reads list this many keys, which are written in batches.
-const BULK_KEYS: usize = 4000;
+pub(super) const BULK_KEYS: usize = 4000;
 const BATCH_KEYS: usize = 100;
-const BULK_PREFIX: &str = "~bulk/";
+pub(super) const BULK_PREFIX: &str = "~bulk/";
 const LIST_PAUSE: Duration = Duration::from_millis(200);
 
 /// Requires certificates of clients and peers. etcdctl gets that of root.
@@ -181,6 +181,21 @@ pub(super) async fn reset_store(root: &Connector, member: SocketAddr) -> Result<
     Ok(revision)
 }
 
+/// Returns the user's token.
+pub(super) async fn log_in(
+    connection: &RawGrpcConnection,
+    user: &str,
+) -> Result<String, RawGrpcError> {
+    let login = AuthenticateRequest {
+        name: user.into(),
+        password: "secret".into(),
+    };
+    let login: AuthenticateResponse = connection
+        .call("etcdserverpb.Auth/Authenticate", &login)
+        .await?;
+    Ok(login.token)
+}
+
 /// Logs in with a password, verifies lists in key and value order, and leaves a third list unread.
 pub(super) async fn list_bulk_keys(
     connect: &Connector,
@@ -188,13 +203,7 @@ pub(super) async fn list_bulk_keys(
 ) -> Result<(), RawGrpcError> {
     tokio::time::sleep(LIST_PAUSE).await;
     let connection = connect(member).await?;
-    let login = AuthenticateRequest {
-        name: "reader".into(),
-        password: "secret".into(),
-    };
-    let login: AuthenticateResponse = connection
-        .call("etcdserverpb.Auth/Authenticate", &login)
-        .await?;
+    let token = log_in(&connection, "reader").await?;
     let mut calls = Vec::new();
     for target in [SortTarget::Mod, SortTarget::Key, SortTarget::Value] {
         let list = RangeRequest {
@@ -205,7 +214,7 @@ pub(super) async fn list_bulk_keys(
             ..RangeRequest::default()
         };
         let mut call = connection
-            .start_call("etcdserverpb.KV/Range", &[("token", &login.token)])
+            .start_call("etcdserverpb.KV/Range", &[("token", &token)])
             .await?;
         call.send_raw(frame(&list.encode_to_vec()), true)?;
         calls.push(call);

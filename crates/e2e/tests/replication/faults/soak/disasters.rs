@@ -1,18 +1,17 @@
-//! Losses of the quorum, real and imagined, and restores. The operator often leaves their flags set.
+//! Losses of the quorum, real and imagined. The operator often leaves their flags set.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use kvorum_e2e::grpc::LIMIT;
 use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::rng::TestRng;
 
-use super::checks::{backed_up_until, backup_metric, expect_from_doctor};
 use super::mistakes::{mount, unmount};
 use super::site::{Site, shuffled};
 use super::truth::{Disk, Host, Role, Vote};
 
 /// Until the round ends, nothing is expected of any member.
-fn occupy_all(site: &mut Site) -> Vec<usize> {
+pub(super) fn occupy_all(site: &mut Site) -> Vec<usize> {
     let members = site.truth.select(Host::is_member);
     members
         .iter()
@@ -111,6 +110,10 @@ fn recover(site: &mut Site, rng: &mut TestRng, role: Role) {
     }
     site.stop_service(survivor);
     site.ledger.write_off(kept, None);
+    if are_wiped && role == Role::Replica {
+        // All founders are empty, which no product can tell from a first start.
+        site.ledger.stop_counting();
+    }
     site.pass_time(rng.pick(&[0, 3000]));
     let token = recovery_token(site, survivor).unwrap_or_else(|plan| panic!("no recovery: {plan}"));
     lost.iter().for_each(|&host| site.power_off(host));
@@ -161,6 +164,8 @@ pub(super) fn false_alarm(site: &mut Site, rng: &mut TestRng) {
     site.wait_for("no service: after a false alarm", |site| {
         others.iter().all(|&other| site.serves(other))
     });
+    // The refusal ends its first start.
+    site.services[host].may_exit = true;
     site.services[host]
         .settings
         .extend(token.map(|it| ("kvorum-recover", it)));
@@ -168,130 +173,4 @@ pub(super) fn false_alarm(site: &mut Site, rng: &mut TestRng) {
     site.wait_for("no return: after a refused recovery", |site| {
         site.serves(host)
     });
-}
-
-/// Returns the file, and the times before which it has all writes and after which it has none.
-fn save_snapshot(site: &mut Site, rng: &mut TestRng) -> Option<(String, Instant, Instant)> {
-    let (host, kept) = (site.truth.pick(rng, Host::is_healthy)?, Instant::now());
-    let file = site
-        .path(&format!("snapshot-{}.db", site.revision(host)?))
-        .display()
-        .to_string();
-    let is_saved = site
-        .etcdctl_at(&[host], &format!("snapshot save {file}"))
-        .code
-        == Some(0);
-    let undone = Instant::now();
-    site.pass_time(500);
-    is_saved.then_some((file, kept, undone))
-}
-
-/// Restores with `--kvorum-restore`, from a snapshot or the backup. Some disks are lost, and one member is killed.
-pub(super) fn restore(site: &mut Site, rng: &mut TestRng) {
-    if !site.has_flag("--kvorum-restore") {
-        return restore_by_hand(site, rng);
-    }
-    let source = match rng.once_in(2) && !site.bucket.has_rival_chains {
-        true => backed_up_until(site).map(|kept| (site.bucket.url(), kept, None)),
-        false => save_snapshot(site, rng).map(|(file, kept, undone)| (file, kept, Some(undone))),
-    };
-    let Some((source, kept, undone)) = source else {
-        return;
-    };
-    // The same settings work only once.
-    let newest = site
-        .truth
-        .select(Host::is_healthy)
-        .into_iter()
-        .filter_map(|host| backup_metric(site, host, "revision"));
-    let revision = newest
-        .map(|it| it as i64)
-        .max()
-        .filter(|_| undone.is_none() && site.backup_restores > 0);
-    site.backup_restores += usize::from(undone.is_none());
-    eprintln!("    from {source} {revision:?}");
-    let hosts = shuffled(occupy_all(site), rng);
-    for &host in &hosts {
-        site.stop_service(host);
-        if host == hosts[hosts.len() - 1] {
-            site.ledger.write_off(kept, undone);
-        }
-        if rng.once_in(3) {
-            site.empty_disk(host);
-        }
-        let settings = &mut site.services[host].settings;
-        settings.insert("kvorum-restore", source.clone());
-        settings.insert(
-            "kvorum-restore-to-revision",
-            revision.unwrap_or(0).to_string(),
-        );
-        if !site.truth.hosts[host].is_voter() {
-            site.truth.hosts[host].disk = Disk::Lost;
-        }
-        site.start_service(host);
-    }
-    site.pass_time(rng.random_below(2000));
-    site.crash(rng.pick(&hosts));
-    if rng.once_in(2) {
-        site.errands.push(Box::new(|site| {
-            site.settle();
-            site.services.iter_mut().for_each(|it| {
-                it.settings
-                    .retain(|name, _| !name.starts_with("kvorum-restore"));
-            });
-        }));
-    }
-}
-
-/// Restores with `etcdutl`. The first attempt may leave out the flags that make the members one cluster.
-pub(super) fn restore_by_hand(site: &mut Site, rng: &mut TestRng) {
-    let Some((file, kept, undone)) = save_snapshot(site, rng) else {
-        return;
-    };
-    let (members, voters) = (occupy_all(site), site.truth.select(Host::is_voter));
-    members.iter().for_each(|&host| site.power_off(host));
-    site.ledger.write_off(kept, Some(undone));
-    site.bucket.has_rival_chains = true;
-    let restore_all = |site: &mut Site, flags: &dyn Fn(&Site, usize) -> String| {
-        voters.iter().for_each(|&host| site.power_off(host));
-        for &host in &voters {
-            site.empty_disk(host);
-            let output = site.etcdutl(&format!(
-                "snapshot restore {file} --data-dir n{host} {}",
-                flags(site, host)
-            ));
-            assert_eq!(output.code, Some(0), "no restore: {output:?}");
-            site.start_service(host);
-        }
-    };
-    if rng.once_in(2) {
-        site.ledger.stop_counting();
-        restore_all(site, &|_, _| String::new());
-        let serving = |site: &Site| voters.iter().filter(|&&host| site.serves(host)).count();
-        if site.wait_up_to(Duration::from_secs(5), |site| serving(site) > 1) {
-            expect_from_doctor(
-                site,
-                "blind doctor: each member is a cluster",
-                |site| site.etcdctl_at(&voters, "doctor"),
-                |it| it.code == Some(2),
-            );
-        }
-    }
-    site.token += 1;
-    restore_all(site, &|site, host| {
-        let (list, url, token) = (
-            site.initial_cluster(&voters),
-            site.cluster.peer_url(host),
-            site.token,
-        );
-        format!(
-            "--name n{host} --initial-cluster {list} --initial-advertise-peer-urls {url} \
-             --initial-cluster-token token-{token} --bump-revision 1000000000 --mark-compacted"
-        )
-    });
-    site.ledger.count_from_now();
-    for host in members.into_iter().filter(|host| !voters.contains(host)) {
-        site.truth.hosts[host].disk = Disk::Wrong;
-        site.start_service(host);
-    }
 }

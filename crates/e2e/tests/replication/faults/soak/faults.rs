@@ -126,11 +126,15 @@ pub(super) fn hung_disk(site: &mut Site, rng: &mut TestRng) {
 pub(super) fn failing_disk(site: &mut Site, rng: &mut TestRng) {
     let (host, error) = (pick_victim(site, rng, true), rng.pick(&["ENOSPC", "EIO"]));
     break_disk(site, host, |pid| HungDisk::failing_with(pid, error));
+    if let Some(host) = host {
+        site.services[host].may_exit = true;
+    }
 }
 
 pub(super) fn clock(site: &mut Site, rng: &mut TestRng) {
     if let Some(host) = pick_victim(site, rng, false) {
         site.set_clock(host, rng.pick(&["+10", "-10", "+30d", "-30d"]));
+        site.truth.has_had_wrong_clock = true;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Writes numbered keys through every member, renews a lease, and remembers what was acknowledged.
+//! Writes numbered keys through every member and the proxy, renews a lease, and remembers what was acknowledged.
 //!
 //! Unlike a recorded history, the ledger outlives recoveries and restores.
 
@@ -9,11 +9,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
-use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
+use futures_util::future::{join, join_all};
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on, frame};
 use kvorum_e2e::recorder::Connector;
 use kvorum_proto::etcdserverpb::{LeaseKeepAliveRequest, PutRequest};
+use prost::Message as _;
 use tokio::time::{sleep, timeout};
+
+use super::clients::log_in;
 
 /// After all other keys.
 pub(super) const PREFIX: &str = "~~/";
@@ -36,6 +39,8 @@ struct Book {
     counts_from: Option<Instant>,
     /// Whether to write through each host.
     targets: Vec<bool>,
+    /// When the last write that the proxy has acknowledged was sent.
+    last_proxied: Option<Instant>,
     is_stopped: bool,
 }
 
@@ -63,7 +68,7 @@ fn lock(book: &Mutex<Book>) -> MutexGuard<'_, Book> {
 }
 
 impl Ledger {
-    pub(super) fn start(&mut self, hosts: Vec<SocketAddr>, connect: Connector) {
+    pub(super) fn start(&mut self, hosts: Vec<SocketAddr>, connect: Connector, proxy: SocketAddr) {
         lock(&self.book).is_stopped = false;
         self.count_from_now();
         let book = Arc::clone(&self.book);
@@ -72,7 +77,7 @@ impl Ledger {
                 .iter()
                 .enumerate()
                 .map(|(host, &address)| write_through(host, address, &connect, &book));
-            block_on(join_all(writers));
+            block_on(join(join_all(writers), write_through_proxy(proxy, &book)));
         }));
     }
 
@@ -110,6 +115,10 @@ impl Ledger {
             .acknowledged
             .values()
             .any(|times| times.start > time)
+    }
+
+    pub(super) fn has_proxied_write_since(&self, time: Instant) -> bool {
+        lock(&self.book).last_proxied > Some(time)
     }
 
     pub(super) fn oldest(&self) -> Option<u64> {
@@ -193,7 +202,34 @@ async fn write_through(host: usize, address: SocketAddr, connect: &Connector, bo
                     .await?;
                 stream.next_bytes().await?;
             }
-            write_next(&connection, book).await.map(|()| connection)
+            write_next(&connection, &[], book)
+                .await
+                .map(|()| connection)
+        };
+        kept = timeout(REQUEST_TIMEOUT, request)
+            .await
+            .ok()
+            .and_then(Result::ok);
+    }
+}
+
+/// The proxy's certificate names no user, so this client logs in, and does so again after any failure.
+async fn write_through_proxy(proxy: SocketAddr, book: &Mutex<Book>) {
+    let mut kept = None;
+    while !lock(book).is_stopped {
+        sleep(WRITE_PAUSE).await;
+        let sent = Instant::now();
+        let request = async {
+            let (connection, token) = if let Some(session) = kept.take() {
+                session
+            } else {
+                let connection = RawGrpcConnection::open_at(proxy).await?;
+                let token = log_in(&connection, "worker").await?;
+                (connection, token)
+            };
+            write_next(&connection, &[("token", &token)], book).await?;
+            lock(book).last_proxied = Some(sent);
+            Ok::<_, RawGrpcError>((connection, token))
         };
         kept = timeout(REQUEST_TIMEOUT, request)
             .await
@@ -204,6 +240,7 @@ async fn write_through(host: usize, address: SocketAddr, connect: &Connector, bo
 
 async fn write_next(
     connection: &RawGrpcConnection,
+    headers: &[(&str, &str)],
     book: &Mutex<Book>,
 ) -> Result<(), RawGrpcError> {
     let (sent, number) = {
@@ -215,7 +252,11 @@ async fn write_next(
         key: key(number).into(),
         ..PutRequest::default()
     };
-    connection.call::<()>("etcdserverpb.KV/Put", &put).await?;
+    let mut call = connection
+        .start_call("etcdserverpb.KV/Put", headers)
+        .await?;
+    call.send_raw(frame(&put.encode_to_vec()), true)?;
+    while call.next_bytes().await?.is_some() {}
     let mut book = lock(book);
     if book.counts_from.is_some_and(|it| it <= sent) {
         book.acknowledged.insert(number, sent..Instant::now());

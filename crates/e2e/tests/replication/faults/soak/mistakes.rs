@@ -6,7 +6,7 @@ use std::time::Duration;
 use kvorum_e2e::rng::TestRng;
 use kvorum_proto::etcdserverpb::{MemberListRequest, MemberListResponse, PutRequest};
 
-use super::checks::expect_from_doctor;
+use super::checks::{ask, expect_from_doctor};
 use super::faults::{harm_disk, isolate};
 use super::site::Site;
 use super::supervisor::Service;
@@ -143,12 +143,14 @@ pub(super) fn stale_address(site: &mut Site, rng: &mut TestRng) {
     let settings = [
         ("initial-cluster", site.initial_cluster(&[host])),
         ("kvorum-backup-url", String::new()),
+        ("kvorum-backup-recipients", String::new()),
     ];
     site.services[host].settings.extend(settings);
     site.start_service(host);
-    if !site.wait_up_to(Duration::from_secs(10), |site| site.serves(host)) {
+    if site.truth.lacks_names {
         return;
     }
+    site.wait_for("no service: in a new cluster", |site| site.serves(host));
     let endpoints = [site.truth.select(Host::is_member), vec![host]].concat();
     expect_from_doctor(
         site,
@@ -157,13 +159,11 @@ pub(super) fn stale_address(site: &mut Site, rng: &mut TestRng) {
         |it| it.code == Some(2),
     );
     let check = move |site: &mut Site| {
-        let list = site.call::<MemberListResponse>(
-            host,
-            "Cluster/MemberList",
-            &MemberListRequest::default(),
-        );
+        let list: MemberListResponse = ask(site, host, |site| {
+            site.call(host, "Cluster/MemberList", &MemberListRequest::default())
+        });
         assert!(
-            list.as_ref().is_none_or(|it| it.members.len() == 1),
+            list.members.len() == 1,
             "wrong cluster: a member has joined {list:?}"
         );
     };

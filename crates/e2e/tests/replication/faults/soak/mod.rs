@@ -6,9 +6,10 @@
 //!
 //! | to add | see |
 //! |---|---|
-//! | a step | a function in `faults`, `procedures`, `rollouts`, `mistakes` or `disasters`, and a row in `plan::KINDS` |
+//! | a step | a function in `faults`, `procedures`, `rollouts`, `administration`, `mistakes`, `disasters` or `restores`, and a row in `plan::KINDS` |
 //! | a check | `checks`, called from `round` |
 
+mod administration;
 mod bucket;
 mod checks;
 pub(crate) mod clients;
@@ -20,6 +21,7 @@ mod mistakes;
 mod plan;
 mod procedures;
 mod resources;
+mod restores;
 mod rollouts;
 mod round;
 mod site;
@@ -40,14 +42,14 @@ const ROUNDS: usize = 8;
 #[test]
 fn operator_survives_faults_and_mistakes() {
     run_or_report(&parse(
-        "1/kill+silent-name-server,wipe+cut-off,power-failure+clock,clone+hung-disk,unmount+bucket",
+        "1/kill+silent-name-server,wipe+cut-off:1,power-failure+clock,clone+hung-disk:1,unmount+bucket",
     ));
 }
 
 #[test]
 fn operator_follows_the_manual() {
     run_or_report(&parse(
-        "2/add+kill,remove+maintain,prefer,restore,recover-replica",
+        "2/add+kill:1,remove+maintain,prefer,restore,recover-replica",
     ));
 }
 

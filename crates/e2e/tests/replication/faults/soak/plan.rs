@@ -8,7 +8,7 @@ use std::str::FromStr;
 use kvorum_e2e::rng::TestRng;
 
 use super::site::Site;
-use super::{disasters, faults, mistakes, procedures, rollouts};
+use super::{administration, disasters, faults, mistakes, procedures, restores, rollouts};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
@@ -61,6 +61,27 @@ const KINDS: &[(&str, Class, usize, Action)] = &[
     ("change-setting", Class::Change, 2, rollouts::change_setting),
     ("upgrade", Class::Mixture, 4, rollouts::upgrade),
     ("migrate", Class::Mixture, 3, rollouts::migrate),
+    ("downgrade", Class::Mixture, 3, rollouts::downgrade),
+    (
+        "auto-compact",
+        Class::Traffic,
+        1,
+        rollouts::compact_automatically,
+    ),
+    (
+        "pause-auth",
+        Class::Traffic,
+        1,
+        administration::pause_authentication,
+    ),
+    ("revoke", Class::Traffic, 1, administration::revoke),
+    ("quota", Class::Traffic, 1, administration::limit_prefix),
+    (
+        "import",
+        Class::Traffic,
+        1,
+        administration::export_and_import,
+    ),
     ("full-store", Class::Traffic, 1, procedures::full_store),
     ("maintain", Class::Change, 2, procedures::maintain),
     ("renew", Class::Change, 1, procedures::renew_certificates),
@@ -82,12 +103,18 @@ const KINDS: &[(&str, Class, usize, Action)] = &[
         disasters::recover_from_replica,
     ),
     ("false-alarm", Class::Disaster, 1, disasters::false_alarm),
-    ("restore", Class::Disaster, 3, disasters::restore),
+    ("restore", Class::Disaster, 3, restores::restore),
+    (
+        "undo-restore",
+        Class::Disaster,
+        2,
+        restores::restore_and_undo,
+    ),
     (
         "restore-by-hand",
         Class::Disaster,
         1,
-        disasters::restore_by_hand,
+        restores::restore_by_hand,
     ),
 ];
 

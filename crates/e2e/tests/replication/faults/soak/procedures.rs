@@ -175,7 +175,7 @@ pub(super) fn full_store(site: &mut Site, rng: &mut TestRng) {
     let Some(host) = site
         .truth
         .pick(rng, |it| it.is_healthy() && it.is_voter())
-        .filter(|_| site.truth.must_serve())
+        .filter(|_| site.truth.must_serve() && !site.compacts_by_itself())
     else {
         return;
     };
@@ -194,13 +194,18 @@ pub(super) fn full_store(site: &mut Site, rng: &mut TestRng) {
         |site| site.etcdctl_at(&[host], "doctor"),
         |it| it.code == Some(2),
     );
+    // Members clear their alarms by themselves, but only those that run.
+    let members = site.truth.select(Host::is_member);
+    let disarms = rng.once_in(2) || site.truth.select(Host::is_healthy) != members;
     let now = Instant::now();
     site.wait_for("no way out: of a full store", |site| {
         let usage = site.etcdctl_at(&[host], "du").stdout;
         if let Some((_, revision)) = usage.split_once("etcdctl compaction ") {
-            site.etcdctl(&format!("compaction {revision}"));
+            site.etcdctl(&format!("compaction {}", revision.trim()));
         }
-        site.etcdctl("alarm disarm");
+        if disarms {
+            site.etcdctl("alarm disarm");
+        }
         site.wait_up_to(Duration::from_secs(5), |site| {
             site.ledger.has_write_since(now)
         })
@@ -230,10 +235,7 @@ pub(super) fn prefer(site: &mut Site, rng: &mut TestRng) {
         highest.unwrap_or(1) + 2
     };
     eprintln!("    n{host} gets {priority}");
-    site.services[host]
-        .settings
-        .insert(FLAG, priority.to_string());
-    site.restart_service(host);
+    site.set_and_restart(host, FLAG, &priority.to_string());
     site.errands.push(Box::new(move |site| {
         site.settle();
         let priority_of = |site: &Site, host: usize| {
@@ -274,6 +276,7 @@ pub(super) fn undo(site: &mut Site, rng: &mut TestRng) {
     };
     let now = Instant::now();
     if !site.truth.must_serve()
+        || site.compacts_by_itself()
         || !site.wait_up_to(Duration::from_secs(10), |site| {
             site.ledger.has_write_since(now)
         })

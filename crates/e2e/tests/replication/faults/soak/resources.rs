@@ -56,6 +56,7 @@ pub(super) fn find_leaks(early: &[ResourceUsage], late: &[ResourceUsage]) -> Vec
         leak("memory in MiB", |usage| usage.anonymous_mib, 48),
         leak("open files", |usage| usage.files, 12),
         leak("threads", |usage| usage.threads, 6),
+        leak("connections", |usage| usage.connections, 90),
     ];
     leaks.into_iter().flatten().collect()
 }
@@ -72,7 +73,7 @@ fn steady_growth_is_a_leak_but_cycles_are_not() {
     };
     assert_eq!(
         find_leaks(&samples([10, 100]), &samples([200, 300])).len(),
-        3
+        4
     );
     assert_eq!(
         find_leaks(&samples([10, 100]), &samples([90, 300])).len(),

@@ -1,11 +1,15 @@
 //! The manual's procedures that restart one member after another: new settings, upgrades, and the switch from etcd.
 
+use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::rng::TestRng;
 
 use super::checks::check_members_serve;
-use super::site::{Site, help_of, shuffled};
+use super::clients;
+use super::site::{QUOTA_BYTES, Site, help_of, shuffled};
 use super::truth::{Host, Trouble};
+
+const COMPACTION_FLAGS: [&str; 2] = ["auto-compaction-retention", "kvorum-compact-when-full"];
 
 /// Restarts these hosts in a random order, and runs `change` while each is stopped.
 fn roll(site: &mut Site, hosts: Vec<usize>, rng: &mut TestRng, change: impl Fn(&mut Site, usize)) {
@@ -30,9 +34,11 @@ fn install(site: &mut Site, host: usize, server: ServerUnderTest) {
 fn upgrade_later(site: &mut Site, hosts: Vec<usize>, rng: &mut TestRng) {
     let mut rng = TestRng::new(rng.next_u64());
     site.errands.push(Box::new(move |site| {
+        give_up_replicas(site);
         roll(site, hosts, &mut rng, |site, host| {
             install(site, host, ServerUnderTest::Kvorum);
         });
+        site.end_faults();
     }));
 }
 
@@ -66,19 +72,104 @@ pub(super) fn upgrade(site: &mut Site, rng: &mut TestRng) {
     upgrade_later(site, hosts, rng);
 }
 
-/// A voter goes back to etcd, and is switched to Kvorum again.
+/// One voter, or all members, go back to etcd, and are switched to Kvorum again.
 pub(super) fn migrate(site: &mut Site, rng: &mut TestRng) {
-    let Some(host) = site.truth.pick(rng, |it| it.is_healthy() && it.is_voter()) else {
-        return;
+    let hosts = match rng.once_in(3) {
+        true => site.truth.select(Host::is_healthy),
+        false => Vec::from_iter(site.truth.pick(rng, |it| it.is_healthy() && it.is_voter())),
     };
-    // A replica stops serving if etcd leads.
+    give_up_replicas(site);
+    roll(site, hosts.clone(), rng, |site, host| {
+        convert(site, host, "3.7");
+        install(site, host, ServerUnderTest::Official371);
+    });
+    upgrade_later(site, hosts, rng);
+}
+
+/// Some members, or all, go back to etcd 3.6. Then the operator thinks better of it.
+pub(super) fn downgrade(site: &mut Site, rng: &mut TestRng) {
+    let members = site.truth.select(Host::is_member);
+    let all_have = |site: &Site, hosts: &[usize], version: &str| {
+        let has = |&host: &usize| {
+            site.status(host)
+                .is_some_and(|it| it.storage_version == version)
+        };
+        hosts.iter().all(has)
+    };
+    let is_enabled = site.etcdctl("downgrade enable 3.6").code == Some(0);
+    // The version changes only while all members answer.
+    if is_enabled && site.truth.select(Host::is_healthy) == members {
+        site.wait_for("no downgrade: the storage version stays", |site| {
+            all_have(site, &members, "3.6.0")
+        });
+        let mut hosts = shuffled(members.clone(), rng);
+        hosts.truncate(rng.pick(&[1, usize::MAX]));
+        give_up_replicas(site);
+        roll(site, hosts.clone(), rng, |site, host| {
+            let last_line = site.cluster.log_lines(host).pop().unwrap_or_default();
+            if !last_line.contains("converted the data directory") {
+                convert(site, host, "3.6");
+            }
+            install(site, host, ServerUnderTest::Official3614);
+        });
+        upgrade_later(site, hosts, rng);
+    }
+    site.errands.push(Box::new(move |site| {
+        site.wait_for("no upgrade: after a downgrade", |site| {
+            // As in etcd, this succeeds even if it has had no effect.
+            site.etcdctl("downgrade cancel");
+            all_have(site, &members, "3.7.0")
+        });
+    }));
+}
+
+fn convert(site: &Site, host: usize, version: &str) {
+    let output = site.etcdutl(&format!("migrate --data-dir n{host} --to-etcd {version}"));
+    assert_eq!(output.code, Some(0), "no migration: {output:?}");
+}
+
+/// A replica stops serving if etcd leads.
+fn give_up_replicas(site: &mut Site) {
     for replica in site.truth.select(|it| it.is_member() && !it.is_voter()) {
         site.truth.trouble(replica, Trouble::Shaky);
     }
-    roll(site, vec![host], rng, |site, host| {
-        let output = site.etcdutl(&format!("migrate --data-dir n{host} --to-etcd 3.7"));
-        assert_eq!(output.code, Some(0), "no migration: {output:?}");
-        install(site, host, ServerUnderTest::Official371);
+}
+
+/// Members compact by themselves until the faults have ended: by age, or when the store is nearly full.
+pub(super) fn compact_automatically(site: &mut Site, rng: &mut TestRng) {
+    let flag = rng.pick(&COMPACTION_FLAGS);
+    if !site.has_flag(flag) {
+        return;
+    }
+    eprintln!("    {flag}");
+    let hosts = site.truth.select(Host::is_healthy);
+    roll(site, hosts.clone(), rng, |site, host| {
+        site.services[host].settings.insert(flag, "1s".to_owned());
     });
-    upgrade_later(site, vec![host], rng);
+    let mut rng = TestRng::new(rng.next_u64());
+    site.errands.push(Box::new(move |site| {
+        site.settle();
+        let keeps_flag = |host: usize| site.services[host].settings.contains_key(flag);
+        let members = site.truth.select(Host::is_member);
+        if members.iter().copied().all(keeps_flag) {
+            // The pauses let the history grow old enough to go.
+            let (address, mut written) = (site.cluster.client_address(members[0]), 0);
+            site.wait_for("no compaction: the history fills the store", |site| {
+                let outcome = block_on(clients::fill_history(&site.root, address, 2));
+                written += u64::from(outcome.is_ok()) * (2 << 20);
+                written > 2 * QUOTA_BYTES
+            });
+        }
+        for host in hosts {
+            site.services[host].settings.remove(flag);
+        }
+        roll(site, members, &mut rng, |_, _| ());
+    }));
+}
+
+impl Site {
+    pub(super) fn compacts_by_itself(&self) -> bool {
+        let mut names = self.services.iter().flat_map(|it| it.settings.keys());
+        names.any(|name| COMPACTION_FLAGS.contains(name))
+    }
 }

@@ -1,4 +1,7 @@
 //! One round: load, overlapping steps, checks during the faults, mending, and checks afterwards.
+//!
+//! If the seeds of its steps add up to an odd number, the load is a recorded history, where the steps allow that. Otherwise it
+//! is the [ledger].
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,10 +27,12 @@ struct Recording {
 
 pub(super) fn run(site: &mut Site, steps: &[Step]) {
     let started = Instant::now();
-    let mut rng = TestRng::new(steps.iter().map(|it| it.seed).sum());
+    let seed = steps.iter().map(|it| it.seed).sum();
+    let mut rng = TestRng::new(seed);
+    site.services.iter_mut().for_each(|it| it.may_exit = false);
     let has = |class| steps.iter().any(|it| it.class == class);
     let revision = reset_store(site);
-    let is_recorded = !has(Class::Disaster) && !has(Class::Traffic) && rng.once_in(2);
+    let is_recorded = !has(Class::Disaster) && !has(Class::Traffic) && seed % 2 == 1;
     let recording = is_recorded.then(|| Recording::start(site, &mut rng, revision));
     if !is_recorded {
         start_ledger(site);
@@ -53,11 +58,15 @@ pub(super) fn run(site: &mut Site, steps: &[Step]) {
     site.settle();
     site.ledger.count_from_now();
     check_service(site);
-    match recording {
-        Some(recording) => recording.check(site),
-        None if has(Class::Disaster) => checks::check_backup_catches_up(site),
-        None => checks::check_lease(site),
+    if let Some(recording) = recording {
+        recording.check(site);
+    } else {
+        checks::check_proxy_serves(site);
+        if !has(Class::Disaster) {
+            checks::check_lease(site);
+        }
     }
+    checks::check_backup_catches_up(site, &mut rng);
     site.ledger.stop();
     checks::check_ledger(site);
     checks::check_doctor_is_content(site, &mut rng);
@@ -107,8 +116,9 @@ fn start_ledger(site: &mut Site) {
         site.call::<()>(host, "Lease/LeaseGrant", &grant);
         checks::has_lease(site, host) == Some(true)
     });
+    let hosts = site.addresses(&Vec::from_iter(0..HOSTS));
     site.ledger
-        .start(site.addresses(&Vec::from_iter(0..HOSTS)), site.root.clone());
+        .start(hosts, site.root.clone(), site.proxy_address());
 }
 
 impl Recording {

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use kvorum_e2e::certificates::TestCa;
 use kvorum_e2e::cluster::TestCluster;
-use kvorum_e2e::grpc::{LIMIT, block_on};
+use kvorum_e2e::grpc::{LIMIT, RawGrpcError, block_on};
 use kvorum_e2e::hosts::NamespaceHosts;
 use kvorum_e2e::hung_disk::HungDisk;
 use kvorum_e2e::memory_guard::MemoryGuard;
 use kvorum_e2e::name_server::{NameServer, RunningNameServer, resolver_prefix};
 use kvorum_e2e::peers::{
-    ServerUnderTest, kvorum_etcdctl_binary, kvorum_etcdutl_binary, third_party_file,
+    ServerUnderTest, kvorum_etcdctl_binary, kvorum_etcdutl_binary, record_skip, third_party_file,
 };
 use kvorum_e2e::process::{BackgroundProcess, ProcessOutput, run_to_completion};
 use kvorum_e2e::recorder::Connector;
@@ -22,7 +22,7 @@ use kvorum_e2e::rng::TestRng;
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusResponse};
 use prost::Message;
 
-use super::bucket::Bucket;
+use super::bucket::{Bucket, write_age_keys};
 use super::clients;
 use super::ledger::Ledger;
 use super::supervisor::Service;
@@ -47,6 +47,7 @@ pub(super) struct Layout {
     pub(super) has_s3: bool,
     pub(super) backup_keep: &'static str,
     pub(super) snapshot_count: u64,
+    pub(super) encrypts_backup: bool,
 }
 
 type Errand = Box<dyn FnOnce(&mut Site)>;
@@ -102,6 +103,7 @@ impl Layout {
             has_s3: rng.once_in(3),
             backup_keep: rng.pick(&["20s", "168h"]),
             snapshot_count: rng.pick(&[100, 10_000]),
+            encrypts_backup: rng.once_in(3),
         }
     }
 }
@@ -112,8 +114,10 @@ impl Site {
         let mut layout = Layout::draw(&mut TestRng::new(seed));
         // The proxy has the last host.
         let mut network = NamespaceHosts::new(HOSTS + 1)?;
-        layout.has_ipv6 = layout.has_ipv6 && network.enable_ipv6();
-        layout.has_ipv4 |= !layout.has_ipv6;
+        if layout.has_ipv6 && !network.enable_ipv6() {
+            record_skip("ipv6", "the hosts have only IPv4");
+            (layout.has_ipv4, layout.has_ipv6) = (true, false);
+        }
         eprintln!("{layout:?}");
         let mut cluster =
             TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; HOSTS], &["--bcrypt-cost=4"])?;
@@ -121,6 +125,7 @@ impl Site {
         let address = network.test_process_address();
         let bucket = Bucket::new(cluster.folder(), layout.has_s3.then_some(&address))?;
         prepare_hosts(&mut cluster, &network, &bucket)?;
+        write_age_keys(cluster.folder())?;
         let authority = TestCa::new(cluster.folder(), "ca");
         let mut site = Self {
             ledger: Ledger::default(),
@@ -217,17 +222,16 @@ impl Site {
             .collect()
     }
 
-    /// Returns the URL of a gRPC proxy for the current members.
-    pub(super) fn proxy_endpoint(&mut self) -> String {
-        let (members, address) = (
-            self.truth.select(Host::is_member),
-            format!("{}:{PROXY_PORT}", self.network.address(HOSTS)),
-        );
-        if self
-            .proxy
-            .as_ref()
-            .is_none_or(|(_, known)| *known != members)
-        {
+    pub(super) fn proxy_address(&self) -> SocketAddr {
+        let ip = self.network.address(HOSTS).parse();
+        SocketAddr::new(ip.expect("an IP address"), PROXY_PORT)
+    }
+
+    /// Restarts the gRPC proxy if the members have changed.
+    pub(super) fn update_proxy(&mut self) {
+        let members = self.truth.select(Host::is_member);
+        let known = self.proxy.as_ref().map_or(&[][..], |(_, known)| known);
+        if known != members {
             self.proxy = None;
             let prefix = self.network.command_prefix(HOSTS);
             let mut command = Command::new(&prefix[0]);
@@ -240,13 +244,12 @@ impl Site {
             );
             command.args([
                 "--listen-addr",
-                &address,
+                &self.proxy_address().to_string(),
                 "--endpoints",
                 &self.endpoints(&members),
             ]);
             self.proxy = Some((BackgroundProcess::spawn(&mut command), members));
         }
-        format!("http://{address}")
     }
 
     /// Runs a program with the words of `line`, none of which has a space in it.
@@ -293,15 +296,24 @@ impl Site {
         method: &str,
         request: &impl Message,
     ) -> Option<A> {
+        self.call_as(&self.root, host, method, request).ok()
+    }
+
+    pub(super) fn call_as<A: Message + Default>(
+        &self,
+        connect: &Connector,
+        host: usize,
+        method: &str,
+        request: &impl Message,
+    ) -> Result<A, RawGrpcError> {
         let call = async {
-            let connection = (self.root)(self.cluster.client_address(host)).await?;
+            let connection = connect(self.cluster.client_address(host)).await?;
             connection
                 .call(&format!("etcdserverpb.{method}"), request)
                 .await
         };
         block_on(async { tokio::time::timeout(CALL_TIMEOUT, call).await })
-            .ok()?
-            .ok()
+            .map_err(|elapsed| RawGrpcError::Transport(elapsed.to_string()))?
     }
 
     /// The revision of a linearizable read.

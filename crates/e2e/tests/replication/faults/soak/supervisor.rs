@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::Command;
 use std::thread::sleep;
@@ -36,6 +37,8 @@ pub(super) struct Service {
     pub(super) other_help: Option<String>,
     /// Its exit codes since the operator started it.
     pub(super) exits: Vec<i32>,
+    /// Something in this round has given it a reason to exit.
+    pub(super) may_exit: bool,
     restart_at: Option<Instant>,
 }
 
@@ -115,6 +118,11 @@ impl Site {
         set(true, "snapshot-catchup-entries", &layout.snapshot_count);
         set(true, "kvorum-backup-url", &self.bucket.url());
         set(true, "kvorum-backup-keep", &layout.backup_keep);
+        set(
+            layout.encrypts_backup,
+            "kvorum-backup-recipients",
+            &"recipients.txt",
+        );
         flags.extend(service.settings.clone());
         flags
     }
@@ -158,7 +166,13 @@ impl Site {
             && self.truth.hosts[host].trouble == Trouble::None
             && !self.services[host].is_frozen
         {
-            self.cluster.terminate(host);
+            let (status, _) = self.cluster.terminate(host);
+            assert!(
+                status.signal() == Some(Signal::TERM.as_raw())
+                    || status.success()
+                    || self.services[host].may_exit,
+                "unclean stop: n{host} ends with {status}"
+            );
         }
         self.power_off(host);
     }
@@ -171,6 +185,11 @@ impl Site {
     pub(super) fn restart_service(&mut self, host: usize) {
         self.stop_service(host);
         self.start_service(host);
+    }
+
+    pub(super) fn set_and_restart(&mut self, host: usize, flag: &'static str, value: &str) {
+        self.services[host].settings.insert(flag, value.to_owned());
+        self.restart_service(host);
     }
 
     pub(super) fn set_frozen(&mut self, host: usize, is_frozen: bool) {
@@ -210,6 +229,7 @@ impl Site {
     /// Restarts members that have failed. An exit code of 0 means that the member was removed.
     pub(super) fn supervise(&mut self) {
         for host in 0..HOSTS {
+            self.services[host].may_exit |= !self.truth.hosts[host].is_dependable();
             if let Some(status) = self.cluster.take_exit_status(host) {
                 let log = self.cluster.log_lines(host);
                 let last = log
@@ -227,6 +247,10 @@ impl Site {
                     "panic: on n{host}"
                 );
                 let service = &mut self.services[host];
+                assert!(
+                    service.may_exit,
+                    "needless exit: n{host} has its data: {last:.400}"
+                );
                 service.exits.push(code);
                 service.is_enabled &= code != 0;
                 (service.restart_at, service.is_frozen) =
@@ -241,6 +265,7 @@ impl Site {
                 self.cluster.launch(host);
             }
         }
+        self.update_proxy();
         self.ledger
             .set_targets(self.truth.hosts.iter().map(Host::is_member).collect());
     }

@@ -63,6 +63,8 @@ pub(super) struct Truth {
     pub(super) hosts: [Host; HOSTS],
     /// No name resolves, so no connection between members can be opened.
     pub(super) lacks_names: bool,
+    /// The times in the backup may be wrong.
+    pub(super) has_had_wrong_clock: bool,
 }
 
 impl Host {
