@@ -20,6 +20,9 @@ const RETRY_MIN: Duration = Duration::from_millis(100);
 /// Maximum delay before reconnecting. A request from the peer cuts it short.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
+/// Maximum delay that a request from the peer cannot cut short.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
 const ERROR_BODY_BYTES_MAX: usize = 4096;
 
 /// Why a Raft stream from a peer ended or could not be opened.
@@ -59,11 +62,11 @@ impl PeerStreamError {
 
 /// Reads one stream from the peer and reconnects after errors, until the link is stopped.
 pub(super) async fn read_stream_with_reconnect(link: Arc<PeerLink>, kind: StreamKind) {
-    let mut backoff = RETRY_MIN;
+    let (mut backoff, mut pause) = (RETRY_MIN, Duration::ZERO);
     loop {
         match open_inbound_stream(&link, kind).await {
             Ok((connection, response)) => {
-                backoff = RETRY_MIN;
+                (backoff, pause) = (RETRY_MIN, Duration::ZERO);
                 link.status.mark_active();
                 info!(
                     "stream-reader-type" = kind.name(),
@@ -92,15 +95,17 @@ pub(super) async fn read_stream_with_reconnect(link: Arc<PeerLink>, kind: Stream
                 if let PeerStreamError::Refused(reason) = &error {
                     warn!("remote-peer-id" = %link.id, error = reason, "request sent was ignored by remote peer");
                 }
-                // A peer that has yet to learn of this member shows that it is alive with each message. Dialing that
-                // often would use up the ports.
-                if matches!(error, PeerStreamError::UnknownToPeer) {
-                    sleep(RETRY_MIN).await;
-                }
             }
         }
         // Reconnect early if the peer shows that it is back.
-        let _ = timeout(backoff, link.peer_alive.notified()).await;
+        let peer_alive = link.peer_alive.notified();
+        sleep(pause).await;
+        // A peer that listens elsewhere, or has yet to learn of this member, shows that with each message. Dialing that
+        // often would use up the ports.
+        pause = match timeout(backoff, peer_alive).await {
+            Ok(()) => (2 * pause).clamp(RETRY_MIN, PAUSE_MAX),
+            Err(_) => Duration::ZERO,
+        };
         backoff = (2 * backoff).min(RETRY_MAX);
     }
 }

@@ -6,8 +6,10 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
+use std::time::Instant;
 
 use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 
@@ -119,4 +121,36 @@ fn cluster_tolerates_peer_sending_invalid_frames(subject: ServerUnderTest) {
     assert_eq!(cluster.endpoints().len(), 2);
     let health = cluster.etcdctl_ok(&["endpoint", "health"]);
     assert!(!health.contains("unhealthy"), "{health}");
+}
+
+#[test]
+fn peer_that_listens_elsewhere_is_not_dialed_for_each_message() {
+    let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Kvorum; 2], &[]) else {
+        return;
+    };
+    let old_port = cluster.peer_port(1);
+    cluster.kill(1);
+    cluster.change_peer_port(1);
+    let listener = TcpListener::bind(("127.0.0.1", old_port)).unwrap();
+    let dials = Arc::new(AtomicU64::new(0));
+    let counter = Arc::clone(&dials);
+    thread::spawn(move || {
+        for _ in listener.incoming() {
+            counter.fetch_add(1, Ordering::Relaxed);
+        }
+    });
+    cluster.launch(1);
+    cluster.wait_ready(1);
+    cluster.put("ready", "yes");
+    let (started, before) = (Instant::now(), dials.load(Ordering::Relaxed));
+    block_on(async {
+        let member = RawGrpcConnection::open(cluster.client_port(0))
+            .await
+            .unwrap();
+        for _ in 0..200 {
+            member.put_value_of_size("key", 1).await.unwrap();
+        }
+    });
+    let dials = dials.load(Ordering::Relaxed) - before;
+    assert!(dials < 20 + 10 * started.elapsed().as_secs(), "{dials}");
 }
