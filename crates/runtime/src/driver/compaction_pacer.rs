@@ -23,6 +23,10 @@ const SCAN_PAUSE_DIVISOR: u32 = 4;
 /// less. A faster pace would take more CPU from the writes of a busy member.
 const RECORDS_PER_CHANGE: u64 = 6;
 
+/// The pace of the last pass, which costs the most, while writes wait for apply. At the usual pace, a member that is short
+/// of CPU would refuse writes. At this one, all passes together take five sixths of the time between two compactions.
+const REMOVALS_PER_CHANGE_IN_BACKLOG: u64 = 2;
+
 /// While the compaction is behind, a slice may be this many times as long.
 const SLICE_FACTOR_MAX: usize = 10;
 
@@ -40,6 +44,8 @@ pub(crate) struct CompactionPacer {
     changes: Option<u64>,
     /// Records that the writes have earned, and that no slice has visited yet.
     earned: usize,
+    /// The last slice has removed records.
+    is_removing: bool,
 }
 
 impl CompactionPacer {
@@ -52,13 +58,18 @@ impl CompactionPacer {
             next: Moment::default(),
             changes: None,
             earned: 0,
+            is_removing: false,
         }
     }
 
     /// Returns the records of the next slice, given the number of changes that the store has had so far.
-    pub(crate) fn start_slice(&mut self, changes: u64) -> usize {
+    pub(crate) fn start_slice(&mut self, changes: u64, has_backlog: bool) -> usize {
         let written = changes.saturating_sub(self.changes.replace(changes).unwrap_or(changes));
-        let earned = (written * RECORDS_PER_CHANGE) as usize;
+        let pace = match has_backlog && self.is_removing {
+            true => REMOVALS_PER_CHANGE_IN_BACKLOG,
+            false => RECORDS_PER_CHANGE,
+        };
+        let earned = (written * pace) as usize;
         self.earned += earned;
         let records_max =
             (earned / 2).clamp(SLICE_FACTOR_MAX * self.records, OVERLOAD_SLICE_RECORDS_MAX);
@@ -81,6 +92,7 @@ impl CompactionPacer {
     }
 
     pub(crate) fn schedule_next_slice(&mut self, now: Moment, removed_records: u64) {
+        self.is_removing = removed_records > 0 && self.changes.is_some();
         if self.earned > 0 {
             return self.skip_pause(now);
         }
@@ -107,7 +119,7 @@ mod tests {
     ) {
         let now = Moment(Duration::from_secs(7));
         let mut slices = CompactionPacer::new(step_records, pause);
-        assert_eq!(slices.start_slice(0), records);
+        assert_eq!(slices.start_slice(0, false), records);
         for (removed, pause) in [0, 3].into_iter().zip(pauses) {
             slices.schedule_next_slice(now, removed);
             assert_eq!(slices.next_slice_at(), now + pause, "{removed} removed");
@@ -121,20 +133,32 @@ mod tests {
             CompactionPacer::new(1000, 10 * MILLISECOND),
         );
         assert_eq!(
-            [5000, 5200].map(|changes| pacer.start_slice(changes)),
+            [5000, 5200].map(|changes| pacer.start_slice(changes, false)),
             [100, 1000]
         );
         pacer.schedule_next_slice(now, 1);
         assert!(pacer.next_slice_at() < now + MILLISECOND / 100);
-        assert_eq!(pacer.start_slice(5200), 200);
+        assert_eq!(pacer.start_slice(5200, false), 200);
         pacer.schedule_next_slice(now, 1);
         assert_eq!(pacer.next_slice_at(), now + MILLISECOND);
         pacer.on_finished();
-        assert_eq!(pacer.start_slice(9000), 100);
+        assert_eq!(pacer.start_slice(9000, false), 100);
         assert_eq!(
-            [10_000, 10_000, 90_000].map(|changes| pacer.start_slice(changes)),
+            [10_000, 10_000, 90_000].map(|changes| pacer.start_slice(changes, false)),
             [3000, 1000, 16_384]
         );
+    }
+
+    #[test]
+    fn removals_slow_down_while_writes_wait() {
+        let slice_after = |removed, has_backlog| {
+            let mut pacer = CompactionPacer::new(1000, 10 * MILLISECOND);
+            pacer.start_slice(0, has_backlog);
+            pacer.schedule_next_slice(Moment::default(), removed);
+            pacer.start_slice(100, has_backlog)
+        };
+        assert_eq!(slice_after(50, true), 200);
+        assert_eq!([slice_after(0, true), slice_after(50, false)], [600; 2]);
     }
 
     #[test]

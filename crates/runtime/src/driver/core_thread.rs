@@ -465,10 +465,10 @@ impl CoreThread {
     fn run_compaction_step(&mut self, now: Moment) {
         let started = Instant::now();
         let counts = self.core.applied_state().store_counters();
-        let (before, records) = (
-            counts.compacted_records,
-            self.compaction.start_slice(counts.puts + counts.deletes),
-        );
+        let (before, changes) = (counts.compacted_records, counts.puts + counts.deletes);
+        // Apply comes first, so it has work left only if it has used up its time.
+        let has_backlog = self.core.is_ready(MemberComponent::Apply, now);
+        let records = self.compaction.start_slice(changes, has_backlog);
         self.core.set_compaction_step_records(records);
         self.core.step(MemberComponent::Compaction, now);
         let elapsed = started.elapsed();
