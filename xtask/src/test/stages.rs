@@ -43,6 +43,10 @@ pub(super) const STAGES: &[Stage] = &[
         run_cargo("clippy --workspace --all-targets --quiet -- -Dwarnings")
     }),
     check("docs", &[Tier::Full], build_docs),
+    // A workspace build always turns this feature on.
+    check("without-backup", &[Tier::Full], || {
+        run_cargo("check --quiet --package=kvorum-embed --no-default-features")
+    }),
     check("site", TEST_AND_FULL, docs::site::build),
     check("licences", TEST_AND_FULL, check_licences_and_bans),
     check("dashboard", TEST_AND_FULL, dashboard::run_npm_checks),

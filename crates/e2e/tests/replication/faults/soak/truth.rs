@@ -123,9 +123,11 @@ impl Truth {
         let up = self
             .select(|it| it.vote != Vote::No && it.trouble < Trouble::Down)
             .len();
-        up <= self
+        let down = self
             .select(|it| it.vote == Vote::Yes && it.trouble == Trouble::Down && it.is_dependable())
-            .len()
+            .len();
+        // The survivor of a recovery is busy, and serves alone even if it is cut off.
+        down > 0 && up <= down
     }
 
     /// Picks a member that the cluster can do without for good.
