@@ -63,6 +63,13 @@ impl Survey {
         chain.is_kept() || self.has_other_history(id)
     }
 
+    /// Whether an export would take the chain for this history's successor, as after a restore that was undone.
+    fn has_outlived(&self, id: ChainId, catalog: &Catalog) -> bool {
+        let revision = |id| Some(catalog.get(id)?.bases.last()?.revision);
+        let revisions = revision(&self.own).zip(revision(&id));
+        self.has_other_history(id) && revisions.is_some_and(|(own, theirs)| own < theirs)
+    }
+
     fn has_other_history(&self, id: ChainId) -> bool {
         self.history
             .is_some_and(|it| id.names_other_history_than(it))
@@ -185,7 +192,7 @@ impl Retention {
         for (&id, chain) in catalog {
             let is_own = id == survey.own;
             let has_diverged = self.has_diverged(id, survey, catalog, at);
-            if has_diverged && !chain.is_kept() {
+            if (has_diverged || survey.has_outlived(id, catalog)) && !chain.is_kept() {
                 verdict.cleanups.push(Cleanup::Keep(id));
             }
             verdict.has_rival |= is_own && has_diverged;

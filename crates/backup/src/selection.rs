@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kvorum_member::recovery::REVISION_BUMP;
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Chain};
 use crate::forks::find_fork;
 use crate::name::{ChainId, Position};
 use crate::plan::Target;
@@ -69,14 +69,29 @@ fn other_eras(catalog: &Catalog, target: Target) -> Vec<ChainId> {
             (true, false) if at < end => first = at,
             _ => {}
         }
-        // Its highest time may come from a clock that was ahead for a moment, long before the end.
-        let last = catalog[id].positions().max_by_key(|it| (it.index, it.time));
-        let last = last.unwrap_or(*start);
+        let last = end_of(&catalog[id]);
         earlier.revision = earlier.revision.max(last.revision);
         earlier.time = earlier.time.max(last.time);
     }
+    let chains = Vec::from_iter(starts.iter().map(|(_, id)| &catalog[id]));
+    if end == starts.len() && is_undone(&chains[..first], &chains[first..]) {
+        return Vec::new();
+    }
     let others = starts[..first].iter().chain(&starts[end..]);
     others.map(|(_, id)| *id).collect()
+}
+
+/// Whether an `older` history has gone on after the `newest` one, as when a restore is undone. Its members then mark the
+/// chains that they find, which no wrong clock can hide. The times help until they have done so.
+fn is_undone(older: &[&Chain], newest: &[&Chain]) -> bool {
+    let end = |chains: &[&Chain]| chains.iter().map(|it| end_of(it).time).max();
+    newest.iter().all(|it| it.is_kept()) || end(older) > end(newest)
+}
+
+/// Its highest time says less, because a clock may have been ahead for a moment.
+fn end_of(chain: &Chain) -> Position {
+    let last = chain.positions().max_by_key(|it| (it.index, it.time));
+    last.unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -116,13 +131,16 @@ mod tests {
         // Each chain is a list of bases, with their revisions and times in seconds.
         // The clock of the old one was far ahead for a moment.
         let old = [(1, 0), (20, 9000), (50, 100)];
-        let cases: [(Bases<'_>, Target, &[u64]); 7] = [
+        let cases: [(Bases<'_>, Target, &[u64]); 9] = [
             (&[(BUMPED, 200)], Target::Latest, &[0]),
             (&[(BUMPED, 200)], at(200), &[0]),
             (&[(BUMPED, 200)], at(199), &[1]),
             (&[(BUMPED, 200)], Target::Revision(50), &[1]),
             // A copy was restored while the original went on.
             (&[(BUMPED, 90)], Target::Latest, &[]),
+            // The clocks differ a little, or else the restore was undone at once.
+            (&[(BUMPED, 97), (BUMPED, 200)], Target::Latest, &[0]),
+            (&[(BUMPED, 97)], Target::Latest, &[]),
             // The disks were lost, and an empty cluster was founded.
             (&[(1, 200)], Target::Latest, &[]),
             (&[(60, 200)], Target::Latest, &[]),

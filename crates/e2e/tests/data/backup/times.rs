@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::UNIX_EPOCH;
 
+use kvorum_e2e::folder::copy_recursively;
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
 use kvorum_e2e::peers::third_party_file;
@@ -135,4 +136,41 @@ fn clock_that_was_wrong_is_reported_and_makes_no_second_history() {
         "{output:?}"
     );
     assert_eq!(site.metric("kept_chains"), 0.0);
+}
+
+#[test]
+fn restore_that_was_undone_is_not_the_newest_state_although_its_clock_was_ahead() {
+    let Some(mut site) = Site::new(&[Kvorum], None) else {
+        return;
+    };
+    if fake_clock(&mut site, 0, "+0").is_none() {
+        return;
+    }
+    site.launch(&[]);
+    site.put_and_ship("before");
+    site.cluster.terminate(0);
+    let (data, kept) = (
+        site.cluster.data_directory(0),
+        site.cluster.folder().join("kept"),
+    );
+    copy_recursively(&data, &kept);
+    set_clock(&site, "+1h");
+    site.launch(&[&format!(
+        "--kvorum-restore=file://{}",
+        site.folder().display()
+    )]);
+    let restored = site.put_and_ship("undone");
+    site.assert_restores("verify", restored);
+    site.cluster.terminate(0);
+    fs::remove_dir_all(&data)
+        .and_then(|()| fs::rename(kept, data))
+        .expect("a writable folder");
+    set_clock(&site, "+0");
+    site.launch(&["--kvorum-restore="]);
+    site.put_and_ship("wanted");
+    site.wait_for("the export to ask for a chain", || {
+        site.backup("verify")
+            .stderr
+            .contains("choose one with --chain")
+    });
 }
