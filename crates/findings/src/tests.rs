@@ -260,3 +260,16 @@ fn checks_without_anything_to_judge_have_not_run() {
     endpoint_b(&mut cluster).history = Some("2".to_owned());
     assert_eq!(not_run(&cluster).len(), CHECKS.len() - 1);
 }
+
+#[test]
+fn member_that_answers_the_tool_is_not_to_be_started() {
+    let mut cluster = healthy_cluster();
+    silence(&mut cluster, 1, 5.0);
+    endpoint_b(&mut cluster);
+    cluster.update_failures_from_raft_heartbeats();
+    let remedy = &examine(&cluster)[0].remedy.english;
+    assert!(
+        remedy.contains("member update") && !remedy.contains("start the member"),
+        "{remedy}"
+    );
+}

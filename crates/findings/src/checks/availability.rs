@@ -153,6 +153,15 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
         .iter()
         .any(|it| it.member == member.id && !it.is_proxy)
     {
+        if matches!(
+            failure.reason,
+            FailureReason::Refused | FailureReason::BadAnswer | FailureReason::Disconnected
+        ) {
+            remedy = text!(
+                "If its peer URL has changed, run `etcdctl member update`. Otherwise check the firewall, and read its log.",
+                "如果其对等 URL 已更改，请运行 `etcdctl member update`；否则请检查防火墙并查看其日志。"
+            );
+        }
         let (english, chinese) = (remedy.english, remedy.chinese);
         remedy = text!(
             "It runs and answers this tool, so the fault is on the way to its peer port. {english}",
