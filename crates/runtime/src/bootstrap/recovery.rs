@@ -59,13 +59,14 @@ pub struct RecoveryReport {
 /// Checks that there is something to recover from, if `--kvorum-recover` is set.
 ///
 /// # Errors
-/// The member has no WAL, or etcd has run on its directory last.
+/// The member has no WAL, or a plan is wanted for a directory in etcd's format.
 pub fn check_data_for_recovery(config: &Config) -> Result<(), MemberStartError> {
     if config.kvorum_recover.is_empty() {
         Ok(())
     } else if !is_initialized(config)? {
         Err(RecoveryFailure::NoData(config.wal_directory().display().to_string()).into())
-    } else if has_official_backend(&config.member_directory()) {
+    } else if config.plans_recovery() && has_official_backend(&config.member_directory()) {
+        // A token that was left set must not keep a member down after a downgrade or a migration.
         Err(RecoveryFailure::EtcdFormat.into())
     } else {
         Ok(())
@@ -101,7 +102,7 @@ pub(super) fn recover_if_confirmed(
         return Ok(());
     }
     let wal = open_wal_waiting_for_lock(config)?;
-    if !is_token_valid(config, &wal.recovered) {
+    if has_official_backend(&config.member_directory()) || !is_token_valid(config, &wal.recovered) {
         warn_of_stale_token();
         return Ok(());
     }

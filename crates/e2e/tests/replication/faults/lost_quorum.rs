@@ -152,6 +152,19 @@ fn recovery_works_beside_previous_release() {
 }
 
 #[test]
+fn token_that_was_left_set_does_not_prevent_a_takeover() {
+    let Some(mut cluster) = TestCluster::start(&[Official371], &[]) else {
+        return;
+    };
+    cluster.terminate(0);
+    cluster.replace_binary(0, Kvorum);
+    cluster.add_flags(0, &["--kvorum-recover=r01234567"]);
+    cluster.restart(0);
+    assert!(cluster.wait_for_log_line(0, "ignoring --kvorum-recover", TIMEOUT));
+    cluster.put("k", "v");
+}
+
+#[test]
 fn plan_has_a_token_only_without_a_quorum() {
     let Some(mut cluster) = TestCluster::start(&[Kvorum, Kvorum, Official371], &[]) else {
         return;

@@ -236,7 +236,7 @@ pub(super) fn check_backup(site: &mut Site) {
             .ok()
             .filter(|_| output.code == Some(0));
         let missing = site.ledger.missing(
-            &ledger::numbers_in(&bytes.ok_or(output.stderr.clone())?),
+            &ledger::numbers_in(&bytes.ok_or_else(|| format!("{output:?}"))?),
             time,
         );
         if missing.is_empty() {

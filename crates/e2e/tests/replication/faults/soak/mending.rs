@@ -126,6 +126,22 @@ impl Site {
         is_done
     }
 
+    /// While clients must log in, a member joins only through a peer port with TLS.
+    fn asks_for_peer_tls(&self, host: usize) -> bool {
+        let line = self.cluster.log_lines(host).pop();
+        line.is_some_and(|it| it.contains("use https peer URLs"))
+    }
+
+    fn finish_switch_to_tls(&mut self) {
+        for host in self.truth.select(Host::is_member) {
+            if self.cluster.peer_url(host).starts_with("http:") {
+                let url = self.cluster.toggle_peer_tls(host);
+                eprintln!("    back to {url}");
+                self.restart_service(host);
+            }
+        }
+    }
+
     fn mend_spare(&mut self, host: usize, member: Option<&Member>) -> bool {
         if let Some(member) = member {
             self.etcdctl(&format!("member remove {:x}", member.id));
@@ -184,6 +200,7 @@ impl Site {
                 self.services[host].settings.remove("initial-cluster");
                 return true;
             }
+            _ if is_impatient && self.asks_for_peer_tls(host) => self.finish_switch_to_tls(),
             _ if !is_by_hand => {}
             // It has been added by hand, and has yet to start.
             Some(member)

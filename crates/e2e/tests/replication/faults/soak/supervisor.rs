@@ -251,6 +251,10 @@ impl Site {
                     service.may_exit,
                     "needless exit: n{host} has its data: {last:.400}"
                 );
+                // The operator follows this remedy, which a member without data prints.
+                if last.contains("remove --kvorum-recover from a new member") {
+                    service.settings.remove("kvorum-recover");
+                }
                 service.exits.push(code);
                 service.is_enabled &= code != 0;
                 (service.restart_at, service.is_frozen) =
