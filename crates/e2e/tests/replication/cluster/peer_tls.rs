@@ -282,12 +282,21 @@ fn count_logged_tls_rejections(cluster: &TestCluster, member: usize, text: &str)
 fn restart_and_expect_rejoin(cluster: &mut TestCluster, member: usize, flags: &[&str]) {
     let other = (member + 1) % 3;
     cluster.kill(member);
-    let earlier = count_logged_tls_rejections(cluster, other, "");
+    // A summary of earlier rejections may come at any time.
+    let count = |cluster: &TestCluster| {
+        let log = cluster.log_lines(other).into_iter();
+        let rejections =
+            log.filter(|it| it.contains(REJECTION_LOG_LINE) && !it.contains("repeatedly"));
+        rejections
+            .filter(|line| !DISCONNECT_ERRORS.iter().any(|it| line.contains(it)))
+            .count()
+    };
+    let earlier = count(cluster);
     cluster.add_flags(member, flags);
     cluster.launch(member);
     cluster.wait_ready(member);
     check_puts_replicate_from_each_member(cluster, "again");
-    assert_eq!(count_logged_tls_rejections(cluster, other, ""), earlier);
+    assert_eq!(count(cluster), earlier);
 }
 
 fn peer_auto_tls_generates_and_keeps_certificates(subject: ServerUnderTest) {

@@ -110,13 +110,22 @@ fn recover(site: &mut Site, rng: &mut TestRng, role: Role) {
     }
     site.stop_service(survivor);
     site.ledger.write_off(kept, None);
-    if are_wiped && role == Role::Replica {
-        // All founders are empty, which no product can tell from a first start.
+    // All founders are empty, which no product can tell from a first start.
+    let is_founded_anew = are_wiped && role == Role::Replica;
+    if is_founded_anew {
         site.ledger.stop_counting();
     }
     site.pass_time(rng.pick(&[0, 3000]));
-    let token = recovery_token(site, survivor).unwrap_or_else(|plan| panic!("no recovery: {plan}"));
+    let token = recovery_token(site, survivor);
     lost.iter().for_each(|&host| site.power_off(host));
+    let token = match token {
+        // The plan asks the operator to stop the empty cluster first.
+        Err(plan) if is_founded_anew && plan.contains("another history runs") => {
+            recovery_token(site, survivor)
+        }
+        token => token,
+    };
+    let token = token.unwrap_or_else(|plan| panic!("no recovery: {plan}"));
     site.services[survivor]
         .settings
         .insert("kvorum-recover", token);

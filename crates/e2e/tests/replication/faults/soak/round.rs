@@ -33,7 +33,11 @@ pub(super) fn run(site: &mut Site, steps: &[Step]) {
     let has = |class| steps.iter().any(|it| it.class == class);
     let revision = reset_store(site);
     let is_recorded = !has(Class::Disaster) && !has(Class::Traffic) && seed % 2 == 1;
-    let recording = is_recorded.then(|| Recording::start(site, &mut rng, revision));
+    // A replica that is switched to etcd refuses watches, which the recording would count as a violation.
+    let targets = site
+        .truth
+        .select(|it| it.is_voter() || it.is_member() && !has(Class::Mixture));
+    let recording = is_recorded.then(|| Recording::start(site, &targets, &mut rng, revision));
     if !is_recorded {
         start_ledger(site);
     }
@@ -122,8 +126,8 @@ fn start_ledger(site: &mut Site) {
 }
 
 impl Recording {
-    fn start(site: &Site, rng: &mut TestRng, revision: i64) -> Self {
-        let members = site.addresses(&site.truth.select(Host::is_member));
+    fn start(site: &Site, targets: &[usize], rng: &mut TestRng, revision: i64) -> Self {
+        let members = site.addresses(targets);
         // Only root may compact, and only other users have their permissions checked.
         let connect = clients::connector(site.cluster.folder(), rng.pick(&["root", "worker"]));
         let is_wanted = Arc::new(());
