@@ -262,7 +262,7 @@ fn checks_without_anything_to_judge_have_not_run() {
 }
 
 #[test]
-fn member_that_answers_the_tool_is_not_to_be_started() {
+fn remedy_for_a_running_member_suggests_member_update() {
     let mut cluster = healthy_cluster();
     silence(&mut cluster, 1, 5.0);
     endpoint_b(&mut cluster);

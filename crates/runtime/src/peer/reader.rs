@@ -99,9 +99,9 @@ pub(super) async fn read_stream_with_reconnect(link: Arc<PeerLink>, kind: Stream
         }
         // Reconnect early if the peer shows that it is back.
         let peer_alive = link.peer_alive.notified();
-        sleep(pause).await;
         // A peer that listens elsewhere, or has yet to learn of this member, shows that with each message. Dialing that
         // often would use up the ports.
+        sleep(pause).await;
         pause = match timeout(backoff, peer_alive).await {
             Ok(()) => (2 * pause).clamp(RETRY_MIN, PAUSE_MAX),
             Err(_) => Duration::ZERO,

@@ -139,7 +139,7 @@ fn clock_that_was_wrong_is_reported_and_makes_no_second_history() {
 }
 
 #[test]
-fn restore_that_was_undone_is_not_the_newest_state_although_its_clock_was_ahead() {
+fn undone_restore_needs_a_chain_despite_a_fast_clock() {
     let Some(mut site) = Site::new(&[Kvorum], None) else {
         return;
     };

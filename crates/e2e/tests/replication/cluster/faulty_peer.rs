@@ -124,7 +124,7 @@ fn cluster_tolerates_peer_sending_invalid_frames(subject: ServerUnderTest) {
 }
 
 #[test]
-fn peer_that_listens_elsewhere_is_not_dialed_for_each_message() {
+fn moved_peer_is_not_dialed_for_each_message() {
     let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Kvorum; 2], &[]) else {
         return;
     };

@@ -152,7 +152,7 @@ fn recovery_works_beside_previous_release() {
 }
 
 #[test]
-fn token_that_was_left_set_does_not_prevent_a_takeover() {
+fn leftover_token_does_not_prevent_a_takeover() {
     let Some(mut cluster) = TestCluster::start(&[Official371], &[]) else {
         return;
     };

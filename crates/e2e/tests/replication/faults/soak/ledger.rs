@@ -217,6 +217,7 @@ async fn write_through(host: usize, address: SocketAddr, connect: &Connector, bo
 async fn write_through_proxy(proxy: SocketAddr, book: &Mutex<Book>) {
     let mut kept = None;
     while !lock(book).is_stopped {
+        // This sets the rate of the load.
         sleep(WRITE_PAUSE).await;
         let sent = Instant::now();
         let request = async {
