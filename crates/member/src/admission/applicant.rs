@@ -162,14 +162,17 @@ impl Applicant {
             let mut urls = list.members.iter().flat_map(|it| &it.peer_urls);
             founders.contains(&list.url) || urls.any(|url| founders.contains(url))
         };
-        // If only a wrong cluster answers, its leader's refusal says what is wrong with it.
-        let rank = |list: &PeerMemberList| {
+        let matches_disk = |list: &PeerMemberList| {
             let is_own = self.cluster == Some(list.cluster.0);
             let may_be_own = self.request.history.compare(list.history) != Relation::Different;
+            (is_own, may_be_own)
+        };
+        // If only a wrong cluster answers, its leader's refusal says what is wrong with it.
+        let rank = |list: &PeerMemberList| {
             // After a recovery, a wiped founder that runs with its old settings lists this member, and the survivor does not.
             let is_in_use =
                 list.founding_revision.is_none() && (lists_us(list) || lists_founder(list));
-            (is_own, may_be_own, is_in_use, lists_us(list))
+            (matches_disk(list), is_in_use, lists_us(list))
         };
         let Some(best) = lists.iter().max_by_key(|it| (rank(it), it.history.id())) else {
             return Ok(Vec::new());
@@ -183,9 +186,13 @@ impl Applicant {
                 && best.founding_revision.is_some()
                 && other.founding_revision.is_none()
         };
+        // What is left of the old cluster lists this member, and its successor cannot.
+        let may_be_successor = |other: &PeerMemberList| {
+            other.history.has_dropped_members() && matches_disk(other) == matches_disk(best)
+        };
         if let Some(rival) = others
             .iter()
-            .find(|it| rank(it) == rank(best) || is_passed_over(it))
+            .find(|it| rank(it) == rank(best) || is_passed_over(it) || may_be_successor(it))
         {
             return Err(format!(
                 "{} and {} belong to different clusters or histories; stop the wrong one, or take it out of \

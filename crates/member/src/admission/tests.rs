@@ -282,6 +282,12 @@ fn applicant_asks_only_the_cluster_that_is_clearly_its_own() {
         founding_revision: Some(1),
         ..list("b", 9, 4, &all)
     };
+    let survivor = |history| PeerMemberList {
+        history: HistoryStamp::Known(history),
+        ..list("x", 8, 3, &foreign)
+    };
+    let recovered = || survivor(history(3).fork(5));
+    let restored = || survivor(HistoryId::before_first_request(100));
     let founders = BTreeSet::from([own().url]);
     for (former, lists, expected) in [
         (None, vec![stranger(), own()], "Ok([\"http://a:1\"])"),
@@ -304,6 +310,9 @@ fn applicant_asks_only_the_cluster_that_is_clearly_its_own() {
         ),
         (None, vec![wiped(), unlisting()], "Ok([\"http://a:1\"])"),
         (None, vec![wiped(), stranger()], "different clusters"),
+        (None, vec![own(), recovered()], "different clusters"),
+        (None, vec![own(), restored()], "different clusters"),
+        (Some(3), vec![own(), recovered()], "Ok([\"http://a:1\"])"),
         (Some(3), vec![refounded(), own()], "Ok([\"http://a:1\"])"),
     ] {
         let chosen = applicant(former).choose_cluster(&lists, &founders);

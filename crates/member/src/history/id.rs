@@ -171,6 +171,13 @@ impl HistoryStamp {
             .is_some_and(|(one, other)| one != other)
     }
 
+    /// Whether the history began with a recovery, a forced new cluster or a restore. Each keeps the data of a cluster,
+    /// and drops its members.
+    pub fn has_dropped_members(self) -> bool {
+        self.id()
+            .is_some_and(|id| id.timeline != 0 || id.is_restored())
+    }
+
     /// Whether `peer` is a founder whose log lacks this member's first request. It is late, or it has lost its data.
     pub fn is_ahead_of_founder(self, peer: Self) -> bool {
         matches!((self, peer), (Self::Known(own), Self::Provisional(theirs)) if own != theirs)
