@@ -199,8 +199,11 @@ impl HttpConnection {
     /// [`io::ErrorKind::InvalidData`], as in the handshake.
     pub async fn send(&mut self, request: OutgoingRequest) -> io::Result<IncomingResponse> {
         // An alert about our certificate arrives after the handshake, and `hyper` reports only a closed connection.
-        let failed = |error| match self.tls_failure.problem() {
+        let failed = |error: hyper::Error| match self.tls_failure.problem() {
             Some(problem) => io::Error::new(io::ErrorKind::InvalidData, problem.clone()),
+            None if error.is_parse() => io::Error::other(format!(
+                "{error}; if the server uses TLS, the URL needs https"
+            )),
             None => io::Error::other(error),
         };
         self.sender.ready().await.map_err(failed)?;

@@ -108,6 +108,13 @@ async fn request_that_fails_on_a_new_connection_is_not_repeated() {
 }
 
 #[tokio::test]
+async fn tls_alert_on_a_plain_connection_suggests_https() {
+    let peer = FakePeer::start("\x15\x03\x03\0\x02\x02\x32", 1).await;
+    let error = peer.get(&Dialer::default()).await.unwrap_err();
+    assert!(error.to_string().contains("needs https"), "{error}");
+}
+
+#[tokio::test]
 async fn burst_of_requests_opens_a_bounded_number_of_connections() {
     let (peer, dialer) = (
         Arc::new(FakePeer::start(OK, usize::MAX).await),
