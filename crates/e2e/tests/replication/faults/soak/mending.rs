@@ -126,12 +126,25 @@ impl Site {
         is_done
     }
 
-    /// While clients must log in, a member joins only through a peer port with TLS.
-    fn asks_for_peer_tls(&self, host: usize) -> bool {
+    fn last_logged(&self, host: usize, text: &str) -> bool {
         let line = self.cluster.log_lines(host).pop();
-        line.is_some_and(|it| it.contains("use https peer URLs"))
+        line.is_some_and(|it| it.contains(text))
     }
 
+    /// Follows the remedy that a waiting member names.
+    fn help_applicant(&mut self, host: usize) {
+        if self.last_logged(host, "stop the wrong one") {
+            // A forgotten host may be what is left of the cluster before a recovery.
+            for spare in self.truth.select(|it| it.role.is_none()) {
+                self.power_off(spare);
+            }
+        } else if self.last_logged(host, "the URL needs https") {
+            // Each start has the current URLs.
+            self.restart_service(host);
+        }
+    }
+
+    /// While clients must log in, a member joins only through a peer port with TLS.
     fn finish_switch_to_tls(&mut self) {
         for host in self.truth.select(Host::is_member) {
             if self.cluster.peer_url(host).starts_with("http:") {
@@ -200,8 +213,14 @@ impl Site {
                 self.services[host].settings.remove("initial-cluster");
                 return true;
             }
-            _ if is_impatient && self.asks_for_peer_tls(host) => self.finish_switch_to_tls(),
-            _ if !is_by_hand => {}
+            _ if is_impatient && self.last_logged(host, "use https peer URLs") => {
+                self.finish_switch_to_tls();
+            }
+            _ if !is_by_hand => {
+                if is_impatient {
+                    self.help_applicant(host);
+                }
+            }
             // It has been added by hand, and has yet to start.
             Some(member)
                 if member.name.is_empty()
