@@ -29,7 +29,8 @@ use crate::measure::{self, RunDurations, RunResult};
 use crate::results::RoundOutcome;
 use crate::servers::LocalCluster;
 use crate::tally::{MeasurementWindow, RunStats};
-use crate::usage::{approximate_anonymous_bytes, directory_disk_bytes};
+use crate::target::TargetServers;
+use crate::usage::{ThreadCpuTimes, approximate_anonymous_bytes, directory_disk_bytes};
 
 const MEGABYTE: f64 = 1e6;
 const POLL: Duration = Duration::from_millis(100);
@@ -131,7 +132,7 @@ fn grow_and_compact(context: &ScenarioContext<'_>, keys: u64) -> Result<RoundOut
     let (puts, compaction, compaction_peak) = measure_puts_during(context, keys, || {
         peak_memory_during(&target.pids, || compact_and_wait(endpoint))
     })?;
-    wait_for_merges(endpoint, context.size.pick(POLL, 10 * POLL, 10 * POLL))?;
+    wait_for_merges(&target, context.size.pick(POLL, 10 * POLL, 10 * POLL))?;
     Ok(RoundOutcome::default()
         .with_figure(
             "compaction_refused",
@@ -173,12 +174,15 @@ fn compact_and_wait(endpoint: &ServerEndpoint) -> Result<()> {
     Ok(())
 }
 
-fn wait_for_merges(endpoint: &ServerEndpoint, quiet_time: Duration) -> Result<()> {
-    let copied = || api::read_metric(endpoint, "kvorum_copier_bytes_total");
+/// A large merge looks up its keys for seconds before it writes. If it ran on, its CPU would count towards the puts.
+fn wait_for_merges(target: &TargetServers, quiet_time: Duration) -> Result<()> {
+    let copied = || api::read_metric(target.first_endpoint()?, "kvorum_copier_bytes_total");
+    let cpu = || ThreadCpuTimes::for_processes(&target.pids);
     loop {
-        let before = copied()?;
+        let before = (copied()?, cpu()?);
         thread::sleep(quiet_time);
-        if copied()? == before {
+        let is_idle = Duration::from_nanos(cpu()?.nanos_since(&before.1)) < quiet_time / 10;
+        if is_idle && copied()? == before.0 {
             return Ok(());
         }
     }
