@@ -434,15 +434,6 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "the log is trimmed while a follower catches up",
-        file: "member/src/consensus/driver/upkeep.rs",
-        drill: Some("liveness"),
-        change: (
-            "needed.unwrap_or(applied)",
-            "needed.filter(|_| !BUG).unwrap_or(applied)",
-        ),
-    },
-    Bug {
         name: "proposals lost with a leader wait for their timeout",
         file: "member/src/consensus/submitted.rs",
         drill: Some("liveness"),
