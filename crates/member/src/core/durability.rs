@@ -82,8 +82,12 @@ impl Core {
         match done {
             StateJobDone::Written { id, segment } => {
                 if self.orphans.remove(&id) {
-                    // The segment belongs to a state that a snapshot has replaced since.
-                    return self.submit_state_job(StateJob::Store(StoreJob::Remove(vec![id])));
+                    // The segment belongs to a state that a snapshot has replaced since. A merge of only dead
+                    // records leaves no file.
+                    if segment.is_some() {
+                        self.submit_state_job(StateJob::Store(StoreJob::Remove(vec![id])));
+                    }
+                    return;
                 }
                 self.writing.remove(&id);
                 if let Some(segment) = &segment {

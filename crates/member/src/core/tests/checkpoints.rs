@@ -1,5 +1,6 @@
 //! Tests for writing and reopening checkpoints.
 
+use kvorum_storage::segment::SegmentId;
 use kvorum_storage::vfs::{OpenMode, Vfs as _, VfsFile as _};
 
 use super::*;
@@ -150,6 +151,18 @@ fn small_segments_are_merged() {
         fixture.disk.list(Path::new(STATE)).unwrap().len(),
         fixture.core.applied_state().segment_files().len() + 1
     );
+}
+
+#[test]
+fn empty_merge_from_before_a_snapshot_has_no_file_to_remove() {
+    let (mut fixture, id) = (CoreFixture::single_leader(), SegmentId(1000));
+    fixture.core.orphans.insert(id);
+    let done = checkpoint::StateJobDone::Written { id, segment: None };
+    fixture.core.input(CoreInput::StateDone(Box::new(done)));
+    fixture.trace.clear();
+    fixture.run_until_idle();
+    assert!(fixture.core.orphans.is_empty());
+    assert!(!fixture.trace.iter().any(|it| it.contains("Remove")));
 }
 
 #[test]
