@@ -520,9 +520,11 @@ impl Simulation {
         self.count_event("starts that failed");
         let is_the_disks_fault = match error {
             _ if self.nodes[node_index].disk.is_crashed() => true,
-            ProcessStartError::Log(WalError::Disk { .. } | WalError::DiskFull { .. }) => true,
-            ProcessStartError::State(OpenError::State(CheckpointFileError::Disk { .. })) => true,
-            ProcessStartError::History(HistoryError::Disk { .. }) => true,
+            ProcessStartError::Log(WalError::Disk { .. } | WalError::DiskFull { .. })
+            | ProcessStartError::State(OpenError::State(CheckpointFileError::Disk { .. }))
+            | ProcessStartError::History(HistoryError::Disk { .. }) => {
+                self.has_disk_failed(node_index)
+            }
             ProcessStartError::Log(_)
             | ProcessStartError::History(_)
             | ProcessStartError::State(_)

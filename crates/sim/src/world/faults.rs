@@ -1,9 +1,11 @@
 //! The fault names, and their coverage of each workload.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 
 use super::Simulation;
 use super::node::NodeIndex;
+use crate::disk::FaultCounts;
 
 /// How often each fault hit a pending request, keyed by fault and workload name.
 pub type FaultCoverage = BTreeMap<(&'static str, &'static str), u64>;
@@ -94,6 +96,28 @@ impl Simulation {
                 .entry((fault, WATCH_STORMS))
                 .or_default() += 1;
         }
+    }
+
+    /// A restart would hide the bug behind an error that no injected fault explains.
+    pub(super) fn stop_after_disk_error(&mut self, node_index: NodeIndex, error: &dyn Debug) {
+        if self.nodes[node_index].disk.is_crashed() {
+            return self.on_power_loss(node_index);
+        }
+        if !self.has_disk_failed(node_index) {
+            let details = format!("member {node_index}: {error:?}");
+            self.report_violation("a member with a working disk must not stop", details);
+        }
+        self.record_disk_fault_coverage(node_index);
+        self.count_event("processes stopped by a failed job");
+        self.kill_process(node_index);
+    }
+
+    /// Whether a call has failed since the last [`Self::record_disk_fault_coverage`].
+    pub(super) fn has_disk_failed(&self, node_index: NodeIndex) -> bool {
+        let failures =
+            |it: FaultCounts| it.failed_reads + it.failed_writes + it.failed_syncs + it.full;
+        let node = &self.nodes[node_index];
+        failures(node.disk.fault_counts()) > failures(node.recorded_faults)
     }
 
     /// Records coverage for the disk faults since the previous call.

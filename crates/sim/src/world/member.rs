@@ -525,12 +525,7 @@ impl Simulation {
                 let delay = Duration::from_micros(self.scheduler_rng.between(low, high) / 4);
                 self.schedule(delay, SimEvent::JobDone { boot, lane, done });
             }
-            Err(_) if self.nodes[node_index].disk.is_crashed() => self.on_power_loss(node_index),
-            Err(_) => {
-                self.record_disk_fault_coverage(node_index);
-                self.count_event("processes stopped by a failed job");
-                self.kill_process(node_index);
-            }
+            Err(error) => self.stop_after_disk_error(node_index, &error),
         }
     }
 

@@ -509,7 +509,7 @@ impl Simulation {
         let to = self.transfers[&id].to;
         match error {
             _ if self.nodes[to].disk.is_crashed() => self.on_power_loss(to),
-            ReceiveError::State(_) => self.stop_after_disk_error(to),
+            ReceiveError::State(_) => self.stop_after_disk_error(to, error),
             error if self.transfers[&id].is_corrupted => {
                 self.count_fault("snapshots corrupted");
                 self.reject_snapshot(id, &error.to_string());
@@ -536,25 +536,14 @@ impl Simulation {
         self.abort_incoming_snapshot(to);
     }
 
-    fn stop_after_disk_error(&mut self, node_index: NodeIndex) {
-        self.record_disk_fault_coverage(node_index);
-        self.count_event("processes stopped by a failed job");
-        self.kill_process(node_index);
-    }
-
     fn abort_incoming_snapshot(&mut self, node_index: NodeIndex) {
         let process = self.nodes[node_index].process.as_mut();
         if let Some(IncomingSnapshot::Streaming {
             files: Some(files), ..
         }) = process.and_then(MemberProcess::give_up_incoming_snapshot)
-            && files.abort().is_err()
+            && let Err(error) = files.abort()
         {
-            if self.nodes[node_index].disk.is_crashed() {
-                self.on_power_loss(node_index);
-            } else {
-                self.stop_after_disk_error(node_index);
-            }
-            return;
+            return self.stop_after_disk_error(node_index, &error);
         }
         self.remove_received_database(node_index);
     }
