@@ -680,7 +680,9 @@ impl Consensus {
     /// `first_start`.
     fn may_propose(&self) -> bool {
         let raft = &self.node.raft;
-        let may_begin = self.bootstrap_ticket.is_none() && self.first_start.is_none();
+        let may_begin = self.bootstrap_ticket.is_none()
+            && self.first_start.is_none()
+            && !self.awaits_first_request();
         may_begin && raft.leader_id != raft::INVALID_ID && raft.lead_transferee.is_none()
     }
 

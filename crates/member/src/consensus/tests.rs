@@ -12,9 +12,12 @@ mod replicas;
 mod scripts;
 mod slow_links;
 
+use kvorum_proto::ids::{ClusterId, MemberId};
 use kvorum_proto::{raftpb, walpb};
+use kvorum_storage::wal::WalMetadata;
 
 use super::{Consensus, ConsensusInput, ConvertError, RaftRestoreError, ReadToken};
+use crate::history::{HistoryId, HistoryRecord, HistoryStamp};
 use cluster::RaftTestCluster;
 use member::{PausableComponent, TestMember, config};
 
@@ -153,6 +156,29 @@ fn slow_leader_hands_over_only_to_faster_quorum() {
         [0, 1, 2, 3].map(hands_over_with_slow_disks),
         [false, true, false, false]
     );
+}
+
+#[test]
+fn founder_forwards_nothing_until_it_has_the_first_request() {
+    let mut cluster = RaftTestCluster::new(3);
+    for (id, member) in (1..).zip(&mut cluster.members) {
+        let owner = WalMetadata {
+            node: MemberId(id),
+            cluster: ClusterId(7),
+        };
+        let stamp = HistoryStamp::Provisional(HistoryId::before_first_request(1));
+        member
+            .consensus
+            .set_history(HistoryRecord::new(owner, stamp), 1);
+    }
+    let leader = cluster.elect_leader();
+    for (index, data) in [((leader + 1) % 3, &b"follower"[..]), (leader, b"leader")] {
+        cluster.members[index].propose(index as u64 + 1, data);
+        cluster.run_until_idle();
+    }
+    let newest = cluster.members[leader].applied.iter().rev().take(2);
+    let newest = Vec::from_iter(newest.map(raftpb::Entry::data));
+    assert_eq!(newest, [&b"follower"[..], b"leader"]);
 }
 
 #[test]

@@ -203,6 +203,16 @@ impl Consensus {
         }
     }
 
+    /// A founder that has published but lacks the first request looks wiped, and its votes do not count. So a follower
+    /// proposes nothing until it has that request. The leader's own attributes provide one.
+    pub(super) fn awaits_first_request(&self) -> bool {
+        let is_missing =
+            |first: Option<raftpb::Entry>| first.is_none_or(|it| !self.is_durably_committed(&it));
+        matches!(self.history_stamp(), HistoryStamp::Provisional(_))
+            && !self.is_leader()
+            && self.first_request().is_some_and(is_missing)
+    }
+
     fn derive_history_from_log(&mut self) {
         let HistoryStamp::Provisional(id) = self.history_stamp() else {
             return;
