@@ -76,11 +76,13 @@ impl Simulation {
 impl LivenessDrill<'_> {
     fn run(&mut self, end: Moment) -> Verdict {
         self.await_healthy_cluster()?;
+        // Followers forward nothing before the first request, which a real leader makes by publishing its attributes.
+        self.write_through(self.leader);
         let grant = ClientRequest::Grant {
             lease: LEASE.0,
             ttl_seconds: TTL_SECONDS,
         };
-        self.send(self.holder, grant);
+        self.send(self.holder, self.endpoint(), grant);
         self.run_for(SECOND)?;
         self.next_renewal = Some(self.world.now);
         while self.world.now < end {
@@ -269,12 +271,11 @@ impl LivenessDrill<'_> {
     }
 
     fn step(&mut self) -> Verdict {
-        let world = &mut *self.world;
-        let put = world.clients[self.writer].probe_put_request(&mut world.traffic_rng);
-        self.send(self.writer, put);
+        self.write_through(self.endpoint());
         if self.next_renewal.is_some_and(|due| due <= self.world.now) {
             self.next_renewal = Some(self.world.now + RENEWAL_INTERVAL);
-            self.send(self.holder, ClientRequest::KeepAlive { lease: LEASE.0 });
+            let renewal = ClientRequest::KeepAlive { lease: LEASE.0 };
+            self.send(self.holder, self.endpoint(), renewal);
             let exists = self
                 .cores()
                 .all(|core| core.applied_state().grants().lease(LEASE).is_some());
@@ -285,9 +286,15 @@ impl LivenessDrill<'_> {
         self.world.violations.first().cloned().map_or(Ok(()), Err)
     }
 
+    fn write_through(&mut self, member: NodeIndex) {
+        let world = &mut *self.world;
+        let put = world.clients[self.writer].probe_put_request(&mut world.traffic_rng);
+        self.send(self.writer, member, put);
+    }
+
     /// Sends a request without waiting for the client's previous one.
-    fn send(&mut self, client: usize, request: ClientRequest) {
-        if let Some(boot) = self.world.boot_if_serving(self.endpoint()) {
+    fn send(&mut self, client: usize, member: NodeIndex, request: ClientRequest) {
+        if let Some(boot) = self.world.boot_if_serving(member) {
             self.world.send_request(client, boot, request);
         }
     }
