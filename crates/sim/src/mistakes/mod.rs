@@ -70,7 +70,7 @@ impl Site {
             founders: (0..founders).collect(),
             replaces_lost: random.chance(3, 4),
             requires_all_founders: random.chance(1, 4),
-            has_separate_wal: random.chance(1, 4),
+            has_separate_wal: random.chance(1, 2),
             is_old_release: random.chance(1, 4),
             ..Settings::default()
         };

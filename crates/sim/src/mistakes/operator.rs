@@ -297,7 +297,7 @@ impl Site {
         };
         self.run_for_random(3, 10);
         let members: Vec<_> = (0..self.founders).map(founder).collect();
-        let keeps_wal = self.hosts[0].settings.has_separate_wal && self.random.chance(1, 2);
+        let keeps_wal = self.hosts[0].settings.has_separate_wal && self.random.chance(3, 4);
         hosts.truncate(self.random.between(1, self.founders as u64) as usize);
         for &index in &hosts {
             self.restore(index, &snapshot, (&members, founder(index)), keeps_wal);
