@@ -180,7 +180,10 @@ impl Store {
         } else {
             Vec::new()
         };
-        for record in &visited {
+        for record in visited
+            .iter()
+            .filter(|it| may_supersede(it, pass.compacted))
+        {
             let at = record.mod_revision();
             let before = Revision {
                 sub: at.sub - 1,
@@ -320,7 +323,10 @@ impl Store {
             return Ok(0);
         };
         let visited = read_record_batch(&self.view, *next, pass.compacted, budget)?;
-        for record in &visited {
+        for record in visited
+            .iter()
+            .filter(|it| may_supersede(it, pass.compacted))
+        {
             pass.removed += self.remove_superseded_changes(record, pass.previous, pass.compacted);
         }
         match next_batch_start(&visited, budget) {
@@ -385,6 +391,12 @@ impl Store {
         view.lingering_bytes = lingering;
         Ok(())
     }
+}
+
+/// Saves the index lookups for new keys. Only a tombstone can precede the put that creates a key. It is in no hash, and
+/// the pass removes it on its own, except at `compacted`.
+fn may_supersede(record: &KvRecord, compacted: i64) -> bool {
+    record.is_tombstone() || record.version() != 1 || record.mod_revision().main == compacted
 }
 
 /// Adds the rows of one block to the hash; `block` is `None` for a part of one. Returns its cost.
