@@ -186,7 +186,7 @@ impl Applicant {
                 && best.founding_revision.is_some()
                 && other.founding_revision.is_none()
         };
-        // What is left of the old cluster lists this member, and its successor cannot.
+        // Leftover members of the old cluster list this member, and the successor cannot.
         let may_be_successor = |other: &PeerMemberList| {
             other.history.has_dropped_members() && matches_disk(other) == matches_disk(best)
         };

@@ -154,7 +154,7 @@ fn small_segments_are_merged() {
 }
 
 #[test]
-fn empty_merge_from_before_a_snapshot_has_no_file_to_remove() {
+fn empty_orphaned_merge_removes_no_file() {
     let (mut fixture, id) = (CoreFixture::single_leader(), SegmentId(1000));
     fixture.core.orphans.insert(id);
     let done = checkpoint::StateJobDone::Written { id, segment: None };

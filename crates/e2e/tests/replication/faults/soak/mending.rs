@@ -134,7 +134,7 @@ impl Site {
     /// Follows the remedy that a waiting member names.
     fn help_applicant(&mut self, host: usize) {
         if self.last_logged(host, "stop the wrong one") {
-            // A forgotten host may be what is left of the cluster before a recovery.
+            // A forgotten host may still run the cluster from before a recovery.
             for spare in self.truth.select(|it| it.role.is_none()) {
                 self.power_off(spare);
             }
