@@ -167,7 +167,7 @@ impl Applicant {
             let may_be_own = self.request.history.compare(list.history) != Relation::Different;
             (is_own, may_be_own)
         };
-        // If only a wrong cluster answers, its leader's refusal says what is wrong with it.
+        // A wrong cluster is chosen if no other answers, because its leader's refusal explains the problem.
         let rank = |list: &PeerMemberList| {
             // After a recovery, a wiped founder that runs with its old settings lists this member, and the survivor does not.
             let is_in_use =
