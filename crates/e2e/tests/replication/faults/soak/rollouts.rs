@@ -152,13 +152,15 @@ pub(super) fn compact_automatically(site: &mut Site, rng: &mut TestRng) {
         let keeps_flag = |host: usize| site.services[host].settings.contains_key(flag);
         let members = site.truth.select(Host::is_member);
         if members.iter().copied().all(keeps_flag) {
-            // The pauses let the history grow old enough to go.
-            let (address, mut written) = (site.cluster.client_address(members[0]), 0);
-            site.wait_for("no compaction: the history fills the store", |site| {
-                let outcome = block_on(clients::fill_history(&site.root, address, 2));
-                written += u64::from(outcome.is_ok()) * (2 << 20);
-                written > 2 * QUOTA_BYTES
-            });
+            let address = site.cluster.client_address(members[0]);
+            // The bound is for each write, because a slow machine takes longer for all of them.
+            for _ in (0..2 * QUOTA_BYTES).step_by(2 << 20) {
+                site.wait_for("no compaction: the history fills the store", |site| {
+                    block_on(clients::fill_history(&site.root, address, 2)).is_ok()
+                });
+                // This lets the history grow old enough to go.
+                site.pass_time(200);
+            }
         }
         for host in hosts {
             site.services[host].settings.remove(flag);
