@@ -75,12 +75,16 @@ pub(crate) struct BlockHashes {
 }
 
 impl BlockHashes {
-    pub(crate) fn for_segment(segment: &Segment, are_all_live: bool) -> Self {
-        Self::new(segment.change_count(), segment.stored_bytes(), are_all_live)
+    pub(crate) fn for_segment(segment: &Segment, are_puts_live: bool) -> Self {
+        Self::new(
+            segment.change_count(),
+            segment.stored_bytes(),
+            are_puts_live,
+        )
     }
 
-    fn new(rows: usize, bytes: u64, are_all_live: bool) -> Self {
-        let state = if are_all_live {
+    fn new(rows: usize, bytes: u64, are_puts_live: bool) -> Self {
+        let state = if are_puts_live {
             BlockState::Stale
         } else {
             BlockState::Unknown

@@ -24,8 +24,10 @@ use std::ops::Range;
 use kvorum_storage::segment::{Segment, SegmentDamage};
 
 use crate::block_hashes::{Block, BlockHashes};
+use crate::change_scan::ChangeScan;
 use crate::compaction_pass::{CompactionPass, CompactionStage};
 use crate::hash::{HashKvBuilder, SegmentHash};
+use crate::index::KeyHistory;
 use crate::record_log::decode_record;
 use crate::store::Store;
 use crate::{ChangeMeta, CompactError, HashKv, KvRecord, Revision, View};
@@ -33,9 +35,14 @@ use crate::{ChangeMeta, CompactError, HashKv, KvRecord, Revision, View};
 /// Records per batch when compacting synchronously.
 const SYNC_COMPACTION_BATCH: usize = 1024;
 
-/// The cost of a record of a step's budget. A cached block or a rehashed row costs 1, because it needs no decoding and
-/// no index lookup.
+/// The cost of a record of a step's budget. A cached block costs 1, and so does a small row that needs no index lookup.
 const RECORD_COST: usize = 8;
+
+/// A rehashed block costs 1 more for each multiple of this size, because it may have to come from the disk.
+const BYTES_PER_COST: u64 = 512;
+
+/// The visit of a record removes at most this many later versions of its key too.
+const LATER_VERSIONS_MAX: u64 = 32;
 
 /// The result of [`Store::compact_step`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -91,14 +98,14 @@ impl Store {
             previous: compacted,
             compacted: revision,
             stage: CompactionStage::InvalidateHashes {
-                next: Revision::start_of(compacted + 1),
+                scan: ChangeScan::new(compacted + 1..=revision),
             },
             removed: 0,
         });
         Ok(())
     }
 
-    /// Advances the oldest pending compaction by at most `budget` records (at least one).
+    /// Advances the oldest pending compaction by about `budget` records (at least one).
     ///
     /// # Errors
     ///
@@ -147,16 +154,15 @@ impl Store {
         self.view.compacted = revision;
         // Nothing marks the records that die here.
         self.segments.block_hashes.clear();
-        let mut next = Revision::default();
+        let mut scan = ChangeScan::new(0..=revision);
         loop {
-            let visited = read_record_batch(&self.view, next, revision, SYNC_COMPACTION_BATCH)?;
-            for record in &visited {
-                self.remove_superseded_changes(record, -1, revision);
+            let batch = scan.next_batch(&self.view.log, SYNC_COMPACTION_BATCH)?;
+            for (key, change) in batch.iter() {
+                self.remove_superseded_changes(key, change, -1, revision);
             }
-            let Some(resume) = next_batch_start(&visited, SYNC_COMPACTION_BATCH) else {
+            if batch.is_last {
                 return Ok(());
-            };
-            next = resume;
+            }
         }
     }
 
@@ -172,25 +178,16 @@ impl Store {
         pass: &mut CompactionPass,
         budget: usize,
     ) -> Result<usize, SegmentDamage> {
-        let CompactionStage::InvalidateHashes { next } = &mut pass.stage else {
+        let CompactionStage::InvalidateHashes { scan } = &mut pass.stage else {
             return Ok(0);
         };
-        let visited = if self.segments.has_cached_hashes() {
-            read_record_batch(&self.view, *next, pass.compacted, budget)?
-        } else {
-            Vec::new()
-        };
-        for record in visited
+        let batch = scan.next_batch(&self.view.log, budget)?;
+        for (key, change) in batch
             .iter()
-            .filter(|it| may_supersede(it, pass.compacted))
+            .filter(|it| may_supersede(it.1, pass.compacted))
         {
-            let at = record.mod_revision();
-            let before = Revision {
-                sub: at.sub - 1,
-                ..at
-            };
-            let history = self.view.index.history(record.key());
-            let superseded = history.and_then(|history| history.floor(before));
+            let before = change.mod_revision().previous_sub();
+            let superseded = self.view.index.floor(key, before);
             let Some(dying) = superseded.map(|it| it.mod_revision()) else {
                 continue;
             };
@@ -201,17 +198,14 @@ impl Store {
                 }
             }
         }
-        match next_batch_start(&visited, budget) {
-            Some(resume) => *next = resume,
-            None => {
-                pass.stage = CompactionStage::Hash {
-                    hasher: HashKvBuilder::new(pass.compacted, pass.previous, true),
-                    next: Revision::default(),
-                    current_segment: None,
-                }
-            }
+        if batch.is_last || !self.segments.has_cached_hashes() {
+            pass.stage = CompactionStage::Hash {
+                hasher: HashKvBuilder::new(pass.compacted, pass.previous, true),
+                next: Revision::default(),
+                current_segment: None,
+            };
         }
-        Ok(visited.len())
+        Ok(batch.cost)
     }
 
     /// Hashes records of one run, or a whole segment if its hash is cached. Returns the number of records
@@ -240,9 +234,9 @@ impl Store {
         let (id, first, last) = (
             segment.id(),
             segment.first_revision().into(),
-            segment.last_revision().into(),
+            Revision::from(segment.last_revision()),
         );
-        let past_end = next_sub_revision(last);
+        let past_end = last.next_sub();
         if *next <= first {
             if let Some(section) = self.segments.cached_hash(id) {
                 hasher.add_cached_segment(section);
@@ -293,22 +287,27 @@ impl Store {
         let CompactionStage::Hash { hasher, next, .. } = &mut pass.stage else {
             return Ok(0);
         };
-        let visited = read_record_batch(&self.view, *next, pass.compacted, budget)?;
-        for record in &visited {
-            hasher.add_record(record, &self.view.index);
-        }
-        if let Some(resume) = next_batch_start(&visited, budget) {
-            *next = resume;
-            self.view.compaction_hashes.record_progress(hasher, resume);
-            return Ok(visited.len());
+        let mut visited = 0;
+        for record in self.view.log.iter_from(*next) {
+            let record = record?;
+            if record.mod_revision().main > pass.compacted {
+                break;
+            }
+            hasher.add_record(&record, &self.view.index);
+            visited += 1;
+            if visited == budget {
+                *next = record.mod_revision().next_sub();
+                self.view.compaction_hashes.record_progress(hasher, *next);
+                return Ok(visited);
+            }
         }
         let hash = hasher.clone().finish();
         self.view.compaction_hashes.record_finished(hash);
         pass.stage = CompactionStage::Remove {
             hash,
-            next: Revision::start_of(pass.previous.max(0)),
+            scan: ChangeScan::new(pass.previous.max(0)..=pass.compacted),
         };
-        Ok(visited.len())
+        Ok(visited)
     }
 
     /// Runs one step of a compaction's removal stage: drops superseded changes from the index, and sets
@@ -319,53 +318,46 @@ impl Store {
         budget: usize,
         done: &mut Option<HashKv>,
     ) -> Result<usize, SegmentDamage> {
-        let CompactionStage::Remove { hash, next } = &mut pass.stage else {
+        let CompactionStage::Remove { hash, scan } = &mut pass.stage else {
             return Ok(0);
         };
-        let visited = read_record_batch(&self.view, *next, pass.compacted, budget)?;
-        for record in visited
-            .iter()
-            .filter(|it| may_supersede(it, pass.compacted))
-        {
-            pass.removed += self.remove_superseded_changes(record, pass.previous, pass.compacted);
+        let (previous, compacted) = (pass.previous, pass.compacted);
+        let batch = scan.next_batch(&self.view.log, budget)?;
+        for (key, change) in batch.iter().filter(|it| may_supersede(it.1, compacted)) {
+            pass.removed += self.remove_superseded_changes(key, change, previous, compacted);
         }
-        match next_batch_start(&visited, budget) {
-            Some(resume) => *next = resume,
-            None => *done = Some(*hash),
-        }
-        Ok(visited.len())
+        *done = batch.is_last.then_some(*hash);
+        Ok(batch.cost)
     }
 
-    /// Removes the key's changes before `record`, and `record` itself if it is a tombstone.
+    /// Removes the key's changes before `change`, and `change` itself if it is a tombstone.
     /// Returns their number, without a tombstone that lingers.
     fn remove_superseded_changes(
         &mut self,
-        record: &KvRecord,
+        key: &[u8],
+        change: &ChangeMeta,
         previous: i64,
         compacted: i64,
     ) -> u64 {
-        let at = record.mod_revision();
-        if at.main == previous && !record.is_tombstone() {
-            return 0;
-        }
-        let (index, key) = (&mut self.view.index, record.key());
-        let before = Revision {
-            sub: at.sub - 1,
-            ..at
-        };
+        let (index, at) = (&mut self.view.index, change.mod_revision());
         let mut dead: Vec<ChangeMeta> = Vec::new();
-        if at.main == previous && index.floor(key, Revision::end_of(previous)).is_none() {
+        if !change.is_tombstone() {
+            let history = (at.main != previous).then(|| index.history(key)).flatten();
+            if let Some(limit) = history.and_then(|it| removal_limit(it, change, compacted)) {
+                index.remove_changes_before(key, limit, false, |it| dead.push(*it));
+            }
+        } else if at.main == previous && index.floor(key, Revision::end_of(previous)).is_none() {
             // It has lingered in the log alone.
-            dead.push(record.change_meta());
+            dead.push(*change);
         } else {
             // If the key changed twice in this revision, only the index can tell which change is the last.
             let has_changed_twice = || {
                 let [earlier, last] =
-                    [before, Revision::end_of(at.main)].map(|it| index.floor(key, it));
+                    [at.previous_sub(), Revision::end_of(at.main)].map(|it| index.floor(key, it));
                 earlier.is_some_and(|it| it.mod_revision().main == at.main)
                     || last.is_some_and(|it| it.mod_revision() != at)
             };
-            let inclusive = record.is_tombstone() && (at.main < compacted || !has_changed_twice());
+            let inclusive = at.main < compacted || !has_changed_twice();
             index.remove_changes_before(key, at, inclusive, |change| {
                 if change.mod_revision() != at || at.main < compacted {
                     dead.push(*change);
@@ -395,8 +387,19 @@ impl Store {
 
 /// Saves the index lookups for new keys. Only a tombstone can precede the put that creates a key. It is in no hash, and
 /// the pass removes it on its own, except at `compacted`.
-fn may_supersede(record: &KvRecord, compacted: i64) -> bool {
-    record.is_tombstone() || record.version() != 1 || record.mod_revision().main == compacted
+fn may_supersede(change: &ChangeMeta, compacted: i64) -> bool {
+    change.is_tombstone() || change.version() != 1 || change.mod_revision().main == compacted
+}
+
+/// The revision before which the visit of `put` removes the changes of its key, or `None` if none is left before it.
+fn removal_limit(history: &KeyHistory, put: &ChangeMeta, compacted: i64) -> Option<Revision> {
+    let at = put.mod_revision();
+    history.floor(at.previous_sub())?;
+    // Each removal copies the key's history, so a key that is overwritten often loses its versions together.
+    let survivor = history.live_at(compacted).filter(|it| {
+        it.create_revision() < at.main && it.version().abs_diff(put.version()) <= LATER_VERSIONS_MAX
+    });
+    Some(survivor.map_or(at, |it| it.mod_revision()))
 }
 
 /// Adds the rows of one block to the hash; `block` is `None` for a part of one. Returns its cost.
@@ -425,8 +428,9 @@ fn hash_block(
         }
         *block = Block::hashed(hash, dead);
         hasher.add_block(hash);
-        return Ok(rows.len());
+        return Ok(rehashing_cost(rows.len(), hash));
     }
+    let needs_lookups = block.is_dead(0).is_none();
     let (mut hash, mut dead) = (SegmentHash::default(), 0);
     for (position, row) in rows.clone().enumerate() {
         let known = block.is_dead(position);
@@ -442,40 +446,14 @@ fn hash_block(
     }
     *block = Block::hashed(hash, dead);
     hasher.add_block(hash);
-    Ok(rows.len() * RECORD_COST)
+    Ok(match needs_lookups {
+        true => rows.len() * RECORD_COST,
+        false => rehashing_cost(rows.len(), hash),
+    })
 }
 
-/// Reads at most `budget` records from `next` up to and including revision `through`.
-fn read_record_batch(
-    view: &View,
-    next: Revision,
-    through: i64,
-    budget: usize,
-) -> Result<Vec<KvRecord>, SegmentDamage> {
-    let end = Revision::end_of(through);
-    let inside = |record: &Result<KvRecord, SegmentDamage>| {
-        let at = record.as_ref().map(KvRecord::mod_revision);
-        at.is_ok_and(|at| at <= end) || record.is_err()
-    };
-    view.log
-        .iter_from(next)
-        .take_while(inside)
-        .take(budget)
-        .collect()
-}
-
-/// Returns the revision at which the next batch of records starts, or `None` if this one was short and
-/// therefore the last.
-fn next_batch_start(visited: &[KvRecord], budget: usize) -> Option<Revision> {
-    let last = visited.last().filter(|_| visited.len() == budget)?;
-    Some(next_sub_revision(last.mod_revision()))
-}
-
-fn next_sub_revision(at: Revision) -> Revision {
-    Revision {
-        sub: at.sub + 1,
-        ..at
-    }
+fn rehashing_cost(rows: usize, hash: SegmentHash) -> usize {
+    rows + (hash.crc_and_length().1 / BYTES_PER_COST) as usize
 }
 
 /// Bytes of the tombstones exactly at `revision`, which survive a compaction there.

@@ -4,6 +4,7 @@
 
 use kvorum_storage::segment::SegmentId;
 
+use crate::change_scan::ChangeScan;
 use crate::hash::HashKvBuilder;
 use crate::{HashKv, Revision};
 
@@ -19,12 +20,12 @@ pub(crate) struct CompactionPass {
     pub(crate) removed: u64,
 }
 
-/// The stages of a compaction, in order. Each resumes at revision `next`.
+/// The stages of a compaction, in order.
 #[derive(Debug)]
 pub(crate) enum CompactionStage {
     /// Invalidates the cached hashes of segments that will lose records.
-    InvalidateHashes { next: Revision },
-    /// Hashes the history up to the compacted revision. `current_segment` is the segment whose hash will be
+    InvalidateHashes { scan: ChangeScan },
+    /// Hashes the history from `next` up to the compacted revision. `current_segment` is the segment whose hash will be
     /// cached; a segment merge may have replaced it since.
     Hash {
         hasher: HashKvBuilder,
@@ -32,13 +33,13 @@ pub(crate) enum CompactionStage {
         current_segment: Option<SegmentId>,
     },
     /// Removes superseded changes from the index.
-    Remove { hash: HashKv, next: Revision },
+    Remove { hash: HashKv, scan: ChangeScan },
 }
 
 impl CompactionPass {
-    /// Whether the removal has gone past this record.
+    /// Whether the removal has gone past this change of the previous compacted revision.
     pub(crate) fn has_passed(&self, at: Revision) -> bool {
-        matches!(self.stage, CompactionStage::Remove { next, .. } if at < next)
+        matches!(&self.stage, CompactionStage::Remove { scan, .. } if scan.has_passed(at))
     }
 
     pub(crate) fn is_invalidating_hashes(&self) -> bool {

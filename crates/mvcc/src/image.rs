@@ -9,6 +9,7 @@
 use kvorum_storage::segment::{KeyTableRow, MergedKeyTables, Segment, SegmentDamage, SegmentId};
 use thiserror::Error;
 
+use crate::block_hashes::BlockHashes;
 use crate::compaction_pass::CompactionPass;
 use crate::hash::{RecentCompactionHashes, SegmentHash};
 use crate::index::{IndexLoader, IndexTotals, KeyHistory, KeyIndex};
@@ -158,10 +159,8 @@ impl Store {
         }
         let mut store = Store::default();
         let ids = segments.iter().map(Segment::id);
-        store.segments.live = ids.zip(rows.live).collect();
-        segments
-            .iter()
-            .for_each(|it| store.segments.note_if_all_live(it));
+        store.segments.live = ids.clone().zip(rows.live).collect();
+        store.segments.block_hashes = ids.zip(rows.blocks).collect();
         for kept in &image.segment_hashes {
             if store.segments.live.contains_key(&kept.segment) {
                 let section = SegmentHash::new(kept.hash, kept.bytes);
@@ -169,6 +168,7 @@ impl Store {
             }
         }
         store.segments.next_id = image.next_segment.0;
+        let lingering_bytes = rows.lingering_tombstone_bytes;
         store.view = View {
             index,
             log: RecordLog::from_segments(segments),
@@ -177,7 +177,7 @@ impl Store {
             compacted: image.compact_revision,
             compaction_hashes: RecentCompactionHashes::from_finished_hashes(&image.hashes),
             sizes: image.sizes,
-            lingering_bytes: rows.lingering_tombstone_bytes,
+            lingering_bytes,
         };
         Ok(store)
     }
@@ -238,7 +238,8 @@ fn check_segment_order(image: &StoreImage, segments: &[Segment]) -> Result<(), S
 }
 
 /// Rebuilds key histories from the segments' key tables, skipping compacted changes.
-struct KeyHistoryRebuilder {
+struct KeyHistoryRebuilder<'a> {
+    segments: &'a [Segment],
     compacted: i64,
     merged: MergedKeyTables,
     next_row: Option<KeyTableRow>,
@@ -248,6 +249,8 @@ struct KeyHistoryRebuilder {
     changes: Vec<(ChangeMeta, usize)>,
     /// The live data size of each segment.
     live: Vec<LiveDataSize>,
+    /// The superseded rows of each segment. Without them, the next compaction would look up every record.
+    blocks: Vec<BlockHashes>,
     in_use_bytes: u64,
     lingering_tombstone_bytes: u64,
     /// Whether `key` has several changes in the compacted revision.
@@ -255,10 +258,13 @@ struct KeyHistoryRebuilder {
     totals: IndexTotals,
 }
 
-impl KeyHistoryRebuilder {
-    fn new(compacted: i64, segments: &[Segment]) -> Result<Self, SegmentDamage> {
+impl<'a> KeyHistoryRebuilder<'a> {
+    fn new(compacted: i64, segments: &'a [Segment]) -> Result<Self, SegmentDamage> {
         let mut merged = MergedKeyTables::new(segments)?;
+        let blocks = segments.iter().map(|it| BlockHashes::for_segment(it, true));
         Ok(KeyHistoryRebuilder {
+            segments,
+            blocks: blocks.collect(),
             compacted,
             next_row: merged.advance()?,
             merged,
@@ -296,7 +302,10 @@ impl KeyHistoryRebuilder {
                 self.has_changed_twice =
                     before.is_some_and(|(it, _)| it.mod_revision().main == main);
                 // Only the newest compacted change survives; see `KeyHistory::survives_compaction`.
-                self.changes.clear();
+                for (dead, source) in self.changes.drain(..) {
+                    let row = self.segments[source].lower_bound(dead.mod_revision().into());
+                    self.blocks[source].mark_dead(row);
+                }
             }
             if main >= self.compacted || !change.is_tombstone() {
                 self.changes.push((change, self.merged.segment_index()));

@@ -40,6 +40,7 @@
 mod block_hashes;
 mod btree;
 mod change;
+mod change_scan;
 mod compaction;
 mod compaction_pass;
 mod counts;

@@ -23,6 +23,22 @@ pub struct Revision {
 }
 
 impl Revision {
+    /// The position right after this one.
+    pub(crate) fn next_sub(self) -> Self {
+        Self {
+            sub: self.sub + 1,
+            ..self
+        }
+    }
+
+    /// The position right before this one. It is above all changes of earlier revisions.
+    pub(crate) fn previous_sub(self) -> Self {
+        Self {
+            sub: self.sub - 1,
+            ..self
+        }
+    }
+
     /// The first sub revision of `main`.
     pub const fn start_of(main: i64) -> Self {
         Revision { main, sub: 0 }

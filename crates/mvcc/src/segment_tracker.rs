@@ -47,6 +47,8 @@ pub(crate) struct RunningMerge {
     pub(crate) id: SegmentId,
     /// The segments that the merge replaces, in order.
     pub(crate) sources: Vec<SegmentId>,
+    /// The compacted revision at its start. The merge drops all puts that were dead by then.
+    pub(crate) compacted: i64,
 }
 
 /// Tracks the runs of the history and their files.
@@ -124,18 +126,10 @@ impl SegmentTracker {
         !self.cached_hashes.is_empty() || !self.block_hashes.is_empty()
     }
 
-    /// Notes if no record of a new segment is dead. No compaction may be running, because it knows of deaths that the
-    /// live size does not show yet.
-    pub(crate) fn note_if_all_live(&mut self, segment: &Segment) {
-        let rows = segment.change_count();
-        if self
-            .live
-            .get(&segment.id())
-            .is_some_and(|it| it.changes == rows as u64)
-        {
-            self.block_hashes
-                .insert(segment.id(), BlockHashes::for_segment(segment, true));
-        }
+    /// Notes that no put of a new segment is dead, which saves a compaction from looking them up.
+    pub(crate) fn note_live_puts(&mut self, segment: &Segment) {
+        self.block_hashes
+            .insert(segment.id(), BlockHashes::for_segment(segment, true));
     }
 
     pub(crate) fn cached_hash(&self, id: SegmentId) -> Option<SegmentHash> {

@@ -118,12 +118,12 @@ impl Store {
         let given = segment.as_ref().map_or(id, Segment::id);
         assert_eq!(given, id, "written segment has the wrong ID");
         if self.segments.unwritten.remove(&id) {
-            assert!(
-                segment.is_some(),
-                "writing newly sealed records must produce a segment file"
-            );
-            self.note_if_all_live(segment.as_ref());
-            let freed = self.view.log.replace_runs(&[id], segment);
+            let segment =
+                segment.expect("writing newly sealed records must produce a segment file");
+            if self.is_all_live(&segment) {
+                self.segments.note_live_puts(&segment);
+            }
+            let freed = self.view.log.replace_runs(&[id], Some(segment));
             return self.segments.replaced_runs.push_back(freed);
         }
         let merge = self.segments.running_merge.take();
@@ -142,19 +142,25 @@ impl Store {
             self.segments.live.insert(id, live);
             let dead = segment.stored_bytes().saturating_sub(live.bytes);
             self.segments.dead_tombstone_bytes.insert(id, dead);
+            if merge.compacted == self.view.compacted {
+                self.segments.note_live_puts(segment);
+            }
         } else {
             self.segments.invalidate_hash(id);
         }
-        self.note_if_all_live(segment.as_ref());
         let freed = self.view.log.replace_runs(&merge.sources, segment);
         self.segments.replaced_runs.push_back(freed);
         self.segments.retired.extend(merge.sources);
     }
 
-    fn note_if_all_live(&mut self, segment: Option<&Segment>) {
-        if let Some(segment) = segment.filter(|_| !self.is_compacting()) {
-            self.segments.note_if_all_live(segment);
+    /// Whether no record of a sealed run is dead.
+    fn is_all_live(&self, segment: &Segment) -> bool {
+        // A running compaction knows of deaths that the live size does not show yet.
+        if self.is_compacting() {
+            return segment.first_revision().main > self.view.compacted;
         }
+        let live = self.segments.live.get(&segment.id());
+        live.is_some_and(|it| it.changes == segment.change_count() as u64)
     }
 
     /// Whether more than [`UNWRITTEN_RUNS_MAX`] runs are waiting to be written. Apply should then pause.
@@ -191,7 +197,11 @@ impl Store {
         let first = self.view.log.segments().next().map(|(id, _)| id);
         let is_oldest = ids.first().copied() == first;
         tracing::debug!(segment = %id, sources = ids.len(), "starting to merge segment files");
-        self.segments.running_merge = Some(RunningMerge { id, sources: ids });
+        self.segments.running_merge = Some(RunningMerge {
+            id,
+            sources: ids,
+            compacted: self.view.compacted,
+        });
         let index = (self.view.index.clone(), self.view.compacted);
         let image = SegmentEncoder::merging_segments(id, sources, index, is_oldest);
         self.segments.jobs.push_back(StoreJob::Write(image));

@@ -492,8 +492,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "mvcc/src/compaction.rs",
         drill: None,
         change: (
-            "let inclusive = record.is_tombstone() && ",
-            "let inclusive = (BUG && at.main < compacted) || record.is_tombstone() && ",
+            "remove_changes_before(key, limit, false,",
+            "remove_changes_before(key, limit, BUG && limit.main < compacted,",
         ),
     },
     Bug {

@@ -1,5 +1,6 @@
 //! Tests of the whole store against known results and a reference model.
 
+mod compaction_costs;
 mod costs;
 mod disk;
 mod known_answers;

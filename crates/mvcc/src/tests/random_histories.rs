@@ -42,6 +42,8 @@ enum StoreAction {
     /// Starts a checkpoint, or commits the pending one.
     Checkpoint,
     Crash,
+    /// A crash right after a checkpoint.
+    Restart,
 }
 
 fn key_strategy() -> impl Strategy<Value = Bytes> {
@@ -498,6 +500,7 @@ impl StoreHarness {
             }
             StoreAction::Checkpoint => self.advance_checkpoint(),
             StoreAction::Crash => self.crash_and_restore(),
+            StoreAction::Restart => self.restart(),
         }
         self.store.check_invariants();
     }
@@ -520,6 +523,13 @@ impl StoreHarness {
             .hashes
             .retain(|hash| image.hashes.contains(hash));
         self.disk.pending_checkpoint = Some(image);
+    }
+
+    fn restart(&mut self) {
+        self.begin_checkpoint();
+        self.disk.run_all_jobs(&mut self.store);
+        self.advance_checkpoint();
+        self.crash_and_restore();
     }
 
     fn crash_and_restore(&mut self) {
@@ -550,10 +560,7 @@ proptest! {
             world.store.check_invariants();
         }
         world.views.push((world.store.view(), world.model.clone()));
-        world.begin_checkpoint();
-        world.disk.run_all_jobs(&mut world.store);
-        world.advance_checkpoint();
-        world.crash_and_restore();
+        world.restart();
         world.store.check_invariants();
         world.views.push((world.store.view(), world.model.clone()));
         for (view, model) in &world.views {
@@ -580,6 +587,7 @@ fn compaction_heavy_strategy() -> impl Strategy<Value = StoreAction> {
         12 => (1..40usize).prop_map(StoreAction::CompactStep),
         4 => (0..2usize).prop_map(StoreAction::RunJob),
         2 => Just(StoreAction::Merge),
+        1 => Just(StoreAction::Restart),
     ]
 }
 

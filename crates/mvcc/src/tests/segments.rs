@@ -17,14 +17,14 @@ use crate::{
 
 const KEYS: usize = 20;
 
-fn put(store: &mut Store, key: usize, value: usize) {
+pub(super) fn put(store: &mut Store, key: usize, value: usize) {
     let (key, value) = (format!("key-{key:02}"), format!("value {value:04}"));
     let mut txn = store.begin();
     txn.put(key.as_bytes(), value.as_bytes(), LeaseId(0));
     assert!(txn.finish().is_some());
 }
 
-fn delete(store: &mut Store, key: usize) {
+pub(super) fn delete(store: &mut Store, key: usize) {
     let key = Bytes::from(format!("key-{key:02}"));
     let mut txn = store.begin();
     assert_eq!(txn.delete_range(&Interval::single(key)).len(), 1);
@@ -45,12 +45,12 @@ fn store_with_written_segments(disk: &mut FakeSegmentDisk) -> Store {
     store
 }
 
-fn compact(store: &mut Store, revision: i64) {
+pub(super) fn compact(store: &mut Store, revision: i64) {
     store.compact(revision).expect("revision exists");
     while store.compact_step(100).expect("undamaged").pending {}
 }
 
-fn write_checkpoint(disk: &mut FakeSegmentDisk, store: &mut Store) {
+pub(super) fn write_checkpoint(disk: &mut FakeSegmentDisk, store: &mut Store) {
     disk.pending_checkpoint = Some(store.checkpoint_image());
     disk.run_all_jobs(store);
     assert!(disk.try_commit_checkpoint(store));
@@ -635,23 +635,4 @@ fn as_many_segments_as_in_80_gb_are_restored_exported_and_merged() {
     disk.run_all_jobs(&mut store);
     assert_eq!(store.segment_counts().segments, 1);
     assert_eq!(read_all(&store), all);
-}
-
-#[test]
-fn compaction_rereads_only_the_blocks_that_lose_a_record() {
-    let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
-    (0..320).for_each(|key| put(&mut store, key, 0));
-    store.seal_active_run();
-    disk.run_all_jobs(&mut store);
-    let mut steps = Vec::new();
-    for key in [100, 200, 300] {
-        put(&mut store, key, 1);
-        let revision = store.current_revision();
-        let expected = store.view().hash_kv(revision).expect("undamaged");
-        store.compact(revision).expect("revision exists");
-        let mut step = || store.compact_step(8).expect("undamaged");
-        steps.push(std::iter::from_fn(|| Some(step()).filter(|it| it.pending)).count());
-        assert_eq!(store.view().compaction_hashes().last(), Some(&expected));
-    }
-    assert!(steps[1] >= 20 && steps[2] < 8, "{steps:?}");
 }

@@ -1,0 +1,110 @@
+//! The cost of a compaction, measured in steps.
+
+use super::disk::FakeSegmentDisk;
+use super::segments::{compact, delete, put, restore_with_corrupt_values, write_checkpoint};
+use crate::Store;
+use crate::change_scan::ChangeScan;
+
+const KEYS: usize = 3200;
+const STEP_RECORDS: usize = 16;
+/// The steps of a compaction that looks up every key.
+const LOOKUP_STEPS: usize = KEYS / STEP_RECORDS;
+
+fn write_segment(disk: &mut FakeSegmentDisk, store: &mut Store, keys: usize) {
+    (0..keys).for_each(|key| put(store, key, 0));
+    store.seal_active_run();
+    disk.run_all_jobs(store);
+}
+
+fn compact_all(store: &mut Store) {
+    compact(store, store.current_revision());
+}
+
+/// Overwrites a key, compacts, and checks the hash. Returns the number of steps.
+fn steps_to_compact_overwrite(store: &mut Store, key: usize) -> usize {
+    put(store, key, 1);
+    let revision = store.current_revision();
+    let expected = store.view().hash_kv(revision).expect("undamaged");
+    store.compact(revision).expect("revision exists");
+    let steps = std::iter::repeat_with(|| store.compact_step(STEP_RECORDS).expect("undamaged"));
+    let steps = steps.take_while(|it| it.pending).count();
+    assert_eq!(store.view().compaction_hashes().last(), Some(&expected));
+    steps
+}
+
+#[track_caller]
+fn assert_no_lookups_of_old_records(store: &mut Store) {
+    let steps = steps_to_compact_overwrite(store, 200);
+    assert!(steps < LOOKUP_STEPS / 4, "{steps} steps");
+}
+
+#[test]
+fn compaction_rereads_only_the_blocks_that_lose_a_record() {
+    let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
+    write_segment(&mut disk, &mut store, KEYS);
+    let steps = [100, 200, 300].map(|key| steps_to_compact_overwrite(&mut store, key));
+    assert!(steps[1] >= 20 && steps[2] < 8, "{steps:?}");
+}
+
+#[test]
+fn dead_records_are_known_after_a_restart() {
+    let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
+    write_segment(&mut disk, &mut store, KEYS);
+    delete(&mut store, 50);
+    put(&mut store, 100, 1);
+    compact_all(&mut store);
+    write_checkpoint(&mut disk, &mut store);
+    assert_no_lookups_of_old_records(&mut disk.crash_and_restore());
+}
+
+#[test]
+fn segment_written_during_a_compaction_needs_no_lookups() {
+    let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
+    store.compact(1).expect("revision exists");
+    write_segment(&mut disk, &mut store, KEYS);
+    compact_all(&mut store);
+    assert_no_lookups_of_old_records(&mut store);
+}
+
+#[test]
+fn merged_segment_with_dead_tombstones_needs_no_lookups() {
+    let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
+    // A merge that includes the oldest segment would drop the tombstone.
+    put(&mut store, KEYS, 0);
+    store.seal_active_run();
+    (0..KEYS).for_each(|key| put(&mut store, key, 0));
+    delete(&mut store, 50);
+    write_segment(&mut disk, &mut store, KEYS);
+    compact_all(&mut store);
+    assert!(store.try_start_merge());
+    disk.run_all_jobs(&mut store);
+    assert_no_lookups_of_old_records(&mut store);
+}
+
+#[test]
+fn versions_of_a_key_are_removed_together_within_bounds() {
+    let most_removed_in_one_step = |versions| {
+        let mut store = Store::new();
+        (0..versions).for_each(|value| put(&mut store, 0, value));
+        store
+            .compact(store.current_revision())
+            .expect("revision exists");
+        let mut most = 0;
+        while store.is_compacting() {
+            most = most.max(store.compact_step(1).expect("undamaged").removed);
+        }
+        most
+    };
+    assert_eq!([10, 1000].map(most_removed_in_one_step), [9, 33]);
+}
+
+#[test]
+fn whole_segments_are_scanned_by_key_without_their_values() {
+    let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
+    (0..3).for_each(|_| write_segment(&mut disk, &mut store, 2));
+    let store = restore_with_corrupt_values(&disk, &mut store);
+    let batch = ChangeScan::new(1..=7).next_batch(&store.view.log, 100);
+    let batch = batch.expect("no value is read");
+    let revisions = Vec::from_iter(batch.iter().map(|it| it.1.mod_revision().main));
+    assert_eq!((revisions, batch.is_last), (vec![2, 4, 6, 3, 5, 7], true));
+}
