@@ -5,15 +5,16 @@
 //! We take up to three passes, of which only the last removes anything. The others are much faster, so they
 //! get a shorter pause.
 //!
-//! That is the slowest pace. Each change that clients write meanwhile earns more records, which need no pause, so a
-//! compaction ends before the next is due at any write rate.
+//! Each change that clients write meanwhile *earns* more records, which need no pause, so the pace follows the writes.
+//! But a record from the disk takes a hundred times as long as a cached one, and would crowd out the writes that have
+//! earned it. So a compaction that is behind gets only a share of the thread's time. The share grows with each compaction
+//! that arrives before the last has ended, until they keep up.
 
 use std::time::Duration;
 
 use kvorum_proto::ids::Moment;
 
-/// Records per compaction slice. Removing one takes a few microseconds, because it is a random access to the
-/// index.
+/// Records per compaction slice.
 const SLICE_RECORDS: usize = 100;
 
 /// Shortens the pause after a compaction step that removed no records.
@@ -23,16 +24,27 @@ const SCAN_PAUSE_DIVISOR: u32 = 4;
 /// less. A faster pace would take more CPU from the writes of a busy member.
 const RECORDS_PER_CHANGE: u64 = 6;
 
-/// The pace of the last pass, which costs the most, while writes wait for apply. At the usual pace, a member that is short
-/// of CPU would refuse writes. At this one, all passes together take five sixths of the time between two compactions.
-const REMOVALS_PER_CHANGE_IN_BACKLOG: u64 = 2;
+/// The thread's time is divided by weight. Each compaction weighs 1, so the first gets a third.
+const OTHER_WORK_WEIGHT: u32 = 2;
 
-/// While the compaction is behind, a slice may be this many times as long.
-const SLICE_FACTOR_MAX: usize = 10;
+/// The highest weight of compactions. They have it at once while memory is tight.
+const COMPACTION_WEIGHT_MAX: u32 = 8;
 
-/// An overloaded member applies thousands of changes between two slices, and short ones would never catch up. A slice
-/// therefore also takes half of what those changes have earned, up to this many records.
-const OVERLOAD_SLICE_RECORDS_MAX: usize = 16_384;
+/// A share that was not used, or was exceeded, counts for this long. That covers an iteration of an overloaded member.
+const SHARE_WINDOW: Duration = Duration::from_millis(30);
+
+/// What the pacer learns after each slice.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SliceReport {
+    pub(crate) ended_at: Moment,
+    pub(crate) took: Duration,
+    pub(crate) has_removed: bool,
+    /// The number of changes that the store has had so far.
+    pub(crate) changes: u64,
+    /// That of the newest compaction.
+    pub(crate) compacted_revision: i64,
+    pub(crate) is_memory_tight: bool,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CompactionPacer {
@@ -40,12 +52,14 @@ pub(crate) struct CompactionPacer {
     /// The pause after a compaction step that removed records.
     pause: Duration,
     next: Moment,
-    /// The store's count of changes at the last slice of the running compaction.
-    changes: Option<u64>,
+    /// `None` while no compaction is running.
+    last: Option<SliceReport>,
     /// Records that the writes have earned, and that no slice has visited yet.
-    earned: usize,
-    /// The last slice has removed records.
-    is_removing: bool,
+    earned: u64,
+    /// Compactions that have arrived while another was running.
+    overruns: u32,
+    /// The slices so far have used the compaction's share of the time up to this moment.
+    share_used_until: Moment,
 }
 
 impl CompactionPacer {
@@ -53,55 +67,62 @@ impl CompactionPacer {
         let slices = step_records.div_ceil(SLICE_RECORDS).max(1);
         let slices = u32::try_from(slices).unwrap_or(u32::MAX);
         Self {
-            records: step_records.min(SLICE_RECORDS),
+            records: step_records.clamp(1, SLICE_RECORDS),
             pause: pause / slices,
             next: Moment::default(),
-            changes: None,
+            last: None,
             earned: 0,
-            is_removing: false,
+            overruns: 0,
+            share_used_until: Moment::default(),
         }
     }
 
-    /// Returns the records of the next slice, given the number of changes that the store has had so far.
-    pub(crate) fn start_slice(&mut self, changes: u64, has_backlog: bool) -> usize {
-        let written = changes.saturating_sub(self.changes.replace(changes).unwrap_or(changes));
-        let pace = match has_backlog && self.is_removing {
-            true => REMOVALS_PER_CHANGE_IN_BACKLOG,
-            false => RECORDS_PER_CHANGE,
-        };
-        let earned = (written * pace) as usize;
-        self.earned += earned;
-        let records_max =
-            (earned / 2).clamp(SLICE_FACTOR_MAX * self.records, OVERLOAD_SLICE_RECORDS_MAX);
-        let records = self.earned.clamp(self.records, records_max);
-        self.earned = self.earned.saturating_sub(records);
-        records
+    pub(crate) fn slice_records(&self) -> usize {
+        self.records
     }
 
-    /// Writes between two compactions earn nothing.
-    pub(crate) fn on_finished(&mut self) {
-        (self.changes, self.earned) = (None, 0);
-    }
-
+    /// A moment in the past lets the next slice run in the same iteration of the thread.
     pub(crate) fn next_slice_at(&self) -> Moment {
         self.next
     }
 
-    pub(crate) fn skip_pause(&mut self, now: Moment) {
-        self.next = now + Duration::from_nanos(1);
+    pub(crate) fn on_slice(&mut self, slice: SliceReport) {
+        let (last, now) = (self.last.replace(slice).unwrap_or(slice), slice.ended_at);
+        self.earned += slice.changes.saturating_sub(last.changes) * RECORDS_PER_CHANGE;
+        self.earned = self.earned.saturating_sub(self.records as u64);
+        if slice.compacted_revision != last.compacted_revision {
+            self.overruns = (self.overruns + 1).min(COMPACTION_WEIGHT_MAX - 1);
+        }
+        self.charge_share(&slice);
+        let pause = match (slice.is_memory_tight, slice.has_removed) {
+            // Requests still get their turn between two slices.
+            (true, _) => Duration::from_nanos(1),
+            (false, true) => self.pause,
+            (false, false) => self.pause / SCAN_PAUSE_DIVISOR,
+        };
+        self.next = if self.earned == 0 {
+            now + pause
+        } else if self.share_used_until <= now {
+            Moment::default()
+        } else {
+            self.share_used_until
+        };
     }
 
-    pub(crate) fn schedule_next_slice(&mut self, now: Moment, removed_records: u64) {
-        self.is_removing = removed_records > 0 && self.changes.is_some();
-        if self.earned > 0 {
-            return self.skip_pause(now);
-        }
-        let divisor = if removed_records == 0 {
-            SCAN_PAUSE_DIVISOR
-        } else {
-            1
+    /// Call when no compaction is left. Writes between two compactions earn nothing.
+    pub(crate) fn on_finished(&mut self) {
+        (self.last, self.earned, self.overruns) = (None, 0, 0);
+    }
+
+    fn charge_share(&mut self, slice: &SliceReport) {
+        let weight = match slice.is_memory_tight {
+            true => COMPACTION_WEIGHT_MAX,
+            false => 1 + self.overruns,
         };
-        self.next = now + self.pause / divisor;
+        let oldest = Moment(slice.ended_at.0.saturating_sub(slice.took + SHARE_WINDOW));
+        let span = slice.took * (weight + OTHER_WORK_WEIGHT) / weight;
+        self.share_used_until =
+            (self.share_used_until.max(oldest) + span).min(slice.ended_at + SHARE_WINDOW);
     }
 }
 
@@ -111,54 +132,74 @@ mod tests {
 
     const MILLISECOND: Duration = Duration::from_millis(1);
 
+    /// Compacts for a second beside `writes` changes, in iterations that spend 10 ms on them. Returns the number of slices.
+    fn count_slices(pacer: &mut CompactionPacer, slice: &mut SliceReport, writes: u64) -> u32 {
+        let (start, changes, mut slices) = (slice.ended_at, slice.changes, 0);
+        while slice.ended_at < start + Duration::from_secs(1) {
+            let now = slice.ended_at;
+            slice.ended_at = now + 10 * MILLISECOND;
+            slice.changes =
+                changes + writes * slice.ended_at.since(start).as_millis() as u64 / 1000;
+            while pacer.next_slice_at() <= now {
+                slice.ended_at = slice.ended_at + slice.took;
+                pacer.on_slice(*slice);
+                slices += 1;
+            }
+        }
+        slices
+    }
+
+    fn default_pacer_with_slices_of(took: Duration) -> (CompactionPacer, SliceReport) {
+        let slice = SliceReport {
+            took,
+            ..SliceReport::default()
+        };
+        (CompactionPacer::new(1000, 10 * MILLISECOND), slice)
+    }
+
+    #[test]
+    fn pace_follows_the_writes() {
+        for (writes, expected) in [(10_000, 580..=620), (100_000, 5800..=6200)] {
+            let (mut pacer, mut slice) = default_pacer_with_slices_of(MILLISECOND / 50);
+            let slices = count_slices(&mut pacer, &mut slice, writes);
+            assert!(expected.contains(&slices), "{writes}: {slices}");
+        }
+    }
+
+    /// Guards against a compaction that reads from the disk until the member refuses writes.
+    #[test]
+    fn slow_slices_get_a_share_that_grows_with_overruns() {
+        let (mut pacer, mut slice) = default_pacer_with_slices_of(MILLISECOND);
+        let mut assert_percent = |pacer: &mut _, revision, is_memory_tight, expected: u32| {
+            (slice.compacted_revision, slice.is_memory_tight) = (revision, is_memory_tight);
+            let percent = count_slices(pacer, &mut slice, 100_000) / 10;
+            assert!(percent.abs_diff(expected) <= 4, "{revision}: {percent} %");
+        };
+        assert_percent(&mut pacer, 1, false, 33);
+        assert_percent(&mut pacer, 2, false, 50);
+        assert_percent(&mut pacer, 3, false, 60);
+        pacer.on_finished();
+        assert_percent(&mut pacer, 4, false, 33);
+        assert_percent(&mut pacer, 4, true, 80);
+    }
+
     fn assert_slice_size_and_pauses(
         step_records: usize,
         pause: Duration,
         records: usize,
         pauses: [Duration; 2],
     ) {
-        let now = Moment(Duration::from_secs(7));
+        let ended_at = Moment(Duration::from_secs(7));
         let mut slices = CompactionPacer::new(step_records, pause);
-        assert_eq!(slices.start_slice(0, false), records);
-        for (removed, pause) in [0, 3].into_iter().zip(pauses) {
-            slices.schedule_next_slice(now, removed);
-            assert_eq!(slices.next_slice_at(), now + pause, "{removed} removed");
+        assert_eq!(slices.slice_records(), records);
+        for (has_removed, pause) in [false, true].into_iter().zip(pauses) {
+            slices.on_slice(SliceReport {
+                ended_at,
+                has_removed,
+                ..SliceReport::default()
+            });
+            assert_eq!(slices.next_slice_at(), ended_at + pause, "{has_removed}");
         }
-    }
-
-    #[test]
-    fn pace_follows_the_writes() {
-        let (now, mut pacer) = (
-            Moment::default(),
-            CompactionPacer::new(1000, 10 * MILLISECOND),
-        );
-        assert_eq!(
-            [5000, 5200].map(|changes| pacer.start_slice(changes, false)),
-            [100, 1000]
-        );
-        pacer.schedule_next_slice(now, 1);
-        assert!(pacer.next_slice_at() < now + MILLISECOND / 100);
-        assert_eq!(pacer.start_slice(5200, false), 200);
-        pacer.schedule_next_slice(now, 1);
-        assert_eq!(pacer.next_slice_at(), now + MILLISECOND);
-        pacer.on_finished();
-        assert_eq!(pacer.start_slice(9000, false), 100);
-        assert_eq!(
-            [10_000, 10_000, 90_000].map(|changes| pacer.start_slice(changes, false)),
-            [3000, 1000, 16_384]
-        );
-    }
-
-    #[test]
-    fn removals_slow_down_while_writes_wait() {
-        let slice_after = |removed, has_backlog| {
-            let mut pacer = CompactionPacer::new(1000, 10 * MILLISECOND);
-            pacer.start_slice(0, has_backlog);
-            pacer.schedule_next_slice(Moment::default(), removed);
-            pacer.start_slice(100, has_backlog)
-        };
-        assert_eq!(slice_after(50, true), 200);
-        assert_eq!([slice_after(0, true), slice_after(50, false)], [600; 2]);
     }
 
     #[test]

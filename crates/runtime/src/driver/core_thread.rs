@@ -36,7 +36,7 @@ use crate::commands::waiters::{
 };
 use crate::disk::checkpoint_threads::CheckpointThreads;
 use crate::disk::wal_threads::WalThreads;
-use crate::driver::compaction_pacer::CompactionPacer;
+use crate::driver::compaction_pacer::{CompactionPacer, SliceReport};
 use crate::driver::timeouts;
 use crate::memory::MemoryPressure;
 use crate::peer::{PeerLinks, PendingFlush};
@@ -182,6 +182,7 @@ impl CoreThread {
     ) -> Self {
         let compaction =
             CompactionPacer::new(settings.compaction_step_records, settings.compaction_pause);
+        core.set_compaction_step_records(compaction.slice_records());
         core.set_checkpoint_policy(settings.checkpoint);
         if entry_sink.is_some() {
             core.record_applied_entries();
@@ -464,12 +465,7 @@ impl CoreThread {
 
     fn run_compaction_step(&mut self, now: Moment) {
         let started = Instant::now();
-        let counts = self.core.applied_state().store_counters();
-        let (before, changes) = (counts.compacted_records, counts.puts + counts.deletes);
-        // Apply comes first, so it has work left only if it has used up its time.
-        let has_backlog = self.core.is_ready(MemberComponent::Apply, now);
-        let records = self.compaction.start_slice(changes, has_backlog);
-        self.core.set_compaction_step_records(records);
+        let before = self.core.applied_state().store_counters().compacted_records;
         self.core.step(MemberComponent::Compaction, now);
         let elapsed = started.elapsed();
         self.compacting_since.get_or_insert(started);
@@ -479,16 +475,18 @@ impl CoreThread {
             elapsed,
         );
         measure::record_compaction_step(self.published.metrics(), elapsed);
-        let removed = self.core.applied_state().store_counters().compacted_records - before;
-        if !self.core.applied_state().compaction_pending() {
+        let state = self.core.applied_state();
+        let counts = state.store_counters();
+        self.compaction.on_slice(SliceReport {
+            ended_at: self.clock.now(),
+            took: started.elapsed(),
+            has_removed: counts.compacted_records > before,
+            changes: counts.puts + counts.deletes,
+            compacted_revision: state.read_view().keys.compact_revision(),
+            is_memory_tight: self.memory_pressure.is_tight(),
+        });
+        if !state.compaction_pending() {
             self.compaction.on_finished();
-        }
-        // Requests still get their turn between two slices.
-        match self.memory_pressure.is_tight() {
-            true => self.compaction.skip_pause(self.clock.now()),
-            false => self
-                .compaction
-                .schedule_next_slice(self.clock.now(), removed),
         }
     }
 
