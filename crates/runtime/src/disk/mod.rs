@@ -5,4 +5,5 @@ pub mod data_directory;
 pub mod defects;
 pub mod disk_space;
 pub(crate) mod scrub;
+mod wal_reader;
 pub(crate) mod wal_threads;

@@ -13,16 +13,15 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use kvorum_member::consensus::{LogReadResult, LogReadTicket};
-use kvorum_member::core::CoreInput;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{
-    BackgroundExecutor, WalDiskOp, WalError, WalExecutor, WalJob, WalJobLane, WalRead,
+    BackgroundExecutor, WalDiskOp, WalError, WalExecutor, WalJob, WalJobLane,
 };
 use kvorum_threads::JoinHandle;
 
 use crate::commands::command::CoreCommand;
 use crate::commands::command_queue::CommandQueue;
+use crate::disk::wal_reader::{self, ReadRequest};
 use crate::pacing::io_throttle::WalLatency;
 use kvorum_config::GoDuration;
 use kvorum_logging::format_error_chain;
@@ -60,7 +59,7 @@ pub(crate) struct WalThreads {
     executor: ForegroundJobRunner,
     foreground: Sender<WalJob>,
     background: Sender<WalJob>,
-    reads: Sender<(LogReadTicket, WalRead)>,
+    reads: Sender<ReadRequest>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -94,21 +93,8 @@ impl WalThreads {
                 done
             }
         };
-        let (reads, requests) = channel::<(LogReadTicket, WalRead)>();
-        let (reader, results, counted) =
-            (background.reader(), Arc::clone(done), Arc::clone(metrics));
-        let read_all = move || {
-            for (ticket, request) in requests {
-                let batch = reader
-                    .read(&request)
-                    .map_err(|error| format_error_chain(&error));
-                counted
-                    .wal_entries_read
-                    .add(batch.as_ref().map_or(0, |it| it.entries.len()) as u64);
-                let result = Box::new(LogReadResult { ticket, batch });
-                results.execute_or_send(CoreCommand::Input(CoreInput::LogRead(result)));
-            }
-        };
+        let (reads, reader) =
+            wal_reader::start(background.reader(), Arc::clone(done), Arc::clone(metrics))?;
         let slow_run = {
             let mut background = background;
             move |job: &WalJob| background.run(job)
@@ -116,7 +102,7 @@ impl WalThreads {
         let threads = vec![
             spawn_job_thread("wal", foreground, Arc::clone(done), timed)?,
             spawn_job_thread("wal-background", slow, Arc::clone(done), slow_run)?,
-            kvorum_threads::spawn("wal-reader", read_all)?,
+            reader,
         ];
         Ok(Self {
             load,
@@ -133,7 +119,7 @@ impl WalThreads {
         let _ = self.count_and_select_lane(&job).send(job);
     }
 
-    pub(crate) fn submit_read(&self, read: (LogReadTicket, WalRead)) {
+    pub(crate) fn submit_read(&self, read: ReadRequest) {
         let _ = self.reads.send(read);
     }
 
