@@ -180,16 +180,17 @@ fn physical_compaction_may_exceed_request_timeout(subject: ServerUnderTest) {
         let connection = RawGrpcConnection::open(server.port())
             .await
             .expect("the server accepts connections");
-        let put = PutRequest {
-            key: "k".into(),
-            ..PutRequest::default()
-        };
-        for _ in 0..10 {
+        // Kvorum would remove the versions of a single key in one step.
+        for key in ["a", "b", "c", "d", "e", "f"].repeat(2) {
+            let put = PutRequest {
+                key: key.into(),
+                ..PutRequest::default()
+            };
             let response = connection.call("etcdserverpb.KV/Put", &put).await;
             let _: PutResponse = response.expect("put");
         }
         let compact = CompactionRequest {
-            revision: 11,
+            revision: 13,
             physical: true,
         };
         let started = Instant::now();
