@@ -4,6 +4,7 @@
 //! to save disk space; the index does not depend on their size. Memory is measured but not limited, so files are
 //! read from the page cache.
 
+mod compaction_cost;
 mod pods;
 
 use std::cell::RefCell;
@@ -56,7 +57,7 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
         ..ScenarioClusterSpec::default()
     };
     let baselines = Baselines::default();
-    vec![ScenarioGroup {
+    let growth = ScenarioGroup {
         fixture: fixture
             .with_large_quota()
             // Without it, the leader lets no member add itself.
@@ -76,7 +77,8 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
             step_scenario("scale-half", GrowthStep::Half, keys / 2, baselines.clone()),
             step_scenario("scale-full", GrowthStep::Full, keys, baselines),
         ],
-    }]
+    };
+    vec![growth, compaction_cost::scenario_group(size)]
 }
 
 fn step_scenario(name: &str, step: GrowthStep, keys: u64, baselines: Baselines) -> ScenarioSpec {
@@ -178,7 +180,12 @@ fn compact_and_wait(endpoint: &ServerEndpoint) -> Result<()> {
 fn wait_for_merges(target: &TargetServers, quiet_time: Duration) -> Result<()> {
     let copied = || api::read_metric(target.first_endpoint()?, "kvorum_copier_bytes_total");
     let cpu = || ThreadCpuTimes::for_processes(&target.pids);
+    let began = Instant::now();
     loop {
+        ensure!(
+            began.elapsed() < LONG_CALL_TIMEOUT,
+            "the server is still busy after {LONG_CALL_TIMEOUT:?} without load"
+        );
         let before = (copied()?, cpu()?);
         thread::sleep(quiet_time);
         let is_idle = Duration::from_nanos(cpu()?.nanos_since(&before.1)) < quiet_time / 10;

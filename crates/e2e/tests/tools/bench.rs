@@ -376,7 +376,7 @@ fn bench_compare_command_runs_tls_cluster_lease_and_watch_cache_scenarios() {
 
 #[test]
 fn bench_compare_command_runs_scenarios_of_our_own_features() {
-    let scenarios = "insight-top-client,insight-top-key,insight-audit,insight-du,insight-download,repair-recover,scale-tenth,scale-half,scale-full";
+    let scenarios = "insight-top-client,insight-top-key,insight-audit,insight-du,insight-download,repair-recover,scale-tenth,scale-half,scale-full,compaction-cost";
     smoke_test_scenarios(ServerUnderTest::Kvorum, None, scenarios);
 }
 
