@@ -66,6 +66,7 @@ fn serve_reads<V: Vfs>(
         }
         pace.on_round(origin.elapsed(), started.elapsed(), applied_before, fewest);
         while pace.should_pause(origin.elapsed(), applied()) {
+            // Polling spares apply from waking this thread.
             kvorum_threads::sleep(PAUSE_STEP);
         }
     }
