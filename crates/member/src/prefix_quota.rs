@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Add;
 
 use bytes::Bytes;
 use kvorum_mvcc::{Interval, KvRecord, RECORD_OVERHEAD_BYTES, Revision, View};
@@ -28,6 +29,17 @@ pub struct PrefixUse {
     pub keys: u64,
 }
 
+impl Add for PrefixUse {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            bytes: self.bytes + other.bytes,
+            keys: self.keys + other.keys,
+        }
+    }
+}
+
 /// The rows of the file, with their use. A key counts for all prefixes that it has.
 #[derive(Clone, Debug, Default)]
 pub struct PrefixQuotas {
@@ -44,6 +56,8 @@ struct Row {
     parent: Option<usize>,
     /// A revision, and the row's bytes at it. `quota` also counts the writes that were admitted since.
     settled: (i64, u64),
+    /// Admitted since the last [`Row::settle`]. A measurement lacks any of it that was still in flight.
+    unconfirmed: PrefixUse,
 }
 
 impl Row {
@@ -76,6 +90,7 @@ impl Row {
         let own = records.filter(|it| it.key().starts_with(prefix));
         self.quota.bytes = bytes + own.map(|it| record_bytes(&it)).sum::<u64>();
         self.settled = (view.current_revision(), self.quota.bytes);
+        self.unconfirmed = PrefixUse::default();
     }
 }
 
@@ -122,6 +137,7 @@ impl PrefixQuotas {
                 quota,
                 parent,
                 settled: (0, 0),
+                unconfirmed: PrefixUse::default(),
             });
         }
         all
@@ -178,6 +194,16 @@ impl PrefixQuotas {
         Ok(true)
     }
 
+    /// Takes the rows and their use from a copy that was measured meanwhile.
+    pub fn adopt(&mut self, measured: &Self) {
+        for old in std::mem::replace(self, measured.clone()).rows {
+            let by_prefix = |it: &Row| it.quota.prefix.cmp(&old.quota.prefix);
+            if let Ok(row) = self.rows.binary_search_by(by_prefix) {
+                self.rows[row].unconfirmed = old.unconfirmed;
+            }
+        }
+    }
+
     /// Counts a request as if it were applied, unless it would exceed a limit. One without puts always passes.
     ///
     /// # Errors
@@ -191,13 +217,16 @@ impl PrefixQuotas {
         }
         for (row, added) in &growth {
             let row = &mut self.rows[*row];
-            if row.check(*added).is_err() {
+            if row.check(*added + row.unconfirmed).is_err() {
                 row.settle(view);
                 row.check(*added)?;
             }
         }
         for (row, added) in growth {
-            let quota = &mut self.rows[row].quota;
+            let Row {
+                quota, unconfirmed, ..
+            } = &mut self.rows[row];
+            *unconfirmed = *unconfirmed + added;
             (quota.bytes, quota.keys) = (quota.bytes + added.bytes, quota.keys + added.keys);
         }
         Ok(())
@@ -238,7 +267,7 @@ impl PrefixQuotas {
         }
         for (row, added) in larger {
             let sum = growth.entry(row).or_default();
-            (sum.bytes, sum.keys) = (sum.bytes + added.bytes, sum.keys + added.keys);
+            *sum = *sum + added;
         }
     }
 }

@@ -150,3 +150,17 @@ fn only_writes_that_took_effect_lead_to_a_refusal() {
         assert!(!admit(&store));
     }
 }
+
+#[test]
+fn write_in_flight_during_a_measurement_still_counts() {
+    for limited in [row("k", None, Some(1)), row("k", Some(500), None)] {
+        let (mut store, mut measured) = (Store::new(), PrefixQuotas::new(vec![limited]));
+        measured.measure(&store.view()).unwrap();
+        let mut quotas = measured.clone();
+        let [first, second] = ["k1", "k2"].map(|key| Payload::Put(put(key, 300)));
+        quotas.admit(&first, &store.view()).unwrap();
+        (0..3).for_each(|_| quotas.adopt(&measured));
+        write(&mut store, b"k1", Some(300));
+        assert!(quotas.admit(&second, &store.view()).is_err());
+    }
+}

@@ -139,7 +139,7 @@ impl QuotaKeeper {
         }
         // Also without a change, because an admitted write may have failed.
         if let Some(mut shared) = self.member.shared_prefix_quotas().lock() {
-            shared.clone_from(&self.quotas);
+            shared.adopt(&self.quotas);
         }
     }
 }
