@@ -542,7 +542,11 @@ impl KeyHistory {
             if held.len() - dead > SHRINK_TO_ARRAY_AT {
                 let changes = buffer.changes(held).take(dead);
                 changes.for_each(|change| on_removed(&change));
-                *first_slot = held.without_first(dead).from;
+                let left = held.without_first(dead);
+                match buffer.copy_to_smaller_buffer(left) {
+                    Some(smaller) => *self = KeyHistory::from_chunk(None, smaller),
+                    None => *first_slot = left.from,
+                }
                 return true;
             }
         }

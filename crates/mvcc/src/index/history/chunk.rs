@@ -214,6 +214,16 @@ impl ChangeBuffer {
         HistoryChunk::try_from_changes(self.changes(slots), slots.len() + 1)
     }
 
+    /// Copies the changes out of a buffer of the largest size, if twice as many fit the next smaller one.
+    ///
+    /// Only another largest buffer follows such a buffer, so one late compaction would enlarge a key for good.
+    pub(super) fn copy_to_smaller_buffer(&self, slots: SlotRange) -> Option<HistoryChunk> {
+        if self.cells.len() < LARGEST || 2 * slots.len() > LARGE {
+            return None;
+        }
+        HistoryChunk::try_from_changes(self.changes(slots), LARGE)
+    }
+
     fn change_at(&self, slot: usize) -> ChangeMeta {
         match slot {
             0 => self.first,

@@ -193,3 +193,19 @@ fn assert_change_round_trips(change: ChangeMeta) {
     assert_eq!(history.ends_with_tombstone(), change.is_tombstone());
     assert_eq!(history.changes(), [change]);
 }
+
+#[test]
+fn late_compaction_does_not_leave_a_key_with_the_largest_buffer() {
+    let put = |main| ChangeMeta::new(Revision::start_of(main), 1, main, LeaseId(0), 7);
+    let room_after_compaction = |written: i64, left: i64| {
+        let mut history = KeyHistory::new(put(1));
+        (2..=written).for_each(|main| history.push(put(main)));
+        let kept = written - left + 1..=written;
+        history.remove_before(Revision::start_of(*kept.start()), false, |_| {});
+        assert_eq!(history.changes(), Vec::from_iter(kept.map(put)));
+        let fits = |main: &i64| history.try_overwrite_in_place(&put(main - 1), &put(*main));
+        (written + 1..).take_while(fits).count()
+    };
+    assert_eq!(room_after_compaction(25, 7), 21 - 7);
+    assert_eq!(room_after_compaction(25, 15), 61 - 25);
+}
