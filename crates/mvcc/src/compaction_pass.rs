@@ -42,6 +42,10 @@ impl CompactionPass {
         matches!(&self.stage, CompactionStage::Remove { scan, .. } if scan.has_passed(at))
     }
 
+    pub(crate) fn is_removing(&self) -> bool {
+        matches!(self.stage, CompactionStage::Remove { .. })
+    }
+
     pub(crate) fn is_invalidating_hashes(&self) -> bool {
         matches!(self.stage, CompactionStage::InvalidateHashes { .. })
     }

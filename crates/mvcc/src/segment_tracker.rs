@@ -47,8 +47,10 @@ pub(crate) struct RunningMerge {
     pub(crate) id: SegmentId,
     /// The segments that the merge replaces, in order.
     pub(crate) sources: Vec<SegmentId>,
-    /// The compacted revision at its start. The merge drops all puts that were dead by then.
+    /// The last compaction that had finished at its start. The merge drops all puts that were dead by then.
     pub(crate) compacted: i64,
+    /// The live bytes of the sources at its start. Whatever else it keeps are dead tombstones.
+    pub(crate) live_bytes: u64,
 }
 
 /// Tracks the runs of the history and their files.

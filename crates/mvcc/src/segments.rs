@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, Segment, SegmentId};
 
 use crate::ChangeMeta;
+use crate::compaction_pass::CompactionPass;
 use crate::record_log::ReplacedRuns;
 use crate::segment_encoder::SegmentEncoder;
 use crate::segment_tracker::{LiveDataSize, RunningMerge, StoreJob};
@@ -140,7 +141,7 @@ impl Store {
         self.segments.merge_cached_hashes(&merge.sources, id);
         if let Some(segment) = &segment {
             self.segments.live.insert(id, live);
-            let dead = segment.stored_bytes().saturating_sub(live.bytes);
+            let dead = segment.stored_bytes().saturating_sub(merge.live_bytes);
             self.segments.dead_tombstone_bytes.insert(id, dead);
             if merge.compacted == self.view.compacted {
                 self.segments.note_live_puts(segment);
@@ -183,12 +184,16 @@ impl Store {
         ids.iter().all(|id| !self.segments.unwritten.contains(id))
     }
 
-    /// Queues a segment merge as a [`StoreJob::Write`] if one is worthwhile and no merge or compaction is
-    /// running. Returns whether it did.
+    /// Queues a segment merge as a [`StoreJob::Write`] if one is worthwhile, none is running and no compaction is
+    /// removing records. Returns whether it did.
     pub fn try_start_merge(&mut self) -> bool {
-        if self.segments.running_merge.is_some() || self.is_compacting() {
+        let pass = self.passes.front();
+        if self.segments.running_merge.is_some() || pass.is_some_and(CompactionPass::is_removing) {
             return false;
         }
+        // A pending compaction still has to hash its garbage. That of earlier ones must not wait for it, because
+        // compactions can follow each other without a break.
+        let compacted = pass.map_or(self.view.compacted, |it| it.previous);
         let Some(sources) = self.pick_merge_sources() else {
             return false;
         };
@@ -199,10 +204,11 @@ impl Store {
         tracing::debug!(segment = %id, sources = ids.len(), "starting to merge segment files");
         self.segments.running_merge = Some(RunningMerge {
             id,
+            live_bytes: ids.iter().map(|id| self.segments.live[id].bytes).sum(),
             sources: ids,
-            compacted: self.view.compacted,
+            compacted,
         });
-        let index = (self.view.index.clone(), self.view.compacted);
+        let index = (self.view.index.clone(), compacted);
         let image = SegmentEncoder::merging_segments(id, sources, index, is_oldest);
         self.segments.jobs.push_back(StoreJob::Write(image));
         true

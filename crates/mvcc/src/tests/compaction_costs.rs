@@ -1,7 +1,9 @@
 //! The cost of a compaction, measured in steps.
 
 use super::disk::FakeSegmentDisk;
-use super::segments::{compact, delete, put, restore_with_corrupt_values, write_checkpoint};
+use super::segments::{
+    compact, delete, put, restore_with_corrupt_values, write_checkpoint, write_segment,
+};
 use crate::Store;
 use crate::change_scan::ChangeScan;
 
@@ -9,12 +11,6 @@ const KEYS: usize = 3200;
 const STEP_RECORDS: usize = 16;
 /// The steps of a compaction that looks up every key.
 const LOOKUP_STEPS: usize = KEYS / STEP_RECORDS;
-
-fn write_segment(disk: &mut FakeSegmentDisk, store: &mut Store, keys: usize) {
-    (0..keys).for_each(|key| put(store, key, 0));
-    store.seal_active_run();
-    disk.run_all_jobs(store);
-}
 
 fn compact_all(store: &mut Store) {
     compact(store, store.current_revision());
@@ -41,7 +37,7 @@ fn assert_no_lookups_of_old_records(store: &mut Store) {
 #[test]
 fn compaction_rereads_only_the_blocks_that_lose_a_record() {
     let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
-    write_segment(&mut disk, &mut store, KEYS);
+    write_segment(&mut disk, &mut store, 0..KEYS);
     let steps = [100, 200, 300].map(|key| steps_to_compact_overwrite(&mut store, key));
     assert!(steps[1] >= 20 && steps[2] < 8, "{steps:?}");
 }
@@ -49,7 +45,7 @@ fn compaction_rereads_only_the_blocks_that_lose_a_record() {
 #[test]
 fn dead_records_are_known_after_a_restart() {
     let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
-    write_segment(&mut disk, &mut store, KEYS);
+    write_segment(&mut disk, &mut store, 0..KEYS);
     delete(&mut store, 50);
     put(&mut store, 100, 1);
     compact_all(&mut store);
@@ -61,7 +57,7 @@ fn dead_records_are_known_after_a_restart() {
 fn segment_written_during_a_compaction_needs_no_lookups() {
     let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
     store.compact(1).expect("revision exists");
-    write_segment(&mut disk, &mut store, KEYS);
+    write_segment(&mut disk, &mut store, 0..KEYS);
     compact_all(&mut store);
     assert_no_lookups_of_old_records(&mut store);
 }
@@ -74,7 +70,7 @@ fn merged_segment_with_dead_tombstones_needs_no_lookups() {
     store.seal_active_run();
     (0..KEYS).for_each(|key| put(&mut store, key, 0));
     delete(&mut store, 50);
-    write_segment(&mut disk, &mut store, KEYS);
+    write_segment(&mut disk, &mut store, 0..KEYS);
     compact_all(&mut store);
     assert!(store.try_start_merge());
     disk.run_all_jobs(&mut store);
@@ -101,7 +97,7 @@ fn versions_of_a_key_are_removed_together_within_bounds() {
 #[test]
 fn whole_segments_are_scanned_by_key_without_their_values() {
     let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
-    (0..3).for_each(|_| write_segment(&mut disk, &mut store, 2));
+    (0..3).for_each(|_| write_segment(&mut disk, &mut store, 0..2));
     let store = restore_with_corrupt_values(&disk, &mut store);
     let batch = ChangeScan::new(1..=7).next_batch(&store.view.log, 100);
     let batch = batch.expect("no value is read");

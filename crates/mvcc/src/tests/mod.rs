@@ -5,6 +5,7 @@ mod costs;
 mod disk;
 mod known_answers;
 mod large_lists;
+mod merge_progress;
 mod model;
 mod random_histories;
 mod segments;

@@ -31,6 +31,16 @@ pub(super) fn delete(store: &mut Store, key: usize) {
     assert!(txn.finish().is_some());
 }
 
+pub(super) fn write_segment(
+    disk: &mut FakeSegmentDisk,
+    store: &mut Store,
+    keys: impl IntoIterator<Item = usize>,
+) {
+    keys.into_iter().for_each(|key| put(store, key, 0));
+    store.seal_active_run();
+    disk.run_all_jobs(store);
+}
+
 /// Puts every key six times, spread over several segments.
 fn store_with_written_segments(disk: &mut FakeSegmentDisk) -> Store {
     let mut store = Store::new();
