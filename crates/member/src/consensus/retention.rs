@@ -22,10 +22,15 @@ const WAL_WAIT_ELECTIONS: u64 = 900;
 /// For an absent follower, the WAL keeps as many bytes as a snapshot would have, and at least these.
 const ABSENT_BYTES_MIN: u64 = 1 << 30;
 
+/// Writes count as stalled if none of those in the log is applied for this many election timeouts.
+const STALL_ELECTIONS: u64 = 3;
+
 /// What each follower needs from the log, in the current term. Times are ticks.
 #[derive(Debug, Default)]
 pub(super) struct LogRetention {
     followers: BTreeMap<u64, FollowerPosition>,
+    /// While entries wait to be applied: the applied index, and since when they have waited at it.
+    waiting: Option<(u64, u64)>,
 }
 
 #[derive(Debug, Default)]
@@ -74,6 +79,13 @@ impl LogRetention {
             self.follower(now, *id)
                 .update(now, progress, applied, config);
         }
+        let has_unapplied = tracker.iter().any(|(_, it)| it.matched > applied);
+        self.track_waiting(now, applied, has_unapplied);
+    }
+
+    fn track_waiting(&mut self, now: u64, applied: u64, has_unapplied: bool) {
+        let unchanged = self.waiting.filter(|(index, _)| *index == applied);
+        self.waiting = has_unapplied.then(|| unchanged.unwrap_or((applied, now)));
     }
 
     pub(super) fn on_heartbeat_response(&mut self, now: u64, id: u64) {
@@ -107,14 +119,22 @@ impl LogRetention {
         state_bytes: u64,
         config: &RaftConfig,
     ) -> Option<u64> {
+        let stall = STALL_ELECTIONS * config.election_ticks as u64;
+        let is_stalled = self.waiting.is_some_and(|(_, since)| now >= since + stall);
         let is_awaited = |follower: &&FollowerPosition| {
+            let backlog_bytes = archive.bytes_after(follower.index);
+            // The quorum may need this follower, and a much smaller snapshot ends the outage sooner. The state's size
+            // is 0 until a checkpoint tells it.
+            if is_stalled && (1..backlog_bytes / 2).contains(&state_bytes) {
+                return false;
+            }
             let waited = (now - follower.advanced_at) / config.election_ticks as u64;
             let is_advancing = (follower.is_present(now, config)
                 || follower.is_behind_since_snapshot)
                 && waited < PROGRESS_WAIT_ELECTIONS;
             let may_return = config.keeps_log_for_absent
                 && waited < WAL_WAIT_ELECTIONS
-                && archive.bytes_after(follower.index) <= state_bytes.max(ABSENT_BYTES_MIN);
+                && backlog_bytes <= state_bytes.max(ABSENT_BYTES_MIN);
             (is_advancing || may_return) && !(1..archive.floor()).contains(&follower.index)
         };
         self.followers
@@ -165,5 +185,26 @@ mod tests {
         progress.matched = 98;
         retention.follower(0, 2).update(0, &progress, 100, &config);
         assert_eq!([1, 3].map(|it| needed(&retention, it)), [Some(98), None]);
+    }
+
+    #[test]
+    fn wal_gives_way_to_a_much_smaller_snapshot_while_writes_stall() {
+        let config = RaftConfig::new(MemberId(1), 0, 0);
+        let mut archive = LogArchive::after(10, 1);
+        archive.push(1, 1000);
+        let is_kept = |applied_later, has_unapplied, state_bytes| {
+            let (mut retention, later) =
+                (LogRetention::default(), 3 * config.election_ticks as u64);
+            retention.follower(0, 2).index = 10;
+            retention.track_waiting(0, 20, has_unapplied);
+            retention.track_waiting(later, applied_later, has_unapplied);
+            retention.on_heartbeat_response(later, 2);
+            retention.needed_in_wal_after(later, &archive, state_bytes, &config) == Some(10)
+        };
+        assert!(!is_kept(20, true, 100));
+        assert!(is_kept(21, true, 100), "writes go on");
+        assert!(is_kept(20, false, 100), "nobody writes");
+        assert!(is_kept(20, true, 600), "the snapshot is large");
+        assert!(is_kept(20, true, 0), "its size is unknown");
     }
 }
