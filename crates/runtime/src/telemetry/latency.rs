@@ -14,6 +14,8 @@ use kvorum_metrics::{Histogram, Metrics};
 use kvorum_proto::ids::{LogIndex, MemberId};
 use kvorum_proto::raftpb::{Message, MessageType};
 
+use super::lag_timer::LagTimer;
+
 /// Statistics of latency samples, in seconds. All zero without samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct LatencySummary {
@@ -120,40 +122,6 @@ struct RoundTripTimer {
     total: LatencySummary,
 }
 
-/// Times how long a follower takes to acknowledge what the leader had at some moment.
-#[derive(Default)]
-struct LagTimer {
-    acknowledged: u64,
-    awaited: Option<(u64, Instant)>,
-    /// The last result, unless the follower has had all entries since.
-    previous: Duration,
-}
-
-impl LagTimer {
-    fn start(&mut self, last: LogIndex, now: Instant) {
-        if self.acknowledged < last.0 {
-            self.awaited.get_or_insert((last.0, now));
-        }
-    }
-
-    fn on_acknowledged(&mut self, index: u64, last: LogIndex, now: Instant) {
-        self.acknowledged = self.acknowledged.max(index);
-        if let Some((_, start)) = self.awaited.take_if(|(awaited, _)| *awaited <= index) {
-            self.previous = now.saturating_duration_since(start);
-        }
-        if index >= last.0 {
-            self.previous = Duration::ZERO;
-        }
-    }
-
-    fn lag(&self, now: Instant) -> Duration {
-        let age = self
-            .awaited
-            .map(|(_, start)| now.saturating_duration_since(start));
-        age.unwrap_or_default().max(self.previous)
-    }
-}
-
 impl LeaderLatency {
     /// Each follower's append round trips since this member became leader.
     #[must_use]
@@ -216,7 +184,7 @@ impl LeaderLatency {
             (MessageType::MsgApp, Some(entry)) => follower.append.start(entry.index(), now),
             (MessageType::MsgHeartbeat, _) => {
                 follower.heartbeat.start(heartbeat_tag(message), now);
-                follower.lag.start(last, now);
+                follower.lag.on_heartbeat(last, now);
             }
             _ => {}
         }
@@ -224,13 +192,13 @@ impl LeaderLatency {
 
     pub(crate) fn on_message_received(&self, message: &Message, now: Instant) {
         let mut state = self.lock();
-        let (interval, last) = (state.heartbeat_interval, state.last_index);
+        let interval = state.heartbeat_interval;
         let Some(follower) = state.followers.get_mut(&MemberId(message.from())) else {
             return;
         };
         match message.r#type() {
             MessageType::MsgAppResp if !message.reject() => {
-                follower.lag.on_acknowledged(message.index(), last, now);
+                follower.lag.on_acknowledged(LogIndex(message.index()));
                 let covers = |index| index <= message.index();
                 follower.append.record_sample_if_response_matches(
                     covers,
@@ -395,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_lasts_until_the_follower_has_all_entries() {
+    fn lag_is_the_age_of_the_oldest_missing_entry() {
         let (latency, metrics, at) = leader_fixture();
         let lags =
             [(0, 5, 1), (9, 8, 4), (10, 9, 5), (11, 9, 9), (20, 9, 9)].map(|(now, last, has)| {
@@ -408,7 +376,7 @@ mod tests {
                 latency.on_message_received(&test_message(MessageType::MsgAppResp, has), at(now));
                 latency.lags(at(now))[&FOLLOWER].as_secs()
             });
-        assert_eq!(lags, [0, 9, 10, 0, 0]);
+        assert_eq!(lags, [0, 9, 1, 0, 0]);
     }
 
     #[test]

@@ -3,5 +3,6 @@
 pub mod elections;
 pub(crate) mod forwarding;
 pub(crate) mod heartbeats;
+mod lag_timer;
 pub mod latency;
 pub(crate) mod measure;
