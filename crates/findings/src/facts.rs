@@ -244,6 +244,10 @@ impl MemberFacts {
         self.live.as_ref()?.upkeep.as_ref()
     }
 
+    pub(crate) fn is_confirmed_down(&self) -> bool {
+        self.failure.is_some_and(|it| it.is_confirmed)
+    }
+
     pub(crate) fn has_flag(&self, name: &str) -> bool {
         self.flags.as_ref().is_some_and(|it| it.contains_key(name))
     }

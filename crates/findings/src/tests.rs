@@ -127,6 +127,7 @@ const CASES: &[Case] = &[
     (|c| c.own.leader = None, "Fail Electing for 60 s."),
     (|c| live(c, 1).leader = None, "Fail m1 is running, but cut off from the leader."),
     (|c| live(c, 0).lags = [(id(1), 4.0), (id(2), 12.0)].into(), "Warn m2 is 12 s behind the leader."),
+    (|c| { silence(c, 1, 5.0); live(c, 0).lags = [(id(2), 12.0)].into(); }, "Fail m1 is unreachable. Fail Writes wait for m2, which is 12 s behind the leader."),
     (|c| { live(c, 0).lags.insert(id(2), 12.0); silence(c, 2, 4.0); }, ""),
     (|c| c.silent_endpoints.push(("a:1".into(), "refused".into())), "Warn Cannot examine a:1."),
     (|c| endpoint_b(c).history = None, ""),
@@ -272,4 +273,13 @@ fn remedy_for_a_running_member_suggests_member_update() {
         remedy.contains("member update") && !remedy.contains("start the member"),
         "{remedy}"
     );
+}
+
+#[test]
+fn remedy_for_even_voters_leaves_a_running_join_alone() {
+    let mut cluster = healthy_cluster();
+    cluster.members[1].is_learner = true;
+    gauges(&mut cluster, 1, "admission_pending 1");
+    let remedy = &examine(&cluster)[0].remedy.english;
+    assert_eq!(remedy, "Wait until the new member has joined.");
 }

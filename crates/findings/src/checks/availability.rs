@@ -112,9 +112,10 @@ fn shell_word<'a>(word: &'a str, placeholder: &'a str) -> &'a str {
 
 pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
     let failure = member.failure.filter(|it| it.is_confirmed)?;
-    let is_up = |it: &&MemberFacts| !it.failure.is_some_and(|it| it.is_confirmed);
+    let is_up = |it: &&MemberFacts| !it.is_confirmed_down();
     let (left, needed) = (cluster.voters().filter(is_up).count(), cluster.quorum());
-    let summary = match !member.is_learner && left == needed && no_quorum(cluster).is_none() {
+    let can_write = no_quorum(cluster).is_none() && !waits_for_catch_up(cluster);
+    let summary = match !member.is_learner && left == needed && can_write {
         true => text!(
             "{member} is unreachable. One more loss stops writes.",
             "{member} 不可达。再失去一个成员将无法写入。"
@@ -199,8 +200,20 @@ pub(super) fn isolated(cluster: &ClusterFacts, member: &MemberFacts) -> Option<F
     })
 }
 
-pub(super) fn behind(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+fn lasting_lag(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Seconds> {
     let lag = *cluster.leader_report()?.lags.get(&member.id)?;
+    (lag >= UNREACHABLE_SECONDS).then(|| Seconds(lag.into()))
+}
+
+/// Whether the voters that are up make a quorum only with one that is behind.
+fn waits_for_catch_up(cluster: &ClusterFacts) -> bool {
+    let up = || cluster.voters().filter(|it| !it.is_confirmed_down());
+    let current = up().filter(|it| lasting_lag(cluster, it).is_none());
+    current.count() < cluster.quorum() && up().count() >= cluster.quorum()
+}
+
+pub(super) fn behind(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    let lag = lasting_lag(cluster, member)?;
     // The others have findings of their own.
     let is_following = member
         .live
@@ -208,13 +221,19 @@ pub(super) fn behind(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Fin
         .is_some_and(|it| it.leader.is_some() && !it.is_disk_stalled)
         && member.failure.is_none()
         && !member.upkeep().is_some_and(|it| it.is_joining);
-    (is_following && lag >= UNREACHABLE_SECONDS).then(|| {
-        let lag = Seconds(lag.into());
-        let summary = text!("{member} is {lag} behind the leader.", "{member} 落后领导者 {lag:#}。");
+    is_following.then(|| {
         let remedy = text!(
             "Stop no other member until it has caught up. If it does not, its link or disk is slower than the writes.",
             "在它追上之前，请勿停止其他成员。如果一直追不上，说明其网络或磁盘慢于写入速度。"
         );
+        if !member.is_learner && waits_for_catch_up(cluster) {
+            let summary = text!(
+                "Writes wait for {member}, which is {lag} behind the leader.",
+                "写入正在等待 {member}，它落后领导者 {lag:#}。"
+            );
+            return Finding::new(Fail, summary, remedy);
+        }
+        let summary = text!("{member} is {lag} behind the leader.", "{member} 落后领导者 {lag:#}。");
         Finding::new(Warn, summary, remedy)
     })
 }

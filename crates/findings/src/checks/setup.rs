@@ -138,7 +138,14 @@ pub(super) fn even_voters(cluster: &ClusterFacts) -> Option<Finding> {
             "{voters} voters tolerate no more failures than {fewer}.",
             "{voters} 个投票成员的容错能力并不高于 {fewer} 个。"
         );
-        let remedy = text!("Add or remove a member.", "请添加或移除一个成员。");
+        let mut upkeeps = cluster.members.iter().filter_map(MemberFacts::upkeep);
+        let remedy = match upkeeps.any(|it| it.is_joining) {
+            true => text!(
+                "Wait until the new member has joined.",
+                "请等待新成员加入完成。"
+            ),
+            false => text!("Add or remove a member.", "请添加或移除一个成员。"),
+        };
         Finding::new(Warn, summary, remedy)
     })
 }

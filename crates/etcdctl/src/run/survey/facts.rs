@@ -113,6 +113,7 @@ fn piece_together(probes: &[Probe]) -> ClusterFacts {
         let known = peers_in_metric(probes, "etcd_network_known_peers");
         members.extend(known.union(&alive).map(|&id| MemberFacts {
             id,
+            is_learner: probe::of_member(probes, id).is_some_and(reports_no_vote),
             ..MemberFacts::default()
         }));
     }
@@ -146,6 +147,13 @@ fn piece_together(probes: &[Probe]) -> ClusterFacts {
         own: newest.map(|(_, status)| status).unwrap_or_default(),
         ..ClusterFacts::default()
     }
+}
+
+fn reports_no_vote(probe: &Probe) -> bool {
+    // A newcomer that waits for its snapshot does not know yet that it is a learner.
+    ["etcd_server_is_learner", "kvorum_admission_pending"]
+        .iter()
+        .any(|name| probe.metrics.value(name).is_some_and(|it| it > 0.0))
 }
 
 fn peers_in_metric(probes: &[Probe], name: &str) -> BTreeSet<HexMemberId> {
@@ -207,4 +215,38 @@ fn partial_status(probe: &Probe) -> MemberStatusReport {
 fn upkeep(probe: &Probe) -> Option<Upkeep> {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     Upkeep::from_metrics(&probe.metrics, now.as_secs_f64())
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_findings::MetricsPage;
+
+    use super::{Probe, combine};
+
+    /// Without a quorum nobody can log in, so only the metrics answer.
+    fn probe(id: u64, gauge: &str) -> Probe {
+        Probe {
+            endpoint: format!("m{id}"),
+            is_given: true,
+            is_proxy: false,
+            is_serving: true,
+            metrics: MetricsPage(format!("etcd_server_id{{server_id=\"{id}\"}} 1\n{gauge}\n")),
+            versions: None,
+            status: None,
+            members: Vec::new(),
+            has_users: None,
+            report: Ok(bytes::Bytes::new()),
+        }
+    }
+
+    #[test]
+    fn learners_are_recognized_without_a_member_list() {
+        let cluster = combine(&[
+            probe(1, "etcd_server_is_learner 0"),
+            probe(2, "etcd_server_is_learner 1"),
+            probe(3, "kvorum_admission_pending 1"),
+        ]);
+        let learners = Vec::from_iter(cluster.members.iter().map(|it| it.is_learner));
+        assert_eq!(learners, [false, true, true]);
+    }
 }
