@@ -15,6 +15,7 @@ use kvorum_proto::ids::LogIndex;
 use crate::catalog::{Catalog, Chain};
 use crate::forks::{can_follow, contradicts_itself, overlaps};
 use crate::name::{ChainId, Position, Run, WallTime};
+use crate::selection::REVISION_GAP_MIN;
 
 /// Milestones per period. It bounds the bookmark, and objects stay longer by this fraction at most.
 const MILESTONES_MAX: u32 = 64;
@@ -232,8 +233,12 @@ impl Retention {
         };
         // A copy that is behind, or has come and gone while this member was down.
         // A restore keeps the member IDs and starts the log anew, so chains of another history overlap without a copy.
+        // Those of an older release name no history, but the revisions still show the restore.
         let mut same_member = all.iter().filter(|it| {
-            it.0.member == id.member && *it.0 != id && !survey.has_other_history(*it.0)
+            it.0.member == id.member
+                && *it.0 != id
+                && !survey.has_other_history(*it.0)
+                && !follows_bump(chain, it.1)
         });
         self.contradicted == Some(id)
             || (chain.positions()).any(|it| it.index > at.committed || is_from_copy(it))
@@ -281,6 +286,12 @@ impl Retention {
         (index < old.index && (is_old || time.since(now) > CLOCK_LEAD_MAX))
             || (index == old.index && is_old && time < old.time)
     }
+}
+
+/// Whether a restore or a recovery has raised the revision between the end of `earlier` and the start of `chain`.
+fn follows_bump(chain: &Chain, earlier: &Chain) -> bool {
+    let ends = chain.bases.first().zip(earlier.positions().max());
+    ends.is_some_and(|(start, end)| start.revision - end.revision >= REVISION_GAP_MIN)
 }
 
 fn delete_whole(id: ChainId, chain: &Chain) -> Cleanup {

@@ -292,7 +292,7 @@ fn live_chain_of_a_restored_peer_expires_as_usual() {
         id
     };
     let (own, old, live) = (named(1, 2), named(2, 1), named(2, 2));
-    let backup = Backup::default()
+    let mut backup = Backup::default()
         .with(own, "b", &[3], &[])
         .with(old, "a", &[3], &[(4, 30)])
         .with(live, "b", &[3], &[(4, 9)]);
@@ -316,4 +316,23 @@ fn live_chain_of_a_restored_peer_expires_as_usual() {
         retention.judge(&survey, &backup.0, &standpoint).kept,
         [old].into()
     );
+
+    // The chain of an older release names no history.
+    let unnamed = ChainId { random: 0, ..old };
+    backup = backup.with(unnamed, "a", &[3], &[(4, 30)]);
+    let kept = |backup: &Backup| retention.judge(&survey, &backup.0, &standpoint).kept;
+    assert_eq!(kept(&backup), [old, unnamed, live].into());
+    let bumped = |index| Position {
+        revision: 1 << 40,
+        ..at(index)
+    };
+    let bases = [3, 9].map(bumped).into();
+    backup.0.insert(
+        live,
+        Chain {
+            bases,
+            ..Chain::default()
+        },
+    );
+    assert_eq!(kept(&backup), [old, unnamed].into());
 }
