@@ -1,9 +1,10 @@
 //! Kills members that exceed a memory limit, as a container runtime would.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -11,10 +12,15 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::cluster::TestCluster;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
+/// The two versions of cgroups have different words for "no limit".
+const UNLIMITED_BYTES: u64 = 1 << 50;
 
 /// Enforces one limit on each member of a cluster. Drop it after the cluster, because only empty cgroups can be removed.
 pub struct MemoryGuard {
-    cgroups: Vec<PathBuf>,
+    limit_bytes: u64,
+    /// The file that sets the limit of each member's cgroup.
+    limit_files: BTreeMap<usize, PathBuf>,
+    is_exempt: Arc<[AtomicBool]>,
     peak_bytes: Arc<AtomicU64>,
 }
 
@@ -22,7 +28,7 @@ impl MemoryGuard {
     /// Puts each member into a cgroup, whose limit it must find by itself. Where none can be made, the member gets
     /// `--kvorum-memory-limit`. In both cases a thread watches its memory. Call it before the first start.
     pub fn new(cluster: &mut TestCluster, limit_bytes: u64) -> Self {
-        let mut cgroups = Vec::new();
+        let mut limit_files = BTreeMap::new();
         for index in 0..cluster.size() {
             let name = format!(
                 "kvorum-test-{}-{}",
@@ -30,13 +36,13 @@ impl MemoryGuard {
                 cluster.client_port(index)
             );
             match create_cgroup(&name, limit_bytes) {
-                Some(cgroup) => {
-                    let procs = cgroup.join("cgroup.procs").display().to_string();
+                Some(file) => {
+                    let procs = file.with_file_name("cgroup.procs").display().to_string();
                     cluster.prepend_wrapper_command(
                         index,
                         &["sh", "-c", r#"echo $$ > "$0" && exec "$@""#, &procs],
                     );
-                    cgroups.push(cgroup);
+                    limit_files.insert(index, file);
                 }
                 None => {
                     cluster.add_flags(index, &[&format!("--kvorum-memory-limit={limit_bytes}")]);
@@ -45,13 +51,22 @@ impl MemoryGuard {
         }
         let peak_bytes = Arc::new(AtomicU64::new(0));
         let (pids, peak) = (cluster.member_pids(), Arc::downgrade(&peak_bytes));
+        let is_exempt: Arc<[_]> = (0..cluster.size())
+            .map(|_| AtomicBool::new(false))
+            .collect();
+        let is_skipped = Arc::clone(&is_exempt);
         std::thread::spawn(move || {
             while let Some(peak) = peak.upgrade() {
                 // The lock keeps a process from being reaped, so its ID is not reused.
-                for &pid in pids
+                for (_, &pid) in pids
                     .lock()
                     .expect("no test thread panics with the lock")
-                    .values()
+                    .iter()
+                    .filter(|(index, _)| {
+                        !is_skipped
+                            .get(**index)
+                            .is_some_and(|it| it.load(Ordering::Relaxed))
+                    })
                 {
                     let bytes = anonymous_bytes(pid);
                     peak.fetch_max(bytes, Ordering::Relaxed);
@@ -63,8 +78,26 @@ impl MemoryGuard {
             }
         });
         Self {
-            cgroups,
+            limit_bytes,
+            limit_files,
+            is_exempt,
             peak_bytes,
+        }
+    }
+
+    /// Lifts the limit of a stopped member, or puts it back.
+    ///
+    /// # Panics
+    /// If its cgroup cannot be changed.
+    pub fn set_exempt(&self, index: usize, is_exempt: bool) {
+        self.is_exempt[index].store(is_exempt, Ordering::Relaxed);
+        if let Some(file) = self.limit_files.get(&index) {
+            let bytes = if is_exempt {
+                UNLIMITED_BYTES
+            } else {
+                self.limit_bytes
+            };
+            fs::write(file, bytes.to_string()).expect("cannot change the cgroup's limit");
         }
     }
 
@@ -76,7 +109,7 @@ impl MemoryGuard {
 
 impl Drop for MemoryGuard {
     fn drop(&mut self) {
-        for cgroup in &self.cgroups {
+        for cgroup in self.limit_files.values().filter_map(|it| it.parent()) {
             let _ = fs::remove_dir(cgroup);
         }
     }
@@ -95,7 +128,7 @@ pub fn anonymous_bytes(pid: u32) -> u64 {
     kib.unwrap_or(0) << 10
 }
 
-/// Creates it below the test's own, whose limits thus still apply.
+/// Creates it below the test's own, whose limits thus still apply. Returns the file with its limit.
 fn create_cgroup(name: &str, limit_bytes: u64) -> Option<PathBuf> {
     let own = fs::read_to_string("/proc/self/cgroup").ok()?;
     let find = |marker: &str| {
@@ -112,8 +145,8 @@ fn create_cgroup(name: &str, limit_bytes: u64) -> Option<PathBuf> {
     let cgroup = parent.join(name);
     fs::create_dir(&cgroup).ok()?;
     let limit = cgroup.join(file);
-    if limit.exists() && fs::write(limit, limit_bytes.to_string()).is_ok() {
-        return Some(cgroup);
+    if limit.exists() && fs::write(&limit, limit_bytes.to_string()).is_ok() {
+        return Some(limit);
     }
     let _ = fs::remove_dir(cgroup);
     None

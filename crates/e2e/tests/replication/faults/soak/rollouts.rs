@@ -27,7 +27,10 @@ fn roll(site: &mut Site, hosts: Vec<usize>, rng: &mut TestRng, change: impl Fn(&
 
 fn install(site: &mut Site, host: usize, server: ServerUnderTest) {
     site.cluster.replace_binary(host, server);
-    site.services[host].other_help = help_of(server).filter(|_| server != ServerUnderTest::Kvorum);
+    let is_other = server != ServerUnderTest::Kvorum;
+    site.services[host].other_help = help_of(server).filter(|_| is_other);
+    // Neither etcd nor the previous release stays within so small a limit.
+    site.memory.set_exempt(host, is_other);
 }
 
 /// Once the faults have ended, all `hosts` get the current release.
