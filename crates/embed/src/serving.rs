@@ -238,6 +238,7 @@ async fn serve(
 ) -> anyhow::Result<Option<Version>> {
     owner.wait_for(Order::Serve).await;
     let member = running.member.clone();
+    member.set_joining(admission.is_pending());
     let metrics = Arc::clone(member.shared_metrics());
     let peer_server = ports::start_peer_server(config, &mut bound, running, &metrics);
     upkeep::spawn_background_tasks(config, &member)?;
@@ -256,6 +257,7 @@ async fn serve(
         server.start_serving_grpc_and_v2();
         owner.stages.send_replace(Stage::Ready);
         admission.finish(&member).await;
+        member.set_joining(false);
         anyhow::Ok(())
     };
     tokio::select! {

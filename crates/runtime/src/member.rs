@@ -82,6 +82,7 @@ struct MemberHandleInner {
     prefix_quotas: SharedPrefixQuotas,
     diverged: AtomicBool,
     has_dispute: AtomicBool,
+    is_joining: AtomicBool,
     state_sender: Arc<Semaphore>,
     memory: MemoryGate,
     hash_threads: Arc<Semaphore>,
@@ -120,6 +121,7 @@ impl MemberHandle {
             prefix_quotas: SharedPrefixQuotas::default(),
             diverged: AtomicBool::new(false),
             has_dispute: AtomicBool::new(false),
+            is_joining: AtomicBool::new(false),
             state_sender: Arc::new(Semaphore::new(1)),
             memory,
             hash_threads: Arc::new(Semaphore::new(background::CONCURRENT_HASHES_MAX)),
@@ -159,6 +161,17 @@ impl MemberHandle {
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.0.queue.is_closed()
+    }
+
+    /// Whether the member has added itself to the cluster, and may still wait for its vote.
+    #[must_use]
+    pub fn is_joining(&self) -> bool {
+        self.0.is_joining.load(Ordering::Relaxed)
+    }
+
+    /// Sets what [`Self::is_joining`] returns.
+    pub fn set_joining(&self, is_joining: bool) {
+        self.0.is_joining.store(is_joining, Ordering::Relaxed);
     }
 
     /// Records the execution time of a range or read-only transaction.

@@ -287,6 +287,14 @@ impl GrpcApi {
         self.increment_client_request_counter(version, kind);
         let rules = &RULES[call.index];
         if let Err(refusal) = self.member.may_serve(rules.subject) {
+            // A member that replaces itself has an address that clients already use, and `clientv3` would give up its
+            // watches after a learner's usual code. It repeats other calls elsewhere.
+            if refusal == Refusal::Learner && message.is_none() && self.member.is_joining() {
+                return Err(Status::new(
+                    Code::Unavailable,
+                    "etcdserver: this member is still joining the cluster",
+                ));
+            }
             let is_local =
                 rules.rpc == Rpc::Range && message.is_some_and(kv::is_serializable_range);
             if !is_local || self.member.may_serve(Subject::OwnCopy).is_err() {

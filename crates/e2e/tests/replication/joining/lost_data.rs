@@ -3,8 +3,11 @@
 use std::fs;
 
 use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
 use kvorum_e2e::peers::third_party_file;
+use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
+use kvorum_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
 use super::{
     REPLACE_LOST, TIMEOUT, expect_exit, expect_line, expect_voters, relaunch_empty,
@@ -32,6 +35,35 @@ fn member_wiped_during_total_outage_replaces_itself() {
         assert!(!expect_voters(&cluster, 3).contains(&old_id));
         assert_eq!(cluster.wait_for_equal_hashes(), before);
     }
+}
+
+/// `clientv3` takes a watch to another member after `Unavailable`, but ends it after a learner's usual refusal.
+#[test]
+fn member_that_replaces_itself_ends_no_watch() {
+    let Some(mut cluster) = TestCluster::start(&[Kvorum; 3], &[REPLACE_LOST]) else {
+        return;
+    };
+    relaunch_empty(&mut cluster, 2);
+    expect_line(&cluster, 2, "ready to serve client requests");
+    let create = WatchCreateRequest {
+        key: "key".into(),
+        ..WatchCreateRequest::default()
+    };
+    let request = WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    };
+    let watch = async || {
+        let member = RawGrpcConnection::open(cluster.client_port(2)).await?;
+        let mut stream = member
+            .open_stream("etcdserverpb.Watch/Watch", &request)
+            .await?;
+        stream.next_bytes().await
+    };
+    cluster.poll_until("a watch on the new member", || match block_on(watch()) {
+        Ok(created) => created,
+        Err(RawGrpcError::Status { code: 14, .. } | RawGrpcError::Transport(_)) => None,
+        Err(refusal) => panic!("{refusal}"),
+    });
 }
 
 #[test]
