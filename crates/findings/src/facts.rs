@@ -244,7 +244,9 @@ impl MemberFacts {
         self.live.as_ref()?.upkeep.as_ref()
     }
 
-    pub(crate) fn is_confirmed_down(&self) -> bool {
+    /// Whether the member has failed to answer, and that failure is confirmed.
+    #[must_use]
+    pub fn is_confirmed_down(&self) -> bool {
         self.failure.is_some_and(|it| it.is_confirmed)
     }
 

@@ -53,7 +53,7 @@ async fn examine_and_print(mut line: ParsedArgs) -> Result<Option<Severity>, Com
     for member in cluster
         .members
         .iter()
-        .filter(|it| !it.failure.is_some_and(|it| it.is_confirmed) && !cluster.is_split())
+        .filter(|it| !it.is_confirmed_down() && !cluster.is_split())
     {
         let missed = checks.iter().filter(|it| !it.covers(&cluster, member));
         let checks: Vec<_> = missed.map(|it| it.id).collect();
