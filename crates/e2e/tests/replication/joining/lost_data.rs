@@ -43,6 +43,9 @@ fn member_that_replaces_itself_ends_no_watch() {
     let Some(mut cluster) = TestCluster::start(&[Kvorum; 3], &[REPLACE_LOST]) else {
         return;
     };
+    // Both peers must know that the member has started before it is wiped.
+    cluster.put("key", "value");
+    cluster.wait_for_equal_hashes();
     relaunch_empty(&mut cluster, 2);
     expect_line(&cluster, 2, "ready to serve client requests");
     let create = WatchCreateRequest {
