@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn wal_gives_way_to_a_much_smaller_snapshot_while_writes_stall() {
+    fn write_stall_releases_wal_if_snapshot_is_smaller() {
         let config = RaftConfig::new(MemberId(1), 0, 0);
         let mut archive = LogArchive::after(10, 1);
         archive.push(1, 1000);
@@ -203,7 +203,7 @@ mod tests {
         };
         assert!(!is_kept(20, true, 100));
         assert!(is_kept(21, true, 100), "writes go on");
-        assert!(is_kept(20, false, 100), "nobody writes");
+        assert!(is_kept(20, false, 100), "the cluster is idle");
         assert!(is_kept(20, true, 600), "the snapshot is large");
         assert!(is_kept(20, true, 0), "its size is unknown");
     }

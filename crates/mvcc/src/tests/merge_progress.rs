@@ -29,7 +29,7 @@ fn merges_keep_up_while_a_compaction_is_always_pending() {
 }
 
 #[test]
-fn records_that_die_during_a_merge_are_freed_by_the_next() {
+fn next_merge_frees_records_compacted_mid_merge() {
     let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
     // The oldest segment would be merged anyway.
     write_segment(&mut disk, &mut store, [99]);

@@ -42,7 +42,7 @@ mod tests {
     use super::{Duration, Instant, LagTimer, LogIndex};
 
     #[test]
-    fn lag_of_a_day_takes_few_marks_and_falls_during_the_catch_up() {
+    fn long_lag_stays_accurate_with_bounded_memory() {
         const DAY: u64 = 86_400;
         let (mut timer, began) = (LagTimer::default(), Instant::now());
         let at = |second| began + Duration::from_secs(second);

@@ -223,7 +223,7 @@ mod tests {
 
     use super::{Probe, combine};
 
-    /// Without a quorum nobody can log in, so only the metrics answer.
+    /// Logins fail without a quorum, so the probe has only metrics.
     fn probe(id: u64, gauge: &str) -> Probe {
         Probe {
             endpoint: format!("m{id}"),

@@ -195,9 +195,9 @@ fn assert_change_round_trips(change: ChangeMeta) {
 }
 
 #[test]
-fn late_compaction_does_not_leave_a_key_with_the_largest_buffer() {
+fn compaction_shrinks_oversized_buffer() {
     let put = |main| ChangeMeta::new(Revision::start_of(main), 1, main, LeaseId(0), 7);
-    let room_after_compaction = |written: i64, left: i64| {
+    let free_slots = |written: i64, left: i64| {
         let mut history = KeyHistory::new(put(1));
         (2..=written).for_each(|main| history.push(put(main)));
         let kept = written - left + 1..=written;
@@ -206,6 +206,6 @@ fn late_compaction_does_not_leave_a_key_with_the_largest_buffer() {
         let fits = |main: &i64| history.try_overwrite_in_place(&put(main - 1), &put(*main));
         (written + 1..).take_while(fits).count()
     };
-    assert_eq!(room_after_compaction(25, 7), 21 - 7);
-    assert_eq!(room_after_compaction(25, 15), 61 - 25);
+    assert_eq!(free_slots(25, 7), 21 - 7);
+    assert_eq!(free_slots(25, 15), 61 - 25);
 }

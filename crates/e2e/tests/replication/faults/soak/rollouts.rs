@@ -29,7 +29,7 @@ fn install(site: &mut Site, host: usize, server: ServerUnderTest) {
     site.cluster.replace_binary(host, server);
     let is_other = server != ServerUnderTest::Kvorum;
     site.services[host].other_help = help_of(server).filter(|_| is_other);
-    // Neither etcd nor the previous release stays within so small a limit.
+    // etcd has no memory limit, and the previous release can exceed this one.
     site.memory.set_exempt(host, is_other);
 }
 
