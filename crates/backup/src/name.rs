@@ -60,6 +60,10 @@ impl ChainId {
         Some(self.history_tag()? == other.history_tag()?)
     }
 
+    pub(crate) fn names_history(&self) -> bool {
+        self.history_tag().is_some()
+    }
+
     pub(crate) fn names_other_history_than(&self, history: HistoryId) -> bool {
         self.history_tag().is_some_and(|tag| tag != tag_of(history))
     }

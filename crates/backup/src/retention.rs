@@ -233,12 +233,13 @@ impl Retention {
         };
         // A copy that is behind, or has come and gone while this member was down.
         // A restore keeps the member IDs and starts the log anew, so chains of another history overlap without a copy.
-        // Those of an older release name no history, but the revisions still show the restore.
+        // Those of an older release name no history, so the restore has to show in another way.
         let mut same_member = all.iter().filter(|it| {
             it.0.member == id.member
                 && *it.0 != id
                 && !survey.has_other_history(*it.0)
                 && !follows_bump(chain, it.1)
+                && !was_abandoned_before(id, *it, at)
         });
         self.contradicted == Some(id)
             || (chain.positions()).any(|it| it.index > at.committed || is_from_copy(it))
@@ -292,6 +293,20 @@ impl Retention {
 fn follows_bump(chain: &Chain, earlier: &Chain) -> bool {
     let ends = chain.bases.first().zip(earlier.positions().max());
     ends.is_some_and(|(start, end)| start.revision - end.revision >= REVISION_GAP_MIN)
+}
+
+/// Whether `earlier` is an older release's chain that is known to be no part of this history, and had ended when `id`
+/// began. That explains their overlap, as after a restore without a bump. The original of a clone would have gone on.
+fn was_abandoned_before(
+    id: ChainId,
+    (earlier, chain): (&ChainId, &Chain),
+    at: &Standpoint,
+) -> bool {
+    let end = chain.positions().max();
+    !earlier.names_history()
+        && end.is_some_and(|end| {
+            end.time <= id.started && (chain.is_kept() || end.index > at.committed)
+        })
 }
 
 fn delete_whole(id: ChainId, chain: &Chain) -> Cleanup {

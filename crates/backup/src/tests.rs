@@ -285,7 +285,7 @@ fn live_chain_of_a_restored_peer_expires_as_usual() {
     let named = |member, history| {
         let mut id = ChainId {
             member: MemberId(member),
-            started: at(history).time,
+            started: at(history * 20).time,
             ..chain(0)
         };
         id.name_history(HistoryId::from_random(history));
@@ -321,6 +321,10 @@ fn live_chain_of_a_restored_peer_expires_as_usual() {
     let unnamed = ChainId { random: 0, ..old };
     backup = backup.with(unnamed, "a", &[3], &[(4, 30)]);
     let kept = |backup: &Backup| retention.judge(&survey, &backup.0, &standpoint).kept;
+    assert_eq!(kept(&backup), [old, unnamed].into());
+
+    // If it goes on beside the new chain, either may be a clone's, unless the revisions show the restore.
+    backup = backup.with(unnamed, "a", &[3], &[(31, 50)]);
     assert_eq!(kept(&backup), [old, unnamed, live].into());
     let bumped = |index| Position {
         revision: 1 << 40,
