@@ -22,6 +22,8 @@ pub struct MemberCondition {
     pub is_removed: bool,
     /// The majority has outvoted its state.
     pub has_diverged: bool,
+    /// It has added itself to the cluster, and has not finished joining.
+    pub is_joining: bool,
     /// Whether it serves as a read replica; `None` for a voter.
     pub learner: Option<ReplicaState>,
 }
@@ -35,6 +37,8 @@ pub enum Refusal {
     Diverged,
     /// It is a learner, and no read replica.
     Learner,
+    /// It is a learner only until it has joined. If it replaces itself, clients already use its address.
+    Joining,
     /// It is a read replica that the leader has not confirmed again.
     SuspendedReplica,
 }
@@ -61,6 +65,7 @@ impl MemberCondition {
         match self.learner.filter(|_| needs_vote) {
             None | Some(ReplicaState::Serving) => Ok(()),
             Some(ReplicaState::Suspended) => Err(Refusal::SuspendedReplica),
+            Some(_) if self.is_joining => Err(Refusal::Joining),
             Some(ReplicaState::Off | ReplicaState::Unconfirmed) => Err(Refusal::Learner),
         }
     }

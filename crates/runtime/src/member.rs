@@ -163,13 +163,7 @@ impl MemberHandle {
         self.0.queue.is_closed()
     }
 
-    /// Whether the member has added itself to the cluster, and may still wait for its vote.
-    #[must_use]
-    pub fn is_joining(&self) -> bool {
-        self.0.is_joining.load(Ordering::Relaxed)
-    }
-
-    /// Sets what [`Self::is_joining`] returns.
+    /// Records whether the member has added itself to the cluster, and may still wait for its vote.
     pub fn set_joining(&self, is_joining: bool) {
         self.0.is_joining.store(is_joining, Ordering::Relaxed);
     }

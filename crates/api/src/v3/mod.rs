@@ -287,18 +287,10 @@ impl GrpcApi {
         self.increment_client_request_counter(version, kind);
         let rules = &RULES[call.index];
         if let Err(refusal) = self.member.may_serve(rules.subject) {
-            // A member that replaces itself has an address that clients already use, and `clientv3` would give up its
-            // watches after a learner's usual code. It repeats other calls elsewhere.
-            if refusal == Refusal::Learner && message.is_none() && self.member.is_joining() {
-                return Err(Status::new(
-                    Code::Unavailable,
-                    "etcdserver: this member is still joining the cluster",
-                ));
-            }
             let is_local =
                 rules.rpc == Rpc::Range && message.is_some_and(kv::is_serializable_range);
             if !is_local || self.member.may_serve(Subject::OwnCopy).is_err() {
-                return Err(refusal_status(refusal));
+                return Err(refusal_status(refusal, message.is_none()));
             }
         }
         // A dead leader's watchers arrive during the election, and `clientv3` gives up a watch that is refused. etcd
@@ -359,7 +351,7 @@ impl GrpcApi {
     }
 }
 
-fn refusal_status(refusal: Refusal) -> Status {
+fn refusal_status(refusal: Refusal, is_stream: bool) -> Status {
     use kvorum_member::apply::RequestError::{DiskStalled, NotSupportedForLearner};
     match refusal {
         // After this status, clients repeat even a write on another member. After that of a learner, `clientv3` would
@@ -369,7 +361,12 @@ fn refusal_status(refusal: Refusal) -> Status {
             Code::Unavailable,
             "etcdserver: corrupt cluster: this member has diverged from the majority",
         ),
-        Refusal::Learner => to_grpc_status(NotSupportedForLearner),
+        // Only streams need another status: `clientv3` repeats other calls elsewhere after that of a learner.
+        Refusal::Joining if is_stream => Status::new(
+            Code::Unavailable,
+            "etcdserver: this member is still joining the cluster",
+        ),
+        Refusal::Learner | Refusal::Joining => to_grpc_status(NotSupportedForLearner),
     }
 }
 

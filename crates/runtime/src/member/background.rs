@@ -94,6 +94,7 @@ impl MemberHandle {
         let condition = MemberCondition {
             is_removed: self.is_removed(),
             has_diverged: self.has_diverged(),
+            is_joining: self.0.is_joining.load(Ordering::Relaxed),
             learner: self.is_learner().then(|| self.replica_state()),
         };
         condition.may_serve(subject)
@@ -103,7 +104,10 @@ impl MemberHandle {
     #[must_use]
     pub fn refuses_as_learner(&self) -> bool {
         let refusal = self.may_serve(Subject::Administration).err();
-        matches!(refusal, Some(Refusal::Learner | Refusal::SuspendedReplica))
+        matches!(
+            refusal,
+            Some(Refusal::Learner | Refusal::Joining | Refusal::SuspendedReplica)
+        )
     }
 
     /// Whether the majority has outvoted this member's state. It then serves no data until it is repaired.

@@ -77,6 +77,7 @@ impl Simulation {
             is_removed: process.is_removed,
             // The final checks need a member that serves, and the divergence was only declared.
             has_diverged: process.upkeep.has_diverged && !self.is_recovering,
+            is_joining: self.joins.is_joining(node_index),
             learner: is_learner.then(|| process.core.status().leadership.replica),
         };
         condition.may_serve(subject)
@@ -96,10 +97,10 @@ impl Simulation {
             (Ok(()), Some(ReplicaState::Serving)) => counter,
             (Ok(()), _) | (Err(Refusal::Removed), _) => return verdict,
             (Err(Refusal::Diverged), _) => "calls refused by diverged members",
-            (Err(Refusal::Learner), Some(ReplicaState::Unconfirmed)) => {
+            (Err(Refusal::Learner | Refusal::Joining), Some(ReplicaState::Unconfirmed)) => {
                 "calls refused by unconfirmed replicas"
             }
-            (Err(Refusal::Learner), _) => "calls refused by learners",
+            (Err(Refusal::Learner | Refusal::Joining), _) => "calls refused by learners",
             (Err(Refusal::SuspendedReplica), _) => "calls refused by suspended replicas",
         });
         verdict

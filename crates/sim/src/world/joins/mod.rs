@@ -91,6 +91,11 @@ impl JoinState {
         }
     }
 
+    pub(super) fn is_joining(&self, node_index: NodeIndex) -> bool {
+        (self.hosts.iter())
+            .any(|it| matches!(it.phase, HostPhase::Learner(node) if node == node_index))
+    }
+
     fn unused_id(&mut self) -> MemberId {
         self.next_id += 1;
         MemberId(self.next_id)
