@@ -97,8 +97,12 @@ pub struct Overview {
 }
 
 impl MemberOverview {
+    fn is_voter(&self) -> bool {
+        matches!(self.role, Role::Leader | Role::Follower)
+    }
+
     fn is_healthy_voter(&self) -> bool {
-        self.health == Health::Ok && matches!(self.role, Role::Leader | Role::Follower)
+        self.health == Health::Ok && self.is_voter()
     }
 }
 
@@ -177,6 +181,15 @@ impl Overview {
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         self.problem.is_none() && self.members.iter().all(|it| it.health == Health::Ok)
+    }
+
+    /// Whether there is a quorum if one also counts the voters that may follow the leader, but cannot be relied on.
+    #[must_use]
+    pub fn may_have_quorum(&self) -> bool {
+        let voters = self.members.iter().filter(|it| it.is_voter());
+        let following =
+            voters.filter(|it| matches!(it.health, Health::Ok | Health::CutOff | Health::Unseen));
+        following.count() >= self.quorum
     }
 
     /// Finds the members with this name, or else the one with this ID.
@@ -286,6 +299,25 @@ mod tests {
             endpoints: (1..=4).map(endpoint).collect(),
             ..ClusterFacts::default()
         }
+    }
+
+    #[test]
+    fn followers_at_a_stale_peer_url_may_still_form_a_quorum() {
+        let mut cluster = healthy();
+        for member in &mut cluster.members[1..3] {
+            member.failure = Some(crate::ContactFailure {
+                reason: crate::FailureReason::Refused,
+                age: 9.0,
+                is_confirmed: true,
+            });
+        }
+        let overview = Overview::new(&cluster, None);
+        assert_eq!(
+            (overview.can_lose, overview.may_have_quorum()),
+            (None, true)
+        );
+        cluster.endpoints.drain(1..3);
+        assert!(!Overview::new(&cluster, None).may_have_quorum());
     }
 
     #[test]

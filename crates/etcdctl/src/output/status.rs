@@ -26,6 +26,9 @@ pub(crate) fn print_status(overview: &Overview, verdict: Option<&StopVerdict>, i
     }
     let mut text = render_members(&overview.members);
     text += &match overview.can_lose {
+        None if overview.may_have_quorum() => {
+            "Too few voters are known to be healthy, but writes may still work.\n".to_owned()
+        }
         None => "Too few voters are healthy for writes.\n".to_owned(),
         Some(0) => "The cluster cannot lose any voter.\n".to_owned(),
         Some(1) => "The cluster can lose 1 voter.\n".to_owned(),
