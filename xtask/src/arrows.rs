@@ -264,7 +264,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-member",
         ],
     ),
-    ("kvorum-e2e", &["kvorum-proto"]),
+    ("kvorum-e2e", &["kvorum-client", "kvorum-proto"]),
     (
         "kvorum-bench",
         &["kvorum-net", "kvorum-client", "kvorum-proto"],

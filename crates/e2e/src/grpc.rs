@@ -12,10 +12,12 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
+use kvorum_client::{Tls, TlsOptions};
 use kvorum_proto::etcdserverpb::{PutRequest, PutResponse};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 
 use crate::machine_time::timeout_ignoring_stalls;
 
@@ -108,6 +110,26 @@ impl RawGrpcConnection {
         let socket = TcpStream::connect(address).await.map_err(broken)?;
         socket.set_nodelay(true).map_err(broken)?;
         Self::handshake(socket, format!("http://{address}"), bytes).await
+    }
+
+    /// Connects with TLS. It reads the files anew each time, so a test may replace them.
+    ///
+    /// # Errors
+    /// A file is unusable, or the connection or a handshake fails.
+    pub async fn open_with_tls(
+        address: SocketAddr,
+        options: &TlsOptions,
+    ) -> Result<Self, RawGrpcError> {
+        let secured = async {
+            let tls = TlsConnector::from(Tls::new(options)?.config());
+            let socket = TcpStream::connect(address).await?;
+            socket.set_nodelay(true)?;
+            anyhow::Ok(tls.connect(address.ip().into(), socket).await?)
+        };
+        let secured = secured
+            .await
+            .map_err(|error| RawGrpcError::Transport(error.to_string()))?;
+        Self::over_tls(secured).await
     }
 
     /// Starts HTTP/2 on an established TLS connection to localhost.

@@ -1,14 +1,13 @@
 //! Reads the status and hash of members, and waits until they agree.
 //!
-//! Waits ask many times, so they call the members directly: each start of etcdctl costs 9 ms of CPU. Clusters with
-//! client TLS are the exception, because their certificates and users are given as flags of etcdctl.
+//! Waits ask many times, so they call the members directly: each start of etcdctl costs 9 ms of CPU.
 
 use std::thread;
 use std::time::Duration;
 
+use kvorum_client::TlsOptions;
 use kvorum_proto::etcdserverpb::{HashKvRequest, HashKvResponse, StatusRequest, StatusResponse};
 use prost::Message;
-use serde_json::Value;
 
 use super::TestCluster;
 use crate::grpc::{RawGrpcConnection, block_on};
@@ -39,9 +38,6 @@ pub struct EndpointStatus {
 impl TestCluster {
     /// Returns the member's status, or `None` if it does not respond.
     pub fn endpoint_status(&self, index: usize) -> Option<EndpointStatus> {
-        if !self.client_tls.is_empty() {
-            return self.status_through_etcdctl(index);
-        }
         let status: StatusResponse =
             self.call_maintenance(index, "Status", &StatusRequest {}, STATUS_TIMEOUT)?;
         let header = status.header?;
@@ -106,10 +102,6 @@ impl TestCluster {
     }
 
     fn hash_and_revision(&self, index: usize) -> Option<(u64, i64)> {
-        if !self.client_tls.is_empty() {
-            let hash = &self.endpoint_report(index, "hashkv")?[0]["HashKV"];
-            return Some((hash["hash"].as_u64()?, hash["header"]["revision"].as_i64()?));
-        }
         let request = HashKvRequest { revision: 0 };
         let hash: HashKvResponse =
             self.call_maintenance(index, "HashKV", &request, HASH_TIMEOUT)?;
@@ -124,9 +116,12 @@ impl TestCluster {
         request: &impl Message,
         limit: Duration,
     ) -> Option<A> {
-        let address = self.client_address(index);
+        let (address, tls) = (self.client_address(index), self.tls_options());
         let call = async {
-            let member = RawGrpcConnection::open_at(address).await?;
+            let member = match &tls {
+                Some(tls) => RawGrpcConnection::open_with_tls(address, tls).await?,
+                None => RawGrpcConnection::open_at(address).await?,
+            };
             let method = format!("etcdserverpb.Maintenance/{method}");
             member.call(&method, request).await
         };
@@ -138,22 +133,20 @@ impl TestCluster {
         outcome?.ok()
     }
 
-    fn status_through_etcdctl(&self, index: usize) -> Option<EndpointStatus> {
-        let status = &self.endpoint_report(index, "status")?[0]["Status"];
-        // Fields with a zero value are left out.
-        let number = |name: &str| status[name].as_u64().unwrap_or_default();
-        Some(EndpointStatus {
-            member: status["header"]["member_id"].as_u64()?,
-            leader: number("leader"),
-            term: number("raftTerm"),
-            revision: status["header"]["revision"].as_i64().unwrap_or_default(),
-            applied: number("raftAppliedIndex"),
-            is_learner: status["isLearner"].as_bool().unwrap_or_default(),
-        })
-    }
-
-    fn endpoint_report(&self, index: usize, command: &str) -> Option<Value> {
-        let outcome = self.etcdctl_on(index, &["endpoint", command, "-w", "json"]);
-        serde_json::from_str(&outcome.stdout).ok()
+    /// The TLS settings that the test has given to etcdctl, if any.
+    fn tls_options(&self) -> Option<TlsOptions> {
+        let mut options = TlsOptions::default();
+        for flag in &self.client_tls {
+            let (name, file) = flag.split_once('=').unwrap_or((flag, ""));
+            let file = Some(self.folder().join(file));
+            match name {
+                "--cacert" => options.ca_file = file,
+                "--cert" => options.cert_file = file,
+                "--key" => options.key_file = file,
+                "--insecure-skip-tls-verify" => options.skip_verify = true,
+                _ => panic!("{flag} is not a TLS flag of etcdctl"),
+            }
+        }
+        (!self.client_tls.is_empty()).then_some(options)
     }
 }

@@ -1,12 +1,11 @@
 //! The soak's certificates and users, and the clients that are not recorded.
 
-use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_client::{Tls, TlsOptions};
+use kvorum_client::TlsOptions;
 use kvorum_e2e::certificates::TestCa;
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, frame};
@@ -20,8 +19,6 @@ use kvorum_proto::etcdserverpb::{
     TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
 };
 use prost::Message;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
 use super::ledger;
 
@@ -100,20 +97,8 @@ pub(crate) fn connector(folder: &Path, user: &str) -> Connector {
         ..TlsOptions::default()
     };
     Arc::new(move |member: SocketAddr| {
-        // The files change while the operator renews them.
-        let tls = Tls::new(&options).map_err(|error| io::Error::other(error.to_string()));
-        Box::pin(async move {
-            let secured = async {
-                let tls = TlsConnector::from(tls?.config());
-                let socket = TcpStream::connect(member).await?;
-                socket.set_nodelay(true)?;
-                tls.connect(member.ip().into(), socket).await
-            };
-            let secured = secured
-                .await
-                .map_err(|error| RawGrpcError::Transport(error.to_string()))?;
-            RawGrpcConnection::over_tls(secured).await
-        })
+        let options = options.clone();
+        Box::pin(async move { RawGrpcConnection::open_with_tls(member, &options).await })
     })
 }
 
