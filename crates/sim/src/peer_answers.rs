@@ -20,10 +20,12 @@ pub(crate) fn member_list(peer: &Core, cluster: ClusterId, url: String) -> Optio
 /// Judges a peer's `list`, in which `listed` has the ID or the peer URL of the member `own`.
 pub(crate) fn start_status(
     own: &Core,
+    peer: MemberId,
     list: &PeerMemberList,
     listed: Option<&ClusterMember>,
 ) -> StartStatusAtPeer {
-    StartStatusAtPeer::of(list, listed, (id(own), revision(own)))
+    let is_founder = membership(own).member(peer).is_some();
+    StartStatusAtPeer::of(list, listed, (id(own), revision(own)), is_founder)
 }
 
 /// The result of asking `peer` for its last committed entry.

@@ -26,6 +26,7 @@ use raft::eraftpb::{self, MessageType};
 
 use super::DataDirMismatch;
 use crate::cluster::{ClusterMember, PeerMemberList};
+use crate::history::{HistoryId, HistoryStamp, Relation};
 
 /// The term of the founding entries.
 pub(crate) const FOUNDING_TERM: u64 = 1;
@@ -52,12 +53,19 @@ impl StartStatusAtPeer {
     }
 
     /// Judges the `list` of a peer in the same cluster, in which `listed` has the ID or the peer URL of the member
-    /// `own`. That member's store is at `revision`.
+    /// `own`. That member's store is at `revision`, and `is_founder` says whether it counts the peer among the founders.
     pub fn of(
         list: &PeerMemberList,
         listed: Option<&ClusterMember>,
         (own, revision): (MemberId, i64),
+        is_founder: bool,
     ) -> Self {
+        // A replica from before a restore knows the founders only from the old history. If it could stop them, the
+        // cluster would stay down until someone found it. A founder that was left out of the restore does stop them.
+        let history = HistoryStamp::Provisional(HistoryId::before_first_request(revision));
+        if !is_founder && history.compare(list.history) == Relation::Different {
+            return Self::Unreachable;
+        }
         match (listed, list.founding_revision) {
             // The two were not restored from the same snapshot. The majority determines the cluster's data.
             (_, Some(other)) if other != revision => Self::Unreachable,

@@ -77,7 +77,8 @@ async fn poll_peer_for_own_start_status(
     loop {
         let mut record = StartStatusAtPeer::Unreachable;
         for url in &urls {
-            let found = fetch_own_start_status_from_peer(&member, &own, revision, url).await;
+            let found =
+                fetch_own_start_status_from_peer(&member, &own, revision, (peer, url)).await;
             let Some(found) = found else { return };
             record = found;
             if record != StartStatusAtPeer::Unreachable {
@@ -115,7 +116,7 @@ async fn fetch_own_start_status_from_peer(
     member: &MemberHandle,
     own: &ClusterMember,
     revision: i64,
-    url: &str,
+    (peer, url): (MemberId, &str),
 ) -> Option<StartStatusAtPeer> {
     let Ok(response) = rpc::fetch_members(&member.dialer(), url, RESPONSE_TIMEOUT).await else {
         return Some(StartStatusAtPeer::Unreachable);
@@ -141,7 +142,14 @@ async fn fetch_own_start_status_from_peer(
         );
     }
     let listed = find_by_id_or_url(&response.members, own).await;
-    let status = StartStatusAtPeer::of(&response, listed, (own.id(), revision));
+    let is_founder = member.read_view().cluster.membership.member(peer).is_some();
+    let status = StartStatusAtPeer::of(&response, listed, (own.id(), revision), is_founder);
+    if status == StartStatusAtPeer::Started && revision > EMPTY_REVISION {
+        warn!(
+            url,
+            "a peer knows this member from before its restore; if you are restoring the whole cluster, stop that peer"
+        );
+    }
     let successor = listed.filter(|it| it.id() != own.id());
     if let Some(successor) = successor.filter(|_| status == StartStatusAtPeer::Started) {
         stop_as_replaced_member(member, own, successor.id(), &response.members);

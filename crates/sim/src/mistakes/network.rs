@@ -177,7 +177,7 @@ impl Site {
             let peers = process.routes.iter();
             let peers = peers.filter_map(|(id, _)| Some((id, self.host_of(process, id)?)));
             for (peer, host) in peers {
-                let status = self.start_status_at(index, process, host);
+                let status = self.start_status_at(index, process, (peer, host));
                 if status.is_due(uptime, process.origin == DataOrigin::Restored) {
                     inputs.push(CoreInput::PeerRecord(peer, status));
                 }
@@ -209,14 +209,14 @@ impl Site {
         &self,
         index: HostIndex,
         own: &Process,
-        peer: HostIndex,
+        (peer, host): (MemberId, HostIndex),
     ) -> StartStatusAtPeer {
-        let list = self.member_list(index, peer);
+        let list = self.member_list(index, host);
         let Some(list) = list.filter(|it| it.cluster == own.owner.cluster) else {
             return StartStatusAtPeer::Unreachable;
         };
         let listed = list.members.iter().find(|it| it.peer_urls == [url(index)]);
-        peer_answers::start_status(&own.core, &list, listed)
+        peer_answers::start_status(&own.core, peer, &list, listed)
     }
 
     fn compare_with_peers(&self, index: HostIndex, own: &Process) -> Vec<CoreInput> {

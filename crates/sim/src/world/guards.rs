@@ -53,7 +53,7 @@ impl Simulation {
                 .and_then(|it| peer_answers::member_list(it, CLUSTER, String::new()));
             let status = list.map_or(StartStatusAtPeer::Unreachable, |list| {
                 let listed = list.members.iter().find(|it| it.id() == own);
-                peer_answers::start_status(&process.core, &list, listed)
+                peer_answers::start_status(&process.core, peer, &list, listed)
             });
             status
                 .is_due(uptime, false)

@@ -3,10 +3,12 @@
 use std::process::Command;
 
 use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::peers::ServerUnderTest::Kvorum;
 use kvorum_e2e::peers::kvorum_etcdutl_binary;
 use kvorum_e2e::process::run_to_completion;
 
 use super::{KEY, TIMEOUT, has_data, has_set_data_aside, start_with_data, wait_for_one_history};
+use crate::lost_disks::{self, restore_data_directory};
 
 fn save_snapshot(cluster: &TestCluster, name: &str) -> String {
     let path = cluster.folder().join(name).display().to_string();
@@ -136,6 +138,34 @@ fn restore_finishes_once_a_lost_founder_is_out_of_the_list() {
     (0..2).for_each(|member| cluster.wait_ready(member));
     let value = cluster.etcdctl_ok_on(0, &["get", KEY, "--print-value-only"]);
     assert_eq!(value.trim(), "v");
+}
+
+#[test]
+fn replica_from_before_a_restore_does_not_stop_the_founders() {
+    let Some(mut cluster) = start_with_data(3, &[]) else {
+        return;
+    };
+    let snapshot = lost_disks::save_snapshot(&cluster);
+    let founders = format!("--initial-cluster={}", cluster.initial_cluster_flag());
+    let replica = cluster.add_member(Kvorum, true).expect("Kvorum is built");
+    cluster.add_flags(replica, &["--kvorum-serve-as-learner"]);
+    cluster.restart(replica);
+    (0..3).for_each(|member| cluster.kill(member));
+    // These two wait some seconds for the third, in which they hear from the replica.
+    for member in 0..2 {
+        restore_data_directory(
+            &cluster,
+            member,
+            &kvorum_etcdutl_binary(),
+            &snapshot,
+            &[&founders],
+        );
+        cluster.replace_flags(member, &[&founders]);
+    }
+    (0..2).for_each(|member| cluster.launch(member));
+    assert!(cluster.wait_for_log_line(0, "ignoring a peer that has another history", TIMEOUT));
+    (0..2).for_each(|member| cluster.wait_ready(member));
+    assert!(has_data(&cluster, 0));
 }
 
 #[test]
