@@ -290,7 +290,9 @@ impl GrpcApi {
             let is_local =
                 rules.rpc == Rpc::Range && message.is_some_and(kv::is_serializable_range);
             if !is_local || self.member.may_serve(Subject::OwnCopy).is_err() {
-                return Err(refusal_status(refusal, message.is_none()));
+                // `clientv3` logs in before each stream, and fails the stream with the login's error.
+                let is_for_stream = message.is_none() || rules.rpc == Rpc::Authenticate;
+                return Err(refusal_status(refusal, is_for_stream));
             }
         }
         // A dead leader's watchers arrive during the election, and `clientv3` gives up a watch that is refused. etcd
@@ -351,7 +353,7 @@ impl GrpcApi {
     }
 }
 
-fn refusal_status(refusal: Refusal, is_stream: bool) -> Status {
+fn refusal_status(refusal: Refusal, is_for_stream: bool) -> Status {
     use kvorum_member::apply::RequestError::{DiskStalled, NotSupportedForLearner};
     match refusal {
         // After this status, clients repeat even a write on another member. After that of a learner, `clientv3` would
@@ -362,7 +364,7 @@ fn refusal_status(refusal: Refusal, is_stream: bool) -> Status {
             "etcdserver: corrupt cluster: this member has diverged from the majority",
         ),
         // Only streams need another status: `clientv3` repeats other calls elsewhere after that of a learner.
-        Refusal::Joining if is_stream => Status::new(
+        Refusal::Joining if is_for_stream => Status::new(
             Code::Unavailable,
             "etcdserver: this member is still joining the cluster",
         ),

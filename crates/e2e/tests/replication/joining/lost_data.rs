@@ -1,13 +1,12 @@
 //! Which data directories `--kvorum-replace-lost` gives up, and which it leaves to an operator.
 
 use std::fs;
+use std::process::Command;
 
 use kvorum_e2e::cluster::TestCluster;
-use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
 use kvorum_e2e::peers::third_party_file;
-use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
-use kvorum_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use kvorum_e2e::process::BackgroundProcess;
 
 use super::{
     REPLACE_LOST, TIMEOUT, expect_exit, expect_line, expect_voters, relaunch_empty,
@@ -37,36 +36,33 @@ fn member_wiped_during_total_outage_replaces_itself() {
     }
 }
 
-/// `clientv3` takes a watch to another member after `Unavailable`, but ends it after a learner's usual refusal.
+/// `clientv3` ends a watch if the stream, or the login before it, gets a learner's usual refusal.
 #[test]
 fn member_that_replaces_itself_ends_no_watch() {
     let Some(mut cluster) = TestCluster::start(&[Kvorum; 3], &[REPLACE_LOST]) else {
         return;
     };
-    // Both peers must know that the member has started before it is wiped.
-    cluster.put("key", "value");
-    cluster.wait_for_equal_hashes();
-    relaunch_empty(&mut cluster, 2);
-    expect_line(&cluster, 2, "ready to serve client requests");
-    let create = WatchCreateRequest {
-        key: "key".into(),
-        ..WatchCreateRequest::default()
-    };
-    let request = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
-    let watch = async || {
-        let member = RawGrpcConnection::open(cluster.client_port(2)).await?;
-        let mut stream = member
-            .open_stream("etcdserverpb.Watch/Watch", &request)
-            .await?;
-        stream.next_bytes().await
-    };
-    cluster.poll_until("a watch on the new member", || match block_on(watch()) {
-        Ok(created) => created,
-        Err(RawGrpcError::Status { code: 14, .. } | RawGrpcError::Transport(_)) => None,
-        Err(refusal) => panic!("{refusal}"),
+    let etcdctl = third_party_file("etcd-3.7.1", "etcdctl").expect("the cluster uses it too");
+    // With a password, it tries to log in even while authentication is off.
+    let watches = ["--user=", "--user=root:secret"].map(|user| {
+        let mut command = Command::new(&etcdctl);
+        command.env_clear().args([
+            user,
+            "--dial-timeout=60s",
+            "--endpoints",
+            &cluster.endpoint(2),
+        ]);
+        BackgroundProcess::spawn(command.args(["watch", "key", "--rev=1"]))
     });
+    let put_and_see = |cluster: &TestCluster, value| {
+        cluster.put("key", value);
+        for watch in &watches {
+            assert!(watch.wait_for_output_line(value, 0, TIMEOUT).is_some());
+        }
+    };
+    put_and_see(&cluster, "old-disk");
+    relaunch_empty(&mut cluster, 2);
+    put_and_see(&cluster, "new-disk");
 }
 
 #[test]
