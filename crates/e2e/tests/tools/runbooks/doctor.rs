@@ -244,6 +244,38 @@ fn doctor_finds_what_an_operator_forgot() {
     );
 }
 
+/// The member goes on following, over the connections that it opens itself.
+#[test]
+fn doctor_finds_a_stale_peer_url_whichever_member_it_asks_last() {
+    let Some(mut cluster) = TestCluster::start(&[Kvorum; 3], &[]) else {
+        return;
+    };
+    cluster.kill(2);
+    let url = cluster.change_peer_port(2);
+    cluster.restart(2);
+    for order in [[1, 2], [2, 1]] {
+        let endpoints = format!(
+            "--endpoints={}",
+            order.map(|it| cluster.endpoint(it)).join(",")
+        );
+        wait_for_findings(
+            &cluster,
+            &endpoints,
+            "unreachable",
+            2,
+            "etcdctl member update",
+        );
+    }
+    cluster.change_membership(&[
+        "member",
+        "update",
+        &cluster.member_id_hex(2),
+        "--peer-urls",
+        &url,
+    ]);
+    wait_for_findings(&cluster, "", "", 0, "checks passed");
+}
+
 #[test]
 fn doctor_finds_an_etcd_member_that_is_cut_off() {
     let Some(mut cluster) = TestCluster::new_unstarted(&[Official371; 3], &[]) else {

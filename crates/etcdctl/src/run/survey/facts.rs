@@ -16,11 +16,18 @@ pub(crate) fn combine(probes: &[Probe]) -> ClusterFacts {
     let has_leader = answering().any(|it| partial_status(it).leader.is_some());
     let reports = probes
         .iter()
-        .filter_map(parse_report)
-        .filter(|it| it.own.leader.is_some() || !has_leader);
-    let newest = reports.max_by_key(|it| (it.own.term, it.own.applied));
-    let mut cluster = newest.unwrap_or_else(|| piece_together(probes));
+        .filter_map(|it| Some((it, parse_report(it)?)))
+        .filter(|(_, it)| it.own.leader.is_some() || !has_leader);
+    let reports = Vec::from_iter(reports);
+    let newest = reports
+        .iter()
+        .max_by_key(|(_, it)| (it.own.term, it.own.applied));
+    let mut cluster = newest.map_or_else(|| piece_together(probes), |(_, it)| it.clone());
     for member in &mut cluster.members {
+        // The author of that report cannot know that nobody reaches it, as after a change of its peer URL.
+        member.failure = member
+            .failure
+            .or_else(|| failure_seen_by_all_peers(&reports, member.id));
         match probe::of_member(probes, member.id) {
             Some(probe) => add_own_answers(member, probe),
             // Neither its peers nor this tool reach the member.
@@ -44,6 +51,17 @@ pub(crate) fn combine(probes: &[Probe]) -> ClusterFacts {
         .collect();
     cluster.endpoints = probes.iter().filter_map(endpoint_facts).collect();
     cluster
+}
+
+fn failure_seen_by_all_peers(
+    reports: &[(&Probe, ClusterFacts)],
+    member: HexMemberId,
+) -> Option<ContactFailure> {
+    let of_peers = reports
+        .iter()
+        .filter(|(probe, _)| probe.id() != Some(member));
+    let failures = of_peers.map(|(_, it)| it.member(member)?.failure.filter(|it| it.is_confirmed));
+    failures.reduce(Option::and)?
 }
 
 fn endpoint_facts(probe: &Probe) -> Option<EndpointFacts> {
