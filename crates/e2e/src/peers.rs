@@ -87,7 +87,7 @@ pub fn third_party_file(name: &str, file: &str) -> Option<PathBuf> {
     let reason = known
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix('\t'))
-        .unwrap_or("not installed; run `cargo xtask peers`");
+        .unwrap_or("not installed; run `./run test peers`");
     record_skip(name, reason);
     None
 }

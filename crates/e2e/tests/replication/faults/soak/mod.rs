@@ -32,6 +32,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::str::FromStr;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use kvorum_e2e::peers::ServerUnderTest;
 use plan::Plan;
 use resources::{ResourceUsage, find_leaks};
 use site::Site;
@@ -59,12 +60,19 @@ fn random_operator_finds_no_violation() {
     if let Ok(plan) = std::env::var("KVORUM_E2E_PLAN") {
         return run_or_report(&parse(&plan));
     }
-    let (started, mut failures) = (Instant::now(), Vec::new());
+    let end = Instant::now() + Duration::from_mins(minutes());
+    // Otherwise its absence would show only when a seed draws an upgrade.
+    if ServerUnderTest::PreviousRelease.etcd_binary().is_none() {
+        return;
+    }
+    let mut failures = Vec::new();
     let now = UNIX_EPOCH.elapsed().expect("the clock is set").as_secs();
     for seed in variable("KVORUM_E2E_SEED").unwrap_or(now * 1000).. {
         let plan = Plan::draw(seed, ROUNDS);
-        failures.extend(run(&plan).map(|failure| report(&plan, &failure)));
-        if started.elapsed() >= Duration::from_secs(60 * minutes()) {
+        let failure = run(&plan);
+        failures.extend(failure.iter().map(|it| report(&plan, it)));
+        // If the site cannot even be set up, the next seeds would fail in the same way.
+        if Instant::now() >= end || failure.is_some_and(|it| it.rounds == 0) {
             break;
         }
     }
@@ -151,7 +159,7 @@ fn run(plan: &Plan) -> Option<Failure> {
 /// With `KVORUM_E2E_SHRINK=1`, it first drops each step without which the same check still fails.
 fn report(plan: &Plan, failure: &Failure) -> String {
     let mut plan = plan.clone();
-    plan.rounds.truncate(failure.rounds);
+    plan.rounds.truncate(failure.rounds.max(1));
     if variable("KVORUM_E2E_SHRINK") == Some(1) {
         plan = plan.shrink(|smaller| run(smaller).is_some_and(|it| it.check() == failure.check()));
     }

@@ -238,14 +238,34 @@ impl FromStr for Plan {
             Step::named(name, number(seed)?)
         };
         let (seed, rounds) = text.split_once('/').ok_or("expected SEED/STEPS")?;
-        let rounds = rounds
-            .split(',')
-            .map(|round| round.split('+').map(step).collect());
+        let rounds = rounds.split(',').map(|round| {
+            let mut steps = Vec::<Step>::new();
+            for text in round.split('+') {
+                let next = step(text)?;
+                if let Some(other) = steps.iter().find(|it| !it.may_overlap(next)) {
+                    return Err(format!(
+                        "{} and {} need separate rounds",
+                        other.name, next.name
+                    ));
+                }
+                steps.push(next);
+            }
+            Ok(steps)
+        });
         Ok(Self {
             seed: number(seed)?,
             rounds: rounds.collect::<Result<_, _>>()?,
         })
     }
+}
+
+#[test]
+fn plan_that_no_seed_could_draw_is_refused() {
+    let problem = Plan::from_str("1/downgrade+kill+undo-restore").err();
+    assert_eq!(
+        problem.as_deref(),
+        Some("downgrade and undo-restore need separate rounds")
+    );
 }
 
 #[test]
