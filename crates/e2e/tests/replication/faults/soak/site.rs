@@ -253,21 +253,22 @@ impl Site {
     }
 
     /// Runs a program with the words of `line`, none of which has a space in it.
-    fn run_tool(&self, tool: PathBuf, line: &str) -> ProcessOutput {
+    fn run_tool(&self, tool: PathBuf, line: &str, limit: Duration) -> ProcessOutput {
         let mut command = Command::new(tool);
         command
             .env_clear()
             .envs(self.bucket.variables())
             .current_dir(self.cluster.folder());
-        run_to_completion(command.args(line.split_whitespace()), "", LIMIT)
+        run_to_completion(command.args(line.split_whitespace()), "", limit)
     }
 
     pub(super) fn etcdutl(&self, line: &str) -> ProcessOutput {
-        self.run_tool(kvorum_etcdutl_binary(), line)
+        // An export computes for seconds, and shares the cores with all members and clients.
+        self.run_tool(kvorum_etcdutl_binary(), line, 5 * LIMIT)
     }
 
     pub(super) fn anonymous_etcdctl(&self, line: &str) -> ProcessOutput {
-        self.run_tool(kvorum_etcdctl_binary(), line)
+        self.run_tool(kvorum_etcdctl_binary(), line, LIMIT)
     }
 
     /// Runs etcdctl as root against these hosts.
