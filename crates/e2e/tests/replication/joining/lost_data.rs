@@ -61,6 +61,8 @@ fn member_that_replaces_itself_ends_no_watch() {
         }
     };
     put_and_see(&cluster, "old-disk");
+    // Both peers must know that the member has started before it is wiped.
+    cluster.wait_for_equal_hashes();
     relaunch_empty(&mut cluster, 2);
     put_and_see(&cluster, "new-disk");
 }
