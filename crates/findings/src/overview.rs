@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn followers_at_a_stale_peer_url_may_still_form_a_quorum() {
+    fn cut_off_followers_may_still_form_quorum() {
         let mut cluster = healthy();
         for member in &mut cluster.members[1..3] {
             member.failure = Some(crate::ContactFailure {

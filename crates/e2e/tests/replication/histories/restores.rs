@@ -141,7 +141,7 @@ fn restore_finishes_once_a_lost_founder_is_out_of_the_list() {
 }
 
 #[test]
-fn replica_from_before_a_restore_does_not_stop_the_founders() {
+fn stale_replica_does_not_stop_restored_founders() {
     let Some(mut cluster) = start_with_data(3, &[]) else {
         return;
     };

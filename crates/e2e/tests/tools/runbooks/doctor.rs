@@ -246,7 +246,7 @@ fn doctor_finds_what_an_operator_forgot() {
 
 /// The member goes on following, over the connections that it opens itself.
 #[test]
-fn doctor_finds_a_stale_peer_url_whichever_member_it_asks_last() {
+fn doctor_finds_stale_peer_url_in_any_endpoint_order() {
     let Some(mut cluster) = TestCluster::start(&[Kvorum; 3], &[]) else {
         return;
     };

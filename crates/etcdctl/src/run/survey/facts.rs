@@ -24,7 +24,7 @@ pub(crate) fn combine(probes: &[Probe]) -> ClusterFacts {
         .max_by_key(|(_, it)| (it.own.term, it.own.applied));
     let mut cluster = newest.map_or_else(|| piece_together(probes), |(_, it)| it.clone());
     for member in &mut cluster.members {
-        // The author of that report cannot know that nobody reaches it, as after a change of its peer URL.
+        // A member cannot tell that its own peer URL is unreachable, so check the reports of its peers.
         member.failure = member
             .failure
             .or_else(|| failure_seen_by_all_peers(&reports, member.id));
