@@ -30,6 +30,28 @@ const UNSAFE_FILES: [&str; 4] = [
     "crates/storage/src/vfs/map.rs",
 ];
 
+/// The crates that write into a member's directories, and the calls that would do so by path instead of through the
+/// descriptors of `DataDirectory::files`.
+const MEMBER_SHELL: [&str; 2] = ["crates/runtime/src/", "crates/embed/src/"];
+const WRITES_BY_PATH: &[&str] = &[
+    "OsVfs::default(",
+    "OsVfs::new(",
+    "OpenOptions",
+    "DirBuilder",
+    "File::create",
+    "File::options",
+    "fs::write(",
+    "fs::rename(",
+    "fs::remove_",
+    "fs::create_dir",
+    "fs::copy(",
+];
+/// These create the data directory itself, and the receipt beside a snapshot.
+const FILES_THAT_WRITE_BY_PATH: [&str; 2] = [
+    "crates/runtime/src/disk/data_directory.rs",
+    "crates/embed/src/restore/file.rs",
+];
+
 /// Module names that do not describe their contents.
 const GENERIC_MODULE_NAMES: &[&str] = &["util", "utils", "common", "helpers", "misc", "manager"];
 
@@ -41,6 +63,7 @@ pub(crate) fn run() -> Result<()> {
     let sources = source::read_project_files(".rs")?;
     for source in &sources {
         check_file_style_rules(source, &mut findings);
+        findings.extend(find_write_by_path(source));
     }
     findings.extend(cycles::import_cycle_violations(&sources)?);
     findings.extend(compat::find_row_and_test_mismatches(&sources)?);
@@ -89,6 +112,17 @@ fn check_file_style_rules(source: &Source, findings: &mut Vec<String>) {
     {
         findings.push(format!("{}: module name is too generic", source.path));
     }
+}
+
+fn find_write_by_path(Source { path, text }: &Source) -> Option<String> {
+    let is_checked = MEMBER_SHELL.iter().any(|it| path.starts_with(it))
+        && !path.contains("/tests")
+        && !FILES_THAT_WRITE_BY_PATH.contains(&path.as_str());
+    let code = text.split("\nmod tests {").next().filter(|_| is_checked)?;
+    let call = WRITES_BY_PATH.iter().find(|call| code.contains(**call))?;
+    Some(format!(
+        "{path}: `{call}` follows a path that may have been swapped; use `DataDirectory::files`"
+    ))
 }
 
 fn check_architecture_length() -> Result<Option<String>> {

@@ -46,17 +46,18 @@ impl Backup {
         for problem in settings.warnings() {
             warn!(problem, "a setting of the backup may be wrong");
         }
+        let vfs = member.files.vfs.clone();
         let member = StartingMember {
             cluster: member.identity.cluster,
             member: member.identity.member,
             history: member.core.history().id(),
             is_forced: settings.is_forced,
             checkpoint: Position::of_view(&member.core.applied_state().read_view()),
-            bookmark: settings.bookmark.read().unwrap_or_default(),
+            bookmark: settings.bookmark.read(&vfs).unwrap_or_default(),
             random: fastrand::u64(..),
         };
         Self {
-            shared: Arc::new(SharedBackup::new(settings, member)),
+            shared: Arc::new(SharedBackup::new(settings, vfs, member)),
             thread: None,
         }
     }

@@ -126,7 +126,6 @@ pub(crate) fn bootstrap_and_start_member(
                 .iter()
                 .map(ToString::to_string)
                 .collect(),
-            state_directory: config.member_directory().join("state"),
             dialer: networking.dialer,
             read_timeout: config.raft_read_timeout.to_duration(),
             outbox_bytes_max: kvorum_runtime::peer::OUTBOX_BYTES_MAX.min(memory.queue_bytes_max()),

@@ -3,6 +3,7 @@
 //! A member has two tokio runtimes. One serves clients. The other has a single thread for the peer links, the peer
 //! port and the metrics port, so that heartbeats and health checks never wait behind clients' work.
 
+use std::io;
 use std::sync::{Arc, mpsc};
 
 use anyhow::{Context as _, anyhow};
@@ -12,7 +13,7 @@ use kvorum_member::cluster::Version;
 use kvorum_metrics::Metrics;
 use kvorum_runtime::admission::Admission;
 use kvorum_runtime::cluster::{leader_transfer, versions};
-use kvorum_runtime::disk::data_directory::{self, DataDirectory};
+use kvorum_runtime::disk::data_directory::{self, DataDirectory, SwappedDirectory};
 use kvorum_runtime::disk::defects::DefectRecorder;
 use kvorum_runtime::disk::disk_space::{self, DiskSpaceMonitor};
 use kvorum_runtime::memory::MemoryPlan;
@@ -30,10 +31,13 @@ use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, expiry};
 use crate::{free_ports, limits, publish, restore, upkeep};
 
 /// What a member runs in.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub enum Host {
     /// The `etcd` binary. Like etcd, it waits for a locked data directory and advertises its URLs as given.
-    Binary,
+    Binary {
+        /// Called once the directory is locked, to set up the records of damage that ends the whole process.
+        on_lock: fn(DefectRecorder) -> io::Result<()>,
+    },
     /// Another program, which may hold that lock itself and needs to know the ports.
     Program,
 }
@@ -82,26 +86,38 @@ impl Owner {
 pub(crate) fn run_member(config: Config, owner: &Owner) {
     // At this level, no filter that lets an event through hides the name.
     let threads = ThreadGroup::new(tracing::error_span!("member", name = config.name));
-    let defects = DefectRecorder::new(&config);
-    let (mut directory, mut downgrade) = (None, None);
+    let (mut directory, mut defects, mut downgrade) = (None, None, None);
     let outcome = threads.run(|| {
-        let data = config.data_dir.as_ref();
         bootstrap::check_data_for_recovery(&config)?;
-        data_directory::detect_and_log_kind(data)?;
+        data_directory::detect_and_log_kind(config.data_dir.as_ref())?;
         let directory = directory.insert(match owner.host {
-            Host::Binary => DataDirectory::open(data)?,
-            Host::Program => DataDirectory::open_unless_locked(data)?,
+            Host::Binary { .. } => DataDirectory::open(&config)?,
+            Host::Program => DataDirectory::open_unless_locked(&config)?,
         });
+        directory.watch_for_swap(&threads)?;
+        let defects = defects.insert(DefectRecorder::new(&config, directory.files()));
+        if let Host::Binary { on_lock } = owner.host {
+            on_lock(defects.clone())?;
+        }
+        let served = open_and_serve(config, directory, defects, &threads, owner);
+        // The conversion for a downgrade opens the paths again. A swap also explains a failure better than its errors.
+        directory.check_for_swap(&threads);
         let reason;
-        (reason, downgrade) = open_and_serve(config, directory, &threads, owner)?;
+        (reason, downgrade) = served?;
         anyhow::Ok(reason)
     });
-    if let Some(error) = threads.panic_error() {
+    let error = threads.panic_error();
+    if let Some((error, defects)) = error.zip(defects) {
         defects.record_panic(error);
     }
-    // A panic is the cause of whatever else went wrong.
+    // A panic or a swapped directory is the cause of whatever else went wrong.
     let outcome = match threads.failure() {
-        Some(panic) => Err(anyhow!(panic)),
+        Some(text) => Err(
+            match error.and_then(|it| it.downcast_ref::<SwappedDirectory>()) {
+                Some(swapped) => swapped.clone().into(),
+                None => anyhow!(text),
+            },
+        ),
         None => outcome.expect("only a panic leaves no outcome"),
     };
     let reason = outcome.unwrap_or_else(|error| {
@@ -123,11 +139,12 @@ pub(crate) fn run_member(config: Config, owner: &Owner) {
 fn open_and_serve(
     mut config: Config,
     directory: &mut DataDirectory,
+    defects: &DefectRecorder,
     threads: &ThreadGroup,
     owner: &Owner,
 ) -> anyhow::Result<(StopReason, Option<Version>)> {
     // Bootstrap finds the same error, and may be able to cure it.
-    let has_restarted = bootstrap::is_initialized(&config).unwrap_or(true);
+    let has_restarted = bootstrap::is_initialized(directory.files()).unwrap_or(true);
     config.startup_log_line(has_restarted).write();
     if let Some(warning) = bootstrap::proxied_peers_warning(&config) {
         warning.write();
@@ -149,7 +166,7 @@ fn open_and_serve(
         connections_max,
         peers.handle(),
     )?;
-    if owner.host == Host::Program {
+    if matches!(owner.host, Host::Program) {
         free_ports::advertise_bound_ports(&mut config, &bound)?;
     }
     let mut certificates = security.certificates;
@@ -158,11 +175,7 @@ fn open_and_serve(
         certificates,
         Arc::clone(&metrics),
     ));
-    let disk = DiskSpaceMonitor::open(
-        &directory.state_path(),
-        &config.wal_directory(),
-        MemoryPlan::new(&config),
-    )?;
+    let disk = DiskSpaceMonitor::open(directory, MemoryPlan::new(&config))?;
     let networking = Networking {
         clients: Handle::current(),
         peers: peers.handle().clone(),
@@ -172,13 +185,13 @@ fn open_and_serve(
     let probes = bound.serve_metrics_ports_during_start(&metrics);
     // Before a restore, which must not be followed by a start that fails.
     check_settings(&config).map_err(unusable)?;
-    restore::restore_if_requested(&config, &networking.start_context(&metrics))
+    restore::restore_if_requested(&config, directory, &networking.start_context(&metrics))
         .map_err(unusable)?;
-    let mut admission = Admission::open(&config)?;
+    let mut admission = Admission::open(&config, directory)?;
     let (mut running, backup) =
         bootstrap_and_start_member(&config, directory, &mut admission, &metrics, networking)?;
     peers.block_on(probes.shutdown());
-    DefectRecorder::new(&config).apply_records(&running.member)?;
+    defects.apply_records(&running.member)?;
     disk_space::spawn_monitor_thread(running.member.clone(), disk);
     let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect();
     let _ = owner.opened.send(Ok(OpenedMember {
@@ -207,7 +220,7 @@ fn open_and_serve(
     });
     let member = running.member.clone();
     let reason = running.stop();
-    DefectRecorder::new(&config).record_stop(member.stop_cause());
+    defects.record_stop(member.stop_cause());
     drop(backup);
     let reason = admission.after_stop(&member, reason);
     info!("closed etcd server");
@@ -241,7 +254,7 @@ async fn serve(
     member.set_joining(admission.is_pending());
     let metrics = Arc::clone(member.shared_metrics());
     let peer_server = ports::start_peer_server(config, &mut bound, running, &metrics);
-    upkeep::spawn_background_tasks(config, &member)?;
+    upkeep::spawn_background_tasks(config, &member, DefectRecorder::new(config, &running.files))?;
     let services = kvorum_api::v3::create_services(config, member.clone(), Arc::clone(&metrics));
     let server = ports::start_client_server(config, bound, services, &member, metrics, tracer);
     ports::log_listening_ports(config, member.identity());

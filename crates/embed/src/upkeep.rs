@@ -11,14 +11,18 @@ use tokio::sync::oneshot;
 use tracing::info;
 
 /// Starts the tasks that run for as long as the member does.
-pub(crate) fn spawn_background_tasks(config: &Config, member: &MemberHandle) -> anyhow::Result<()> {
+pub(crate) fn spawn_background_tasks(
+    config: &Config,
+    member: &MemberHandle,
+    defects: DefectRecorder,
+) -> anyhow::Result<()> {
     memory_monitor::spawn_monitor_thread(member.clone(), config)?;
     tokio::spawn(kvorum_threads::free_memory::wake_workers_periodically());
     let age_min = config.kvorum_compact_when_full.to_duration();
     if !age_min.is_zero() {
         tokio::spawn(compact_when_full(member.clone(), age_min));
     }
-    spawn_version_and_corruption_monitors(config, member);
+    spawn_version_and_corruption_monitors(config, member, defects);
     if let Some(retention) = kvorum_config::auto_compaction_retention(config)? {
         tokio::spawn(auto_compaction::run_auto_compaction(
             member.clone(),
@@ -37,7 +41,11 @@ pub(crate) fn spawn_background_tasks(config: &Config, member: &MemberHandle) -> 
 }
 
 /// Starts the tasks that compare versions and data with the peers.
-fn spawn_version_and_corruption_monitors(config: &Config, member: &MemberHandle) {
+fn spawn_version_and_corruption_monitors(
+    config: &Config,
+    member: &MemberHandle,
+    defects: DefectRecorder,
+) {
     tokio::spawn(versions::keep_cluster_version_updated(member.clone()));
     let interval = config.downgrade_check_time.to_duration();
     if !interval.is_zero() {
@@ -66,7 +74,7 @@ fn spawn_version_and_corruption_monitors(config: &Config, member: &MemberHandle)
     if config.kvorum_digest || member.has_diverged() {
         tokio::spawn(corruption::compare_digests_until_stopped(
             member.clone(),
-            DefectRecorder::new(config),
+            defects,
         ));
     }
 }

@@ -8,10 +8,13 @@ use std::time::{Duration, Instant};
 
 use kvorum_cli::progress::{ProgressUnit, reporter};
 use kvorum_cli::{CommandError, ParsedArgs, go, input};
+use kvorum_member::history::HistoryFiles;
 use kvorum_member::official;
 use kvorum_snapshot::{CheckError, Checksum};
 use kvorum_storage::bolt::{BoltReadError, BoltReader, Patch, rewrite};
-use kvorum_storage::vfs::{BufferedFileWriter, FILE_MODE, OpenMode, OsFile, OsVfs, Vfs as _};
+use kvorum_storage::vfs::{
+    BufferedFileWriter, FILE_MODE, OpenMode, OsFile, OsVfs, SyncMode, Vfs as _,
+};
 
 use crate::progress::show_growth;
 
@@ -153,11 +156,24 @@ pub(crate) fn error_with_causes(error: &dyn std::error::Error) -> CommandError {
     CommandError::error(text)
 }
 
-/// Locks the member directory, as a running server does.
-pub(crate) fn lock_member_directory(member: &Path) -> Result<File, CommandError> {
-    let file = File::open(member).map_err(|error| io_error("open", member, &error))?;
+/// Holds the member's directories and locks them, as a running server does. The lock lasts as long as the returned file.
+pub(crate) fn lock_member_directory(
+    member: &Path,
+    wal: &Path,
+) -> Result<(HistoryFiles<OsVfs>, File), CommandError> {
+    let failed = |error| io_error("open", member, &error);
+    let mut files = HistoryFiles {
+        vfs: OsVfs::default(),
+        member: member.to_owned(),
+        wal: wal.to_owned(),
+    };
+    files.vfs = OsVfs::holding(SyncMode::Dsync, files.directories_to_hold()).map_err(failed)?;
+    let file = files
+        .vfs
+        .open_file(member, OpenMode::Read)
+        .map_err(failed)?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok((files, file)),
         Err(TryLockError::WouldBlock) => Err(file_error(
             member,
             &"data directory is in use by another process",
@@ -168,6 +184,7 @@ pub(crate) fn lock_member_directory(member: &Path) -> Result<File, CommandError>
 
 pub(crate) fn verify_checksum(path: &Path) -> Result<Checksum, CheckError> {
     kvorum_snapshot::verify_checksum(
+        &OsVfs::default(),
         path,
         &mut reporter("Checking the snapshot", ProgressUnit::Bytes),
     )

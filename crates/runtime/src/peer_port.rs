@@ -23,12 +23,11 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::member::MemberHandle;
-use crate::bootstrap::history_files;
 use crate::cluster::reconfigure;
 use crate::peer::raft_requests::{self, with_cluster_id_header};
 use crate::peer::{self, PeerLinks, digests, hashes, history, rpc};
 use kvorum_config::Config;
-use kvorum_member::restore::{RestoreFiles, RestoreRecord, RestoreReport};
+use kvorum_member::restore::{RestoreRecord, RestoreReport};
 use kvorum_transport::http_responses;
 use kvorum_transport::{
     HttpBody, HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, StreamingResponseFuture,
@@ -94,6 +93,7 @@ impl PeerPortHandler {
         member: MemberHandle,
         links: PeerLinks,
         config: &Config,
+        restores: RestoreRecord,
         common: Arc<dyn HttpHandler>,
     ) -> Self {
         Self {
@@ -101,10 +101,7 @@ impl PeerPortHandler {
             links,
             guard: PeerPortGuard::new(config),
             joins: Arc::new(JoinHandler::new(config)),
-            // The start has reported a damaged file.
-            restores: RestoreFiles(history_files(config))
-                .load()
-                .unwrap_or_default(),
+            restores,
             common,
         }
     }

@@ -5,7 +5,6 @@ mod histories;
 mod receive;
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::Duration;
@@ -13,8 +12,12 @@ use std::time::Duration;
 use kvorum_auth::Authenticator;
 use kvorum_insight::Insight;
 use kvorum_member::apply;
+use kvorum_member::history::HistoryFiles;
+use kvorum_member::restore::RestoreFiles;
 use kvorum_mvcc::watch;
 use kvorum_proto::ids::MemberId;
+use kvorum_storage::checkpoint::CheckpointDir;
+use kvorum_storage::vfs::OsVfs;
 use kvorum_threads::JoinHandle;
 use tokio::sync::{mpsc, oneshot};
 
@@ -80,8 +83,6 @@ pub struct MemberStartOptions {
 pub struct PeerSettings {
     /// This member's advertised peer URLs.
     pub urls: Vec<String>,
-    /// The directory in which received snapshots are stored.
-    pub state_directory: PathBuf,
     /// Opens connections to peers.
     pub dialer: Dialer,
     /// Read timeout of peer connections (`--raft-read-timeout`).
@@ -96,6 +97,8 @@ pub struct PeerSettings {
 pub struct RunningMember {
     /// The handle through which services access the member.
     pub member: MemberHandle,
+    /// The locked directories.
+    pub files: HistoryFiles<OsVfs>,
     links: PeerLinks,
     /// Closed when the core thread ends.
     core_ended: oneshot::Sender<()>,
@@ -122,7 +125,9 @@ impl RunningMember {
             executor,
             background,
             state,
+            files,
         } = bootstrapped;
+        let state_path = files.member.join("state");
         let must_compare_histories = core.require_history_check();
         let (run_bytes, run_records) = options.member.memory.run_limits();
         core.set_flush_threshold_bytes(run_bytes);
@@ -178,7 +183,7 @@ impl RunningMember {
         if options.scrub_pause > Duration::ZERO {
             let scrubber = Scrubber {
                 member: member.clone(),
-                directory: options.peers.state_directory.clone(),
+                directory: CheckpointDir::new(files.vfs.clone(), state_path.clone()),
                 latency: latency.clone(),
                 interval: options.scrub_pause,
             };
@@ -191,7 +196,8 @@ impl RunningMember {
             local,
             run_bytes,
             executor: receiving,
-            directory: options.peers.state_directory,
+            vfs: files.vfs.clone(),
+            directory: state_path,
         };
         let local = LocalMemberContext {
             published: Arc::clone(&published),
@@ -241,6 +247,7 @@ impl RunningMember {
         }
         Ok(Self {
             member,
+            files,
             links,
             core_ended,
             core_thread: Some(core_thread),
@@ -258,7 +265,15 @@ impl RunningMember {
         config: &kvorum_config::Config,
         common: Arc<dyn HttpHandler>,
     ) -> PeerPortHandler {
-        PeerPortHandler::new(self.member.clone(), self.links.clone(), config, common)
+        // The start has reported a damaged file.
+        let restores = RestoreFiles(self.files.clone()).load().unwrap_or_default();
+        PeerPortHandler::new(
+            self.member.clone(),
+            self.links.clone(),
+            config,
+            restores,
+            common,
+        )
     }
 
     /// Closes all connections to peers.

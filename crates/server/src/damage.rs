@@ -8,7 +8,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStringExt as _;
 use std::{io, panic};
 
-use kvorum_config::{Config, STATUS_FAILED};
+use kvorum_config::STATUS_FAILED;
 use kvorum_runtime::disk::defects::DefectRecorder;
 use rustix::fs::{Mode, OFlags};
 use signal_hook::consts::SIGBUS;
@@ -18,9 +18,9 @@ use signal_hook::low_level;
 const SIGBUS_LINE: &str = "{\"level\":\"fatal\",\"msg\":\"received SIGBUS: a .seg file in member/state is unreadable \
     or was truncated; check the disk, and start the member again to repair it from a peer\"}\n";
 
-pub(crate) fn record_damage_before_exit(config: &Config) -> io::Result<()> {
-    let defects = DefectRecorder::new(config);
-    let marker = CString::new(defects.damage_marker().into_os_string().into_vec())?;
+pub(crate) fn record_damage_before_exit(defects: DefectRecorder) -> io::Result<()> {
+    let (directory, marker) = defects.damage_marker()?;
+    let marker = CString::new(marker.into_os_string().into_vec())?;
     let log_and_exit = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         if let Some(error) = info.payload().downcast_ref() {
@@ -31,7 +31,8 @@ pub(crate) fn record_damage_before_exit(config: &Config) -> io::Result<()> {
 
     let stderr = io::stderr();
     let on_sigbus = move || {
-        let _ = rustix::fs::open(
+        let _ = rustix::fs::openat(
+            &directory,
             marker.as_c_str(),
             OFlags::CREATE | OFlags::WRONLY,
             Mode::RUSR | Mode::WUSR,
@@ -39,7 +40,7 @@ pub(crate) fn record_damage_before_exit(config: &Config) -> io::Result<()> {
         let _ = rustix::io::write(stderr.as_fd(), SIGBUS_LINE.as_bytes());
         low_level::exit(STATUS_FAILED.into());
     };
-    // SAFETY: the handler calls only `open`, `write` and `_exit`, which are async-signal-safe. It neither allocates nor
+    // SAFETY: the handler calls only `openat`, `write` and `_exit`, which are async-signal-safe. It neither allocates nor
     // locks, and never returns to the instruction that faulted.
     unsafe { low_level::register(SIGBUS, on_sigbus) }.map(drop)
 }

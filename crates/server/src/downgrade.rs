@@ -50,7 +50,12 @@ fn convert_data_directory(target: &str, data: &Path, wal: &Path) -> anyhow::Resu
     LogLine::info("converting the data directory to etcd's format for the downgrade")
         .display_field("target-version", target)
         .write();
-    let converted = DataDirectory::open(data)?.convert_to_etcd_format(wal, target.parse()?)?;
+    let config = Config {
+        data_dir: data.into(),
+        wal_dir: wal.into(),
+        ..Config::defaults()
+    };
+    let converted = DataDirectory::open(&config)?.convert_to_etcd_format(target.parse()?)?;
     LogLine::info("converted the data directory to etcd's format")
         .display_field("database", converted.database.display())
         .display_field("kept", converted.kept.display())

@@ -12,7 +12,7 @@ use kvorum_runtime::memory::MemoryPlan;
 
 use crate::huge_pages::DeferredHugePages;
 use crate::signals::{StopSignal, StopSignalListener, exit_on_stop_signal_if_init};
-use crate::systemd;
+use crate::{damage, systemd};
 
 pub(crate) enum ExitReason {
     /// A stop signal was received.
@@ -40,7 +40,8 @@ pub(crate) fn run_member_and_flush_logs(
         .enable_io()
         .build()?;
     let is_starting = exit_on_stop_signal_if_init()?;
-    let opened = match Opened::new(config.clone(), Host::Binary) {
+    let on_lock = damage::record_damage_before_exit;
+    let opened = match Opened::new(config.clone(), Host::Binary { on_lock }) {
         Err(error) if is_removal(&error) => {
             tracing::warn!(%error, "server error");
             kvorum_logging::flush();

@@ -22,6 +22,7 @@ use kvorum_embed::binary::{
 use kvorum_logging::{LogLine, format_error_chain};
 use kvorum_metrics::Metrics;
 use kvorum_runtime::bootstrap;
+use kvorum_runtime::disk::data_directory::unlocked_files;
 use kvorum_traces::Tracer;
 use rustix::fs::{Access, access};
 
@@ -143,7 +144,7 @@ fn log_output_problems(config: &Config) -> Vec<Problem> {
         };
         Some(Problem::new(
             format!("cannot write the log to {}: {error}", name.display()),
-            "create its directory and let the member's user write there, or set --log-outputs=stderr",
+            "check that its volume is mounted and that the member's user may write there, or set --log-outputs=stderr",
         ))
     };
     outputs.iter().filter_map(problem).collect()
@@ -213,14 +214,14 @@ fn founding_members_problem(config: &Config, invalid: &BTreeSet<&str>) -> Option
     if inputs.iter().any(|flag| invalid.contains(flag))
         || config.discovery.is_enabled()
         || !config.kvorum_join.is_empty()
-        || bootstrap::is_initialized(config).unwrap_or(true)
+        || bootstrap::is_initialized(&unlocked_files(config)).unwrap_or(true)
     {
         return None;
     }
     let error = config.validated_founding_members().err()?;
     let remedy = format!(
         "list each member in --initial-cluster as its --name, '=' and its --initial-advertise-peer-urls. If this \
-         member already has data, correct --data-dir: {} has none",
+         member already has data, mount its volume or correct --data-dir: {} has none",
         config.data_dir.display()
     );
     Some(Problem::new(error.to_string(), remedy))

@@ -31,11 +31,11 @@ pub(crate) fn print_plan(config: &Config) -> ExitCode {
 
 fn make_plan(config: &Config) -> anyhow::Result<RecoveryReport> {
     bootstrap::check_data_for_recovery(config)?;
-    let _lock = DataDirectory::open_unless_locked(config.data_dir.as_ref())
+    let directory = DataDirectory::open_unless_locked(config)
         .context("a plan needs the data directory of a stopped member")?;
     let dialer = PeerTlsAndDialer::from_config(config, true)?.dialer;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    Ok(runtime.block_on(bootstrap::plan_recovery(config, &dialer))?)
+    Ok(runtime.block_on(bootstrap::plan_recovery(&directory, &dialer))?)
 }

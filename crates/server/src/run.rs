@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use crate::huge_pages::DeferredHugePages;
 use crate::member::{ExitReason, run_member_and_flush_logs};
-use crate::{damage, downgrade, limits, packaged, preflight, proxies, recovery_plan, signals};
+use crate::{downgrade, limits, packaged, preflight, proxies, recovery_plan, signals};
 use kvorum_config::{self as config, STATUS_FAILED};
 use kvorum_embed::binary::UnusableSetting;
 use kvorum_logging::format_error_chain;
@@ -93,7 +93,6 @@ fn run_member_or_v2_proxy(
              member's data"
         );
     }
-    damage::record_damage_before_exit(config)?;
     run_member_and_flush_logs(config, deferred_huge_pages)
         .or_else(|error| proxies::fall_back_to_v2_proxy(config, error).map(ExitReason::Signal))
 }

@@ -1,13 +1,14 @@
 //! Finds out whether a file can be restored.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, Read as _, Seek as _};
 use std::path::Path;
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use kvorum_member::backend::import::{BackendImportError, KeyBucketReader};
 use kvorum_member::official::MARKER_FIRST_LINE;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
+use kvorum_storage::vfs::{OpenMode, OsVfs};
 
 /// Database sizes are multiples of this, so a file's length shows whether a checksum is appended.
 const SECTOR_BYTES: u64 = 512;
@@ -70,10 +71,12 @@ pub enum CheckError {
 /// # Errors
 /// The file is one of them, or unreadable.
 pub fn check_format(path: &Path) -> Result<(), CheckError> {
+    check_head(&File::open(path)?)
+}
+
+fn check_head(file: &File) -> Result<(), CheckError> {
     let mut head = Vec::new();
-    File::open(path)?
-        .take(SECTOR_BYTES)
-        .read_to_end(&mut head)?;
+    file.take(SECTOR_BYTES).read_to_end(&mut head)?;
     if head.starts_with(MARKER_FIRST_LINE.as_bytes()) {
         return Err(CheckError::Marker);
     }
@@ -89,11 +92,13 @@ pub fn check_format(path: &Path) -> Result<(), CheckError> {
 /// # Errors
 /// See [`CheckError`].
 pub fn verify_checksum(
+    vfs: &OsVfs,
     path: &Path,
     report: &mut dyn FnMut(u64, u64),
 ) -> Result<Checksum, CheckError> {
-    check_format(path)?;
-    let mut file = File::open(path)?;
+    let mut file = vfs.open_file(path, OpenMode::Read)?;
+    check_head(&file)?;
+    file.rewind()?;
     let length = file.metadata()?.len();
     let is_appended = length % SECTOR_BYTES == SHA256_OUTPUT_LEN as u64;
     let total = length - u64::from(is_appended) * SHA256_OUTPUT_LEN as u64;

@@ -1,14 +1,12 @@
 //! Writes a state as `snapshot save` does.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use aws_lc_rs::digest;
 use kvorum_member::apply::Apply;
 use kvorum_member::backend::{BackendEncoder, BackendExport, BackendSizer};
-use kvorum_storage::vfs::FILE_MODE;
+use kvorum_storage::vfs::{FILE_MODE, OpenMode, OsVfs, Vfs as _};
 
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -17,20 +15,17 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// # Errors
 /// The state is damaged, or the disk fails.
 pub fn save(
+    vfs: &OsVfs,
     state: &Apply,
     unfinished: &Path,
     path: &Path,
     report: &mut dyn FnMut(u64, u64),
 ) -> io::Result<()> {
-    let file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(FILE_MODE)
-        .open(unfinished)?;
+    let file = vfs.open_file(unfinished, OpenMode::CreateNew { mode: FILE_MODE })?;
     write(state, &mut &file, report)?;
     file.sync_all()?;
-    fs::rename(unfinished, path)?;
-    File::open(path.with_file_name("."))?.sync_all()
+    vfs.rename(unfinished, path)?;
+    vfs.sync_directory(&path.with_file_name("."))
 }
 
 /// Writes the state without its alarms.

@@ -96,7 +96,18 @@ impl ThreadGroup {
         self.0.error.get()
     }
 
-    /// Waits until a thread or task of the group panics.
+    /// Makes the group fail as a panic would. An earlier failure stays the cause.
+    pub fn fail(&self, error: PanicError) {
+        let text = error.to_string();
+        // The error comes first, so that it is there for the threads that see the failure.
+        if self.failure().is_none() {
+            self.0.error.get_or_init(|| error);
+        }
+        self.0.failure.get_or_init(|| text);
+        self.0.changed.notify_waiters();
+    }
+
+    /// Waits until a thread or task of the group panics, or calls [`Self::fail`].
     pub async fn failed(&self) {
         self.wait_until(|| self.0.failure.get().is_some()).await;
     }
@@ -205,13 +216,21 @@ pub fn spawn_detached(name: &str, work: impl FnOnce() + Send + 'static) -> io::R
     thread.map(drop)
 }
 
-/// Whether a thread or task of the caller's group has panicked.
+/// Whether a thread or task of the caller's group has panicked, or made the group fail.
 #[must_use]
 pub fn has_failed() -> bool {
     CURRENT.with_borrow(|current| {
         let current = current.as_ref();
         current.is_some_and(|(group, _)| group.0.failure.get().is_some())
     })
+}
+
+/// Waits until [`has_failed`] is true.
+pub async fn failed() {
+    match ThreadGroup::current() {
+        Some(group) => group.failed().await,
+        None => std::future::pending().await,
+    }
 }
 
 /// Whether the caller's group is waiting for its threads to end.

@@ -13,4 +13,5 @@ mod released_data;
 mod snapshot;
 mod space;
 mod state_files;
+mod swapped_directories;
 mod switching;

@@ -27,8 +27,9 @@ pub(super) async fn run_action(action: Action, shared: Arc<SharedBackup>, member
         }
         Action::Save(bookmark) => {
             let shared = Arc::clone(&shared);
-            let save =
-                tokio::task::spawn_blocking(move || shared.settings.bookmark.write(&bookmark));
+            let save = tokio::task::spawn_blocking(move || {
+                shared.settings.bookmark.write(&shared.vfs, &bookmark)
+            });
             let saved = failures.watch(Request::Save, metrics, async { save.await? });
             Outcome::Saved(saved.await.is_some())
         }

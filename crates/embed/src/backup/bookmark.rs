@@ -1,13 +1,12 @@
 //! The file `member/state/backup`. Whatever replaces the state directory thereby starts a new chain.
 
-use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
 use kvorum_backup::Bookmark;
 use kvorum_backup_store::Recipients;
 use kvorum_config::Config;
+use kvorum_storage::vfs::{OpenMode, OsVfs, Vfs as _};
 
 pub(super) struct BookmarkFile {
     path: PathBuf,
@@ -27,22 +26,16 @@ impl BookmarkFile {
         }
     }
 
-    pub(super) fn read(&self) -> Option<Bookmark> {
-        let text = fs::read_to_string(&self.path).ok()?;
+    pub(super) fn read(&self, vfs: &OsVfs) -> Option<Bookmark> {
+        let text = io::read_to_string(vfs.open_file(&self.path, OpenMode::Read).ok()?).ok()?;
         Bookmark::parse(text.strip_suffix(&self.settings)?)
     }
 
     /// Needs no sync: a lost or outdated bookmark at worst starts a new chain.
-    pub(super) fn write(&self, bookmark: &Bookmark) -> io::Result<()> {
+    pub(super) fn write(&self, vfs: &OsVfs, bookmark: &Bookmark) -> io::Result<()> {
         let next = self.path.with_extension("tmp");
-        let mut options = OpenOptions::new();
-        let mut file = options
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&next)?;
+        let mut file = vfs.create_file(&next)?;
         file.write_all(format!("{bookmark}{}", self.settings).as_bytes())?;
-        fs::rename(next, &self.path)
+        vfs.rename(&next, &self.path)
     }
 }

@@ -8,6 +8,7 @@ use kvorum_backup::{Now, Shipper, StartingMember, WallTime};
 use kvorum_metrics::Metrics;
 use kvorum_proto::ids::Moment;
 use kvorum_runtime::MonotonicClock;
+use kvorum_storage::vfs::OsVfs;
 
 use super::failures::Failures;
 use super::settings::BackupSettings;
@@ -17,6 +18,8 @@ const MISSING: [&str; 2] = ["missing", "check"];
 
 pub(super) struct SharedBackup {
     pub(super) settings: BackupSettings,
+    /// For the bookmark.
+    pub(super) vfs: OsVfs,
     pub(super) failures: Failures,
     shipper: Mutex<Shipper>,
     clock: MonotonicClock,
@@ -32,11 +35,12 @@ struct Shown {
 }
 
 impl SharedBackup {
-    pub(super) fn new(settings: BackupSettings, member: StartingMember) -> Self {
+    pub(super) fn new(settings: BackupSettings, vfs: OsVfs, member: StartingMember) -> Self {
         let clock = MonotonicClock::start();
         Self {
             shipper: Mutex::new(Shipper::new(settings.policy, member, read(&clock))),
             settings,
+            vfs,
             failures: Failures::default(),
             clock,
             shown: Mutex::default(),

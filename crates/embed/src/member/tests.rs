@@ -40,8 +40,7 @@ impl SingleMemberFixture {
             Err(exit) => panic!("status {}", exit.write_output()),
         };
         let runtime = tokio::runtime::Runtime::new().expect("create runtime");
-        let mut directory =
-            DataDirectory::open(config.data_dir.as_ref()).expect("open data directory");
+        let mut directory = DataDirectory::open(&config).expect("open data directory");
         let security =
             PeerTlsAndDialer::from_config(&config, false).expect("load peer TLS settings");
         let networking = Networking {
@@ -51,7 +50,7 @@ impl SingleMemberFixture {
             serve_peer_ports: &|_| unreachable!("a founder does not apply for admission"),
         };
         let metrics = Arc::new(Metrics::new(false));
-        let mut admission = Admission::open(&config).expect("read the data directory");
+        let mut admission = Admission::open(&config, &directory).expect("read the data directory");
         let running = bootstrap_and_start_member(
             &config,
             &mut directory,

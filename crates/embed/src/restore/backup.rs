@@ -1,7 +1,5 @@
 //! A continuous backup as the source of a restore. The member exports a snapshot from it, as `etcdutl` would.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -9,9 +7,9 @@ use anyhow::{Context as _, anyhow, ensure};
 use kvorum_backup::{Catalog, Chain, Target, WallTime, find_time_doubts, restore, select_chains};
 use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, describe_key_path};
 use kvorum_config::Config;
-use kvorum_member::restore::RestoreId;
+use kvorum_member::restore::{RestoreFiles, RestoreId};
 use kvorum_storage::checkpoint::CheckpointDir;
-use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs, SyncMode};
+use kvorum_storage::vfs::{OsVfs, SyncMode};
 use tracing::{info, warn};
 
 use super::settings::RestoreRequest;
@@ -22,6 +20,7 @@ pub(super) struct ContinuousBackup {
     identity_file: PathBuf,
     chain: String,
     target: Target,
+    files: RestoreFiles<OsVfs>,
     snapshot: PathBuf,
     receipt: RestoreId,
 }
@@ -30,7 +29,7 @@ impl ContinuousBackup {
     pub(super) fn new(
         location: Location,
         (request, config): (&RestoreRequest, &Config),
-        (scratch, receipt): (&Path, RestoreId),
+        (files, receipt): (&RestoreFiles<OsVfs>, RestoreId),
     ) -> Self {
         let target = match (request.time, config.kvorum_restore_to_revision) {
             (Some(time), _) => Target::Time(WallTime(time.timestamp_millis().max(0) as u64)),
@@ -42,7 +41,8 @@ impl ContinuousBackup {
             identity_file: config.kvorum_restore_identity.clone().into(),
             chain: config.kvorum_restore_chain.clone(),
             target,
-            snapshot: scratch.join("snapshot.db"),
+            files: files.clone(),
+            snapshot: files.scratch().join("snapshot.db"),
             receipt,
         }
     }
@@ -107,11 +107,9 @@ impl Source for ContinuousBackup {
         let mut catalog = reader.list().context("cannot list the backup")?;
         self.select_chains(&mut catalog, &reader)?;
         let state = self.snapshot.with_file_name("export");
-        DirBuilder::new()
-            .recursive(true)
-            .mode(DIRECTORY_MODE)
-            .create(&state)?;
-        let directory = CheckpointDir::new(OsVfs::new(SyncMode::Never), state.clone());
+        self.files.create_directory(&state)?;
+        let vfs = &self.files.0.vfs;
+        let directory = CheckpointDir::new(vfs.with_sync(SyncMode::Never), state.clone());
         let restored = restore(&catalog, self.target, &reader, &directory).map_err(|error| {
             anyhow!(
                 error
@@ -130,10 +128,16 @@ impl Source for ContinuousBackup {
             }
         }
         let unfinished = state.join("snapshot");
-        kvorum_snapshot::save(&restored.state, &unfinished, &self.snapshot, &mut |_, _| ())?;
+        kvorum_snapshot::save(
+            vfs,
+            &restored.state,
+            &unfinished,
+            &self.snapshot,
+            &mut |_, _| (),
+        )?;
         info!(chain = %restored.chain, state = %restored.position, "exported a snapshot from the backup");
         drop(restored);
-        Ok(std::fs::remove_dir_all(state)?)
+        Ok(self.files.remove_directory(&state)?)
     }
 
     fn snapshot_path(&self) -> &Path {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use kvorum_member::restore::RestoreId;
+use kvorum_storage::vfs::OsVfs;
 
 use super::source::Source;
 
@@ -41,7 +42,8 @@ impl Source for SnapshotFile {
     }
 
     fn check(&self) -> anyhow::Result<()> {
-        let checksum = kvorum_snapshot::verify_checksum(&self.path, &mut |_, _| ());
+        let checksum =
+            kvorum_snapshot::verify_checksum(&OsVfs::default(), &self.path, &mut |_, _| ());
         checksum
             .map(drop)
             .with_context(|| self.path.display().to_string())

@@ -20,6 +20,7 @@ use kvorum_member::restore::{
 };
 use kvorum_runtime::WaitLog;
 use kvorum_runtime::bootstrap::{self, StartContext};
+use kvorum_runtime::disk::data_directory::{DataDirectory, unlocked_files};
 use kvorum_runtime::peer::restore::{RestoringPort, fetch_reports};
 use kvorum_storage::bolt::BoltReader;
 use kvorum_storage::vfs::{OpenMode, OsFile, OsVfs, Vfs as _};
@@ -34,12 +35,13 @@ const TARGET_ALONE: &str = "--kvorum-restore-to-* has no effect without --kvorum
 const AGAIN: &str = "to restore it again, add --kvorum-restore-until with a time in the near future, on all members";
 
 /// Completes or cancels an interrupted restore, and carries out the one that the settings ask for. Blocks until the
-/// other members are ready for it. The data directory must be locked.
+/// other members are ready for it.
 pub(crate) fn restore_if_requested(
     config: &Config,
+    directory: &DataDirectory,
     context: &StartContext<'_>,
 ) -> anyhow::Result<()> {
-    let files = RestoreFiles(bootstrap::history_files(config));
+    let files = RestoreFiles(directory.files().clone());
     let request = RestoreRequest::from_config(config)?;
     let mut record = match files.load() {
         Err(error) if request.is_none() => {
@@ -100,13 +102,13 @@ pub fn describe_next_restore(config: &Config) -> anyhow::Result<Option<String>> 
     let Some(request) = RestoreRequest::from_config(config)? else {
         return Ok(has_target(config).then(|| TARGET_ALONE.to_owned()));
     };
-    let files = RestoreFiles(bootstrap::history_files(config));
+    let files = RestoreFiles(unlocked_files(config));
     if files.load()?.find_finished(request.id).is_some() {
         return Ok(Some(
             "--kvorum-restore has been used, and will be ignored; remove it".to_owned(),
         ));
     }
-    let source = request.source(config, &files.scratch())?;
+    let source = request.source(config, &files)?;
     ensure!(!request.has_expired(), "--kvorum-restore-until has passed");
     ensure!(
         !source.has_receipt()?,
@@ -157,7 +159,7 @@ impl Restore {
         let config = &context
             .runtime
             .block_on(bootstrap::with_srv_members(config))?;
-        let source = request.source(config, &files.scratch())?;
+        let source = request.source(config, &files)?;
         let settings = RestoreSettings {
             id: request.id,
             name: config.name.clone(),
@@ -171,7 +173,7 @@ impl Restore {
             ..RestoreReport::default()
         });
         Ok(Self {
-            own_backup: request.own_backup(config, &files.scratch()),
+            own_backup: request.own_backup(config, &files),
             request,
             source,
             settings,
@@ -199,7 +201,7 @@ impl Restore {
         let mut log = WaitLog::new("waiting to restore the cluster");
         loop {
             let answers = fetch_reports(context.dialer, restorer.peer_urls());
-            match restorer.next_step(&context.runtime.block_on(answers)) {
+            match restorer.next_step(&context.wait_for(answers)?) {
                 RestoreStep::Wait(reason) => {
                     log.report(reason);
                     std::thread::sleep(RETRY_DELAY);
@@ -303,13 +305,11 @@ impl Restore {
     }
 
     fn open_snapshot(&self) -> anyhow::Result<(String, BoltReader<OsFile>)> {
-        let path = self.source.snapshot_path();
+        let (vfs, path) = (&self.files.0.vfs, self.source.snapshot_path());
         let context = || path.display().to_string();
         let checksum =
-            kvorum_snapshot::verify_checksum(path, &mut |_, _| ()).with_context(context)?;
-        let file = OsVfs::default()
-            .open(path, OpenMode::Read)
-            .with_context(context)?;
+            kvorum_snapshot::verify_checksum(vfs, path, &mut |_, _| ()).with_context(context)?;
+        let file = vfs.open(path, OpenMode::Read).with_context(context)?;
         let snapshot = BoltReader::open(file);
         let snapshot = snapshot.with_context(|| format!("{}: invalid database", path.display()))?;
         if !checksum.is_appended {

@@ -10,8 +10,9 @@ use kvorum_backup_store::Location;
 use kvorum_cli::time::{parse_any_time, parse_time};
 use kvorum_config::Config;
 use kvorum_member::cluster::ClusterMember;
-use kvorum_member::restore::RestoreId;
+use kvorum_member::restore::{RestoreFiles, RestoreId};
 use kvorum_runtime::bootstrap;
+use kvorum_storage::vfs::OsVfs;
 
 #[cfg(feature = "backup")]
 use super::backup::ContinuousBackup;
@@ -99,26 +100,34 @@ impl RestoreRequest {
     }
 
     #[cfg(feature = "backup")]
-    pub(super) fn own_backup(&self, config: &Config, scratch: &Path) -> Option<Box<dyn Source>> {
+    pub(super) fn own_backup(
+        &self,
+        config: &Config,
+        files: &RestoreFiles<OsVfs>,
+    ) -> Option<Box<dyn Source>> {
         let url = Some(&config.kvorum_backup_url)
             .filter(|it| !it.is_empty() && self.url() != Some(it))?;
         Some(Box::new(ContinuousBackup::new(
             url.parse().ok()?,
             (self, config),
-            (scratch, self.receipt(config)),
+            (files, self.receipt(config)),
         )))
     }
 
     #[cfg(not(feature = "backup"))]
     #[expect(clippy::unused_self, reason = "the same signature as with the feature")]
-    pub(super) fn own_backup(&self, _: &Config, _: &Path) -> Option<Box<dyn Source>> {
+    pub(super) fn own_backup(
+        &self,
+        _: &Config,
+        _: &RestoreFiles<OsVfs>,
+    ) -> Option<Box<dyn Source>> {
         None
     }
 
     pub(super) fn source(
         &self,
         config: &Config,
-        scratch: &Path,
+        files: &RestoreFiles<OsVfs>,
     ) -> anyhow::Result<Box<dyn Source>> {
         let receipt = self.receipt(config);
         let path = Path::new(&config.kvorum_restore);
@@ -150,12 +159,12 @@ impl RestoreRequest {
             Ok(Box::new(ContinuousBackup::new(
                 location,
                 (self, config),
-                (scratch, receipt),
+                (files, receipt),
             )))
         }
         #[cfg(not(feature = "backup"))]
         {
-            let _ = scratch;
+            let _ = files;
             bail!(
                 "--kvorum-restore from a continuous backup needs the feature `backup` of kvorum-embed"
             )

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use kvorum_cli::progress::{ProgressUnit, reporter};
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
-use kvorum_member::history::HistoryFiles;
 use kvorum_member::recovery::{RecoveryError, Survivor};
 use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::wal;
@@ -28,13 +27,9 @@ pub(super) fn run_save(output: &Path, line: &ParsedArgs) -> Result<(), CommandEr
             &"no data directory: it has no folder named member",
         ));
     }
-    let _lock = files::lock_member_directory(&member)?;
     let wal = Some(line.path_flag("wal-dir")).filter(|it| !it.as_os_str().is_empty());
-    let directories = HistoryFiles {
-        vfs: OsVfs::default(),
-        wal: wal.unwrap_or_else(|| member.join("wal")),
-        member,
-    };
+    let wal = wal.unwrap_or_else(|| member.join("wal"));
+    let (directories, _lock) = files::lock_member_directory(&member, &wal)?;
     if !wal::exists(&directories.vfs, &directories.wal)
         .map_err(|error| files::error_with_causes(&error))?
     {
@@ -58,8 +53,14 @@ pub(super) fn run_save(output: &Path, line: &ParsedArgs) -> Result<(), CommandEr
     };
     let (scratch, path) = ScratchDirectory::beside(output)?;
     let mut report = reporter("Writing the snapshot", ProgressUnit::Bytes);
-    kvorum_snapshot::save(&state, &scratch.path().join("snapshot"), &path, &mut report)
-        .map_err(|error| files::io_error("write", output, &error))?;
+    kvorum_snapshot::save(
+        &OsVfs::default(),
+        &state,
+        &scratch.path().join("snapshot"),
+        &path,
+        &mut report,
+    )
+    .map_err(|error| files::io_error("write", output, &error))?;
     drop(report);
     print_text(&format!(
         "Snapshot saved at {}\nIt has revision {}. Other members may have later ones.\n",

@@ -3,7 +3,6 @@
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_member::cluster::{SERVER_VERSION, Version};
 use kvorum_member::official;
-use kvorum_storage::vfs::OsVfs;
 
 use crate::files;
 use crate::log::{self, LogFieldValue};
@@ -39,8 +38,8 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
         let text = "WAL not found; pass --wal-dir if the server used one";
         return Err(files::file_error(&log, &text));
     }
-    let _lock = files::lock_member_directory(&member)?;
-    let migrate = || official::migrate_to_etcd(&OsVfs::default(), &member, &log, version);
+    let (held, _lock) = files::lock_member_directory(&member, &log)?;
+    let migrate = || official::migrate_to_etcd(&held.vfs, &member, &log, version);
     let converted = show_growth("Writing the database", &member, migrate)
         .map_err(|error| files::error_with_causes(&error))?;
     let (version, database) = (

@@ -124,6 +124,24 @@ pub struct HistoryFiles<V> {
 }
 
 impl<V: Vfs> HistoryFiles<V> {
+    /// The directories that a process must hold open, so that its files stay the same ones whatever is mounted or moved
+    /// to their paths. Each may be a mount point or a link.
+    pub fn directories_to_hold(&self) -> Vec<PathBuf> {
+        let Self { vfs, member, wal } = self;
+        let mut held = vec![member.join("state"), member.join("snap"), wal.clone()];
+        held.extend(member.ancestors().take(2).map(Path::to_owned));
+        if !wal.starts_with(member) {
+            // A missing WAL directory must be created where its path leads now.
+            let existing = wal
+                .ancestors()
+                .find(|it| matches!(vfs.exists(it), Ok(true)));
+            held.extend(existing.map(Path::to_owned));
+        }
+        // The working directory is held anyway.
+        held.retain(|path| !path.as_os_str().is_empty());
+        held
+    }
+
     /// Reads both files. A damaged one counts as missing: the member then learns its history from the cluster again.
     ///
     /// # Errors

@@ -172,8 +172,8 @@ impl<V: Vfs> RestoreFiles<V> {
         let (vfs, scratch, log) = (&self.0.vfs, self.scratch(), self.staged_wal());
         self.create_directory(&scratch)?;
         self.create_directory(&self.0.wal)?;
-        remove_directory(vfs, &scratch.join("member")).map_err(to_io_error)?;
-        remove_directory(vfs, &log).map_err(to_io_error)?;
+        self.remove_directory(&scratch.join("member"))?;
+        self.remove_directory(&log)?;
         let paths = RestorePaths {
             data: &scratch,
             log: self.0.has_separate_wal().then_some(&log),
@@ -238,7 +238,8 @@ impl<V: Vfs> RestoreFiles<V> {
         vfs.sync_directory(from)
     }
 
-    fn create_directory(&self, path: &Path) -> io::Result<()> {
+    /// Durably creates a directory and its parents, unless they exist.
+    pub fn create_directory(&self, path: &Path) -> io::Result<()> {
         let (vfs, parent) = (&self.0.vfs, path.parent().filter(|it| *it != Path::new("")));
         if !vfs.exists(path)? {
             parent.map_or(Ok(()), |it| self.create_directory(it))?;
@@ -247,9 +248,14 @@ impl<V: Vfs> RestoreFiles<V> {
         vfs.sync_directory(parent.unwrap_or(Path::new(".")))
     }
 
+    /// Removes a directory with everything in it, if it exists.
+    pub fn remove_directory(&self, path: &Path) -> io::Result<()> {
+        remove_directory(&self.0.vfs, path).map_err(to_io_error)
+    }
+
     fn remove_scratch(&self) -> io::Result<()> {
-        remove_directory(&self.0.vfs, &self.staged_wal()).map_err(to_io_error)?;
-        remove_directory(&self.0.vfs, &self.scratch()).map_err(to_io_error)
+        self.remove_directory(&self.staged_wal())?;
+        self.remove_directory(&self.scratch())
     }
 }
 

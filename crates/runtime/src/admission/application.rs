@@ -51,7 +51,7 @@ impl Admission<'_> {
         let (token, record) = (stated_token(config), self.record.as_ref());
         let data = match obstacle.is_empty {
             true => OldData::Empty,
-            false => OldData::Present(bootstrap::history_files(config).load()?.best()),
+            false => OldData::Present(self.directories.load()?.best()),
         };
         let mut applicant = Applicant::new(self.flags, own, token, record, data);
         let record = self

@@ -14,7 +14,7 @@ use kvorum_member::admission::{
     JoinRequest, JoinStep,
 };
 use kvorum_member::checkpoint::OpenError;
-use kvorum_member::history::HistoryStamp;
+use kvorum_member::history::{HistoryFiles, HistoryStamp};
 use kvorum_member::official;
 use kvorum_member::repair::RepairError;
 use kvorum_member::stop::StopCause;
@@ -45,6 +45,7 @@ const REJOIN_HINT: &str = "this member has no data, and the cluster does not lis
 pub struct Admission<'a> {
     config: &'a Config,
     flags: JoinFlags,
+    directories: HistoryFiles<OsVfs>,
     files: AdmissionFiles<OsVfs>,
     record: Option<AdmissionRecord>,
     origin: DataOrigin,
@@ -60,12 +61,12 @@ struct Obstacle {
 }
 
 impl<'a> Admission<'a> {
-    /// Reads the progress of an earlier process. The data directory must be locked.
+    /// Reads the progress of an earlier process.
     ///
     /// # Errors
     /// The files cannot be read.
-    pub fn open(config: &'a Config) -> Result<Self, MemberStartError> {
-        let files = bootstrap::admission_files(config);
+    pub fn open(config: &'a Config, directory: &DataDirectory) -> Result<Self, MemberStartError> {
+        let files = bootstrap::admission_files(directory.files());
         let failed = |source| file_error(config, source);
         let is_rescue = config.force_new_cluster;
         let flags = JoinFlags {
@@ -89,6 +90,7 @@ impl<'a> Admission<'a> {
         Ok(Self {
             config,
             flags,
+            directories: directory.files().clone(),
             files,
             record,
             origin,
@@ -114,7 +116,7 @@ impl<'a> Admission<'a> {
     ) -> Result<BootstrappedMember, MemberStartError> {
         let obstacle = match self.recorded_obstacle() {
             Some(obstacle) => {
-                bootstrap::refuse_recovery_during_admission(self.config)?;
+                bootstrap::refuse_recovery_during_admission(self.config, &self.directories)?;
                 obstacle
             }
             None => match bootstrap::bootstrap_member(
@@ -127,10 +129,10 @@ impl<'a> Admission<'a> {
                 Err(error) => self.obstacle_from(error)?,
             },
         };
-        let (member, mut record, kind) = context.runtime.block_on(self.apply(obstacle, context))?;
+        let (member, mut record, kind) = context.wait_for(self.apply(obstacle, context))??;
         let failed = |source| file_error(self.config, source);
         let archives = self.files.enter(&mut record).map_err(failed)?;
-        DefectRecorder::new(self.config).record_admission(kind);
+        DefectRecorder::new(self.config, &self.directories).record_admission(kind);
         if !archives.is_empty() {
             warn!(directories = ?archives, "moved the old data aside; delete it once the cluster is healthy");
         }
@@ -161,7 +163,7 @@ impl<'a> Admission<'a> {
         let if_unlisted = NewMemberError::Removed.into();
         Some(Obstacle {
             reason,
-            is_empty: official::is_unused_and_empty(&bootstrap::history_files(self.config)),
+            is_empty: official::is_unused_and_empty(&self.directories),
             if_unlisted,
         })
     }
@@ -173,7 +175,7 @@ impl<'a> Admission<'a> {
             AddedToExistingCluster, AlreadyBootstrapped, MembershipMismatch, MustJoin,
         };
         // An operator has put that data there, and it may be the only good copy.
-        if official::is_state_just_restored(&bootstrap::history_files(self.config)) {
+        if official::is_state_just_restored(&self.directories) {
             return Err(error);
         }
         let may_replace = self.flags.replaces_lost || self.is_pending();

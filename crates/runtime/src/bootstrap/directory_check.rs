@@ -8,10 +8,12 @@ use kvorum_logging::{LogLine, format_error_chain};
 use kvorum_member::history::HistoryError;
 use kvorum_member::official::{self, ConversionError, StartReport};
 
-use super::settings::{admission_files, history_files, v2_data_policy};
+use super::settings::{admission_files, v2_data_policy};
 use super::settings_conflict::{conflict_warning, find_conflict};
 use super::{MemberStartError, check_no_data_without_wal, is_initialized};
-use crate::disk::data_directory::{self, DirectoryError, DirectoryProblem};
+use crate::disk::data_directory::{
+    self, DirectoryError, DirectoryProblem, SwappedDirectory, unlocked_files,
+};
 
 /// Damage is reported only if this many readings find the same. A running server changes its files during a reading,
 /// which looks like damage in a different place each time.
@@ -50,7 +52,7 @@ fn find_problems(config: &Config, warning: &mut Option<LogLine>) -> Vec<Director
             problems.push(problem);
         }
     };
-    match data_directory::check_kind_and_format(data) {
+    match data_directory::check_kind_and_format(config) {
         Err(DirectoryError::Proxy) if config.v2_proxy.is_enabled() => return problems,
         Err(error) => {
             report(&error, remedy_for_directory(&error));
@@ -61,28 +63,31 @@ fn find_problems(config: &Config, warning: &mut Option<LogLine>) -> Vec<Director
         }
         Ok(()) => {}
     }
-    if let Err(error) = admission_files(config).load()
+    let files = &unlocked_files(config);
+    if let Err(error) = admission_files(files).load()
         && error.kind() == io::ErrorKind::InvalidData
     {
         report(&error, "delete member/admission");
     }
-    match is_initialized(config) {
+    match is_initialized(files) {
         Ok(true) => {
             let found = find_lasting_obstacles(config);
             for obstacle in found.obstacles {
                 report(&obstacle, remedy_for_conversion(&obstacle));
             }
-            let is_restored = official::is_state_just_restored(&history_files(config));
+            let is_restored = official::is_state_just_restored(files);
             let conflict = found.member.and_then(|(owner, membership)| {
                 find_conflict(config, (owner, &membership), is_restored)
             });
             *warning = conflict.as_ref().map(conflict_warning);
         }
         Ok(false) => {
-            if let Err(error) = check_no_data_without_wal(config) {
+            if let Err(error) = check_no_data_without_wal(config, files) {
                 let remedy = match error {
                     MemberStartError::MarkerWithoutLog { .. } => REPLACE_MEMBER,
-                    _ => "pass the --wal-dir that the member has been running with",
+                    _ => {
+                        "pass the --wal-dir that the member has been running with, and mount its volume"
+                    }
                 };
                 report(&error, remedy);
             }
@@ -93,7 +98,7 @@ fn find_problems(config: &Config, warning: &mut Option<LogLine>) -> Vec<Director
 }
 
 fn find_lasting_obstacles(config: &Config) -> StartReport {
-    let (files, v2) = (history_files(config), v2_data_policy(config));
+    let (files, v2) = (unlocked_files(config), v2_data_policy(config));
     let mut member = None;
     let mut read = || {
         let found = official::examine_start(&files, v2);
@@ -130,7 +135,9 @@ fn is_certain(error: &ConversionError) -> bool {
 
 fn remedy_for_directory(error: &DirectoryError) -> &'static str {
     match error {
-        DirectoryError::Io { .. } => "check --data-dir and the disk that it is on",
+        DirectoryError::Io { .. } | DirectoryError::BrokenLink { .. } => {
+            "check --data-dir and the disk that it is on"
+        }
         DirectoryError::Ambiguous | DirectoryError::Proxy => {
             "remove the `proxy` directory from the data directory"
         }
@@ -192,7 +199,7 @@ pub fn describe_directory_failure(
             | MemberStartError::Rescue(_),
         ) => false,
         Some(_) => true,
-        None => cause.is::<DirectoryError>(),
+        None => cause.is::<DirectoryError>() || cause.is::<SwappedDirectory>(),
     };
     causes(error).any(is_about_files).then_some(text)
 }

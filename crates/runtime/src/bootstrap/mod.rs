@@ -25,7 +25,7 @@ use kvorum_member::checkpoint::{self, OpenError};
 use kvorum_member::cluster::{ClusterMember, SettingsRefusal};
 use kvorum_member::consensus::{InitialMember, RaftRestoreError};
 use kvorum_member::core::Core;
-use kvorum_member::history::{HistoryError, HistoryRecord, HistoryStamp};
+use kvorum_member::history::{HistoryError, HistoryFiles, HistoryRecord, HistoryStamp};
 use kvorum_member::official::{self, ConversionError};
 use kvorum_member::rescue::ForceNewClusterError;
 use kvorum_metrics::Metrics;
@@ -51,8 +51,8 @@ pub(crate) use recovery::refuse_recovery_during_admission;
 pub use recovery::{RecoveryFailure, RecoveryReport, check_data_for_recovery, plan_recovery};
 pub use repair::RepairFailure;
 pub(crate) use settings::admission_files;
-pub use settings::{checkpoint_policy, election_timeout, history_files, request_timeout};
-use settings::{configured_vfs, consensus_config, new_lease_deadlines, wal_options};
+pub use settings::{checkpoint_policy, election_timeout, request_timeout};
+use settings::{consensus_config, new_lease_deadlines, wal_options};
 
 use crate::MemberIdentity;
 use crate::disk::data_directory::{DataDirectory, has_official_backend};
@@ -121,8 +121,8 @@ pub enum MemberStartError {
     /// The data directory has our state but no WAL.
     #[error(
         "{directory} holds a member's data (member/state), but {wal} has no write-ahead log; nothing \
-         was changed; check --wal-dir; after a restore without that flag, move the files in member/wal \
-         there; if the log is lost, empty the data directory and replace the member"
+         was changed; check --wal-dir, and that its volume is mounted; after a restore without that flag, move the \
+         files in member/wal there; if the log is lost, empty the data directory and replace the member"
     )]
     StateWithoutLog {
         /// Path of the data directory.
@@ -153,6 +153,9 @@ pub enum MemberStartError {
     /// `--force-new-cluster` failed.
     #[error(transparent)]
     Rescue(#[from] ForceNewClusterError),
+    /// Another thread of the member has failed, and has the cause.
+    #[error("the start was interrupted")]
+    Interrupted,
 }
 
 /// The surroundings of a member that is starting.
@@ -165,6 +168,22 @@ pub struct StartContext<'a> {
     pub metrics: &'a Metrics,
     /// Serves the peer ports with this handler, until the returned server is shut down.
     pub serve_peer_ports: &'a dyn Fn(Arc<dyn HttpHandler>) -> TransportServer,
+}
+
+impl StartContext<'_> {
+    /// Waits for work that may take forever, such as for peers.
+    ///
+    /// # Errors
+    /// The member has failed meanwhile.
+    pub fn wait_for<T>(&self, work: impl Future<Output = T>) -> Result<T, MemberStartError> {
+        self.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                () = kvorum_threads::failed() => Err(MemberStartError::Interrupted),
+                result = work => Ok(result),
+            }
+        })
+    }
 }
 
 /// A member's state machines and disk executors, ready to run.
@@ -186,6 +205,8 @@ pub struct BootstrappedMember {
     pub background: BackgroundExecutor<OsVfs>,
     /// Runs checkpoint jobs.
     pub state: checkpoint::StateJobExecutor<OsVfs>,
+    /// The locked directories.
+    pub files: HistoryFiles<OsVfs>,
 }
 
 /// Whether the member already has a WAL.
@@ -193,11 +214,8 @@ pub struct BootstrappedMember {
 /// # Errors
 ///
 /// When the directory cannot be read.
-pub fn is_initialized(config: &Config) -> Result<bool, MemberStartError> {
-    Ok(wal::exists(
-        &configured_vfs(config),
-        &config.wal_directory(),
-    )?)
+pub fn is_initialized(files: &HistoryFiles<OsVfs>) -> Result<bool, MemberStartError> {
+    Ok(wal::exists(&files.vfs, &files.wal)?)
 }
 
 /// Opens or creates the WAL and builds the state machines. `first_request` maps the member id to this run's
@@ -212,25 +230,28 @@ pub fn bootstrap_member(
     context: &StartContext<'_>,
     first_request: impl FnMut(MemberId) -> RequestId,
 ) -> Result<BootstrappedMember, MemberStartError> {
-    official::clean_up_interrupted_conversion(&configured_vfs(config), directory.member_path())?;
-    if is_initialized(config)? {
+    let files = directory.files();
+    official::clean_up_interrupted_conversion(&files.vfs, &files.member)?;
+    if is_initialized(files)? {
         restart::restart_from_wal(config, directory, context, first_request)
     } else {
-        check_no_data_without_wal(config)?;
+        check_no_data_without_wal(config, files)?;
         bootstrap_new_member(config, directory, context, first_request)
     }
 }
 
 /// A new member would serve an empty store next to the old data, and later overwrite it.
-fn check_no_data_without_wal(config: &Config) -> Result<(), MemberStartError> {
-    let member = config.member_directory();
+fn check_no_data_without_wal(
+    config: &Config,
+    files: &HistoryFiles<OsVfs>,
+) -> Result<(), MemberStartError> {
     let directory = config.data_dir.display().to_string();
-    if official::has_own_state(&configured_vfs(config), &member)? {
+    if official::has_own_state(&files.vfs, &files.member)? {
         let wal = config.wal_directory().display().to_string();
         Err(MemberStartError::StateWithoutLog { directory, wal })
-    } else if has_official_backend(&member) {
+    } else if has_official_backend(files) {
         Err(MemberStartError::OfficialWithoutLog { directory })
-    } else if official::has_marker(&configured_vfs(config), &member)? {
+    } else if official::has_marker(&files.vfs, &files.member)? {
         Err(MemberStartError::MarkerWithoutLog { directory })
     } else {
         Ok(())
@@ -259,9 +280,8 @@ fn bootstrap_new_member(
     context: &StartContext<'_>,
     first_request: impl FnOnce(MemberId) -> RequestId,
 ) -> Result<BootstrappedMember, MemberStartError> {
-    let plan = context
-        .runtime
-        .block_on(new_member::plan_bootstrap(config, context.dialer))?;
+    let plan = new_member::plan_bootstrap(config, directory.files(), context.dialer);
+    let plan = context.wait_for(plan)??;
     create_member(config, directory, &plan, first_request)
 }
 
@@ -298,22 +318,17 @@ fn create_member(
         node: identity.member,
         cluster: identity.cluster,
     };
-    let opened = wal::create(
-        &configured_vfs(config),
-        &config.wal_directory(),
-        metadata,
-        wal_options(config),
-    )?;
+    let HistoryFiles { vfs, member, wal } = directory.files();
+    let opened = wal::create(vfs, wal, metadata, wal_options(config))?;
     // Not before the WAL exists: etcd could still found a member here, and the guard would block its next start.
-    let (vfs, member) = (configured_vfs(config), directory.member_path());
-    let guarded = official::write_guard(&vfs, member)
-        .and_then(|()| official::set_marker(&vfs, member, config.kvorum_db_marker));
+    let guarded = official::write_guard(vfs, member)
+        .and_then(|()| official::set_marker(vfs, member, config.kvorum_db_marker));
     tolerate_full_disk(guarded)?;
     let apply = Apply::new(LocalIdentity {
         member: identity.member,
         first_request: first_request(identity.member),
     });
-    let mut core = build_initial_core(config, plan, opened.log, apply)?;
+    let mut core = build_initial_core(config, directory, plan, opened.log, apply)?;
     Ok(BootstrappedMember {
         first_start: require_peer_confirmation_on_first_start(config, identity, &mut core),
         core,
@@ -322,7 +337,8 @@ fn create_member(
         requires_all_founders: settings::requires_all_founders(config),
         executor: opened.executor,
         background: opened.background,
-        state: state_executor(config, directory),
+        state: state_executor(directory),
+        files: directory.files().clone(),
     })
 }
 
@@ -343,6 +359,7 @@ fn require_peer_confirmation_on_first_start(
 /// Builds the state machines for a member with an empty WAL.
 fn build_initial_core(
     config: &Config,
+    directory: &DataDirectory,
     plan: &BootstrapPlan,
     log: wal::WriteAheadLog,
     apply: Apply,
@@ -369,19 +386,16 @@ fn build_initial_core(
         cluster: plan.identity.cluster,
     };
     let history = HistoryRecord::new(owner, stamp);
-    history_files(config).save_if_changed(&history)?;
+    directory.files().save_if_changed(&history)?;
     core.set_history(history);
     Ok(core)
 }
 
-fn state_executor(
-    config: &Config,
-    directory: &DataDirectory,
-) -> checkpoint::StateJobExecutor<OsVfs> {
-    checkpoint::StateJobExecutor::new(checkpoint_directory(config, directory))
-        .with_history(history_files(config))
+fn state_executor(directory: &DataDirectory) -> checkpoint::StateJobExecutor<OsVfs> {
+    checkpoint::StateJobExecutor::new(checkpoint_directory(directory))
+        .with_history(directory.files().clone())
 }
 
-fn checkpoint_directory(config: &Config, directory: &DataDirectory) -> CheckpointDir<OsVfs> {
-    CheckpointDir::new(configured_vfs(config), directory.state_path())
+fn checkpoint_directory(directory: &DataDirectory) -> CheckpointDir<OsVfs> {
+    CheckpointDir::new(directory.files().vfs.clone(), directory.state_path())
 }

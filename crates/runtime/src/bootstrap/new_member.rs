@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use kvorum_member::cluster::identity::{cluster_id, initial_member_id};
 use kvorum_member::cluster::{ClusterMember, ReplacementInstructions, SERVER_VERSION};
+use kvorum_member::history::HistoryFiles;
 use kvorum_proto::ids::{ClusterId, MemberId};
+use kvorum_storage::vfs::OsVfs;
 use tracing::{info, warn};
 
 use super::member_lists::{MemberListRequests, find_by_id_or_url, position_by_urls};
@@ -115,9 +117,10 @@ impl BootstrapPlan {
 /// The flags are inconsistent, or conflict with what running members report.
 pub(super) async fn plan_bootstrap(
     config: &Config,
+    files: &HistoryFiles<OsVfs>,
     dialer: &Dialer,
 ) -> Result<BootstrapPlan, MemberStartError> {
-    if !config.kvorum_join.is_empty() || !matches!(admission_files(config).load(), Ok(None)) {
+    if !config.kvorum_join.is_empty() || !matches!(admission_files(files).load(), Ok(None)) {
         return Err(NewMemberError::MustJoin.into());
     }
     let config = &with_discovered_members(config).await?;

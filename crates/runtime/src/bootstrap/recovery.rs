@@ -4,19 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
 use kvorum_config::Config;
+use kvorum_member::history::HistoryFiles;
 use kvorum_member::official::read_history;
 use kvorum_member::recovery::{PeerAnswer, RecoveryError, RecoveryToken, Survivor};
 use kvorum_proto::ids::MemberId;
+use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::wal::{self, RecoveredRaftState};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::member_lists::fetch_member_lists;
-use super::settings::{configured_vfs, history_files};
 use super::wal_lock::open_wal_waiting_for_lock;
 use super::{MemberStartError, is_initialized};
-use crate::disk::data_directory::has_official_backend;
+use crate::disk::data_directory::{DataDirectory, has_official_backend, unlocked_files};
 use crate::disk::defects::DefectRecorder;
 use crate::peer::{Dialer, position};
 
@@ -27,7 +28,7 @@ const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum RecoveryFailure {
     /// Without this check, a wrong path would found an empty cluster.
     #[error(
-        "{0} has no write-ahead log; check --data-dir and --wal-dir, or remove --kvorum-recover from a new member"
+        "{0} has no write-ahead log; check --data-dir and --wal-dir and that their volumes are mounted, or remove --kvorum-recover from a new member"
     )]
     NoData(String),
     /// The directory has not been taken over yet.
@@ -61,11 +62,12 @@ pub struct RecoveryReport {
 /// # Errors
 /// The member has no WAL, or a plan is wanted for a directory in etcd's format.
 pub fn check_data_for_recovery(config: &Config) -> Result<(), MemberStartError> {
+    let files = &unlocked_files(config);
     if config.kvorum_recover.is_empty() {
         Ok(())
-    } else if !is_initialized(config)? {
+    } else if !is_initialized(files)? {
         Err(RecoveryFailure::NoData(config.wal_directory().display().to_string()).into())
-    } else if config.plans_recovery() && has_official_backend(&config.member_directory()) {
+    } else if config.plans_recovery() && has_official_backend(files) {
         // A token that was left set must not keep a member down after a downgrade or a migration.
         Err(RecoveryFailure::EtcdFormat.into())
     } else {
@@ -73,17 +75,17 @@ pub fn check_data_for_recovery(config: &Config) -> Result<(), MemberStartError> 
     }
 }
 
-/// Works out what a recovery from this member would keep. Changes no file. The directory must be locked.
+/// Works out what a recovery from this member would keep. Changes no file.
 ///
 /// # Errors
 /// The member's data cannot be read, or is unfit for a recovery.
 pub async fn plan_recovery(
-    config: &Config,
+    directory: &DataDirectory,
     dialer: &Dialer,
 ) -> Result<RecoveryReport, MemberStartError> {
-    let log = wal::read(&configured_vfs(config), &config.wal_directory())?;
-    let mut survivor =
-        Survivor::load(&history_files(config), log).map_err(RecoveryFailure::Refused)?;
+    let files = directory.files();
+    let log = wal::read(&files.vfs, &files.wal)?;
+    let mut survivor = Survivor::load(files, log).map_err(RecoveryFailure::Refused)?;
     let answers = ask_peers(&mut survivor, dialer).await;
     let plan = survivor.plan(&answers);
     Ok(RecoveryReport {
@@ -95,25 +97,25 @@ pub async fn plan_recovery(
 /// Recovers the cluster if `--kvorum-recover` is the valid token, and the peers' answers allow it.
 pub(super) fn recover_if_confirmed(
     config: &Config,
+    files: &HistoryFiles<OsVfs>,
     runtime: &Handle,
     dialer: &Dialer,
 ) -> Result<(), MemberStartError> {
     if config.kvorum_recover.is_empty() {
         return Ok(());
     }
-    let wal = open_wal_waiting_for_lock(config)?;
-    if has_official_backend(&config.member_directory()) || !is_token_valid(config, &wal.recovered) {
+    let wal = open_wal_waiting_for_lock(config, files)?;
+    if has_official_backend(files) || !is_token_valid(config, files, &wal.recovered) {
         warn_of_stale_token();
         return Ok(());
     }
     info!("recovering the cluster from this member");
-    let files = history_files(config);
     let mut survivor =
-        Survivor::load(&files, wal.recovered.clone()).map_err(RecoveryFailure::Refused)?;
+        Survivor::load(files, wal.recovered.clone()).map_err(RecoveryFailure::Refused)?;
     let answers = runtime.block_on(ask_peers(&mut survivor, dialer));
     let (kept_revision, removed) = (survivor.plan(&answers).revision, survivor.peers().to_vec());
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-    let revision = match survivor.recover(&files, wal, &answers, now) {
+    let revision = match survivor.recover(files, wal, &answers, now) {
         Err(RecoveryError::Obstacle(obstacle)) => {
             warn!(
                 reason = %obstacle,
@@ -124,7 +126,7 @@ pub(super) fn recover_if_confirmed(
         }
         recovered => recovered.map_err(RecoveryFailure::Refused)?,
     };
-    DefectRecorder::new(config).record_recovery();
+    DefectRecorder::new(config, files).record_recovery();
     warn!(
         kept_revision,
         revision, "recovered the cluster from a lost quorum; this is its only member"
@@ -140,22 +142,25 @@ pub(super) fn recover_if_confirmed(
 
 /// Fails if `--kvorum-recover` is the valid token. The admission would wait for a quorum that the operator knows to be
 /// lost. A stale token must not disturb it.
-pub(crate) fn refuse_recovery_during_admission(config: &Config) -> Result<(), MemberStartError> {
+pub(crate) fn refuse_recovery_during_admission(
+    config: &Config,
+    files: &HistoryFiles<OsVfs>,
+) -> Result<(), MemberStartError> {
     if config.kvorum_recover.is_empty() {
         return Ok(());
     }
     // A corrupt WAL may be the reason for the admission.
-    let log = wal::read(&configured_vfs(config), &config.wal_directory());
-    if log.is_ok_and(|log| is_token_valid(config, &log)) {
+    let log = wal::read(&files.vfs, &files.wal);
+    if log.is_ok_and(|log| is_token_valid(config, files, &log)) {
         return Err(RecoveryFailure::AdmissionPending.into());
     }
     warn_of_stale_token();
     Ok(())
 }
 
-fn is_token_valid(config: &Config, log: &RecoveredRaftState) -> bool {
+fn is_token_valid(config: &Config, files: &HistoryFiles<OsVfs>, log: &RecoveredRaftState) -> bool {
     // The start reports an unreadable history.
-    read_history(&history_files(config), log).is_ok_and(|history| {
+    read_history(files, log).is_ok_and(|history| {
         let token = RecoveryToken::of(log, &history).to_string();
         token.eq_ignore_ascii_case(&config.kvorum_recover)
     })

@@ -1,26 +1,24 @@
 //! Fetches a peer's state in place of a defective checkpoint; see [`kvorum_member::repair`].
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::time::{Duration, Instant};
 
 use kvorum_config::Config;
 use kvorum_logging::format_error_chain;
 use kvorum_member::checkpoint::stream::SnapshotStreamError;
 use kvorum_member::checkpoint::{OpenError, ReceiveError};
-use kvorum_member::history::HistoryError;
+use kvorum_member::history::{HistoryError, HistoryFiles};
 use kvorum_member::official::{self, ConversionError};
 use kvorum_member::repair::{
     self, DAMAGE_MARKER, Defect, IncomingState, RepairError, RepairPlan, RepairRecords,
 };
-use kvorum_storage::vfs::OsVfs;
+use kvorum_storage::vfs::{OsVfs, Vfs as _};
 use kvorum_storage::wal::OpenWal;
 use tokio::runtime::Handle;
 use tracing::{info, warn};
 
 use super::MemberStartError;
 use super::peer_urls::configured_peer_urls;
-use super::settings::{configured_vfs, history_files};
 use super::wal_lock::open_wal_waiting_for_lock;
 use crate::disk::defects::unix_seconds;
 use crate::peer::Dialer;
@@ -54,6 +52,7 @@ pub enum RepairFailure {
 
 pub(super) struct Repairer<'a> {
     pub(super) config: &'a Config,
+    pub(super) files: &'a HistoryFiles<OsVfs>,
     pub(super) runtime: &'a Handle,
     pub(super) dialer: &'a Dialer,
 }
@@ -61,17 +60,17 @@ pub(super) struct Repairer<'a> {
 impl Repairer<'_> {
     /// Completes an interrupted repair, and repairs the defect that the last run recorded.
     pub(super) fn repair_recorded_defect(&self) -> Result<(), MemberStartError> {
-        let (vfs, member) = (configured_vfs(self.config), self.config.member_directory());
-        if repair::has_staged_state(&vfs, &member).map_err(RepairFailure::Local)? {
-            self.install(open_wal_waiting_for_lock(self.config)?)?;
+        let HistoryFiles { vfs, member, .. } = self.files;
+        if repair::has_staged_state(vfs, member).map_err(RepairFailure::Local)? {
+            self.install(open_wal_waiting_for_lock(self.config, self.files)?)?;
         }
         let state = member.join("state");
-        let records = RepairRecords::read(&vfs, &state)
-            .map_err(|error| RepairFailure::Local(error.into()))?;
+        let records =
+            RepairRecords::read(vfs, &state).map_err(|error| RepairFailure::Local(error.into()))?;
         let Some(defect) = records.defect else {
             return Ok(());
         };
-        let Err(failure) = self.repair(open_wal_waiting_for_lock(self.config)?) else {
+        let Err(failure) = self.repair(open_wal_waiting_for_lock(self.config, self.files)?) else {
             return Ok(());
         };
         let is_final = matches!(
@@ -91,7 +90,7 @@ impl Repairer<'_> {
             error = format_error_chain(&failure),
             "cannot repair this member's data from a peer; starting without a repair"
         );
-        let _ = fs::remove_file(state.join(DAMAGE_MARKER));
+        let _ = vfs.remove(&state.join(DAMAGE_MARKER));
         Ok(())
     }
 
@@ -99,7 +98,7 @@ impl Repairer<'_> {
     pub(super) fn repair_unopenable(&self, damage: OpenError) -> Result<(), MemberStartError> {
         let text = format_error_chain(&damage);
         warn!(error = text, "cannot open the checkpoint");
-        match self.repair(open_wal_waiting_for_lock(self.config)?) {
+        match self.repair(open_wal_waiting_for_lock(self.config, self.files)?) {
             Ok(()) => Ok(()),
             Err(RepairFailure::Disabled | RepairFailure::Local(RepairError::NoPeers)) => {
                 Err(damage.into())
@@ -115,14 +114,9 @@ impl Repairer<'_> {
         if !self.config.kvorum_repair {
             return Err(RepairFailure::Disabled);
         }
-        let (vfs, member) = (configured_vfs(self.config), self.config.member_directory());
-        let history = official::read_history(&history_files(self.config), &wal.recovered)?;
-        let plan = RepairPlan::new(
-            &vfs,
-            &member,
-            (&wal.recovered, history.stamp),
-            unix_seconds(),
-        )?;
+        let HistoryFiles { vfs, member, .. } = self.files;
+        let history = official::read_history(self.files, &wal.recovered)?;
+        let plan = RepairPlan::new(vfs, member, (&wal.recovered, history.stamp), unix_seconds())?;
         warn!(
             cause = plan.defect.cause(),
             "repairing this member's data from a peer"
@@ -134,8 +128,8 @@ impl Repairer<'_> {
     }
 
     fn install(&self, wal: OpenWal<OsVfs>) -> Result<(), RepairFailure> {
-        let (vfs, member) = (configured_vfs(self.config), self.config.member_directory());
-        if let Some(index) = repair::install_staged_state(&vfs, &member, wal)? {
+        let HistoryFiles { vfs, member, .. } = self.files;
+        if let Some(index) = repair::install_staged_state(vfs, member, wal)? {
             warn!(
                 index = index.0,
                 "repaired this member's data from a peer; the old files are in member/state.damaged-N"
@@ -179,20 +173,19 @@ impl Repairer<'_> {
                 Err(error) => return Ok(Err(error)),
             };
         let offer = download.offer;
-        let (vfs, member) = (configured_vfs(self.config), self.config.member_directory());
-        let received =
-            IncomingState::begin(&vfs, &member, plan, &offer).and_then(|mut incoming| {
-                info!(
-                    url,
-                    index = offer.index,
-                    bytes = offer.bytes,
-                    "receiving a peer's state"
-                );
-                while let Some(chunk) = self.runtime.block_on(download.next_chunk()) {
-                    incoming.push_bytes(&chunk)?;
-                }
-                incoming.finish()
-            });
+        let HistoryFiles { vfs, member, .. } = self.files;
+        let received = IncomingState::begin(vfs, member, plan, &offer).and_then(|mut incoming| {
+            info!(
+                url,
+                index = offer.index,
+                bytes = offer.bytes,
+                "receiving a peer's state"
+            );
+            while let Some(chunk) = self.runtime.block_on(download.next_chunk()) {
+                incoming.push_bytes(&chunk)?;
+            }
+            incoming.finish()
+        });
         match received {
             Ok(()) => {
                 info!(url, "received a peer's state");

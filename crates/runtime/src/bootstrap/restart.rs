@@ -17,14 +17,14 @@ use tracing::{info, warn};
 use super::new_member::check_no_peer_lists_member_as_started;
 use super::recovery::recover_if_confirmed;
 use super::repair::Repairer;
-use super::settings::{configured_vfs, consensus_config, new_lease_deadlines, v2_data_policy};
+use super::settings::{consensus_config, new_lease_deadlines, v2_data_policy};
 use super::settings_conflict::check_settings;
 use super::wal_lock::open_wal_waiting_for_lock;
 use super::{
     BootstrappedMember, MemberStartError, build_initial_core, checkpoint_directory, new_member,
     require_peer_confirmation_on_first_start, tolerate_full_disk,
 };
-use super::{StartContext, history_files, state_executor};
+use super::{StartContext, state_executor};
 use crate::MemberIdentity;
 use crate::disk::data_directory::{DataDirectory, has_official_backend};
 use crate::disk::defects::DefectRecorder;
@@ -36,16 +36,18 @@ pub(super) fn restart_from_wal(
     mut first_request: impl FnMut(MemberId) -> RequestId,
 ) -> Result<BootstrappedMember, MemberStartError> {
     let (runtime, dialer) = (context.runtime, context.dialer);
+    let files = directory.files();
     let repairer = Repairer {
         config,
+        files,
         runtime,
         dialer,
     };
-    if DefectRecorder::new(config).is_copy() {
+    if DefectRecorder::new(config, files).is_copy() {
         return Err(MemberStartError::KnownCopy);
     }
     repairer.repair_recorded_defect()?;
-    recover_if_confirmed(config, runtime, dialer)?;
+    recover_if_confirmed(config, files, runtime, dialer)?;
     match open_member(config, directory, context, &mut first_request) {
         Err(MemberStartError::State(damage)) if repair::is_repairable(&damage) => {
             repairer.repair_unopenable(damage)?;
@@ -62,10 +64,10 @@ fn open_member(
     first_request: impl FnOnce(MemberId) -> RequestId,
 ) -> Result<BootstrappedMember, MemberStartError> {
     // Read the checkpoint and the WAL in parallel. With many keys they take about equally long.
-    let files = checkpoint_directory(config, directory);
+    let (files, checkpoints) = (directory.files(), checkpoint_directory(directory));
     let (opened, prepared) = std::thread::scope(|scope| {
-        let log = scope.spawn(|| open_wal_waiting_for_lock(config));
-        let prepared = checkpoint::preload_checkpoint(&files);
+        let log = scope.spawn(|| open_wal_waiting_for_lock(config, files));
+        let prepared = checkpoint::preload_checkpoint(&checkpoints);
         (log.join(), prepared)
     });
     let mut opened = opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
@@ -74,21 +76,21 @@ fn open_member(
         entries: std::mem::take(&mut opened.recovered.entries),
         ..opened.recovered.clone()
     };
-    let mut history = official::read_history(&history_files(config), &recovered)?;
+    let mut history = official::read_history(files, &recovered)?;
     let WalMetadata { node, cluster } = recovered.metadata;
     let local = LocalIdentity {
         member: node,
         first_request: first_request(node),
     };
-    let takeover = has_official_backend(directory.member_path())
+    let takeover = has_official_backend(files)
         .then(|| take_over_etcd_directory(config, directory, &recovered, local))
         .transpose()?;
     let wal_commit = recovered.hard_state.commit();
-    let state = checkpoint::open_preloaded(&files, prepared, recovered, local)?;
-    let (vfs, member) = (configured_vfs(config), directory.member_path());
-    let claimed = official::claim_directory(&vfs, member, &mut opened, &state.recovered);
+    let state = checkpoint::open_preloaded(&checkpoints, prepared, recovered, local)?;
+    let (vfs, member) = (&files.vfs, &files.member);
+    let claimed = official::claim_directory(vfs, member, &mut opened, &state.recovered);
     let kept = tolerate_full_disk(claimed.and_then(|kept| {
-        official::set_marker(&vfs, member, config.kvorum_db_marker)?;
+        official::set_marker(vfs, member, config.kvorum_db_marker)?;
         Ok(kept)
     }))?;
     if let Some(outcome) = takeover {
@@ -136,11 +138,10 @@ fn open_member(
     };
     let (mut core, initial_peers) = if unfinished {
         // The first start was interrupted before anything was durable. Bootstrap again on the same WAL.
-        let mut plan = context
-            .runtime
-            .block_on(new_member::plan_bootstrap(config, context.dialer))?;
+        let mut plan =
+            context.wait_for(new_member::plan_bootstrap(config, files, context.dialer))??;
         plan.identity = identity;
-        let core = build_initial_core(config, &plan, opened.log, apply)?;
+        let core = build_initial_core(config, directory, &plan, opened.log, apply)?;
         (core, plan.initial_peers())
     } else {
         let settings = consensus_config(config, node);
@@ -148,7 +149,7 @@ fn open_member(
         let deadlines = new_lease_deadlines(config);
         let mut core =
             Core::restore_as_single_member(settings, recovered, changes, log, apply, deadlines)?;
-        history_files(config).save_if_changed(&history)?;
+        files.save_if_changed(&history)?;
         core.set_history(history);
         (core, BTreeMap::new())
     };
@@ -160,7 +161,8 @@ fn open_member(
         requires_all_founders: super::settings::requires_all_founders(config),
         executor: opened.executor,
         background: opened.background,
-        state: state_executor(config, directory),
+        state: state_executor(directory),
+        files: files.clone(),
     })
 }
 
@@ -236,13 +238,13 @@ fn take_over_etcd_directory(
     recovered: &wal::RecoveredRaftState,
     local: LocalIdentity,
 ) -> Result<TakeoverOutcome, MemberStartError> {
-    let member = directory.member_path();
+    let member = &directory.files().member;
     info!(
         path = %member.join("snap").join("db").display(),
         "found an etcd database (member/snap/db) in the data directory"
     );
-    let (vfs, v2) = (configured_vfs(config), v2_data_policy(config));
-    Ok(official::take_over(&vfs, member, recovered, local, v2)?)
+    let (vfs, v2) = (&directory.files().vfs, v2_data_policy(config));
+    Ok(official::take_over(vfs, member, recovered, local, v2)?)
 }
 
 /// `kept` is the directory of etcd's files.

@@ -9,7 +9,7 @@ use kvorum_member::history::HistoryFiles;
 use kvorum_member::lease::LeaseDeadlines;
 use kvorum_member::official::V2DataPolicy;
 use kvorum_proto::ids::MemberId;
-use kvorum_storage::vfs::{OsVfs, SyncMode};
+use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::wal;
 
 use crate::memory::MemoryPlan;
@@ -19,30 +19,9 @@ use kvorum_config::{Config, FeatureGate};
 /// Source: etcd v3.7.1 `server/lease/lessor.go`, `defaultLeaseCheckpointInterval`.
 const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
-pub(super) fn configured_vfs(config: &Config) -> OsVfs {
-    OsVfs::new(if config.unsafe_no_fsync {
-        SyncMode::Never
-    } else {
-        SyncMode::Dsync
-    })
-}
-
-pub(crate) fn admission_files(config: &Config) -> AdmissionFiles<OsVfs> {
-    AdmissionFiles {
-        vfs: configured_vfs(config),
-        member: config.member_directory(),
-        wal: config.wal_directory(),
-    }
-}
-
-/// The member's directories.
-#[must_use]
-pub fn history_files(config: &Config) -> HistoryFiles<OsVfs> {
-    HistoryFiles {
-        vfs: configured_vfs(config),
-        member: config.member_directory(),
-        wal: config.wal_directory(),
-    }
+pub(crate) fn admission_files(files: &HistoryFiles<OsVfs>) -> AdmissionFiles<OsVfs> {
+    let HistoryFiles { vfs, member, wal } = files.clone();
+    AdmissionFiles { vfs, member, wal }
 }
 
 pub(super) fn v2_data_policy(config: &Config) -> V2DataPolicy {

@@ -4,23 +4,26 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvorum_config::Config;
+use kvorum_member::history::HistoryFiles;
 use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::wal::{self, WalError};
 use tracing::warn;
 
-use super::settings::{configured_vfs, wal_options};
+use super::settings::wal_options;
 
 /// Retry interval while another process holds the WAL lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const LOCK_RETRIES_PER_WARNING: u32 = 100;
 
 /// Opens the WAL. Like etcd, waits and logs warnings while another process holds the lock.
-pub(super) fn open_wal_waiting_for_lock(config: &Config) -> Result<wal::OpenWal<OsVfs>, WalError> {
-    let directory = config.wal_directory();
+pub(super) fn open_wal_waiting_for_lock(
+    config: &Config,
+    files: &HistoryFiles<OsVfs>,
+) -> Result<wal::OpenWal<OsVfs>, WalError> {
     let mut tries: u32 = 0;
     loop {
-        match wal::open(&configured_vfs(config), &directory, wal_options(config)) {
-            Err(WalError::Locked { file }) => {
+        match wal::open(&files.vfs, &files.wal, wal_options(config)) {
+            Err(WalError::Locked { file }) if !kvorum_threads::has_failed() => {
                 if tries.is_multiple_of(LOCK_RETRIES_PER_WARNING) {
                     warn_wal_locked(&file);
                 }

@@ -14,29 +14,34 @@
 //! startup is certain to use the directory. A newer format is rejected, so an older release never misreads
 //! it.
 //!
+//! A member reaches its files only through [`DataDirectory::files`], which stay in the directories that it has locked
+//! even if their paths come to lead elsewhere.
+//!
 //! Source: v3.7.1 `server/etcdmain/etcd.go` (`identifyDataDirOrDie`),
 //! `client/pkg/fileutil/fileutil.go` (`TouchDirAll`, `CheckDirPermission`, `IsDirWriteable`).
 
 mod access;
+mod swap;
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kvorum_config::Config;
 use kvorum_member::cluster::Version;
+use kvorum_member::history::HistoryFiles;
 use kvorum_member::official::{self, ConversionError, MigrationReport};
 use kvorum_storage::checkpoint::{FORMAT, FORMAT_NAME, FORMAT_WORD, format_file_contents};
-use kvorum_storage::vfs::OsVfs;
+use kvorum_storage::vfs::{DIRECTORY_MODE, OpenMode, OsVfs, SyncMode, Vfs as _};
 
 use kvorum_logging::LogLine;
 
 pub use access::DirectoryProblem;
 pub(crate) use access::find_access_problems;
+pub use swap::SwappedDirectory;
 
-const DIRECTORY_MODE: u32 = 0o700;
-const FILE_MODE: u32 = 0o600;
 /// Retry interval while another process holds the data directory lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Limits the "directory is locked" warning to one every ten seconds.
@@ -54,6 +59,12 @@ pub enum DirectoryError {
         path: PathBuf,
         /// The underlying error.
         source: io::Error,
+    },
+    /// A directory is a link that leads nowhere.
+    #[error("{} is a link to a directory that does not exist; check that its volume is mounted", path.display())]
+    BrokenLink {
+        /// Path of the link.
+        path: PathBuf,
     },
     /// The data directory was used by a member and by a proxy.
     #[error("invalid datadir; both member and proxy directories exist")]
@@ -103,15 +114,33 @@ pub fn detect_and_log_kind(directory: &Path) -> Result<DataDirectoryKind, Direct
 }
 
 /// Makes the checks of [`detect_and_log_kind`] and [`DataDirectory::open`] that only read.
-pub(crate) fn check_kind_and_format(directory: &Path) -> Result<(), DirectoryError> {
-    detect_directory_kind(directory)?;
-    read_format_version(&directory.join("member/state").join(FORMAT_NAME)).map(drop)
+pub(crate) fn check_kind_and_format(config: &Config) -> Result<(), DirectoryError> {
+    detect_directory_kind(config.data_dir.as_ref())?;
+    check_links(config)?;
+    read_format_version(&unlocked_files(config)).map(drop)
+}
+
+/// Creating the target of a broken link would give the member an empty store.
+fn check_links(config: &Config) -> Result<(), DirectoryError> {
+    let state = config.member_directory().join("state");
+    let is_broken = |path: &&Path| path.is_symlink() && matches!(path.try_exists(), Ok(false));
+    let broken = state.ancestors().find(is_broken).map(Path::to_owned);
+    broken.map_or(Ok(()), |path| Err(DirectoryError::BrokenLink { path }))
+}
+
+/// The member's directories, only for reading them without a lock.
+#[must_use]
+pub fn unlocked_files(config: &Config) -> HistoryFiles<OsVfs> {
+    HistoryFiles {
+        vfs: OsVfs::default(),
+        member: config.member_directory(),
+        wal: config.wal_directory(),
+    }
 }
 
 /// Whether the `member` directory holds an etcd backend file. An unreadable file counts, and fails the takeover.
-pub(crate) fn has_official_backend(member: &Path) -> bool {
-    let vfs = OsVfs::default();
-    official::has_etcd_database(&vfs, member).unwrap_or(true)
+pub(crate) fn has_official_backend(files: &HistoryFiles<OsVfs>) -> bool {
+    official::has_etcd_database(&files.vfs, &files.member).unwrap_or(true)
 }
 
 fn detect_directory_kind(
@@ -180,7 +209,7 @@ fn sorted_entry_names(directory: &Path) -> Result<Vec<String>, DirectoryError> {
 /// Invariant: the member directory is locked for as long as this value lives.
 #[derive(Debug)]
 pub struct DataDirectory {
-    member: PathBuf,
+    files: HistoryFiles<OsVfs>,
     format: Option<u32>,
     _lock: File,
 }
@@ -192,47 +221,59 @@ impl DataDirectory {
     ///
     /// # Errors
     /// The directory cannot be created, written or locked, or has an unknown format.
-    pub fn open(directory: &Path) -> Result<Self, DirectoryError> {
-        Self::open_with(directory, lock_directory_blocking)
+    pub fn open(config: &Config) -> Result<Self, DirectoryError> {
+        Self::open_with(config, lock_directory_blocking)
     }
 
     /// Like [`Self::open`], but does not wait.
     ///
     /// # Errors
     /// Also if another member holds the lock.
-    pub fn open_unless_locked(directory: &Path) -> Result<Self, DirectoryError> {
-        Self::open_with(directory, |member| {
+    pub fn open_unless_locked(config: &Config) -> Result<Self, DirectoryError> {
+        Self::open_with(config, |files| {
             let in_use = io::Error::new(io::ErrorKind::WouldBlock, "another member is using it");
-            try_lock(member)?.ok_or_else(|| io_error("lock", member, in_use))
+            try_lock(files)?.ok_or_else(|| io_error("lock", &files.member, in_use))
         })
     }
 
     fn open_with(
-        directory: &Path,
-        lock: fn(&Path) -> Result<File, DirectoryError>,
+        config: &Config,
+        lock: fn(&HistoryFiles<OsVfs>) -> Result<File, DirectoryError>,
     ) -> Result<Self, DirectoryError> {
-        ensure_writable_directory(directory)?;
-        let member = directory.join("member");
-        ensure_writable_directory(&member)?;
-        let lock = lock(&member)?;
-        let format = read_format_version(&member.join("state").join(FORMAT_NAME))?;
+        let data = Path::new(&config.data_dir);
+        let mut files = unlocked_files(config);
+        check_links(config)?;
+        let created = DirBuilder::new()
+            .recursive(true)
+            .mode(DIRECTORY_MODE)
+            .create(data);
+        created.map_err(|source| io_error("create", data, source))?;
+        let sync = match config.unsafe_no_fsync {
+            true => SyncMode::Never,
+            false => SyncMode::Dsync,
+        };
+        let held = OsVfs::holding(sync, files.directories_to_hold());
+        files.vfs = held.map_err(|source| io_error("open the directories of", data, source))?;
+        ensure_writable_directory(&files.vfs, data)?;
+        ensure_writable_directory(&files.vfs, &files.member)?;
+        let lock = lock(&files)?;
         Ok(Self {
-            member,
-            format,
+            format: read_format_version(&files)?,
+            files,
             _lock: lock,
         })
     }
 
-    /// Path of the `member` subdirectory.
+    /// The member's directories, and the only way to their files.
     #[must_use]
-    pub fn member_path(&self) -> &Path {
-        &self.member
+    pub fn files(&self) -> &HistoryFiles<OsVfs> {
+        &self.files
     }
 
     /// The checkpoint directory, which may not exist yet.
     #[must_use]
     pub fn state_path(&self) -> PathBuf {
-        self.member.join("state")
+        self.files.member.join("state")
     }
 
     /// The data directory's format version, at most [`FORMAT`], or `None` if none has been written yet.
@@ -241,16 +282,16 @@ impl DataDirectory {
         self.format
     }
 
-    /// Converts the data directory for the given etcd version. `log` is the WAL directory.
+    /// Converts the data directory for the given etcd version.
     ///
     /// # Errors
     /// See [`official::migrate_to_etcd`].
     pub fn convert_to_etcd_format(
         self,
-        log: &Path,
         version: Version,
     ) -> Result<MigrationReport, ConversionError> {
-        official::migrate_to_etcd(&OsVfs::default(), &self.member, log, version)
+        let HistoryFiles { vfs, member, wal } = &self.files;
+        official::migrate_to_etcd(vfs, member, wal, version)
     }
 
     /// Durably records [`FORMAT`] as the format version.
@@ -261,23 +302,17 @@ impl DataDirectory {
         if self.format == Some(FORMAT) {
             return Ok(());
         }
-        let state = self.state_path();
-        create_private_directory(&state)?;
+        let (vfs, state) = (&self.files.vfs, self.state_path());
+        create_if_missing(vfs, &state)?;
         let (path, temp_path) = (state.join(FORMAT_NAME), state.join("format.tmp"));
         let failed = |source| io_error("write", &path, source);
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(FILE_MODE)
-            .open(&temp_path)
-            .map_err(failed)?;
+        let mut file = vfs.create_file(&temp_path).map_err(failed)?;
         file.write_all(format_file_contents().as_bytes())
             .map_err(failed)?;
         file.sync_all().map_err(failed)?;
-        fs::rename(&temp_path, &path).map_err(failed)?;
-        for directory in [&state, &self.member] {
-            let synced = File::open(directory).and_then(|directory| directory.sync_all());
+        vfs.rename(&temp_path, &path).map_err(failed)?;
+        for directory in [&state, &self.files.member] {
+            let synced = vfs.sync_directory(directory);
             synced.map_err(|source| io_error("sync", directory, source))?;
         }
         self.format = Some(FORMAT);
@@ -285,42 +320,34 @@ impl DataDirectory {
     }
 }
 
-/// Creates the directory, or warns if an existing one has the wrong mode. Then checks that it is writable.
-fn ensure_writable_directory(directory: &Path) -> Result<(), DirectoryError> {
-    if directory.exists() {
-        let metadata = fs::metadata(directory).map_err(|e| io_error("stat", directory, e))?;
-        let mode = metadata.permissions().mode() & 0o777;
-        if mode != DIRECTORY_MODE {
-            let shown = format!("d{}", format_permission_bits(mode));
-            let error = format!(
-                "directory {directory:?} exist, but the permission is {shown:?}. The recommended \
-                 permission is \"-rwx------\" to prevent possible unprivileged access to the data"
-            );
-            LogLine::warn("check file permission")
-                .field("error", error)
-                .write();
-        }
-    } else {
-        create_private_directory(directory)?;
+/// Creates the directory if it is missing, warns of a wrong mode, and checks that it is writable.
+fn ensure_writable_directory(vfs: &OsVfs, directory: &Path) -> Result<(), DirectoryError> {
+    create_if_missing(vfs, directory)?;
+    let found = vfs.stat(directory);
+    let mode = found
+        .map_err(|source| io_error("stat", directory, source))?
+        .st_mode
+        & 0o777;
+    if mode != DIRECTORY_MODE {
+        let shown = format!("d{}", format_permission_bits(mode));
+        let error = format!(
+            "directory {directory:?} exist, but the permission is {shown:?}. The recommended \
+             permission is \"-rwx------\" to prevent possible unprivileged access to the data"
+        );
+        LogLine::warn("check file permission")
+            .field("error", error)
+            .write();
     }
     let probe = directory.join(".touch");
-    let failed = |source| io_error("write to", directory, source);
-    OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(FILE_MODE)
-        .open(&probe)
-        .map_err(failed)?;
-    fs::remove_file(&probe).map_err(failed)
+    let touched = vfs.create_file(&probe).and_then(|_| vfs.remove(&probe));
+    touched.map_err(|source| io_error("write to", directory, source))
 }
 
-fn create_private_directory(directory: &Path) -> Result<(), DirectoryError> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(DIRECTORY_MODE)
-        .create(directory)
-        .map_err(|source| io_error("create", directory, source))
+fn create_if_missing(vfs: &OsVfs, directory: &Path) -> Result<(), DirectoryError> {
+    match vfs.create_directory(directory, DIRECTORY_MODE) {
+        Err(_) if matches!(vfs.exists(directory), Ok(true)) => Ok(()),
+        created => created.map_err(|source| io_error("create", directory, source)),
+    }
 }
 
 /// Permission bits as `rwxr-xr-x`.
@@ -333,15 +360,15 @@ fn format_permission_bits(mode: u32) -> String {
 }
 
 /// Locks a directory, waiting for as long as another process holds the lock.
-fn lock_directory_blocking(directory: &Path) -> Result<File, DirectoryError> {
+fn lock_directory_blocking(files: &HistoryFiles<OsVfs>) -> Result<File, DirectoryError> {
     let mut tries: u32 = 0;
     loop {
-        if let Some(lock) = try_lock(directory)? {
+        if let Some(lock) = try_lock(files)? {
             return Ok(lock);
         }
         if tries.is_multiple_of(LOCK_RETRIES_PER_WARNING) {
             LogLine::warn("data directory is locked by another process; waiting for it to exit")
-                .display_field("path", directory.display())
+                .display_field("path", files.member.display())
                 .write();
         }
         tries = tries.wrapping_add(1);
@@ -350,9 +377,12 @@ fn lock_directory_blocking(directory: &Path) -> Result<File, DirectoryError> {
 }
 
 /// Locks a directory unless another process, or another handle of this one, holds the lock.
-fn try_lock(directory: &Path) -> Result<Option<File>, DirectoryError> {
-    let failed = |source| io_error("lock", directory, source);
-    let file = File::open(directory).map_err(failed)?;
+fn try_lock(files: &HistoryFiles<OsVfs>) -> Result<Option<File>, DirectoryError> {
+    let failed = |source| io_error("lock", &files.member, source);
+    let file = files
+        .vfs
+        .open_file(&files.member, OpenMode::Read)
+        .map_err(failed)?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
@@ -361,8 +391,13 @@ fn try_lock(directory: &Path) -> Result<Option<File>, DirectoryError> {
 }
 
 /// Returns `None` if the format file does not exist.
-fn read_format_version(path: &Path) -> Result<Option<u32>, DirectoryError> {
-    let text = match fs::read_to_string(path) {
+fn read_format_version(files: &HistoryFiles<OsVfs>) -> Result<Option<u32>, DirectoryError> {
+    let path = &files.member.join("state").join(FORMAT_NAME);
+    let text = match files
+        .vfs
+        .open_file(path, OpenMode::Read)
+        .and_then(io::read_to_string)
+    {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(io_error("read", path, error)),
@@ -405,13 +440,20 @@ mod tests {
     };
     use tempfile::TempDir;
 
+    fn open(data: &std::path::Path) -> Result<DataDirectory, DirectoryError> {
+        DataDirectory::open(&kvorum_config::Config {
+            data_dir: data.into(),
+            ..kvorum_config::Config::defaults()
+        })
+    }
+
     #[test]
     fn new_data_directory_is_owner_only_and_empty() {
         let scratch = TempDir::new().expect("create temp directory");
         let path = scratch.path().join("a/b");
         let (contents, _) = detect_directory_kind(&path).expect("inspect missing directory");
         assert_eq!(contents, DataDirectoryKind::Empty);
-        let directory = DataDirectory::open(&path).expect("open data directory");
+        let directory = open(&path).expect("open data directory");
         assert_eq!(directory.format_version(), None);
         let mode = fs::metadata(&path)
             .expect("stat directory")
@@ -453,8 +495,8 @@ mod tests {
     #[test]
     fn data_directory_lock_is_exclusive() {
         let scratch = TempDir::new().expect("create temp directory");
-        let directory = DataDirectory::open(scratch.path()).expect("open data directory");
-        let member = directory.member_path().to_owned();
+        let directory = open(scratch.path()).expect("open data directory");
+        let member = directory.files().clone();
         assert!(try_lock(&member).expect("try lock").is_none());
         drop(directory);
         assert!(try_lock(&member).expect("try lock").is_some());
@@ -463,16 +505,16 @@ mod tests {
     #[test]
     fn newer_or_malformed_format_version_is_rejected() {
         let scratch = TempDir::new().expect("create temp directory");
-        let mut directory = DataDirectory::open(scratch.path()).expect("open data directory");
+        let mut directory = open(scratch.path()).expect("open data directory");
         directory.write_format_version().expect("write format file");
         assert_eq!(directory.format_version(), Some(FORMAT));
         let format_file = directory.state_path().join("format");
         drop(directory);
-        let reopened = DataDirectory::open(scratch.path()).expect("reopen data directory");
+        let reopened = open(scratch.path()).expect("reopen data directory");
         assert_eq!(reopened.format_version(), Some(FORMAT));
         drop(reopened);
         fs::write(&format_file, "kvorum-state 2\n").expect("write format file");
-        let error = DataDirectory::open(scratch.path())
+        let error = open(scratch.path())
             .expect_err("newer format must be rejected")
             .to_string();
         assert!(
@@ -487,8 +529,7 @@ mod tests {
             "kvorum-state 1",
         ] {
             fs::write(&format_file, damaged).expect("write format file");
-            let error =
-                DataDirectory::open(scratch.path()).expect_err("malformed file must be rejected");
+            let error = open(scratch.path()).expect_err("malformed file must be rejected");
             assert!(
                 matches!(error, DirectoryError::UnreadableFormat { .. }),
                 "{damaged:?}"
@@ -499,7 +540,7 @@ mod tests {
     #[test]
     fn format_file_bit_flips_are_reported_with_path() {
         let scratch = TempDir::new().expect("create temp directory");
-        let mut directory = DataDirectory::open(scratch.path()).expect("open data directory");
+        let mut directory = open(scratch.path()).expect("open data directory");
         directory.write_format_version().expect("write format file");
         let format_file = directory.state_path().join("format");
         drop(directory);
@@ -508,7 +549,7 @@ mod tests {
             let mut damaged = original.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
             fs::write(&format_file, &damaged).expect("write format file");
-            let opened = DataDirectory::open(scratch.path());
+            let opened = open(scratch.path());
             let Err(error) = opened else {
                 panic!(
                     "damaged format file {:?} was accepted",

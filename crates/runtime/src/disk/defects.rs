@@ -1,18 +1,19 @@
 //! Records the defects that a running member finds in its checkpoint, for the repair at its next start.
 
-use std::fs;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
-use std::path::PathBuf;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvorum_config::Config;
 use kvorum_logging::format_error_chain;
 use kvorum_member::consensus::DataDirMismatch;
+use kvorum_member::history::HistoryFiles;
 use kvorum_member::official::ConversionError;
 use kvorum_member::repair::{DAMAGE_MARKER, Defect, RepairError, RepairRecords};
 use kvorum_member::stop::StopCause;
 use kvorum_proto::ids::LogIndex;
-use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs};
+use kvorum_storage::vfs::{DIRECTORY_MODE, OpenMode, OsVfs, Vfs as _};
 use kvorum_threads::PanicError;
 use tracing::{error, warn};
 
@@ -30,6 +31,7 @@ const COPY_RECORD: &str = "is-a-copy";
 /// The records of defects and repairs in a member's state directory.
 #[derive(Clone, Debug)]
 pub struct DefectRecorder {
+    vfs: OsVfs,
     state: PathBuf,
     is_repair_enabled: bool,
 }
@@ -37,17 +39,23 @@ pub struct DefectRecorder {
 impl DefectRecorder {
     /// The recorder of a member with these flags.
     #[must_use]
-    pub fn new(config: &Config) -> Self {
+    pub fn new(config: &Config, files: &HistoryFiles<OsVfs>) -> Self {
         Self {
-            state: config.member_directory().join("state"),
+            vfs: files.vfs.clone(),
+            state: files.member.join("state"),
             is_repair_enabled: config.kvorum_repair,
         }
     }
 
-    /// The file whose existence records damage.
-    #[must_use]
-    pub fn damage_marker(&self) -> PathBuf {
-        self.state.join(DAMAGE_MARKER)
+    /// The file whose existence records damage, as a directory and a path in it for `openat`.
+    ///
+    /// # Errors
+    /// The directory cannot be opened.
+    pub fn damage_marker(&self) -> io::Result<(File, PathBuf)> {
+        // The state directory may not exist yet, and a repair replaces it.
+        let member = self.state.parent().expect("it is in `member`");
+        let member = self.vfs.open_file(member, OpenMode::Read)?;
+        Ok((member, Path::new("state").join(DAMAGE_MARKER)))
     }
 
     /// Records damage if a thread has panicked because of it.
@@ -57,19 +65,19 @@ impl DefectRecorder {
 
     /// Whether an earlier process has proved that this directory is a copy.
     pub(crate) fn is_copy(&self) -> bool {
-        self.state.join(COPY_RECORD).exists()
+        matches!(self.vfs.exists(&self.state.join(COPY_RECORD)), Ok(true))
     }
 
     /// Records the cause of a stop, if the next start must know it.
     pub fn record_stop(&self, cause: Option<StopCause>) {
         // A supervisor keeps restarting the clone, which would take the original's place as soon as that is silent.
         if cause == Some(StopCause::Mismatch(DataDirMismatch::Cloned))
-            && let Err(error) = fs::write(self.state.join(COPY_RECORD), "")
+            && let Err(error) = self.touch(COPY_RECORD)
         {
             warn!(%error, "cannot record that this data directory is a copy");
         }
         if let Some(StopCause::Damage(_)) = cause
-            && let Err(error) = Defect::Damage.record(&OsVfs::default(), &self.state)
+            && let Err(error) = Defect::Damage.record(&self.vfs, &self.state)
         {
             warn!(
                 error = format_error_chain(&error),
@@ -84,7 +92,7 @@ impl DefectRecorder {
     /// # Errors
     /// The state directory cannot be listed.
     pub fn apply_records(&self, member: &MemberHandle) -> Result<(), ConversionError> {
-        let records = RepairRecords::read(&OsVfs::default(), &self.state)?;
+        let records = RepairRecords::read(&self.vfs, &self.state)?;
         for (at, defect) in records.repairs {
             member
                 .metrics()
@@ -92,16 +100,16 @@ impl DefectRecorder {
                 .with_labels(&[defect.cause()])
                 .set(at as f64);
         }
-        if let Ok(file) = fs::metadata(self.state.join(RECOVERY_RECORD)) {
-            member.metrics().recovery_last.set(file.mtime() as f64);
+        if let Ok(file) = self.vfs.stat(&self.state.join(RECOVERY_RECORD)) {
+            member.metrics().recovery_last.set(file.st_mtime as f64);
         }
         for kind in [JOIN_RECORD, REPLACEMENT_RECORD] {
-            if let Ok(file) = fs::metadata(self.state.join(kind)) {
+            if let Ok(file) = self.vfs.stat(&self.state.join(kind)) {
                 member
                     .metrics()
                     .admission_time
                     .with_labels(&[kind])
-                    .set(file.mtime() as f64);
+                    .set(file.st_mtime as f64);
             }
         }
         if let Some(Defect::Divergence(index)) = records.defect {
@@ -116,24 +124,27 @@ impl DefectRecorder {
 
     pub(crate) fn record_recovery(&self) {
         // Only a metric depends on it.
-        let _ = fs::write(self.state.join(RECOVERY_RECORD), "");
+        let _ = self.touch(RECOVERY_RECORD);
     }
 
     /// `kind` is [`JOIN_RECORD`] or [`REPLACEMENT_RECORD`].
     pub(crate) fn record_admission(&self, kind: &str) {
         // Only a metric depends on it. On an empty disk, the directory does not exist yet.
-        let _ = fs::DirBuilder::new()
-            .mode(DIRECTORY_MODE)
-            .create(&self.state);
-        let _ = fs::write(self.state.join(kind), "");
+        let _ = self.vfs.create_directory(&self.state, DIRECTORY_MODE);
+        let _ = self.touch(kind);
+    }
+
+    fn touch(&self, name: &str) -> io::Result<()> {
+        self.vfs.create_file(&self.state.join(name))?;
+        self.vfs.sync_directory(&self.state)
     }
 
     /// Records a divergence, and returns whether the next start will try to repair it.
     pub(crate) fn record_divergence(&self, index: LogIndex) -> bool {
-        let (vfs, defect) = (OsVfs::default(), Defect::Divergence(index));
+        let (vfs, defect) = (&self.vfs, Defect::Divergence(index));
         let record = || -> Result<(), RepairError> {
-            defect.record(&vfs, &self.state)?;
-            RepairRecords::read(&vfs, &self.state)?.check_limits(defect, unix_seconds())
+            defect.record(vfs, &self.state)?;
+            RepairRecords::read(vfs, &self.state)?.check_limits(defect, unix_seconds())
         };
         let recorded = record().inspect_err(|error| {
             warn!(
@@ -170,6 +181,7 @@ mod tests {
         let is_recorded = |fail: fn(SegmentDamage) -> !| {
             let state = tempfile::tempdir().unwrap();
             let recorder = DefectRecorder {
+                vfs: super::OsVfs::default(),
                 state: state.path().to_owned(),
                 is_repair_enabled: true,
             };
@@ -179,7 +191,7 @@ mod tests {
             if let Some(error) = threads.panic_error() {
                 recorder.record_panic(error);
             }
-            recorder.damage_marker().exists()
+            state.path().join(super::DAMAGE_MARKER).exists()
         };
         assert!(is_recorded(stop_on_damage));
         assert!(!is_recorded(|damage| panic!("{damage}")));

@@ -17,6 +17,7 @@ use kvorum_storage::vfs::{OsVfs, Vfs as _};
 use tokio::runtime::Handle;
 use tracing::{info, warn};
 
+use super::data_directory::DataDirectory;
 use crate::MemberHandle;
 use crate::memory::MemoryPlan;
 use recovery::NoSpaceRecoveryDriver;
@@ -30,6 +31,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Tracks free space on a member's disks.
 #[derive(Debug)]
 pub struct DiskSpaceMonitor {
+    vfs: OsVfs,
     reserve: DiskReserve<OsVfs>,
     state_path: PathBuf,
     /// The WAL may be on a separate disk, which has no reserved space.
@@ -59,15 +61,17 @@ impl DiskSpaceMonitor {
     /// # Errors
     ///
     /// If free space cannot be read, or the reserve cannot be released.
-    pub fn open(state: &Path, log: &Path, memory: MemoryPlan) -> io::Result<Self> {
-        let reserve = DiskReserve::new(OsVfs::default(), state);
+    pub fn open(directory: &DataDirectory, memory: MemoryPlan) -> io::Result<Self> {
+        let (vfs, state) = (&directory.files().vfs, directory.state_path());
+        let reserve = DiskReserve::new(vfs.clone(), &state);
         let is_held = reserve.is_allocated()?;
         let mut monitor = Self {
+            vfs: vfs.clone(),
             reserve,
-            state_path: state.to_owned(),
-            wal_path: log.to_owned(),
+            state_path: state.clone(),
+            wal_path: directory.files().wal.clone(),
             space: DiskSpaceTracker::new(is_held),
-            was_low: !is_held && state.exists(),
+            was_low: !is_held && vfs.exists(&state)?,
             previous_free_bytes: 0,
             memory,
         };
@@ -83,10 +87,7 @@ impl DiskSpaceMonitor {
 
     fn measure_free_space(&self, stored_bytes: u64) -> io::Result<FreeSpaceSample> {
         let disk = |path: &Path| -> io::Result<(FreeBytesAndInodes, FreeBytesAndInodes)> {
-            let (space, inodes) = (
-                OsVfs::default().disk_space(path)?,
-                OsVfs::default().inode_counts(path)?,
-            );
+            let (space, inodes) = (self.vfs.disk_space(path)?, self.vfs.inode_counts(path)?);
             let free = FreeBytesAndInodes {
                 bytes: space.free_bytes,
                 files: inodes.free,

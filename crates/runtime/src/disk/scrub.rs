@@ -3,7 +3,6 @@
 //! A damaged segment stops the member with its file and offset: its data cannot be served, and the peers
 //! have a copy. A damaged manifest is rewritten from memory.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -26,7 +25,7 @@ const BYTES_PER_SECOND_MAX: u64 = 8 << 20;
 
 pub(crate) struct Scrubber {
     pub(crate) member: MemberHandle,
-    pub(crate) directory: PathBuf,
+    pub(crate) directory: CheckpointDir<OsVfs>,
     pub(crate) latency: WalLatency,
     /// Time between scrubs of the checkpoint files.
     pub(crate) interval: Duration,
@@ -44,7 +43,7 @@ impl Scrubber {
 
     fn scrub_until_stopped(self) {
         lower_priority();
-        let directory = CheckpointDir::new(OsVfs::default(), self.directory.clone());
+        let directory = &self.directory;
         let mut scrub = StoreScrubber::default();
         let mut pace = IoThrottle::new(self.latency.clone(), BYTES_PER_SECOND_MAX);
         let metrics = Arc::clone(self.member.shared_metrics());
@@ -55,7 +54,7 @@ impl Scrubber {
             drop(io_guard);
             match step {
                 Ok(step) if step.pass_complete => {
-                    self.request_checkpoint_if_manifest_damaged(&directory);
+                    self.request_checkpoint_if_manifest_damaged(directory);
                     let now = SystemTime::now().duration_since(UNIX_EPOCH);
                     metrics.scrub_rounds.increment();
                     metrics

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_proto::raftpb;
+use kvorum_storage::vfs::OsVfs;
 use tokio::sync::{mpsc, oneshot};
 
 /// POST sends a snapshot as checkpoint files. GET returns the newest supported format version.
@@ -94,7 +95,7 @@ impl From<String> for SnapshotRejection {
 
 /// Installs a received snapshot as the member's state.
 pub(crate) trait InstallSnapshot: Send + Sync + 'static {
-    fn receive_directory(&self) -> &Path;
+    fn receive_directory(&self) -> (&OsVfs, &Path);
 
     /// Converts a database file, makes it durable and passes it to the state machines. Blocks. Returns false
     /// if the snapshot is no longer needed.

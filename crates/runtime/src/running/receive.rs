@@ -16,7 +16,7 @@ use kvorum_member::{core, official};
 use kvorum_proto::ids::LogIndex;
 use kvorum_proto::raftpb;
 use kvorum_storage::bolt::ReadAt;
-use kvorum_storage::vfs::OsVfs;
+use kvorum_storage::vfs::{OpenMode, OsVfs};
 use tokio::sync::mpsc;
 use tracing::{error, info, warn};
 
@@ -34,6 +34,7 @@ pub(crate) struct SnapshotInstaller {
     pub(crate) local: LocalIdentity,
     pub(crate) run_bytes: u64,
     pub(crate) executor: StateJobExecutor<OsVfs>,
+    pub(crate) vfs: OsVfs,
     pub(crate) directory: PathBuf,
 }
 
@@ -50,8 +51,8 @@ impl ReadAt for ReceivedDatabaseFile {
 }
 
 impl InstallSnapshot for SnapshotInstaller {
-    fn receive_directory(&self) -> &Path {
-        &self.directory
+    fn receive_directory(&self) -> (&OsVfs, &Path) {
+        (&self.vfs, &self.directory)
     }
 
     fn install_from_database(
@@ -59,7 +60,8 @@ impl InstallSnapshot for SnapshotInstaller {
         file: &Path,
         message: Box<raftpb::Message>,
     ) -> Result<bool, SnapshotRejection> {
-        let file = File::open(file).map_err(|error| error.to_string())?;
+        let file = self.vfs.open_file(file, OpenMode::Read);
+        let file = file.map_err(|error| error.to_string())?;
         let (file, index) = (ReceivedDatabaseFile(file), snapshot_index(&message));
         let state =
             checkpoint::import_snapshot(&self.executor, file, index, self.local, self.run_bytes);

@@ -16,6 +16,7 @@ mod append_buffer;
 pub(crate) mod crash_disk;
 #[cfg(target_os = "linux")]
 mod direct;
+mod held;
 #[cfg(target_os = "linux")]
 mod last_block;
 mod map;

@@ -1,13 +1,18 @@
 //! The operating system's file system.
 
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{DirBuilder, File, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
-use std::path::Path;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, RawMode, Stat, StatVfs};
+use rustix::io::retry_on_intr;
+
+use super::held::{HOLD_FLAGS, HeldDirectories};
 #[cfg(target_os = "linux")]
 use super::{DIRECT_BYTES_MIN, direct::DirectWriter, last_block::LastBlock};
-use super::{DiskSpace, InodeCounts, MappedFile, OpenMode, Vfs, VfsFile, map};
+use super::{DiskSpace, FILE_MODE, InodeCounts, MappedFile, OpenMode, Vfs, VfsFile, map};
 
 /// How writes are made durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,16 +28,90 @@ pub enum SyncMode {
 }
 
 /// The real file system.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct OsVfs {
     sync: SyncMode,
+    held: Arc<HeldDirectories>,
 }
 
 impl OsVfs {
-    /// Creates a handle with the given sync mode.
+    /// Creates a handle with the given sync mode. It follows each path to wherever that leads at the moment.
     #[must_use]
     pub fn new(sync: SyncMode) -> Self {
-        Self { sync }
+        Self::default().with_sync(sync)
+    }
+
+    /// Creates a handle for which these paths keep leading to the same directories, whatever is mounted or moved
+    /// there later. A missing directory is held from its first use.
+    ///
+    /// # Errors
+    /// A directory cannot be opened.
+    pub fn holding(sync: SyncMode, directories: Vec<PathBuf>) -> io::Result<Self> {
+        let held = Arc::new(HeldDirectories::open(directories)?);
+        Ok(Self { sync, held })
+    }
+
+    /// A handle for the same directories with another sync mode.
+    #[must_use]
+    pub fn with_sync(&self, sync: SyncMode) -> Self {
+        let held = Arc::clone(&self.held);
+        Self { sync, held }
+    }
+
+    /// The path of a held directory that leads elsewhere, or nowhere, for everyone else.
+    #[must_use]
+    pub fn find_swapped_directory(&self) -> Option<&Path> {
+        self.held.find_swapped()
+    }
+
+    /// Like [`Vfs::open`], for code that needs the standard library's file. It also opens a directory for reading.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<File> {
+        match mode {
+            OpenMode::Read => self.open_with(path, OFlags::RDONLY, 0),
+            OpenMode::ReadWrite => self.open_with(path, OFlags::RDWR, 0),
+            OpenMode::CreateNew { mode } => {
+                self.open_with(path, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL, mode)
+            }
+        }
+    }
+
+    /// Creates a private file for writing, or truncates an existing one.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn create_file(&self, path: &Path) -> io::Result<File> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC;
+        self.open_with(path, flags, FILE_MODE)
+    }
+
+    /// The attributes of a file or directory.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn stat(&self, path: &Path) -> io::Result<Stat> {
+        let at = self.held.locate(path)?;
+        Ok(rustix::fs::statat(
+            at.directory(),
+            at.path,
+            AtFlags::empty(),
+        )?)
+    }
+
+    fn open_with(&self, path: &Path, flags: OFlags, mode: u32) -> io::Result<File> {
+        let (at, flags) = (self.held.locate(path)?, flags | OFlags::CLOEXEC);
+        let mode = Mode::from_raw_mode(mode as RawMode);
+        Ok(retry_on_intr(|| rustix::fs::openat(at.directory(), at.path, flags, mode))?.into())
+    }
+
+    fn stat_file_system(&self, directory: &Path) -> io::Result<StatVfs> {
+        Ok(match self.held.locate(directory)?.as_held() {
+            // This works even when the process is out of descriptors.
+            Some(held) => rustix::fs::fstatvfs(held)?,
+            None => rustix::fs::fstatvfs(self.open_with(directory, HOLD_FLAGS, 0)?)?,
+        })
     }
 }
 
@@ -40,19 +119,8 @@ impl Vfs for OsVfs {
     type File = OsFile;
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<OsFile> {
-        let mut options = OpenOptions::new();
-        options.read(true);
-        match mode {
-            OpenMode::Read => {}
-            OpenMode::ReadWrite => {
-                options.write(true);
-            }
-            OpenMode::CreateNew { mode } => {
-                options.write(true).create_new(true).mode(mode);
-            }
-        }
         Ok(OsFile {
-            file: options.open(path)?,
+            file: self.open_file(path, mode)?,
             sync: self.sync,
             #[cfg(target_os = "linux")]
             direct: DirectWriter::default(),
@@ -63,53 +131,83 @@ impl Vfs for OsVfs {
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in std::fs::read_dir(directory)? {
+        for entry in Dir::new(self.open_with(directory, OFlags::DIRECTORY, 0)?)? {
             // Neither Kvorum nor etcd creates names that are not UTF-8.
-            if let Ok(name) = entry?.file_name().into_string() {
-                names.push(name);
+            match entry?.file_name().to_str() {
+                Ok("." | "..") | Err(_) => {}
+                Ok(name) => names.push(name.to_owned()),
             }
         }
         Ok(names)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        path.try_exists()
+        match self.stat(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            found => found.map(|_| true),
+        }
     }
 
     fn create_directory(&self, path: &Path, mode: u32) -> io::Result<()> {
-        let mut builder = DirBuilder::new();
-        let created = builder.mode(mode).create(path);
+        let at = self.held.locate_entry(path)?;
+        let bits = Mode::from_raw_mode(mode as RawMode);
+        let Err(error) = rustix::fs::mkdirat(at.directory(), at.path, bits) else {
+            return Ok(());
+        };
         match std::fs::read_link(path) {
             // A dangling symlink: create its target.
-            Ok(target) if created.is_err() && !path.exists() => {
-                let parent = path.parent().unwrap_or(Path::new("."));
-                builder.recursive(true).create(parent.join(target))
+            Ok(target) if !self.exists(path)? => {
+                let target = path.parent().unwrap_or(Path::new(".")).join(target);
+                DirBuilder::new().mode(mode).recursive(true).create(target)
             }
-            _ => created,
+            _ => Err(error.into()),
         }
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        std::fs::rename(from, to)
+        self.held.release(from);
+        self.held.release(to);
+        let (from, to) = (self.held.locate_entry(from)?, self.held.locate_entry(to)?);
+        Ok(rustix::fs::renameat(
+            from.directory(),
+            from.path,
+            to.directory(),
+            to.path,
+        )?)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        std::fs::remove_file(path)
+        // A held directory's path may be a link.
+        self.held.release(path);
+        let at = self.held.locate_entry(path)?;
+        Ok(rustix::fs::unlinkat(
+            at.directory(),
+            at.path,
+            AtFlags::empty(),
+        )?)
     }
 
     fn remove_directory(&self, path: &Path) -> io::Result<()> {
-        std::fs::remove_dir(path)
+        self.held.release(path);
+        let at = self.held.locate_entry(path)?;
+        Ok(rustix::fs::unlinkat(
+            at.directory(),
+            at.path,
+            AtFlags::REMOVEDIR,
+        )?)
     }
 
     fn sync_directory(&self, directory: &Path) -> io::Result<()> {
         match self.sync {
-            SyncMode::Dsync | SyncMode::Fdatasync => File::open(directory)?.sync_all(),
+            SyncMode::Dsync | SyncMode::Fdatasync => {
+                self.open_file(directory, OpenMode::Read)?.sync_all()
+            }
             SyncMode::Never => Ok(()),
         }
     }
 
     fn disk_space(&self, directory: &Path) -> io::Result<DiskSpace> {
-        let disk = rustix::fs::statvfs(directory)?;
+        let disk = self.stat_file_system(directory)?;
         Ok(DiskSpace {
             free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
             total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
@@ -117,7 +215,7 @@ impl Vfs for OsVfs {
     }
 
     fn inode_counts(&self, directory: &Path) -> io::Result<InodeCounts> {
-        let disk = rustix::fs::statvfs(directory)?;
+        let disk = self.stat_file_system(directory)?;
         // File systems that allocate inodes dynamically report a total of zero inodes.
         if disk.f_files == 0 {
             return Ok(InodeCounts::UNBOUNDED);
@@ -339,19 +437,18 @@ fn reserve(_file: &File, _length: u64) -> io::Result<()> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::os::unix::fs::PermissionsExt;
-    use std::path::PathBuf;
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
-    use crate::vfs::{AppendBuffer, DIRECTORY_MODE, FILE_MODE, padded_append_end};
+    use crate::vfs::{AppendBuffer, DIRECTORY_MODE, padded_append_end};
 
     /// A temporary directory that is removed on drop.
-    struct TestDir(PathBuf);
+    pub(crate) struct TestDir(pub(crate) PathBuf);
 
     impl TestDir {
-        fn new() -> Self {
+        pub(crate) fn new() -> Self {
             static NUMBER: AtomicU32 = AtomicU32::new(0);
             let number = NUMBER.fetch_add(1, Ordering::Relaxed);
             let name = format!("kvorum-vfs-{}-{number}", std::process::id());

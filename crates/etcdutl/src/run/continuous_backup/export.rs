@@ -37,6 +37,7 @@ pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandErr
         reporter("Writing the snapshot", ProgressUnit::Bytes),
     );
     kvorum_snapshot::save(
+        &OsVfs::default(),
         &restored.state,
         &scratch.path().join("snapshot"),
         &path,

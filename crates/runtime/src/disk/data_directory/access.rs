@@ -64,8 +64,10 @@ fn check_tree(root: &Path, needed: &[(PathBuf, Access)]) -> Option<DirectoryProb
         let parent = absolute.ancestors().find(|path| path.exists())?;
         return Some(DirectoryProblem {
             problem: find_denial(parent, Access::WRITE_OK | Access::EXEC_OK)?.0,
+            // In a new directory, the member would found an empty store beside its real data.
             remedy: format!(
-                "create {root:?} for user {}, and let that user enter the directories above it",
+                "{root:?} does not exist, so mount its volume or correct the path; only a new member starts \
+                 in an empty directory, which user {} must own",
                 geteuid().as_raw()
             ),
         });
@@ -81,6 +83,13 @@ fn check_tree(root: &Path, needed: &[(PathBuf, Access)]) -> Option<DirectoryProb
             format!("run `chmod -R u+rwX {root:?}`")
         }
         _ => format!("run `chown -R {user}:{group} {root:?}`, or start the member as the owner"),
+    };
+    // An empty directory that the member may not use is what a mount point looks like without its volume.
+    let remedy = match fs::read_dir(root).is_ok_and(|mut names| names.next().is_none()) {
+        true => format!(
+            "{root:?} is empty, so check that its volume is mounted; for a new member, {remedy}"
+        ),
+        false => remedy,
     };
     Some(DirectoryProblem { problem, remedy })
 }

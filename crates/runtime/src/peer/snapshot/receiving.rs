@@ -1,6 +1,5 @@
 //! Receives a snapshot from the leader.
 
-use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -219,10 +218,11 @@ async fn receive_and_install_database(
     first: BytesMut,
     body: HttpBody,
 ) -> Result<bool, SnapshotRejection> {
-    let path = installer.receive_directory().join(RECEIVING_NAME);
-    let file = RemoveFileOnDrop(path.clone());
+    let (vfs, directory) = installer.receive_directory();
+    let path = directory.join(RECEIVING_NAME);
+    let file = RemoveFileOnDrop(vfs.clone(), path.clone());
     tokio::select! {
-        saved = write_body_to_file(&path, first, body) => saved?,
+        saved = write_body_to_file(vfs, &path, first, body) => saved?,
         () = permit.wait_until_preempted() => return Err("incoming snapshot transfer superseded by a newer snapshot".to_owned().into()),
     }
     permit.mark_fully_received();
@@ -290,6 +290,7 @@ async fn forward_body_chunks(
 }
 
 async fn write_body_to_file(
+    vfs: &OsVfs,
     path: &Path,
     first: BytesMut,
     mut body: HttpBody,
@@ -297,10 +298,10 @@ async fn write_body_to_file(
     let text = |error: io::Error| error.to_string();
     let directory = path.parent().unwrap_or(path);
     // The peer links share this thread, and must not wait for the disk.
-    let mut file = block_in_place(|| File::create(path)).map_err(text)?;
+    let mut file = block_in_place(|| vfs.create_file(path)).map_err(text)?;
     block_in_place(|| file.write_all(&first)).map_err(text)?;
     while let Some(chunk) = read_chunk_with_timeout(&mut body).await? {
-        let disk = OsVfs::default().disk_space(directory).map_err(text)?;
+        let disk = vfs.disk_space(directory).map_err(text)?;
         disk_space::check_space_for_snapshot(disk, chunk.len() as u64)
             .map_err(|error| SnapshotRejection::NoSpace(error.to_string()))?;
         block_in_place(|| file.write_all(&chunk)).map_err(text)?;
@@ -308,12 +309,12 @@ async fn write_body_to_file(
     Ok(())
 }
 
-struct RemoveFileOnDrop(PathBuf);
+struct RemoveFileOnDrop(OsVfs, PathBuf);
 
 impl Drop for RemoveFileOnDrop {
     fn drop(&mut self) {
         // Best effort: the file may not exist.
-        let _ = std::fs::remove_file(&self.0);
+        let _ = self.0.remove(&self.1);
     }
 }
 

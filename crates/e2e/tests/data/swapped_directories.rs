@@ -1,0 +1,215 @@
+//! Another directory takes the place of one that a member is using, by mount or by rename.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use kvorum_e2e::peers::record_skip;
+use kvorum_e2e::server::free_port;
+
+const STOP_REASON: &str = "is no longer the directory that this member started with";
+/// With these, a member writes several checkpoints between a swap and its stop.
+const FREQUENT_CHECKPOINTS: [&str; 2] = ["--snapshot-count=5", "--kvorum-checkpoint-pause=10ms"];
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Swap {
+    Mount,
+    Rename,
+}
+
+impl Swap {
+    /// Call it before the first member starts. Records a skip and returns `None` if mounting is not possible.
+    pub(crate) fn prepare(self, cluster: &mut TestCluster) -> Option<()> {
+        if let Self::Mount = self {
+            let allowed = Command::new("unshare").args(["--mount", "true"]).status();
+            if !allowed.is_ok_and(|it| it.success()) {
+                record_skip("swapped_by_mount", "needs a mount namespace");
+                return None;
+            }
+            cluster.set_wrapper_command(0, &["unshare", "--mount"]);
+        }
+        Some(())
+    }
+
+    /// Makes `path` lead to `other` for the first member. Returns where the test finds the original and the other
+    /// directory afterwards.
+    pub(crate) fn run(
+        self,
+        cluster: &TestCluster,
+        path: &Path,
+        other: &Path,
+    ) -> (PathBuf, PathBuf) {
+        match self {
+            Self::Mount => {
+                let mut command = Command::new("nsenter");
+                command.arg(format!("--target={}", cluster.pid(0)));
+                run(command
+                    .args(["--mount", "mount", "--bind"])
+                    .args([other, path]));
+                (path.to_owned(), other.to_owned())
+            }
+            Self::Rename => {
+                let (cwd, flags) = (rustix::fs::CWD, rustix::fs::RenameFlags::EXCHANGE);
+                rustix::fs::renameat_with(cwd, path, cwd, other, flags).expect("two directories");
+                (other.to_owned(), path.to_owned())
+            }
+        }
+    }
+}
+
+fn run(command: &mut Command) {
+    assert!(command.status().is_ok_and(|it| it.success()), "{command:?}");
+}
+
+pub(crate) fn copy_directory(from: &Path, to: &Path) {
+    run(Command::new("cp").arg("-a").args([from, to]));
+}
+
+/// The time of modification and the content of each file below `root`, by its relative path.
+pub(crate) fn read_files(root: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
+    let (mut files, mut directories) = (BTreeMap::new(), vec![PathBuf::new()]);
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(root.join(&directory))
+            .expect("a directory")
+            .flatten()
+        {
+            let name = directory.join(entry.file_name());
+            // A backup's uploads come and go.
+            match entry
+                .metadata()
+                .and_then(|it| Ok((it.is_dir(), it.modified()?)))
+            {
+                Ok((true, _)) => directories.push(name),
+                Ok((false, time)) => {
+                    files.extend(fs::read(entry.path()).ok().map(|it| (name, (time, it))))
+                }
+                Err(_) => {}
+            }
+        }
+    }
+    files
+}
+
+/// Puts until `count` puts are done or one fails, and returns the last revision.
+fn put_keys(cluster: &TestCluster, count: usize) -> Option<i64> {
+    block_on(async {
+        let connection = RawGrpcConnection::open(cluster.client_port(0)).await.ok()?;
+        let mut revision = None;
+        for number in 0..count {
+            match connection.put_value_of_size(&number.to_string(), 100).await {
+                Ok(put) => revision = Some(put),
+                Err(_) => break,
+            }
+        }
+        revision
+    })
+}
+
+fn assert_stops_for(cluster: &mut TestCluster, path: &Path) {
+    assert_eq!(cluster.wait_exit(0).0.code(), Some(1));
+    let log = cluster.log_lines(0);
+    let reason = format!("{} {STOP_REASON}", path.display());
+    assert!(
+        log.last().is_some_and(|line| line.contains(&reason)),
+        "{log:#?}"
+    );
+}
+
+/// The member's checkpoints went into a volume that was mounted late, and replaced the real ones.
+fn check_swap_under_load(swap: Swap) {
+    for (name, flags) in [
+        ("n0", [].as_slice()),
+        ("n0/member/state", &[]),
+        ("n0/member/wal", &[]),
+        ("log", &["--wal-dir=log"]),
+    ] {
+        let mut cluster =
+            TestCluster::new_unstarted(&[Kvorum], &FREQUENT_CHECKPOINTS).expect("Kvorum is built");
+        if swap.prepare(&mut cluster).is_none() {
+            return;
+        }
+        cluster.add_flags(0, flags);
+        let (path, other) = (cluster.folder().join(name), cluster.folder().join("other"));
+        cluster.restart(0);
+        put_keys(&cluster, 20).expect("the member serves");
+        cluster.terminate(0);
+        copy_directory(&path, &other);
+        let before = read_files(&other);
+        cluster.restart(0);
+        let early = put_keys(&cluster, 20).expect("the member serves");
+
+        let (original, other) = swap.run(&cluster, &path, &other);
+        let acknowledged = put_keys(&cluster, 20_000).unwrap_or(early);
+        assert_stops_for(
+            &mut cluster,
+            if flags.is_empty() {
+                &path
+            } else {
+                Path::new(name)
+            },
+        );
+        assert!(
+            read_files(&other) == before,
+            "{name}: the other directory has changed"
+        );
+
+        if original != path {
+            swap.run(&cluster, &path, &original);
+        }
+        cluster.restart(0);
+        assert!(
+            put_keys(&cluster, 1) > Some(acknowledged),
+            "{name}: a write is lost"
+        );
+    }
+}
+
+#[test]
+fn member_stops_and_leaves_a_late_volume_unchanged() {
+    check_swap_under_load(Swap::Mount);
+}
+
+#[test]
+fn member_stops_and_leaves_a_directory_moved_into_its_place_unchanged() {
+    check_swap_under_load(Swap::Rename);
+}
+
+/// It would otherwise join under a new ID, and so retire the member on the volume.
+#[test]
+fn member_that_waits_to_join_stops_when_its_volume_arrives() {
+    let mut cluster = TestCluster::new_unstarted(&[Kvorum], &[]).expect("Kvorum is built");
+    cluster.replace_flags(
+        0,
+        &[&format!("--kvorum-join=http://127.0.0.1:{}", free_port())],
+    );
+    cluster.launch(0);
+    assert!(cluster.wait_for_log_line(0, "waiting to join the cluster", Duration::from_secs(120)));
+    let (path, other) = (cluster.data_directory(0), cluster.folder().join("other"));
+    fs::create_dir(&other).expect("a writable folder");
+    let (_, other) = Swap::Rename.run(&cluster, &path, &other);
+    assert_stops_for(&mut cluster, &path);
+    assert_eq!(fs::read_dir(other).expect("a directory").count(), 0);
+}
+
+#[test]
+fn link_to_a_missing_volume_is_refused() {
+    for link in ["n0", "n0/member", "n0/member/state"] {
+        let mut cluster = TestCluster::new_unstarted(&[Kvorum], &[]).expect("Kvorum is built");
+        let (link, volume) = (cluster.folder().join(link), cluster.folder().join("volume"));
+        fs::create_dir_all(link.with_file_name("")).expect("a writable folder");
+        symlink(volume.join("data"), &link).expect("a link");
+        cluster.launch(0);
+        assert_eq!(cluster.wait_exit(0).0.code(), Some(1));
+        let log = cluster.log_lines(0).join("\n");
+        assert!(
+            log.contains("check that its volume is mounted") && !volume.exists(),
+            "{log}"
+        );
+    }
+}
