@@ -1,15 +1,16 @@
 //! Uploads objects.
 
-use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::{io, iter};
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, future, stream};
 use kvorum_backup::{ChainId, Marker, ObjectName, format};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
+use tokio::sync::mpsc;
 
 use crate::failure::describe_error;
 use crate::folder::Folder;
@@ -25,6 +26,7 @@ const CONCURRENT_PARTS: usize = 2;
 /// A backup's place in a bucket or folder. Clones share their connections.
 #[derive(Clone)]
 pub struct Bucket {
+    /// In a folder, it only reads.
     pub(crate) store: Arc<dyn ObjectStore>,
     prefix: Path,
     pub(crate) kind: BucketKind,
@@ -52,7 +54,7 @@ impl Bucket {
                 }
             }
             Location::Folder(folder) => Self {
-                store: Arc::new(LocalFileSystem::new().with_fsync(true)),
+                store: Arc::new(LocalFileSystem::new()),
                 prefix: Path::from_absolute_path(folder).map_err(io::Error::other)?,
                 kind: BucketKind::Folder(Arc::new(Folder::new(folder.clone()))),
             },
@@ -81,11 +83,11 @@ impl Bucket {
     /// As for [`put`](Self::put).
     pub async fn put_marker(&self, chain: ChainId, marker: Marker) -> io::Result<()> {
         let path = marker.path(chain);
-        let stored = zstd::encode_all(&format::encode_header(&path)[..], 0)?.into();
+        let stored: Bytes = zstd::encode_all(&format::encode_header(&path)[..], 0)?.into();
         match (marker, &self.kind) {
             // The chain may be another member's.
-            (Marker::Keep, BucketKind::Folder(_)) => {
-                self.put_whole(&self.path(&path), stored).await
+            (Marker::Keep, BucketKind::Folder(folder)) => {
+                run_blocking(folder, move |it| it.put_unless_present(&path, stored)).await
             }
             _ => self.put_small(chain, &path, stored).await,
         }
@@ -94,8 +96,11 @@ impl Bucket {
     pub(crate) async fn put_receipt(&self, path: &Path) -> io::Result<()> {
         let text = Bytes::from_static(RECEIPT_TEXT.as_bytes());
         match &self.kind {
-            BucketKind::S3(s3) => self.learn_from(s3.put(path, text)).await,
-            BucketKind::Folder(_) => self.put_whole(path, text).await,
+            BucketKind::S3(s3) => learn_from(s3, s3.put(path, text)).await,
+            BucketKind::Folder(folder) => {
+                let name = self.relative(path).to_owned();
+                run_blocking(folder, move |it| it.put_unless_present(&name, text)).await
+            }
         }
     }
 
@@ -108,18 +113,18 @@ impl Bucket {
         name: ObjectName,
         parts: impl Stream<Item = io::Result<Bytes>>,
     ) -> io::Result<()> {
-        self.in_folder(move |folder| {
-            folder.prepare_chain(name.chain, true)?;
-            folder.remove_unfinished_files(&name.chain.base_folder())
-        })
-        .await?;
-        let (path, mut parts) = (self.path(&name.to_string()), pin!(parts));
+        let mut parts = pin!(parts);
+        let s3 = match &self.kind {
+            BucketKind::S3(s3) => s3,
+            BucketKind::Folder(folder) => return put_base_in_folder(folder, name, parts).await,
+        };
+        let path = self.path(&name.to_string());
         let first = parts.try_next().await?.unwrap_or_default();
         match parts.try_next().await? {
-            None => self.learn_from(self.put_whole(&path, first)).await,
+            None => learn_from(s3, put_whole(s3, &path, first)).await,
             Some(second) => {
                 let parts = stream::iter([Ok(first), Ok(second)]).chain(parts);
-                self.learn_from(self.put_in_parts(&path, parts)).await
+                learn_from(s3, put_in_parts(s3, &path, parts)).await
             }
         }
     }
@@ -141,65 +146,83 @@ impl Bucket {
         &self,
         work: impl FnOnce(&Folder) -> io::Result<T> + Send + 'static,
     ) -> io::Result<Option<T>> {
-        let BucketKind::Folder(folder) = self.kind.clone() else {
-            return Ok(None);
-        };
-        let result = tokio::task::spawn_blocking(move || work(&folder)).await?;
-        result.map(Some)
+        match &self.kind {
+            BucketKind::Folder(folder) => run_blocking(folder, work).await.map(Some),
+            BucketKind::S3(_) => Ok(None),
+        }
     }
 
     async fn put_small(&self, chain: ChainId, relative: &str, stored: Bytes) -> io::Result<()> {
-        let path = self.path(relative);
-        if let BucketKind::S3(s3) = &self.kind {
-            return self.learn_from(s3.put(&path, stored)).await;
-        }
-        self.in_folder(move |folder| folder.prepare_chain(chain, false))
-            .await?;
-        // No timeout: a write to a file cannot be canceled, so each retry would block one more thread.
-        self.put_whole(&path, stored).await
-    }
-
-    async fn put_whole(&self, path: &Path, stored: Bytes) -> io::Result<()> {
-        let result = self.uploader().put(path, stored.into()).await;
-        result.map(drop).map_err(describe_error)
-    }
-
-    async fn put_in_parts(
-        &self,
-        path: &Path,
-        parts: impl Stream<Item = io::Result<Bytes>>,
-    ) -> io::Result<()> {
-        let upload = self.uploader().put_multipart(path).await;
-        let mut upload = upload.map_err(describe_error)?;
-        let requests = parts.map_ok(|part| upload.put_part(part.into()));
-        let send =
-            |request: object_store::UploadPart| async { request.await.map_err(describe_error) };
-        let result = match requests
-            .try_for_each_concurrent(CONCURRENT_PARTS, send)
-            .await
-        {
-            Ok(()) => upload.complete().await.map(drop).map_err(describe_error),
-            Err(error) => Err(error),
-        };
-        if result.is_err() {
-            // The first error is the one to report. Parts that stay are left to the bucket's lifecycle rule.
-            let _ = upload.abort().await;
-        }
-        result
-    }
-
-    fn uploader(&self) -> &Arc<dyn ObjectStore> {
         match &self.kind {
-            BucketKind::S3(s3) => s3.uploader(),
-            BucketKind::Folder(_) => &self.store,
+            BucketKind::S3(s3) => learn_from(s3, s3.put(&self.path(relative), stored)).await,
+            // No timeout: a write to a file cannot be canceled, so each retry would block one more thread.
+            BucketKind::Folder(folder) => {
+                let name = relative.to_owned();
+                run_blocking(folder, move |it| it.put(chain, name, stored)).await
+            }
         }
     }
+}
 
-    async fn learn_from(&self, upload: impl Future<Output = io::Result<()>>) -> io::Result<()> {
-        let BucketKind::S3(s3) = &self.kind else {
-            return upload.await;
-        };
-        let lacked_checksum = s3.lacks_checksums();
-        (upload.await).inspect_err(|error| s3.learn_from(error, lacked_checksum))
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    folder: &Arc<Folder>,
+    work: impl FnOnce(&Folder) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let folder = Arc::clone(folder);
+    tokio::task::spawn_blocking(move || work(&folder)).await?
+}
+
+async fn put_base_in_folder(
+    folder: &Arc<Folder>,
+    name: ObjectName,
+    mut parts: impl Stream<Item = io::Result<Bytes>> + Unpin,
+) -> io::Result<()> {
+    // `None` follows the last part. A channel that merely closes must not complete the upload.
+    let (sender, mut receiver) = mpsc::channel(1);
+    let closed = || Some(Err(io::ErrorKind::BrokenPipe.into()));
+    let received = iter::from_fn(move || receiver.blocking_recv().unwrap_or_else(closed));
+    let forward = async move {
+        loop {
+            let next = parts.try_next().await?;
+            let is_last = next.is_none();
+            if sender.send(next.map(Ok)).await.is_err() || is_last {
+                return io::Result::Ok(());
+            }
+        }
+    };
+    let write = run_blocking(folder, move |it| it.put_base(name, received));
+    future::try_join(write, forward).await.map(drop)
+}
+
+async fn put_whole(s3: &S3, path: &Path, stored: Bytes) -> io::Result<()> {
+    let result = s3.uploader().put(path, stored.into()).await;
+    result.map(drop).map_err(describe_error)
+}
+
+async fn put_in_parts(
+    s3: &S3,
+    path: &Path,
+    parts: impl Stream<Item = io::Result<Bytes>>,
+) -> io::Result<()> {
+    let upload = s3.uploader().put_multipart(path).await;
+    let mut upload = upload.map_err(describe_error)?;
+    let requests = parts.map_ok(|part| upload.put_part(part.into()));
+    let send = |request: object_store::UploadPart| async { request.await.map_err(describe_error) };
+    let result = match requests
+        .try_for_each_concurrent(CONCURRENT_PARTS, send)
+        .await
+    {
+        Ok(()) => upload.complete().await.map(drop).map_err(describe_error),
+        Err(error) => Err(error),
+    };
+    if result.is_err() {
+        // The first error is the one to report. Parts that stay are left to the bucket's lifecycle rule.
+        let _ = upload.abort().await;
     }
+    result
+}
+
+async fn learn_from(s3: &S3, upload: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+    let lacked_checksum = s3.lacks_checksums();
+    (upload.await).inspect_err(|error| s3.learn_from(error, lacked_checksum))
 }

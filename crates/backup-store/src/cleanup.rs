@@ -5,8 +5,7 @@ use std::io;
 use kvorum_backup::{ChainId, Cleanup, Marker, Object};
 use kvorum_proto::ids::LogIndex;
 
-use crate::bucket::{Bucket, BucketKind};
-use crate::deletion::delete_paths;
+use crate::bucket::{Bucket, BucketKind, run_blocking};
 
 /// Log objects that are listed and deleted at a time, and the number of such rounds. The next cleanup takes the rest.
 const BATCH_OBJECTS: usize = 20_000;
@@ -28,12 +27,12 @@ impl Bucket {
                 is_whole,
             } => {
                 for base in bases {
-                    self.delete([chain.name(Object::Base(base)).to_string()])
+                    self.delete(chain, vec![chain.name(Object::Base(base)).to_string()])
                         .await?;
                 }
                 self.delete_log(chain, log_before).await?;
-                self.delete(claims.into_iter().map(|it| Marker::Claim(it).path(chain)))
-                    .await?;
+                let claims = claims.into_iter().map(|it| Marker::Claim(it).path(chain));
+                self.delete(chain, claims.collect()).await?;
                 if is_whole {
                     self.in_folder(move |folder| folder.remove_chain(chain))
                         .await?;
@@ -52,7 +51,7 @@ impl Bucket {
             let names = logs
                 .iter()
                 .map(|log| chain.name(Object::Log(*log)).to_string());
-            self.delete(names).await?;
+            self.delete(chain, names.collect()).await?;
             if logs.len() < BATCH_OBJECTS {
                 break;
             }
@@ -60,16 +59,15 @@ impl Bucket {
         Ok(())
     }
 
-    fn delete<I: IntoIterator<Item = String>>(
-        &self,
-        names: I,
-    ) -> impl Future<Output = io::Result<()>> + use<'_, I> {
-        let paths: Vec<_> = names.into_iter().map(|name| self.path(&name)).collect();
-        async move {
-            match &self.kind {
-                _ if paths.is_empty() => Ok(()),
-                BucketKind::S3(s3) => s3.delete(paths).await,
-                BucketKind::Folder(_) => delete_paths(&self.store, paths).await,
+    async fn delete(&self, chain: ChainId, names: Vec<String>) -> io::Result<()> {
+        match &self.kind {
+            _ if names.is_empty() => Ok(()),
+            BucketKind::S3(s3) => {
+                s3.delete(names.iter().map(|name| self.path(name)).collect())
+                    .await
+            }
+            BucketKind::Folder(folder) => {
+                run_blocking(folder, move |it| it.delete(chain, &names)).await
             }
         }
     }

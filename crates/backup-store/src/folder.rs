@@ -1,36 +1,34 @@
-//! The directories of a backup in a folder. Every method blocks, perhaps for as long as a network disk hangs.
+//! A backup in a folder. Every method blocks, perhaps for as long as a network disk hangs.
+//!
+//! Each request opens the folder, makes sure which directory that is, and then works only in it. No descriptor is kept
+//! between requests, because it would keep the disk from being unmounted.
 
-use std::fs::{self, DirBuilder, File, Permissions};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
+mod directory;
+mod identity;
+
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{io, iter};
 
-use kvorum_backup::{ChainId, ObjectName};
-use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx};
+use bytes::Bytes;
+use kvorum_backup::{Chain, ChainId, Object, ObjectName};
+use rustix::fs::{Access, access};
 
 use crate::failure::{FailureCause, describe_file_error};
-
-/// Objects have all values and password hashes, but their files are created readable for everyone.
-const PRIVATE: u32 = 0o700;
-const SHARED_WRITE: u32 = 0o022;
+use directory::{Directory, Privacy};
+use identity::KnownDirectory;
 
 #[derive(Debug)]
 pub(crate) struct Folder {
     root: PathBuf,
-    /// The chain whose directory has existed.
-    known_chain: Mutex<Option<ChainId>>,
-    /// The mount point that the first upload went to.
-    mount_point: OnceLock<PathBuf>,
+    /// Locked from the opening of the folder until the request is judged, so that both concern the same directory.
+    known: Mutex<KnownDirectory>,
 }
 
 impl Folder {
     pub(crate) fn new(root: PathBuf) -> Self {
-        Self {
-            root,
-            known_chain: Mutex::default(),
-            mount_point: OnceLock::new(),
-        }
+        let known = Mutex::default();
+        Self { root, known }
     }
 
     /// Fails if an upload would, as far as that shows without one.
@@ -44,27 +42,32 @@ impl Folder {
         checked.map_err(|error| describe_file_error(existing, &error))
     }
 
-    /// Makes sure that the chain's directory exists. Only a base may bring it back: a log object alone restores nothing.
-    pub(crate) fn prepare_chain(&self, chain: ChainId, is_base: bool) -> io::Result<()> {
-        let path = self.root.join(chain.folder());
-        if let Some(mount_point) = self.mount_point.get().filter(|it| !is_mount_point(it)) {
-            let text = format!("{} is no longer mounted", mount_point.display());
-            return Err(FailureCause::Folder.error(text));
+    /// Stores a base, which may bring the chain's directory back.
+    pub(crate) fn put_base(
+        &self,
+        name: ObjectName,
+        parts: impl Iterator<Item = io::Result<Bytes>>,
+    ) -> io::Result<()> {
+        let (directory, is_own) = self.prepare_chain(name.chain, true)?;
+        if is_own {
+            remove_unfinished_files(&directory, &name.chain.base_folder())?;
         }
-        let known = || (self.known_chain.lock()).unwrap_or_else(PoisonError::into_inner);
-        let may_create = is_base || *known() != Some(chain);
-        let prepared = match may_create {
-            true => create_chain_directory(&path),
-            false => fs::metadata(&path).map(drop),
-        };
-        prepared.map_err(|error| describe_file_error(&path, &error))?;
-        *known() = Some(chain);
-        self.mount_point.get_or_init(|| {
-            let real = path.canonicalize().unwrap_or_default();
-            let found = real.ancestors().find(|it| is_mount_point(it));
-            found.unwrap_or(Path::new("/")).to_owned()
-        });
-        Ok(())
+        self.put_in_chain(&directory, name.to_string(), parts)
+    }
+
+    /// Stores a log object or a claim in the member's chain.
+    pub(crate) fn put(&self, chain: ChainId, name: String, content: Bytes) -> io::Result<()> {
+        let (directory, _) = self.prepare_chain(chain, false)?;
+        self.put_in_chain(&directory, name, iter::once(Ok(content)))
+    }
+
+    /// Stores a file that only has to exist: a receipt, or the marker that keeps anyone's chain.
+    pub(crate) fn put_unless_present(&self, name: &str, content: Bytes) -> io::Result<()> {
+        let directory = self.open(&mut self.lock(), Directory::create)?;
+        match directory.stat(name) {
+            Ok(_) => Ok(()),
+            Err(_) => directory.write(name, Privacy::Inherited, iter::once(Ok(content))),
+        }
     }
 
     /// Calls `visit` with the path of each entry until it returns false. A missing directory is empty.
@@ -73,96 +76,170 @@ impl Folder {
         relative: &str,
         mut visit: impl FnMut(String) -> bool,
     ) -> io::Result<()> {
-        let path = self.root.join(relative);
-        let mut read = || {
-            for entry in fs::read_dir(&path)? {
-                // Our names are ASCII.
-                let name = entry?.file_name().into_string().unwrap_or_default();
-                if !visit(
-                    format!("{relative}/{name}")
-                        .trim_start_matches('/')
-                        .to_owned(),
-                ) {
-                    break;
-                }
-            }
-            io::Result::Ok(())
+        let Some(directory) = self.open_if_present(&mut self.lock())? else {
+            return Ok(());
         };
-        match read() {
-            Err(error) if !self.is_absent(&error) => Err(describe_file_error(&path, &error)),
-            _ => Ok(()),
-        }
+        let path = |name: &str| {
+            format!("{relative}/{name}")
+                .trim_start_matches('/')
+                .to_owned()
+        };
+        let listed = directory.list(relative, |name| visit(path(name)));
+        allow_absent(&directory, relative, listed).map(drop)
     }
 
-    pub(crate) fn has(&self, name: ObjectName) -> io::Result<bool> {
-        let path = self.root.join(name.to_string());
-        match fs::metadata(&path) {
-            Err(error) if !self.is_absent(&error) => Err(describe_file_error(&path, &error)),
-            found => Ok(found.is_ok()),
-        }
-    }
-
-    /// A killed member leaves its upload behind as `NAME#1`, which listings do not show.
-    pub(crate) fn remove_unfinished_files(&self, relative: &str) -> io::Result<()> {
-        self.list(relative, |path| {
-            let is_ours = |(name, _)| ObjectName::parse(name).is_some();
-            if path.split_once('#').is_some_and(is_ours) {
-                let _ = fs::remove_file(self.root.join(path));
-            }
+    /// Looks for the bases and markers of the member's chain, and for these `logs`. A directory can only be listed whole.
+    pub(crate) fn check(&self, id: ChainId, logs: Vec<Object>) -> io::Result<Chain> {
+        let (mut found, mut known) = (Chain::default(), self.lock());
+        // A copy of the chain counts as a loss, so that the member starts a new one.
+        let Some(directory) = self.open_if_present(&mut known)?.filter(|_| known.owns(id)) else {
+            return Ok(found);
+        };
+        drop(known);
+        let bases = id.base_folder();
+        let listed = directory.list(&bases, |name| {
+            found.add_path(id, &format!("{bases}/{name}"));
             true
-        })
+        });
+        allow_absent(&directory, &bases, listed)?;
+        for log in logs {
+            let name = id.name(log).to_string();
+            found.extend(allow_absent(&directory, &name, directory.stat(&name))?.map(|_| log));
+        }
+        Ok(found)
     }
 
-    /// Removes the directories of a deleted chain, unless they have other programs' files.
-    pub(crate) fn remove_chain(&self, chain: ChainId) -> io::Result<()> {
-        for folder in [chain.base_folder(), chain.log_folder(), chain.folder()] {
-            self.remove_unfinished_files(&folder)?;
-            let _ = fs::remove_dir(self.root.join(folder));
+    /// Deletes objects of a chain. Accepts that another member was faster.
+    pub(crate) fn delete(&self, chain: ChainId, names: &[String]) -> io::Result<()> {
+        let directory = self.open_to_delete(chain)?;
+        for name in names {
+            allow_absent(&directory, name, directory.remove_file(name))?;
         }
         Ok(())
     }
 
-    /// Whether the error proves that there is no such file. A disk that is not mounted proves nothing.
-    fn is_absent(&self, error: &io::Error) -> bool {
-        let is_missing = match error.kind() {
-            io::ErrorKind::NotFound => true,
-            // Another program's file has a name like that of a folder.
-            io::ErrorKind::NotADirectory => self.root.is_dir(),
-            _ => false,
+    /// Removes the directories of a deleted chain, unless they have other programs' files.
+    pub(crate) fn remove_chain(&self, chain: ChainId) -> io::Result<()> {
+        let directory = self.open_to_delete(chain)?;
+        for folder in [chain.base_folder(), chain.log_folder(), chain.folder()] {
+            remove_unfinished_files(&directory, &folder)?;
+            let _ = directory.remove_directory(&folder);
+        }
+        Ok(())
+    }
+
+    fn put_in_chain(
+        &self,
+        directory: &Directory,
+        name: String,
+        parts: impl Iterator<Item = io::Result<Bytes>>,
+    ) -> io::Result<()> {
+        directory.write(&name, Privacy::Default, parts)?;
+        let stored = directory.stat(&name).ok();
+        self.lock().newest_object = stored.map(|file| (name, file));
+        Ok(())
+    }
+
+    /// Makes sure that the chain's directory exists, and says whether the member owns it. Only a base may bring it back:
+    /// a log object alone restores nothing.
+    fn prepare_chain(&self, chain: ChainId, is_base: bool) -> io::Result<(Directory, bool)> {
+        let (mut known, folder) = (self.lock(), chain.folder());
+        let may_create = is_base || known.current_chain != Some(chain);
+        let open = if may_create {
+            Directory::create
+        } else {
+            Directory::open
         };
-        is_missing && self.mount_point.get().is_none_or(|it| is_mount_point(it))
+        let directory = self.open(&mut known, open)?;
+        let prepared = if may_create {
+            let cluster = ChainId::cluster_folder(chain.cluster);
+            (directory.create_directory(Path::new(&cluster), Privacy::Inherited))
+                .and_then(|_| directory.create_directory(Path::new(&folder), Privacy::Private))
+        } else if known.owns(chain) {
+            directory.stat(&folder).map(|_| false)
+        } else {
+            Err(io::Error::other(
+                "the path now leads to another directory, so this chain ends",
+            ))
+        };
+        let is_new = prepared.map_err(|error| directory.describe(&folder, &error))?;
+        known.note_chain(&self.root, chain, is_new);
+        Ok((directory, known.owns(chain)))
+    }
+
+    fn open_to_delete(&self, chain: ChainId) -> io::Result<Directory> {
+        let mut known = self.lock();
+        let directory = self.open(&mut known, Directory::open)?;
+        match known.owns(chain) {
+            true => Ok(directory),
+            false => Err(FailureCause::Folder.error(format!(
+                "{} has come to lead to another directory; if that is the right one, restart this member to let it \
+                 delete the old chains there",
+                self.root.display()
+            ))),
+        }
+    }
+
+    fn open_if_present(&self, known: &mut KnownDirectory) -> io::Result<Option<Directory>> {
+        match self.root.try_exists() {
+            // A disk that is not mounted does not prove that anything is missing.
+            Ok(false) => known.check_mounted().map(|()| None),
+            _ => self.open(known, Directory::open).map(Some),
+        }
+    }
+
+    fn open(
+        &self,
+        known: &mut KnownDirectory,
+        open: fn(&Path) -> io::Result<Directory>,
+    ) -> io::Result<Directory> {
+        let failed = |error| describe_file_error(&self.root, &error);
+        // Before, so that nothing is created in a bare mount point; and after, so that it was not opened either.
+        known.check_mounted()?;
+        let directory = open(&self.root).map_err(failed)?;
+        known.check_mounted()?;
+        known.recognize(&self.root, &directory).map_err(failed)?;
+        Ok(directory)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, KnownDirectory> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn is_mount_point(path: &Path) -> bool {
-    // A bind mount may have the device of its parent. Linux knows this attribute since 5.8.
-    let found = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
-    // The root of a chroot is none, but cannot go away.
-    if let Some(found) = found.ok().filter(|_| path.parent().is_some())
-        && (found.stx_attributes_mask).contains(StatxAttributes::MOUNT_ROOT)
-    {
-        return found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT);
-    }
-    let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
-    (path.parent()).is_none_or(|parent| device(path).is_some_and(|it| Some(it) != device(parent)))
+/// A killed member leaves its upload behind.
+fn remove_unfinished_files(directory: &Directory, relative: &str) -> io::Result<()> {
+    let listed = directory.list(relative, |name| {
+        let path = format!("{relative}/{name}");
+        if path
+            .split_once('#')
+            .is_some_and(|(name, _)| ObjectName::parse(name).is_some())
+        {
+            let _ = directory.remove_file(&path);
+        }
+        true
+    });
+    allow_absent(directory, relative, listed).map(drop)
 }
 
-/// The chain's directory is private. Those above it are as open as a shared folder that they are in, because
-/// other members may run under another user ID.
-fn create_chain_directory(chain: &Path) -> io::Result<()> {
-    let missing: Vec<_> = chain.ancestors().take_while(|it| !it.exists()).collect();
-    for path in missing.into_iter().rev() {
-        let parent = path.parent().unwrap_or(path);
-        match DirBuilder::new().mode(PRIVATE).create(path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
-            created => created?,
+/// Returns `None` if there is no such file, and describes other errors.
+fn allow_absent<T>(
+    directory: &Directory,
+    relative: &str,
+    result: io::Result<T>,
+) -> io::Result<Option<T>> {
+    match result {
+        // Another program's file may have a name like that of a folder.
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
+            Ok(None)
         }
-        let mode = fs::metadata(parent)?.mode();
-        if path != chain && mode & SHARED_WRITE != 0 {
-            // Some network disks have no modes.
-            let _ = fs::set_permissions(path, Permissions::from_mode(mode | PRIVATE));
-        }
-        File::open(parent)?.sync_all()?;
+        result => result
+            .map(Some)
+            .map_err(|error| directory.describe(relative, &error)),
     }
-    Ok(())
 }

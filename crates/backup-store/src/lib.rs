@@ -3,7 +3,6 @@
 mod bucket;
 mod cleanup;
 mod codec;
-mod deletion;
 mod failure;
 mod folder;
 mod keys;

@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvorum_backup::{Catalog, Chain, ChainId, Object, ObjectName, Survey, split_branches};
 use kvorum_proto::ids::LogIndex;
 
-use crate::bucket::{Bucket, BucketKind};
+use crate::bucket::{Bucket, BucketKind, run_blocking};
 use crate::failure::{FailureCause, describe_error};
 use crate::folder::Folder;
 
@@ -54,27 +54,18 @@ impl Bucket {
     /// # Errors
     /// A request failed.
     pub async fn check(&self, id: ChainId, expected: Vec<Object>) -> io::Result<Chain> {
-        let mut chain = self.list_bases(id).await?;
         let logs: Vec<_> = expected
             .into_iter()
             .filter(|it| matches!(it, Object::Log(_)))
             .collect();
-        let Some((first, last)) = logs.first().zip(logs.last()) else {
-            return Ok(chain);
-        };
-        let range = first.end().index..LogIndex(last.end().index.0 + 1);
-        // A directory can only be listed whole.
-        let found = self.in_folder(move |folder| {
-            let mut found = Chain::default();
-            for log in logs {
-                found.extend(folder.has(id.name(log))?.then_some(log));
-            }
-            Ok(found)
-        });
-        chain.logs = match found.await? {
-            Some(found) => found.logs,
-            None => self.list_log(id, range, usize::MAX).await?.logs,
-        };
+        if let BucketKind::Folder(folder) = &self.kind {
+            return run_blocking(folder, move |it| it.check(id, logs)).await;
+        }
+        let mut chain = self.list_bases(id).await?;
+        if let Some((first, last)) = logs.first().zip(logs.last()) {
+            let range = first.end().index..LogIndex(last.end().index.0 + 1);
+            chain.logs = self.list_log(id, range, usize::MAX).await?.logs;
+        }
         Ok(chain)
     }
 

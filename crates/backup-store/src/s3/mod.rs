@@ -1,5 +1,6 @@
 //! A client for S3 that does without the features that a server lacks.
 
+mod deletion;
 mod http;
 mod settings;
 
@@ -13,8 +14,8 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use tracing::warn;
 
-use crate::deletion::delete_paths;
 use crate::failure::{FailureCause, describe_error};
+use deletion::delete_paths;
 use settings::S3Settings;
 
 /// The time for a log object's upload, plus a second per MB. All later objects wait for it, so a stalled request is

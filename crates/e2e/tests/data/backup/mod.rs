@@ -7,4 +7,5 @@ mod formats;
 mod health;
 mod limited_servers;
 mod setup;
+mod swapped_folder;
 mod times;

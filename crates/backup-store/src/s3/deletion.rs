@@ -1,4 +1,4 @@
-//! Deletes objects from any kind of store.
+//! Deletes objects.
 
 use std::io;
 use std::sync::Arc;
