@@ -87,7 +87,7 @@ pub(crate) fn read_files(root: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)
             {
                 Ok((true, _)) => directories.push(name),
                 Ok((false, time)) => {
-                    files.extend(fs::read(entry.path()).ok().map(|it| (name, (time, it))))
+                    files.extend(fs::read(entry.path()).ok().map(|it| (name, (time, it))));
                 }
                 Err(_) => {}
             }
