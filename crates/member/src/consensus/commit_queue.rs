@@ -56,9 +56,13 @@ impl CommitQueue {
         self.waiting.shrink_to_fit();
     }
 
-    /// The next batch of committed entries, if there is one and flow control allows it.
-    pub(super) fn next_batch(&mut self) -> Option<Vec<raftpb::Entry>> {
-        if self.unconfirmed_bytes >= self.credit_bytes || self.waiting.is_empty() {
+    /// The next batch of committed entries before `held`, if there is one and flow control allows it.
+    pub(super) fn next_batch(&mut self, held: Option<LogIndex>) -> Option<Vec<raftpb::Entry>> {
+        let has_next = |waiting: &VecDeque<raftpb::Entry>| {
+            let next = waiting.front().map(|it| LogIndex(it.index()));
+            next.is_some_and(|next| held.is_none_or(|held| next < held))
+        };
+        if self.unconfirmed_bytes >= self.credit_bytes || !has_next(&self.waiting) {
             return None;
         }
         let mut bytes = 0;
@@ -69,7 +73,7 @@ impl CommitQueue {
             batch.push(entry);
             let full =
                 bytes >= BATCH_BYTES_MAX.min(self.credit_bytes) || batch.len() >= BATCH_ENTRIES_MAX;
-            if full || index == self.boundary || self.waiting.is_empty() {
+            if full || index == self.boundary || !has_next(&self.waiting) {
                 self.unconfirmed.push_back((index, bytes));
                 self.waiting_bytes -= bytes;
                 self.unconfirmed_bytes += bytes;
@@ -132,14 +136,14 @@ mod tests {
         let mut flow = CommitQueue::new(LogIndex(0), APPLY_CREDIT_BYTES);
         flow.push(entries(1, 40, 1024 * 1024));
         let mut delivered = 0;
-        while let Some(index) = last_index(flow.next_batch()) {
+        while let Some(index) = last_index(flow.next_batch(None)) {
             delivered = index;
         }
         assert_eq!(delivered, 32);
         assert!(flow.has_apply_backlog());
         flow.on_applied(LogIndex(1));
-        assert_eq!(last_index(flow.next_batch()), Some(33));
-        assert_eq!(last_index(flow.next_batch()), None);
+        assert_eq!(last_index(flow.next_batch(None)), Some(33));
+        assert_eq!(last_index(flow.next_batch(None)), None);
     }
 
     #[test]
@@ -147,7 +151,7 @@ mod tests {
         const BYTES: u64 = 100 + ENTRY_OVERHEAD_BYTES;
         let mut flow = CommitQueue::new(LogIndex(3), APPLY_CREDIT_BYTES);
         flow.push(entries(1, 5, 100));
-        assert_eq!(last_index(flow.next_batch()), Some(3));
+        assert_eq!(last_index(flow.next_batch(None)), Some(3));
         assert_eq!(flow.bytes(), 5 * BYTES);
         flow.on_applied(LogIndex(3));
         assert_eq!(flow.bytes(), 2 * BYTES);
@@ -159,7 +163,7 @@ mod tests {
     fn commit_batch_never_mixes_replayed_and_new_entries() {
         let mut flow = CommitQueue::new(LogIndex(3), APPLY_CREDIT_BYTES);
         flow.push(entries(1, 5, 10));
-        assert_eq!(last_index(flow.next_batch()), Some(3));
-        assert_eq!(last_index(flow.next_batch()), Some(5));
+        assert_eq!(last_index(flow.next_batch(None)), Some(3));
+        assert_eq!(last_index(flow.next_batch(None)), Some(5));
     }
 }

@@ -3,7 +3,7 @@
 //! The two look alike but are incompatible. raft-rs panics on unknown enum values, numbers configuration
 //! changes differently (its 2 adds a learner; etcd's 2 updates a member and 3 adds a learner), and uses
 //! message fields 13 to 16 for its own purposes. So all data from disk or network is decoded and validated
-//! here first.
+//! here first. [`check_message`] has the rules for messages, which those of this member must meet too.
 //!
 //! raft-rs does decode a proposed configuration change, but only to see whether it leaves a joint
 //! configuration. It gets a placeholder with that one property ([`conf_change_placeholder`]). The real bytes travel in the
@@ -38,6 +38,29 @@ pub enum ConvertError {
     /// A Raft message has no sender.
     #[error("raft message has no sender")]
     Sender,
+    /// A Raft message has no recipient, or is addressed to its sender.
+    #[error("raft message has no recipient other than its sender")]
+    Recipient,
+    /// A message lacks the term that its type needs, or has one that it must not have.
+    #[error("raft message of type {kind} cannot have term {term}")]
+    Term {
+        /// The Raft message type, as a number.
+        kind: i32,
+        /// The message's term.
+        term: u64,
+    },
+    /// An append has or follows an entry whose term is zero, or later than its own.
+    #[error(
+        "raft append of term {leader} cannot refer to an entry with index {index} and term {term}"
+    )]
+    EntryTerm {
+        /// The message's term.
+        leader: u64,
+        /// The entry's index.
+        index: u64,
+        /// The entry's term.
+        term: u64,
+    },
     /// The number of entries is invalid for the message type.
     #[error("raft message of type {kind} has an invalid number of entries: {entries}")]
     EntryCount {
@@ -217,21 +240,89 @@ pub(crate) fn conf_state_from_wire(state: &raftpb::ConfState) -> eraftpb::ConfSt
     }
 }
 
-/// Validates a peer's message and converts it for raft-rs.
+/// Checks all that can be told from a message alone, and returns its type. Snapshots have [`check_snapshot_message`].
 ///
 /// # Errors
-/// [`ConvertError`] for anything that raft-rs would panic on or misinterpret.
-pub(crate) fn message_from_wire(
-    message: raftpb::Message,
-) -> Result<eraftpb::Message, ConvertError> {
+/// [`ConvertError`] for anything that raft-rs or etcd would panic on or misinterpret.
+pub(crate) fn check_message(
+    message: &raftpb::Message,
+) -> Result<eraftpb::MessageType, ConvertError> {
     let number = message.r#type.unwrap_or_default();
     let kind = message_type_from_wire(number)?;
-    if message.from() == 0 {
-        return Err(ConvertError::Sender);
-    }
+    check_sender_and_recipient(kind, message)?;
     if kind == eraftpb::MessageType::MsgSnapshot {
         return Err(ConvertError::UnexpectedSnapshot);
     }
+    check_entry_count_and_order(kind, number, message)?;
+    check_terms(kind, number, message)?;
+    for entry in &message.entries {
+        if entry.r#type.unwrap_or_default() != raftpb::EntryType::EntryNormal as i32 {
+            entry_from_wire(entry.clone())?;
+        }
+    }
+    Ok(kind)
+}
+
+fn check_sender_and_recipient(
+    kind: eraftpb::MessageType,
+    message: &raftpb::Message,
+) -> Result<(), ConvertError> {
+    use eraftpb::MessageType::{MsgPropose, MsgReadIndex, MsgTransferLeader};
+    // A follower forwards these to its leader without changing `from`.
+    let may_return = matches!(kind, MsgPropose | MsgReadIndex | MsgTransferLeader);
+    if message.from() == 0 {
+        Err(ConvertError::Sender)
+    } else if message.to() == 0 || (message.to() == message.from() && !may_return) {
+        Err(ConvertError::Recipient)
+    } else {
+        Ok(())
+    }
+}
+
+/// raft-rs takes a message without a term for a local one, and term 0 for that of any entry outside its log.
+fn check_terms(
+    kind: eraftpb::MessageType,
+    number: i32,
+    message: &raftpb::Message,
+) -> Result<(), ConvertError> {
+    use eraftpb::MessageType as Kind;
+    let term = message.term();
+    let fits = match kind {
+        Kind::MsgPropose => true,
+        Kind::MsgReadIndex => term == 0,
+        // See `notice` and `refusals`.
+        Kind::MsgRequestPreVoteResponse | Kind::MsgReadIndexResp if message.reject() => true,
+        _ => term > 0,
+    };
+    if !fits {
+        return Err(ConvertError::Term { kind: number, term });
+    }
+    if kind != Kind::MsgAppend {
+        return Ok(());
+    }
+    // The terms in between are in order.
+    let ends = [message.entries.first(), message.entries.last()];
+    let ends = ends.into_iter().flatten().map(|it| (it.index(), it.term()));
+    let mut positions = std::iter::once((message.index(), message.log_term())).chain(ends);
+    let leader = term;
+    match positions.find(|&(index, term)| term > leader || (index == 0) != (term == 0)) {
+        Some((index, term)) => Err(ConvertError::EntryTerm {
+            leader,
+            index,
+            term,
+        }),
+        None => Ok(()),
+    }
+}
+
+/// Validates a peer's message and converts it for raft-rs.
+///
+/// # Errors
+/// See [`check_message`].
+pub(crate) fn message_from_wire(
+    message: raftpb::Message,
+) -> Result<eraftpb::Message, ConvertError> {
+    let kind = check_message(&message)?;
     let mut out = eraftpb::Message {
         msg_type: kind,
         to: message.to(),
@@ -244,7 +335,6 @@ pub(crate) fn message_from_wire(
         reject_hint: message.reject_hint(),
         ..Default::default()
     };
-    check_entry_count_and_order(kind, number, &message)?;
     let entries: Vec<_> = message
         .entries
         .into_iter()
@@ -255,32 +345,41 @@ pub(crate) fn message_from_wire(
     Ok(out)
 }
 
-/// Validates a snapshot message and converts it for raft-rs, which sees only the metadata.
+/// Checks the message of a snapshot transfer, and returns the snapshot's metadata.
 ///
 /// # Errors
-/// [`ConvertError`] for anything that raft-rs would panic on or misinterpret.
-pub(crate) fn snapshot_message_from_wire(
+/// [`ConvertError`] for anything that raft-rs or etcd would panic on or misinterpret.
+pub(crate) fn check_snapshot_message(
     message: &raftpb::Message,
-) -> Result<eraftpb::Message, ConvertError> {
+) -> Result<&raftpb::SnapshotMetadata, ConvertError> {
     if message.r#type.unwrap_or_default() != raftpb::MessageType::MsgSnap as i32 {
         return Err(ConvertError::MissingSnapshot);
     }
-    if message.from() == 0 {
-        return Err(ConvertError::Sender);
-    }
+    check_sender_and_recipient(eraftpb::MessageType::MsgSnapshot, message)?;
     let metadata = message
         .snapshot
         .as_ref()
         .and_then(|snapshot| snapshot.metadata.as_ref())
         .ok_or(ConvertError::MissingSnapshot)?;
-    let conf_state = metadata.conf_state.clone().unwrap_or_default();
     if metadata.index() == 0 || metadata.term() == 0 || metadata.term() > message.term() {
         return Err(ConvertError::SnapshotPosition {
             index: metadata.index(),
             term: metadata.term(),
         });
     }
-    validate_snapshot_conf_state(&conf_state)?;
+    validate_snapshot_conf_state(&metadata.conf_state.clone().unwrap_or_default())?;
+    Ok(metadata)
+}
+
+/// Validates a snapshot message and converts it for raft-rs, which sees only the metadata.
+///
+/// # Errors
+/// See [`check_snapshot_message`].
+pub(crate) fn snapshot_message_from_wire(
+    message: &raftpb::Message,
+) -> Result<eraftpb::Message, ConvertError> {
+    let metadata = check_snapshot_message(message)?;
+    let conf_state = metadata.conf_state.clone().unwrap_or_default();
     let mut converted = eraftpb::SnapshotMetadata {
         index: metadata.index(),
         term: metadata.term(),
@@ -565,6 +664,43 @@ mod tests {
             ..message(8, vec![])
         };
         assert_eq!(message_from_wire(sender), Err(ConvertError::Sender));
+    }
+
+    #[test]
+    fn messages_with_impossible_terms_or_recipients_are_rejected() {
+        let check = |kind, (term, index, log_term), entry_term: Option<u64>| {
+            let entry = |term| raftpb::Entry {
+                index: Some(index + 1),
+                term: Some(term),
+                ..Default::default()
+            };
+            check_message(&raftpb::Message {
+                term: Some(term),
+                index: Some(index),
+                log_term: Some(log_term),
+                ..message(kind, entry_term.map(entry).into_iter().collect())
+            })
+        };
+        assert!(check(3, (2, 0, 0), Some(1)).is_ok());
+        assert!(check(3, (2, 5, 2), Some(2)).is_ok());
+        for (position, entry_term) in [
+            ((2, 5, 0), None),
+            ((2, 5, 3), None),
+            ((2, 0, 0), Some(0)),
+            ((2, 5, 2), Some(3)),
+        ] {
+            let error = check(3, position, entry_term);
+            assert!(matches!(error, Err(ConvertError::EntryTerm { .. })));
+        }
+        for (kind, term, entry_term) in [(8, 0, None), (5, 0, None), (15, 2, Some(0))] {
+            let error = ConvertError::Term { kind, term };
+            assert_eq!(check(kind, (term, 0, 0), entry_term), Err(error));
+        }
+        let own = raftpb::Message {
+            to: Some(2),
+            ..message(8, vec![])
+        };
+        assert_eq!(check_message(&own), Err(ConvertError::Recipient));
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! Drives raft-rs. See the parent module for an overview.
 
 mod catch_up;
+mod committed_changes;
 mod history;
 mod inputs;
 mod lost_leader;
 mod pacing;
+mod peer_reads;
 mod priority;
 mod ready;
 mod removal;
@@ -37,8 +39,10 @@ use super::{
     RaftConfig, RaftRole, RaftStatus, SnapshotNumber, convert, raft_logger,
 };
 use crate::spare::ReusableVec;
+use committed_changes::CommittedChanges;
 use history::HistoryTracker;
 use pacing::FollowerPace;
+use peer_reads::PeerReads;
 
 /// The committed entries in one `Ready` are limited to apply's byte budget divided by this.
 const READIES_PER_CREDIT: u64 = 4;
@@ -69,6 +73,7 @@ pub struct Consensus {
     /// The member that was last asked to take over because of the disk.
     last_successor: Option<MemberId>,
     reads: PendingReads,
+    peer_reads: PeerReads,
     leader_support: LeaderSupport,
     /// The members that have called themselves read replicas. Some may have been promoted or removed since.
     announced_replicas: BTreeSet<MemberId>,
@@ -76,6 +81,7 @@ pub struct Consensus {
     term_with_replicas: Option<Term>,
     gates: PendingAppends,
     flow: CommitQueue,
+    changes: CommittedChanges,
     /// The last committed index queued for apply.
     delivered: LogIndex,
     leadership: Leadership,
@@ -88,6 +94,8 @@ pub struct Consensus {
     /// The index of the last snapshot, whose configuration includes all earlier changes.
     conf_snapshot_index: LogIndex,
     fast_election: Option<FastElection>,
+    /// The leader's request to take over, with its arrival tick, while this member cannot campaign.
+    deferred_handover: Option<(u64, eraftpb::Message)>,
     /// The tick of the last message from the leader.
     leader_heard_at: u64,
     /// The last peer that was removed while it led. Its late messages would call off the election of a successor.
@@ -251,7 +259,8 @@ impl Consensus {
             check_quorum: true,
             pre_vote: config.pre_vote,
             read_only_option: raft::ReadOnlyOption::Safe,
-            batch_append: true,
+            // It builds invalid messages; see `append_merging`.
+            batch_append: false,
             max_uncommitted_size: config.unapplied_bytes_max.max(config.message_bytes_max),
             max_committed_size_per_ready: config.apply_credit_bytes / READIES_PER_CREDIT,
             ..Default::default()
@@ -265,6 +274,7 @@ impl Consensus {
         let first_start = FirstStartGuard::from_last_entry(log.last_index(), log.last_term());
         let mut consensus = Consensus {
             reads: PendingReads::new(config.member, config.boot_nonce),
+            peer_reads: PeerReads::default(),
             submitted: SubmittedProposals::default(),
             refused: BTreeMap::new(),
             retention: LogRetention::default(),
@@ -285,11 +295,13 @@ impl Consensus {
             queued_bytes: 0,
             gates: PendingAppends::default(),
             flow: CommitQueue::new(commit, credit),
+            changes: CommittedChanges::default(),
             delivered: LogIndex(trimmed.0),
             installing: VecDeque::new(),
             checkpointed: None,
             conf_snapshot_index: LogIndex(trimmed.0),
             fast_election: None,
+            deferred_handover: None,
             leader_heard_at: 0,
             removed_leader: None,
             leadership: Leadership::default(),
@@ -311,6 +323,7 @@ impl Consensus {
         };
         consensus.leadership = consensus.current_leadership();
         consensus.set_seeded_election_timeout();
+        consensus.note_replayed_changes();
         Ok(consensus)
     }
 
@@ -422,9 +435,11 @@ impl Consensus {
         }
         self.finish_startup_once_replayed();
         self.end_first_start_if_new_term_is_durable();
+        self.resume_deferred_handover();
         self.report_leadership_change();
         loop {
             self.pace_followers();
+            self.serve_early_read_requests();
             self.flush_proposals();
             self.request_read_index_for_pending_reads();
             self.set_seeded_election_timeout();
@@ -441,7 +456,7 @@ impl Consensus {
         self.read_wal_for_followers();
         self.update_history();
         self.append_checkpoint_record();
-        while let Some(batch) = self.flow.next_batch() {
+        while let Some(batch) = self.flow.next_batch(self.first_held_change()) {
             self.outputs.push_back(ConsensusOutput::Commit(batch));
         }
     }
@@ -452,13 +467,25 @@ impl Consensus {
     }
 
     /// Returns the next consensus output, if any.
+    ///
+    /// # Panics
+    /// If it is a message that a peer would have to refuse. etcd would not, and could acknowledge entries that it lacks.
     pub fn take_output(&mut self) -> Option<ConsensusOutput> {
-        let mut output = self.outputs.pop_front()?;
-        if let ConsensusOutput::Send(message) | ConsensusOutput::SendSnapshot(_, message) =
-            &mut output
-        {
-            message.vote = Some(self.history_stamp().into()).filter(|bits| *bits != 0);
-        }
+        let mut output = loop {
+            let next = self.outputs.pop_front()?;
+            if let Some(output) = self.withhold_unsaved_commit(next) {
+                break output;
+            }
+        };
+        let (error, message) = match &mut output {
+            ConsensusOutput::Send(message) => (convert::check_message(message).err(), message),
+            ConsensusOutput::SendSnapshot(_, message) => {
+                (convert::check_snapshot_message(message).err(), message)
+            }
+            _ => return Some(output),
+        };
+        assert_eq!(error, None, "a raft message to a peer must be valid");
+        message.vote = Some(self.history_stamp().into()).filter(|bits| *bits != 0);
         Some(output)
     }
 
@@ -674,6 +701,11 @@ impl Consensus {
             }
         }
         !self.is_only_voter() || self.is_leader() || log.persisted == log.last_index()
+    }
+
+    /// Unlike its timer, a direct campaign of raft-rs does not check that this member is a voter.
+    fn may_campaign_now(&self) -> bool {
+        self.may_campaign() && self.node.raft.promotable() && !self.has_unapplied_change()
     }
 
     /// raft-rs drops proposals when there is no leader or during a leadership transfer. See also

@@ -18,7 +18,8 @@
 //! ```
 //!
 //! A leader sends its messages in parallel with its own disk write. A follower waits for the disk, except for
-//! forwarded requests, heartbeat responses and pre-votes.
+//! forwarded requests, heartbeat responses and pre-votes. A membership change is delivered only once its commit index
+//! is durable too; see `driver::committed_changes`.
 //!
 //! # Queued requests
 //!
@@ -39,8 +40,10 @@
 //! * applied ≤ delivered ≤ committed ≤ last index; delivered entries are locally durable
 //! * persisted ≤ last index; trimmed ≤ applied
 //! * tickets increase by one; a message that depends on a ticket is sent only once that is durable
+//! * every message that is sent meets the rules that `convert` has for received ones
 //! * a read context is never reused, even across restarts (it contains the boot nonce)
 
+mod append_merging;
 mod archive;
 mod bootstrap;
 mod commit_queue;
@@ -74,6 +77,7 @@ use crate::history::{HistoryRecord, HistoryStamp};
 
 pub use bootstrap::{InitialMember, RaftRestoreError, initial_entries};
 pub use convert::ConvertError;
+pub(crate) use convert::check_snapshot_message;
 pub use disk_health::DiskCondition;
 pub use driver::Consensus;
 pub(crate) use first_start::FOUNDING_TERM;
@@ -417,7 +421,8 @@ pub enum ConsensusOutput {
     OtherHistory,
     /// Term, leader or role changed.
     Leadership(Leadership),
-    /// This member has left Raft because it was removed. No more outputs follow.
+    /// This member has left Raft because it was removed. No more outputs follow. Omitted if a [`ConsensusOutput::Commit`]
+    /// that ends with the removal comes instead.
     Removed,
     /// An invariant broke; the process must stop.
     Stop(String),

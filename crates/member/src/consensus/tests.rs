@@ -5,7 +5,9 @@
 mod cluster;
 mod command;
 mod member;
+mod outgoing;
 mod overload;
+mod peer_reads;
 mod random_disks;
 mod render;
 mod replicas;

@@ -5,7 +5,7 @@ use kvorum_proto::ids::{LogIndex, Moment};
 use kvorum_proto::raftpb;
 
 use super::router::{self, CONFIRM_TOKENS, INSTALLED_TOKENS, RoutedOutput, WalInput};
-use super::{Core, CoreOutput};
+use super::{Core, CoreInput, CoreOutput};
 use crate::apply::{self, ApplyEffect};
 use crate::backend::BackendExport;
 use crate::consensus::{self, DiskCondition, ReadToken, SnapshotNumber};
@@ -144,8 +144,6 @@ impl Core {
                 ApplyEffect::Reply { id, .. } | ApplyEffect::ReplyDeferred { id } => {
                     self.consensus.mark_proposal_applied(id);
                 }
-                // Otherwise a power failure brings back the old membership, which may no longer have a quorum.
-                ApplyEffect::ConfChanged { .. } => self.queues.flush |= !replayed,
                 ApplyEffect::MembershipChanged => self.update_started_members(),
                 // Watchers must get changes before they learn that these are compacted.
                 ApplyEffect::CompactionScheduled { .. } => {
@@ -276,6 +274,12 @@ impl Core {
             data: None,
             metadata: Some(state.snapshot_metadata()),
         });
+        // Not an assertion, because a peer's proposal can add a member with the ID 0.
+        if let Err(error) = consensus::check_snapshot_message(&message) {
+            tracing::error!(%error, "cannot send a snapshot; check the member list");
+            let received = false;
+            return self.input(CoreInput::SnapshotSent { number, received });
+        }
         self.outputs.push_back(CoreOutput::SendSnapshot {
             number,
             message,

@@ -81,9 +81,12 @@ impl Consensus {
             .feed(self.now, id)
             .on_read(batch.iter().flat_map(|it| it.bounds));
         let entries = batch.and_then(|batch| {
-            let entries = batch.entries.into_iter().map(convert::entry_from_wire);
-            entries
-                .collect::<Result<Vec<_>, _>>()
+            // They go into messages as they are.
+            convert::check_entry_order(ticket.first.0 - 1, 1, &batch.entries)
+                .and_then(|()| {
+                    let entries = batch.entries.into_iter().map(convert::entry_from_wire);
+                    entries.collect::<Result<Vec<_>, _>>()
+                })
                 .map_err(|error| error.to_string())
         });
         match entries {

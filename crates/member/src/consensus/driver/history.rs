@@ -135,6 +135,9 @@ impl Consensus {
     /// Acts on a peer's claim that this member was removed.
     pub(super) fn on_removal_notice(&mut self, from: MemberId, theirs: HistoryStamp) {
         let own = self.history_stamp();
+        if self.awaits_word_of_voter(from) {
+            return;
+        }
         if !own.is_unrelated_to(theirs) {
             if own.compare(theirs) == Relation::Different {
                 tracing::warn!(

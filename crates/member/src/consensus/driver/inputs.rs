@@ -13,7 +13,7 @@ use super::super::refusals::{self, Proposer};
 use super::super::{
     ConsensusOutput, DataDirMismatch, DiskCondition, FORWARDED_PENDING_APPLY_ENTRIES_MAX,
     HELD_BYTES_MAX, HELD_PROPOSALS_MAX, HistoryCheck, PENDING_APPLY_ENTRIES_MAX, Proposal,
-    RejectReason, SnapshotNumber, StartStatusAtPeer, convert, reads,
+    RejectReason, SnapshotNumber, StartStatusAtPeer, convert,
 };
 use super::{Consensus, QueuedProposal, to_send_output};
 use crate::history::HistoryStamp;
@@ -21,9 +21,11 @@ use crate::history::HistoryStamp;
 impl Consensus {
     pub(super) fn tick(&mut self) {
         self.now += 1;
-        if self.bootstrap_ticket.is_none() && self.may_campaign() {
+        let knows_voters = self.is_leader() || !self.has_unapplied_change();
+        if self.bootstrap_ticket.is_none() && self.may_campaign() && knows_voters {
             self.node.tick();
         }
+        self.repeat_leader_removal();
         self.forget_silent_leader();
         self.count_leaderless_tick();
         self.advance_fast_election();
@@ -143,6 +145,7 @@ impl Consensus {
             self.outputs
                 .extend(messages.into_iter().map(to_send_output));
         }
+        self.release_saved_changes(ticket);
         while let Some((_, index)) = self.installing.pop_front_if(|(last, _)| *last <= ticket) {
             self.delivered = index;
             self.outputs.push_back(ConsensusOutput::Install(index));
@@ -230,20 +233,39 @@ impl Consensus {
             return;
         }
         if !self.is_consistent_with_log(&message) {
-            let reason = if message.msg_type == MessageType::MsgTimeoutNow {
-                "it transfers leadership to this member, which cannot campaign"
-            } else {
-                "it is inconsistent with the local log"
-            };
-            tracing::warn!(%from, "raft message from peer refused: {reason}");
+            tracing::warn!(%from, "raft message from peer refused: it is inconsistent with the local log");
             return;
         }
-        if message.msg_type == MessageType::MsgPropose {
-            return self.on_forwarded_proposals(message);
+        match message.msg_type {
+            MessageType::MsgPropose => self.on_forwarded_proposals(message),
+            MessageType::MsgReadIndex if self.is_leader() => self.on_read_request(message),
+            // raft-rs would forward it again, and panic because it has a term by now.
+            MessageType::MsgTransferLeader if !self.is_leader() => {}
+            MessageType::MsgTimeoutNow if !self.may_campaign_now() => {
+                tracing::info!(%from, "this member is asked to take over the leadership, but cannot campaign yet");
+                self.deferred_handover = Some((self.now, message));
+            }
+            _ if refusals::is_refusal(&message) => self.on_forwarding_refused(&message.context),
+            _ => self.step_peer_message(message),
         }
-        if refusals::is_refusal(&message) {
-            return self.on_forwarding_refused(&message.context);
+    }
+
+    /// A handover often follows a membership change, which a follower applies one write later than its leader. The leader
+    /// asks only once, and holds all proposals for an election timeout.
+    pub(super) fn resume_deferred_handover(&mut self) {
+        if self.deferred_handover.is_some()
+            && self.may_campaign_now()
+            && let Some((arrived, message)) = self.deferred_handover.take()
+            && self.now - arrived < self.config.election_ticks as u64
+        {
+            self.step_peer_message(message);
         }
+    }
+
+    /// Passes a message that has met all checks to raft-rs.
+    fn step_peer_message(&mut self, message: eraftpb::Message) {
+        let from = MemberId(message.from);
+        let is_append = message.msg_type == MessageType::MsgAppend;
         if message.msg_type == MessageType::MsgHeartbeatResponse && self.is_leader() {
             self.retention.on_heartbeat_response(self.now, from.0);
             self.preference.on_heartbeat_response(from);
@@ -256,9 +278,6 @@ impl Consensus {
         }
         if self.is_overtaken_rejection(&message) {
             return;
-        }
-        if self.read_request_proves_quorum(&message) {
-            return self.respond_with_read_index(message);
         }
         if is_append {
             self.disk.on_commit_announced(message.commit);
@@ -456,22 +475,23 @@ impl Consensus {
         self.outputs.push_back(ConsensusOutput::WrongDisk(reason));
     }
 
-    /// Rejects messages that would make raft-rs panic or misbehave: an index beyond the log, entries that
-    /// contradict committed ones, or a premature election.
+    /// Rejects messages that would make raft-rs panic or misbehave: an index beyond the log, or entries that
+    /// contradict committed ones.
     fn is_consistent_with_log(&self, message: &eraftpb::Message) -> bool {
-        let log = &self.node.raft.raft_log;
+        let (log, term) = (&self.node.raft.raft_log, self.node.raft.term);
         let last = log.last_index();
         match message.msg_type {
-            // raft-rs ignores the commit index in a heartbeat from an older term.
-            MessageType::MsgHeartbeat => {
-                message.commit <= last || message.term < self.node.raft.term
+            // It may refer to entries that were replaced since, and raft-rs looks only at its term.
+            _ if message.term < term => true,
+            MessageType::MsgHeartbeat => message.commit <= last,
+            // raft-rs would count it towards the quorum for entries that are yet to be written.
+            MessageType::MsgAppendResponse if message.term == term && self.is_leader() => {
+                message.reject || message.index <= last
             }
-            MessageType::MsgAppendResponse => message.reject || message.index <= last,
             MessageType::MsgAppend => {
                 let committed_term = log.term(log.committed).unwrap_or(0);
                 message.index < log.committed || message.log_term >= committed_term
             }
-            MessageType::MsgTimeoutNow => self.may_campaign(),
             _ => true,
         }
     }
@@ -507,36 +527,6 @@ impl Consensus {
         }
     }
 
-    /// Whether a follower's read index request can skip the heartbeat round: it proves that the follower is
-    /// still in this term, and the two form a quorum. See the `reads` module.
-    fn read_request_proves_quorum(&self, message: &eraftpb::Message) -> bool {
-        if message.msg_type != MessageType::MsgReadIndex
-            || !self.is_leader()
-            || !self.may_request_read_index()
-        {
-            return false;
-        }
-        let context = message.entries.first().map(|entry| &entry.data[..]);
-        let requester = context.and_then(reads::parse_requester_and_term);
-        let current_term = Term(self.node.raft.term);
-        requester == Some((MemberId(message.from), current_term))
-            && self.is_quorum([self.config.member.0, message.from])
-    }
-
-    fn respond_with_read_index(&mut self, mut request: eraftpb::Message) {
-        let mut response = eraftpb::Message {
-            from: self.config.member.0,
-            to: request.from,
-            term: self.node.raft.term,
-            index: self.node.raft.raft_log.committed,
-            ..Default::default()
-        };
-        response.set_msg_type(MessageType::MsgReadIndexResp);
-        response.set_entries(request.take_entries());
-        self.outputs
-            .push_back(to_send_output(convert::message_to_wire(response)));
-    }
-
     /// Handles a received snapshot's metadata; the caller holds its data.
     pub(super) fn on_snapshot_message(&mut self, message: &raftpb::Message) {
         let from = MemberId(message.from());
@@ -548,16 +538,14 @@ impl Consensus {
         if self.installing.iter().any(|(_, other)| *other == index) {
             return;
         }
-        if !self.screen_by_history(message) || !self.screen_leader(from, Term(message.term())) {
-            return self
-                .outputs
-                .push_back(ConsensusOutput::SnapshotRefused(index));
-        }
-        let is_wanted = self.bootstrap_ticket.is_none()
-            && self.is_peer_history_verified(from)
-            && self.may_install_snapshot(from, index);
         match convert::snapshot_message_from_wire(message) {
-            Ok(converted) if is_wanted && converted.to == self.config.member.0 => {
+            Err(error) => tracing::warn!(%from, %error, "invalid snapshot from peer refused"),
+            Ok(converted) if converted.to != self.config.member.0 => {
+                tracing::warn!(%from, "snapshot from peer refused: it is for another member");
+            }
+            Ok(_) if !self.screen_by_history(message) => {}
+            Ok(_) if !self.screen_leader(from, Term(message.term())) => {}
+            Ok(converted) if self.may_install_snapshot(from, index) => {
                 if let Err(error) = self.node.step(converted) {
                     tracing::debug!(
                         %from, %error,
@@ -566,17 +554,12 @@ impl Consensus {
                 }
                 self.note_if_leader(from);
             }
-            Ok(converted) if converted.to != self.config.member.0 => {
-                tracing::warn!(%from, "snapshot from peer refused: it is for another member");
-            }
-            Ok(_) => {
-                tracing::warn!(
-                    %from,
-                    "snapshot from peer refused: this member has not yet verified that its data \
-                     directory matches the cluster"
-                );
-            }
-            Err(error) => tracing::warn!(%from, %error, "invalid snapshot from peer refused"),
+            // The leader will send another one.
+            Ok(_) => tracing::info!(
+                %from,
+                "snapshot from peer ignored: this member has not yet verified that its data \
+                 directory matches the cluster"
+            ),
         }
         let pending = self.node.snap();
         if pending.is_none_or(|snapshot| snapshot.get_metadata().index != index.0) {
@@ -585,10 +568,12 @@ impl Consensus {
         }
     }
 
-    /// Whether a peer's snapshot is safe to install on a first start; see the `first_start` module.
+    /// Whether a peer's snapshot is safe to install so soon after the start; see the `first_start` module.
     fn may_install_snapshot(&self, from: MemberId, index: LogIndex) -> bool {
         let first = self.first_start.as_ref();
-        first.is_none_or(|first| first.may_install_snapshot(from.0, index.0))
+        self.bootstrap_ticket.is_none()
+            && self.is_peer_history_verified(from)
+            && first.is_none_or(|first| first.may_install_snapshot(from.0, index.0))
     }
 
     pub(super) fn register_outgoing_snapshot(
@@ -629,7 +614,7 @@ impl Consensus {
     }
 
     pub(super) fn campaign(&mut self) {
-        if self.bootstrap_ticket.is_none() && self.may_campaign() {
+        if self.bootstrap_ticket.is_none() && self.may_campaign_now() {
             // If the campaign fails, the next election timeout retries.
             let _ = self.node.campaign();
         }

@@ -4,12 +4,11 @@
 //! message it sends everything again, so a slow link would carry little but duplicates. While a follower lacks more than
 //! [`RaftConfig::in_flight_bytes_max`](super::RaftConfig), raft-rs therefore has no window for it, and this module sends.
 
-use kvorum_proto::raftpb;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, ProgressState};
 
 use super::super::MESSAGES_IN_FLIGHT_MAX;
-use super::{Consensus, to_send_output};
+use super::Consensus;
 
 /// A larger probe is not repeated with every heartbeat.
 const CHEAP_PROBE_BYTES: usize = 64 << 10;
@@ -102,35 +101,6 @@ impl Consensus {
             self.fill_window(id, last);
             self.node.mut_store().lend(None);
         }
-    }
-
-    /// raft-rs merges all appends to a follower, up to the whole window. Both sides would need a buffer of that size, and
-    /// the link would be idle while the follower writes it.
-    pub(super) fn send_in_parts(&mut self, mut message: raftpb::Message) {
-        let size = |entry: &raftpb::Entry| entry.data().len() as u64;
-        let bytes_max = self.config.message_bytes_max;
-        if message.r#type() == raftpb::MessageType::MsgApp
-            && message.entries.iter().map(size).sum::<u64>() > 2 * bytes_max
-        {
-            let mut bytes = 0;
-            for entry in std::mem::take(&mut message.entries) {
-                if bytes >= bytes_max
-                    && let Some(last) = message.entries.last().map(|it| (it.index, it.term))
-                {
-                    let entries = std::mem::take(&mut message.entries);
-                    let part = raftpb::Message {
-                        entries,
-                        ..message.clone()
-                    };
-                    self.outputs.push_back(to_send_output(part));
-                    (message.index, message.log_term) = last;
-                    bytes = 0;
-                }
-                bytes += size(&entry);
-                message.entries.push(entry);
-            }
-        }
-        self.outputs.push_back(to_send_output(message));
     }
 
     /// If the last messages were lost, the follower rejects an empty append, and raft-rs goes back.

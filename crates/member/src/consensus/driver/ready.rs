@@ -5,9 +5,11 @@ use kvorum_storage::wal::WalAppend;
 use raft::Ready;
 use raft::eraftpb::{self, MessageType};
 
+use super::super::append_merging::merge_appends;
 use super::super::refusals::{self, Proposer};
 use super::super::retention::LogRetention;
 use super::super::{ConsensusOutput, RejectReason, convert};
+use super::peer_reads::restore_read_contexts;
 use super::{Consensus, READIES_PER_CREDIT, to_send_output};
 
 impl Consensus {
@@ -145,7 +147,10 @@ impl Consensus {
             // raft-rs persists a `Ready` as a unit, so the snapshot waits for its last write.
             self.installing.push_back((self.gates.last_ticket(), index));
         }
-        for message in ready.take_messages() {
+        let mut messages = ready.take_messages();
+        merge_appends(&mut messages, self.config.message_bytes_max);
+        restore_read_contexts(&mut messages);
+        for message in messages {
             progress = true;
             if message.msg_type == MessageType::MsgAppend && self.may_repeat_term() {
                 // The learner gets these entries after its next heartbeat.
@@ -162,7 +167,7 @@ impl Consensus {
                 let output = self.register_outgoing_snapshot(message);
                 self.outputs.push_back(output);
             } else {
-                self.send_in_parts(message);
+                self.outputs.push_back(to_send_output(message));
             }
         }
         for state in ready.take_read_states() {
@@ -187,7 +192,7 @@ impl Consensus {
     /// is never beyond the WAL.
     pub(super) fn append_checkpoint_record(&mut self) {
         if let Some(snapshot) = self.checkpointed.take() {
-            let hard_state = convert::hard_state_to_wire(&self.node.raft.hard_state());
+            let hard_state = self.hard_state_to_save();
             self.outputs.push_back(ConsensusOutput::AppendSnapshot {
                 ticket: self.gates.next_ticket(),
                 snapshot,
@@ -224,12 +229,12 @@ impl Consensus {
     pub(super) fn append_to_wal(&mut self, ready: &mut Ready) -> bool {
         let entries = ready.take_entries();
         self.node.mut_store().append(&entries);
-        let hard_state = ready.hs().map(convert::hard_state_to_wire);
         // A snapshot advances the commit index, so a write always follows it.
-        let progress = hard_state.is_some() || !entries.is_empty();
-        let must_sync = ready.must_sync();
+        let progress = ready.hs().is_some() || !entries.is_empty();
         if progress {
             let ticket = self.gates.next_ticket();
+            let must_sync = self.note_committed_changes(ticket) || ready.must_sync();
+            let hard_state = ready.hs().map(|_| self.hard_state_to_save());
             if must_sync {
                 self.gates.push(ticket, ready.number());
             }
@@ -242,6 +247,9 @@ impl Consensus {
             }));
         }
         let mut messages = ready.take_persisted_messages();
+        // A leader that has just stepped down may have left one here. It would go out without its data.
+        messages.retain(|it| it.msg_type != MessageType::MsgSnapshot);
+        restore_read_contexts(&mut messages);
         self.mark_responses_of_replica(&mut messages);
         let progress = progress || !messages.is_empty();
         let (gated, sendable): (Vec<_>, Vec<_>) =
@@ -294,8 +302,13 @@ impl Consensus {
     pub(super) fn send_refusals(&mut self) {
         while let Some((follower, ids)) = self.refused.pop_first() {
             let message = refusals::refusal_message(self.config.member, follower, ids);
-            self.outputs
-                .push_back(to_send_output(convert::message_to_wire(message)));
+            if follower == self.config.member {
+                // A former leader that runs etcd has passed this member's own proposals back.
+                self.on_forwarding_refused(&message.context);
+            } else {
+                self.outputs
+                    .push_back(to_send_output(convert::message_to_wire(message)));
+            }
         }
     }
 }

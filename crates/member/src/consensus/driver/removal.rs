@@ -46,16 +46,14 @@ impl Consensus {
         if removed_member(change) != Some(leader) {
             return;
         }
-        if !self.is_leader() {
-            tracing::info!(%leader, "the leader was removed from the cluster");
-            self.removed_leader = Some(leader);
-            return self.give_up_on_leader();
-        }
-        // raft-rs lets a removed leader go on, and panics at its next commit. The last heartbeat tells the followers
-        // that the removal is committed.
-        let raft = &mut self.node.raft;
-        raft.bcast_heartbeat();
-        raft.become_follower(raft.term, raft::INVALID_ID);
+        // raft-rs would let it go on, and panic at its next commit.
+        assert!(
+            !self.is_leader(),
+            "a leader must leave raft before it applies its own removal"
+        );
+        tracing::info!(%leader, "the leader was removed from the cluster");
+        self.removed_leader = Some(leader);
+        self.give_up_on_leader();
     }
 
     /// Leaves Raft for good. This member's own configuration may still make it a voter, and two such members could
@@ -67,7 +65,9 @@ impl Consensus {
         self.outputs
             .retain(|output| !matches!(output, ConsensusOutput::Send(_)));
         self.report_leadership_change();
-        self.outputs.push_back(ConsensusOutput::Removed);
+        if !self.release_leader_removal() {
+            self.outputs.push_back(ConsensusOutput::Removed);
+        }
     }
 }
 

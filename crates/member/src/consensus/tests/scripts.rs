@@ -42,6 +42,11 @@ fn leader_hands_over_before_removal_and_removed_member_halts() {
 }
 
 #[test]
+fn membership_change_takes_effect_only_once_its_commit_is_saved() {
+    assert_script_output(include_str!("../testdata/saved_changes.txt"));
+}
+
+#[test]
 fn learner_notices_a_silent_leader() {
     assert_script_output(include_str!("../testdata/silent_leader.txt"));
 }
