@@ -16,6 +16,7 @@ use crate::root;
 mod backup_bugs;
 mod bugs;
 mod history_bugs;
+mod raft_bugs;
 
 /// Each planted bug must be detected twice within this many seeds.
 const SEEDS_MAX: u64 = 300;
@@ -54,7 +55,13 @@ struct Bug {
 
 /// The patches of each bug, with the number that enables it.
 fn numbered_bugs() -> impl Iterator<Item = (u32, &'static [Bug])> {
-    let lists = [bugs::BUGS, history_bugs::BUGS, backup_bugs::BUGS].into_iter();
+    let lists = [
+        bugs::BUGS,
+        history_bugs::BUGS,
+        backup_bugs::BUGS,
+        raft_bugs::BUGS,
+    ]
+    .into_iter();
     (1..).zip(lists.flat_map(|list| list.chunk_by(|one, next| one.name == next.name)))
 }
 

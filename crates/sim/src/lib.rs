@@ -16,6 +16,7 @@ mod peer_answers;
 pub mod random;
 mod run;
 pub mod shrink;
+mod warnings;
 pub mod workload;
 pub mod world;
 

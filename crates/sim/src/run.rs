@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::backups::BackupSite;
 use crate::checkers::{self, Violation};
 use crate::mistakes::Site;
+use crate::warnings;
 use crate::world::{EventCounts, FaultCoverage, FaultDrill, RunOptions, Simulation};
 
 /// Property name under which panics are reported. `cargo xtask sim --planted` matches this text.
@@ -45,7 +46,7 @@ pub fn run_with_options(seed: u64, options: &RunOptions, keeps_lines: bool) -> R
         Some(FaultDrill::Mistakes) => {
             let mut site = Site::new(seed, keeps_lines);
             (
-                catch_panic(|| site.run()),
+                catch_panic_or_warning(|| site.run()),
                 site.violations,
                 site.counts,
                 site.log,
@@ -54,7 +55,7 @@ pub fn run_with_options(seed: u64, options: &RunOptions, keeps_lines: bool) -> R
         Some(FaultDrill::Backups) => {
             let mut site = BackupSite::new(seed, keeps_lines);
             (
-                catch_panic(|| site.run()),
+                catch_panic_or_warning(|| site.run()),
                 site.violations,
                 site.counts,
                 site.log,
@@ -72,8 +73,12 @@ pub fn run_with_options(seed: u64, options: &RunOptions, keeps_lines: bool) -> R
     }
 }
 
-fn catch_panic(run: impl FnOnce()) -> Option<Violation> {
-    let panic = catch_unwind(AssertUnwindSafe(run)).err()?;
+/// A warning that the run has not judged itself has no explanation.
+fn catch_panic_or_warning(run: impl FnOnce()) -> Option<Violation> {
+    warnings::start_capture();
+    let Err(panic) = catch_unwind(AssertUnwindSafe(run)) else {
+        return warnings::judge(warnings::take_logged().first()?, |_| false);
+    };
     let details = panic
         .downcast_ref::<String>()
         .cloned()
@@ -88,7 +93,7 @@ fn catch_panic(run: impl FnOnce()) -> Option<Violation> {
 /// Runs a simulation to the end and checks its history.
 #[must_use]
 pub fn run_and_check(world: &mut Simulation, seed: u64) -> RunReport {
-    let panic = catch_panic(|| world.run());
+    let panic = catch_panic_or_warning(|| world.run());
     let mut violations = world.violations().to_vec();
     violations.extend(panic);
     violations.extend(checkers::check_history(world.history()));

@@ -17,6 +17,7 @@ use crate::bucket::SimBucket;
 use crate::checkers::Violation;
 use crate::event_log::EventLog;
 use crate::random::SimRng;
+use crate::warnings::{self, Cause};
 use crate::world::EventCounts;
 use host::Host;
 
@@ -59,6 +60,7 @@ pub(crate) struct BackupSite {
     last_loss: Option<Moment>,
     /// Whether anything has happened that may look like a second history.
     may_have_forks: bool,
+    has_had_fault: bool,
     pub(crate) log: EventLog,
     pub(crate) counts: EventCounts,
     pub(crate) violations: Vec<Violation>,
@@ -92,6 +94,7 @@ impl BackupSite {
             is_idle: false,
             last_loss: None,
             may_have_forks: false,
+            has_had_fault: false,
             log: EventLog::new(keeps_lines),
             counts: EventCounts::new(),
             violations: Vec::new(),
@@ -106,6 +109,7 @@ impl BackupSite {
         for _ in 0..faults {
             self.run_for(5, 70);
             self.is_idle = self.random.chance(1, 4);
+            self.has_had_fault = true;
             self.inject_fault();
         }
         self.is_idle = false;
@@ -125,8 +129,23 @@ impl BackupSite {
                 }
             }
             (0..self.hosts.len()).for_each(|host| self.step(host));
+            self.check_warnings();
             if self.now.0.as_millis().is_multiple_of(2_000) {
                 self.check_ages();
+            }
+        }
+    }
+
+    fn check_warnings(&mut self) {
+        for line in warnings::take_logged() {
+            self.note(|| format!("a host logs {line}"));
+            let is_injected = |cause| match cause {
+                Cause::BackupGap => self.has_had_fault || !self.listing_delay.is_zero(),
+                Cause::OtherHistory => self.may_have_forks,
+                _ => false,
+            };
+            if let Some(violation) = warnings::judge(&line, is_injected) {
+                self.violate(violation.property, violation.details);
             }
         }
     }

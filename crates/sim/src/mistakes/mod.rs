@@ -25,6 +25,7 @@ use kvorum_proto::ids::Moment;
 use crate::checkers::Violation;
 use crate::event_log::EventLog;
 use crate::random::SimRng;
+use crate::warnings::{self, Cause};
 use crate::world::EventCounts;
 use checks::AcknowledgedWrites;
 use host::{Host, HostIndex, Settings, Truth, Volume};
@@ -182,6 +183,22 @@ impl Site {
     fn count(&mut self, name: &'static str) {
         self.note(|| name.to_owned());
         *self.counts.entry(name).or_default() += 1;
+    }
+
+    /// Judges the lines that the host's process has just logged.
+    fn check_warnings(&mut self, index: HostIndex) {
+        for line in warnings::take_logged() {
+            self.note(|| format!("host {index} logs {line}"));
+            let is_injected = |cause| match cause {
+                // Hosts stop for upgrades too, and the network is rough until the end.
+                Cause::SilentVoters | Cause::UnhealthyMembers | Cause::SlowDisk => true,
+                Cause::OtherHistory => self.has_made_mistakes,
+                _ => false,
+            };
+            if let Some(violation) = warnings::judge(&line, is_injected) {
+                self.violate(violation.property, violation.details);
+            }
+        }
     }
 
     fn violate(&mut self, property: &'static str, details: String) {

@@ -229,6 +229,7 @@ impl Site {
         };
         process.run_disk_jobs(is_quick[0], is_quick[1]);
         process.core.run_until_idle(now);
+        self.check_warnings(index);
         while let Some(process) = &mut self.hosts[index].process {
             let Some(output) = process.core.take_output() else {
                 if process.has_new_membership && process.core.replay_progress().is_none() {

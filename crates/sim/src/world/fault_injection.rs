@@ -106,6 +106,7 @@ impl Simulation {
             7 | 8 => self.schedule_disk_fault(node_index, call, DiskFault::IoError),
             9 => {
                 let free_bytes = self.fault_rng.below(6_000);
+                self.nodes[node_index].was_low_on_space = true;
                 let disk = &self.nodes[node_index].disk;
                 disk.set_capacity(disk.used_bytes() + free_bytes);
                 self.log.write_line(self.now, || {
@@ -469,6 +470,7 @@ impl Simulation {
         }
         self.boots += 1;
         self.count_event("starts");
+        self.note_trouble(node_index, self.now);
         if self.nodes[node_index].clock.is_drifting() {
             self.count_fault("drifting clocks");
         }

@@ -114,6 +114,7 @@ impl Simulation {
             MemberTask::Hub => format!("member {node_index}: step WatchHub"),
             MemberTask::HubPoll => format!("member {node_index}: step WatchHub, history"),
         });
+        self.check_warnings(Some(node_index));
         self.handle_core_outputs(node_index);
         self.handle_watch_outputs(node_index);
         self.start_serving_if_ready(node_index);
@@ -319,6 +320,7 @@ impl Simulation {
         let history = view.keys.history_page(from, everything);
         process.view = view;
         self.check_applied_entries(node_index, applied.0, applied.1);
+        self.check_changes_are_saved(node_index, applied.0, applied.1);
         self.charge_apply_time(node_index, applied.0, applied.1);
         self.check_auth_status(node_index);
         self.check_digests(node_index, applied.0, applied.1);
@@ -493,6 +495,9 @@ impl Simulation {
         {
             process.input(CoreInput::Blocked(delay));
             node.paused_until = node.paused_until.max(self.now + delay);
+        }
+        if delay > Duration::from_micros(high) {
+            self.note_trouble(node_index, self.now + delay);
         }
         if hang.is_some() {
             self.count_fault("disk jobs hung");

@@ -17,6 +17,7 @@ mod comeback;
 mod damage;
 mod digests;
 mod drill;
+mod explanations;
 mod fault_injection;
 mod faults;
 mod guards;
@@ -34,6 +35,7 @@ mod recovery;
 mod replicas;
 mod rights;
 mod run_config;
+mod saved_changes;
 mod shipping;
 mod traffic;
 mod transfer;
@@ -549,6 +551,7 @@ impl Simulation {
             Some(((at, _), event)) => {
                 self.now = self.now.max(at);
                 self.handle_event(*event);
+                self.check_warnings(None);
             }
             None => self.now = end,
         }

@@ -34,6 +34,7 @@ impl Simulation {
     pub(super) fn cut_link(&mut self, from: NodeIndex, to: NodeIndex, until: Moment) {
         let end = self.cuts.entry((from, to)).or_default();
         *end = until.max(*end);
+        self.note_trouble(to, until);
     }
 
     pub(super) fn node_index_by_id(&self, id: MemberId) -> Option<NodeIndex> {
@@ -76,6 +77,7 @@ impl Simulation {
             !self.is_recovering && self.network_rng.chance(self.config.lost_per_mille, 1_000);
         let is_cut = self.is_link_cut(from, to);
         if is_cut || is_lost || self.nodes[to].process.is_none() {
+            self.note_trouble(to, self.now);
             if is_cut {
                 self.count_event("messages lost to a partition");
             } else if is_lost {
@@ -100,6 +102,9 @@ impl Simulation {
             self.count_fault("messages delayed");
         }
         let arrives = self.now + delay;
+        if delay > Duration::from_micros(self.config.latency_micros_max) {
+            self.note_trouble(to, arrives);
+        }
         let last = self.arrivals.entry((from, to)).or_default();
         if arrives < *last {
             self.count_fault("messages reordered");

@@ -33,6 +33,10 @@ pub(super) struct SimNode {
     pub(super) stalled_until: Moment,
     /// No disk job starts before this time.
     pub(super) disk_hung_until: Moment,
+    /// When a fault last held up the member or its messages.
+    pub(super) troubled_until: Moment,
+    /// Whether the disk has ever been nearly full, so that the WAL may have dropped files that a follower needs.
+    pub(super) was_low_on_space: bool,
     /// The next disk job hangs for this long.
     pub(super) hang: Option<Duration>,
     /// The disk's fault counts when coverage was last recorded.
@@ -55,6 +59,8 @@ impl SimNode {
             slow_until: Moment::default(),
             stalled_until: Moment::default(),
             disk_hung_until: Moment::default(),
+            troubled_until: Moment::default(),
+            was_low_on_space: false,
             hang: None,
             recorded_faults: FaultCounts::default(),
         }

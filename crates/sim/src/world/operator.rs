@@ -335,15 +335,7 @@ impl Simulation {
     pub(super) fn try_remove(&mut self, node_index: NodeIndex, id: MemberId) {
         // No member can know that a disk is lost for good, so the operator removes that voter before any other.
         let is_out_of_turn = self.operator.wiped.is_some_and(|wiped| wiped != id);
-        // The rules allow going from two voters to one. As in etcd, a survivor that crashes before it has saved the commit
-        // of that change then waits for the removed member, until it is recovered.
-        let leaves_one_voter = self
-            .newest_membership()
-            .is_none_or(|it| it.voters().count() <= 2 && it.voters().any(|it| it.id() == id));
-        if !is_out_of_turn
-            && !leaves_one_voter
-            && self.is_allowed(node_index, |rules, _| rules.may_remove(id))
-        {
+        if !is_out_of_turn && self.is_allowed(node_index, |rules, _| rules.may_remove(id)) {
             self.operator.change_pending_until = self.now + CHANGE_TIMEOUT;
             self.propose_membership_change(
                 node_index,

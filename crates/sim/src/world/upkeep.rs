@@ -55,6 +55,8 @@ impl Simulation {
                 0 => CoreInput::Checkpoint,
                 news => CoreInput::LowDiskSpace(news == 1),
             };
+            self.nodes[node_index].was_low_on_space |=
+                matches!(input, CoreInput::LowDiskSpace(true));
             self.send_to_core(boot, input);
         }
     }
