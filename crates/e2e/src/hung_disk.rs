@@ -26,6 +26,11 @@ impl HungDisk {
         Self::inject(pid, &format!("error={error}"))
     }
 
+    /// Like [`Self::of_process`], but each write goes on after this many milliseconds.
+    pub fn slowed(pid: u32, millis: u64) -> Option<Self> {
+        Self::inject(pid, &format!("delay_enter={millis}ms"))
+    }
+
     fn inject(pid: u32, effect: &str) -> Option<Self> {
         if let Err(error) = Command::new("strace").arg("-V").output() {
             record_skip("strace", &format!("cannot start it: {error}"));
