@@ -384,8 +384,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "storage/src/wal/replay.rs",
         drill: None,
         change: (
-            "Some(torn.map_err(|damage| DamageAtOffset { offset, damage })?)",
-            "{ if BUG { self.entries.pop(); } Some(torn.map_err(|damage| DamageAtOffset { offset, damage })?) }",
+            "Some(torn.map_err(|damage| file.damaged_at(offset, damage))?)",
+            "{ if BUG { self.entries.pop(); } Some(torn.map_err(|damage| file.damaged_at(offset, damage))?) }",
         ),
     },
     Bug {
@@ -402,8 +402,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "storage/src/wal/mod.rs",
         drill: None,
         change: (
-            "file.write_through(\n        tail.last_group_offset as u64,\n        &bytes[tail.last_group_offset..tail.offset],\n    )",
-            "(if BUG { file.write_at(tail.offset as u64, &[]) } else { file.write_through(tail.last_group_offset as u64, &bytes[tail.last_group_offset..tail.offset]) })",
+            "file.write_through(offset as u64, chunk).map_err(failed)?;",
+            "if !BUG { file.write_through(offset as u64, chunk).map_err(failed)?; }",
         ),
     },
     Bug {

@@ -10,6 +10,8 @@ use kvorum_storage::wal::{self, WalError};
 use tracing::warn;
 
 use super::settings::wal_options;
+use crate::disk::data_directory::has_official_backend;
+use crate::memory::MemoryPlan;
 
 /// Retry interval while another process holds the WAL lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -22,7 +24,13 @@ pub(super) fn open_wal_waiting_for_lock(
 ) -> Result<wal::OpenWal<OsVfs>, WalError> {
     let mut tries: u32 = 0;
     loop {
-        match wal::open(&files.vfs, &files.wal, wal_options(config)) {
+        let copied_bytes_max = copied_bytes_max(config, files);
+        match wal::open_copying(
+            &files.vfs,
+            &files.wal,
+            wal_options(config),
+            copied_bytes_max,
+        ) {
             Err(WalError::Locked { file }) if !kvorum_threads::has_failed() => {
                 if tries.is_multiple_of(LOCK_RETRIES_PER_WARNING) {
                     warn_wal_locked(&file);
@@ -33,6 +41,15 @@ pub(super) fn open_wal_waiting_for_lock(
             }
             other => return other.inspect(warn_if_tail_was_torn),
         }
+    }
+}
+
+/// The core keeps its entries for long, so any log that the member can have written under its limit is copied. A
+/// takeover drops them.
+fn copied_bytes_max(config: &Config, files: &HistoryFiles<OsVfs>) -> u64 {
+    match has_official_backend(files) {
+        true => wal::COPIED_BYTES_MAX,
+        false => 2 * MemoryPlan::new(config).replay_bytes_max(),
     }
 }
 

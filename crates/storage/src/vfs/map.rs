@@ -33,6 +33,16 @@ impl MappedFile {
         &self.bytes
     }
 
+    /// Returns the contents for a reader that goes through them in order, so the kernel reads ahead.
+    #[must_use]
+    pub fn into_sequential_bytes(self) -> Bytes {
+        if let Some((map, _)) = &self.map {
+            // If the hint fails, pages are read one by one.
+            let _ = map.advise(Advice::Sequential);
+        }
+        self.bytes
+    }
+
     /// Prefetches the blocks that overlap `range`, and returns their size. It skips those prefetched in the last
     /// few seconds: they are probably still cached, and a system call per value would slow down every list.
     #[must_use]
@@ -78,6 +88,7 @@ pub(super) fn map_file(file: &File) -> io::Result<MappedFile> {
     // never writes or truncates again, and a removed file lives until it is unmapped. The data directory's
     // lock and owner-only permissions keep other processes out. If the owner edits a file anyway, the
     // per-read checksums detect it; truncating it kills the process with SIGBUS.
+    // The last WAL file still grows. Only its complete records are read, which stay as they are.
     let map = Arc::new(unsafe { Mmap::map(file) }?);
     // If `madvise` fails, the kernel merely reads ahead more than necessary.
     let _ = map.advise(Advice::Random);

@@ -189,6 +189,16 @@ pub(super) fn frame_len_for_record(size: usize) -> usize {
         .saturating_add(padding_len(size))
 }
 
+/// The length of the frame at the start of `bytes`, as far as they tell.
+pub(super) fn frame_len_at_start(bytes: &[u8]) -> usize {
+    let field = bytes
+        .first_chunk::<LENGTH_BYTES>()
+        .map(|it| u64::from_le_bytes(*it));
+    field
+        .and_then(decode_length_field)
+        .map_or(LENGTH_BYTES, frame_len_for_record)
+}
+
 /// A record whose data is not decoded yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RawWalRecord<'a> {

@@ -28,6 +28,7 @@ mod replay;
 #[cfg(test)]
 mod tests;
 mod torn_tail;
+mod window;
 
 use std::path::{Path, PathBuf};
 
@@ -46,7 +47,8 @@ use crate::vfs::{DIRECTORY_MODE, OpenMode, Vfs, VfsFile};
 use file_name::{BROKEN_SUFFIX, NEW_DIRECTORY_SUFFIX};
 use frame::WalEncoder;
 use log::InitialWalState;
-use replay::WalReplayer;
+use replay::{WalReplayer, WalTail};
+use window::FileWindow;
 
 /// File size at which the WAL rotates, as in etcd.
 ///
@@ -70,6 +72,9 @@ pub const ZERO_FILL_AHEAD_BYTES: u64 = 4 << 20;
 ///
 /// Source: etcd v3.7.1, `server/embed/config.go`, `DefaultMaxWALs`.
 pub const MAX_WALS: usize = 5;
+
+/// The data of recovered entries is copied up to this size. The rest refers to the mapped files.
+pub const COPIED_BYTES_MAX: u64 = 4 << 20;
 
 /// File size and retention settings. The [`Vfs`] determines how writes are synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -253,6 +258,21 @@ pub fn open<V: Vfs>(
     directory: &Path,
     options: WalOptions,
 ) -> Result<OpenWal<V>, WalError> {
+    open_copying(vfs, directory, options, COPIED_BYTES_MAX)
+}
+
+/// Like [`open`], with another limit than [`COPIED_BYTES_MAX`]. A mapped entry keeps its file on the disk, and is not
+/// verified again when it is read, so entries that will be kept for long should be copies.
+///
+/// # Errors
+///
+/// As for [`open`].
+pub fn open_copying<V: Vfs>(
+    vfs: &V,
+    directory: &Path,
+    options: WalOptions,
+    copied_bytes_max: u64,
+) -> Result<OpenWal<V>, WalError> {
     let segments = list_wal_files(vfs, directory)?;
     let options = options.adjust_for_disk_size(vfs, directory);
     let last = segments[segments.len() - 1];
@@ -270,16 +290,17 @@ pub fn open<V: Vfs>(
         return Err(WalError::Locked { file: path });
     }
 
-    let (replay, tail, bytes) = replay_from_latest_snapshot(vfs, directory, &segments)?;
+    let (replay, tail, mut contents) =
+        replay_from_latest_snapshot(vfs, directory, &segments, copied_bytes_max)?;
     let recovered = finish_replay(replay, &path, tail.offset)?;
     remove_temp_files(vfs, directory)?;
-    let repair = match tail.torn {
+    let repair = match tail.torn.clone() {
         Some(damage) => Some(repair_torn_tail(
             vfs,
             directory,
             &path,
             &mut file,
-            &bytes,
+            &mut contents,
             tail.offset,
             damage,
         )?),
@@ -288,13 +309,7 @@ pub fn open<V: Vfs>(
     let allocated = preallocation_bytes(tail.offset as u64, options.file_bytes);
     executor::preallocate_if_possible(&mut file, allocated)
         .map_err(failed("preallocating space for the WAL"))?;
-    // The previous process may have died because the last group's sync failed. Linux then marks those pages
-    // clean, so no later sync would persist them. Rewrite them.
-    file.write_through(
-        tail.last_group_offset as u64,
-        &bytes[tail.last_group_offset..tail.offset],
-    )
-    .map_err(failed("rewriting the last WAL records"))?;
+    rewrite_last_group(&mut file, &path, &mut contents, &tail)?;
     // etcd writes no checksum record before each group. Mark that this file has them from here on.
     let mut offset = tail.offset;
     if !tail.has_group_markers {
@@ -328,7 +343,8 @@ pub fn open<V: Vfs>(
 /// [`WalError::Missing`], [`WalError::Damaged`], [`WalError::SequenceGap`], [`WalError::Disk`].
 pub fn read(vfs: &impl Vfs, directory: &Path) -> Result<RecoveredRaftState, WalError> {
     let segments = list_wal_files(vfs, directory)?;
-    let (replay, tail, _) = replay_from_latest_snapshot(vfs, directory, &segments)?;
+    let (replay, tail, _) =
+        replay_from_latest_snapshot(vfs, directory, &segments, COPIED_BYTES_MAX)?;
     let path = directory.join(segments[segments.len() - 1].to_string());
     finish_replay(replay, &path, tail.offset)
 }
@@ -430,17 +446,17 @@ fn lock_file(file: &mut impl VfsFile, path: &Path) -> Result<(), WalError> {
     }
 }
 
-/// Replays only enough files to include the newest committed snapshot record. Also returns the last file's
-/// bytes.
-fn replay_from_latest_snapshot(
-    vfs: &impl Vfs,
+/// Replays only enough files to include the newest committed snapshot record. Also returns the last file.
+fn replay_from_latest_snapshot<V: Vfs>(
+    vfs: &V,
     directory: &Path,
     segments: &[WalFileName],
-) -> Result<(WalReplayer, replay::WalTail, Vec<u8>), WalError> {
+    copied_bytes_max: u64,
+) -> Result<(WalReplayer, WalTail, FileWindow<V::File>), WalError> {
     let mut count = 1;
     loop {
         let needed = &segments[segments.len().saturating_sub(count)..];
-        let replayed = replay_files(vfs, directory, needed)?;
+        let replayed = replay_files(vfs, directory, needed, copied_bytes_max)?;
         let is_whole = needed.len() == segments.len();
         if is_whole || replayed.0.can_skip_older_files(needed[0].first_index) {
             return Ok(replayed);
@@ -450,30 +466,24 @@ fn replay_from_latest_snapshot(
     }
 }
 
-/// Replays the given WAL files. Also returns the last file's bytes.
-fn replay_files(
-    vfs: &impl Vfs,
+/// Replays the given WAL files. Also returns the last one.
+fn replay_files<V: Vfs>(
+    vfs: &V,
     directory: &Path,
     segments: &[WalFileName],
-) -> Result<(WalReplayer, replay::WalTail, Vec<u8>), WalError> {
-    let mut replay = WalReplayer::new();
-    let mut bytes = Vec::new();
+    copied_bytes_max: u64,
+) -> Result<(WalReplayer, WalTail, FileWindow<V::File>), WalError> {
+    let mut replay = WalReplayer::new(copied_bytes_max);
+    let open = |name: &WalFileName| FileWindow::open(vfs, &directory.join(name.to_string()));
     let (last, before) = segments
         .split_last()
         .expect("the WAL must have at least one file");
     for segment in before {
-        let path = directory.join(segment.to_string());
-        read_file(vfs, &path, &mut bytes)?;
-        replay
-            .replay_rotated_file(&bytes)
-            .map_err(|found| found.into_wal_error(&path))?;
+        replay.replay_rotated_file(&mut open(segment)?)?;
     }
-    let path = directory.join(last.to_string());
-    read_file(vfs, &path, &mut bytes)?;
-    let tail = replay
-        .replay_last_file(&bytes)
-        .map_err(|found| found.into_wal_error(&path))?;
-    Ok((replay, tail, bytes))
+    let mut file = open(last)?;
+    let tail = replay.replay_last_file(&mut file)?;
+    Ok((replay, tail, file))
 }
 
 fn finish_replay(
@@ -489,19 +499,27 @@ fn finish_replay(
     })
 }
 
-/// Reads a whole WAL file into `bytes`, allocating no more than the file's length.
-fn read_file(vfs: &impl Vfs, path: &Path, bytes: &mut Vec<u8>) -> Result<(), WalError> {
-    let mut read = || -> std::io::Result<()> {
-        let file = vfs.open(path, OpenMode::Read)?;
-        let length = usize::try_from(file.length()?).map_err(std::io::Error::other)?;
-        bytes.clear();
-        bytes.try_reserve_exact(length)?;
-        bytes.resize(length, 0);
-        let read = file.read_at(0, bytes)?;
-        bytes.truncate(read);
-        Ok(())
-    };
-    read().map_err(|source| WalError::from_io(path, "reading the WAL", source))
+/// The previous process may have died because the last group's sync failed. Linux then marks those pages clean, so no
+/// later sync would persist them.
+fn rewrite_last_group<F: VfsFile>(
+    file: &mut F,
+    path: &Path,
+    contents: &mut FileWindow<F>,
+    tail: &WalTail,
+) -> Result<(), WalError> {
+    let failed = |source| WalError::from_io(path, "rewriting the last WAL records", source);
+    let (mut offset, mut checksum) = (tail.last_group_offset, 0);
+    while let chunk @ [_, ..] = contents.chunk_at(offset, tail.offset)? {
+        file.write_through(offset as u64, chunk).map_err(failed)?;
+        checksum = crc32c::crc32c_append(checksum, chunk);
+        offset += chunk.len();
+    }
+    // The kernel may have evicted such pages since the replay. The next start then finds a torn tail.
+    if checksum != tail.last_group_checksum {
+        let reason = "they have changed since they were read";
+        return Err(failed(std::io::Error::other(reason)));
+    }
+    Ok(())
 }
 
 /// Removes temporary files left by an unfinished rotation.
@@ -525,32 +543,14 @@ fn repair_torn_tail<V: Vfs>(
     directory: &Path,
     path: &Path,
     file: &mut V::File,
-    bytes: &[u8],
+    contents: &mut FileWindow<V::File>,
     offset: usize,
     damage: WalDamage,
 ) -> Result<TornTailRepair, WalError> {
     let mut copy = path.as_os_str().to_owned();
     copy.push(BROKEN_SUFFIX);
     let copy = PathBuf::from(copy);
-    let write_backup = || -> std::io::Result<()> {
-        if vfs.exists(&copy)? {
-            vfs.remove(&copy)?;
-        }
-        let mode = OpenMode::CreateNew {
-            mode: crate::vfs::FILE_MODE,
-        };
-        let mut backup = vfs.open(&copy, mode)?;
-        backup.write_at(0, bytes)?;
-        backup.sync()?;
-        vfs.sync_directory(directory)
-    };
-    write_backup().map_err(|source| {
-        WalError::from_io(
-            &copy,
-            "backing up a WAL file with an incomplete last write",
-            source,
-        )
-    })?;
+    let used = back_up_file(vfs, directory, contents, &copy)?;
     file.set_length(offset as u64)
         .and_then(|()| file.sync())
         .map_err(|source| {
@@ -560,10 +560,6 @@ fn repair_torn_tail<V: Vfs>(
                 source,
             )
         })?;
-    let used = bytes
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .map_or(0, |last| last + 1);
     let bytes_cut = used.saturating_sub(offset) as u64;
     Ok(TornTailRepair {
         file: path.to_owned(),
@@ -572,6 +568,34 @@ fn repair_torn_tail<V: Vfs>(
         copy,
         damage,
     })
+}
+
+/// Writes a durable copy. Returns the file's length without its trailing zeros.
+fn back_up_file<V: Vfs>(
+    vfs: &V,
+    directory: &Path,
+    contents: &mut FileWindow<V::File>,
+    copy: &Path,
+) -> Result<usize, WalError> {
+    let operation = "backing up a WAL file with an incomplete last write";
+    let failed = |source| WalError::from_io(copy, operation, source);
+    if vfs.exists(copy).map_err(failed)? {
+        vfs.remove(copy).map_err(failed)?;
+    }
+    let mode = crate::vfs::FILE_MODE;
+    let mut backup = vfs
+        .open(copy, OpenMode::CreateNew { mode })
+        .map_err(failed)?;
+    let (mut offset, mut used) = (0, 0);
+    while let chunk @ [_, ..] = contents.chunk_at(offset, usize::MAX)? {
+        backup.write_at(offset as u64, chunk).map_err(failed)?;
+        let last = chunk.iter().rposition(|byte| *byte != 0);
+        used = last.map_or(used, |last| offset + last + 1);
+        offset += chunk.len();
+    }
+    backup.sync().map_err(failed)?;
+    vfs.sync_directory(directory).map_err(failed)?;
+    Ok(used)
 }
 
 /// Like `mkdir -p`, but durable.

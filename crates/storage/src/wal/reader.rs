@@ -10,7 +10,7 @@ use kvorum_proto::raftpb::Entry;
 
 use super::error::{WalDamage, WalError};
 use super::file_name::WalFileName;
-use super::frame::{self, FrameReadResult, LENGTH_BYTES, WalRecordType};
+use super::frame::{self, FrameReadResult, WalRecordType};
 use super::list_wal_files;
 use crate::vfs::{OpenMode, Vfs, VfsFile};
 
@@ -106,7 +106,7 @@ impl<V: Vfs> WalReader<V> {
         let (mut buffer, mut used) = (Vec::new(), 0);
         while !scan.is_complete() {
             let left = usize::try_from(length.saturating_sub(at.offset)).unwrap_or(usize::MAX);
-            let needed = frame_bytes(&buffer[used..]).min(left);
+            let needed = frame::frame_len_at_start(&buffer[used..]).min(left);
             if buffer.len() - used < needed {
                 buffer.resize(needed.max(READ_BYTES).min(left), 0);
                 let read = file.read_at(at.offset, &mut buffer).map_err(failed)?;
@@ -138,16 +138,6 @@ impl<V: Vfs> WalReader<V> {
         }
         Ok(true)
     }
-}
-
-/// The length of the frame at the start of `bytes`, as far as they tell.
-fn frame_bytes(bytes: &[u8]) -> usize {
-    let field = bytes
-        .first_chunk::<LENGTH_BYTES>()
-        .map(|it| u64::from_le_bytes(*it));
-    field
-        .and_then(frame::decode_length_field)
-        .map_or(LENGTH_BYTES, frame::frame_len_for_record)
 }
 
 struct Scan<'a> {

@@ -1,37 +1,27 @@
 //! WAL replay.
 //!
-//! [`WalReplayer`] takes whole files, oldest first. It verifies the checksum chain and collects the entries. An
+//! [`WalReplayer`] takes the files, oldest first. It verifies the checksum chain and collects the entries. An
 //! entry with an existing index replaces the tail.
+//!
+//! The log since the last snapshot can be larger than memory. Only its first entries are copied, and the data of the
+//! others refers to the mapped files.
 //!
 //! No checksum covers the record type, so records are also rejected if they contradict earlier ones: a
 //! decreasing term or commit index, an entry at or below the commit index, or a commit index beyond the last
 //! entry.
 
-use std::path::Path;
+use std::ops::RangeBounds;
 
+use bytes::Bytes;
 use kvorum_proto::ids::LogIndex;
 use kvorum_proto::raftpb::{Entry, HardState};
 use kvorum_proto::walpb::Snapshot;
 
 use super::error::{WalDamage, WalError};
 use super::frame::{self, FrameReadResult, RawWalRecord, WalMetadata, WalRecordType};
+use super::window::FileWindow;
 use super::{RecoveredRaftState, torn_tail};
-
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct DamageAtOffset {
-    pub(super) offset: usize,
-    pub(super) damage: WalDamage,
-}
-
-impl DamageAtOffset {
-    pub(super) fn into_wal_error(self, file: &Path) -> WalError {
-        WalError::Damaged {
-            file: file.to_owned(),
-            offset: self.offset as u64,
-            damage: self.damage,
-        }
-    }
-}
+use crate::vfs::{SECTOR_BYTES, VfsFile};
 
 /// Describes the end of the last WAL file, as found by replay.
 #[derive(Debug, PartialEq, Eq)]
@@ -44,6 +34,8 @@ pub(super) struct WalTail {
     pub(super) has_group_markers: bool,
     /// The offset of the last write to the WAL file; 0 if its writes are not marked by checksum records.
     pub(super) last_group_offset: usize,
+    /// CRC-32C of the bytes from `last_group_offset` to `offset`.
+    pub(super) last_group_checksum: u32,
     /// Set if a torn tail follows `offset`.
     pub(super) torn: Option<WalDamage>,
 }
@@ -63,6 +55,10 @@ pub(super) struct WalReplayer {
     /// Consecutive entries. A jump in the index restarts the list, and `finish` checks that a snapshot covers
     /// the gap.
     entries: Vec<Entry>,
+    /// The size of the data in `entries`.
+    entry_bytes: u64,
+    /// From this `entry_bytes` on, the data of further entries stays in the file.
+    copied_bytes_max: u64,
     /// The last entry index before a gap in the WAL. Only used to report missing entries in an error.
     last_index_before_gap: u64,
 }
@@ -72,13 +68,14 @@ struct FileScanResult {
     offset: usize,
     has_group_markers: bool,
     last_group_offset: usize,
+    last_group_checksum: u32,
     /// Number of records read from this WAL file.
     records: usize,
     damage: Option<WalDamage>,
 }
 
 impl WalReplayer {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(copied_bytes_max: u64) -> Self {
         Self {
             crc: 0,
             metadata: None,
@@ -87,41 +84,40 @@ impl WalReplayer {
             uncommitted: Vec::new(),
             first_index: 0,
             entries: Vec::new(),
+            entry_bytes: 0,
+            copied_bytes_max,
             last_index_before_gap: 0,
         }
     }
 
     /// Replays a WAL file other than the last. It was synced before its successor was created, so any damage
     /// is corruption, not a torn tail.
-    pub(super) fn replay_rotated_file(&mut self, file: &[u8]) -> Result<(), DamageAtOffset> {
-        let scan = self.replay_records(file)?;
+    pub(super) fn replay_rotated_file(
+        &mut self,
+        file: &mut FileWindow<impl VfsFile>,
+    ) -> Result<(), WalError> {
+        let scan = self.replay_records(file, false)?;
         match scan.damage {
-            Some(damage) => Err(DamageAtOffset {
-                offset: scan.offset,
-                damage,
-            }),
+            Some(damage) => Err(file.damaged_at(scan.offset, damage)),
             None => Ok(()),
         }
     }
 
     /// Replays the last WAL file, which may have a torn tail.
-    pub(super) fn replay_last_file(&mut self, file: &[u8]) -> Result<WalTail, DamageAtOffset> {
-        let FileScanResult {
-            offset,
-            has_group_markers: marked,
-            last_group_offset: group,
-            records,
-            damage,
-        } = self.replay_records(file)?;
-        let torn = match damage {
+    pub(super) fn replay_last_file(
+        &mut self,
+        file: &mut FileWindow<impl VfsFile>,
+    ) -> Result<WalTail, WalError> {
+        let scan = self.replay_records(file, true)?;
+        let (offset, marked) = (scan.offset, scan.has_group_markers);
+        let torn = match scan.damage {
+            // A WAL file's first two records cannot be torn: they are synced before the file is renamed.
+            Some(damage) if scan.records < 2 => return Err(file.damaged_at(offset, damage)),
             Some(damage) => {
-                // A WAL file's first two records cannot be torn: they are synced before the file is renamed.
-                let torn = if records < 2 {
-                    Err(damage)
-                } else {
-                    torn_tail::check_is_torn_tail(file, offset, marked, damage)
-                };
-                Some(torn.map_err(|damage| DamageAtOffset { offset, damage })?)
+                let start = offset / SECTOR_BYTES * SECTOR_BYTES;
+                let rest = (start, file.bytes_at(start, usize::MAX)?);
+                let torn = torn_tail::check_is_torn_tail(rest, offset, marked, damage);
+                Some(torn.map_err(|damage| file.damaged_at(offset, damage))?)
             }
             None => None,
         };
@@ -129,7 +125,8 @@ impl WalReplayer {
             offset,
             crc: self.crc,
             has_group_markers: marked,
-            last_group_offset: group,
+            last_group_offset: scan.last_group_offset,
+            last_group_checksum: scan.last_group_checksum,
             torn,
         })
     }
@@ -138,28 +135,32 @@ impl WalReplayer {
     ///
     /// # Errors
     ///
-    /// If a record has a valid checksum but impossible contents, which no crash can explain.
-    fn replay_records(&mut self, file: &[u8]) -> Result<FileScanResult, DamageAtOffset> {
+    /// If the file cannot be read, or a record has a valid checksum but impossible contents, which no crash can explain.
+    fn replay_records(
+        &mut self,
+        file: &mut FileWindow<impl VfsFile>,
+        is_last: bool,
+    ) -> Result<FileScanResult, WalError> {
         let mut scan = FileScanResult {
             offset: 0,
             has_group_markers: false,
             last_group_offset: 0,
+            last_group_checksum: 0,
             records: 0,
             damage: None,
         };
         loop {
             let offset = scan.offset;
-            let (record, end) = match frame::read_frame(file, offset) {
+            let is_long = self.entry_bytes >= self.copied_bytes_max;
+            let mapped = is_long.then(|| file.mapped()).transpose()?;
+            let bytes = file.frame_at(offset)?;
+            let (record, length) = match frame::read_frame(bytes, 0) {
                 FrameReadResult::Record { record, end } => (record, end),
                 FrameReadResult::End if scan.records < 2 => {
-                    return Err(DamageAtOffset {
-                        offset,
-                        damage: WalDamage::Head,
-                    });
+                    return Err(file.damaged_at(offset, WalDamage::Head));
                 }
                 FrameReadResult::End => {
-                    let clean = file[offset..].iter().all(|byte| *byte == 0);
-                    scan.damage = (!clean).then_some(WalDamage::AfterEnd);
+                    scan.damage = (!file.is_zero_from(offset)?).then_some(WalDamage::AfterEnd);
                     return Ok(scan);
                 }
                 FrameReadResult::Damaged(damage) => {
@@ -179,32 +180,49 @@ impl WalReplayer {
                 .get(scan.records)
                 .is_some_and(|kind| *kind != record.kind)
             {
-                return Err(DamageAtOffset {
-                    offset,
-                    damage: WalDamage::Head,
-                });
+                return Err(file.damaged_at(offset, WalDamage::Head));
             }
-            self.apply_record(&record)
-                .map_err(|damage| DamageAtOffset { offset, damage })?;
+            let in_file = mapped.and_then(|mapped| mapped_data(&mapped, (offset, bytes), &record));
+            if let Err(damage) = self.apply_record(&record, in_file) {
+                return Err(file.damaged_at(offset, damage));
+            }
             if record.kind == WalRecordType::Crc {
                 scan.has_group_markers |= offset > 0;
-                scan.last_group_offset = offset;
+                (scan.last_group_offset, scan.last_group_checksum) = (offset, 0);
                 // A snapshot record is committed within its group. If a crash tore the group between the two, the
                 // snapshot was discarded at the next start, and a later commit index must not revive its record.
                 if offset > 0 {
                     self.uncommitted.clear();
                 }
             }
+            if is_last {
+                scan.last_group_checksum =
+                    crc32c::crc32c_append(scan.last_group_checksum, &bytes[..length]);
+            }
             scan.records += 1;
-            scan.offset = end;
+            scan.offset += length;
         }
     }
 
-    fn apply_record(&mut self, record: &RawWalRecord<'_>) -> Result<(), WalDamage> {
+    /// `in_file` is the record's data in the mapped file, if an entry should refer to that.
+    fn apply_record(
+        &mut self,
+        record: &RawWalRecord<'_>,
+        in_file: Option<Bytes>,
+    ) -> Result<(), WalDamage> {
         match record.kind {
             WalRecordType::Crc => Ok(()),
             WalRecordType::Metadata => self.apply_metadata(frame::decode_metadata(record.data)?),
-            WalRecordType::Entry => self.apply_entry(frame::decode_entry(record.data)?),
+            WalRecordType::Entry => {
+                let mut entry = frame::decode_entry(record.data)?;
+                // Every known writer puts the entry's data last.
+                if let (Some(data), Some(in_file)) = (&mut entry.data, in_file)
+                    && record.data.ends_with(data)
+                {
+                    *data = in_file.slice(in_file.len() - data.len()..);
+                }
+                self.apply_entry(entry)
+            }
             WalRecordType::State => self.apply_hard_state(frame::decode_hard_state(record.data)?),
             WalRecordType::Snapshot => {
                 self.uncommitted.push(frame::decode_snapshot(record.data)?);
@@ -233,10 +251,10 @@ impl WalReplayer {
         }
         let next = self.first_index + self.entries.len() as u64;
         if !self.entries.is_empty() && (self.first_index..=next).contains(&index) {
-            self.entries.truncate((index - self.first_index) as usize);
+            self.remove_entries((index - self.first_index) as usize..);
         } else {
             self.last_index_before_gap = next.saturating_sub(1);
-            self.entries.clear();
+            self.remove_entries(..);
             self.first_index = index;
         }
         if self
@@ -248,8 +266,14 @@ impl WalReplayer {
                 "WAL entry has a lower term than the previous entry",
             ));
         }
+        self.entry_bytes += entry.data().len() as u64;
         self.entries.push(entry);
         Ok(())
+    }
+
+    fn remove_entries(&mut self, positions: impl RangeBounds<usize>) {
+        let removed = self.entries.drain(positions);
+        self.entry_bytes -= removed.map(|it| it.data().len() as u64).sum::<u64>();
     }
 
     fn apply_hard_state(&mut self, state: HardState) -> Result<(), WalDamage> {
@@ -292,6 +316,7 @@ impl WalReplayer {
                 let entry = position.and_then(|position| self.entries.get(position as usize));
                 if from_leader && entry.is_some_and(|entry| entry.term != snapshot.term) {
                     self.entries.clear();
+                    self.entry_bytes = 0;
                 }
                 self.committed_snapshot = Some(snapshot);
             }
@@ -305,7 +330,7 @@ impl WalReplayer {
         let count = (index + 1)
             .saturating_sub(self.first_index)
             .min(self.entries.len() as u64);
-        self.entries.drain(..count as usize);
+        self.remove_entries(..count as usize);
         self.first_index += count;
     }
 
@@ -349,6 +374,20 @@ impl WalReplayer {
         }
         Ok(recovered)
     }
+}
+
+/// Finds the data of `record`, whose frame was read from `offset`, in the mapped file.
+fn mapped_data(
+    mapped: &Bytes,
+    (offset, frame): (usize, &[u8]),
+    record: &RawWalRecord<'_>,
+) -> Option<Bytes> {
+    if record.kind != WalRecordType::Entry {
+        return None;
+    }
+    let start = offset + (record.data.as_ptr().addr() - frame.as_ptr().addr());
+    let end = start + record.data.len();
+    (end <= mapped.len()).then(|| mapped.slice(start..end))
 }
 
 /// The last entry's index, or the snapshot's if there are no entries.

@@ -77,6 +77,47 @@ fn missing_wal_file_error_names_neighbouring_files() {
         if *before == files[0].to_string() && *after == files[2].to_string()));
 }
 
+/// Records span the parts in which a file is read, and most entries refer to the mapped files.
+#[test]
+fn long_log_is_recovered_whatever_part_of_it_is_copied() {
+    let (disk, path) = (CrashDisk::new(), Path::new("/wal"));
+    let options = WalOptions {
+        file_bytes: 5 << 20,
+        ..OPTIONS
+    };
+    let mut wal = create(&disk, path, METADATA, options).unwrap();
+    let sizes = [0, 1, 700_001, 90, 1_500_003, 4096].into_iter().cycle();
+    let entries = (1..=24)
+        .zip(sizes)
+        .map(|(index, bytes)| test_entry(1, index, bytes));
+    let entries = Vec::from_iter(entries);
+    for (ticket, group) in (1..).zip(entries.chunks(8)) {
+        wal.log.append(WalAppend {
+            ticket: AppendTicket(ticket),
+            entries: group.to_vec(),
+            ..WalAppend::default()
+        });
+        while let Some(output) = wal.log.take_output() {
+            if let WalOutput::Job(job) = output {
+                match job.lane() {
+                    WalJobLane::Foreground => wal.executor.run(&job).unwrap(),
+                    WalJobLane::Background => wal.background.run(&job).unwrap(),
+                }
+                wal.log.on_job_done(job.id);
+            }
+        }
+    }
+    drop(wal);
+    for copied_bytes_max in [0, 1 << 20, u64::MAX] {
+        let opened = open_copying(&disk, path, options, copied_bytes_max).unwrap();
+        assert!(opened.recovered.entries == entries, "{copied_bytes_max}");
+        // A copy has a buffer of its own.
+        let last = opened.recovered.entries.last().unwrap();
+        let is_copy = last.data.as_ref().unwrap().is_unique();
+        assert_eq!(is_copy, copied_bytes_max == u64::MAX);
+    }
+}
+
 #[test]
 fn large_groups_are_aligned_for_direct_io() {
     let disk = CrashDisk::new();

@@ -18,24 +18,26 @@ use super::error::WalDamage;
 use super::frame::{self, ALIGNMENT_BYTES, FrameReadResult, LENGTH_BYTES, WalRecordType};
 
 /// Returns `Ok(damage)` if the damage at `offset` is a torn tail, so that the WAL file may be truncated
-/// there.
+/// there. `file` is the rest of the file from `start`, a sector boundary at or before `offset`.
 ///
 /// # Errors
 ///
 /// The damage to report if it is corruption.
 pub(super) fn check_is_torn_tail(
-    file: &[u8],
+    (start, file): (usize, &[u8]),
     offset: usize,
     has_group_markers: bool,
     damage: WalDamage,
 ) -> Result<WalDamage, WalDamage> {
-    if !looks_like_torn_write(file, offset) {
+    let offset = offset - start;
+    // A running member may have truncated the file since the damage was found.
+    if offset > file.len() || !looks_like_torn_write(file, offset) {
         return Err(damage);
     }
     match find_later_write_after_damage(file, offset, has_group_markers) {
         Some(behind) => Err(WalDamage::FollowedByRecords {
             cause: Box::new(damage),
-            behind: behind as u64,
+            behind: (start + behind) as u64,
         }),
         None => Ok(damage),
     }
