@@ -5,9 +5,8 @@ use std::io::Read as _;
 
 use bytes::Bytes;
 use kvorum_member::apply::{Apply, LocalIdentity};
-use kvorum_member::checkpoint::StateJobExecutor;
 use kvorum_member::checkpoint::stream::SnapshotStreamDecoder;
-use kvorum_member::official::{ConversionError, OfflineReplay};
+use kvorum_member::checkpoint::{OfflineState, StateJobExecutor};
 use kvorum_proto::ids::{MemberId, RequestId};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::Vfs;
@@ -19,7 +18,7 @@ use crate::plan::{Route, Stop, Target, Unreachable, plan};
 use crate::source::ObjectSource;
 
 const READ_BYTES: usize = 256 << 10;
-/// Entries per call to apply. Small batches stay in the CPU's cache.
+/// Entries that are applied before their results are verified.
 const BATCH_ENTRIES: usize = 512;
 
 /// No client waits for the replies of a replay.
@@ -77,7 +76,7 @@ pub fn restore<V: Vfs>(
         let name = chain.name(Object::Base(base));
         let mut replay = match load_base(name, source, scratch) {
             Ok(state) => Replay {
-                state: OfflineReplay::new(state, scratch.clone()),
+                state: OfflineState::new(state, scratch.clone()),
                 position: base,
                 sum: None,
                 stop,
@@ -152,14 +151,17 @@ fn load_base<V: Vfs>(
     let mut buffer = vec![0; READ_BYTES];
     loop {
         match content.read(&mut buffer)? {
-            0 => return Ok(decoder.finish(NO_MEMBER)?),
+            0 => break,
             count => decoder.push_bytes(&buffer[..count])?,
         }
     }
+    let mut state = decoder.finish(NO_MEMBER)?;
+    state.record_applied_entries();
+    Ok(state)
 }
 
 struct Replay<V> {
-    state: OfflineReplay<V>,
+    state: OfflineState<V>,
     /// The last verified entry.
     position: Position,
     /// The sum of that entry, unless it is in the base.
@@ -201,13 +203,7 @@ impl<V: Vfs> Replay<V> {
         compares_digests: bool,
     ) -> Result<(), Cause> {
         let entries = records.iter().map(|record| record.applied.entry.clone());
-        let results = self
-            .state
-            .apply_entries(entries.collect())
-            .map_err(|error| match error {
-                ConversionError::Entry { reason, .. } => Cause::from(reason),
-                error => error.into(),
-            })?;
+        let results = self.state.apply_entries(&Vec::from_iter(entries))?;
         for (record, result) in records.iter().zip(results) {
             if result.revision != record.applied.revision
                 || (compares_digests && result.checksums != record.applied.checksums)

@@ -100,7 +100,7 @@ fn write_pending_segments(store: &mut Store, segments: &mut Vec<Segment>) {
                     file.extend_from_slice(&chunk);
                     break;
                 }
-                SegmentChunk::Empty => return store.on_segment_written(image.id(), None),
+                SegmentChunk::Empty => return drop(store.on_segment_written(image.id(), None)),
             }
         }
         // Copy to drop spare capacity, so that memory use equals file length.

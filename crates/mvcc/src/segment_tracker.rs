@@ -9,7 +9,6 @@ use kvorum_storage::segment::{Segment, SegmentId};
 use crate::ChangeMeta;
 use crate::block_hashes::BlockHashes;
 use crate::hash::SegmentHash;
-use crate::record_log::ReplacedRuns;
 use crate::segment_encoder::SegmentEncoder;
 
 /// Disk work requested by the store.
@@ -84,8 +83,6 @@ pub(crate) struct SegmentTracker {
     /// Segment files that a merge has replaced but a checkpoint may still list.
     pub(crate) retired: BTreeSet<SegmentId>,
     pub(crate) jobs: VecDeque<StoreJob>,
-    /// Runs that segment files have replaced, waiting to be freed off the writer's thread.
-    pub(crate) replaced_runs: VecDeque<ReplacedRuns>,
 }
 
 impl Default for SegmentTracker {
@@ -104,7 +101,6 @@ impl Default for SegmentTracker {
             dead_tombstone_bytes: BTreeMap::new(),
             retired: BTreeSet::new(),
             jobs: VecDeque::new(),
-            replaced_runs: VecDeque::new(),
         }
     }
 }

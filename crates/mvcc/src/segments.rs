@@ -105,17 +105,19 @@ impl Store {
         self.segments.jobs.pop_front()
     }
 
-    /// Returns runs to drop on a background thread, after a view without them has been published.
-    pub fn take_replaced_runs(&mut self) -> Option<ReplacedRuns> {
-        self.segments.replaced_runs.pop_front()
+    /// Whether [`Store::take_job`] has a job.
+    pub fn has_jobs(&self) -> bool {
+        !self.segments.jobs.is_empty()
     }
 
     /// Reports that a segment is durable. `segment` is `None` if the merge result was empty.
     ///
+    /// The store keeps nothing of the runs that it replaces, so a caller that ignores the result frees them.
+    ///
     /// # Panics
     ///
     /// If no job requested this segment.
-    pub fn on_segment_written(&mut self, id: SegmentId, segment: Option<Segment>) {
+    pub fn on_segment_written(&mut self, id: SegmentId, segment: Option<Segment>) -> ReplacedRuns {
         let given = segment.as_ref().map_or(id, Segment::id);
         assert_eq!(given, id, "written segment has the wrong ID");
         if self.segments.unwritten.remove(&id) {
@@ -124,8 +126,7 @@ impl Store {
             if self.is_all_live(&segment) {
                 self.segments.note_live_puts(&segment);
             }
-            let freed = self.view.log.replace_runs(&[id], Some(segment));
-            return self.segments.replaced_runs.push_back(freed);
+            return self.view.log.replace_runs(&[id], Some(segment));
         }
         let merge = self.segments.running_merge.take();
         let merge = merge.filter(|merge| merge.id == id);
@@ -150,8 +151,8 @@ impl Store {
             self.segments.invalidate_hash(id);
         }
         let freed = self.view.log.replace_runs(&merge.sources, segment);
-        self.segments.replaced_runs.push_back(freed);
         self.segments.retired.extend(merge.sources);
+        freed
     }
 
     /// Whether no record of a sealed run is dead.

@@ -195,8 +195,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/recovery/survivor.rs",
         drill: Some("recoveries"),
         change: (
-            "apply_entries(&mut self.state, &self.removals)?;",
-            "apply_entries(&mut self.state, &self.removals)?; if BUG { let hard_state = Some(HardState { commit: Some(self.state.applied_index().0), ..self.log.hard_state }); wal.log.append(kvorum_storage::wal::WalAppend { ticket: AppendTicket(0), hard_state, entries: self.removals.clone(), must_sync: true }); sync_wal(&mut wal)?; }",
+            "replay.apply_entries(&self.removals)?;",
+            "replay.apply_entries(&self.removals)?; if BUG { let hard_state = Some(HardState { commit: Some(replay.state().applied_index().0), ..self.log.hard_state }); wal.log.append(kvorum_storage::wal::WalAppend { ticket: AppendTicket(0), hard_state, entries: self.removals.clone(), must_sync: true }); sync_wal(&mut wal)?; }",
         ),
     },
     Bug {

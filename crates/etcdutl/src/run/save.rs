@@ -5,7 +5,8 @@ use std::path::Path;
 use kvorum_cli::progress::{ProgressUnit, reporter};
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 use kvorum_member::recovery::{RecoveryError, Survivor};
-use kvorum_storage::vfs::OsVfs;
+use kvorum_storage::checkpoint::CheckpointDir;
+use kvorum_storage::vfs::{OsVfs, SyncMode};
 use kvorum_storage::wal;
 
 use crate::files;
@@ -40,7 +41,10 @@ pub(super) fn run_save(output: &Path, line: &ParsedArgs) -> Result<(), CommandEr
     }
     let log = wal::read(&directories.vfs, &directories.wal)
         .map_err(|error| files::error_with_causes(&error))?;
-    let state = match Survivor::load(&directories, log) {
+    let (scratch, path) = ScratchDirectory::beside(output)?;
+    // The data directory may be read-only or full.
+    let segments = CheckpointDir::new(OsVfs::new(SyncMode::Never), scratch.path().to_owned());
+    let state = match Survivor::inspect(&directories, log, Some(segments)) {
         Err(RecoveryError::NoData) => {
             return Err(files::file_error(
                 &data,
@@ -51,7 +55,6 @@ pub(super) fn run_save(output: &Path, line: &ParsedArgs) -> Result<(), CommandEr
             .map_err(|error| files::error_with_causes(&error))?
             .into_state(),
     };
-    let (scratch, path) = ScratchDirectory::beside(output)?;
     let mut report = reporter("Writing the snapshot", ProgressUnit::Bytes);
     kvorum_snapshot::save(
         &OsVfs::default(),

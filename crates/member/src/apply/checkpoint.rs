@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvorum_mvcc::{Interval, Store};
+use kvorum_mvcc::{Interval, ReplacedRuns, Store};
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::raftpb;
 use kvorum_storage::checkpoint::ListedSegment;
@@ -45,6 +45,10 @@ impl Apply {
         self.files = files;
     }
 
+    pub(crate) fn add_segment_files(&mut self, files: Vec<ListedSegment>) {
+        self.files.extend(files);
+    }
+
     /// The local member's ID and the first request ID of this process.
     pub fn local_identity(&self) -> LocalIdentity {
         self.local
@@ -79,10 +83,15 @@ impl Apply {
     }
 
     /// Publishes a view backed by the new segment, so that the in-memory copy can be freed.
-    pub(crate) fn on_segment_written(&mut self, id: SegmentId, segment: Option<Segment>) {
-        self.state.store.on_segment_written(id, segment);
+    pub(crate) fn on_segment_written(
+        &mut self,
+        id: SegmentId,
+        segment: Option<Segment>,
+    ) -> ReplacedRuns {
+        let replaced = self.state.store.on_segment_written(id, segment);
         self.effects
             .push_back(ApplyEffect::Published(self.state.read_view().into()));
+        replaced
     }
 
     pub(crate) fn push_effect(&mut self, effect: ApplyEffect) {

@@ -114,6 +114,7 @@ pub struct Apply {
     recorder: EntryRecorder,
     slice_cost_max: usize,
     slice_cost_spent: usize,
+    slices_end_at_sealed_runs: bool,
     /// Linearizable reads whose read index is not applied yet.
     reads: BTreeMap<LogIndex, Vec<ReadToken>>,
     pub(super) compactions: PendingCompactions,
@@ -138,6 +139,7 @@ impl Apply {
             recorder: EntryRecorder::default(),
             slice_cost_max: usize::MAX,
             slice_cost_spent: 0,
+            slices_end_at_sealed_runs: false,
             reads: BTreeMap::new(),
             compactions: PendingCompactions::default(),
             journal: Journal::default(),
@@ -152,6 +154,12 @@ impl Apply {
     /// result. By default a batch is applied whole.
     pub fn set_slice_cost(&mut self, cost_max: usize) {
         self.slice_cost_max = cost_max.max(1);
+    }
+
+    /// Also ends a slice with the entry that seals a run, so that the caller can write it before the next one fills. The
+    /// size of the entries is no measure for that: a put may copy a value that it does not carry.
+    pub(crate) fn set_slices_end_at_sealed_runs(&mut self, is_enabled: bool) {
+        self.slices_end_at_sealed_runs = is_enabled;
     }
 
     /// Whether the last batch is unfinished. [`ApplyInput::NextSlice`] must then come before further entries or a
@@ -381,7 +389,9 @@ impl Apply {
             self.apply_entry(entry, effects)
                 .map_err(|reason| (index, reason))?;
             self.recorder.finish_entry(&self.state);
-            if self.slice_cost_spent >= self.slice_cost_max {
+            if self.slice_cost_spent >= self.slice_cost_max
+                || (self.slices_end_at_sealed_runs && self.state.store.has_jobs())
+            {
                 break;
             }
         }

@@ -3,7 +3,7 @@
 use kvorum_mvcc::{SegmentEncoder, StoreJob};
 use kvorum_proto::ids::LogIndex;
 use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, Manifest};
-use kvorum_storage::segment::{Segment, SegmentChunk, SegmentDamage, SegmentId};
+use kvorum_storage::segment::{Segment, SegmentChunk, SegmentId};
 use kvorum_storage::vfs::Vfs;
 
 use crate::history::{HistoryError, HistoryFiles, HistoryRecord};
@@ -118,10 +118,6 @@ impl<V: Vfs> StateJobExecutor<V> {
 
     pub(super) fn directory(&self) -> &CheckpointDir<V> {
         &self.directory
-    }
-
-    pub(super) fn corruption_error(&self, damage: SegmentDamage) -> CheckpointFileError {
-        self.directory.damaged_segment_error(damage)
     }
 
     /// Runs a job. `pace` is called with the bytes written by each step, and may block to throttle it.

@@ -24,6 +24,7 @@ mod body;
 mod executor;
 pub mod fuzzing;
 mod machine;
+mod offline;
 mod open;
 mod receive;
 mod seal;
@@ -32,16 +33,19 @@ pub mod stream;
 pub use body::ManifestBodyError;
 pub use executor::{JobObserver, StateJob, StateJobDone, StateJobExecutor, StateLane};
 pub use machine::CheckpointPolicy;
+pub use offline::{OfflineState, ReplayError};
 pub use open::{
     OpenError, OpenedCheckpoint, PreloadedCheckpoint, open, open_preloaded, preload_checkpoint,
 };
 pub use receive::{ReceiveError, import_snapshot, persist_snapshot};
 
 pub(crate) use machine::Checkpointer;
+pub(crate) use offline::{ImportError, ImportOptions};
 #[cfg(test)]
 pub(crate) use open::state_from_checkpoint;
 pub(crate) use open::{
     align_wal_with_checkpoint, clean_up, current_manifest, load_state, membership_in_manifest,
     open_read_only,
 };
+pub(crate) use receive::first_snapshot_segment_id;
 pub(crate) use seal::capture_checkpoint;

@@ -178,18 +178,20 @@ pub(crate) fn open_read_only<V: Vfs>(
     Ok(apply)
 }
 
-/// Makes the changes that a successful [`open_read_only`] has left out.
+/// Makes the changes that a successful [`open_read_only`] has left out. `state` is the one that it has returned,
+/// which may have written more segments since.
 pub(crate) fn clean_up<V: Vfs>(
     directory: &CheckpointDir<V>,
     recovered: &RecoveredRaftState,
+    state: &Apply,
 ) -> Result<(), OpenError> {
-    let (manifest, adopted) = select_manifest(directory, recovered)?;
+    let (_, adopted) = select_manifest(directory, recovered)?;
     if adopted {
         directory.install_received_manifest()?;
     }
     // A killed process may have renamed the manifest without a sync.
     directory.sync_directory()?;
-    directory.remove_leftover_files(&manifest.map(|it| it.segments).unwrap_or_default())?;
+    directory.remove_leftover_files(state.segment_files())?;
     Ok(())
 }
 
@@ -335,6 +337,7 @@ pub(crate) fn align_wal_with_checkpoint<V: Vfs>(
         });
     }
     recovered.entries.drain(..covered as usize);
+    recovered.entries.shrink_to_fit();
     recovered.snapshot.index = Some(index);
     recovered.snapshot.term = Some(term);
     // Checkpointed entries are committed, even if the WAL's hard state lags behind.

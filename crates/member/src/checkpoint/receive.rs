@@ -1,27 +1,24 @@
 //! Stores a received snapshot next to the current checkpoint.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
-use kvorum_mvcc::{RecordImportError, Store};
+use kvorum_mvcc::RecordImportError;
 use kvorum_proto::ids::LogIndex;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
-use kvorum_storage::checkpoint::{CheckpointFileError, ListedSegment, Manifest};
-use kvorum_storage::segment::{SegmentDamage, SegmentId};
+use kvorum_storage::checkpoint::CheckpointFileError;
+use kvorum_storage::segment::SegmentId;
 use kvorum_storage::vfs::Vfs;
 
-use super::executor::{StateJob, StateJobDone, StateJobExecutor};
-use super::seal::capture_checkpoint;
+use super::executor::StateJobExecutor;
+use super::offline::{ImportError, ImportOptions, OfflineState, ReplayError, write_all_segments};
 use super::stream::SnapshotStreamError;
-use crate::apply::{self, Apply, LocalIdentity};
-use crate::backend::import::{BackendImportError, BackendMetadata, KeyBucketReader};
-use crate::disk_space::{self, NoSpaceForSnapshot};
+use crate::apply::{Apply, LocalIdentity};
+use crate::backend::import::{BackendImportError, BackendMetadata};
+use crate::disk_space::NoSpaceForSnapshot;
 
 /// A snapshot's segment IDs start at its index times this. Local IDs are lower, because there are fewer
 /// segments than entries and the snapshot is ahead of the local log.
 pub(super) const SEGMENT_IDS_PER_INDEX: u64 = 1 << 24;
-
-const COMPACTION_STEP_RECORDS: usize = 10_000;
 
 /// Reasons a snapshot cannot be received. It is discarded in every case.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +46,20 @@ pub enum ReceiveError {
     /// There is not enough disk space.
     #[error(transparent)]
     NoSpace(#[from] NoSpaceForSnapshot),
+    /// A pending compaction has found a damaged segment.
+    #[error("cannot compact the received state: {0}")]
+    Compaction(String),
+}
+
+impl From<ImportError> for ReceiveError {
+    fn from(error: ImportError) -> Self {
+        match error {
+            ImportError::State(error) => error.into(),
+            ImportError::File(error) => error.into(),
+            ImportError::History(error) => error.into(),
+            ImportError::NoSpace(error) => error.into(),
+        }
+    }
 }
 
 impl ReceiveError {
@@ -85,33 +96,25 @@ pub fn import_snapshot<V: Vfs, S: ReadAt>(
     if !is_snapshot_needed(executor, index)? {
         return Ok(None);
     }
-    let mut written = Vec::new();
     let reader = BoltReader::open(file).map_err(BackendImportError::from)?;
-    let mut check_space = |bytes| {
-        Ok(disk_space::check_space_for_snapshot(
-            executor.directory().disk_space()?,
-            bytes,
-        )?)
-    };
-    let result = import_database_into_segments(
-        executor,
-        &reader,
-        local,
-        segment_bytes,
-        &mut written,
-        &mut check_space,
-    );
-    let result = result.and_then(|state| match state.applied_index() {
-        found if found == index => Ok(Some(state)),
-        found => Err(ReceiveError::IndexMismatch {
-            found,
-            named: index,
-        }),
-    });
-    if matches!(&result, Err(error) if !error.is_fatal_disk_error()) {
-        remove_segments(executor, &written)?;
+    let imported = BackendMetadata::read(&reader)?;
+    if imported.applied != index {
+        let (found, named) = (imported.applied, index);
+        return Err(ReceiveError::IndexMismatch { found, named });
     }
-    result
+    let options = ImportOptions {
+        first_segment: first_snapshot_segment_id(index.0),
+        run_bytes: segment_bytes,
+        bump_revision: 0,
+        checks_space: true,
+    };
+    let directory = executor.directory();
+    let result = OfflineState::import(directory.clone(), (&reader, imported), local, options);
+    let result = result.map_err(ReceiveError::from);
+    if matches!(&result, Err(error) if !error.is_fatal_disk_error()) {
+        directory.remove_segments(snapshot_segment_ids(index))?;
+    }
+    Ok(Some(result?.0.into_state()))
 }
 
 /// Whether a snapshot at `index` is newer than the current checkpoint.
@@ -141,54 +144,6 @@ pub(super) fn snapshot_segment_ids(index: LogIndex) -> Range<SegmentId> {
     first_snapshot_segment_id(index.0)..first_snapshot_segment_id(index.0.saturating_add(1))
 }
 
-fn remove_segments<V: Vfs>(
-    executor: &StateJobExecutor<V>,
-    files: &[ListedSegment],
-) -> Result<(), CheckpointFileError> {
-    for file in files {
-        executor.directory().remove_segment(file.id)?;
-    }
-    Ok(())
-}
-
-/// Imports an etcd database file. History is written to segments as it is read, so only the index and a few
-/// runs stay in memory.
-///
-/// `files` collects the written segments, even on failure. `check_space` runs before each segment.
-fn import_database_into_segments<V: Vfs, S: ReadAt>(
-    executor: &StateJobExecutor<V>,
-    file: &BoltReader<S>,
-    local: LocalIdentity,
-    segment_bytes: u64,
-    files: &mut Vec<ListedSegment>,
-    check_space: &mut dyn FnMut(u64) -> Result<(), ReceiveError>,
-) -> Result<Apply, ReceiveError> {
-    let imported = BackendMetadata::read(file)?;
-    let mut store = Store::new();
-    store.set_flush_threshold_bytes(segment_bytes);
-    store.set_min_segment_id(first_snapshot_segment_id(imported.applied.0));
-    let mut changes = KeyBucketReader::new(file)?;
-    let mut last = 0;
-    while let Some(change) = changes.next()? {
-        last = change.revision.main;
-        store.import_record(change.revision, change.is_tombstone, &change.stored)?;
-        while let Some(job) = store.take_job() {
-            check_space(segment_bytes)?;
-            if let StateJobDone::Written { id, segment } =
-                executor.run(StateJob::Store(job), |_| ())?
-            {
-                files.extend(segment.as_ref().map(ListedSegment::from_segment));
-                store.on_segment_written(id, segment);
-            }
-        }
-    }
-    let current = imported.current_revision(last);
-    let compacted = imported.compact_revision();
-    let finished = store.finish_import(current, compacted);
-    finished.map_err(|damage: SegmentDamage| executor.corruption_error(damage))?;
-    Ok(Apply::restore(local, imported, store, files.clone()))
-}
-
 /// Makes a received snapshot durable next to the current checkpoint, as [`crate::core::CoreInput::Snapshot`]
 /// requires. Must not be called before the previous snapshot's [`crate::core::CoreOutput::SnapshotDone`]. Returns
 /// false and removes the snapshot if the current checkpoint is at least as new.
@@ -201,46 +156,22 @@ pub fn persist_snapshot<V: Vfs>(
     state: &mut Apply,
 ) -> Result<bool, ReceiveError> {
     if current_checkpoint_index(executor)? >= Some(state.applied_index()) {
-        remove_segments(executor, state.segment_files())?;
+        for file in state.segment_files() {
+            executor.directory().remove_segment(file.id)?;
+        }
         return Ok(false);
     }
     let first = first_snapshot_segment_id(state.applied_index().0);
     state.store_mut().set_min_segment_id(first);
-    finish_compaction(state);
-    let sealed = capture_checkpoint(state);
-    let mut files = state.segment_files().to_vec();
-    while let Some(job) = state.store_mut().take_job() {
-        if let StateJobDone::Written { id, segment } = executor.run(StateJob::Store(job), |_| ())? {
-            files.extend(segment.as_ref().map(ListedSegment::from_segment));
-            state.on_segment_written(id, segment);
-        }
-    }
-    let files: BTreeMap<_, _> = files.into_iter().map(|file| (file.id, file)).collect();
-    let listed = |id: &SegmentId| files.get(id).copied();
-    let manifest = Manifest {
-        index: sealed.index,
-        term: sealed.term,
-        next_segment: sealed.next_segment,
-        segments: sealed.segments.iter().filter_map(listed).collect(),
-        body: sealed.body,
-    };
-    assert_eq!(
-        manifest.segments.len(),
-        sealed.segments.len(),
-        "all segment files of a received snapshot must be written before its manifest"
-    );
+    let manifest = write_all_segments(executor, state).map_err(|error| match error {
+        ReplayError::State(error) => ReceiveError::State(error),
+        ReplayError::Entry(reason) => ReceiveError::Compaction(reason),
+    })?;
     executor.directory().write_received_manifest(&manifest)?;
     state.set_segment_files(manifest.segments);
     Ok(true)
 }
 
-fn finish_compaction(state: &mut Apply) {
-    while state.compaction_pending() {
-        let records_max = COMPACTION_STEP_RECORDS;
-        state.input(apply::ApplyInput::CompactStep { records_max });
-    }
-}
-
-pub(super) fn first_snapshot_segment_id(index: u64) -> SegmentId {
+pub(crate) fn first_snapshot_segment_id(index: u64) -> SegmentId {
     SegmentId(index.saturating_mul(SEGMENT_IDS_PER_INDEX))
 }

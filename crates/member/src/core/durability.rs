@@ -93,7 +93,10 @@ impl Core {
                 if let Some(segment) = &segment {
                     self.checkpoints.on_segment_written(segment);
                 }
-                self.apply.on_segment_written(id, segment);
+                let replaced = self.apply.on_segment_written(id, segment);
+                // The new view comes first, or its publisher would be the one to free the runs.
+                self.route_apply_effects(false, 0);
+                self.outputs.push_back(CoreOutput::Free(replaced));
             }
             StateJobDone::History { is_saved } => self.is_history_unsaved = !is_saved,
             StateJobDone::Manifest(index) => {

@@ -157,8 +157,6 @@ impl Core {
         }
         self.send_events_to_watch_hub(&mut batches);
         self.submit_store_jobs();
-        let freed = std::iter::from_fn(|| self.apply.store_mut().take_replaced_runs());
-        self.outputs.extend(freed.map(CoreOutput::Free));
     }
 
     fn send_events_to_watch_hub(&mut self, batches: &mut Vec<EventBatch>) {

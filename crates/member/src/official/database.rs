@@ -2,17 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-use kvorum_mvcc::{Revision, Store};
 use kvorum_proto::ids::{LogIndex, Term};
 use kvorum_storage::bolt::BoltReader;
+use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{OpenMode, Vfs};
 use kvorum_storage::wal::RecoveredRaftState;
 
-use super::checkpoint_writer::OfflineCheckpointWriter;
 use super::{ConversionError, DATABASE, exists, snap};
+use crate::apply::LocalIdentity;
 use crate::backend::import::{
     BackendImportError, BackendMetadata, ImportedRecord, KeyBucketReader,
 };
+use crate::checkpoint::{ImportError, ImportOptions, OfflineState};
 use crate::cluster::{SERVER_VERSION, Version};
 use crate::legacy_v2::has_v2_store;
 
@@ -132,6 +133,27 @@ impl<F: kvorum_storage::vfs::VfsFile> EtcdDatabase<F> {
         Ok(())
     }
 
+    /// Streams the key history into segments in `directory`, and returns the state and its record count. A positive
+    /// `bump_revision` raises the revision and compacts everything below.
+    pub(super) fn import<V: Vfs>(
+        self,
+        directory: CheckpointDir<V>,
+        local: LocalIdentity,
+        bump_revision: i64,
+    ) -> Result<(OfflineState<V>, u64), ConversionError> {
+        let options = ImportOptions {
+            bump_revision,
+            ..ImportOptions::default()
+        };
+        let (file, database) = (self.path, (&self.reader, self.imported));
+        OfflineState::import(directory, database, local, options).map_err(|error| match error {
+            ImportError::State(error) => error.into(),
+            ImportError::File(error) => ConversionError::Database { file, error },
+            ImportError::History(error) => ConversionError::History { file, error },
+            ImportError::NoSpace(_) => unreachable!("a conversion checks the space beforehand"),
+        })
+    }
+
     /// Whether the database records neither an applied entry nor a key.
     pub(super) fn is_blank(&self) -> Result<bool, ConversionError> {
         let mut is_blank = self.imported.applied.0 == 0;
@@ -155,50 +177,4 @@ pub(crate) fn term_at(recovered: &RecoveredRaftState, index: LogIndex) -> Option
             Some(Term(entry.term()))
         }
     }
-}
-
-/// Streams the key history into segments and returns the store and its record count. A positive
-/// `bump_revision` raises the revision and compacts everything below.
-pub(super) fn import_key_history<F: kvorum_storage::vfs::VfsFile, V: Vfs>(
-    database: &EtcdDatabase<F>,
-    writer: &mut OfflineCheckpointWriter<V>,
-    bump_revision: i64,
-) -> Result<(Store, u64), ConversionError> {
-    let EtcdDatabase {
-        path,
-        reader,
-        imported,
-        ..
-    } = database;
-    let mut store = OfflineCheckpointWriter::<V>::new_store();
-    let failed = |error| ConversionError::History {
-        file: path.clone(),
-        error,
-    };
-    let mut changes =
-        KeyBucketReader::new(reader).map_err(ConversionError::wrap_import_error(path))?;
-    let (mut count, mut last) = (0, 0);
-    while let Some(change) = changes
-        .next()
-        .map_err(ConversionError::wrap_import_error(path))?
-    {
-        store
-            .import_record(change.revision, change.is_tombstone, &change.stored)
-            .map_err(failed)?;
-        count += 1;
-        last = change.revision.main;
-        writer.write_pending_segments(&mut store)?;
-    }
-    let mut compacted = imported.compact_revision();
-    if bump_revision > 0 {
-        last = last.saturating_add(bump_revision);
-        let at = Revision::start_of(last);
-        store.import_record(at, false, &[]).map_err(failed)?;
-        compacted = compacted.max(last);
-    }
-    store
-        .finish_import(imported.current_revision(last), compacted)
-        .map_err(|damage| failed(damage.into()))?;
-    writer.write_pending_segments(&mut store)?;
-    Ok((store, count))
 }

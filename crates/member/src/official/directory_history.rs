@@ -56,9 +56,9 @@ pub fn founding_stamp() -> HistoryStamp {
 /// Whether the member has founded a cluster without data, and never heard from a leader.
 pub fn is_unused_and_empty<V: Vfs>(files: &HistoryFiles<V>) -> bool {
     let state = CheckpointDir::new(files.vfs.clone(), files.member.join(STATE));
-    let log = wal::read(&files.vfs, &files.wal);
     matches!(state.load_manifest(), Ok(None))
-        && log.is_ok_and(|log| !is_used(&log) && log.snapshot.index() == 0)
+        && wal::read(&files.vfs, &files.wal)
+            .is_ok_and(|log| !is_used(&log) && log.snapshot.index() == 0)
 }
 
 /// The membership at the commit index of `log`, given that at its start. Names may be outdated.

@@ -35,25 +35,27 @@ pub(super) fn apply_conf_change(store: &mut Membership, entry: &Entry) {
     }
 }
 
-/// Empties the entries that add a learner beyond etcd's limit. etcd logs such a request and rejects it when it is
+/// Returns the positions of the entries that add a learner beyond etcd's limit. etcd logs such a request and rejects it when it is
 /// applied, while we check the limit before. Late 3.5 releases let the limit be raised, which shows in `database`.
-pub(super) fn blank_rejected_learners(
-    entries: &mut [Entry],
+pub(super) fn find_rejected_learners(
+    entries: &[Entry],
     start: &Membership,
     database: &Membership,
-) {
-    let mut store = start.clone();
-    for entry in entries {
+) -> Vec<usize> {
+    let (mut store, mut rejected) = (start.clone(), Vec::new());
+    for (position, entry) in entries.iter().enumerate() {
         if let Some(MembershipChange::Add(added)) = decode_conf_change(entry)
             && added.is_learner
             && store.check_learner_limit(1).is_err()
             && database.member(added.id()).is_none()
             && !database.is_removed(added.id())
         {
-            (entry.r#type, entry.data) = (None, None);
+            rejected.push(position);
+        } else {
+            apply_conf_change(&mut store, entry);
         }
-        apply_conf_change(&mut store, entry);
     }
+    rejected
 }
 
 /// Applies the membership changes and published attributes among `entries`. Fails with the reason why one cannot be
@@ -238,8 +240,10 @@ mod tests {
         let with_third = membership_with(&[(1, false), (2, true), (3, true)]);
         for database in [&start, &with_third] {
             let add = MembershipChange::Add(learner(3, "http://p:3"));
-            let mut entries = [conf_change_entry(&add)];
-            blank_rejected_learners(&mut entries, &start, database);
+            let mut entries = vec![conf_change_entry(&add)];
+            for position in find_rejected_learners(&entries, &start, database) {
+                entries.remove(position);
+            }
             let replayed = replay_membership(start.clone(), &entries);
             assert_eq!(replayed.as_ref(), Ok(database));
         }

@@ -28,7 +28,6 @@
 //! official-1/db snap/GUARD  wal  state         ours; etcd refuses
 //! ```
 
-mod checkpoint_writer;
 mod database;
 mod directory_history;
 pub mod fuzzing;
@@ -36,7 +35,6 @@ mod lineage;
 mod marker;
 mod membership;
 mod plan;
-mod replay;
 mod restore;
 mod snap;
 mod snap_directory;
@@ -57,6 +55,7 @@ use kvorum_storage::wal::{self, WalError};
 
 use crate::apply::LocalIdentity;
 use crate::backend::import::BackendImportError;
+use crate::checkpoint::ReplayError;
 use crate::cluster::Version;
 
 pub(crate) use database::term_at;
@@ -67,7 +66,6 @@ pub use lineage::has_own_state;
 pub use marker::{MARKER_FIRST_LINE, has_etcd_database, has_marker, set_marker};
 pub use membership::correct_membership_from_snapshot;
 pub use plan::{StartReport, examine_start};
-pub use replay::OfflineReplay;
 pub use restore::{
     RestoreClusterConfig, RestorePaths, import_keys, is_empty_for_restore, restore_member,
 };
@@ -250,6 +248,16 @@ impl ConversionError {
         }
     }
 
+    fn wrap_replay_error(file: &Path) -> impl Fn(ReplayError) -> Self {
+        move |error| match error {
+            ReplayError::State(error) => error.into(),
+            ReplayError::Entry(reason) => Self::Entry {
+                file: file.to_owned(),
+                reason,
+            },
+        }
+    }
+
     fn wrap_read_error(file: &Path) -> impl Fn(BoltReadError) -> Self {
         let failed = Self::wrap_import_error(file);
         move |error| failed(error.into())
@@ -339,7 +347,12 @@ pub(crate) fn unused_numbered_name<V: Vfs>(
     }
 }
 
-pub(crate) fn sync_wal<V: Vfs>(opened: &mut wal::OpenWal<V>) -> Result<(), ConversionError> {
+/// Runs the jobs of a WAL until all its appends are durable.
+///
+/// # Errors
+///
+/// [`ConversionError::Log`].
+pub fn sync_wal<V: Vfs>(opened: &mut wal::OpenWal<V>) -> Result<(), ConversionError> {
     while let Some(output) = opened.log.take_output() {
         if let wal::WalOutput::Job(job) = output {
             match job.lane() {

@@ -1,5 +1,6 @@
 //! Works out what a takeover has to do and what stands in its way, without writing anything.
 
+use std::borrow::Cow;
 use std::path::Path;
 
 use kvorum_proto::raftpb::Entry;
@@ -21,21 +22,21 @@ use crate::history::HistoryFiles;
 use crate::legacy_v2::has_v2_store;
 
 /// A database with corrected metadata, and the committed entries to replay on top of it.
-pub(super) struct PlannedImport<F> {
+pub(super) struct PlannedImport<'a, F> {
     pub(super) database: EtcdDatabase<F>,
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Cow<'a, [Entry]>,
     /// Each reason why the import cannot be done.
     pub(super) obstacles: Vec<ConversionError>,
 }
 
 /// Returns `None` if the database is not needed.
-pub(super) fn plan_takeover<V: Vfs>(
+pub(super) fn plan_takeover<'a, V: Vfs>(
     vfs: &V,
     member: &Path,
     database: Result<EtcdDatabase<V::File>, ConversionError>,
-    recovered: &RecoveredRaftState,
+    recovered: &'a RecoveredRaftState,
     v2: V2DataPolicy,
-) -> Result<Option<PlannedImport<V::File>>, ConversionError> {
+) -> Result<Option<PlannedImport<'a, V::File>>, ConversionError> {
     let database = database.and_then(|database| database.or_received_snapshot(vfs, recovered));
     let Some(mut database) = lineage::select_database(vfs, member, database, recovered)? else {
         return Ok(None);
@@ -43,9 +44,12 @@ pub(super) fn plan_takeover<V: Vfs>(
     let snap = member.join(SNAP);
     let (v2_store, members) = v2_data::read_snap_file(vfs, &snap, recovered)?;
     let cluster = &database.imported.cluster;
-    let mut log = recovered.clone();
+    let mut log = Cow::Borrowed(recovered);
     if let Some(members) = members.as_ref().filter(|_| has_v2_store(cluster.version)) {
-        membership::blank_rejected_learners(&mut log.entries, members, &cluster.membership);
+        for at in membership::find_rejected_learners(&log.entries, members, &cluster.membership) {
+            let entry = &mut log.to_mut().entries[at];
+            (entry.r#type, entry.data) = (None, None);
+        }
     }
     let mut obstacles = Vec::new();
     let start = (v2_store, members.clone().unwrap_or_default());
@@ -56,7 +60,7 @@ pub(super) fn plan_takeover<V: Vfs>(
     });
     if log.snapshot.index() == 0 && database.is_blank()? {
         // The log has everything. It is replayed here only if the running member would get another result.
-        let is_plain_replay = legacy_v2.is_none() && log.entries == recovered.entries;
+        let is_plain_replay = legacy_v2.is_none() && matches!(log, Cow::Borrowed(_));
         if obstacles.is_empty() && (is_plain_replay || log.hard_state.commit() == 0) {
             return Ok(None);
         }
@@ -72,9 +76,8 @@ pub(super) fn plan_takeover<V: Vfs>(
     let last_term = log.entries.last().map_or(log.snapshot.term(), Entry::term);
     let is_unused = last_term <= FOUNDING_TERM;
     let later = log.entries.partition_point(|it| it.index() <= applied);
-    let mut entries = log.entries.split_off(later);
     if let Some(members) = members.filter(|_| database.is_before_3_6 || is_unused) {
-        match membership::replay_membership(members, &log.entries) {
+        match membership::replay_membership(members, &log.entries[..later]) {
             Ok(members) => database.imported.cluster.membership = members,
             Err(reason) => {
                 let file = database.path.clone();
@@ -82,7 +85,11 @@ pub(super) fn plan_takeover<V: Vfs>(
             }
         }
     }
-    entries.retain(|entry| entry.index() <= commit);
+    let replayed = later..later.max(log.entries.partition_point(|it| it.index() <= commit));
+    let entries = match log {
+        Cow::Borrowed(log) => Cow::Borrowed(&log.entries[replayed]),
+        Cow::Owned(log) => Cow::Owned(log.entries[replayed].to_vec()),
+    };
     let entries_bytes = entries.iter().map(|entry| entry.data().len() as u64).sum();
     let (path, reader) = (&database.path, &database.reader);
     if let Err(error) = space::check_space_for_import(vfs, member, path, reader, entries_bytes) {
@@ -126,20 +133,18 @@ pub fn examine_start<V: Vfs>(files: &HistoryFiles<V>, v2: V2DataPolicy) -> Start
             let reopened = EtcdDatabase::open_at(vfs, planned.database.path);
             let scanned = reopened.and_then(|database| database.for_each_record(|_| Ok(())));
             planned.obstacles.extend(scanned.err());
-            recovered.entries = planned.entries;
-            (
-                planned.obstacles,
-                planned.database.imported.cluster.membership,
-            )
+            let mut members = planned.database.imported.cluster.membership;
+            for entry in &*planned.entries {
+                membership::apply_conf_change(&mut members, entry);
+            }
+            (planned.obstacles, members)
         } else {
             let directory = CheckpointDir::new(vfs.clone(), member.join(STATE));
             let state = checkpoint::open_read_only(&directory, &mut recovered, OFFLINE_IDENTITY)?;
-            (Vec::new(), state.cluster().membership.clone())
+            let membership = state.cluster().membership.clone();
+            (Vec::new(), committed_membership(membership, &recovered))
         };
-        let member = Some((
-            recovered.metadata,
-            committed_membership(membership, &recovered),
-        ));
+        let member = Some((recovered.metadata, membership));
         Ok(StartReport { obstacles, member })
     };
     examine().unwrap_or_else(|error| StartReport {

@@ -17,14 +17,13 @@ use kvorum_storage::checkpoint::{CheckpointDir, FORMAT_NAME, format_file_content
 use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs};
 use kvorum_storage::wal::{self, AppendTicket, WalMetadata};
 
-use super::checkpoint_writer::OfflineCheckpointWriter;
-use super::database::{EtcdDatabase, import_key_history};
+use super::database::EtcdDatabase;
 use super::directory_history::founding_stamp;
 use super::{
-    ConversionError, STATE, exists, recreate_directory, remove_directory, rename, snap_directory,
-    space, sync_directory, sync_wal, write_file,
+    ConversionError, OFFLINE_IDENTITY, STATE, exists, recreate_directory, remove_directory, rename,
+    snap_directory, space, sync_directory, sync_wal, write_file,
 };
-use crate::apply::{Apply, LocalIdentity};
+use crate::apply::LocalIdentity;
 use crate::cluster::identity::cluster_id;
 use crate::cluster::{ClusterMember, Membership, MembershipChange};
 use crate::history::{HistoryFiles, HistoryRecord};
@@ -117,10 +116,9 @@ pub fn import_keys<V: Vfs>(
     scratch: &Path,
 ) -> Result<kvorum_mvcc::View, ConversionError> {
     let database = EtcdDatabase::from_reader(path.to_owned(), reader)?;
-    let mut writer =
-        OfflineCheckpointWriter::new(CheckpointDir::new(vfs.clone(), scratch.to_owned()), &[]);
-    let (store, _) = import_key_history(&database, &mut writer, 0)?;
-    Ok(store.view())
+    let directory = CheckpointDir::new(vfs.clone(), scratch.to_owned());
+    let (state, _) = database.import(directory, OFFLINE_IDENTITY, 0)?;
+    Ok(state.state().read_view().keys)
 }
 
 fn remove_staging_dirs<V: Vfs>(vfs: &V, paths: RestorePaths<'_>) -> Result<(), ConversionError> {
@@ -202,9 +200,6 @@ fn write_restored_checkpoint<V: Vfs>(
 ) -> Result<walpb::Snapshot, ConversionError> {
     recreate_directory(vfs, state)?;
     let mut database = EtcdDatabase::from_reader(path.to_owned(), reader)?;
-    let mut writer =
-        OfflineCheckpointWriter::new(CheckpointDir::new(vfs.clone(), state.to_owned()), &[]);
-    let (store, _) = import_key_history(&database, &mut writer, config.bump_revision)?;
     let mut membership = Membership::new();
     for member in &config.members {
         membership.apply(MembershipChange::Add(member.clone()));
@@ -217,8 +212,11 @@ fn write_restored_checkpoint<V: Vfs>(
         member: config.local_id,
         first_request: RequestId(u64::MAX),
     };
-    let mut apply = Apply::restore(local, database.imported, store, Vec::new());
-    writer.write_checkpoint(&mut apply)?;
+    let directory = CheckpointDir::new(vfs.clone(), state.to_owned());
+    let (mut restored, _) = database.import(directory, local, config.bump_revision)?;
+    restored
+        .write_checkpoint()
+        .map_err(ConversionError::wrap_replay_error(path))?;
     write_file(
         vfs,
         &state.join(FORMAT_NAME),
@@ -228,7 +226,7 @@ fn write_restored_checkpoint<V: Vfs>(
     Ok(walpb::Snapshot {
         index: Some(last),
         term: Some(TERM.0),
-        conf_state: Some(apply.conf_state()),
+        conf_state: Some(restored.state().conf_state()),
     })
 }
 

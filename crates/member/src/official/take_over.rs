@@ -8,18 +8,16 @@ use kvorum_storage::checkpoint::{CheckpointDir, FORMAT_NAME, format_file_content
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{AppendTicket, OpenWal, RecoveredRaftState};
 
-use super::checkpoint_writer::OfflineCheckpointWriter;
-use super::database::{EtcdDatabase, import_key_history};
+use super::database::EtcdDatabase;
 use super::plan::{PlannedImport, plan_takeover};
 use super::v2_data::V2DataPolicy;
 use super::{
     ConversionError, SNAP, STATE, exists, recreate_directory, remove_directory, rename,
     snap_directory, sync_directory, sync_wal, write_file,
 };
-use crate::apply::{Apply, ApplyEffect, ApplyInput, LocalIdentity};
+use crate::apply::LocalIdentity;
 use crate::cluster::Version;
 use crate::legacy_v2::has_v2_store;
-use crate::stop::FatalError;
 
 /// Staging name of the state directory.
 const NEW_STATE: &str = "state.new";
@@ -102,7 +100,7 @@ pub fn take_over<V: Vfs>(
     if let Some(obstacle) = obstacles.into_iter().next() {
         return Err(obstacle);
     }
-    let report = write_staged_checkpoint(vfs, member, database, entries, local);
+    let report = write_staged_checkpoint(vfs, member, database, &entries, local);
     // Report the original error. If cleanup fails, the next start repeats it.
     let report = report.inspect_err(|_| {
         let _ = remove_directory(vfs, &member.join(NEW_STATE));
@@ -146,27 +144,23 @@ fn write_staged_checkpoint<V: Vfs>(
     vfs: &V,
     member: &Path,
     database: EtcdDatabase<V::File>,
-    entries: Vec<Entry>,
+    entries: &[Entry],
     local: LocalIdentity,
 ) -> Result<TakeoverReport, ConversionError> {
     let new = member.join(NEW_STATE);
     recreate_directory(vfs, &new)?;
-    let mut writer =
-        OfflineCheckpointWriter::new(CheckpointDir::new(vfs.clone(), new.clone()), &[]);
-    let (store, changes) = import_key_history(&database, &mut writer, 0)?;
-    let file = database.path;
+    let (file, version) = (database.path.clone(), database.version);
     let applied = database.imported.applied;
-    let version = database.version;
-    let mut apply = Apply::restore(local, database.imported, store, Vec::new());
-    let replayed = entries.len() as u64;
+    let directory = CheckpointDir::new(vfs.clone(), new.clone());
+    let (mut state, changes) = database.import(directory, local, 0)?;
     // The v2 store already contains these log entries, so replay them against an empty placeholder.
-    let legacy_v2 = apply.cluster().legacy_v2.clone();
-    apply.set_legacy_v2(legacy_v2.as_ref().map(|_| Default::default()));
-    replay_entries(&mut apply, entries, &mut writer, &file)?;
-    apply.set_legacy_v2(
-        legacy_v2.filter(|store| store.has_data() || has_v2_store(apply.cluster().version)),
-    );
-    writer.write_checkpoint(&mut apply)?;
+    let legacy_v2 = state.state().cluster().legacy_v2.clone();
+    state.set_legacy_v2(legacy_v2.as_ref().map(|_| Default::default()));
+    let failed = || ConversionError::wrap_replay_error(&file);
+    state.apply_entries(entries).map_err(failed())?;
+    let serves_v2 = has_v2_store(state.state().cluster().version);
+    state.set_legacy_v2(legacy_v2.filter(|store| store.has_data() || serves_v2));
+    state.write_checkpoint().map_err(failed())?;
 
     write_file(
         vfs,
@@ -178,9 +172,9 @@ fn write_staged_checkpoint<V: Vfs>(
         database: file,
         version,
         applied,
-        replayed,
+        replayed: entries.len() as u64,
         changes,
-        revision: apply.read_view().keys.current_revision(),
+        revision: state.state().read_view().keys.current_revision(),
     })
 }
 
@@ -204,28 +198,4 @@ fn roll_back_takeover<V: Vfs>(vfs: &V, member: &Path) -> Result<(), ConversionEr
     }
     sync_directory(vfs, member)?;
     remove_directory(vfs, &new)
-}
-
-fn replay_entries<V: Vfs>(
-    apply: &mut Apply,
-    entries: Vec<Entry>,
-    writer: &mut OfflineCheckpointWriter<V>,
-    file: &Path,
-) -> Result<(), ConversionError> {
-    /// Number of log entries replayed between segment writes.
-    const BATCH: usize = 1000;
-    let mut entries = entries.into_iter().peekable();
-    while entries.peek().is_some() {
-        apply.input(ApplyInput::Committed(
-            entries.by_ref().take(BATCH).collect(),
-        ));
-        while let Some(effect) = apply.take_effect() {
-            if let ApplyEffect::Stop(FatalError { reason, .. }) = effect {
-                let file = file.to_owned();
-                return Err(ConversionError::Entry { file, reason });
-            }
-        }
-        writer.write_pending_segments(apply.store_mut())?;
-    }
-    Ok(())
 }

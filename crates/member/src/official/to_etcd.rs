@@ -10,17 +10,15 @@ use kvorum_storage::reserve::DiskReserve;
 use kvorum_storage::vfs::{BufferedFileWriter, FILE_MODE, OpenMode, Vfs};
 use kvorum_storage::wal::{self, AppendTicket};
 
-use super::checkpoint_writer::OfflineCheckpointWriter;
 use super::take_over::clean_up_interrupted_conversion;
 use super::{
     ConversionError, DATABASE, SNAP, STATE, rename, snap, snap_directory, space, sync_directory,
     sync_wal, unused_numbered_name,
 };
-use crate::apply::{Apply, ApplyEffect, ApplyInput, LocalIdentity};
+use crate::apply::LocalIdentity;
 use crate::backend::{BackendEncoder, BackendExport, BackendSizer};
-use crate::checkpoint;
+use crate::checkpoint::{self, OfflineState, ReplayError};
 use crate::cluster::Version;
-use crate::stop::FatalError;
 
 /// After a migration to etcd, Kvorum's state directory is kept as a backup named `kvorum-N`.
 const BACKUP_PREFIX: &str = "kvorum";
@@ -68,11 +66,15 @@ pub fn migrate_to_etcd<V: Vfs>(
     };
     let state = member.join(STATE);
     let directory = CheckpointDir::new(vfs.clone(), state.clone());
-    let loaded = checkpoint::open(&directory, opened.recovered.clone(), local)?;
-    let (mut apply, recovered) = (loaded.apply, loaded.recovered);
-    let mut writer = OfflineCheckpointWriter::new(directory, apply.segment_files());
-    let hard_state = apply_committed_entries(&mut apply, &recovered, &mut writer, &state)?;
-    writer.write_checkpoint(&mut apply)?;
+    let recovered = wal::RecoveredRaftState {
+        entries: std::mem::take(&mut opened.recovered.entries),
+        ..opened.recovered.clone()
+    };
+    let loaded = checkpoint::open(&directory, recovered, local)?;
+    let mut replay = OfflineState::new(loaded.apply, directory);
+    let hard_state = checkpoint_committed_entries(&mut replay, loaded.recovered)
+        .map_err(ConversionError::wrap_replay_error(&state))?;
+    let apply = replay.into_state();
 
     let backend = BackendExport::new(&apply).with_format_version(version);
     // etcd does not use the disk space reserve, and the new database may need its space.
@@ -107,30 +109,25 @@ pub fn migrate_to_etcd<V: Vfs>(
     })
 }
 
-/// Applies the committed WAL entries and returns the updated hard state. For a single voter, every entry
-/// counts as committed.
-fn apply_committed_entries<V: Vfs>(
-    apply: &mut Apply,
-    recovered: &wal::RecoveredRaftState,
-    writer: &mut OfflineCheckpointWriter<V>,
-    state: &Path,
-) -> Result<HardState, ConversionError> {
-    let mut hard_state = recovered.hard_state;
-    for entry in &recovered.entries {
-        let is_alone = apply.conf_state().voters == [apply.local_identity().member.0];
-        if entry.index() > hard_state.commit() && !is_alone {
+/// Applies the committed WAL entries, takes a checkpoint, and returns the updated hard state. For a single voter, every
+/// entry counts as committed.
+fn checkpoint_committed_entries<V: Vfs>(
+    replay: &mut OfflineState<V>,
+    recovered: wal::RecoveredRaftState,
+) -> Result<HardState, ReplayError> {
+    let (mut hard_state, entries) = (recovered.hard_state, recovered.entries);
+    let count = entries.partition_point(|it| it.index() <= hard_state.commit());
+    let (committed, later) = entries.split_at(count);
+    replay.apply_entries(committed)?;
+    for entry in later {
+        let state = replay.state();
+        if state.conf_state().voters != [state.local_identity().member.0] {
             break;
         }
-        apply.input(ApplyInput::Committed(vec![entry.clone()]));
-        while let Some(effect) = apply.take_effect() {
-            if let ApplyEffect::Stop(FatalError { reason, .. }) = effect {
-                let file = state.to_owned();
-                return Err(ConversionError::Entry { file, reason });
-            }
-        }
-        hard_state.commit = Some(hard_state.commit().max(entry.index()));
-        writer.write_pending_segments(apply.store_mut())?;
+        replay.apply_entries(std::slice::from_ref(entry))?;
+        hard_state.commit = entry.index;
     }
+    replay.write_checkpoint()?;
     Ok(hard_state)
 }
 

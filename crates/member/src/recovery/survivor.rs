@@ -1,6 +1,7 @@
 //! Builds and stores the state of the recovered cluster.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use kvorum_mvcc::{CompactError, RecordImportError, Revision};
@@ -8,13 +9,15 @@ use kvorum_proto::ids::{LogIndex, MemberId};
 use kvorum_proto::raftpb::{Entry, HardState};
 use kvorum_proto::walpb;
 use kvorum_storage::checkpoint::CheckpointDir;
-use kvorum_storage::segment::HISTORY_SEGMENT_BYTES;
+use kvorum_storage::segment::SegmentId;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{AppendTicket, OpenWal, RecoveredRaftState};
 
 use super::plan::{LogPosition, PeerAnswer, RecoveryObstacle, RecoveryPlan, RecoveryToken};
-use crate::apply::{Apply, ApplyEffect, ApplyInput};
-use crate::checkpoint::{self, OpenError, ReceiveError, StateJobExecutor};
+use crate::apply::Apply;
+use crate::checkpoint::{
+    self, OfflineState, OpenError, ReceiveError, ReplayError, StateJobExecutor,
+};
 use crate::cluster::{ClusterMember, Membership, PeerMemberList};
 use crate::history::{HistoryError, HistoryFiles, HistoryRecord, HistoryStamp, Relation};
 use crate::official::{
@@ -22,7 +25,6 @@ use crate::official::{
 };
 use crate::repair::{Defect, RepairRecords};
 use crate::rescue::{ForceNewClusterError, Learners, plan_single_member};
-use crate::stop::FatalError;
 
 /// A recovery skips at least this many revisions, which the lost members may have given to clients.
 pub const REVISION_BUMP: i64 = 1_000_000_000;
@@ -36,7 +38,7 @@ const CLOCK_REVISION_MAX: u128 = 1 << 52;
 /// More than any cluster hands out.
 const CLOCK_REVISION_STEP: u64 = 1 << 40;
 
-/// Entries applied, or records compacted, per step.
+/// Records compacted per step.
 const STEP: usize = 1_000;
 /// The file in the state directory that lets a member continue its chain of backups.
 const BACKUP_POSITION: &str = "backup";
@@ -84,7 +86,16 @@ pub enum RecoveryError {
     Disk(#[from] ConversionError),
 }
 
-/// A stopped member with its whole log applied, in memory.
+impl From<ReplayError> for RecoveryError {
+    fn from(error: ReplayError) -> Self {
+        match error {
+            ReplayError::State(error) => Self::Write(error.into()),
+            ReplayError::Entry(reason) => Self::Entry(reason),
+        }
+    }
+}
+
+/// A stopped member with its whole log applied.
 #[derive(Debug)]
 pub struct Survivor {
     state: Apply,
@@ -99,14 +110,43 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Loads the checkpoint and applies `log`. Changes no file.
+    /// Loads the checkpoint and applies `log`, for a recovery. A long log leaves segments in the state directory, which
+    /// the next start removes unless the recovery has taken place. No other file changes.
     ///
     /// # Errors
     /// The member's data is unfit for a recovery.
     pub fn load<V: Vfs>(
         files: &HistoryFiles<V>,
-        mut log: RecoveredRaftState,
+        log: RecoveredRaftState,
     ) -> Result<Self, RecoveryError> {
+        Ok(Self::replay(files, log, None)?.0)
+    }
+
+    /// Like [`load`](Self::load), for a caller that will not [`recover`](Self::recover). The new segments are unlinked
+    /// at once. They are written into `scratch`, or else into the state directory.
+    ///
+    /// # Errors
+    /// The member's data is unfit for a recovery.
+    pub fn inspect<V: Vfs>(
+        files: &HistoryFiles<V>,
+        log: RecoveredRaftState,
+        scratch: Option<CheckpointDir<V>>,
+    ) -> Result<Self, RecoveryError> {
+        let (survivor, directory, first_new) = Self::replay(files, log, scratch)?;
+        for file in &survivor.state.segment_files()[first_new..] {
+            directory
+                .remove_segment(file.id)
+                .map_err(ReceiveError::from)?;
+        }
+        Ok(survivor)
+    }
+
+    /// Also returns the directory of the new segments, and the number of the old ones.
+    fn replay<V: Vfs>(
+        files: &HistoryFiles<V>,
+        mut log: RecoveredRaftState,
+        scratch: Option<CheckpointDir<V>>,
+    ) -> Result<(Self, CheckpointDir<V>, usize), RecoveryError> {
         let (vfs, state) = (&files.vfs, &files.member.join(STATE));
         let history = read_history(files, &log)?;
         if let Some(Defect::Divergence(index)) = RepairRecords::read(vfs, state)?.defect {
@@ -122,9 +162,8 @@ impl Survivor {
         );
         let directory = CheckpointDir::new(vfs.clone(), state.to_owned());
         let mut state = checkpoint::open_read_only(&directory, &mut log, OFFLINE_IDENTITY)?;
-        state
-            .store_mut()
-            .set_flush_threshold_bytes(HISTORY_SEGMENT_BYTES);
+        let first = first_unused_segment(vfs, directory.path(), state.applied_index())?;
+        state.store_mut().set_min_segment_id(first);
         let known_commit = LogIndex(log.hard_state.commit());
         let committed = (log.hard_state.commit() - log.snapshot.index()) as usize;
         log.hard_state.term = Some(log.hard_state.term() + TERM_BUMP);
@@ -135,9 +174,12 @@ impl Survivor {
             Learners::Promote,
         )?
         .changes;
-        apply_entries(&mut state, &log.entries[..committed])?;
-        let committed_membership = state.cluster().membership.clone();
-        apply_entries(&mut state, &log.entries[committed..])?;
+        let (scratch, old_files) = (scratch.unwrap_or(directory), state.segment_files().len());
+        let mut replay = OfflineState::new(state, scratch.clone());
+        replay.apply_entries(&log.entries[..committed])?;
+        let committed_membership = replay.state().cluster().membership.clone();
+        replay.apply_entries(&log.entries[committed..])?;
+        let state = replay.into_state();
 
         let members = committed_membership
             .members()
@@ -148,7 +190,7 @@ impl Survivor {
         peers.remove(&local);
         let mut peers: Vec<_> = peers.into_values().collect();
         peers.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(Self {
+        let survivor = Self {
             state,
             history,
             token,
@@ -158,7 +200,8 @@ impl Survivor {
             committed_membership,
             peers,
             removals,
-        })
+        };
+        Ok((survivor, scratch, old_files))
     }
 
     /// The members to ask for their position. A recovery removes them all.
@@ -245,7 +288,7 @@ impl Survivor {
         files.save(&self.history)?;
         let (vfs, state) = (&files.vfs, &files.member.join(STATE));
         let directory = CheckpointDir::new(vfs.clone(), state.to_owned());
-        checkpoint::clean_up(&directory, &wal.recovered)?;
+        checkpoint::clean_up(&directory, &wal.recovered, &self.state)?;
         // Backups replay the log, which does not have the revision bump.
         let backup = state.join(BACKUP_POSITION);
         if exists(vfs, &backup)? {
@@ -253,20 +296,19 @@ impl Survivor {
                 .map_err(ConversionError::wrap_io_error(&backup, "remove"))?;
         }
 
-        apply_entries(&mut self.state, &self.removals)?;
+        let mut replay = OfflineState::new(self.state, directory.clone());
+        replay.apply_entries(&self.removals)?;
         // Even with nobody left to remove, the state must be at an entry that the old log does not have.
         let (index, term) = (
-            Some(self.state.applied_index().0 + 1),
+            Some(replay.state().applied_index().0 + 1),
             self.log.hard_state.term,
         );
-        apply_entries(
-            &mut self.state,
-            &[Entry {
-                index,
-                term,
-                ..Entry::default()
-            }],
-        )?;
+        replay.apply_entries(&[Entry {
+            index,
+            term,
+            ..Entry::default()
+        }])?;
+        self.state = replay.into_state();
         let revision = bump_revision(&mut self.state, now)?;
         let is_stored =
             checkpoint::persist_snapshot(&StateJobExecutor::new(directory), &mut self.state)?;
@@ -297,16 +339,20 @@ impl Survivor {
     }
 }
 
-fn apply_entries(state: &mut Apply, entries: &[Entry]) -> Result<(), RecoveryError> {
-    for batch in entries.chunks(STEP) {
-        state.input(ApplyInput::Committed(batch.to_vec()));
-        while let Some(effect) = state.take_effect() {
-            if let ApplyEffect::Stop(FatalError { reason, .. }) = effect {
-                return Err(RecoveryError::Entry(reason));
-            }
-        }
-    }
-    Ok(())
+/// Skips the IDs of leftover segments, which may not be removed yet. Those of a later snapshot are out of reach.
+fn first_unused_segment<V: Vfs>(
+    vfs: &V,
+    state: &Path,
+    checkpoint: LogIndex,
+) -> Result<SegmentId, ConversionError> {
+    let names = match vfs.list(state) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        listed => listed.map_err(ConversionError::wrap_io_error(state, "list"))?,
+    };
+    let ids = names.iter().filter_map(|it| SegmentId::from_file_name(it));
+    let end = checkpoint::first_snapshot_segment_id(checkpoint.0 + 1);
+    let last = ids.filter(|id| *id < end).max();
+    Ok(SegmentId(last.map_or(0, |id| id.0 + 1)))
 }
 
 /// The revision with which a cluster goes on after a recovery at the Unix time `now`.

@@ -34,8 +34,8 @@ pub(crate) use queue::{LocatedRecord, RecordQueue};
 use run::{ChecksumMode, RecordSummaryIter, RunIter, SealedRun};
 pub(crate) use run::{RunRecords, decode_record};
 
-/// Runs that a segment has replaced. Dropping them can take milliseconds, so it should happen off the
-/// writer's thread.
+/// Runs that a segment has replaced. Dropping them can take milliseconds, so a running member does it
+/// on another thread.
 #[derive(Debug)]
 pub struct ReplacedRuns(#[expect(dead_code, reason = "it is only dropped")] Vec<SealedRun>);
 

@@ -85,7 +85,7 @@ pub async fn plan_recovery(
 ) -> Result<RecoveryReport, MemberStartError> {
     let files = directory.files();
     let log = wal::read(&files.vfs, &files.wal)?;
-    let mut survivor = Survivor::load(files, log).map_err(RecoveryFailure::Refused)?;
+    let mut survivor = Survivor::inspect(files, log, None).map_err(RecoveryFailure::Refused)?;
     let answers = ask_peers(&mut survivor, dialer).await;
     let plan = survivor.plan(&answers);
     Ok(RecoveryReport {

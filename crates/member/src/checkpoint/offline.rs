@@ -1,0 +1,235 @@
+//! Builds a state outside a running core: from etcd's database, from log entries, or both.
+//!
+//! Every conversion goes through [`OfflineState`]. It owns the state, and writes each run as a segment as soon as it is
+//! sealed. So it needs the key index and one run, however large the database and however long the log.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kvorum_mvcc::{RecordImportError, Revision, Store};
+use kvorum_proto::raftpb::Entry;
+use kvorum_storage::bolt::{BoltReader, ReadAt};
+use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, ListedSegment, Manifest};
+use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, SegmentId};
+use kvorum_storage::vfs::Vfs;
+use kvorum_v2_store::LegacyStore;
+
+use super::executor::{StateJob, StateJobDone, StateJobExecutor};
+use super::seal::capture_checkpoint;
+use crate::apply::{AppliedEntry, Apply, ApplyEffect, ApplyInput, LocalIdentity};
+use crate::backend::import::{BackendImportError, BackendMetadata, KeyBucketReader};
+use crate::disk_space::{self, NoSpaceForSnapshot};
+
+/// A run of small records takes several times their size; see [`kvorum_mvcc::RUN_RECORD_BYTES`].
+const RUN_RECORDS_MAX: u64 = 50_000;
+/// Entries per call to apply. Small batches stay in the CPU's cache.
+const BATCH_ENTRIES: usize = 512;
+const COMPACTION_STEP_RECORDS: usize = 10_000;
+
+/// Reasons log entries cannot be replayed.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplayError {
+    /// A segment or the manifest cannot be written.
+    #[error(transparent)]
+    State(#[from] CheckpointFileError),
+    /// An entry is invalid or out of sequence, or needs a damaged segment.
+    #[error("{0}")]
+    Entry(String),
+}
+
+/// Reasons a database cannot be imported.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ImportError {
+    #[error(transparent)]
+    State(#[from] CheckpointFileError),
+    #[error(transparent)]
+    File(#[from] BackendImportError),
+    #[error(transparent)]
+    History(#[from] RecordImportError),
+    #[error(transparent)]
+    NoSpace(#[from] NoSpaceForSnapshot),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ImportOptions {
+    pub(crate) first_segment: SegmentId,
+    pub(crate) run_bytes: u64,
+    /// Raises the revision by this much and compacts everything below; 0 to disable.
+    pub(crate) bump_revision: i64,
+    /// Whether each segment has to leave disk space for a running member.
+    pub(crate) checks_space: bool,
+}
+
+impl Default for ImportOptions {
+    fn default() -> Self {
+        Self {
+            first_segment: SegmentId(1),
+            run_bytes: HISTORY_SEGMENT_BYTES,
+            bump_revision: 0,
+            checks_space: false,
+        }
+    }
+}
+
+/// A state that moves its values to segment files as it grows.
+#[derive(Debug)]
+pub struct OfflineState<V> {
+    apply: Apply,
+    executor: StateJobExecutor<V>,
+}
+
+impl<V: Vfs> OfflineState<V> {
+    /// Continues from `apply`, and writes new segments into `directory`.
+    pub fn new(mut apply: Apply, directory: CheckpointDir<V>) -> Self {
+        limit_runs(apply.store_mut(), HISTORY_SEGMENT_BYTES);
+        apply.set_slices_end_at_sealed_runs(true);
+        let executor = StateJobExecutor::new(directory);
+        Self { apply, executor }
+    }
+
+    /// Imports the key history of `file`, whose other buckets are in `imported`. Also returns the number of records.
+    pub(crate) fn import<S: ReadAt>(
+        directory: CheckpointDir<V>,
+        (file, imported): (&BoltReader<S>, BackendMetadata),
+        local: LocalIdentity,
+        options: ImportOptions,
+    ) -> Result<(Self, u64), ImportError> {
+        let executor = StateJobExecutor::new(directory.clone());
+        let (mut store, mut files) = (Store::new(), Vec::new());
+        limit_runs(&mut store, options.run_bytes);
+        store.set_min_segment_id(options.first_segment);
+        let mut write_runs = |store: &mut Store| -> Result<(), ImportError> {
+            if options.checks_space && store.has_jobs() {
+                disk_space::check_space_for_snapshot(directory.disk_space()?, options.run_bytes)?;
+            }
+            files.extend(write_sealed_runs(&executor, store)?);
+            Ok(())
+        };
+        let mut records = KeyBucketReader::new(file)?;
+        let (mut count, mut last) = (0, 0);
+        while let Some(record) = records.next()? {
+            store.import_record(record.revision, record.is_tombstone, &record.stored)?;
+            (count, last) = (count + 1, record.revision.main);
+            write_runs(&mut store)?;
+        }
+        let mut compacted = imported.compact_revision();
+        if options.bump_revision > 0 {
+            last = last.saturating_add(options.bump_revision);
+            store.import_record(Revision::start_of(last), false, &[])?;
+            compacted = compacted.max(last);
+        }
+        store
+            .finish_import(imported.current_revision(last), compacted)
+            .map_err(|damage| directory.damaged_segment_error(damage))?;
+        write_runs(&mut store)?;
+        let apply = Apply::restore(local, imported, store, files);
+        Ok((Self::new(apply, directory), count))
+    }
+
+    /// Applies the next entries, and finishes their compactions. Returns their results if the state records them; see
+    /// [`Apply::record_applied_entries`].
+    ///
+    /// # Errors
+    /// See [`ReplayError`]. The state is then unusable.
+    pub fn apply_entries(&mut self, entries: &[Entry]) -> Result<Vec<AppliedEntry>, ReplayError> {
+        let mut results = Vec::new();
+        for batch in entries.chunks(BATCH_ENTRIES) {
+            self.apply.input(ApplyInput::Committed(batch.to_vec()));
+            results.extend(run_until_idle(&self.executor, &mut self.apply)?);
+        }
+        Ok(results)
+    }
+
+    /// The state after the last entry.
+    pub fn state(&self) -> &Apply {
+        &self.apply
+    }
+
+    /// Replaces the store of the v2 API.
+    pub(crate) fn set_legacy_v2(&mut self, store: Option<Arc<LegacyStore>>) {
+        self.apply.set_legacy_v2(store);
+    }
+
+    /// Makes the state the directory's checkpoint.
+    pub(crate) fn write_checkpoint(&mut self) -> Result<(), ReplayError> {
+        let manifest = write_all_segments(&self.executor, &mut self.apply)?;
+        Ok(self.executor.directory().replace_manifest(&manifest)?)
+    }
+
+    /// Returns the state, whose last run may still be in memory.
+    pub fn into_state(mut self) -> Apply {
+        self.apply.set_slices_end_at_sealed_runs(false);
+        self.apply
+    }
+}
+
+/// Writes the rest of the history as segments, and returns the manifest of a checkpoint.
+pub(super) fn write_all_segments<V: Vfs>(
+    executor: &StateJobExecutor<V>,
+    apply: &mut Apply,
+) -> Result<Manifest, ReplayError> {
+    run_until_idle(executor, apply)?;
+    let sealed = capture_checkpoint(apply);
+    run_until_idle(executor, apply)?;
+    let files: BTreeMap<_, _> = apply.segment_files().iter().map(|it| (it.id, it)).collect();
+    let listed = |id| {
+        **files
+            .get(id)
+            .expect("all segments of a checkpoint must be written before its manifest")
+    };
+    Ok(Manifest {
+        index: sealed.index,
+        term: sealed.term,
+        next_segment: sealed.next_segment,
+        segments: sealed.segments.iter().map(listed).collect(),
+        body: sealed.body,
+    })
+}
+
+fn limit_runs(store: &mut Store, run_bytes: u64) {
+    store.set_flush_threshold_bytes(run_bytes);
+    store.set_flush_threshold_records(RUN_RECORDS_MAX);
+}
+
+/// Does what the core would do with the pending work of `apply`. Returns the recorded entries.
+fn run_until_idle<V: Vfs>(
+    executor: &StateJobExecutor<V>,
+    apply: &mut Apply,
+) -> Result<Vec<AppliedEntry>, ReplayError> {
+    let mut results = Vec::new();
+    loop {
+        // Views and events among the effects would keep the written runs in memory.
+        while let Some(effect) = apply.take_effect() {
+            match effect {
+                ApplyEffect::Entries(entries) => results.extend(entries),
+                ApplyEffect::Stop(error) => return Err(ReplayError::Entry(error.reason)),
+                _ => {}
+            }
+        }
+        let written = write_sealed_runs(executor, apply.store_mut())?;
+        apply.add_segment_files(written);
+        if apply.has_next_slice() {
+            apply.input(ApplyInput::NextSlice);
+        } else if apply.compaction_pending() {
+            let records_max = COMPACTION_STEP_RECORDS;
+            apply.input(ApplyInput::CompactStep { records_max });
+        } else {
+            return Ok(results);
+        }
+    }
+}
+
+/// Writes the sealed runs, frees them, and returns their files.
+fn write_sealed_runs<V: Vfs>(
+    executor: &StateJobExecutor<V>,
+    store: &mut Store,
+) -> Result<Vec<ListedSegment>, CheckpointFileError> {
+    let mut files = Vec::new();
+    while let Some(job) = store.take_job() {
+        if let StateJobDone::Written { id, segment } = executor.run(StateJob::Store(job), |_| ())? {
+            files.extend(segment.as_ref().map(ListedSegment::from_segment));
+            store.on_segment_written(id, segment);
+        }
+    }
+    Ok(files)
+}
