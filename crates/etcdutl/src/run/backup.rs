@@ -13,16 +13,18 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use kvorum_cli::{ParsedArgs, input, print_stderr};
+use kvorum_member::official;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{InternalRaftRequest, Request};
 use kvorum_proto::ids::{ClusterId, MemberId};
 use kvorum_proto::raftpb::{Entry, EntryType, HardState};
 use kvorum_storage::bolt::{self, BoltReader, BoltWriter, LayoutPlanner, Patch, schema};
 use kvorum_storage::vfs::{DIRECTORY_MODE, FILE_MODE, OpenMode, OsVfs, Vfs as _};
-use kvorum_storage::wal::{
-    self, AppendTicket, RecoveredRaftState, WalAppend, WalJobLane, WalMetadata, WalOutput,
-};
+use kvorum_storage::wal::{self, AppendTicket, RecoveredRaftState, WalAppend, WalMetadata};
 use prost::Message as _;
+
+/// The WAL is copied in appends of about this size, each of which is in memory.
+const APPEND_BYTES: usize = 4 << 20;
 
 type BackupResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
@@ -199,22 +201,28 @@ fn write_wal_with_new_ids(directory: &Path, log: RecoveredRaftState) -> BackupRe
         copy.log
             .append_snapshot(AppendTicket(1), &log.snapshot, Some(at_snapshot));
     }
-    copy.log.append(WalAppend {
-        ticket: AppendTicket(2),
-        hard_state: Some(log.hard_state),
-        entries: log.entries,
-        must_sync: true,
-    });
-    while let Some(output) = copy.log.take_output() {
-        if let WalOutput::Job(job) = output {
-            match job.lane() {
-                WalJobLane::Foreground => copy.executor.run(&job)?,
-                WalJobLane::Background => copy.background.run(&job)?,
-            }
-            copy.log.on_job_done(job.id);
+    let (mut entries, mut ticket) = (log.entries.into_iter(), 1);
+    loop {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while bytes < APPEND_BYTES
+            && let Some(entry) = entries.next()
+        {
+            bytes += size_of::<Entry>() + entry.data().len();
+            batch.push(entry);
+        }
+        let is_last = entries.len() == 0;
+        ticket += 1;
+        copy.log.append(WalAppend {
+            ticket: AppendTicket(ticket),
+            hard_state: is_last.then_some(log.hard_state),
+            entries: batch,
+            must_sync: true,
+        });
+        official::sync_wal(&mut copy)?;
+        if is_last {
+            return Ok(());
         }
     }
-    Ok(())
 }
 
 fn fsync_path(path: &Path) -> io::Result<()> {

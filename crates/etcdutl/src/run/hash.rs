@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use bytes::Bytes;
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_member::backend::import::{
     BackendImportError, BackendMetadata, ImportedRecord, KeyBucketReader,
@@ -23,12 +22,8 @@ pub(super) fn run_hashkv(path: &Path, line: &ParsedArgs) -> Result<(), CommandEr
     let file = files::open_database(path)?;
     let failed = |error: BackendImportError| files::file_error(path, &error);
     let imported = BackendMetadata::read(&file).map_err(failed)?;
-    let newest = last_change_per_key_up_to(&file, i64::MAX).map_err(failed)?;
-    let last = newest.values().map(|(revision, _)| revision.main).max();
-    let (current, compacted) = (
-        imported.current_revision(last.unwrap_or(0)),
-        imported.compact_revision(),
-    );
+    let last = kvorum_snapshot::newest_revision(&file, &mut |_, _| ()).map_err(failed)?;
+    let (current, compacted) = (imported.current_revision(last), imported.compact_revision());
     let revision = match line.int_flag("rev") {
         0 => current,
         requested if requested > 0 && requested < compacted => {
@@ -45,8 +40,9 @@ pub(super) fn run_hashkv(path: &Path, line: &ParsedArgs) -> Result<(), CommandEr
     output::print_hash(format, &hash)
 }
 
-/// Maps each key to the revision of its last change, and whether that was a delete.
-type LastChangeByKey = BTreeMap<Bytes, (Revision, bool)>;
+/// Maps each key to the revision of its last change, and whether that was a delete. The keys are copies, because
+/// a slice of a record would keep its value in memory.
+type LastChangeByKey = BTreeMap<Box<[u8]>, (Revision, bool)>;
 
 fn last_change_per_key_up_to<S: ReadAt>(
     file: &BoltReader<S>,
@@ -58,7 +54,10 @@ fn last_change_per_key_up_to<S: ReadAt>(
         if change.revision.main > revision {
             break;
         }
-        newest.insert(change.pair.key, (change.revision, change.is_tombstone));
+        newest.insert(
+            change.pair.key[..].into(),
+            (change.revision, change.is_tombstone),
+        );
     }
     Ok(newest)
 }
@@ -71,7 +70,7 @@ fn hash_at_revision<S: ReadAt>(
 ) -> Result<HashKv, BackendImportError> {
     let newest = last_change_per_key_up_to(file, revision)?;
     let is_visible = |change: &ImportedRecord| {
-        let last = newest.get(&change.pair.key);
+        let last = newest.get(&change.pair.key[..]);
         last == Some(&(change.revision, false))
     };
     let has_live_keys = newest.values().any(|(_, is_tombstone)| !is_tombstone);

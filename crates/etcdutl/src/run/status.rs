@@ -43,15 +43,16 @@ fn read_snapshot_status<S: ReadAt>(
     file: &BoltReader<S>,
 ) -> Result<SnapshotFileStatus, BackendImportError> {
     let imported = BackendMetadata::read(file)?;
-    let mut keys = BTreeSet::new();
+    // Each key is a copy. A slice of its record would keep the value in memory.
+    let mut keys = BTreeSet::<Box<[u8]>>::new();
     let mut revision = 0;
     let mut changes = KeyBucketReader::new(file)?;
     while let Some(change) = changes.next()? {
         revision = change.revision.main;
         if change.is_tombstone {
-            keys.remove(&change.pair.key);
+            keys.remove(&change.pair.key[..]);
         } else {
-            keys.insert(change.pair.key);
+            keys.insert(change.pair.key[..].into());
         }
     }
     let (hash, total_pairs) = hash_and_count_all_buckets(file)?;
