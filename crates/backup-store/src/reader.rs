@@ -4,24 +4,28 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
-use futures_util::{StreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, stream};
 use kvorum_backup::{Catalog, ObjectName, ObjectSource};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
-use tokio::runtime::Runtime;
-use tokio::sync::Semaphore;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::bucket::Bucket;
 use crate::codec;
 use crate::failure::describe_error;
 use crate::keys::Identities;
 
-/// A base is fetched in ranges, each with its own timeout and retries.
-const RANGE_BYTES: u64 = 8 << 20;
+/// A base is fetched in ranges, each with its own timeout and retries. One more range is being read.
 const CONCURRENT_RANGES: usize = 4;
 const CONCURRENT_LOGS: usize = 32;
-/// Log bytes that are downloaded at a time, as for a base. They share the link, and each request has only 30 s.
-const DOWNLOAD_BYTES_MAX: u64 = RANGE_BYTES * CONCURRENT_RANGES as u64;
+/// Log objects in memory after decompression: one is replayed while the next is unpacked.
+const UNPACKED_LOGS: usize = 2;
+/// Stored bytes that are downloaded ahead. They take memory and share the link, and each request has only 30 s.
+const DOWNLOAD_BYTES_MAX: u64 = 20 << 20;
+const DOWNLOAD_BYTES_MIN: u64 = 1 << 20;
+/// Workers, and also threads that read files. The allocator keeps memory for each one that has handled an object.
+const THREADS: usize = 2;
 /// More than a log object with the largest possible request. It bounds what a damaged object can unpack to.
 const LOG_BYTES_MAX: u64 = 3 << 30;
 
@@ -39,6 +43,7 @@ pub struct BackupReader<'a> {
     runtime: Runtime,
     bucket: Bucket,
     identities: Identities,
+    download_bytes_max: u64,
     report: &'a dyn Fn(ReadProgress),
 }
 
@@ -53,11 +58,23 @@ impl<'a> BackupReader<'a> {
         report: &'a dyn Fn(ReadProgress),
     ) -> io::Result<Self> {
         Ok(Self {
-            runtime: Runtime::new()?,
+            runtime: Builder::new_multi_thread()
+                .worker_threads(THREADS)
+                .max_blocking_threads(THREADS)
+                .enable_all()
+                .build()?,
             bucket,
             identities,
+            download_bytes_max: DOWNLOAD_BYTES_MAX,
             report,
         })
+    }
+
+    /// Downloads at most about this many bytes ahead, if that is less than the default.
+    #[must_use]
+    pub fn with_download_bytes_max(mut self, bytes: u64) -> Self {
+        self.download_bytes_max = bytes.clamp(DOWNLOAD_BYTES_MIN, DOWNLOAD_BYTES_MAX);
+        self
     }
 
     /// Lists all chains of all clusters.
@@ -97,12 +114,10 @@ impl<'a> BackupReader<'a> {
 
     fn fetch_ahead(
         &self,
-        requests: impl Iterator<Item = impl Future<Output = io::Result<Bytes>> + Send + 'static>,
+        requests: impl Stream<Item = impl Future<Output = io::Result<Bytes>> + Send + 'static> + Unpin,
         concurrency: usize,
     ) -> impl Iterator<Item = io::Result<Bytes>> {
-        let mut results = stream::iter(requests)
-            .map(tokio::spawn)
-            .buffered(concurrency);
+        let mut results = requests.map(tokio::spawn).buffered(concurrency);
         std::iter::from_fn(move || self.runtime.block_on(results.next())).map(|joined| joined?)
     }
 }
@@ -115,15 +130,16 @@ impl ObjectSource for BackupReader<'_> {
             .block_on(self.bucket.store.head(&path))
             .map_err(describe_error)?
             .size;
-        let offsets = (0..size).step_by(RANGE_BYTES as usize);
+        let range_bytes = self.download_bytes_max / (CONCURRENT_RANGES as u64 + 1);
+        let offsets = (0..size).step_by(range_bytes as usize);
         let requests = offsets.clone().map(move |offset| {
             let (store, path) = (self.bucket.store.clone(), path.clone());
-            let range = offset..size.min(offset + RANGE_BYTES);
+            let range = offset..size.min(offset + range_bytes);
             async move { store.get_range(&path, range).await.map_err(describe_error) }
         });
         let progress = offsets.map(move |offset| (self.report)(ReadProgress::Base(offset, size)));
         let chunks = progress
-            .zip(self.fetch_ahead(requests, CONCURRENT_RANGES))
+            .zip(self.fetch_ahead(stream::iter(requests), CONCURRENT_RANGES))
             .map(|((), chunk)| chunk);
         codec::decode(
             ChunkReader {
@@ -135,50 +151,81 @@ impl ObjectSource for BackupReader<'_> {
     }
 
     fn read_logs(&self, names: &[ObjectName]) -> impl Iterator<Item = io::Result<Bytes>> {
-        let budget = Arc::new(Semaphore::new(DOWNLOAD_BYTES_MAX as usize));
-        let requests = names.iter().map(move |name| {
-            read_log(
-                self.bucket.clone(),
-                *name,
-                self.identities.clone(),
-                Arc::clone(&budget),
-            )
+        let (awaited, budget) = DownloadBudget::new(self.download_bytes_max);
+        let downloads = names.iter().zip(0..).map(move |(name, number)| {
+            let path = self.bucket.path(&name.to_string());
+            download(self.bucket.store.clone(), path, number, budget.clone())
         });
-        let progress = (0..).map(|done| (self.report)(ReadProgress::Log(done, names.len() as u64)));
+        let downloads = stream::iter(downloads)
+            .map(tokio::spawn)
+            .buffered(CONCURRENT_LOGS);
+        let contents = downloads.map(|joined| {
+            let identities = self.identities.clone();
+            async move {
+                let (stored, _permit) = joined??;
+                unpack_log(&stored, &identities)
+            }
+        });
+        let progress = (0..).map(move |done| {
+            awaited.send_replace(done);
+            (self.report)(ReadProgress::Log(done, names.len() as u64));
+        });
         progress
-            .zip(self.fetch_ahead(requests, CONCURRENT_LOGS))
+            .zip(self.fetch_ahead(contents, UNPACKED_LOGS))
             .map(|((), content)| content)
     }
 }
 
-/// Downloads an object once `budget` has a permit for each of its bytes.
-async fn download(
-    store: &Arc<dyn ObjectStore>,
-    path: &Path,
-    budget: &Semaphore,
-) -> io::Result<Bytes> {
-    let response = store.get(path).await.map_err(describe_error)?;
-    let bytes = response.meta.size.min(DOWNLOAD_BYTES_MAX) as u32;
-    if let Ok(_permit) = budget.try_acquire_many(bytes) {
-        return response.bytes().await.map_err(describe_error);
-    }
-    // The request's timeout would run during the wait.
-    drop(response);
-    let _permit = budget.acquire_many(bytes).await.map_err(io::Error::other)?;
-    let response = store.get(path).await.map_err(describe_error)?;
-    response.bytes().await.map_err(describe_error)
+/// Limits the log objects that are downloaded, but not unpacked yet.
+#[derive(Clone)]
+struct DownloadBudget {
+    bytes: Arc<Semaphore>,
+    bytes_max: u64,
+    /// The number of the object that the reader has asked for last.
+    awaited: watch::Receiver<u64>,
 }
 
-async fn read_log(
-    bucket: Bucket,
-    name: ObjectName,
-    identities: Identities,
-    budget: Arc<Semaphore>,
-) -> io::Result<Bytes> {
-    let path = bucket.path(&name.to_string());
-    let stored = download(&bucket.store, &path, &budget).await?;
-    let mut content = Vec::new();
-    let read = codec::decode(&stored[..], &identities)?
+impl DownloadBudget {
+    fn new(bytes_max: u64) -> (watch::Sender<u64>, Self) {
+        let (sender, awaited) = watch::channel(0);
+        let budget = Self {
+            bytes: Arc::new(Semaphore::new(bytes_max as usize)),
+            bytes_max,
+            awaited,
+        };
+        (sender, budget)
+    }
+}
+
+/// Downloads an object once `budget` has a permit for each of its bytes, or the reader waits for it.
+async fn download(
+    store: Arc<dyn ObjectStore>,
+    path: Path,
+    number: u64,
+    mut budget: DownloadBudget,
+) -> io::Result<(Bytes, Option<OwnedSemaphorePermit>)> {
+    let mut response = store.get(&path).await.map_err(describe_error)?;
+    let bytes = response.meta.size.min(budget.bytes_max) as u32;
+    let mut permit = Arc::clone(&budget.bytes).try_acquire_many_owned(bytes).ok();
+    if permit.is_none() {
+        // The request's timeout would run during the wait.
+        drop(response);
+        permit = tokio::select! {
+            permit = budget.bytes.acquire_many_owned(bytes) => permit.ok(),
+            // Later objects may have all the permits, and keep them until this one has been read.
+            turn = budget.awaited.wait_for(|awaited| *awaited >= number) => {
+                turn.map(|_| None).map_err(io::Error::other)?
+            }
+        };
+        response = store.get(&path).await.map_err(describe_error)?;
+    }
+    Ok((response.bytes().await.map_err(describe_error)?, permit))
+}
+
+fn unpack_log(stored: &[u8], identities: &Identities) -> io::Result<Bytes> {
+    // Enough for random values, which would otherwise double the largest buffers.
+    let mut content = Vec::with_capacity(stored.len() + stored.len() / 8);
+    let read = codec::decode(stored, identities)?
         .take(LOG_BYTES_MAX)
         .read_to_end(&mut content);
     read.map_err(|error| io::Error::other(format!("it is damaged: {error}")))?;
@@ -206,18 +253,32 @@ mod tests {
 
     use super::*;
 
-    /// Dozens of large downloads at once made each other time out on a slow link.
+    /// Dozens of large downloads at once made each other time out on a slow link, and filled the memory.
     #[tokio::test]
-    async fn download_waits_until_its_size_fits_the_budget() {
+    async fn download_waits_until_its_size_fits_the_budget_or_it_is_needed() {
         let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-        let (path, budget) = (Path::from("log"), Semaphore::new(15));
+        let (path, (awaited, budget)) = (Path::from("log"), DownloadBudget::new(15));
         let content = Bytes::from_static(b"0123456789");
         store.put(&path, content.clone().into()).await.unwrap();
-        let other = budget.try_acquire_many(10).unwrap();
-        let mut waiting = Box::pin(download(&store, &path, &budget));
-        assert!(waiting.as_mut().now_or_never().is_none());
-        drop(other);
-        assert_eq!(waiting.await.unwrap(), content);
-        assert_eq!(budget.available_permits(), 15);
+        let start = |number| {
+            Box::pin(download(
+                store.clone(),
+                path.clone(),
+                number,
+                budget.clone(),
+            ))
+        };
+        let first = start(1).await.unwrap();
+        let mut third = start(3);
+        assert!(third.as_mut().now_or_never().is_none());
+        drop(first);
+        let third = third.await.unwrap();
+
+        let mut second = start(2);
+        assert!(second.as_mut().now_or_never().is_none());
+        awaited.send_replace(2);
+        assert_eq!(second.await.unwrap().0, content);
+        drop(third);
+        assert_eq!(budget.bytes.available_permits(), 15);
     }
 }

@@ -8,6 +8,7 @@ use kvorum_backup::{Catalog, Chain, Target, WallTime, find_time_doubts, restore,
 use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, describe_key_path};
 use kvorum_config::Config;
 use kvorum_member::restore::{RestoreFiles, RestoreId};
+use kvorum_runtime::memory::MemoryPlan;
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{OsVfs, SyncMode};
 use tracing::{info, warn};
@@ -23,6 +24,7 @@ pub(super) struct ContinuousBackup {
     files: RestoreFiles<OsVfs>,
     snapshot: PathBuf,
     receipt: RestoreId,
+    download_bytes_max: u64,
 }
 
 impl ContinuousBackup {
@@ -44,15 +46,13 @@ impl ContinuousBackup {
             files: files.clone(),
             snapshot: files.scratch().join("snapshot.db"),
             receipt,
+            download_bytes_max: MemoryPlan::new(config).queue_bytes_max() as u64,
         }
     }
 
     fn open(&self, identities: Identities) -> anyhow::Result<BackupReader<'static>> {
-        Ok(BackupReader::new(
-            Bucket::new(&self.location)?,
-            identities,
-            &drop,
-        )?)
+        let reader = BackupReader::new(Bucket::new(&self.location)?, identities, &drop)?;
+        Ok(reader.with_download_bytes_max(self.download_bytes_max))
     }
 
     fn select_chains(
