@@ -1,4 +1,4 @@
-//! Kills members that exceed a memory limit, as a container runtime would.
+//! Kills members and tools that exceed a memory limit, as a container runtime would.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,10 +10,14 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::TestCluster;
+use crate::server::create_temp_dir;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// The two versions of cgroups have different words for "no limit".
 const UNLIMITED_BYTES: u64 = 1 << 50;
+
+/// A script that writes its process ID into the file in its first argument, and then becomes the command in the others.
+const ENTER_CGROUP: &str = r#"echo $$ > "$0" && exec "$@""#;
 
 /// Enforces one limit on each member of a cluster. Drop it after the cluster, because only empty cgroups can be removed.
 pub struct MemoryGuard {
@@ -38,10 +42,7 @@ impl MemoryGuard {
             match create_cgroup(&name, limit_bytes) {
                 Some(file) => {
                     let procs = file.with_file_name("cgroup.procs").display().to_string();
-                    cluster.prepend_wrapper_command(
-                        index,
-                        &["sh", "-c", r#"echo $$ > "$0" && exec "$@""#, &procs],
-                    );
+                    cluster.prepend_wrapper_command(index, &["sh", "-c", ENTER_CGROUP, &procs]);
                     limit_files.insert(index, file);
                 }
                 None => {
@@ -112,6 +113,65 @@ impl Drop for MemoryGuard {
         for cgroup in self.limit_files.values().filter_map(|it| it.parent()) {
             let _ = fs::remove_dir(cgroup);
         }
+    }
+}
+
+/// A memory limit for any program, one at a time. In its cgroup the page cache counts too. Where none can be made, a
+/// member is told the limit, and the test has only [`Container::take_peak_bytes`] to go by.
+pub struct Container {
+    /// The cgroup, or else a plain directory with a file of the same name for the process ID.
+    directory: PathBuf,
+    /// The variable that tells a member the limit, if there is no cgroup.
+    variable: Option<String>,
+    peak_bytes: Arc<AtomicU64>,
+}
+
+impl Container {
+    /// Creates the cgroup, and starts to watch its memory.
+    pub fn new(limit_bytes: u64) -> Self {
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        let name = format!("kvorum-test-{}-c{number}", std::process::id());
+        let cgroup = create_cgroup(&name, limit_bytes).and_then(|it| Some(it.parent()?.to_owned()));
+        let container = Self {
+            variable: (cgroup.is_none()).then(|| format!("ETCD_KVORUM_MEMORY_LIMIT={limit_bytes}")),
+            directory: cgroup.unwrap_or_else(create_temp_dir),
+            peak_bytes: Arc::default(),
+        };
+        let (procs, peak) = (container.procs(), Arc::downgrade(&container.peak_bytes));
+        std::thread::spawn(move || {
+            while let Some(peak) = peak.upgrade() {
+                let pids = fs::read_to_string(&procs).unwrap_or_default();
+                let pids = pids.lines().filter_map(|line| line.parse().ok());
+                peak.fetch_max(pids.map(anonymous_bytes).sum(), Ordering::Relaxed);
+                std::thread::sleep(4 * POLL_INTERVAL);
+            }
+        });
+        container
+    }
+
+    /// The words that run the command after them in this container.
+    pub fn command_prefix(&self) -> Vec<String> {
+        let procs = self.procs().display().to_string();
+        let words = ["sh", "-c", ENTER_CGROUP, &procs, "env"].map(str::to_owned);
+        words.into_iter().chain(self.variable.clone()).collect()
+    }
+
+    /// The most anonymous memory that it has had since the last call.
+    pub fn take_peak_bytes(&self) -> u64 {
+        self.peak_bytes.swap(0, Ordering::Relaxed)
+    }
+
+    fn procs(&self) -> PathBuf {
+        self.directory.join("cgroup.procs")
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        // The files of a cgroup cannot be removed, and need not be.
+        let _ = fs::remove_file(self.procs());
+        let _ = fs::remove_dir(&self.directory);
     }
 }
 

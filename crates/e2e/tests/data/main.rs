@@ -2,6 +2,7 @@
 
 mod backup;
 mod bolt_files;
+mod conversions;
 mod damage;
 mod disks;
 mod kill;
