@@ -1,13 +1,15 @@
 //! Blocking access to a backup for tools. Downloads run ahead in the background.
 
 use std::io::{self, Read};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use futures_util::{Stream, StreamExt as _, stream};
 use kvorum_backup::{Catalog, ObjectName, ObjectSource};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt as _};
+use object_store::{GetOptions, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt as _};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -24,8 +26,6 @@ const UNPACKED_LOGS: usize = 2;
 /// Stored bytes that are downloaded ahead. They take memory and share the link, and each request has only 30 s.
 const DOWNLOAD_BYTES_MAX: u64 = 20 << 20;
 const DOWNLOAD_BYTES_MIN: u64 = 1 << 20;
-/// Workers, and also threads that read files. The allocator keeps memory for each one that has handled an object.
-const THREADS: usize = 2;
 /// More than a log object with the largest possible request. It bounds what a damaged object can unpack to.
 const LOG_BYTES_MAX: u64 = 3 << 30;
 
@@ -58,9 +58,9 @@ impl<'a> BackupReader<'a> {
         report: &'a dyn Fn(ReadProgress),
     ) -> io::Result<Self> {
         Ok(Self {
+            // glibc keeps freed memory for each thread that has allocated an object's buffer, so only one does.
             runtime: Builder::new_multi_thread()
-                .worker_threads(THREADS)
-                .max_blocking_threads(THREADS)
+                .worker_threads(1)
                 .enable_all()
                 .build()?,
             bucket,
@@ -135,7 +135,14 @@ impl ObjectSource for BackupReader<'_> {
         let requests = offsets.clone().map(move |offset| {
             let (store, path) = (self.bucket.store.clone(), path.clone());
             let range = offset..size.min(offset + range_bytes);
-            async move { store.get_range(&path, range).await.map_err(describe_error) }
+            let options = GetOptions {
+                range: Some(range.into()),
+                ..GetOptions::default()
+            };
+            async move {
+                let response = store.get_opts(&path, options).await;
+                read_body(response.map_err(describe_error)?).await
+            }
         });
         let progress = offsets.map(move |offset| (self.report)(ReadProgress::Base(offset, size)));
         let chunks = progress
@@ -219,7 +226,18 @@ async fn download(
         };
         response = store.get(&path).await.map_err(describe_error)?;
     }
-    Ok((response.bytes().await.map_err(describe_error)?, permit))
+    Ok((read_body(response).await?, permit))
+}
+
+/// Like [`GetResult::bytes`], which would allocate a file's buffer on one of many blocking threads.
+async fn read_body(response: GetResult) -> io::Result<Bytes> {
+    let GetResultPayload::File(file, _) = response.payload else {
+        return response.bytes().await.map_err(describe_error);
+    };
+    let Range { start, end } = response.range;
+    let mut buffer = vec![0; (end - start) as usize];
+    let read = move || file.read_exact_at(&mut buffer, start).map(|()| buffer);
+    Ok(tokio::task::spawn_blocking(read).await??.into())
 }
 
 fn unpack_log(stored: &[u8], identities: &Identities) -> io::Result<Bytes> {
