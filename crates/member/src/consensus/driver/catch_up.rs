@@ -91,6 +91,8 @@ impl Consensus {
         });
         match entries {
             Ok(entries) => self.send_archived(id, entries),
+            // The entries were released during the read, because no follower is waiting for them any more.
+            Err(_) if ticket.first.0 <= self.node.store().archive().floor() => {}
             Err(error) => {
                 tracing::warn!(follower = %ticket.follower, error, "cannot read the entries that a follower lacks, which the WAL keeps only while the disk has room; it will get a snapshot");
                 self.node.mut_store().release_archive(ticket.first.0);
