@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371, Official3423, Official3536};
 use kvorum_e2e::peers::{kvorum_etcdctl_binary, third_party_file};
@@ -229,17 +230,23 @@ pub(super) fn exchange_snapshots_with_etcd(contents: Contents) {
     site.start_limited("snapshot from an etcd leader", ours);
     let id = site.cluster.member_id_hex(ours);
     site.cluster.change_membership(&["member", "promote", &id]);
+    site.cluster.move_leader_to(ours);
     assert_eq!(site.hash(ours), hash);
 
     // Our member has no log before the snapshot, so it has to send one too.
-    site.cluster.move_leader_to(ours);
     let theirs = site
         .cluster
         .add_member(Official371, true)
         .expect("it has run");
     site.measure_member("snapshot to an etcd follower", |site| {
         site.cluster.launch(theirs);
-        site.cluster.wait_ready(theirs);
+        // After a snapshot, etcd's applied index lags until the next entry. If that is by thousands, it refuses to
+        // publish itself. A lease is an entry that leaves the hash alone.
+        site.cluster.poll_until("etcd to be ready", || {
+            site.cluster.etcdctl_on(ours, &["lease", "grant", "1000"]);
+            let (ready, pause) = (Official371.ready_log_message(), Duration::from_secs(1));
+            (site.cluster.wait_for_log_line(theirs, ready, pause)).then_some(())
+        });
     });
     assert_eq!(site.cluster.wait_for_leader(), ours);
     site.cluster.terminate(theirs);
