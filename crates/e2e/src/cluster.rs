@@ -19,6 +19,7 @@ use crate::hosts::NamespaceHosts;
 use crate::peers::{ServerUnderTest, third_party_file};
 use crate::process::BackgroundProcess;
 use crate::server::{START_LIMIT, create_temp_dir, free_port, poll_or_panic};
+use crate::warnings::{self, causes};
 
 pub use status::EndpointStatus;
 
@@ -222,6 +223,7 @@ impl TestCluster {
 
     /// Gives a member another peer port for its next start, and returns its new peer URL.
     pub fn change_peer_port(&mut self, index: usize) -> String {
+        warnings::allow(causes::OTHER_SETTINGS);
         let node = &mut self.nodes[index];
         node.peer_port = free_port();
         node.advertised_peer_port = node.peer_port;
@@ -230,6 +232,9 @@ impl TestCluster {
 
     /// Switches a member's peer URL between `http` and `https` for its next start, and returns it.
     pub fn toggle_peer_tls(&mut self, index: usize) -> String {
+        warnings::allow(causes::OTHER_SETTINGS);
+        warnings::allow(causes::PLAINTEXT_URL);
+        warnings::allow(causes::BAD_HANDSHAKE);
         let node = &mut self.nodes[index];
         node.peer_scheme = match node.peer_scheme {
             "http" => "https",
@@ -365,6 +370,8 @@ impl TestCluster {
             self.nodes[index].process.is_none(),
             "stop the member before wiping its data"
         );
+        // The member then refuses to start, or founds another cluster.
+        warnings::allow(&[causes::EXIT, causes::OTHER_CLUSTER].concat());
         fs::remove_dir_all(self.data_directory(index)).expect("failed to remove data directory");
     }
 
@@ -407,6 +414,9 @@ impl TestCluster {
             self.nodes[index].process.is_none(),
             "cannot launch a member that is already running"
         );
+        if self.nodes[index].subject.install_dir_name().is_some() {
+            warnings::allow(causes::ETCD_PEER);
+        }
         let process = BackgroundProcess::spawn(&mut self.build_launch_command(index));
         self.lock_member_pids().insert(index, process.pid());
         self.nodes[index].process = Some(process);

@@ -20,6 +20,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::machine_time::timeout_ignoring_stalls;
+use crate::warnings;
 
 /// Size of a gRPC frame header: compression flag and message length.
 const FRAME_HEADER_BYTES: usize = 5;
@@ -229,6 +230,10 @@ impl RawGrpcConnection {
         method: &str,
         headers: &[(&str, &[u8])],
     ) -> Result<RawGrpcStream, RawGrpcError> {
+        // Loads make many calls of the KV service, and none of them explains a warning.
+        if !method.contains(".KV/") {
+            warnings::allow_for_command(method);
+        }
         let mut request = Request::post(format!("{}/{method}", self.origin))
             .header("content-type", "application/grpc")
             .header("te", "trailers")

@@ -7,6 +7,7 @@ use std::process::Command;
 use crate::peers::record_skip;
 use crate::process::BackgroundProcess;
 use crate::server::START_LIMIT;
+use crate::warnings::{self, causes};
 
 const DISK_CALLS: &str = "fsync,fdatasync,pwrite64,pwritev,pwritev2";
 
@@ -23,6 +24,7 @@ impl HungDisk {
 
     /// Like [`Self::of_process`], but the writes fail at once with an error such as `ENOSPC`.
     pub fn failing_with(pid: u32, error: &str) -> Option<Self> {
+        warnings::allow(causes::FULL_DISK);
         Self::inject(pid, &format!("error={error}"))
     }
 

@@ -43,3 +43,4 @@ pub mod server;
 pub mod small_disk;
 mod socket_inode;
 pub mod transcript;
+pub mod warnings;

@@ -110,14 +110,22 @@ pub fn record_skip(name: &str, reason: &str) {
         .expect("failed to record the skip in KVORUM_SKIP_LOG");
 }
 
-/// Returns the path in `KVORUM_ETCD_RELEASED`, or the server that the stage `previous-release` has built.
+/// Returns the path in `KVORUM_ETCD_RELEASED`, or where the stage `previous-release` builds the server.
+fn previous_release_path() -> PathBuf {
+    let built = || workspace_root().join("target/previous-release/etcd");
+    std::env::var_os("KVORUM_ETCD_RELEASED").map_or_else(built, PathBuf::from)
+}
+
+/// Whether `command` starts the previous release, directly or through a wrapper.
+pub(crate) fn runs_previous_release(command: &Command) -> bool {
+    let path = previous_release_path();
+    command.get_program() == path || command.get_args().any(|word| word == path)
+}
+
 fn previous_release_binary() -> Option<PathBuf> {
-    if let Some(path) = std::env::var_os("KVORUM_ETCD_RELEASED") {
-        return Some(path.into());
-    }
-    let built = workspace_root().join("target/previous-release/etcd");
-    if built.exists() {
-        return Some(built);
+    let path = previous_release_path();
+    if path.exists() {
+        return Some(path);
     }
     record_skip(
         "previous-release",

@@ -1,4 +1,5 @@
-//! Runs child processes to completion or in the background, capturing their output.
+//! Runs child processes to completion or in the background, capturing their output. Kvorum's log in
+//! it must have no unexplained [`warnings`].
 
 use std::io::{BufRead as _, BufReader, PipeReader, Read, Write as _, pipe};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -9,16 +10,24 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::machine_time::{StallTolerantStopwatch, split_timeout};
+use crate::peers::runs_previous_release;
+use crate::warnings::{self, LogCheck, causes};
+
+/// How long to wait for the last lines of a killed process. Its children may keep the pipe open.
+const LAST_LINES_LIMIT: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 struct CapturedOutput {
     lines: Vec<String>,
     ended: bool,
+    check: Option<LogCheck>,
+    /// The test has sent SIGTERM, so it does not expect the process to exit by itself.
+    was_terminated: bool,
 }
 
 type SharedOutput = Arc<(Mutex<CapturedOutput>, Condvar)>;
 
-/// A background process, killed on drop.
+/// A background process. Dropping it kills it, and panics if it has logged an unexplained warning.
 pub struct BackgroundProcess {
     child: Child,
     output: SharedOutput,
@@ -44,11 +53,16 @@ impl BackgroundProcess {
     fn spawn_with_stdin(command: &mut Command, input: Stdio) -> Self {
         let (reader, writer) = pipe().expect("failed to create pipe");
         let second = writer.try_clone().expect("failed to clone pipe");
+        let check = start_log_check(command);
         let child = command.stdin(input).stdout(writer).stderr(second).spawn();
         let child = child.unwrap_or_else(|error| panic!("failed to start {command:?}: {error}"));
         // Drop the command's copies of the write end, or the reader would never see EOF.
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        let written = SharedOutput::default();
+        let output = CapturedOutput {
+            check,
+            ..CapturedOutput::default()
+        };
+        let written = Arc::new((Mutex::new(output), Condvar::new()));
         let shared = Arc::clone(&written);
         thread::spawn(move || collect_output_lines(reader, &shared));
         Self {
@@ -122,11 +136,15 @@ impl BackgroundProcess {
 
     /// Sends SIGTERM.
     pub fn terminate(&self) {
+        self.lock_output().was_terminated = true;
         self.signal(Signal::TERM);
     }
 
     /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
+        if self.is_running() {
+            warnings::allow(causes::KILL);
+        }
         // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -146,6 +164,10 @@ impl BackgroundProcess {
             return None;
         }
         let status = self.child.wait().expect("failed to wait for child");
+        let output = &mut *self.lock_output();
+        if let Some(check) = output.check.as_mut().filter(|_| !output.was_terminated) {
+            check.excuse(causes::EXIT);
+        }
         Some((status, took.elapsed()))
     }
 
@@ -165,7 +187,23 @@ impl BackgroundProcess {
 impl Drop for BackgroundProcess {
     fn drop(&mut self) {
         self.kill();
+        let mut output = self.wait_while(LAST_LINES_LIMIT, |output| !output.ended);
+        let check = output.check.take();
+        drop(output);
+        if let Some(check) = check {
+            check.finish();
+        }
     }
+}
+
+/// The log of the previous release is not checked: it has other texts, and its faults cannot be fixed.
+fn start_log_check(command: &Command) -> Option<LogCheck> {
+    let check = LogCheck::for_command(command);
+    if runs_previous_release(command) {
+        warnings::allow(causes::PREVIOUS_RELEASE);
+        return None;
+    }
+    Some(check)
 }
 
 fn collect_output_lines(reader: PipeReader, shared: &SharedOutput) {
@@ -173,12 +211,12 @@ fn collect_output_lines(reader: PipeReader, shared: &SharedOutput) {
     let mut line = Vec::new();
     while matches!(reader.read_until(b'\n', &mut line), Ok(length) if length > 0) {
         let text = String::from_utf8_lossy(&line).trim_end().to_owned();
-        shared
-            .0
-            .lock()
-            .expect("process output mutex is poisoned")
-            .lines
-            .push(text);
+        let mut output = shared.0.lock().expect("process output mutex is poisoned");
+        if let Some(check) = &mut output.check {
+            check.add_line(&text);
+        }
+        output.lines.push(text);
+        drop(output);
         shared.1.notify_all();
         line.clear();
     }
@@ -204,8 +242,9 @@ pub struct ProcessOutput {
 /// Runs `command` to completion, or kills it after `limit`.
 ///
 /// # Panics
-/// If it does not start.
+/// If it does not start, or logs an unexplained warning.
 pub fn run_to_completion(command: &mut Command, input: &str, limit: Duration) -> ProcessOutput {
+    let check = start_log_check(command);
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -238,6 +277,11 @@ pub fn run_to_completion(command: &mut Command, input: &str, limit: Duration) ->
     });
     let status = child.wait().expect("failed to wait for child");
     let [stdout, stderr] = texts;
+    if let Some(mut check) = check {
+        stderr.lines().for_each(|line| check.add_line(line));
+        check.excuse(causes::EXIT);
+        check.finish();
+    }
     ProcessOutput {
         code: status.code(),
         stdout,

@@ -16,6 +16,7 @@ use rustix::io::Errno;
 use crate::cluster::TestCluster;
 use crate::peers::record_skip;
 use crate::process::BackgroundProcess;
+use crate::warnings::{self, causes};
 
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Printed by the helper process after mounting.
@@ -46,6 +47,7 @@ impl SmallDisk {
         bytes: u64,
         test: &str,
     ) -> Option<Self> {
+        warnings::allow(causes::FULL_DISK);
         let image = cluster.folder().join(format!("disk-{index}"));
         let file = File::create(&image).expect("failed to create disk image");
         file.set_len(bytes).expect("failed to size disk image");

@@ -12,6 +12,7 @@ use kvorum_e2e::http;
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest,
@@ -74,6 +75,7 @@ fn connect(server: &SingleMemberServer) -> TcpStream {
 }
 
 fn connection_sending_garbage_is_closed(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
     let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
@@ -99,6 +101,7 @@ fn connection_sending_garbage_is_closed(subject: ServerUnderTest) {
 }
 
 fn malformed_or_oversized_http_requests_get_4xx_status(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
     let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
@@ -251,6 +254,7 @@ fn resident_kilobytes(pid: u32) -> u64 {
 }
 
 fn ping_flood_closes_only_offending_connection(subject: ServerUnderTest) {
+    warnings::allow(&["client pings too often"]);
     const PINGS: usize = 20_000;
     let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;

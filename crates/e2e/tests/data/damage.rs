@@ -12,6 +12,7 @@ use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::{PutRequest, PutResponse};
 use serde_json::Value;
 
@@ -183,6 +184,7 @@ fn missing_or_truncated_middle_wal_file_fails_startup() {
 
 #[test]
 fn torn_tail_is_repaired_logged_and_backed_up() {
+    warnings::allow(causes::DAMAGE);
     let mut server = start_kvorum(&[]);
     put_numbered_keys(&server, 0..5);
     let large = Bytes::from(vec![b'v'; 20 * SECTOR]);

@@ -11,6 +11,7 @@ use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::http::{get, parse_metric_samples};
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{ServerUnderTest, record_skip};
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DeleteRangeRequest,
     DeleteRangeResponse, RangeRequest, RangeResponse, alarm_request::AlarmAction,
@@ -87,6 +88,7 @@ fn wal_creation_preserves_symlinks_and_other_files() {
 
 #[test]
 fn precreated_member_directories_are_accepted() {
+    warnings::allow(causes::OPEN_DIRECTORY);
     for subdirectory in ["member", "member/wal"] {
         let mut cluster =
             TestCluster::new_unstarted(&[ServerUnderTest::Kvorum], &[]).expect("Kvorum is built");
@@ -129,6 +131,7 @@ fn path_in_mount_namespace(cluster: &TestCluster, subdirectory: &str) -> PathBuf
 
 #[test]
 fn wal_directory_may_be_a_mount_point() {
+    warnings::allow(causes::OPEN_DIRECTORY);
     let test = "wal_directory_may_be_a_mount_point";
     let Some(cluster) = start_on_tmpfs(test, "member/wal", "size=100M", &[]) else {
         return;
@@ -190,6 +193,7 @@ const SMALL_DISK_PUTS: (usize, usize) = (3_000, 32 << 10);
 /// A 64 MiB disk is barely enough for official etcd to start.
 #[test]
 fn small_disk_reclaims_space_under_sustained_writes() {
+    warnings::allow(causes::FULL_DISK);
     let test = "small_disk_reclaims_space_under_sustained_writes";
     let Some(cluster) = start_on_tmpfs(test, "", "size=64M", &[]) else {
         return;
@@ -255,6 +259,7 @@ async fn wait_for_alarm_count(connection: &RawGrpcConnection, count: usize) {
 
 #[test]
 fn inode_exhaustion_blocks_writes_until_inodes_are_freed() {
+    warnings::allow(causes::FULL_DISK);
     let test = "inode_exhaustion_blocks_writes_until_inodes_are_freed";
     // Frequent checkpoints keep creating files.
     let flags = [

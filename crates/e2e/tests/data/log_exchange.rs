@@ -13,6 +13,7 @@ use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::recorder::{RecordingWorkload, WorkloadValueSize, find_violations};
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -64,6 +65,7 @@ fn etcd_3_4_rejects_our_wal_as_too_new() {
 /// Kills Kvorum under load, starts an official server on a copy of its directory, then starts Kvorum on the
 /// result.
 fn check_official_wal_replay(subject: ServerUnderTest, expected: ExpectedReplayResult) {
+    warnings::allow(causes::SWITCH);
     let Some(mut official) = SingleMemberServer::new_unstarted(subject, &[]) else {
         return;
     };
@@ -242,6 +244,7 @@ async fn long_lived_leases(
 /// Kvorum from restarting.
 #[test]
 fn official_server_cannot_open_directory_locked_by_kvorum() {
+    warnings::allow(causes::SWITCH);
     for subject in OFFICIAL {
         let Some(official) = SingleMemberServer::new_unstarted(subject, &[]) else {
             continue;
@@ -284,6 +287,7 @@ fn current_revision(server: &SingleMemberServer) -> i64 {
 
 #[test]
 fn kvorum_waits_for_directory_locked_by_official_server() {
+    warnings::allow(causes::SECOND_PROCESS);
     for subject in OFFICIAL {
         let Some(mut official) = SingleMemberServer::start(subject, &[]) else {
             continue;

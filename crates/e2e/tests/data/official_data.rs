@@ -12,6 +12,7 @@ use kvorum_e2e::official;
 use kvorum_e2e::peers::{self, ServerUnderTest, third_party_file};
 use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, AuthUserListRequest, AuthUserListResponse, LeaseLeasesRequest,
@@ -116,6 +117,7 @@ fn path_str(path: &Path) -> &str {
 
 /// Takes over the directory of a killed official server with a torn tail, then migrates it back.
 fn check_migration_round_trip(subject: ServerUnderTest, version: &str) {
+    warnings::allow(causes::ALARM);
     let Some(mut theirs) = SingleMemberServer::start(subject, &["--snapshot-count", "15"]) else {
         return;
     };

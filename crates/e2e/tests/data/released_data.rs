@@ -8,6 +8,7 @@ use std::time::Duration;
 use kvorum_e2e::peers::{self, ServerUnderTest};
 use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
+use kvorum_e2e::warnings::{self, causes};
 use serde_json::Value;
 
 fn run_for_stdout(command: &mut Command) -> String {
@@ -31,6 +32,7 @@ fn unpack_member_directory(archive: &str, member: &str, target: &Path) {
 
 #[test]
 fn server_starts_on_data_from_release_0_1() {
+    warnings::allow(causes::OPEN_DIRECTORY);
     let mut server =
         SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
     unpack_member_directory("single.tar.xz", "d", &server.data_directory());

@@ -9,6 +9,7 @@ use kvorum_e2e::http::{get, parse_metric_samples};
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{ServerUnderTest, record_skip};
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DefragmentRequest,
     DefragmentResponse, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest,
@@ -173,6 +174,7 @@ const DISK_BYTES: u32 = 640 << 20;
 
 #[test]
 fn full_disk_blocks_writes_until_space_is_reclaimed() {
+    warnings::allow(causes::FULL_DISK);
     let allowed = Command::new("unshare").args(["--mount", "true"]).status();
     if !allowed.is_ok_and(|it| it.success()) {
         return record_skip(

@@ -10,6 +10,7 @@ use kvorum_e2e::http::{get, parse_metric_samples};
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use kvorum_storage::checkpoint::{ListedSegment, Manifest};
 use prost::Message;
@@ -188,6 +189,7 @@ fn segments_are_memory_mapped_after_sealing_and_restart() {
 
 #[test]
 fn background_scrub_detects_corrupt_segment() {
+    warnings::allow(causes::DAMAGE);
     let mut server = start_with_scrubbed_checkpoint();
     // A merge may replace the segment before the scrub reads it. If so, corrupt another.
     let mut damaged;
@@ -226,6 +228,7 @@ fn background_scrub_detects_corrupt_segment() {
 
 #[test]
 fn reading_corrupt_value_stops_the_server() {
+    warnings::allow(causes::DAMAGE);
     // A single checkpoint leaves nothing to merge, so only the requests read the value.
     let flags = [
         "--snapshot-count=60",
@@ -271,6 +274,7 @@ fn reading_corrupt_value_stops_the_server() {
 
 #[test]
 fn running_server_rewrites_corrupt_manifest() {
+    warnings::allow(causes::DAMAGE);
     let mut server = start_with_scrubbed_checkpoint();
     let manifest = state_files_with_suffix(&server, "manifest").remove(0);
     let text = "the checkpoint manifest on disk is damaged; rewriting it";
@@ -295,6 +299,7 @@ fn running_server_rewrites_corrupt_manifest() {
 
 #[test]
 fn startup_reports_a_missing_checkpoint_and_keeps_its_segments() {
+    warnings::allow(causes::DAMAGE);
     let mut server = start_with_scrubbed_checkpoint();
     // The WAL is written in order, so this put waits for the checkpoint's WAL record.
     put_keys(&server, 1);
@@ -312,6 +317,7 @@ fn startup_reports_a_missing_checkpoint_and_keeps_its_segments() {
 
 #[test]
 fn startup_reports_corruption_with_file_and_offset() {
+    warnings::allow(causes::DAMAGE);
     let mut server = start_with_scrubbed_checkpoint();
     server.kill();
     let manifest = state_files_with_suffix(&server, "manifest").remove(0);

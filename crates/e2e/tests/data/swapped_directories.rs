@@ -12,6 +12,7 @@ use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
 use kvorum_e2e::peers::record_skip;
 use kvorum_e2e::server::free_port;
+use kvorum_e2e::warnings::{self, causes};
 
 const STOP_REASON: &str = "is no longer the directory that this member started with";
 /// With these, a member writes several checkpoints between a swap and its stop.
@@ -199,6 +200,7 @@ fn member_that_waits_to_join_stops_when_its_volume_arrives() {
 
 #[test]
 fn link_to_a_missing_volume_is_refused() {
+    warnings::allow(causes::OPEN_DIRECTORY);
     for link in ["n0", "n0/member", "n0/member/state"] {
         let mut cluster = TestCluster::new_unstarted(&[Kvorum], &[]).expect("Kvorum is built");
         let (link, volume) = (cluster.folder().join(link), cluster.folder().join("volume"));

@@ -12,6 +12,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{ServerUnderTest, kvorum_etcdctl_binary};
 use kvorum_e2e::process::{BackgroundProcess, ProcessOutput, run_to_completion};
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberUpdateRequest, MemberUpdateResponse, PutRequest, PutResponse,
@@ -82,6 +83,7 @@ fn list_members(server: &SingleMemberServer) -> MemberListResponse {
 
 /// An unreachable voter would cost a single-member cluster its quorum.
 fn member_add_rejects_mistyped_peer_urls(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_PEER_URL);
     let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
@@ -102,6 +104,7 @@ fn member_add_rejects_mistyped_peer_urls(subject: ServerUnderTest) {
 /// Official members commit any peer URL in MemberUpdate, then crash when they dial it.
 #[test]
 fn member_update_validates_and_normalizes_peer_urls() {
+    warnings::allow(causes::BAD_PEER_URL);
     let server = SingleMemberServer::start(ServerUnderTest::Kvorum, &["--unsafe-no-fsync"])
         .expect("Kvorum is built");
     let id = list_members(&server).members[0].id;

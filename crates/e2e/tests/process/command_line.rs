@@ -8,6 +8,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::{BackgroundProcess, ProcessOutput, run_to_completion};
 use kvorum_e2e::server::{create_temp_dir, free_port};
+use kvorum_e2e::warnings::{self, causes};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -52,6 +53,7 @@ fn version_output_matches_etcd(subject: ServerUnderTest) {
 }
 
 fn usage_errors_match_etcd_messages_and_exit_codes(subject: ServerUnderTest) {
+    warnings::allow(causes::ODD_SETTINGS);
     type UsageErrorCase<'a> = (&'a [&'a str], &'a [(&'a str, &'a str)], i32, &'a str);
     let cases: [UsageErrorCase<'_>; 6] = [
         (
@@ -160,6 +162,7 @@ fn all_go_flag_syntaxes_are_accepted(subject: ServerUnderTest) {
 }
 
 fn settings_come_from_the_environment(subject: ServerUnderTest) {
+    warnings::allow(causes::ODD_SETTINGS);
     let port = free_port();
     let url = format!("http://127.0.0.1:{port}");
     let environment = [

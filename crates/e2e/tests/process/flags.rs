@@ -8,6 +8,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::{SingleMemberServer, free_port};
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
@@ -35,6 +36,7 @@ async fn range_succeeds(port: u16) -> bool {
 }
 
 fn cors_and_host_whitelist_are_enforced(subject: ServerUnderTest) {
+    warnings::allow(&["rejected an HTTP request whose Host header"]);
     let flags = ["--cors=http://here:80", "--host-whitelist=127.0.0.1"];
     let Some(server) = SingleMemberServer::start(subject, &flags) else {
         return;
@@ -64,6 +66,7 @@ fn cors_and_host_whitelist_are_enforced(subject: ServerUnderTest) {
 }
 
 fn http_and_metrics_can_use_separate_ports(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
     let (http, metrics) = (free_port(), free_port());
     let Some(server) = SingleMemberServer::start(
         subject,

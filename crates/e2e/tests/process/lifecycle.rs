@@ -10,6 +10,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::{SingleMemberServer, free_port};
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, HashKvRequest, HashKvResponse, LeaseGrantRequest,
     LeaseGrantResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -166,6 +167,7 @@ async fn hash_revisions_and_lease_keys(
 }
 
 fn a_second_process_waits_for_the_data_directory(subject: ServerUnderTest) {
+    warnings::allow(causes::SECOND_PROCESS);
     let Some(mut server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };

@@ -9,6 +9,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings;
 
 on_each_server!(readiness_is_sent_to_abstract_socket);
 
@@ -37,6 +38,7 @@ fn readiness_is_sent_to_abstract_socket(subject: ServerUnderTest) {
 
 #[test]
 fn unusable_notify_socket_does_not_block_startup() {
+    warnings::allow(&["init daemon not notified", "failed to notify systemd"]);
     for (socket, line) in [
         ("vsock:2:1234", "NOTIFY_SOCKET is not a Unix socket"),
         ("vsock-stream:2:1234", "NOTIFY_SOCKET is not a Unix socket"),

@@ -8,6 +8,7 @@ use kvorum_e2e::http::{FetchedPage, get, parse_metric_samples, send_raw_http};
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings;
 use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
@@ -66,6 +67,7 @@ const PAGES: [(&str, u16, &str); 14] = [
 ];
 
 fn health_endpoints_match_etcd(subject: ServerUnderTest) {
+    warnings::allow(&["some health checks cannot be excluded"]);
     let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };

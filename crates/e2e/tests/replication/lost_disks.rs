@@ -8,6 +8,7 @@ use std::time::Duration;
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::peers::{self, ServerUnderTest, third_party_file};
 use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::warnings::{self, causes};
 
 /// Timeout for a log line or a command.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -143,6 +144,8 @@ fn repeatedly_wiped_member_never_bootstraps_new_cluster() {
 
 #[test]
 fn member_with_stale_disk_copy_exits() {
+    warnings::allow(causes::OPEN_DIRECTORY);
+    warnings::allow(causes::OTHER_CLUSTER);
     let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Kvorum; 3], &[]) else {
         return;
     };

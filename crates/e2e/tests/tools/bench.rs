@@ -10,6 +10,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{self, ServerUnderTest};
 use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
+use kvorum_e2e::warnings::{self, causes};
 use serde_json::Value;
 
 on_each_server!(every_workload_runs_with_tls_and_auth);
@@ -114,6 +115,7 @@ fn every_benchmark_workload_runs_on_kvorum() {
 
 /// The server requires both a client certificate and a password.
 fn every_workload_runs_with_tls_and_auth(subject: ServerUnderTest) {
+    warnings::allow(causes::USERS);
     let folder = create_temp_dir();
     let certificates = TestCertificates::new(&folder);
     let [ca, cert, key] =

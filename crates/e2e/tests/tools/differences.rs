@@ -9,6 +9,7 @@ use kvorum_e2e::http::{get, parse_metric_samples};
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, HashKvRequest, HashKvResponse, HashRequest,
     HashResponse, LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse,
@@ -164,6 +165,7 @@ fn inapplicable_metrics_stay_at_zero() {
 
 #[test]
 fn data_directory_round_trips_through_official_etcd() {
+    warnings::allow(causes::SWITCH);
     let mut ours = start_kvorum(&[]);
     let folder = ours.data_directory();
     assert!(folder.join("member/state/format").exists());

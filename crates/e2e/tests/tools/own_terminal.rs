@@ -15,6 +15,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{self, ServerUnderTest};
 use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
+use kvorum_e2e::warnings::{self, causes};
 use rustix::fs::OFlags;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
@@ -117,6 +118,7 @@ fn error_hints_appear_only_on_terminal() {
 
 #[test]
 fn refusal_is_not_called_a_lost_connection() {
+    warnings::allow(causes::MEMBERSHIP_CHANGE);
     let Some(mut cluster) =
         kvorum_e2e::cluster::TestCluster::start(&[ServerUnderTest::Kvorum; 3], &[])
     else {

@@ -3,6 +3,7 @@
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::free_port;
+use kvorum_e2e::warnings;
 
 use crate::gateway::client::{GatewayClient, Headers, send_and_receive};
 use crate::gateway::setup::{GatewayFixture, HttpProtocol};
@@ -44,6 +45,7 @@ fn the_gateway_can_be_turned_off(subject: ServerUnderTest) {
 }
 
 fn gateway_serves_whitelisted_hosts_on_http_ports(subject: ServerUnderTest) {
+    warnings::allow(&["rejected an HTTP request whose Host header"]);
     let (http, metrics) = (free_port(), free_port());
     let flags = [
         "--host-whitelist=127.0.0.1",

@@ -16,6 +16,7 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::warnings::{self, causes};
 use serde_json::Value;
 
 use crate::gateway::openapi::OpenApiDocuments;
@@ -65,6 +66,10 @@ fn gateway_test_scripts_cover_every_openapi_path() {
 }
 
 fn compare_script_with_etcd(script: &str, protocol: HttpProtocol) {
+    warnings::allow(causes::ALARM);
+    warnings::allow(causes::BAD_PEER_URL);
+    warnings::allow(causes::MEMBERSHIP_CHANGE);
+    warnings::allow(causes::USERS);
     // The peer URL of the learner that the script adds.
     let peer = TcpListener::bind("127.0.0.1:0").expect("a port");
     let start = |subject| {

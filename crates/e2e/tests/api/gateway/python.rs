@@ -8,6 +8,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{ServerUnderTest, client_sources_dir, third_party_file};
 use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -64,6 +65,11 @@ fn python_etcd3gw_client_works(subject: ServerUnderTest) {
 
 #[test]
 fn schemathesis_finds_no_server_error_or_schema_violation() {
+    warnings::allow(causes::ALARM);
+    warnings::allow(causes::BAD_PEER_URL);
+    warnings::allow(causes::DOWNGRADE);
+    warnings::allow(causes::MEMBERSHIP_CHANGE);
+    warnings::allow(causes::USERS);
     let subjects = [ServerUnderTest::Kvorum, ServerUnderTest::Official371];
     if let Some(output) = run_python_script_against_new_servers("with_schemathesis.py", &subjects) {
         assert_eq!(

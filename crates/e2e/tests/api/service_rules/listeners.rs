@@ -12,6 +12,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
 use kvorum_e2e::process::{BackgroundProcess, run_to_completion};
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
+use kvorum_e2e::warnings::{self, causes};
 
 use crate::service_rules::put;
 
@@ -55,6 +56,7 @@ fn a_unix_socket_serves_etcdctl(subject: ServerUnderTest) {
 }
 
 fn dedicated_ports_serve_only_their_endpoints(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
     let (http, metrics) = (free_port(), free_port());
     let flags = [
         format!("--listen-client-http-urls=http://127.0.0.1:{http}"),
@@ -151,6 +153,7 @@ fn port_sharing_requires_reuse_flag_on_both_servers(subject: ServerUnderTest) {
 }
 
 fn systemd_is_notified_only_when_ready(subject: ServerUnderTest) {
+    warnings::allow(causes::SECOND_PROCESS);
     let Some(mut first) = SingleMemberServer::start(subject, &[]) else {
         return;
     };

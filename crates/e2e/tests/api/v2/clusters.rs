@@ -7,6 +7,7 @@ use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::peers::ServerUnderTest::{Kvorum, Official371, Official3423};
 use kvorum_e2e::rng::TestRng;
 use kvorum_e2e::server::free_port;
+use kvorum_e2e::warnings::{self, causes};
 use serde_json::Value;
 
 use crate::v2::client::{TIMEOUT, V2Client, start_kvorum_v2};
@@ -184,6 +185,8 @@ fn concurrent_v2_writes_on_two_members_are_linearizable() {
 
 #[test]
 fn cluster_bootstraps_through_v2_discovery() {
+    warnings::allow(causes::EXIT);
+    warnings::allow(causes::MEMBERSHIP_CHANGE);
     let (service, registry) = start_kvorum_v2();
     let Some(mut cluster) =
         TestCluster::new_unstarted(&[Kvorum, Kvorum, Official3423, Kvorum], &["--enable-v2"])

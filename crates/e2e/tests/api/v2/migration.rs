@@ -8,6 +8,7 @@ use kvorum_e2e::peers::{ServerUnderTest, kvorum_etcdutl_binary};
 use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::rng::TestRng;
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 
 use crate::v2::client::{TIMEOUT, V2Client};
 use crate::v2::comparison::random_request;
@@ -49,6 +50,7 @@ fn launch_on_copied_directory(
 }
 
 fn check_v2_migration_round_trip(subject: ServerUnderTest, version: &str, snapshot_count: &str) {
+    warnings::allow(causes::EXIT);
     let flags = ["--enable-v2", "--snapshot-count", snapshot_count];
     let Some(mut server) = SingleMemberServer::start(subject, &flags) else {
         return;

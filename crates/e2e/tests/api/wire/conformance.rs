@@ -3,6 +3,7 @@
 use kvorum_e2e::certificates::TestCertificates;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
+use kvorum_e2e::warnings::{self, causes};
 
 use crate::wire::{run_for_stdout, start_kvorum, tool_command};
 
@@ -10,6 +11,7 @@ use crate::wire::{run_for_stdout, start_kvorum, tool_command};
 const STREAM_LIMIT: &str = "--max-concurrent-streams=50";
 
 fn assert_h2spec_passes(server: &SingleMemberServer, options: &[&str]) {
+    warnings::allow(causes::BAD_HANDSHAKE);
     let Some(mut h2spec) = tool_command("h2spec") else {
         return;
     };

@@ -2,6 +2,7 @@
 
 use kvorum_e2e::folder::copy_recursively;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use kvorum_e2e::warnings::{self, causes};
 use rustix::process::Signal;
 
 use super::setup::{Site, start_single_member};
@@ -18,6 +19,8 @@ fn chains_that_restore(site: &Site, revision: i64) -> usize {
 
 #[test]
 fn clone_and_original_get_a_chain_each() {
+    warnings::allow(causes::OTHER_CLUSTER);
+    warnings::allow(causes::OTHER_SETTINGS);
     let Some((mut site, mut clone)) = start_single_member(&[]).zip(Site::new(&[Kvorum], None))
     else {
         return;
@@ -49,6 +52,7 @@ fn clone_and_original_get_a_chain_each() {
 
 #[test]
 fn member_from_an_old_disk_never_deletes_the_newer_chain() {
+    warnings::allow(causes::OTHER_CLUSTER);
     let Some(mut site) = start_single_member(&["--kvorum-backup-keep=1s"]) else {
         return;
     };
@@ -80,6 +84,8 @@ fn member_from_an_old_disk_never_deletes_the_newer_chain() {
 
 #[test]
 fn original_reports_a_copy_that_has_started_a_chain_of_its_own() {
+    warnings::allow(causes::OTHER_CLUSTER);
+    warnings::allow(causes::OTHER_SETTINGS);
     let Some((mut site, mut clone)) = start_single_member(&[]).zip(Site::new(&[Kvorum], None))
     else {
         return;

@@ -8,6 +8,7 @@ use std::process::Command;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
 use kvorum_e2e::peers::{kvorum_etcdutl_binary, third_party_file};
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 
 use super::setup::{Site, file_name, start_single_member};
 
@@ -133,6 +134,7 @@ fn encrypted_backup_opens_only_with_a_recipients_key() {
 
 #[test]
 fn empty_cluster_does_not_hide_the_older_backup() {
+    warnings::allow(causes::OTHER_CLUSTER);
     let Some(mut site) = start_single_member(&[]) else {
         return;
     };

@@ -7,6 +7,7 @@ use kvorum_e2e::http;
 use kvorum_e2e::peers;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 
 use super::setup::Site;
 
@@ -35,6 +36,7 @@ fn assert_exports_hash(site: &Site, revision: i64, hash: &str) {
 /// The archive has a member with users in `d`, and its backup of format 1 in `b`.
 #[test]
 fn upgraded_member_continues_its_chain_of_format_1() {
+    warnings::allow(causes::OTHER_SETTINGS);
     let Some(mut site) = unpack("release-0.2.0/member-and-backup.tar.xz") else {
         return;
     };

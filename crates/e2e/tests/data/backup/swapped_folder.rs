@@ -1,11 +1,13 @@
 //! An older copy of the backup takes the place of its folder.
 
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use kvorum_e2e::warnings;
 
 use super::setup::Site;
 use crate::swapped_directories::{Swap, copy_directory, read_files};
 
 fn check_swap(swap: Swap) -> Option<()> {
+    warnings::allow(&["keeping a backup chain for good"]);
     let mut site = Site::new(&[Kvorum], None)?;
     swap.prepare(&mut site.cluster)?;
     site.launch(&[]);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371, Official3423, Official3536};
 use kvorum_e2e::peers::{kvorum_etcdctl_binary, third_party_file};
+use kvorum_e2e::warnings::{self, causes};
 
 use super::site::{Contents, Site};
 
@@ -21,6 +22,7 @@ fn start(server: ServerUnderTest, flags: &[&str]) -> Option<Site> {
 
 /// Everything is in etcd's database, and in its WAL too.
 pub(super) fn take_over_database(release: ServerUnderTest, contents: Contents) {
+    warnings::allow(causes::SWITCH);
     let Some(mut site) = start(release, &[LONG_LOG]) else {
         return;
     };
@@ -254,6 +256,7 @@ pub(super) fn exchange_snapshots_with_etcd(contents: Contents) {
 }
 
 pub(super) fn repair(contents: Contents) {
+    warnings::allow(causes::DAMAGE);
     let Some(mut site) = Site::new(&[Kvorum; 3], &[]) else {
         return;
     };

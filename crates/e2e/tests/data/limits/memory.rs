@@ -4,6 +4,7 @@ use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::memory_guard::{MemoryGuard, anonymous_bytes};
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleAddResponse, PutRequest, RequestOp, TxnRequest, TxnResponse,
@@ -197,6 +198,7 @@ fn history_gives_way_to_memory() {
 
 #[test]
 fn data_on_a_tmpfs_counts() {
+    warnings::allow(causes::OPEN_DIRECTORY);
     let Some(mut cluster) = TestCluster::new_unstarted(&[Kvorum], &[]) else {
         return;
     };

@@ -6,6 +6,7 @@ use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::{RawGrpcError, block_on};
 use kvorum_e2e::http;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use kvorum_e2e::warnings;
 
 use super::{connect, metric, own_etcdctl, wait_for_finding};
 
@@ -92,6 +93,7 @@ fn tenant_at_its_limit_fails_no_write_of_another() {
 
 #[test]
 fn file_is_reloaded_unless_it_is_broken() {
+    warnings::allow(&["cannot reload the quota file"]);
     let Some(cluster) = start(1) else {
         return;
     };

@@ -8,6 +8,7 @@ use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
 use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 
 use crate::switching::releases::{FAST, TIMEOUT};
 use crate::switching::state;
@@ -26,6 +27,7 @@ fn member_snap_exists_without_a_database() {
 
 #[test]
 fn cluster_is_rebuilt_in_place_under_a_new_token() {
+    warnings::allow(causes::OTHER_CLUSTER);
     let mut cluster = TestCluster::start(&[Kvorum; 3], &FAST).expect("Kvorum is built");
     cluster.put("old", "value");
     for member in 0..3 {

@@ -6,6 +6,7 @@ use kvorum_e2e::peers::ServerUnderTest::{
     self, Kvorum, Official351, Official371, Official3423, Official3536, Official3614,
 };
 use kvorum_e2e::rng::TestRng;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::authpb::Permission;
 use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_proto::etcdserverpb::{
@@ -46,6 +47,11 @@ fn etcd_3_7_with_random_past_switches_and_returns() {
 }
 
 fn check_histories(release: ServerUnderTest) {
+    warnings::allow(causes::ALARM);
+    warnings::allow(causes::DOWNGRADE);
+    warnings::allow(causes::MEMBERSHIP_CHANGE);
+    warnings::allow(causes::SWITCH);
+    warnings::allow(causes::USERS);
     let seeds = std::env::var("KVORUM_E2E_HISTORIES").unwrap_or_else(|_| "0..1".to_owned());
     let (from, to) = seeds.split_once("..").expect("seeds as FROM..TO");
     let [from, to] = [from, to].map(|seed| seed.parse::<u64>().expect("a number"));

@@ -9,6 +9,7 @@ use kvorum_e2e::peers::ServerUnderTest::{
     self, Kvorum, Official351, Official371, Official3423, Official3536, Official3614,
 };
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_e2e::{folder, official};
 use kvorum_proto::etcdserverpb::PutRequest;
 
@@ -61,6 +62,7 @@ fn etcd_3_7_serves_all_data_or_refuses() {
 }
 
 fn unstarted(server: ServerUnderTest, flags: &[&str]) -> SingleMemberServer {
+    warnings::allow(causes::SWITCH);
     let flags = [&FAST, flags].concat();
     SingleMemberServer::new_unstarted(server, &flags).expect("the binary is installed")
 }

@@ -9,6 +9,7 @@ use kvorum_e2e::grpc::LIMIT;
 use kvorum_e2e::http;
 use kvorum_e2e::peers::{ServerUnderTest, kvorum_etcdctl_binary};
 use kvorum_e2e::process::{BackgroundProcess, run_to_completion};
+use kvorum_e2e::warnings::{self, causes};
 use serde_json::json;
 
 use crate::dashboard::browser::Browser;
@@ -86,6 +87,7 @@ fn launch_secured(cluster: &mut TestCluster, files: &TestCertificates) -> [Strin
 
 #[test]
 fn dashboard_works_with_tls_and_users() {
+    warnings::allow(causes::EXPIRING_CERTIFICATE);
     let Some((mut browser, mut cluster)) = Browser::launch_with_unstarted_cluster(&[]) else {
         return;
     };

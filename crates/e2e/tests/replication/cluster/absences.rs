@@ -5,6 +5,7 @@ use std::net::TcpListener;
 
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371};
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_e2e::{http, on_each_server};
 use kvorum_proto::raftpb::{Message, MessageType};
 use prost::Message as _;
@@ -136,6 +137,7 @@ fn post_heartbeat(
 
 #[test]
 fn unlisted_peers_are_answered_in_bounded_number_unless_removed_or_foreign() {
+    warnings::allow(causes::OTHER_CLUSTER);
     let Some(cluster) = TestCluster::start(&[Kvorum], &[]) else {
         return;
     };

@@ -9,6 +9,7 @@ use kvorum_e2e::name_server::NameServer;
 use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
 use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_e2e::{name_server, on_each_server, peers};
 
 on_each_server!(
@@ -24,6 +25,7 @@ on_each_server!(
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn cluster_bootstraps_through_discovery_service(subject: ServerUnderTest) {
+    warnings::allow(causes::EXIT);
     let Some(service) = SingleMemberServer::start(subject, &[]) else {
         return;
     };

@@ -9,6 +9,7 @@ use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::warnings::{self, causes};
 
 use crate::cluster::peer_port::{cluster_and_member_id, send_http_request};
 
@@ -31,6 +32,8 @@ fn assert_logs(cluster: &TestCluster, member: usize, text: &str) {
 }
 
 fn member_logs_the_status_lines_that_bitnami_scripts_match(subject: ServerUnderTest) {
+    warnings::allow(causes::EXIT);
+    warnings::allow(causes::MEMBERSHIP_CHANGE);
     let Some(mut cluster) = TestCluster::start(&[subject; 3], &[]) else {
         return;
     };
@@ -70,6 +73,7 @@ fn member_logs_the_status_lines_that_bitnami_scripts_match(subject: ServerUnderT
 }
 
 fn member_logs_the_cluster_id_mismatch_that_bitnami_scripts_match(subject: ServerUnderTest) {
+    warnings::allow(causes::OTHER_CLUSTER);
     let Some(mut cluster) = TestCluster::new_unstarted(&[subject; 2], &[]) else {
         return;
     };
@@ -109,6 +113,7 @@ fn removed_flag_error_names_the_replacement() {
 
 #[test]
 fn gomaxprocs_limits_the_worker_threads() {
+    warnings::allow(causes::ODD_SETTINGS);
     let cores = available_parallelism().map_or(1, usize::from);
     for (value, workers) in [("1", 1), ("100000", cores), ("0", cores)] {
         let mut cluster =

@@ -12,6 +12,7 @@ use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::warnings::{self, causes};
 
 on_each_server!(cluster_tolerates_peer_sending_invalid_frames);
 
@@ -88,6 +89,8 @@ fn respond_with_invalid_data(mut stream: TcpStream, state: &FakePeerState) -> st
 }
 
 fn cluster_tolerates_peer_sending_invalid_frames(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_RAFT_MESSAGE);
+    warnings::allow(&["request sent was ignored by remote peer"]);
     let Some(mut cluster) = TestCluster::new_unstarted(&[subject; 3], &[]) else {
         return;
     };

@@ -21,3 +21,4 @@ mod rescue;
 mod saved_changes;
 mod shared_state;
 mod snapshots;
+mod warnings;

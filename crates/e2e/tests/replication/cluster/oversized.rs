@@ -12,6 +12,7 @@ use std::time::Duration;
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::warnings::{self, causes};
 
 use crate::cluster::peer_port::{cluster_and_member_id, read_http_response, send_http_request};
 
@@ -205,6 +206,7 @@ fn check_oversized_posts_are_rejected(
 }
 
 fn oversized_frames_do_not_crash_members(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_RAFT_MESSAGE);
     let Some(mut cluster) = TestCluster::start(&[subject; 3], &[]) else {
         return;
     };

@@ -7,6 +7,7 @@ use std::time::Duration;
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::raftpb;
 use prost::Message as _;
 
@@ -68,6 +69,8 @@ pub(crate) fn cluster_and_member_id(cluster: &TestCluster, member: usize) -> (St
 }
 
 fn invalid_peer_requests_get_etcd_error_messages(subject: ServerUnderTest) {
+    warnings::allow(causes::MEMBERSHIP_CHANGE);
+    warnings::allow(causes::OTHER_CLUSTER);
     let Some(cluster) = TestCluster::start(&[subject; 2], &[]) else {
         return;
     };
@@ -223,6 +226,8 @@ fn invalid_peer_requests_get_etcd_error_messages(subject: ServerUnderTest) {
 }
 
 fn garbage_on_peer_port_does_not_crash_members(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
+    warnings::allow(causes::BAD_RAFT_MESSAGE);
     let Some(cluster) = TestCluster::start(&[subject; 3], &[]) else {
         return;
     };
@@ -350,6 +355,7 @@ fn only_one_snapshot_is_received_at_a_time() {
 /// The malformed snapshots have bad magic, a newer format, truncation, an oversized chunk or a bad checksum.
 #[test]
 fn malformed_snapshots_are_rejected() {
+    warnings::allow(&["failed to save incoming database snapshot"]);
     let Some(cluster) = TestCluster::start(&[ServerUnderTest::Kvorum; 2], &[]) else {
         return;
     };

@@ -9,6 +9,7 @@ use std::time::Duration;
 use kvorum_e2e::certificates::TestCa;
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_e2e::{http, on_each_server};
 
 on_each_server!(
@@ -119,6 +120,7 @@ fn exercise_peer_traffic(cluster: &mut TestCluster) {
 }
 
 fn tls_cluster_elects_replicates_and_restarts(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
     let Some((mut cluster, _)) = prepare_tls_cluster([subject; 3], &[]) else {
         return;
     };
@@ -197,6 +199,7 @@ fn check_snapshot_catch_up(cluster: &mut TestCluster) {
 }
 
 fn peer_certificate_from_unknown_ca_is_rejected(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
     let Some((mut cluster, authority)) = prepare_tls_cluster([subject; 3], &[]) else {
         return;
     };
@@ -221,6 +224,7 @@ fn peer_certificate_from_unknown_ca_is_rejected(subject: ServerUnderTest) {
 }
 
 fn certificates_are_replaced_without_a_restart(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
     let Some((mut cluster, _old)) = prepare_tls_cluster([subject; 3], &[]) else {
         return;
     };
@@ -300,6 +304,7 @@ fn restart_and_expect_rejoin(cluster: &mut TestCluster, member: usize, flags: &[
 }
 
 fn peer_auto_tls_generates_and_keeps_certificates(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
     let Some(mut cluster) = TestCluster::new_unstarted(&[subject; 3], &["--peer-auto-tls"]) else {
         return;
     };
@@ -366,6 +371,8 @@ fn auto_tls_certificates_are_interchangeable_with_etcd() {
 }
 
 fn revoked_peer_certificate_is_rejected(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
+    warnings::allow(&["closing connection with a revoked certificate"]);
     let Some((mut cluster, authority)) = prepare_tls_cluster([subject; 3], &[]) else {
         return;
     };
@@ -395,6 +402,7 @@ fn revoked_peer_certificate_is_rejected(subject: ServerUnderTest) {
 }
 
 fn peer_with_disallowed_cn_or_hostname_is_rejected(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
     let hosts = ["127.0.0.1", "members.example"];
     for (flag, names, bad_name, bad_hosts) in [
         ("--peer-cert-allowed-cn", "n0,n1,n2", "n3", &hosts[..]),
@@ -426,6 +434,7 @@ fn peer_with_disallowed_cn_or_hostname_is_rejected(subject: ServerUnderTest) {
 }
 
 fn peer_address_must_match_certificate_san(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
     let Some((mut cluster, authority)) = prepare_tls_cluster([subject; 3], &[]) else {
         return;
     };
@@ -465,6 +474,7 @@ fn peer_address_must_match_certificate_san(subject: ServerUnderTest) {
 }
 
 fn peers_need_common_tls_version_and_cipher_suite(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
     let Some((mut cluster, _)) = prepare_tls_cluster([subject; 3], &[]) else {
         return;
     };

@@ -7,6 +7,7 @@ use std::time::Duration;
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::warnings::{self, causes};
 
 on_each_server!(forced_new_cluster_keeps_data_and_accepts_members);
 
@@ -127,6 +128,7 @@ fn copy_directory(from: &Path, to: &Path) {
 
 #[test]
 fn force_new_cluster_is_crash_safe() {
+    warnings::allow(causes::OPEN_DIRECTORY);
     let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Kvorum; 3], &[]) else {
         return;
     };

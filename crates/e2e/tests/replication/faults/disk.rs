@@ -4,6 +4,7 @@
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::http;
 use kvorum_e2e::small_disk::SmallDisk;
+use kvorum_e2e::warnings::{self, causes};
 
 use crate::faults::trial::{ClusterUnderLoad, FaultyMember};
 use crate::faults::worker_threads::launch_with_varied_worker_threads;
@@ -16,6 +17,7 @@ const DISK_BYTES: u64 = 512 << 20;
 
 #[test]
 fn full_disk_stops_only_the_affected_member() {
+    warnings::allow(causes::EXIT);
     for &subject in servers_under_test() {
         let Some(mut cluster) = TestCluster::new_unstarted(&[subject; 3], &FREQUENT_CHECKPOINTS)
         else {

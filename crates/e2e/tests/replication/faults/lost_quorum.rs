@@ -11,6 +11,7 @@ use kvorum_e2e::http;
 use kvorum_e2e::machine_time::StallTolerantStopwatch;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371, PreviousRelease};
 use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::warnings::{self, causes};
 
 use crate::faults::repair::{run_to_exit, start_load, start_secured, wait_for_writes};
 use crate::faults::soak::clients;
@@ -210,6 +211,7 @@ fn plan_has_a_token_only_without_a_quorum() {
 /// Guards against taking a healthy majority for lost because of this member's certificates.
 #[test]
 fn plan_has_no_token_if_tls_with_a_peer_fails() {
+    warnings::allow(causes::BAD_HANDSHAKE);
     let Some(mut cluster) = start_secured(&[Kvorum; 3]) else {
         return;
     };

@@ -11,6 +11,7 @@ use kvorum_e2e::http;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371, PreviousRelease};
 use kvorum_e2e::recorder::{RecordingWorkload, find_violations};
 use kvorum_e2e::small_disk::SmallDisk;
+use kvorum_e2e::warnings::{self, causes};
 
 use crate::faults::soak::clients;
 use crate::versions::{GENUINE, members_with_alarms, stop_and_corrupt_value};
@@ -154,6 +155,9 @@ fn repair_with_kill(cluster: &mut TestCluster, step: &str) {
 }
 
 fn check_repairs_under_load(third: ServerUnderTest) {
+    warnings::allow(causes::DAMAGE);
+    warnings::allow(causes::DIVERGENCE);
+    warnings::allow(causes::EXIT);
     let Some(mut cluster) = start_secured(&[Kvorum, Kvorum, third]) else {
         return;
     };
@@ -217,6 +221,8 @@ fn member_repairs_every_defect_beside_previous_release() {
 
 /// Starts a cluster, and stops the victim once it has a checkpoint with the key.
 fn start_and_stop_victim(others: ServerUnderTest) -> Option<TestCluster> {
+    warnings::allow(causes::DAMAGE);
+    warnings::allow(causes::EXIT);
     let mut cluster = TestCluster::start(&[Kvorum, others, others], &[])?;
     cluster.etcdctl_ok_on(VICTIM, &["put", KEY, GENUINE]);
     cluster.poll_until("a checkpoint", || {
@@ -277,6 +283,8 @@ fn three_repairs_a_day_need_only_one_peer() {
 
 #[test]
 fn repair_waits_for_space_for_a_second_copy() {
+    warnings::allow(causes::DAMAGE);
+    warnings::allow(causes::EXIT);
     /// More than the reserve, which is an eighth of the disk and released at startup.
     const DATA_MEBIBYTES: u64 = 48;
     let Some(mut cluster) = TestCluster::new_unstarted(&[Kvorum; 2], &[]) else {

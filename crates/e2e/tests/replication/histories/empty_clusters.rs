@@ -4,6 +4,7 @@ use std::fs::{self, OpenOptions};
 
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::http;
+use kvorum_e2e::warnings::{self, causes};
 
 use super::{KEY, TIMEOUT, has_data, has_set_data_aside, start_with_data, wait_for_one_history};
 use crate::faults::lost_quorum::{last_word, plan_on, wait_for_plan};
@@ -31,6 +32,9 @@ fn write_until_checkpoint(cluster: &TestCluster, member: usize) -> std::path::Pa
 
 #[test]
 fn real_data_outlasts_a_cluster_that_was_founded_without_its_volumes() {
+    warnings::allow(causes::DAMAGE);
+    warnings::allow(causes::EXIT);
+    warnings::allow(causes::OTHER_CLUSTER);
     let Some(mut cluster) = start_with_data(3, &SHORT_LOG) else {
         return;
     };
@@ -95,6 +99,8 @@ fn data_without_an_id_and_with_a_higher_term_is_told_apart() {
 
 /// A log that has lost its beginning leaves only the keys to compare.
 fn check_data_without_id_is_kept(has_checkpoint: bool, leader_moves: usize) {
+    warnings::allow(causes::EXIT);
+    warnings::allow(causes::OTHER_CLUSTER);
     let Some(mut cluster) = start_with_data(3, &[]) else {
         return;
     };
@@ -124,6 +130,8 @@ fn check_data_without_id_is_kept(has_checkpoint: bool, leader_moves: usize) {
 
 #[test]
 fn member_with_a_damaged_log_is_not_replaced_in_another_history() {
+    warnings::allow(causes::DAMAGE);
+    warnings::allow(causes::OTHER_CLUSTER);
     let Some(mut cluster) = start_with_data(3, &SHORT_LOG) else {
         return;
     };
@@ -153,6 +161,7 @@ fn cut_log_short(cluster: &TestCluster, member: usize) {
 
 #[test]
 fn member_whose_log_ends_before_its_checkpoint_is_replaced() {
+    warnings::allow(causes::DAMAGE);
     let Some(mut cluster) = start_with_data(3, &SHORT_LOG) else {
         return;
     };

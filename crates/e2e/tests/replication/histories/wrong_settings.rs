@@ -9,6 +9,7 @@ use kvorum_e2e::folder::{copy_recursively, fingerprint_directory};
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
 use kvorum_e2e::peers::{kvorum_etcdutl_binary, third_party_file};
 use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::warnings::{self, causes};
 
 use super::{KEY, TIMEOUT, has_data, start_with_data, wait_for_one_history};
 use crate::faults::repair::run_to_exit;
@@ -18,6 +19,7 @@ use crate::joining::{
 use crate::lost_disks::{restore_data_directory, save_snapshot};
 
 fn restore_without_names(cluster: &mut TestCluster, member: usize, snapshot: &Path) {
+    warnings::allow(causes::OTHER_SETTINGS);
     cluster.wipe_data(member);
     let mut command = Command::new(kvorum_etcdutl_binary());
     command.args(["snapshot", "restore"]).arg(snapshot);
@@ -165,6 +167,8 @@ fn wiped_member_joins_the_cluster_that_lists_it() {
 
 #[test]
 fn clone_is_told_whose_data_it_has() {
+    warnings::allow(causes::OTHER_CLUSTER);
+    warnings::allow(causes::OTHER_SETTINGS);
     let Some(mut cluster) = start_with_data(3, &[REPLACE_LOST]) else {
         return;
     };

@@ -7,6 +7,7 @@ use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
 use kvorum_e2e::peers::third_party_file;
 use kvorum_e2e::process::BackgroundProcess;
+use kvorum_e2e::warnings::{self, causes};
 
 use super::{
     REPLACE_LOST, TIMEOUT, expect_exit, expect_line, expect_voters, relaunch_empty,
@@ -69,6 +70,8 @@ fn member_that_replaces_itself_ends_no_watch() {
 
 #[test]
 fn outdated_disk_is_replaced_and_cannot_return() {
+    warnings::allow(causes::OPEN_DIRECTORY);
+    warnings::allow(causes::OTHER_CLUSTER);
     let Some(mut cluster) = TestCluster::start(&[Kvorum; 3], &[REPLACE_LOST]) else {
         return;
     };

@@ -4,6 +4,7 @@ use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::http;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
 use kvorum_e2e::server::free_port;
+use kvorum_e2e::warnings::{self, causes};
 
 use super::{
     FINISHED, REPLACE_LOST, expect_exit, expect_line, expect_voters, supervise_until_joined,
@@ -126,6 +127,7 @@ fn refused_newcomer_waits_for_member_add() {
 
 #[test]
 fn invalid_join_requests_change_nothing() {
+    warnings::allow(causes::BAD_PEER_URL);
     let Some(cluster) = TestCluster::start(&[Kvorum], &[REPLACE_LOST]) else {
         return;
     };

@@ -6,6 +6,7 @@ use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::machine_time::StallTolerantStopwatch;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum};
 use kvorum_e2e::recorder::{RecordingWorkload, find_violations};
+use kvorum_e2e::warnings;
 
 use super::{
     FINISHED, REPLACE_LOST, expect_line, expect_voters, relaunch_empty, supervise_until_joined,
@@ -24,6 +25,7 @@ const STEPS: [&str; 5] = [
 /// Runs `faults` on a cluster of three, in which member 1 runs `other`. Member 2 has a separate WAL directory, and
 /// member 3 is ready to join.
 fn run_under_load(other: ServerUnderTest, faults: impl FnOnce(&mut TestCluster)) {
+    warnings::allow(&["found invalid file under data directory*separate"]);
     let subjects = [Kvorum, other, Kvorum, Kvorum];
     let Some(mut cluster) = TestCluster::new_unstarted(&subjects, &["--bcrypt-cost=4"]) else {
         return;

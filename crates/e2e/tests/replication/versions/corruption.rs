@@ -3,6 +3,7 @@
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official351, Official371};
+use kvorum_e2e::warnings::{self, causes};
 
 use crate::versions::{
     GENUINE, TIMEOUT, assert_etcdctl_fails_with, get_page, has_logged, keep_leader_until_logged,
@@ -121,6 +122,7 @@ fn assert_alarm_names_culprit(
 
 #[test]
 fn periodic_hash_check_identifies_the_corrupt_member() {
+    warnings::allow(causes::DIVERGENCE);
     assert_alarm_names_culprit(&PERIODIC, [Kvorum, Kvorum, Official351], 2);
     assert_alarm_names_culprit(&PERIODIC, [Kvorum, Kvorum, Official371], 0);
     assert_alarm_names_culprit(&PERIODIC, [Official371, Kvorum, Kvorum], 1);
@@ -128,6 +130,7 @@ fn periodic_hash_check_identifies_the_corrupt_member() {
 
 #[test]
 fn compaction_hash_check_identifies_the_corrupt_member() {
+    warnings::allow(causes::DIVERGENCE);
     assert_alarm_names_culprit(&COMPACTION, [Kvorum, Kvorum, Official371], 2);
     assert_alarm_names_culprit(&COMPACTION, [Kvorum, Kvorum, Official371], 0);
     assert_alarm_names_culprit(&COMPACTION, [Official371, Kvorum, Kvorum], 1);
@@ -175,6 +178,7 @@ fn logged_second_of_day(line: &str) -> Option<f64> {
 
 #[test]
 fn hash_mismatch_without_majority_keeps_raising_cluster_wide_alarm() {
+    warnings::allow(causes::DIVERGENCE);
     let Some(cluster) = corrupt_member_and_wait_for_alarm(&COMPACTION, &[Kvorum; 2], 1) else {
         return;
     };
@@ -188,6 +192,7 @@ fn hash_mismatch_without_majority_keeps_raising_cluster_wide_alarm() {
 }
 
 fn corrupt_alarm_refuses_writes_and_allows_reads(subject: ServerUnderTest) {
+    warnings::allow(causes::DIVERGENCE);
     let Some(cluster) = corrupt_member_and_wait_for_alarm(&PERIODIC, &[subject; 2], 1) else {
         return;
     };
@@ -213,6 +218,7 @@ fn corrupt_alarm_refuses_writes_and_allows_reads(subject: ServerUnderTest) {
 
 #[test]
 fn startup_corruption_check_stops_only_the_corrupt_member() {
+    warnings::allow(causes::DIVERGENCE);
     const GATE: &str = "--feature-gates=InitialCorruptCheck=true";
     for culprit in [Kvorum, Official371] {
         let Some(mut cluster) = TestCluster::start(&[culprit, Kvorum, Official371], &[]) else {

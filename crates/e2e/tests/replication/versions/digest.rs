@@ -4,6 +4,7 @@ use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::http;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371};
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 
@@ -16,6 +17,7 @@ const DIVERGED_INDEX: &str = "kvorum_digest_diverged_index";
 
 /// Starts a cluster whose member 0 leads and has a wrong value that no entry has touched yet.
 fn start_with_latent_corruption(third: ServerUnderTest) -> Option<TestCluster> {
+    warnings::allow(causes::DIVERGENCE);
     let mut cluster = TestCluster::start(&[Kvorum, Kvorum, third], &[])?;
     cluster.put("k", GENUINE);
     stop_and_corrupt_value(&mut cluster, 0);

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use kvorum_e2e::grpc::LIMIT;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
+use kvorum_e2e::warnings;
 use kvorum_e2e::{http, on_each_server};
 use kvorum_proto::etcdserverpb::RangeResponse;
 use rcgen::KeyPair;
@@ -231,6 +232,7 @@ fn health_and_lease_expiry_work_without_jwt_signing_key() {
 
 #[test]
 fn jwt_key_rotation_fails_no_requests() {
+    warnings::allow(&["cannot load changed JWT keys"]);
     let keys = JwtKeyFiles::new("ES256");
     let (server, old) = keys
         .start_server(ServerUnderTest::Kvorum, &["priv-key", "pub-key"])

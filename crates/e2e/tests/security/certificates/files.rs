@@ -7,12 +7,14 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{ServerUnderTest, kvorum_etcdctl_binary};
 use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings;
 
 use super::{Files, TIMEOUT, assert_succeeds};
 
 on_each_server!(mislabelled_keys_and_cut_off_bundles_work);
 
 fn mislabelled_keys_and_cut_off_bundles_work(subject: ServerUnderTest) {
+    warnings::allow(&["ignoring a certificate in the CA file"]);
     let files = Files::new(
         r"
         openssl genpkey -algorithm RSA -out client.key; cert client ca
@@ -115,6 +117,7 @@ fn start_error_names_the_file_the_cause_and_the_remedy() {
 
 #[test]
 fn automatic_tls_replaces_a_damaged_pair_and_keeps_a_good_one() {
+    warnings::allow(&["replacing the damaged self-signed certificate"]);
     let mut server = SingleMemberServer::start_with_tls(ServerUnderTest::Kvorum, &["--auto-tls"])
         .expect("our server");
     let key = server.data_directory().join("fixtures/client/key.pem");

@@ -12,6 +12,7 @@ use std::time::Duration;
 use kvorum_e2e::peers::{ServerUnderTest, kvorum_etcdctl_binary};
 use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
+use kvorum_e2e::warnings::{self, causes};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -36,6 +37,7 @@ struct Files(PathBuf);
 
 impl Files {
     fn new(script: &str) -> Self {
+        warnings::allow(causes::EXPIRING_CERTIFICATE);
         let files = Self(create_temp_dir());
         files.change(script);
         files

@@ -9,6 +9,7 @@ use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::free_port;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_e2e::{http, on_each_server};
 
 use super::chains::{CA, RSA, issue_certificate};
@@ -125,6 +126,7 @@ fn systemd_units_start_three_members(subject: ServerUnderTest) {
 
 #[test]
 fn systemd_units_may_repeat_environment_variables_as_flags() {
+    warnings::allow(causes::ODD_SETTINGS);
     check_cluster_starts_from_systemd_units(
         ServerUnderTest::Kvorum,
         &format!("{REPEATED_VARIABLES} {EXEC_START}"),
@@ -132,6 +134,9 @@ fn systemd_units_may_repeat_environment_variables_as_flags() {
 }
 
 fn check_cluster_starts_from_systemd_units(subject: ServerUnderTest, exec_start: &str) {
+    warnings::allow(causes::OPEN_DIRECTORY);
+    warnings::allow(causes::PLAINTEXT_URL);
+    warnings::allow(causes::TLS);
     let (Some(etcd), Some(mut cluster)) = (
         subject.etcd_binary(),
         TestCluster::new_unstarted(&[subject; 3], &[]),

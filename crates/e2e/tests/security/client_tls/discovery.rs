@@ -6,6 +6,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{self, ServerUnderTest};
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::SingleMemberServer;
+use kvorum_e2e::warnings::{self, causes};
 
 use super::{
     CLIENT_AUTH, CLIENT_FLAGS, ENABLE_AUTH, TIMEOUT, as_strs, create_ca_and_certificates,
@@ -16,6 +17,9 @@ on_each_server!(discovery_uses_tls_and_logs_no_password);
 
 /// `subject` is the discovery service; the new members are ours.
 fn discovery_uses_tls_and_logs_no_password(subject: ServerUnderTest) {
+    warnings::allow(causes::EXIT);
+    warnings::allow(causes::ODD_SETTINGS);
+    warnings::allow(&["sending the discovery password without TLS"]);
     let (folder, _ca) = create_ca_and_certificates();
     let Some(service) = start_tls_server(subject, &folder, &CLIENT_AUTH) else {
         return;

@@ -21,6 +21,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
+use kvorum_e2e::warnings::{self, causes};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -275,6 +276,7 @@ fn client_port_negotiates_alpn_and_requires_trusted_certificate(subject: ServerU
 }
 
 fn one_port_accepts_http_and_https(subject: ServerUnderTest) {
+    warnings::allow(causes::PLAINTEXT_URL);
     let (folder, _ca) = create_ca_and_certificates();
     let port = free_port();
     let urls = format!("--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{port}");
@@ -299,6 +301,7 @@ fn one_port_accepts_http_and_https(subject: ServerUnderTest) {
 }
 
 fn revoked_and_unlisted_clients_are_rejected(subject: ServerUnderTest) {
+    warnings::allow(&["closing connection with a revoked certificate"]);
     let (folder, ca) = create_ca_and_certificates();
     ca.issue_certificate("good", "good", &["good.example"]);
     ca.issue_leaf_with_ca_flag("marked", "marked", &["good.example"]);

@@ -8,6 +8,7 @@ use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::server::free_port;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_e2e::{http, on_each_server};
 
 use super::{
@@ -64,6 +65,8 @@ fn unfinished_handshakes_time_out(subject: ServerUnderTest) {
 }
 
 fn host_whitelist_applies_to_plaintext_only(subject: ServerUnderTest) {
+    warnings::allow(causes::PLAINTEXT_URL);
+    warnings::allow(&["rejected an HTTP request whose Host header"]);
     let (folder, _ca) = create_ca_and_certificates();
     let (plain, secure) = (free_port(), free_port());
     let urls = format!("--listen-client-urls=http://127.0.0.1:{plain},https://127.0.0.1:{secure}");
@@ -84,6 +87,7 @@ fn host_whitelist_applies_to_plaintext_only(subject: ServerUnderTest) {
 }
 
 fn clients_need_a_listed_version_and_cipher_suite(subject: ServerUnderTest) {
+    warnings::allow(&["ignoring weak cipher suites"]);
     let (folder, _ca) = create_ca_and_certificates();
     // The RSA key exchange suite is included because hardening guides still list it.
     let suites =

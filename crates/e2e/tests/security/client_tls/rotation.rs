@@ -8,6 +8,7 @@ use kvorum_e2e::http;
 use kvorum_e2e::peers::{self, ServerUnderTest};
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::free_port;
+use kvorum_e2e::warnings::{self, causes};
 
 use super::{
     CLIENT_AUTH, CLIENT_FLAGS, HTTP1_OK, TIMEOUT, command_in_dir, create_ca_and_certificates,
@@ -85,6 +86,7 @@ fn no_request_fails_while_tls_files_are_rewritten() {
 
 #[test]
 fn certificate_revocation_closes_connections_and_survives_corrupt_crl() {
+    warnings::allow(&["closing connection with a revoked certificate"]);
     let (folder, ca) = create_ca_and_certificates();
     ca.write_revocation_list("crl", &[]);
     let server =
@@ -114,6 +116,7 @@ fn certificate_revocation_closes_connections_and_survives_corrupt_crl() {
 
 #[test]
 fn certificate_expiry_is_exported_and_logged() {
+    warnings::allow(causes::EXPIRING_CERTIFICATE);
     let (folder, _ca) = create_ca_and_certificates();
     let renew = |days: f64| {
         run_openssl(

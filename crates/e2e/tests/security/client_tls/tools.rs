@@ -8,6 +8,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{self, ServerUnderTest, third_party_file};
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::{SingleMemberServer, free_port};
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
 use super::{
@@ -22,6 +23,7 @@ on_each_server!(
 );
 
 fn every_etcdctl_works_with_certificates_users_and_both(subject: ServerUnderTest) {
+    warnings::allow(causes::PLAINTEXT_URL);
     let releases = ["etcd-3.4.23", "etcd-3.5.1", "etcd-3.7.1"];
     let official = releases
         .iter()

@@ -15,6 +15,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{self, ServerUnderTest, third_party_file};
 use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 use kvorum_proto::ids::LeaseId;
 
@@ -331,6 +332,7 @@ fn put_request(key: &str) -> PutRequest {
 
 /// Returns the server and a client for `root`.
 fn start_with_auth(subject: ServerUnderTest) -> Option<(SingleMemberServer, Client)> {
+    warnings::allow(causes::USERS);
     let server = SingleMemberServer::start(subject, &[])?;
     let anonymous = Client::new(&Config::new([server.endpoint()])).expect("a client");
     let anonymous = anonymous.with_timeout(TIMEOUT);

@@ -3,6 +3,7 @@
 use kvorum_e2e::grpc::{RawGrpcConnection, block_on, frame};
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::free_port;
+use kvorum_e2e::warnings::{self, causes};
 use serde_json::json;
 
 use crate::routes::setup::{self, BASIC_ROOT, call, send};
@@ -144,6 +145,8 @@ fn example_path(route: &str) -> String {
 
 #[test]
 fn every_http_route_admits_the_callers_that_the_access_table_names() {
+    warnings::allow(causes::MEMBERSHIP_CHANGE);
+    warnings::allow(causes::OTHER_CLUSTER);
     let metrics_port = free_port();
     let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{metrics_port}");
     let flags = ["--enable-v2", "--enable-pprof", &metrics];

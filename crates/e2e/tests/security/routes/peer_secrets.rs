@@ -9,6 +9,7 @@ use kvorum_e2e::http;
 use kvorum_e2e::peers::ServerUnderTest::{Kvorum, Official3423};
 use kvorum_e2e::peers::kvorum_etcdutl_binary;
 use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::warnings::{self, causes};
 use serde_json::json;
 
 use crate::routes::setup::{self, FLAGS, call, send};
@@ -140,6 +141,7 @@ fn entry_ids_hold_only_numbers() {
 /// v2 users exist without v3 authentication only if they come from etcd.
 #[test]
 fn v2_users_guard_entries_before_and_after_their_import() {
+    warnings::allow(causes::USERS);
     let Some(mut cluster) = TestCluster::start(&[Official3423; 2], &["--enable-v2"]) else {
         return;
     };

@@ -10,6 +10,7 @@ use kvorum_e2e::http::{self, FetchedPage};
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::free_port;
+use kvorum_e2e::warnings::{self, causes};
 use serde_json::{Value, json};
 
 pub(crate) const FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];
@@ -79,6 +80,7 @@ pub(crate) fn call(port: u16, path: &str, headers: &str, body: Value) -> Value {
 
 /// Enables authentication, with `root` and the user `ann`, who has no role.
 pub(crate) fn enable_users(port: u16) {
+    warnings::allow(causes::USERS);
     for name in ["root", "ann"] {
         call(
             port,
@@ -108,6 +110,7 @@ pub(crate) fn log_in(port: u16, name: &str) -> String {
 
 /// Enables v2 authentication, and gives guests no rights. Needs [`enable_users`].
 pub(crate) fn enable_v2_users(port: u16) {
+    warnings::allow(causes::USERS);
     let root = json!({ "user": "root", "password": PASSWORD }).to_string();
     for (start, body) in [
         ("PUT /v2/auth/users/root", &*root),

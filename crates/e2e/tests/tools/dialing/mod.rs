@@ -15,6 +15,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{ServerUnderTest, kvorum_etcdctl_binary};
 use kvorum_e2e::process::{BackgroundProcess, run_to_completion};
 use kvorum_e2e::server::{create_temp_dir, free_port};
+use kvorum_e2e::warnings;
 
 use crate::proxies::harness::{spawn_until_ready, wait_for_log};
 use forward_proxy::MockForwardProxy;
@@ -198,6 +199,7 @@ fn recovery_plan_finds_a_peer_while_the_first_name_server_is_silent() {
 /// The advertised ports are closed, so only the proxy leads to a member. `0.0.0.0` is not exempt from the proxy
 /// as loopback addresses are, and needs no lookup.
 fn members_reach_each_other_through_forward_proxies(subject: ServerUnderTest) {
+    warnings::allow(&["HTTP_PROXY or HTTPS_PROXY applies to peer URLs"]);
     for (scheme, variable, flags, request) in [
         ("http", "HTTP_PROXY", "", "GET http://0.0.0.0:"),
         (

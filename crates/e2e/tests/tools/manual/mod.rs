@@ -11,16 +11,19 @@ use std::fs;
 use std::path::Path;
 
 use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
+use kvorum_e2e::warnings::{self, causes};
 
 use shell::Shell;
 
-/// Defines one test per route, and `ROUTES`. Each names the function that prepares its shell.
+/// Defines one test per route, and `ROUTES`. Each names the function that prepares its shell, and the
+/// causes of warnings that its commands and settings do not show.
 macro_rules! routes {
-    ($($test:ident: $route:literal, $prepare:path;)*) => {
+    ($($test:ident: $route:literal, $prepare:path $(, $cause:ident)*;)*) => {
         const ROUTES: &[&str] = &[$($route),*];
 
         $(#[test]
         fn $test() {
+            $(warnings::allow(causes::$cause);)*
             if let Some(shell) = $prepare() {
                 shell.run(&route::steps($route));
             }
@@ -33,17 +36,17 @@ routes! {
     chinese_quick_start_works: "readme-chinese", Shell::new;
     continuous_backup_page_works: "continuous-backup", shell_with_age;
     doctor_page_works: "doctor", Shell::new;
-    enable_tls_page_works: "enable-tls", Shell::new;
+    enable_tls_page_works: "enable-tls", Shell::new, PLAINTEXT_URL, BAD_HANDSHAKE, OTHER_SETTINGS;
     first_session_in_the_readme_works: "readme", Shell::new;
     inspect_page_works: "inspect", Shell::new;
-    members_page_works: "members", Shell::new;
-    migrate_page_works: "migrate", shell_with_official_etcd;
+    members_page_works: "members", Shell::new, KILL, EXIT, PLAINTEXT_URL, TLS, EXPIRING_CERTIFICATE;
+    migrate_page_works: "migrate", shell_with_official_etcd, ETCD_PEER, SWITCH;
     monitor_page_works: "monitor", shell_with_promtool;
-    pages_about_keys_work: "keys", Shell::new;
-    runbook_repairs_a_cluster_with_tls_and_users: "emergencies", Shell::new;
-    runbook_changes_a_cluster_with_tls_and_users: "routine", Shell::new;
-    sites_page_works: "sites", Shell::new;
-    tls_page_works: "tls", Shell::new;
+    pages_about_keys_work: "keys", Shell::new, KILL;
+    runbook_repairs_a_cluster_with_tls_and_users: "emergencies", Shell::new, KILL;
+    runbook_changes_a_cluster_with_tls_and_users: "routine", Shell::new, BAD_HANDSHAKE;
+    sites_page_works: "sites", Shell::new, KILL;
+    tls_page_works: "tls", Shell::new, BAD_HANDSHAKE;
     tune_page_works: "tune", Shell::new;
     upgrade_page_works_with_the_previous_release: "upgrade", shell_with_previous_release;
 }

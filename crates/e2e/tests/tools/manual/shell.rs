@@ -12,6 +12,7 @@ use std::time::Duration;
 use kvorum_e2e::peers::{self, ServerUnderTest};
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::create_temp_dir;
+use kvorum_e2e::warnings::{self, LogCheck};
 
 use super::repository_root;
 use super::transcript::{Placeholders, Step};
@@ -36,6 +37,7 @@ const STATUS_MARKER: &str = "@@ exit status ";
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 /// Lines of each server log that a failure shows.
 const LOG_LINES: &str = "15";
+const LOGS: &str = "*.log hosts/*/log/*.log";
 
 /// A shell that has not started yet, with Kvorum's programs on its `PATH`.
 pub(crate) struct Shell {
@@ -86,6 +88,7 @@ impl Shell {
         for step in steps {
             let script = script_for(step, &placeholders);
             fs::write(self.directory.join("step"), &script).expect("the directory is writable");
+            warnings::allow_for_command(&script);
             bash.write_stdin("\n");
             let end = bash.wait_for_output_line(STATUS_MARKER, start, STEP_TIMEOUT);
             let lines = bash.output_lines();
@@ -98,20 +101,34 @@ impl Shell {
                     "$ {script}\n--- expected\n{}\n--- actual\n{}\n--- logs\n{}",
                     step.expected.join("\n"),
                     lines[start..].join("\n"),
-                    self.server_log_tails(&bash),
+                    self.run_in_work_folder(&bash, &format!("tail -n {LOG_LINES} {LOGS}")),
                 );
             };
             start = end + 1;
         }
+        // With the previous release, a host's log has its lines too.
+        if !self.directory.join("programs/previous").exists() {
+            self.check_logs(&bash);
+        }
     }
 
-    fn server_log_tails(&self, bash: &BackgroundProcess) -> String {
+    fn check_logs(&self, bash: &BackgroundProcess) {
+        let settings = self.run_in_work_folder(bash, "grep -h ^ETCD_ hosts/*/etc/default/*");
+        warnings::allow_for_command(&settings);
+        let logs = self.run_in_work_folder(bash, &format!("cat {LOGS}"));
+        assert!(logs.contains(r#""msg":"#), "cannot read the members' logs");
+        let mut check = LogCheck::new("the hosts of this route");
+        logs.lines().for_each(|line| check.add_line(line));
+        check.finish();
+    }
+
+    /// Returns the output of a command that runs beside the shell, which may hang.
+    fn run_in_work_folder(&self, bash: &BackgroundProcess, command: &str) -> String {
         let work = format!("/proc/{}/root{}/work", bash.pid(), self.directory.display());
-        let tail = r#"cd "$1" && tail -n "$0" *.log hosts/*/log/*.log"#;
-        let tails = Command::new("sh")
-            .args(["-c", tail, LOG_LINES, &work])
+        let output = Command::new("sh")
+            .args(["-c", &format!(r#"cd "$0" && {command}"#), &work])
             .output();
-        String::from_utf8_lossy(&tails.expect("sh starts").stdout).into_owned()
+        String::from_utf8_lossy(&output.expect("sh starts").stdout).into_owned()
     }
 }
 

@@ -8,6 +8,7 @@ use kvorum_e2e::grpc::{LIMIT, RawGrpcConnection, block_on};
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::{BackgroundProcess, run_to_completion};
 use kvorum_e2e::server::free_port;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_e2e::{http, on_each_server};
 
 use crate::proxies::harness::{
@@ -181,6 +182,7 @@ fn grpc_proxy_with_serializable_ordering_skips_lagging_member() {
 
 #[test]
 fn grpc_proxy_serves_metrics_and_profiles_and_logs_calls() {
+    warnings::allow(causes::ODD_SETTINGS);
     let (server, metrics_port) = (start_member(), free_port());
     let flags = format!(
         "--metrics-addr=http://127.0.0.1:{metrics_port} --enable-pprof --experimental-enable-grpc-logging --experimental-leasing-prefix=l --debug"

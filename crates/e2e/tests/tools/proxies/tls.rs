@@ -10,6 +10,7 @@ use kvorum_e2e::name_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
+use kvorum_e2e::warnings;
 
 use crate::proxies::harness::{
     PROXY_KINDS, assert_etcdctl_prints, kvorum_binary, proxy_command, spawn_until_ready,
@@ -90,6 +91,7 @@ fn proxies_use_mutual_tls_on_both_sides() {
 
 #[test]
 fn grpc_proxy_rejects_untrusted_member_unless_verification_is_skipped() {
+    warnings::allow(&["--insecure-skip-tls-verify was given"]);
     let (server, folder) = start_tls_member("");
     let command = || proxy_command("grpc-proxy", free_port(), &server.endpoint());
     let outcome = run_to_completion(
@@ -123,6 +125,7 @@ fn grpc_proxy_rejects_untrusted_member_unless_verification_is_skipped() {
 
 #[test]
 fn proxies_discover_and_verify_srv_endpoints() {
+    warnings::allow(&["ignoring a discovered endpoint"]);
     let peer_port = free_port();
     let peer = format!("http://127.0.0.1:{peer_port}");
     let (secure, folder) = start_tls_member(&format!(

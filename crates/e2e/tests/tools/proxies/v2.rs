@@ -11,6 +11,7 @@ use kvorum_e2e::http;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::free_port;
+use kvorum_e2e::warnings;
 use rustix::process::Signal;
 
 use crate::proxies::harness::{kvorum_binary, read_metric, wait_for_log};
@@ -233,6 +234,7 @@ fn v2_proxy_remembers_members_and_fails_over() {
 
 #[test]
 fn member_falls_back_to_v2_proxy_if_the_cluster_is_full() {
+    warnings::allow(&["discovery cluster is full"]);
     run_with_official_and_kvorum_proxy(1, |cluster, command, port| {
         let service = cluster.client_port(0);
         send_request_and_assert_response(

@@ -12,6 +12,7 @@ use kvorum_e2e::peers::kvorum_etcdctl_binary;
 use kvorum_e2e::process::ProcessOutput;
 use kvorum_e2e::server::free_port;
 use kvorum_e2e::small_disk::SmallDisk;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
 use serde_json::Value;
@@ -106,6 +107,7 @@ fn doctor_follows_a_cluster_into_quorum_loss(subject: ServerUnderTest) {
 }
 
 fn doctor_finds_two_clusters(subject: ServerUnderTest) {
+    warnings::allow(causes::OTHER_CLUSTER);
     let Some(mut cluster) = TestCluster::new_unstarted(&[subject; 2], &[]) else {
         return;
     };
@@ -146,6 +148,7 @@ fn doctor_recognizes_a_proxy() {
 }
 
 fn doctor_finds_a_filling_store_and_alarms(subject: ServerUnderTest) {
+    warnings::allow(causes::ALARM);
     let Some(cluster) = TestCluster::start(&[subject], &["--quota-backend-bytes=1000000"]) else {
         return;
     };

@@ -14,6 +14,7 @@ use kvorum_e2e::peers::{
 };
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::{create_temp_dir, free_port};
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_net::files::CertKeyFiles;
 use kvorum_net::x509::Certificate;
 
@@ -63,6 +64,9 @@ impl Drop for Output {
 }
 
 fn three_members_start_from_the_files_of_init(subject: ServerUnderTest) {
+    warnings::allow(causes::BAD_HANDSHAKE);
+    warnings::allow(causes::JOIN);
+    warnings::allow(causes::TLS);
     let (Some(etcd), Some(official)) = (
         subject.etcd_binary(),
         third_party_file("etcd-3.7.1", "etcdctl"),
@@ -126,6 +130,9 @@ fn three_members_start_from_the_files_of_init(subject: ServerUnderTest) {
 
 #[test]
 fn members_come_and_go_with_one_command() {
+    warnings::allow(causes::JOIN);
+    warnings::allow(causes::MEMBERSHIP_CHANGE);
+    warnings::allow(causes::TLS);
     let (output, etcd) = (
         Output::new(),
         ServerUnderTest::Kvorum

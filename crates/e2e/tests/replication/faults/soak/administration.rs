@@ -2,6 +2,7 @@
 
 use kvorum_e2e::grpc::RawGrpcError;
 use kvorum_e2e::rng::TestRng;
+use kvorum_e2e::warnings;
 use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 
 use super::checks::ask;
@@ -47,6 +48,7 @@ pub(super) fn pause_authentication(site: &mut Site, _: &mut TestRng) {
 
 /// A running member turns a certificate away once it is on the list.
 pub(super) fn revoke(site: &mut Site, rng: &mut TestRng) {
+    warnings::allow(&["closing connection with a revoked certificate"]);
     let Some(host) = pick_serving(site, rng) else {
         return;
     };

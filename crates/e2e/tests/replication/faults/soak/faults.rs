@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::hung_disk::HungDisk;
 use kvorum_e2e::rng::TestRng;
+use kvorum_e2e::warnings::{self, causes};
 
 use super::clients;
 use super::site::Site;
@@ -168,6 +169,7 @@ pub(super) fn wipe(site: &mut Site, rng: &mut TestRng) {
 
 /// Overwrites a byte in a file of the state, deletes one, or cuts the WAL down to a part of its first record.
 pub(super) fn damage(site: &mut Site, rng: &mut TestRng) {
+    warnings::allow(causes::DAMAGE);
     let (kind, choice) = (rng.random_below(3), rng.next_u64());
     harm_disk(site, rng, Disk::Lost, |site, host| {
         let folder = site.cluster.data_directory(host).join(if kind == 0 {

@@ -33,6 +33,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::warnings;
 use plan::Plan;
 use resources::{ResourceUsage, find_leaks};
 use site::Site;
@@ -137,6 +138,7 @@ impl Failure {
 
 fn run(plan: &Plan) -> Option<Failure> {
     eprintln!("plan {plan}");
+    warnings::reset();
     let mut rounds = 0;
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let Some(mut site) = Site::start(plan.seed) else {

@@ -3,6 +3,7 @@
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::rng::TestRng;
+use kvorum_e2e::warnings::{self, causes};
 
 use super::checks::check_members_serve;
 use super::clients;
@@ -26,6 +27,9 @@ fn roll(site: &mut Site, hosts: Vec<usize>, rng: &mut TestRng, change: impl Fn(&
 }
 
 fn install(site: &mut Site, host: usize, server: ServerUnderTest) {
+    if server.install_dir_name().is_some() {
+        warnings::allow(causes::SWITCH);
+    }
     site.cluster.replace_binary(host, server);
     let is_other = server != ServerUnderTest::Kvorum;
     site.services[host].other_help = help_of(server).filter(|_| is_other);
@@ -91,6 +95,10 @@ pub(super) fn migrate(site: &mut Site, rng: &mut TestRng) {
 
 /// Some members, or all, go back to etcd 3.6. Then the operator thinks better of it.
 pub(super) fn downgrade(site: &mut Site, rng: &mut TestRng) {
+    warnings::allow(&[
+        "cannot downgrade",
+        "cannot join: the running cluster has an incompatible version",
+    ]);
     let members = site.truth.select(Host::is_member);
     let all_have = |site: &Site, hosts: &[usize], version: &str| {
         let has = |&host: &usize| {

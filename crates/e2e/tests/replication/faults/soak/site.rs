@@ -19,6 +19,7 @@ use kvorum_e2e::peers::{
 use kvorum_e2e::process::{BackgroundProcess, ProcessOutput, run_to_completion};
 use kvorum_e2e::recorder::Connector;
 use kvorum_e2e::rng::TestRng;
+use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusResponse};
 use prost::Message;
 
@@ -152,6 +153,12 @@ impl Site {
     }
 
     fn found_cluster(&mut self) {
+        // The supervisor checks why members exit. Most steps leave a member with old data, an old address or a
+        // wrong certificate for a while, or keep a peer from verifying its name.
+        warnings::allow(causes::EXIT);
+        warnings::allow(causes::OTHER_CLUSTER);
+        warnings::allow(causes::OTHER_SETTINGS);
+        warnings::allow(causes::BAD_HANDSHAKE);
         self.issue_all_certificates();
         (0..HOSTS).for_each(|host| self.set_clock(host, "+0"));
         self.wait_for("setup: the bucket", |site| site.bucket.is_ready());

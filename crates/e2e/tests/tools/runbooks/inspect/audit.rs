@@ -8,6 +8,7 @@ use kvorum_client::{CompareResult, FluentClient, compare_version};
 use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on, frame};
 use kvorum_e2e::http;
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
+use kvorum_e2e::warnings;
 use kvorum_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, PutRequest};
 use prost::Message as _;
 use serde_json::{Value, json};
@@ -233,6 +234,7 @@ fn after_kills_each_write_has_a_line_or_gap() {
 
 #[test]
 fn full_audit_disk_is_reported_and_blocks_no_write() {
+    warnings::allow(&["cannot write the audit log"]);
     let server = start_kvorum(&[FAST[0], "--kvorum-audit-log=/dev/full"]);
     run_all(&server.endpoint(), "put k 1; put k 2");
     server.poll_until("lost lines", || {
