@@ -36,7 +36,6 @@ pub(super) const ALWAYS: Cause = &[
     "failed to publish local member to cluster through raft",
     "failed to update cluster version",
     "leadership transfer failed",
-    "member * lost its leader at term",
     "stepped down to follower since quorum is not active",
     // A follower has fallen behind, or a transfer breaks off.
     "cannot read the entries that a follower lacks",

@@ -213,7 +213,7 @@ impl CoreThread {
         }
         let id = self.published.identity().member;
         if leadership.leader == MemberId(0) {
-            warn!("member {id} lost its leader at term {}", leadership.term);
+            info!("member {id} lost its leader at term {}", leadership.term);
         } else {
             info!(
                 "raft.node: {id} elected leader {} at term {}",
