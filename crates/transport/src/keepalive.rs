@@ -12,8 +12,7 @@ use super::TransportSettings;
 
 /// Pings an idle client and reports it as dead if it does not respond in time.
 ///
-/// The clock is read only when the timer fires, so a busy connection pays nothing; a client is found dead after at
-/// most two intervals and the timeout.
+/// The timer is moved only when it fires, so a busy connection pays nothing but a reading of the clock.
 pub(super) struct KeepalivePinger {
     /// `None` if keepalive is disabled.
     active: Option<KeepaliveTimer>,
@@ -23,8 +22,8 @@ struct KeepaliveTimer {
     timer: Pin<Box<Sleep>>,
     interval: Duration,
     timeout: Duration,
-    /// Data has arrived since the keepalive timer was set.
-    received_data: bool,
+    /// When the last data arrived.
+    idle_since: Instant,
     /// A ping was sent and nothing has arrived since.
     ping_pending: bool,
     /// The task's waker is registered with the keepalive timer.
@@ -41,7 +40,7 @@ impl KeepalivePinger {
             timer: Box::pin(tokio::time::sleep(interval)),
             interval,
             timeout,
-            received_data: false,
+            idle_since: Instant::now(),
             ping_pending: false,
             armed: false,
         };
@@ -60,14 +59,16 @@ impl KeepalivePinger {
         let Some(active) = &mut self.active else {
             return Poll::Pending;
         };
-        active.received_data |= received_data;
-        if active.received_data && active.ping_pending {
+        if received_data {
+            active.idle_since = Instant::now();
+        }
+        if received_data && active.ping_pending {
             active.ping_pending = false;
             active.armed = false;
             active
                 .timer
                 .as_mut()
-                .reset(Instant::now() + active.interval);
+                .reset(active.idle_since + active.interval);
         }
         // Checking the timer is cheaper than registering the waker again.
         if active.armed && !active.timer.is_elapsed() {
@@ -81,19 +82,50 @@ impl KeepalivePinger {
             if active.ping_pending {
                 return Poll::Ready(());
             }
-            let received_data = std::mem::take(&mut active.received_data);
-            let pause = if received_data {
-                active.interval
+            let (due, now) = (active.idle_since + active.interval, Instant::now());
+            if now < due {
+                active.timer.as_mut().reset(due);
             } else {
-                active.timeout
-            };
-            active.timer.as_mut().reset(Instant::now() + pause);
-            if !received_data {
                 send_ping();
                 active.ping_pending = true;
+                active.timer.as_mut().reset(now + active.timeout);
             }
         }
         active.armed = true;
         Poll::Pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    /// The answer to a ping counted as traffic of the next interval, so pings were two intervals apart.
+    #[tokio::test]
+    async fn ping_is_due_one_interval_after_the_last_data() {
+        let settings = TransportSettings {
+            keepalive_interval: Duration::from_millis(20),
+            keepalive_timeout: Duration::from_secs(3600),
+            ..TransportSettings::new(std::sync::Arc::new(kvorum_metrics::Metrics::new(false)))
+        };
+        let (mut pinger, mut pings) = (KeepalivePinger::new(&settings), 0);
+        let mut cx = Context::from_waker(Waker::noop());
+        for round in 1..=3 {
+            assert!(
+                pinger
+                    .poll_ping_or_timeout(&mut cx, true, || pings += 1)
+                    .is_pending()
+            );
+            // Timers fire in order, so the pinger's has fired after this.
+            tokio::time::sleep(settings.keepalive_interval + Duration::from_millis(2)).await;
+            assert!(
+                pinger
+                    .poll_ping_or_timeout(&mut cx, false, || pings += 1)
+                    .is_pending()
+            );
+            assert_eq!(pings, round);
+        }
     }
 }
