@@ -87,9 +87,17 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<PrefixQuota>, String> {
 }
 
 fn parse_row(entries: &[YamlMapEntry], line: usize) -> Result<PrefixQuota, String> {
-    let mut row = PrefixQuota::default();
+    let (mut row, mut lines) = (PrefixQuota::default(), BTreeMap::new());
     for entry in entries {
         let (key, line) = (&entry.key, entry.line);
+        if let Some(first) = entry
+            .repeated_line
+            .or(lines.insert(key.to_ascii_lowercase(), line))
+        {
+            return Err(format!(
+                "line {line}: {key:?}: the row already has this field in line {first}; each row begins with a dash"
+            ));
+        }
         parse_field(entry, &mut row).map_err(|reason| format!("line {line}: {key:?}: {reason}"))?;
     }
     match (row.prefix.is_empty(), row.bytes_max.or(row.keys_max)) {
@@ -116,6 +124,14 @@ fn parse_field(entry: &YamlMapEntry, row: &mut PrefixQuota) -> Result<(), String
             row.bytes_max = Some(bytes);
         }
         "keys" => {
+            // YAML would read 100.000 as 100, and 0100 as 64.
+            let digits = text()?.trim();
+            let is_octal = matches!(digits.as_bytes(), [b'0', b'0'..=b'9' | b'_', ..]);
+            if is_octal || (digits.contains('.') && !digits.contains(['e', 'E'])) {
+                return Err(
+                    "a number must have no dot and no leading zero, as in 100000".to_owned(),
+                );
+            }
             let count = match entry.value.typed_value_ignoring_quotes() {
                 Some(ScalarValue::Integer(count)) => u64::try_from(count).ok(),
                 _ => None,
@@ -173,6 +189,7 @@ mod tests {
         }];
         for text in [
             EXAMPLE,
+            "- {<<: {keys: 1, bytes: 500MiB}, prefix: /team-a/, keys: 1.0e5}",
             "\u{feff}# Team A\r\n- prefix: '/team-a/'\r\n  Bytes: 500 Mi\r\n  keys: 100_000  \r\n",
             r#"[{"prefix": "/team-a/", "bytes": 524288000, "keys": "1e5"}]"#,
         ] {
@@ -200,6 +217,16 @@ mod tests {
             ("- {prefix: /a/, bytes: 500}", "add a unit"),
             ("- {prefix: /a/, bytes: 5 megs}", "unknown unit"),
             ("- {prefix: /a/, keys: 100,000}", "no comma"),
+            ("- {prefix: /a/, keys: 100.000}", "no dot"),
+            ("- {prefix: /a/, keys: 0100}", "no leading zero"),
+            (
+                "- prefix: /a/\n  keys: 1\n  prefix: /b/\n  keys: 5",
+                "line 3: \"prefix\": the row already has this field in line 1",
+            ),
+            (
+                "- {prefix: /a/, keys: 1, Keys: 2}",
+                "already has this field",
+            ),
             ("- {prefix: /a/, keys:5}", "a space after it"),
             ("- {prefix: /a/, keys: -1}", "whole number"),
             ("- {prefix: /a/, byte: 1Gi}", "unknown field"),

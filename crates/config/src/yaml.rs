@@ -59,6 +59,8 @@ pub(super) struct YamlMapEntry {
     pub(super) key: String,
     /// The entry's line number, starting at 1.
     pub(super) line: usize,
+    /// The line of the first entry with this key in the same map, which this one has replaced.
+    pub(super) repeated_line: Option<usize>,
     pub(super) value: Rc<YamlNode>,
 }
 
@@ -251,6 +253,8 @@ struct OpenCollection {
     node: YamlNode,
     /// The map key whose value has not been parsed yet, with its line number.
     key: Option<(YamlMapKey, usize)>,
+    /// The first line of each key that the map spells out. Merged keys are meant to be replaced.
+    key_lines: HashMap<String, usize>,
 }
 
 enum YamlMapKey {
@@ -307,6 +311,7 @@ impl YamlTreeBuilder {
             anchor,
             node,
             key: None,
+            key_lines: HashMap::new(),
         });
         Ok(())
     }
@@ -327,14 +332,20 @@ impl YamlTreeBuilder {
         };
         match (&mut open.node, open.key.take()) {
             (YamlNode::List(items), _) => items.push(node),
-            (YamlNode::Map(entries), Some((YamlMapKey::Name(key), line))) => insert_or_replace(
-                entries,
-                YamlMapEntry {
-                    key,
-                    line,
-                    value: node,
-                },
-            ),
+            (YamlNode::Map(entries), Some((YamlMapKey::Name(key), line))) => {
+                let repeated_line = open.key_lines.get(&key).copied();
+                open.key_lines.entry(key.clone()).or_insert(line);
+                let value = node;
+                insert_or_replace(
+                    entries,
+                    YamlMapEntry {
+                        key,
+                        line,
+                        repeated_line,
+                        value,
+                    },
+                );
+            }
             (YamlNode::Map(entries), Some((YamlMapKey::Merge, line))) => {
                 apply_merge_key(entries, &node, line)?;
             }
