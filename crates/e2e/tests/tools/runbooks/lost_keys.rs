@@ -148,6 +148,31 @@ fn import_writes_what_export_has_read(subject: ServerUnderTest) {
         broken.stderr.contains("line 4") && succeed(&mut tool("export /b/")).is_empty(),
         "{broken:?}"
     );
+    for (object, cause) in [
+        (
+            r#"{"key":"/a/k","flags":0,"value":"NQ=="}"#,
+            "unknown field \"flags\"",
+        ),
+        (
+            r#"{"key":"/a/k","value":"1","key":"/a/l","value":"2"}"#,
+            "\"key\" is repeated",
+        ),
+        (
+            r#"{"key":"/a/k","value":"1","leased":"true"}"#,
+            "true or false",
+        ),
+        (
+            r#"{"key":"aw==","mod_revision":2,"value":"dg=="}"#,
+            "get -w json",
+        ),
+        (r#"[{"key":"/a/k","value":"1"}]"#, "one object per line"),
+    ] {
+        let refused = import(&format!("{exported}{object}"), "");
+        assert!(
+            refused.stderr.contains(cause) && refused.stderr.contains("Nothing was written"),
+            "{refused:?}"
+        );
+    }
     let as_on_windows = format!("\u{feff}{}\r\n", exported.replace('\n', "\r\n"));
     assert!(
         import(&as_on_windows, "")

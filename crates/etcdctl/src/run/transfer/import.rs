@@ -9,7 +9,7 @@ use kvorum_client::{Client, Error, Txn, compare_mod_revision};
 use kvorum_proto::etcdserverpb::compare::CompareResult;
 use kvorum_proto::etcdserverpb::response_op::Response;
 use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest};
-use serde_json::{Deserializer, Value};
+use serde_json::Deserializer;
 
 use super::batches::{BatchWriter, Batches};
 use super::line;
@@ -114,7 +114,7 @@ fn read_input(line: &ParsedArgs, counts: &mut Counts) -> Result<Batches, Command
     let mut batches = BatchWriter::new(line.uint_flag("max-txn-ops").max(1) as usize)
         .map_err(temporary_file_error)?;
     for (object, number) in Deserializer::from_reader(reader)
-        .into_iter::<Value>()
+        .into_iter::<line::Fields>()
         .zip(1..)
     {
         let object = object.map_err(|error| invalid(format!("invalid JSON: {error}")))?;
