@@ -19,7 +19,7 @@ use cost::CostMeter;
 use nextest::TestResults;
 use stages::{STAGES, Stage};
 
-/// How much is tested. `.config/nextest.toml` selects the tests of each tier.
+/// How much is tested. `stages` says what each tier runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tier {
     /// `./run check`: needs neither root nor the programs of `cargo xtask peers`.
@@ -48,7 +48,7 @@ pub(crate) fn run(tier: Tier, only: &[&str]) -> Result<()> {
     // A skipped test returns early, which nextest takes for a pass.
     let skipped: BTreeSet<&String> = skips.iter().map(|skip| &skip.test).collect();
     results.passed.retain(|test| !skipped.contains(test));
-    if tier != Tier::Check && only.is_empty() && skips.is_empty() {
+    if tier == Tier::Full && only.is_empty() && skips.is_empty() {
         let not_run = compat::find_listed_tests_not_run(&results.passed)?;
         results.failed.extend(not_run);
     }
@@ -68,18 +68,16 @@ pub(crate) fn run(tier: Tier, only: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Runs the stages in order and prints what they cost. A background stage starts at once, and its wall time is only the
-/// wait for it when its turn comes.
+/// Runs the stages in order and prints what they cost.
 fn run_stages(tier: Tier, stages: &[&Stage]) -> Result<TestResults> {
     cost::clear_test_log()?;
     let total = CostMeter::start()?;
-    let started: Vec<_> = stages.iter().map(|stage| stage.start()).collect();
     let mut results = TestResults::default();
     let mut costs = Vec::new();
-    for (stage, started) in stages.iter().zip(started) {
+    for stage in stages {
         println!("== {} ==", stage.name);
         let meter = CostMeter::start()?;
-        match stage.finish(tier, started) {
+        match stage.run(tier) {
             Ok(outcome) => results.add(outcome),
             Err(missing) => skips::record_stage(stage.name, &missing.to_string())?,
         }

@@ -35,8 +35,7 @@ pub(super) fn built_binary(name: &str) -> Result<PathBuf> {
 pub(super) fn profile(tier: Tier) -> &'static str {
     match tier {
         Tier::Check => "check",
-        Tier::Test => "test",
-        Tier::Full => "full",
+        Tier::Test | Tier::Full => "full",
     }
 }
 

@@ -1,11 +1,9 @@
 //! The stages of the test tiers, in the order in which they run.
 
-use std::fs::File;
-use std::io::{self, Seek as _};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::Result;
 
 use super::nextest::{self, TestResults};
 use super::{Tier, arm64};
@@ -23,14 +21,12 @@ pub(super) struct Stage {
 enum Action {
     /// Passes or fails as a whole.
     Check(fn() -> Result<()>),
-    /// Runs the tier's test functions.
+    /// Runs the test functions that no other stage has, or the quick ones among them.
     Tests,
-    /// Runs the test functions that match this nextest filter, whatever their tier.
+    /// Runs the test functions that match this nextest filter.
     FilteredTests(&'static str),
     /// Runs the tests of the profile with the stage's name, on another build of the server and the tools.
     TestsOnBuild(fn() -> Result<Vec<(&'static str, PathBuf)>>),
-    /// Runs a cargo command beside all other stages, whenever they leave a core idle.
-    Background(&'static str),
 }
 
 const ALL_TIERS: &[Tier] = &[Tier::Check, Tier::Test, Tier::Full];
@@ -47,7 +43,7 @@ pub(super) const STAGES: &[Stage] = &[
     check("without-backup", &[Tier::Full], || {
         run_cargo("check --quiet --package=kvorum-embed --no-default-features")
     }),
-    check("site", TEST_AND_FULL, docs::site::build),
+    check("site", &[Tier::Full], docs::site::build),
     check("licences", TEST_AND_FULL, check_licences_and_bans),
     check("dashboard", TEST_AND_FULL, dashboard::run_npm_checks),
     check("build", ALL_TIERS, build_everything),
@@ -62,12 +58,26 @@ pub(super) const STAGES: &[Stage] = &[
         tiers: ALL_TIERS,
         action: Action::Tests,
     },
-    // Runs only by name. The tiers have these among their tests.
-    Stage {
-        name: "packages",
-        tiers: &[],
-        action: Action::FilteredTests("binary_id(xtask::packages)"),
-    },
+    // A run on official etcd alone validates the test. Those of our client, tools and proxies run our code against etcd.
+    full_tier_tests(
+        "official",
+        "test(/::official$/) and not test(/^(own_[a-z_]+|proxies|runbooks|tools_io)::/)",
+    ),
+    full_tier_tests(
+        "clients",
+        "test(/^(other_clients|gateway::(openapi|patroni|python)|v2::programs|client_tls::libraries)::/)",
+    ),
+    full_tier_tests("packages", "binary_id(xtask::packages)"),
+    full_tier_tests("upgrades", "package(kvorum-e2e) and test(previous_release)"),
+    full_tier_tests(
+        "soak",
+        "test(/^(faults::soak::(random_operator|long_lived)|joining::under_load::mixed_kills::)/)",
+    ),
+    full_tier_tests(
+        "bench",
+        "test(/^bench::(bench_compare|every_benchmark_workload_runs_on_official)/)",
+    ),
+    full_tier_tests("large", "test(/::full_tier::/)"),
     Stage {
         name: "arm64",
         tiers: &[Tier::Full],
@@ -78,17 +88,13 @@ pub(super) const STAGES: &[Stage] = &[
         tiers: &[Tier::Full],
         action: Action::TestsOnBuild(build_shipped_programs),
     },
-    check("seeds", &[Tier::Check], || {
+    // The debug build, because another one would take longer than these seeds.
+    check("seeds", ALL_TIERS, || {
         run_verbose(Command::new(nextest::built_binary("sim")?).args(["--seeds", "0..100"]))
     }),
-    // The simulator only computes, in virtual time, so waiting for a core cannot fail it.
-    Stage {
-        name: "thousand-seeds",
-        tiers: TEST_AND_FULL,
-        action: Action::Background(
-            "run --quiet --profile=sim --package=kvorum-sim -- --seeds 0..1000 --coverage",
-        ),
-    },
+    check("thousand-seeds", &[Tier::Full], || {
+        sim::run(&["--seeds", "0..1000", "--coverage"])
+    }),
     check("planted-bugs", &[Tier::Full], || sim::run(&["--planted"])),
     check("new-seeds", &[Tier::Full], || {
         sim::run(&["--minutes", "30"])
@@ -108,34 +114,34 @@ const fn check(name: &'static str, tiers: &'static [Tier], run: fn() -> Result<(
     }
 }
 
-impl Stage {
-    /// Starts the command of a background stage. Other stages do all their work in [`Self::finish`].
-    pub(super) fn start(&self) -> Option<Result<BackgroundCargo>> {
-        match self.action {
-            Action::Background(arguments) => Some(BackgroundCargo::spawn(arguments)),
-            _ => None,
-        }
+const fn full_tier_tests(name: &'static str, filter: &'static str) -> Stage {
+    Stage {
+        name,
+        tiers: &[Tier::Full],
+        action: Action::FilteredTests(filter),
     }
+}
 
+/// The nextest filter for the tests that have no stage of their own.
+fn remaining_tests() -> String {
+    let filters = STAGES.iter().filter_map(|stage| match stage.action {
+        Action::FilteredTests(filter) => Some(format!("not ({filter})")),
+        _ => None,
+    });
+    Vec::from_iter(filters).join(" and ")
+}
+
+impl Stage {
     /// A failed command counts as one failure, so that the later stages still run. An error means that the stage was skipped.
-    pub(super) fn finish(
-        &self,
-        tier: Tier,
-        started: Option<Result<BackgroundCargo>>,
-    ) -> Result<TestResults, CannotInstall> {
+    pub(super) fn run(&self, tier: Tier) -> Result<TestResults, CannotInstall> {
         let passed = |()| TestResults {
             passed: vec![self.name.to_owned()],
             failed: Vec::new(),
         };
         let outcome = match self.action {
             Action::Check(run) => run().map(passed),
-            Action::Background(_) => started
-                .expect("a background stage is started first")
-                .and_then(BackgroundCargo::wait)
-                .map(passed),
-            Action::Tests => {
-                build_everything().and_then(|()| nextest::run(nextest::profile(tier), "all()", &[]))
-            }
+            Action::Tests => build_everything()
+                .and_then(|()| nextest::run(nextest::profile(tier), &remaining_tests(), &[])),
             Action::FilteredTests(filter) => {
                 build_everything().and_then(|()| nextest::run("full", filter, &[]))
             }
@@ -161,45 +167,6 @@ fn cargo(arguments: &str) -> Command {
 
 pub(super) fn run_cargo(arguments: &str) -> Result<()> {
     run_verbose(&mut cargo(arguments))
-}
-
-/// A cargo command that only gets idle cores. Linux adds a child's CPU time to its parent's when the parent waits for it,
-/// so none of that time counts for the stages that run meanwhile.
-pub(super) struct BackgroundCargo {
-    arguments: &'static str,
-    child: Child,
-    output: File,
-}
-
-impl BackgroundCargo {
-    fn spawn(arguments: &'static str) -> Result<Self> {
-        let output = tempfile::tempfile()?;
-        let child = Command::new("chrt")
-            .args(["--idle", "0", env!("CARGO")])
-            .args(arguments.split(' '))
-            .current_dir(root())
-            .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(output.try_clone()?)
-            .spawn()
-            .context("cannot start chrt")?;
-        Ok(Self {
-            arguments,
-            child,
-            output,
-        })
-    }
-
-    /// Prints the output only after a failure.
-    fn wait(mut self) -> Result<()> {
-        let status = self.child.wait()?;
-        if !status.success() {
-            self.output.rewind()?;
-            io::copy(&mut self.output, &mut io::stdout())?;
-            bail!("cargo {} failed: {status}", self.arguments);
-        }
-        Ok(())
-    }
 }
 
 /// Features are resolved per selection of packages, so selecting fewer would rebuild most of the workspace.
@@ -230,21 +197,14 @@ fn check_licences_and_bans() -> Result<()> {
 mod tests {
     use anyhow::Context as _;
 
-    use super::{Action, CannotInstall, Stage, Tier, check, run_cargo};
+    use super::{CannotInstall, Tier, check, run_cargo};
 
     #[test]
     fn failing_command_counts_as_one_failure_of_its_stage() {
-        let in_background = Stage {
-            name: "broken",
-            tiers: &[],
-            action: Action::Background("--no-such-flag"),
-        };
-        let in_foreground = check("broken", &[], || run_cargo("--no-such-flag"));
-        for stage in [in_foreground, in_background] {
-            let results = stage.finish(Tier::Check, stage.start()).unwrap();
-            assert_eq!((results.passed.len(), results.failed.len()), (0, 1));
-            assert!(results.failed[0].starts_with("broken: "), "{results:?}");
-        }
+        let stage = check("broken", &[], || run_cargo("--no-such-flag"));
+        let results = stage.run(Tier::Check).unwrap();
+        assert_eq!((results.passed.len(), results.failed.len()), (0, 1));
+        assert!(results.failed[0].starts_with("broken: "), "{results:?}");
     }
 
     #[test]
@@ -252,6 +212,6 @@ mod tests {
         let stage = check("unequipped", &[], || {
             Err(CannotInstall("no root".into())).context("cannot set up")
         });
-        assert_eq!(stage.finish(Tier::Check, None).unwrap_err().0, "no root");
+        assert_eq!(stage.run(Tier::Check).unwrap_err().0, "no root");
     }
 }
