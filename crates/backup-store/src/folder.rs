@@ -91,6 +91,7 @@ impl Folder {
     /// Looks for the bases and markers of the member's chain, and for these `logs`. A directory can only be listed whole.
     pub(crate) fn check(&self, id: ChainId, logs: Vec<Object>) -> io::Result<Chain> {
         let (mut found, mut known) = (Chain::default(), self.lock());
+        known.checked_chain = Some(id);
         // A copy of the chain counts as a loss, so that the member starts a new one.
         let Some(directory) = self.open_if_present(&mut known)?.filter(|_| known.owns(id)) else {
             return Ok(found);
@@ -151,16 +152,18 @@ impl Folder {
             Directory::open
         };
         let directory = self.open(&mut known, open)?;
-        let prepared = if may_create {
-            let cluster = ChainId::cluster_folder(chain.cluster);
-            (directory.create_directory(Path::new(&cluster), Privacy::Inherited))
-                .and_then(|_| directory.create_directory(Path::new(&folder), Privacy::Private))
-        } else if known.owns(chain) {
-            directory.stat(&folder).map(|_| false)
-        } else {
+        // A chain's first base goes through anywhere, because the member would repeat it forever.
+        let has_ended = !known.owns(chain) && (!may_create || known.checked_chain == Some(chain));
+        let prepared = if has_ended {
             Err(io::Error::other(
                 "the path now leads to another directory, so this chain ends",
             ))
+        } else if may_create {
+            let cluster = ChainId::cluster_folder(chain.cluster);
+            (directory.create_directory(Path::new(&cluster), Privacy::Inherited))
+                .and_then(|_| directory.create_directory(Path::new(&folder), Privacy::Private))
+        } else {
+            directory.stat(&folder).map(|_| false)
         };
         let is_new = prepared.map_err(|error| directory.describe(&folder, &error))?;
         known.note_chain(&self.root, chain, is_new);

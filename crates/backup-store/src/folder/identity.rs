@@ -36,6 +36,8 @@ pub(super) struct KnownDirectory {
     created_chains: Option<BTreeSet<ChainId>>,
     /// The chain whose directory has existed.
     pub(super) current_chain: Option<ChainId>,
+    /// The chain that the member checks. It will notice that this one is lost, and start another.
+    pub(super) checked_chain: Option<ChainId>,
 }
 
 impl KnownDirectory {

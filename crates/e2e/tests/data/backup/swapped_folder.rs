@@ -26,7 +26,10 @@ fn check_swap(swap: Swap) -> Option<()> {
     site.expect_log_line("restart this member to let it delete the old chains");
     site.cluster.terminate(0);
     let mut after = read_files(&other);
-    after.retain(|name, _| before.contains_key(name));
+    // The old chain must not even get a base. A marker only protects it.
+    let old_chain = before.keys().find_map(|name| name.ancestors().nth(2));
+    let old_chain = old_chain.expect("the copy has a base");
+    after.retain(|name, _| name.starts_with(old_chain) && !name.ends_with("keep"));
     assert!(after == before, "a file of the other directory has changed");
     site.url = other.display().to_string();
     site.assert_restores("verify", newest);
