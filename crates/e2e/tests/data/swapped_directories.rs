@@ -1,8 +1,8 @@
 //! Another directory takes the place of one that a member is using, by mount or by rename.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::os::unix::fs::symlink;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -147,14 +147,7 @@ fn check_swap_under_load(swap: Swap) {
 
         let (original, other) = swap.run(&cluster, &path, &other);
         let acknowledged = put_keys(&cluster, 20_000).unwrap_or(early);
-        assert_stops_for(
-            &mut cluster,
-            if flags.is_empty() {
-                &path
-            } else {
-                Path::new(name)
-            },
-        );
+        assert_stops_for(&mut cluster, &path);
         assert!(
             read_files(&other) == before,
             "{name}: the other directory has changed"
@@ -196,6 +189,34 @@ fn member_that_waits_to_join_stops_when_its_volume_arrives() {
     let (_, other) = Swap::Rename.run(&cluster, &path, &other);
     assert_stops_for(&mut cluster, &path);
     assert_eq!(fs::read_dir(other).expect("a directory").count(), 0);
+}
+
+#[test]
+fn member_stops_for_a_volume_that_it_may_not_enter_but_not_for_a_changed_mode() {
+    let mut cluster = TestCluster::new_unstarted(&[Kvorum], &["--data-dir=volume/data"])
+        .expect("Kvorum is built");
+    if rustix::process::geteuid().is_root() {
+        cluster.set_wrapper_command(
+            0,
+            &["setpriv", "--bounding-set=-dac_override,-dac_read_search"],
+        );
+    }
+    cluster.restart(0);
+    let (path, other) = (
+        cluster.folder().join("volume"),
+        cluster.folder().join("other"),
+    );
+    let set_mode = |path: &Path, mode| {
+        fs::set_permissions(path, Permissions::from_mode(mode)).expect("a directory");
+    };
+    set_mode(&path, 0o600);
+    assert!(!cluster.wait_for_log_line(0, STOP_REASON, Duration::from_millis(2500)));
+    put_keys(&cluster, 1).expect("the member serves");
+    fs::create_dir(&other).expect("a writable folder");
+    set_mode(&other, 0o600);
+    let (original, _) = Swap::Rename.run(&cluster, &path, &other);
+    assert_stops_for(&mut cluster, &path.join("data"));
+    set_mode(&original, 0o700);
 }
 
 #[test]

@@ -25,6 +25,8 @@ pub(super) struct HeldDirectories {
     slots: Vec<Slot>,
     /// The path of the working directory. A relative path alone would not show a volume that is mounted over it.
     base: PathBuf,
+    /// The directories above them, as they were at first.
+    parents: Vec<(PathBuf, Stat)>,
 }
 
 #[derive(Debug)]
@@ -61,9 +63,17 @@ impl HeldDirectories {
         });
         let is_current =
             |path: &PathBuf| matches!((stat(path), stat(".")), (Ok(a), Ok(b)) if is_same(&a, &b));
+        let base = (std::env::current_dir().ok().filter(is_current)).unwrap_or_default();
+        let slots = Vec::from_iter(slots);
+        let full_paths = Vec::from_iter(slots.iter().map(|slot| base.join(&slot.path)));
+        let parents = full_paths.iter().flat_map(|path| path.ancestors().skip(1));
+        let parents = parents
+            .filter_map(|path| Some((path.to_owned(), stat(path).ok()?)))
+            .collect();
         let held = Self {
-            slots: slots.collect(),
-            base: (std::env::current_dir().ok().filter(is_current)).unwrap_or_default(),
+            slots,
+            base,
+            parents,
         };
         for slot in &held.slots {
             held.hold(slot)?;
@@ -103,15 +113,18 @@ impl HeldDirectories {
     }
 
     /// The outermost path that no longer leads to the directory that is held for it.
-    pub(super) fn find_swapped(&self) -> Option<&Path> {
+    pub(super) fn find_swapped(&self) -> Option<PathBuf> {
         let is_swapped = |slot: &&Slot| {
             let Some(held) = slot.lock().clone() else {
                 return false;
             };
-            let differs = match (stat(self.base.join(&slot.path)), fstat(&*held)) {
+            let path = self.base.join(&slot.path);
+            let differs = match (stat(&path), fstat(&*held)) {
                 (Ok(found), Ok(own)) => !is_same(&found, &own),
-                (Err(Errno::NOENT | Errno::NOTDIR), _) => true,
-                // A denied or failed look proves nothing.
+                (Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP), _) => true,
+                // A parent's mode may have changed, or a volume has arrived that this user may not enter.
+                (Err(Errno::ACCESS), _) => self.has_swapped_parent(&path),
+                // A failing disk proves nothing.
                 _ => false,
             };
             // The owner may have released and renamed it meanwhile.
@@ -121,7 +134,15 @@ impl HeldDirectories {
                     .as_ref()
                     .is_some_and(|it| Arc::ptr_eq(it, &held))
         };
-        Some(&self.slots.iter().find(is_swapped)?.path)
+        Some(self.base.join(&self.slots.iter().find(is_swapped)?.path))
+    }
+
+    fn has_swapped_parent(&self, path: &Path) -> bool {
+        let mut parents = self
+            .parents
+            .iter()
+            .filter(|(parent, _)| path.starts_with(parent));
+        parents.any(|(parent, first)| stat(parent).is_ok_and(|found| !is_same(&found, first)))
     }
 
     /// Returns `None` while there is no such directory.
@@ -183,9 +204,9 @@ mod tests {
             let vfs = OsVfs::holding(SyncMode::Dsync, vec![inner.clone(), outer]).unwrap();
             assert_eq!(vfs.find_swapped_directory(), None);
             fs::rename(&swapped, &moved).unwrap();
-            assert_eq!(vfs.find_swapped_directory(), Some(&*swapped));
+            assert_eq!(vfs.find_swapped_directory(), Some(swapped.clone()));
             make("other");
-            assert_eq!(vfs.find_swapped_directory(), Some(&*swapped));
+            assert_eq!(vfs.find_swapped_directory(), Some(swapped.clone()));
 
             let at = |name| inner.join(name);
             vfs.open(&at("created"), CREATE).unwrap();
@@ -217,6 +238,6 @@ mod tests {
         assert_eq!([names(&old), names(&state)], [["first"], ["second"]]);
         assert_eq!(vfs.find_swapped_directory(), None);
         fs::rename(&state, &staged).unwrap();
-        assert_eq!(vfs.find_swapped_directory(), Some(&*state));
+        assert_eq!(vfs.find_swapped_directory(), Some(state));
     }
 }

@@ -60,7 +60,7 @@ impl OsVfs {
 
     /// The path of a held directory that leads elsewhere, or nowhere, for everyone else.
     #[must_use]
-    pub fn find_swapped_directory(&self) -> Option<&Path> {
+    pub fn find_swapped_directory(&self) -> Option<PathBuf> {
         self.held.find_swapped()
     }
 

@@ -59,23 +59,25 @@ fn needed_access(directory: &Path) -> Vec<(PathBuf, Access)> {
 }
 
 fn check_tree(root: &Path, needed: &[(PathBuf, Access)]) -> Option<DirectoryProblem> {
+    let (user, group) = (geteuid().as_raw(), getegid().as_raw());
     if !root.exists() {
         let absolute = std::path::absolute(root).ok()?;
         let parent = absolute.ancestors().find(|path| path.exists())?;
         return Some(DirectoryProblem {
             problem: find_denial(parent, Access::WRITE_OK | Access::EXEC_OK)?.0,
-            // In a new directory, the member would found an empty store beside its real data.
-            remedy: format!(
-                "{root:?} does not exist, so mount its volume or correct the path; only a new member starts \
-                 in an empty directory, which user {} must own",
-                geteuid().as_raw()
-            ),
+            remedy: match root.try_exists() {
+                // In a new directory, the member would found an empty store beside its real data.
+                Ok(_) => format!(
+                    "{root:?} does not exist, so mount its volume or correct the path; only a new member starts in an \
+                     empty directory, which user {user} must own"
+                ),
+                Err(_) => format!("let user {user} enter the directories above {root:?}"),
+            },
         });
     }
     let (path, (problem, error)) = needed
         .iter()
         .find_map(|(path, access)| Some((path, find_denial(path, *access)?)))?;
-    let (user, group) = (geteuid().as_raw(), getegid().as_raw());
     let remedy = match error {
         Errno::ROFS => "mount its file system for writing".to_owned(),
         Errno::NOTDIR => "move that file away, or use another directory".to_owned(),

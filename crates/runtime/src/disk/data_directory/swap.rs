@@ -19,8 +19,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
     "{} is no longer the directory that this member started with: a volume was mounted or unmounted there, or the \
-     directory was moved, replaced or deleted. All writes since the start are in the original directory, and nothing \
-     was written to another. Make the path lead to this member's data before you start it again",
+     directory was moved, replaced or deleted. The member has written its data only to the original directory. \
+     Make the path lead to this member's data before you start it again",
     .0.display()
 )]
 pub struct SwappedDirectory(PathBuf);
@@ -49,6 +49,6 @@ impl DataDirectory {
 
 fn fail_if_swapped(vfs: &OsVfs, threads: &ThreadGroup) {
     if let Some(path) = vfs.find_swapped_directory() {
-        threads.fail(Arc::new(SwappedDirectory(path.to_owned())));
+        threads.fail(Arc::new(SwappedDirectory(path)));
     }
 }
