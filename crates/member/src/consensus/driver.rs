@@ -423,6 +423,7 @@ impl Consensus {
             }
             ConsensusInput::History(history) => self.on_history_check(history),
         }
+        self.hold_removal_of_leader();
         self.end_first_start_if_new_term_is_durable();
         self.set_seeded_election_timeout();
     }

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod command;
+mod held_changes;
 mod member;
 mod outgoing;
 mod overload;

@@ -32,11 +32,10 @@ pub(super) struct CommittedChanges {
     leader_removal: Option<LeaderRemoval>,
 }
 
-/// This member's removal, which it has committed as the leader of `term`.
+/// This member's removal, which it has committed as the leader.
 #[derive(Debug)]
 struct LeaderRemoval {
     index: u64,
-    term: u64,
     /// The other voters that have the entry.
     holders: Vec<MemberId>,
 }
@@ -50,6 +49,7 @@ impl Consensus {
 
     /// Called for each write of the hard state. Returns whether it commits a change, and so needs a sync.
     pub(super) fn note_committed_changes(&mut self, ticket: AppendTicket) -> bool {
+        self.hold_removal_of_leader();
         let found = self.new_changes();
         let found = Vec::from_iter(found.map(|it| (it.index, self.is_own_removal(it))));
         self.changes.searched = self.node.raft.raft_log.committed;
@@ -58,16 +58,30 @@ impl Consensus {
             // Apply rejects the removal of the only voter.
             if !is_own_removal || self.is_only_voter() {
                 self.changes.unsaved.push_back((index, ticket));
-            } else if self.is_leader() {
-                let holders = self.other_voters().filter(|it| it.matched.0 >= index);
-                self.changes.leader_removal = Some(LeaderRemoval {
-                    index,
-                    term: self.node.raft.term,
-                    holders: holders.map(|it| it.member).collect(),
-                });
             }
         }
         !found.is_empty()
+    }
+
+    /// Notes that this leader has just committed its own removal. The next input may already depose it.
+    pub(super) fn hold_removal_of_leader(&mut self) {
+        if !self.is_leader() || !self.node.raft.has_pending_conf() || self.is_only_voter() {
+            return;
+        }
+        let removal = self.new_changes().find(|it| self.is_own_removal(it));
+        if let Some(index) = removal.map(|it| it.index) {
+            let holders = self.other_voters().filter(|it| it.matched.0 >= index);
+            let holders = holders.map(|it| it.member).collect();
+            self.changes.leader_removal = Some(LeaderRemoval { index, holders });
+        }
+    }
+
+    /// The index before the first change whose commit is not on disk yet.
+    pub(super) fn saved_through(&self) -> Option<LogIndex> {
+        self.changes
+            .unsaved
+            .front()
+            .map(|(index, _)| LogIndex(index - 1))
     }
 
     pub(super) fn release_saved_changes(&mut self, durable: AppendTicket) {
@@ -129,7 +143,8 @@ impl Consensus {
     /// too long a log to vote for them.
     pub(super) fn repeat_leader_removal(&mut self) {
         let removal = self.changes.leader_removal.as_ref();
-        let Some(removal) = removal.filter(|_| !self.is_leader()) else {
+        // A leader spreads the commit itself.
+        let Some(removal) = removal.filter(|_| self.node.raft.leader_id == raft::INVALID_ID) else {
             return;
         };
         for holder in &removal.holders {
@@ -137,7 +152,8 @@ impl Consensus {
                 msg_type: MessageType::MsgHeartbeat,
                 from: self.config.member.0,
                 to: holder.0,
-                term: removal.term,
+                // A holder that has campaigned ignores the old term. The entry is committed, so no term replaces it.
+                term: self.node.raft.term,
                 commit: removal.index,
                 ..Message::default()
             };

@@ -15,6 +15,10 @@ impl Consensus {
         let mut status = self.status();
         // The reported role is that of the last poll.
         status.leadership = self.current_leadership();
+        // Apply and all reads wait for such a change, although the log itself is durable.
+        status.persisted = self
+            .saved_through()
+            .map_or(status.persisted, |it| it.min(status.persisted));
         match self.disk.tick(self.now, &status, !self.gates.is_empty()) {
             Some(DiskAction::AppendWitness) => self.append_witness(),
             Some(DiskAction::HandOver) => self.hand_over(),
