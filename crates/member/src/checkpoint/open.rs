@@ -178,8 +178,7 @@ pub(crate) fn open_read_only<V: Vfs>(
     Ok(apply)
 }
 
-/// Makes the changes that a successful [`open_read_only`] has left out. `state` is the one that it has returned,
-/// which may have written more segments since.
+/// Makes the changes that a successful [`open_read_only`] has left out. `state` is the one that it has returned.
 pub(crate) fn clean_up<V: Vfs>(
     directory: &CheckpointDir<V>,
     recovered: &RecoveredRaftState,

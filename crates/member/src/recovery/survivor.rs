@@ -95,6 +95,12 @@ impl From<ReplayError> for RecoveryError {
     }
 }
 
+enum Purpose<V> {
+    Recover,
+    /// With the directory for new segments, if that is not the state directory.
+    Inspect(Option<CheckpointDir<V>>),
+}
+
 /// A stopped member with its whole log applied.
 #[derive(Debug)]
 pub struct Survivor {
@@ -110,8 +116,8 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Loads the checkpoint and applies `log`, for a recovery. A long log leaves segments in the state directory, which
-    /// the next start removes unless the recovery has taken place. No other file changes.
+    /// Loads the checkpoint and applies `log`, for a recovery. Like a start, it removes leftover files. A long log leaves
+    /// new ones, which the next start removes unless the recovery has taken place.
     ///
     /// # Errors
     /// The member's data is unfit for a recovery.
@@ -119,7 +125,7 @@ impl Survivor {
         files: &HistoryFiles<V>,
         log: RecoveredRaftState,
     ) -> Result<Self, RecoveryError> {
-        Ok(Self::replay(files, log, None)?.0)
+        Self::replay(files, log, Purpose::Recover)
     }
 
     /// Like [`load`](Self::load), for a caller that will not [`recover`](Self::recover). The new segments are unlinked
@@ -132,21 +138,14 @@ impl Survivor {
         log: RecoveredRaftState,
         scratch: Option<CheckpointDir<V>>,
     ) -> Result<Self, RecoveryError> {
-        let (survivor, directory, first_new) = Self::replay(files, log, scratch)?;
-        for file in &survivor.state.segment_files()[first_new..] {
-            directory
-                .remove_segment(file.id)
-                .map_err(ReceiveError::from)?;
-        }
-        Ok(survivor)
+        Self::replay(files, log, Purpose::Inspect(scratch))
     }
 
-    /// Also returns the directory of the new segments, and the number of the old ones.
     fn replay<V: Vfs>(
         files: &HistoryFiles<V>,
         mut log: RecoveredRaftState,
-        scratch: Option<CheckpointDir<V>>,
-    ) -> Result<(Self, CheckpointDir<V>, usize), RecoveryError> {
+        purpose: Purpose<V>,
+    ) -> Result<Self, RecoveryError> {
         let (vfs, state) = (&files.vfs, &files.member.join(STATE));
         let history = read_history(files, &log)?;
         if let Some(Defect::Divergence(index)) = RepairRecords::read(vfs, state)?.defect {
@@ -161,7 +160,13 @@ impl Survivor {
             log.metadata.node,
         );
         let directory = CheckpointDir::new(vfs.clone(), state.to_owned());
+        let is_recovery = matches!(purpose, Purpose::Recover);
+        let whole_log = is_recovery.then(|| log.clone());
         let mut state = checkpoint::open_read_only(&directory, &mut log, OFFLINE_IDENTITY)?;
+        if let Some(log) = whole_log {
+            // Before the replay, which may need the space of an interrupted snapshot or of an earlier attempt.
+            checkpoint::clean_up(&directory, &log, &state)?;
+        }
         let first = first_unused_segment(vfs, directory.path(), state.applied_index())?;
         state.store_mut().set_min_segment_id(first);
         let known_commit = LogIndex(log.hard_state.commit());
@@ -174,12 +179,30 @@ impl Survivor {
             Learners::Promote,
         )?
         .changes;
-        let (scratch, old_files) = (scratch.unwrap_or(directory), state.segment_files().len());
+        let scratch = match purpose {
+            Purpose::Inspect(Some(scratch)) => scratch,
+            _ => directory,
+        };
+        let old_files = state.segment_files().len();
         let mut replay = OfflineState::new(state, scratch.clone());
-        replay.apply_entries(&log.entries[..committed])?;
-        let committed_membership = replay.state().cluster().membership.clone();
-        replay.apply_entries(&log.entries[committed..])?;
+        let replayed = replay
+            .apply_entries(&log.entries[..committed])
+            .and_then(|_| {
+                let membership = replay.state().cluster().membership.clone();
+                replay
+                    .apply_entries(&log.entries[committed..])
+                    .map(|_| membership)
+            });
         let state = replay.into_state();
+        // A replay that has filled the disk must not leave it full.
+        if !is_recovery || replayed.is_err() {
+            for file in &state.segment_files()[old_files..] {
+                scratch
+                    .remove_segment(file.id)
+                    .map_err(ReceiveError::from)?;
+            }
+        }
+        let committed_membership = replayed?;
 
         let members = committed_membership
             .members()
@@ -190,7 +213,7 @@ impl Survivor {
         peers.remove(&local);
         let mut peers: Vec<_> = peers.into_values().collect();
         peers.sort_by(|one, other| one.name.cmp(&other.name));
-        let survivor = Self {
+        Ok(Self {
             state,
             history,
             token,
@@ -200,8 +223,7 @@ impl Survivor {
             committed_membership,
             peers,
             removals,
-        };
-        Ok((survivor, scratch, old_files))
+        })
     }
 
     /// The members to ask for their position. A recovery removes them all.
@@ -288,7 +310,6 @@ impl Survivor {
         files.save(&self.history)?;
         let (vfs, state) = (&files.vfs, &files.member.join(STATE));
         let directory = CheckpointDir::new(vfs.clone(), state.to_owned());
-        checkpoint::clean_up(&directory, &wal.recovered, &self.state)?;
         // Backups replay the log, which does not have the revision bump.
         let backup = state.join(BACKUP_POSITION);
         if exists(vfs, &backup)? {

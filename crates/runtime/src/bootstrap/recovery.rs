@@ -75,7 +75,7 @@ pub fn check_data_for_recovery(config: &Config) -> Result<(), MemberStartError> 
     }
 }
 
-/// Works out what a recovery from this member would keep. Changes no file.
+/// Works out what a recovery from this member would keep. A long log needs temporary files; no other file changes.
 ///
 /// # Errors
 /// The member's data cannot be read, or is unfit for a recovery.

@@ -45,7 +45,7 @@ pub(super) fn open_wal_waiting_for_lock(
 }
 
 /// The core keeps its entries for long, so any log that the member can have written under its limit is copied. A
-/// takeover drops them.
+/// takeover drops the committed ones.
 fn copied_bytes_max(config: &Config, files: &HistoryFiles<OsVfs>) -> u64 {
     match has_official_backend(files) {
         true => wal::COPIED_BYTES_MAX,

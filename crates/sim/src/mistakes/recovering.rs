@@ -28,7 +28,7 @@ impl Site {
             .recovered;
         let last = log.entries.last().map(|it| (it.term(), it.index()));
         let last = last.unwrap_or((log.snapshot.term(), log.snapshot.index()));
-        let mut survivor = Survivor::load(&files, log).ok()?;
+        let mut survivor = Survivor::inspect(&files, log, None).ok()?;
         let answers = self.ask_survivors_peers(index, &mut survivor);
         let plan = survivor.plan(&answers);
         self.note(|| format!("host {index} plans a recovery:\n{plan}"));

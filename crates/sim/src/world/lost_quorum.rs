@@ -135,7 +135,7 @@ impl Simulation {
         let log = wal::open(&disk, Path::new(LOG_DIRECTORY), self.config.log)
             .ok()?
             .recovered;
-        let survivor = match Survivor::load(&history_files(&disk), log.clone()) {
+        let survivor = match Survivor::inspect(&history_files(&disk), log.clone(), None) {
             Err(
                 RecoveryError::Membership(_) | RecoveryError::Diverged(_) | RecoveryError::NoData,
             ) => return None,
