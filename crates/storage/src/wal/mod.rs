@@ -76,6 +76,9 @@ pub const MAX_WALS: usize = 5;
 /// The data of recovered entries is copied up to this size. The rest refers to the mapped files.
 pub const COPIED_BYTES_MAX: u64 = 4 << 20;
 
+/// How often [`read`] reads a WAL whose damage keeps moving.
+const READINGS_MAX: usize = 5;
+
 /// File size and retention settings. The [`Vfs`] determines how writes are synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalOptions {
@@ -342,6 +345,23 @@ pub fn open_copying<V: Vfs>(
 ///
 /// [`WalError::Missing`], [`WalError::Damaged`], [`WalError::SequenceGap`], [`WalError::Disk`].
 pub fn read(vfs: &impl Vfs, directory: &Path) -> Result<RecoveredRaftState, WalError> {
+    let place = |result: &Result<_, WalError>| match result {
+        Err(WalError::Damaged { file, offset, .. }) => Some((file.clone(), *offset)),
+        _ => None,
+    };
+    // A running member that writes past the reader looks like damage, but in another place each time.
+    let (mut result, mut previous) = (read_once(vfs, directory), None);
+    for _ in 1..READINGS_MAX {
+        let found = place(&result);
+        if found.is_none() || found == previous {
+            break;
+        }
+        (result, previous) = (read_once(vfs, directory), found);
+    }
+    result
+}
+
+fn read_once(vfs: &impl Vfs, directory: &Path) -> Result<RecoveredRaftState, WalError> {
     let segments = list_wal_files(vfs, directory)?;
     let (replay, tail, _) =
         replay_from_latest_snapshot(vfs, directory, &segments, COPIED_BYTES_MAX)?;
