@@ -17,8 +17,9 @@ use crate::range_at::{RESERVED_PREFIX, RangeAt};
 const PAGES_PER_RANGE: i64 = 40;
 const PAGE_KEYS_MIN: i64 = 5000;
 const PAGE_KEYS_MAX: i64 = 200_000;
-/// The number of keys whose values are fetched at once.
-const FETCHED_KEYS_MAX: usize = 64;
+/// The number of keys whose values are fetched at once. Their sizes are unknown, and each side may have 1.5 MiB.
+const FETCHED_KEYS_MAX: usize = 16;
+
 /// A key that exists on one side only, or whose value or lease differs.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyChange {

@@ -15,6 +15,8 @@ use crate::progress::show_growth;
 use crate::run::restore_backup;
 use crate::scratch::ScratchDirectory;
 
+const PAGE_BYTES_MAX: usize = 8 << 20;
+
 /// The state to read.
 #[derive(Clone, Copy, Debug)]
 pub enum SavedMoment {
@@ -77,7 +79,7 @@ impl SavedKeys {
             .map_err(|error| files::error_with_causes(&error))
     }
 
-    /// Answers as a member would.
+    /// Answers as a member would, except that a page of large values may end before its limit.
     ///
     /// # Errors
     /// The state does not have the revision, or a file is damaged.
@@ -89,7 +91,16 @@ impl SavedKeys {
                 request.revision
             ));
         }
-        let reply = self.0.range(request).map_err(|error| error.to_string())?;
+        let mut request = request.clone();
+        let reply = loop {
+            let reply = self.0.range_with_byte_limit(&request, usize::MAX);
+            let reply = reply.map_err(|error| error.to_string())?;
+            // The caller has chosen the limit by the sizes of earlier values.
+            if request.limit <= 1 || request.keys_only || reply.pairs_len() <= PAGE_BYTES_MAX {
+                break reply.read_all().map_err(|error| error.to_string())?;
+            }
+            request.limit /= 2;
+        };
         Ok(reply.to_message(Some(ResponseHeader {
             revision,
             ..ResponseHeader::default()

@@ -27,6 +27,16 @@ fn snapshots_and_restores_stay_within_the_limit() {
     scenarios::save_and_restore(SMALL);
 }
 
+/// A diff fetches several values at a time.
+#[test]
+fn snapshots_with_the_largest_values_stay_within_the_limit() {
+    scenarios::save_and_restore(Contents::Keys {
+        keys: 110,
+        value_bytes: 1_500_000,
+        keys_per_entry: 1,
+    });
+}
+
 #[test]
 fn replays_of_a_long_own_log_stay_within_the_limit() {
     scenarios::replay_own_log(SMALL);

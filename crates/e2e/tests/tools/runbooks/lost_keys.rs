@@ -191,6 +191,27 @@ fn import_writes_what_export_has_read(subject: ServerUnderTest) {
 }
 
 #[test]
+fn export_from_a_snapshot_continues_after_a_page_of_large_values() {
+    let (server, folder) = (start_kvorum(&[]), tempfile::tempdir().expect("a folder"));
+    let lines: String = (0..10)
+        .map(|key| {
+            format!(
+                "{{\"key\":\"/{key}\",\"value\":\"{}\"}}\n",
+                "v".repeat(1_000_000)
+            )
+        })
+        .collect();
+    let tool = |words: &str| etcdctl(&server.endpoint(), words);
+    assert_eq!(
+        run_to_completion(&mut tool("import"), &lines, LIMIT).code,
+        Some(0)
+    );
+    let snapshot = folder.path().join("saved.db");
+    succeed(tool("snapshot save").arg(&snapshot));
+    assert!(succeed(tool("export / --from").arg(&snapshot)) == lines);
+}
+
+#[test]
 fn unusable_snapshot_is_named_for_what_it_is() {
     let (server, folder) = (start_kvorum(&[]), tempfile::tempdir().expect("a folder"));
     let file = folder.path().join("s.db");
