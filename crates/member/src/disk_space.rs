@@ -150,8 +150,8 @@ pub fn free_bytes_min(total_bytes: u64) -> u64 {
 /// A received snapshot does not fit on the disk. The current state is unaffected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not enough disk space for the snapshot from the leader: {free_bytes} bytes are free, and \
-     {kept_bytes} must stay free for the WAL and compaction; enlarge or replace the disk"
+    "not enough disk space for the snapshot: its next part would leave less than the {kept_bytes} \
+     bytes that must stay free, and {free_bytes} are free now; free more space, or use a larger disk"
 )]
 pub struct NoSpaceForSnapshot {
     /// Bytes currently free.
