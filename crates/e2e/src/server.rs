@@ -343,9 +343,17 @@ fn log_tail(lines: &[String]) -> String {
 /// If it cannot be created.
 pub fn create_temp_dir() -> PathBuf {
     static COUNT: AtomicU32 = AtomicU32::new(0);
-    let number = COUNT.fetch_add(1, Ordering::Relaxed);
-    let name = format!("kvorum-e2e-{}-{number}", std::process::id());
-    let folder = Path::new(&std::env::temp_dir()).join(name);
-    fs::create_dir_all(&folder).expect("failed to create temporary directory");
-    folder
+    loop {
+        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        let name = format!("kvorum-e2e-{}-{number}", std::process::id());
+        let folder = Path::new(&std::env::temp_dir()).join(name);
+        match fs::create_dir(&folder) {
+            // A failed test with the same process ID has left it behind.
+            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
+            created => {
+                created.expect("failed to create temporary directory");
+                return folder;
+            }
+        }
+    }
 }
