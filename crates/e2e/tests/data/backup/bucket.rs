@@ -32,7 +32,6 @@ on_each_s3_server!(
     official_etcd_restores_any_revision_after_total_loss,
     kill_under_load_leaves_a_prefix_of_the_history,
     log_of_a_thousand_objects_resumes_and_expires,
-    hung_bucket_costs_a_gap_but_no_write,
     base_and_log_upload_with_a_cheaper_checksum,
     wrong_s3_settings_are_named_while_writes_continue
 );
@@ -255,8 +254,10 @@ fn log_of_a_thousand_objects_resumes_and_expires(kind: S3Kind) {
     );
 }
 
-fn hung_bucket_costs_a_gap_but_no_write(kind: S3Kind) {
-    let Some((s3, mut site)) = start_single_member(kind) else {
+/// The server gets the repeated uploads all at once. Unlike S3, rclone loses an object whose uploads overlap.
+#[test]
+fn hung_bucket_costs_a_gap_but_no_write() {
+    let Some((s3, mut site)) = start_single_member(S3Kind::SeaweedFs) else {
         return;
     };
     s3.signal(Signal::STOP);

@@ -174,7 +174,10 @@ fn watchers_beyond_their_share_are_refused() {
         assert!(refusal.contains("memory"), "{refusal}");
         client.put_value_of_size("other", 100).await.unwrap();
     });
-    assert!(metric(&cluster, 0, "kvorum_watchers_refused_total") > 0.0);
+    // The watch thread updates its metrics after it has answered.
+    cluster.poll_until("the refusal to be counted", || {
+        (metric(&cluster, 0, "kvorum_watchers_refused_total") > 0.0).then_some(())
+    });
 }
 
 #[test]
