@@ -49,7 +49,9 @@ pub fn parse_any_time<Z: TimeZone>(
         .collect::<Vec<_>>()
         .join(" ")
         .to_ascii_uppercase();
-    let text = rewrite_output_of_date(&text).unwrap_or(text);
+    let text = (rewrite_output_of_date(&text))
+        .or_else(|| rewrite_journal_stamp(&text, now.date_naive()))
+        .unwrap_or(text);
     let text = match text.strip_prefix("YESTERDAY") {
         Some("") => "1D AGO".to_owned(),
         Some(clock) => format!("{}{clock}", now.date_naive().pred_opt().ok_or(EXPECTED)?),
@@ -85,6 +87,27 @@ fn rewrite_output_of_date(text: &str) -> Option<String> {
     let year = take(&|it| digits(it).filter(|_| it.len() == 4))?;
     let date = NaiveDate::from_ymd_opt(year as i32, month, day)?;
     (date.weekday() == weekday).then(|| format!("{date} {}", words.join(" ")))
+}
+
+/// Rewrites the stamps of `journalctl`: `JAN 10 11:58:30`, `SUN 2027-01-10 11:58:30 CET` and `1799582310.250000`.
+fn rewrite_journal_stamp(text: &str, today: NaiveDate) -> Option<String> {
+    let Some((first, rest)) = text.split_once(' ') else {
+        // The seconds since the boot have fewer digits.
+        let (seconds, _) = text.split_once('.')?;
+        return (seconds.len() == 10 && seconds.parse::<u64>().is_ok()).then(|| format!("@{text}"));
+    };
+    if let Ok(weekday) = first.parse::<Weekday>() {
+        let (date, _) = NaiveDate::parse_and_remainder(rest, "%Y-%m-%d").ok()?;
+        return (date.weekday() == weekday).then(|| rest.to_owned());
+    }
+    let month = first.parse::<Month>().ok()?.number_from_month();
+    let (day, clock) = rest.split_once(' ')?;
+    let day = day.parse().ok()?;
+    // The closest year, so that a stamp from a zone that is a day ahead is refused, instead of going back by a year.
+    let years = today.year() - 1..=today.year() + 1;
+    let dates = years.filter_map(|year| NaiveDate::from_ymd_opt(year, month, day));
+    let date = dates.min_by_key(|date| (*date - today).abs())?;
+    Some(format!("{date} {clock}"))
 }
 
 fn parse_calendar_time<Z: TimeZone>(
@@ -232,6 +255,13 @@ mod tests {
             ("Sun Jan 10 11:58:30 +03 2027", "10 08:58:30"),
             ("Sun, 10 Jan 2027 11:58:30 +0100", "10 10:58:30"),
             ("2027-01-10T11:58:30,250000000+00:00", "10 11:58:30.250"),
+            ("Jan 09 11:58:30", "09 10:58:30"),
+            ("Jan  9 11:58:30.250000", "09 10:58:30.250"),
+            ("Dec 31 23:59:59", "31 22:59:59"),
+            ("Sun 2027-01-10 11:58:30 CET", "10 10:58:30"),
+            ("Sun 2027-01-10 11:58:30.250000 UTC", "10 11:58:30.250"),
+            ("2027-01-10T11:58:30+0100", "10 10:58:30"),
+            ("1799582310.250000", "10 11:58:30.250"),
             ("11:58", "10 10:58:00"),
             ("1:30 pm", "10 12:30:00"),
             ("10m ago", "10 13:50:00"),
@@ -264,6 +294,9 @@ mod tests {
             ("2027-01-10 11:58 +1:2", "or an offset"),
             ("2027-01-10 11:58 +:12", "or an offset"),
             ("2027-01-10 11:58 CST", "\"CST\""),
+            ("Mon 2027-01-10 11:58:30 CET", "expected a time"),
+            ("86401.250000", "expected a time"),
+            ("Jan 11 00:30:00", "in the future"),
             ("2027-01-10 14:30Z", "in the future"),
         ] {
             assert!(parse(text).unwrap_err().contains(reason), "{text}");

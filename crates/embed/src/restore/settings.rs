@@ -184,7 +184,8 @@ fn read_time(
     let now = Local::now();
     let time =
         parse(text, &now).map_err(|problem| anyhow!("invalid {flag} {text:?}: {problem}"))?;
-    if parse(text, &(now + TimeDelta::days(1))) != Ok(time) {
+    // A stamp from the journal has a day, but no year.
+    if parse(text, &(now + TimeDelta::days(366))) != Ok(time) {
         let exact = time.to_utc().to_rfc3339_opts(SecondsFormat::Secs, true);
         bail!(
             "{flag} needs a date, so that it is the same on all members and at every start; {text:?} is now {exact}"

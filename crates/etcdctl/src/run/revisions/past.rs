@@ -13,6 +13,9 @@ use crate::run::insight::revision_at;
 use crate::run::moments::{parse_revision, parse_typed_time};
 use crate::settings::{GlobalSettings, endpoints_in_flag};
 
+/// `journalctl -o short-unix` prints this many digits before the point.
+const UNIX_SECONDS_DIGITS: usize = 10;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
     Latest,
@@ -23,11 +26,12 @@ pub(crate) enum Moment {
 impl Moment {
     /// Reads a revision, or else a time.
     pub(crate) fn parse(text: &[u8]) -> Result<Self, CommandError> {
-        // Every time has a space or a colon in it, begins with `@`, or is a date or a word of its own.
+        // Every time has a space or a colon in it, begins with `@`, or is a date, a fraction or a word of its own.
         let word = text.trim_ascii();
         let is_time = word.iter().any(|it| b" :@/".contains(it))
             || word.iter().skip(1).any(|it| *it == b'-')
             || [&b"now"[..], b"yesterday"].contains(&&word.to_ascii_lowercase()[..])
+            || word.get(UNIX_SECONDS_DIGITS) == Some(&b'.')
             || word.ends_with(b"ago");
         match is_time {
             true => parse_typed_time(text).map(Self::Time),
