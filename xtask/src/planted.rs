@@ -16,6 +16,7 @@ use crate::root;
 mod backup_bugs;
 mod bugs;
 mod history_bugs;
+mod priority_bugs;
 mod raft_bugs;
 
 /// Each planted bug must be detected twice within this many seeds.
@@ -60,6 +61,7 @@ fn numbered_bugs() -> impl Iterator<Item = (u32, &'static [Bug])> {
         history_bugs::BUGS,
         backup_bugs::BUGS,
         raft_bugs::BUGS,
+        priority_bugs::BUGS,
     ]
     .into_iter();
     (1..).zip(lists.flat_map(|list| list.chunk_by(|one, next| one.name == next.name)))

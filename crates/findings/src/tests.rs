@@ -158,6 +158,8 @@ const CASES: &[Case] = &[
     (|c| gauges(c, 1, "memory_used_bytes 95;memory_limit_bytes 100;memory_full_seconds 2"), "Fail m1 is out of memory: it refuses writes that add data."),
     (|c| gauges(c, 1, r#"compact_when_full_timestamp_seconds{cause="quota"} 9;compact_when_full_timestamp_seconds{cause="disk"} 99990"#),
         "Note m1 compacted the oldest history 10 s ago, because its disk was nearly full."),
+    (|c| gauges(c, 1, "leader_priority_move_timestamp_seconds 99990"),
+        "Note m1 handed the leadership to a member with a higher --kvorum-leader-priority 10 s ago."),
     (|c| (0..3).for_each(|it| prefixes(c, it, [1, 2])), "Note The prefix /b/ has 2 of 10 keys."),
     (|c| (0..3).for_each(|it| prefixes(c, it, [10, 9])), "Warn The prefix /a/ uses 10.0 of 10.0 MiB. Warn The prefix /b/ has 9 of 10 keys."),
     (|c| (0..2).for_each(|it| prefixes(c, it, [2, 1])), "Warn m2 and m0 have different limits for prefixes. Note The prefix /a/ uses 2.0 of 10.0 MiB."),

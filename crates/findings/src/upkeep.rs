@@ -33,6 +33,8 @@ pub struct Upkeep {
     pub(crate) join_age: Option<f64>,
     /// Since the member last ignored a peer with another history.
     pub(crate) other_history_age: Option<f64>,
+    /// Since the member last handed over to a higher priority.
+    pub(crate) priority_move_age: Option<f64>,
     pub(crate) is_joining: bool,
     /// `None` unless the member is a read replica.
     pub(crate) replica_serves: Option<bool>,
@@ -169,6 +171,8 @@ impl Upkeep {
             join_age: admission("joined"),
             other_history_age: positive("kvorum_other_history_timestamp_seconds")
                 .map(|time| now - time),
+            priority_move_age: positive("kvorum_leader_priority_move_timestamp_seconds")
+                .map(|time| now - time),
             is_joining: positive("kvorum_admission_pending").is_some(),
             replica_serves: positive("kvorum_is_replica")
                 .map(|_| positive("kvorum_replica_serving").is_some()),
@@ -198,6 +202,7 @@ mod tests {
             (&metrics.backup_kept_chains, 9.0),
             (&metrics.recovery_last, 10.0),
             (&metrics.other_history_time, 11.0),
+            (&metrics.priority_move_time, 22.0),
             (&metrics.admission_pending, 1.0),
             (&metrics.is_replica, 1.0),
             (&metrics.replica_serving, 1.0),
@@ -256,6 +261,7 @@ mod tests {
             replacement_age: Some(80.0),
             join_age: Some(79.0),
             other_history_age: Some(89.0),
+            priority_move_age: Some(78.0),
             is_joining: true,
             replica_serves: Some(true),
             known_replicas: 12,

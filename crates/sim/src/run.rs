@@ -43,10 +43,13 @@ pub fn run(seed: u64, length: Duration, keeps_lines: bool) -> RunReport {
 #[must_use]
 pub fn run_with_options(seed: u64, options: &RunOptions, keeps_lines: bool) -> RunReport {
     let (panic, violations, counts, log) = match options.drill {
-        Some(FaultDrill::Mistakes) => {
+        Some(drill @ (FaultDrill::Mistakes | FaultDrill::Priorities)) => {
             let mut site = Site::new(seed, keeps_lines);
             (
-                catch_panic_or_warning(|| site.run()),
+                catch_panic_or_warning(|| match drill {
+                    FaultDrill::Priorities => site.run_with_priorities(),
+                    _ => site.run(),
+                }),
                 site.violations,
                 site.counts,
                 site.log,

@@ -27,7 +27,7 @@ pub(crate) enum Cause {
     UnreadableWal,
     /// A peer has the same IDs and another history.
     OtherHistory,
-    /// The leader runs a release without read replicas.
+    /// The leader runs a release without read replicas, or does not hear the replica.
     OldLeader,
     /// A backup has missed entries, or lost objects.
     BackupGap,

@@ -194,21 +194,6 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a priority is never announced",
-        file: "member/src/consensus/driver/priority.rs",
-        drill: Some("mistakes"),
-        change: ("if !has_news ||", "if BUG || !has_news ||"),
-    },
-    Bug {
-        name: "a priority outlasts a crash loop",
-        file: "member/src/consensus/leader_priority.rs",
-        drill: Some("mistakes"),
-        change: (
-            "(peer.strikes + 1, self.round)",
-            "(peer.strikes + usize::from(!BUG), self.round)",
-        ),
-    },
-    Bug {
         name: "a recovery leaves a replica without a vote",
         file: "member/src/recovery/survivor.rs",
         drill: Some("mistakes"),

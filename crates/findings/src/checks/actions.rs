@@ -1,4 +1,4 @@
-//! Reports on the work that the cluster does by itself: repairs, replacements, joins and recoveries.
+//! Reports on the work that the cluster does by itself: repairs, replacements, joins, recoveries and moves of the leader.
 //!
 //! They are notes once the work is done, so that `doctor` succeeds again.
 
@@ -83,6 +83,22 @@ pub(super) fn joined(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> 
     let remedy = text!(
         "Add it to your clients' endpoints and to monitoring.",
         "请将其加入客户端的端点列表和监控。"
+    );
+    Some(Finding::new(Note, summary, remedy))
+}
+
+pub(super) fn priority_move(cluster: &ClusterFacts) -> Option<Finding> {
+    let members = cluster.members.iter();
+    let moves = members.filter_map(|it| Some((it, it.upkeep()?.priority_move_age?)));
+    let (member, age) = moves.min_by(|one, other| one.1.total_cmp(&other.1))?;
+    let age = if_recent(Some(age))?;
+    let summary = text!(
+        "{member} handed the leadership to a member with a higher --kvorum-leader-priority {age} ago.",
+        "{member} 于 {age:#}前将领导权移交给了 --kvorum-leader-priority 更高的成员。"
+    );
+    let remedy = text!(
+        "That undoes a move-leader to a lower priority. To keep another leader, change the priorities.",
+        "这会撤销指向较低优先级成员的 move-leader。如需保留其他领导者，请修改优先级。"
     );
     Some(Finding::new(Note, summary, remedy))
 }

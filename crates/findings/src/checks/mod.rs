@@ -76,6 +76,7 @@ pub const CHECKS: &[Check] = &[
     check("repaired", Needs::Upkeep, EachMember(actions::repaired)),
     check("replaced", Needs::Upkeep, EachMember(actions::replaced)),
     check("joined", Needs::Upkeep, EachMember(actions::joined)),
+    check("leader-priority", Needs::Upkeep, Cluster(actions::priority_move)),
     check("compacted", Needs::Upkeep, Cluster(limits::compacted_when_full)),
     check("force-new-cluster", Needs::Flags, EachMember(setup::force_new_cluster)),
     check("no-fsync", Needs::Flags, EachMember(setup::no_fsync)),

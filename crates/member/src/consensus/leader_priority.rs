@@ -1,13 +1,20 @@
-//! Moves the leadership to the voter with the highest `--kvorum-leader-priority`, without flapping.
+//! Moves the leadership to the voter with the highest `--kvorum-leader-priority`, unless that would do harm.
 //!
 //! A voter whose priority is not the default tells the leader once per *round*, which is one election timeout. While it
-//! is unfit to lead, it says 0. The leader hands over to a voter that outranks it after that one has answered and kept
-//! up for several rounds in a row. Each failed transfer is a *strike*, and so is a short tenure that did not end in a
-//! handover. Strikes make that wait longer.
+//! is unfit to lead, it says 0. The leader hands over to a voter that outranks it, after that one has been *fit* for
+//! several rounds in a row: it has kept up, and has reached every member that follows the leader (see `link_probe`).
+//! So it can win the election, and no member loses its leader.
+//!
+//! Each lost leadership and each failed transfer is a *strike*. Strikes make the wait longer, also that for leases: a
+//! new leader gives all leases their full TTL again, so frequent moves would keep a dead client's lease for ever.
 //!
 //! Elections ignore priorities, because only the most recent log may win. A member with priority 0 merely starts late.
 
-use std::collections::BTreeMap;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use kvorum_proto::ids::{LogIndex, MemberId};
 
@@ -15,207 +22,212 @@ use super::PeerProgress;
 
 /// The priority of a member that has not announced one, as etcd never does.
 pub const LEADER_PRIORITY_DEFAULT: u64 = 1;
-/// The rounds that a voter must be healthy for, by its number of strikes. A few restarts in a row are routine.
-const HEALTHY_ROUNDS: [u64; 9] = [5, 5, 5, 10, 20, 40, 80, 160, 300];
-/// The member may have restarted without its flag.
-const ANNOUNCEMENT_ROUNDS: u64 = 3;
-const SHORT_TENURE_ROUNDS: u64 = 60;
-const STRIKE_ROUNDS: u64 = 600;
+/// The rounds that a voter must be fit for, by its number of strikes. A few restarts in a row are routine.
+const FIT_ROUNDS: [u64; 9] = [5, 5, 5, 10, 20, 40, 80, 160, 300];
+/// An arbiter leads only because no other voter could.
+const FIT_ROUNDS_UNDER_ARBITER: u64 = 2;
+/// For how long an announcement or a heartbeat response counts. The member may have restarted without its flag.
+const NEWS_ROUNDS: u64 = 3;
+/// Strikes are forgotten after this many rounds without a new one: six hours by default.
+const STRIKE_ROUNDS: u64 = 21_600;
+/// Leases up to this TTL delay every move. It covers locks and sessions, but not the hour of a Kubernetes event.
+const AWAITED_TTL: Duration = Duration::from_mins(1);
+/// Each strike after the first multiplies that TTL by this.
+const AWAITED_TTL_FACTOR: u32 = 4;
+/// A missing link is logged once it has lasted for this many rounds.
+const REPORTED_ROUNDS: u64 = 10;
 
+/// A move that only leases can still delay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DueMove {
+    pub(crate) to: MemberId,
+    /// Each lease up to this TTL must have been renewed or have expired under the present leader.
+    pub(crate) awaited_ttl: Duration,
+    /// Whether the move was not yet due in the previous round.
+    pub(crate) is_new: bool,
+}
+
+/// What the leader knows about another member.
 #[derive(Debug, Default)]
-struct Peer {
+struct Follower {
     /// Its priority, and the round in which it said so.
     announced: Option<(u64, u64)>,
-    has_answered: bool,
-    healthy_rounds: u64,
-    strikes: usize,
-    last_strike_round: u64,
+    /// The round of its last heartbeat response.
+    heard: Option<u64>,
+    /// The members that it has exchanged a link probe with in this round, the leader included.
+    reached: BTreeSet<MemberId>,
+    fit_rounds: u64,
+    rounds_without_link: u64,
+}
+
+#[derive(Debug, Default)]
+struct Strikes {
+    count: usize,
+    last_round: u64,
 }
 
 /// One member's view of who should lead.
 #[derive(Debug, Default)]
 pub(super) struct LeaderPreference {
     round: u64,
-    peers: BTreeMap<MemberId, Peer>,
-    /// The last known leader, and the round in which it began. Followers track it too: one of them leads next.
-    tenure: Option<(MemberId, u64)>,
-    /// That leader has asked another member to take over.
-    has_handed_over: bool,
+    followers: BTreeMap<MemberId, Follower>,
+    /// Followers count them too: one of them leads next.
+    strikes: BTreeMap<MemberId, Strikes>,
+    leader: Option<MemberId>,
     /// The commit index at the end of the last round.
     committed: LogIndex,
+    due: Option<DueMove>,
     /// The target of a transfer that began at the end of the last round.
     successor: Option<MemberId>,
+    /// The members that this follower has probed for its leader, and that have not answered yet.
+    pub(super) probed: BTreeSet<MemberId>,
 }
 
 impl LeaderPreference {
+    /// A priority above the default counts only while its member is fit, also for a leader that must leave at once.
     pub(super) fn priority_of(&self, id: MemberId) -> u64 {
-        let announced = self.peers.get(&id).and_then(|it| it.announced);
-        let announced = announced.filter(|(_, round)| self.round < round + ANNOUNCEMENT_ROUNDS);
-        announced.map_or(LEADER_PRIORITY_DEFAULT, |(priority, _)| priority)
-    }
-
-    pub(super) fn on_announcement(&mut self, from: MemberId, priority: u64) {
-        self.peers.entry(from).or_default().announced = Some((priority, self.round));
-    }
-
-    pub(super) fn on_heartbeat_response(&mut self, from: MemberId) {
-        self.peers.entry(from).or_default().has_answered = true;
-    }
-
-    pub(super) fn on_disconnected(&mut self, peer: MemberId) {
-        if let Some(peer) = self.peers.get_mut(&peer) {
-            (peer.has_answered, peer.healthy_rounds) = (false, 0);
+        match self.followers.get(&id).is_some_and(|it| it.fit_rounds > 0) {
+            true => self.announced_by(id),
+            false => self.announced_by(id).min(LEADER_PRIORITY_DEFAULT),
         }
     }
 
-    pub(super) fn on_handover(&mut self) {
-        self.has_handed_over = true;
+    /// The members that have recently answered this leader.
+    pub(super) fn active_followers(&self) -> Vec<MemberId> {
+        let followers = self.followers.iter();
+        let active = followers.filter(|(_, it)| it.heard.is_some_and(|at| self.is_recent(at)));
+        active.map(|(id, _)| *id).collect()
+    }
+
+    /// Whether priorities could make this member the successor, so that its links must be probed.
+    pub(super) fn is_contender(&self, peer: &PeerProgress, own_priority: u64) -> bool {
+        !peer.is_learner
+            && self.announced_by(peer.member) > own_priority.min(LEADER_PRIORITY_DEFAULT)
+    }
+
+    pub(super) fn on_announcement(&mut self, from: MemberId, priority: u64) {
+        self.followers.entry(from).or_default().announced = Some((priority, self.round));
+    }
+
+    pub(super) fn on_heartbeat_response(&mut self, from: MemberId) {
+        self.followers.entry(from).or_default().heard = Some(self.round);
+    }
+
+    pub(super) fn on_link_proven(&mut self, contender: MemberId, other: MemberId) {
+        if let Some(contender) = self.followers.get_mut(&contender) {
+            contender.reached.insert(other);
+        }
+    }
+
+    pub(super) fn on_disconnected(&mut self, peer: MemberId) {
+        self.followers.remove(&peer);
     }
 
     /// Returns whether `leader` is another one than before.
     pub(super) fn on_leader(&mut self, leader: MemberId) -> bool {
-        if self.tenure.is_some_and(|(known, _)| known == leader) {
+        let former = self.leader.replace(leader);
+        if former == Some(leader) {
             return false;
         }
-        let has_handed_over = std::mem::take(&mut self.has_handed_over);
-        match self.tenure.replace((leader, self.round)) {
-            // It may only have stood in for a preferred member that keeps failing.
-            Some((_, start)) if has_handed_over && self.round < start + SHORT_TENURE_ROUNDS => {}
-            Some((former, start)) if self.round < start + SHORT_TENURE_ROUNDS => {
-                self.strike(former);
-            }
-            Some((former, _)) => self.peers.entry(former).or_default().strikes = 0,
-            None => {}
-        }
-        self.successor = None;
-        for peer in self.peers.values_mut() {
-            peer.healthy_rounds = 0;
+        // A handover counts too: a member that is restarted again and again hands over each time.
+        former.into_iter().for_each(|it| self.strike(it));
+        self.successor.take_if(|it| *it == leader);
+        for follower in self.followers.values_mut() {
+            follower.fit_rounds = 0;
         }
         true
     }
 
-    /// Ends a round, and returns the voter to hand over to. `voters` are the others, and empty unless this member leads.
+    /// Ends a round. `members` are the others, and empty unless this member leads.
     pub(super) fn end_round(
         &mut self,
         own_priority: u64,
-        voters: &[PeerProgress],
+        members: &[PeerProgress],
         committed: LogIndex,
-    ) -> Option<MemberId> {
+    ) {
         self.round += 1;
         // Writes have waited for that transfer, so it must not be repeated at once.
-        if let Some(failed) = self.successor.take().filter(|_| !voters.is_empty()) {
+        if let Some(failed) = self.successor.take() {
             self.strike(failed);
         }
+        (self.strikes).retain(|_, it| self.round < it.last_round + STRIKE_ROUNDS);
+        (self.followers).retain(|id, _| members.iter().any(|it| it.member == *id));
         let earlier = std::mem::replace(&mut self.committed, committed);
-        let round = self.round;
-        self.peers.retain(|id, peer| {
-            let progress = voters.iter().find(|it| it.member == *id);
-            let is_better =
-                progress.is_some_and(|it| it.priority > own_priority && it.matched >= earlier);
-            let is_healthy = std::mem::take(&mut peer.has_answered) && is_better;
-            peer.healthy_rounds = if is_healthy {
-                peer.healthy_rounds + 1
-            } else {
-                0
-            };
-            if round >= peer.last_strike_round + STRIKE_ROUNDS {
-                peer.strikes = 0;
-            }
-            progress.is_some() || peer.strikes > 0
+        for peer in members {
+            let keeps_up = self.is_contender(peer, own_priority) && peer.matched >= earlier;
+            self.judge_round(peer.member, keeps_up);
+        }
+        let due = members.iter().filter_map(|it| {
+            let rank = (self.priority_of(it.member), it.matched);
+            Some((rank, self.move_if_due(it.member, own_priority)?))
         });
-        let is_due = |voter: &&PeerProgress| {
-            self.peers.get(&voter.member).is_some_and(|peer| {
-                let rounds = HEALTHY_ROUNDS[peer.strikes.min(HEALTHY_ROUNDS.len() - 1)];
-                // An arbiter leads only because nobody else could.
-                let is_urgent = own_priority == 0 && rounds == HEALTHY_ROUNDS[0];
-                peer.healthy_rounds >= if is_urgent { 2 } else { rounds }
-            })
+        self.due = due.max_by_key(|(rank, _)| *rank).map(|(_, due)| due);
+    }
+
+    /// The move that the last round has made due. The next round offers it again.
+    pub(super) fn take_due_move(&mut self) -> Option<DueMove> {
+        self.due.take()
+    }
+
+    pub(super) fn on_transfer(&mut self, to: MemberId) {
+        self.successor = Some(to);
+    }
+
+    fn judge_round(&mut self, id: MemberId, keeps_up: bool) {
+        if !keeps_up {
+            if let Some(follower) = self.followers.get_mut(&id) {
+                follower.reached.clear();
+                follower.fit_rounds = 0;
+            }
+            return;
+        }
+        let mut needed = self.leader.into_iter().chain(self.active_followers());
+        let follower = self.followers.entry(id).or_default();
+        let reached = std::mem::take(&mut follower.reached);
+        let Some(missing) = needed.find(|it| *it != id && !reached.contains(it)) else {
+            (follower.fit_rounds, follower.rounds_without_link) = (follower.fit_rounds + 1, 0);
+            return;
         };
-        let best = voters
-            .iter()
-            .filter(is_due)
-            .max_by_key(|it| (it.priority, it.matched))?;
-        assert!(
-            best.priority > own_priority,
-            "the leadership must only move up"
-        );
-        self.successor = Some(best.member);
-        self.successor
-    }
-
-    fn strike(&mut self, id: MemberId) {
-        let peer = self.peers.entry(id).or_default();
-        (peer.strikes, peer.last_strike_round) = (peer.strikes + 1, self.round);
-        peer.healthy_rounds = 0;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{LeaderPreference, LogIndex, MemberId, PeerProgress};
-
-    const OWN: MemberId = MemberId(1);
-    const PEER: MemberId = MemberId(2);
-
-    /// Leads with one peer, which lags by `lag` entries while each round commits 10. Returns the rounds until a transfer.
-    fn lead(preference: &mut LeaderPreference, [own, theirs]: [u64; 2], lag: u64) -> Option<u64> {
-        preference.on_leader(OWN);
-        (1..=400).find(|_| {
-            let committed = preference.committed.0 + 10;
-            preference.on_announcement(PEER, theirs);
-            preference.on_heartbeat_response(PEER);
-            let progress = PeerProgress {
-                member: PEER,
-                is_learner: false,
-                matched: LogIndex(committed.saturating_sub(lag)),
-                is_active: true,
-                priority: preference.priority_of(PEER),
-            };
-            preference.end_round(own, &[progress], LogIndex(committed)) == Some(PEER)
-        })
-    }
-
-    #[test]
-    fn leader_hands_over_only_to_a_higher_priority_that_keeps_up() {
-        let cases = [
-            ([1, 2], 10, Some(5)),
-            ([0, 1], 0, Some(2)),
-            ([1, 2], 11, None),
-            ([2, 2], 0, None),
-            ([0, 0], 0, None),
-        ];
-        for (priorities, lag, rounds) in cases {
-            assert_eq!(
-                lead(&mut LeaderPreference::default(), priorities, lag),
-                rounds
+        (follower.fit_rounds, follower.rounds_without_link) = (0, follower.rounds_without_link + 1);
+        if follower.rounds_without_link == REPORTED_ROUNDS {
+            tracing::info!(
+                member = %id,
+                other = %missing,
+                "ignoring a member's --kvorum-leader-priority until it shows that it reaches the other member"
             );
         }
     }
 
-    #[test]
-    fn handovers_do_not_lengthen_the_wait() {
-        let mut preference = LeaderPreference::default();
-        for _ in 0..5 {
-            assert_eq!(lead(&mut preference, [0, 1], 0), Some(2));
-            preference.on_leader(PEER);
-            preference.on_handover();
-        }
+    fn move_if_due(&self, to: MemberId, own_priority: u64) -> Option<DueMove> {
+        let strikes = self.strikes.get(&to).map_or(0, |it| it.count);
+        let rounds = match FIT_ROUNDS[strikes.min(FIT_ROUNDS.len() - 1)] {
+            rounds if rounds == FIT_ROUNDS[0] && own_priority == 0 => FIT_ROUNDS_UNDER_ARBITER,
+            rounds => rounds,
+        };
+        let fit_rounds = self.followers.get(&to)?.fit_rounds;
+        let factor = AWAITED_TTL_FACTOR.saturating_pow(strikes.saturating_sub(1) as u32);
+        (self.priority_of(to) > own_priority && fit_rounds >= rounds).then(|| DueMove {
+            to,
+            awaited_ttl: AWAITED_TTL * factor,
+            is_new: fit_rounds == rounds,
+        })
     }
 
-    #[test]
-    fn short_tenures_and_failed_transfers_lengthen_the_wait_and_a_long_tenure_resets_it() {
-        let mut preference = LeaderPreference::default();
-        let waits = [(); 5].map(|()| {
-            let rounds = lead(&mut preference, [1, 2], 0);
-            preference.on_leader(PEER);
-            rounds
-        });
-        assert_eq!(waits, [5, 5, 5, 10, 20].map(Some));
-        assert_eq!(lead(&mut preference, [1, 2], 0), Some(40));
-        assert_eq!(lead(&mut preference, [1, 2], 0), Some(80));
+    fn announced_by(&self, id: MemberId) -> u64 {
+        let announced = self.followers.get(&id).and_then(|it| it.announced);
+        let announced = announced.filter(|(_, round)| self.is_recent(*round));
+        announced.map_or(LEADER_PRIORITY_DEFAULT, |(priority, _)| priority)
+    }
 
-        preference.on_leader(PEER);
-        (0..60).for_each(|_| assert_eq!(preference.end_round(1, &[], LogIndex(0)), None));
-        assert_eq!(lead(&mut preference, [1, 2], 0), Some(5));
+    fn is_recent(&self, round: u64) -> bool {
+        self.round < round + NEWS_ROUNDS
+    }
+
+    fn strike(&mut self, id: MemberId) {
+        let strikes = self.strikes.entry(id).or_default();
+        (strikes.count, strikes.last_round) = (strikes.count + 1, self.round);
+        if let Some(follower) = self.followers.get_mut(&id) {
+            follower.fit_rounds = 0;
+        }
     }
 }

@@ -54,6 +54,7 @@ mod fast_election;
 mod first_start;
 pub mod fuzzing;
 mod leader_priority;
+mod link_probe;
 mod log_comparison;
 mod memory;
 mod notice;
@@ -83,6 +84,7 @@ pub use driver::Consensus;
 pub(crate) use first_start::FOUNDING_TERM;
 pub use first_start::StartStatusAtPeer;
 pub use leader_priority::LEADER_PRIORITY_DEFAULT;
+pub use link_probe::is_link_probe;
 pub use log_comparison::HistoryCheck;
 pub use replicas::ReplicaState;
 
@@ -498,7 +500,7 @@ pub struct PeerProgress {
     pub matched: LogIndex,
     /// Whether the member responded within the last election timeout.
     pub is_active: bool,
-    /// The member's priority as a leader, as it has last announced it.
+    /// The member's priority as a leader, as it has last announced it, but at most the default unless it is fit to lead.
     pub priority: u64,
 }
 

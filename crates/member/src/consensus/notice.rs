@@ -12,6 +12,7 @@ use raft::eraftpb::{Message, MessageType};
 pub(super) const REPLICA_MARK: &[u8] = b"replica";
 const CONFIRMATION_MARK: &[u8] = b"replica confirmed";
 const PRIORITY_MARK: &[u8] = b"leader priority";
+const REACHED_MARK: &[u8] = b"reached";
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Notice {
@@ -21,6 +22,8 @@ pub(super) enum Notice {
     Confirmation(Term),
     /// The sender's present priority as a leader.
     Priority(u64),
+    /// This member has answered the sender's link probe.
+    Reached(MemberId),
 }
 
 impl Notice {
@@ -29,6 +32,7 @@ impl Notice {
             Self::Announcement => (REPLICA_MARK, 0),
             Self::Confirmation(term) => (CONFIRMATION_MARK, term.0),
             Self::Priority(priority) => (PRIORITY_MARK, priority),
+            Self::Reached(member) => (REACHED_MARK, member.0),
         };
         Message {
             msg_type: MessageType::MsgRequestPreVoteResponse,
@@ -49,6 +53,7 @@ impl Notice {
             REPLICA_MARK => Some(Self::Announcement),
             CONFIRMATION_MARK => Some(Self::Confirmation(Term(message.index))),
             PRIORITY_MARK => Some(Self::Priority(message.index)),
+            REACHED_MARK => Some(Self::Reached(MemberId(message.index))),
             _ => None,
         }
     }

@@ -167,6 +167,8 @@ pub enum CoreOutput {
     History(HistoryStamp),
     /// A peer with another history was ignored. Repeated every few seconds for as long as that lasts.
     OtherHistory,
+    /// This leader has begun to hand over to a member with a higher priority.
+    PriorityMove,
     /// The term, the leader or the role has changed.
     Leadership(Leadership),
     /// In-memory key history that the store has replaced, including the previous view. Drop it off the

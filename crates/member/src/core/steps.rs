@@ -36,6 +36,7 @@ impl Core {
             self.consensus
                 .input(consensus::ConsensusInput::Persisted(ticket));
         }
+        self.move_leadership_unless_leases_wait();
         self.consensus.poll();
         self.announce_history_if_changed();
         let mut deliveries = self.deliveries.take();
@@ -49,6 +50,24 @@ impl Core {
         self.log
             .hold_entries_after(self.consensus.wal_needed_after());
         self.route_wal_outputs();
+    }
+
+    fn move_leadership_unless_leases_wait(&mut self) {
+        let Some(due) = self.consensus.take_due_move() else {
+            return;
+        };
+        match self.lease.unrenewed_since_election(due.awaited_ttl) {
+            Some(lease) if due.is_new => tracing::info!(
+                to = %due.to,
+                lease = format!("{:016x}", lease.0),
+                "the move to a higher --kvorum-leader-priority waits until leases are renewed or have expired"
+            ),
+            Some(_) => {}
+            None => {
+                self.consensus.move_leadership(due);
+                self.outputs.push_back(CoreOutput::PriorityMove);
+            }
+        }
     }
 
     pub(super) fn step_log(&mut self) {

@@ -252,6 +252,7 @@ impl CoreFixture {
             | CoreOutput::History(_)
             | CoreOutput::ReadLog(_)
             | CoreOutput::OtherHistory
+            | CoreOutput::PriorityMove
             | CoreOutput::Free(_)
             | CoreOutput::ReadRefused { .. }
             | CoreOutput::Watch(_)

@@ -96,6 +96,8 @@ pub struct LeaseDeadlines {
     election_timeout: Duration,
     clock: LeaseClock,
     is_primary: bool,
+    /// The TTLs that this leader restarted at its election count from this time at the latest.
+    restarted_by: Moment,
     leases: BTreeMap<LeaseId, LeaseTimer>,
     expiries: BTreeSet<(Moment, LeaseId)>,
     expired: VecDeque<LeaseId>,
@@ -124,6 +126,7 @@ impl LeaseDeadlines {
             election_timeout,
             clock: LeaseClock::default(),
             is_primary: false,
+            restarted_by: Moment::default(),
             leases: BTreeMap::new(),
             expiries: BTreeSet::new(),
             expired: VecDeque::new(),
@@ -227,6 +230,18 @@ impl LeaseDeadlines {
             .chain(&self.expiries)
             .map(|(_, id)| *id)
             .collect()
+    }
+
+    /// A lease of at most `ttl_max` that may be alive only because this leader's election restarted its TTL.
+    pub(crate) fn unrenewed_since_election(&self, ttl_max: Duration) -> Option<LeaseId> {
+        let running = self.expiries.iter();
+        let running = running.take_while(|(end, _)| *end <= self.restarted_by + ttl_max);
+        let ended = self.expired.iter().chain(self.in_flight.keys());
+        ended.chain(running.map(|(_, id)| id)).copied().find(|id| {
+            let lease = &self.leases[id];
+            let ttl = self.ttl_with_minimum(lease.ttl_seconds);
+            ttl <= ttl_max && lease.expiry <= self.restarted_by + ttl
+        })
     }
 
     /// Lease counters since startup, including the log replay.
@@ -360,7 +375,10 @@ impl LeaseDeadlines {
             })
             .collect();
         expiries.sort_unstable();
+        self.restarted_by = now + self.election_timeout;
         if expiries.len() >= SPREAD_LEASES_MIN {
+            let spread = Duration::from_secs((expiries.len() / SPREAD_PER_SECOND_MAX) as u64);
+            self.restarted_by = self.restarted_by + spread;
             for later in SPREAD_PER_SECOND_MAX..expiries.len() {
                 let earlier = expiries[later - SPREAD_PER_SECOND_MAX].0;
                 expiries[later].0 = expiries[later].0.max(earlier + Duration::from_secs(1));

@@ -631,3 +631,22 @@ proptest! {
         prop_assert_eq!(open, 0);
     }
 }
+
+#[test]
+fn only_short_unrenewed_leases_delay_a_move() {
+    let mut deadlines = leader_deadlines();
+    for (id, ttl_seconds) in [(1, 10), (2, 20), (3, 3_600)] {
+        deadlines.input(at_ms(0), granted_input(id, ttl_seconds));
+    }
+    deadlines.input(at_ms(5_000), LeaseInput::Promoted);
+    let awaited = |it: &LeaseDeadlines| it.unrenewed_since_election(Duration::from_mins(1));
+    assert_eq!(awaited(&deadlines), Some(LeaseId(1)));
+    let renewed = [keep_alive_response(7, 1, 10)];
+    assert_outputs(&mut deadlines, 8_000, keep_alive(7, 1), &renewed);
+    assert_eq!(awaited(&deadlines), Some(LeaseId(2)));
+    deadlines.input(at_ms(30_000), LeaseInput::Tick);
+    assert_eq!(awaited(&deadlines), Some(LeaseId(2)));
+    deadlines.input(at_ms(30_001), LeaseInput::Revoked(LeaseId(2)));
+    deadlines.input(at_ms(30_002), granted_input(4, 5));
+    assert_eq!(awaited(&deadlines), None);
+}

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use kvorum_member::core;
+use kvorum_member::{consensus, core};
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb;
 use tokio::sync::{Notify, Semaphore, mpsc};
@@ -235,6 +235,11 @@ impl PeerLink {
 
     /// Queues a message for the peer. Returns `None` if it was dropped.
     pub(super) fn send(&self, message: Box<raftpb::Message>) -> Option<PendingFlush> {
+        // The peer has opened the outbound stream, and this member the inbound one.
+        if consensus::is_link_probe(&message) {
+            let has_inbound = self.inbound_stream_count.load(Ordering::Acquire) > 0;
+            return has_inbound.then(|| self.send_on_stream(message).ok()?)?;
+        }
         match self.send_on_stream(message) {
             Ok(sent) => sent,
             Err(message) => {

@@ -11,6 +11,7 @@ mod host;
 mod joining;
 mod network;
 mod operator;
+mod priorities;
 mod process;
 mod recovering;
 mod restoring;
@@ -55,6 +56,7 @@ pub(crate) struct Site {
     open_histories: BTreeSet<(Truth, Vec<u64>)>,
     writes: AcknowledgedWrites,
     restores: restoring::Restores,
+    priorities: priorities::PriorityDrill,
     /// Whether messages and disk jobs are delayed or lost.
     is_rough: bool,
     has_made_mistakes: bool,
@@ -87,6 +89,7 @@ impl Site {
             open_histories: BTreeSet::new(),
             writes: AcknowledgedWrites::default(),
             restores: restoring::Restores::default(),
+            priorities: priorities::PriorityDrill::default(),
             is_rough: true,
             has_made_mistakes: false,
             log: EventLog::new(keeps_lines),
@@ -193,6 +196,7 @@ impl Site {
                 // Hosts stop for upgrades too, and the network is rough until the end.
                 Cause::SilentVoters | Cause::UnhealthyMembers | Cause::SlowDisk => true,
                 Cause::OtherHistory => self.has_made_mistakes,
+                Cause::OldLeader => self.priorities.cut_links.iter().any(|it| it.0 == index),
                 _ => false,
             };
             if let Some(violation) = warnings::judge(&line, is_injected) {

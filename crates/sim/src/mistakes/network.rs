@@ -36,7 +36,8 @@ impl Site {
     /// The process on host `to`, if `from` can talk to it.
     pub(super) fn reach(&self, from: HostIndex, to: HostIndex) -> Option<&Process> {
         let is_cut = |host: HostIndex| self.hosts[host].cut_off_until > self.ticks;
-        let is_connected = from == to || !(is_cut(from) || is_cut(to));
+        let is_link_cut = self.priorities.cut_links.contains(&(from, to));
+        let is_connected = from == to || !(is_cut(from) || is_cut(to) || is_link_cut);
         self.hosts[to].process.as_ref().filter(|_| is_connected)
     }
 

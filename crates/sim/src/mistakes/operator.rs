@@ -127,7 +127,7 @@ impl Site {
         self.run_for_random(10, 20);
     }
 
-    fn move_leadership_to(&mut self, index: HostIndex) {
+    pub(super) fn move_leadership_to(&mut self, index: HostIndex) {
         let Some(id) = self.hosts[index].process.as_ref().map(|it| it.owner.node) else {
             return;
         };

@@ -114,7 +114,7 @@ impl Process {
         self.last_request
     }
 
-    fn propose(&mut self, payload: Payload) -> RequestId {
+    pub(super) fn propose(&mut self, payload: Payload) -> RequestId {
         let id = self.next_request_id();
         let request = InternalRaftRequest {
             header: Some(Principal::ANONYMOUS.to_header(id)),
@@ -227,7 +227,8 @@ impl Site {
         let Some(process) = &mut self.hosts[index].process else {
             return;
         };
-        process.run_disk_jobs(is_quick[0], is_quick[1]);
+        let lags = self.priorities.lagging == Some(index);
+        process.run_disk_jobs(is_quick[0] && !lags, is_quick[1]);
         process.core.run_until_idle(now);
         self.check_warnings(index);
         while let Some(process) = &mut self.hosts[index].process {
@@ -276,6 +277,7 @@ impl Site {
                     self.check_founding(index);
                 }
                 CoreOutput::OtherHistory => self.count("peers ignored for their history"),
+                CoreOutput::PriorityMove => self.priorities.moved_at = self.ticks,
                 CoreOutput::Removed => self.exit(index, StopCause::Removed),
                 CoreOutput::Stop(error) => match error.cause {
                     Some(cause @ StopCause::Mismatch(_)) => self.exit(index, cause),

@@ -3,7 +3,7 @@
 use super::host::HostIndex;
 use super::{Site, checks};
 
-const PREFERRED_LEADS: &str = "the healthy voter with the highest priority must lead";
+pub(super) const PREFERRED_LEADS: &str = "the healthy voter with the highest priority must lead";
 /// The time that a preferred member may take to lead, once it is healthy.
 const RETURN_TICKS: u64 = 150;
 const CRASH_LOOP_TICKS: u64 = 600;
@@ -18,7 +18,7 @@ impl Site {
         let hosts = self.shuffled_hosts();
         let (preferred, arbiter) = (hosts[0], hosts[1]);
         self.is_rough = false;
-        // Earlier priorities would compete with these, and the members remember earlier short tenures.
+        // Earlier priorities would compete with these, and the members remember earlier strikes.
         for &index in &hosts {
             self.kill(index);
             self.hosts[index].settings.leader_priority = None;
@@ -34,14 +34,14 @@ impl Site {
         self.expect_leader(RETURN_TICKS, |it| it != arbiter);
         self.hosts[preferred].is_enabled = true;
         if self.random.chance(1, 3) {
-            self.crash_whenever_leading(preferred);
+            self.crash_whenever_leading(preferred, CRASH_LOOP_TICKS);
         } else {
             self.expect_leader(RETURN_TICKS, |it| it == preferred);
         }
         self.is_rough = true;
     }
 
-    fn leader(&self) -> Option<HostIndex> {
+    pub(super) fn leader(&self) -> Option<HostIndex> {
         let leads = |index: &HostIndex| {
             let process = self.hosts[*index].process.as_ref();
             process.is_some_and(|it| it.core.status().leadership.settled)
@@ -57,8 +57,8 @@ impl Site {
         }
     }
 
-    fn crash_whenever_leading(&mut self, index: HostIndex) {
-        let (end, mut tenures) = (self.ticks + CRASH_LOOP_TICKS, 0);
+    pub(super) fn crash_whenever_leading(&mut self, index: HostIndex, ticks: u64) {
+        let (end, mut tenures) = (self.ticks + ticks, 0);
         while self.ticks < end && self.violations.is_empty() {
             self.tick();
             if self.leader() == Some(index) {
@@ -79,6 +79,15 @@ impl Site {
         }
     }
 
+    /// Lets the spare host join as a read replica.
+    pub(super) fn start_replica(&mut self) {
+        let (spare, voters) = (self.spare(), Vec::from_iter(0..self.founders));
+        self.wipe(spare);
+        let replica = &mut self.hosts[spare].settings;
+        (replica.founders, replica.join, replica.is_replica) = (vec![spare], voters, true);
+        replica.is_old_release = false;
+    }
+
     /// Adds a read replica, loses all voters, and recovers from the replica. Afterwards all hosts start anew.
     pub(super) fn fail_over_to_a_replica(&mut self) {
         let (standby, voters) = (self.spare(), Vec::from_iter(0..self.founders));
@@ -86,11 +95,7 @@ impl Site {
             return;
         }
         let settings = self.hosts[standby].settings.clone();
-        self.wipe(standby);
-        let replica = &mut self.hosts[standby].settings;
-        (replica.founders, replica.join, replica.is_replica) =
-            (vec![standby], voters.clone(), true);
-        replica.is_old_release = false;
+        self.start_replica();
         let has_joined = |site: &Self| {
             let host = &site.hosts[standby];
             host.process.as_ref().is_some_and(|it| it.has_published())

@@ -54,6 +54,8 @@ pub enum FaultDrill {
     Mistakes,
     /// Another of its own kind, on retention and the backup's age; see `backups`.
     Backups,
+    /// Leader priorities under partial partitions; see `mistakes::priorities`.
+    Priorities,
 }
 
 impl FaultDrill {
@@ -75,6 +77,7 @@ impl FaultDrill {
         FaultDrill::Absences,
         FaultDrill::Mistakes,
         FaultDrill::Backups,
+        FaultDrill::Priorities,
     ];
 
     /// The drill's name on the command line.
@@ -94,6 +97,7 @@ impl FaultDrill {
             FaultDrill::Absences => "absences",
             FaultDrill::Mistakes => "mistakes",
             FaultDrill::Backups => "backups",
+            FaultDrill::Priorities => "priorities",
         }
     }
 }
@@ -157,6 +161,7 @@ impl Simulation {
                 | FaultDrill::Repairs
                 | FaultDrill::Recoveries
                 | FaultDrill::Mistakes
+                | FaultDrill::Priorities
                 | FaultDrill::Backups,
             ) => {}
             Some(FaultDrill::Comebacks) => self.advance_comeback_drill(),

@@ -201,7 +201,7 @@ impl Simulation {
                 } => {
                     self.send_snapshot(node_index, number, message, *state);
                 }
-                CoreOutput::History(_) => {}
+                CoreOutput::History(_) | CoreOutput::PriorityMove => {}
                 // Messages from before a recovery may still be on their way.
                 CoreOutput::OtherHistory if self.history.recovered_at.is_some() => {}
                 CoreOutput::OtherHistory => self.report_violation(

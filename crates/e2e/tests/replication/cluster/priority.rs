@@ -1,14 +1,18 @@
 //! `--kvorum-leader-priority` across two sites.
 
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_e2e::hosts::NamespaceHosts;
 use kvorum_e2e::machine_time::StallTolerantStopwatch;
 use kvorum_e2e::network::{FaultInjectingProxy, LinkFaults};
 use kvorum_e2e::peers::ServerUnderTest::{Kvorum, Official371};
+use kvorum_e2e::peers::kvorum_etcdctl_binary;
+use kvorum_e2e::process::run_to_completion;
 
 const LIMIT: Duration = Duration::from_secs(15);
 
@@ -83,4 +87,45 @@ fn arbiter_leads_only_while_nobody_else_can() {
             .etcdctl_ok(&["get", "k"])
             .contains("only the arbiter")
     );
+}
+
+/// Raft's messages still flow both ways then, but the etcd member could not forward keep-alives.
+#[test]
+fn priority_waits_until_every_member_can_connect() {
+    let (Some(hosts), Some(mut cluster)) = (
+        NamespaceHosts::new(3),
+        TestCluster::new_unstarted(&[Kvorum, Kvorum, Official371], &["--unsafe-no-fsync"]),
+    ) else {
+        return;
+    };
+    cluster.assign_network_namespaces(&hosts);
+    cluster.launch_all();
+    cluster.kill(0);
+    cluster.move_leader_to(1);
+    let port = cluster.peer_port(0).to_string();
+    let firewall = |verb: &str| {
+        let prefix = hosts.command_prefix(2);
+        let mut rule = Command::new(&prefix[0]);
+        rule.args(&prefix[1..])
+            .args(["ip", "rule", verb, "dport", &port, "prohibit"]);
+        assert_eq!(run_to_completion(&mut rule, "", 8 * LIMIT).code, Some(0));
+    };
+    firewall("add");
+    cluster.add_flags(0, &["--kvorum-leader-priority=2"]);
+    cluster.restart(0);
+    assert!(cluster.wait_for_log_line(1, "until it shows that it reaches", 8 * LIMIT));
+    assert_eq!(cluster.wait_for_leader(), 1);
+
+    firewall("delete");
+    cluster.poll_until("the move", || {
+        (cluster.wait_for_leader() == 0).then_some(())
+    });
+    cluster.poll_until("the note of doctor", || {
+        let mut doctor = Command::new(kvorum_etcdctl_binary());
+        doctor
+            .env_clear()
+            .args(["doctor", "--endpoints", &cluster.endpoint(0)]);
+        let output = run_to_completion(&mut doctor, "", 8 * LIMIT);
+        output.stdout.contains("[leader-priority]").then_some(())
+    });
 }

@@ -55,7 +55,7 @@ fn doctor_follows_a_cluster_into_quorum_loss(subject: ServerUnderTest) {
         return;
     };
     let coverage = match subject {
-        Kvorum => "33 checks passed.",
+        Kvorum => "34 checks passed.",
         _ => "SKIP On n0, n1, n2 (etcd 3.7.1): other-history, no-memory, stalled-disk",
     };
     wait_for_findings(&cluster, "", "", 0, coverage);

@@ -13,7 +13,7 @@ use super::super::refusals::{self, Proposer};
 use super::super::{
     ConsensusOutput, DataDirMismatch, DiskCondition, FORWARDED_PENDING_APPLY_ENTRIES_MAX,
     HELD_BYTES_MAX, HELD_PROPOSALS_MAX, HistoryCheck, PENDING_APPLY_ENTRIES_MAX, Proposal,
-    RejectReason, SnapshotNumber, StartStatusAtPeer, convert,
+    RejectReason, SnapshotNumber, StartStatusAtPeer, convert, link_probe,
 };
 use super::{Consensus, QueuedProposal, to_send_output};
 use crate::history::HistoryStamp;
@@ -194,6 +194,7 @@ impl Consensus {
             return;
         }
         let sender_history = message.vote().into();
+        let is_link_probe = link_probe::is_link_probe(&message);
         let message = match convert::message_from_wire(message) {
             Ok(message) => message,
             Err(error) => {
@@ -204,6 +205,9 @@ impl Consensus {
         if message.to != self.config.member.0 {
             tracing::warn!(%from, "raft message from peer refused: it is for another member");
             return;
+        }
+        if is_link_probe {
+            return self.on_link_probe(message);
         }
         if !self.enforce_replica_rules(&message) {
             return;
@@ -270,11 +274,8 @@ impl Consensus {
             self.retention.on_heartbeat_response(self.now, from.0);
             self.preference.on_heartbeat_response(from);
         }
-        if message.msg_type == MessageType::MsgTimeoutNow
-            || (message.msg_type == MessageType::MsgRequestVote
-                && message.context == raft::CAMPAIGN_TRANSFER)
-        {
-            self.preference.on_handover();
+        if link_probe::is_response(&message) {
+            self.on_link_probe_answered(from);
         }
         if self.is_overtaken_rejection(&message) {
             return;

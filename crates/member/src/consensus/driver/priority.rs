@@ -1,10 +1,14 @@
 //! Carries out the decisions of `leader_priority`, for both follower and leader.
 
 use kvorum_proto::ids::{LogIndex, MemberId};
+use raft::eraftpb::Message;
 
+use super::super::leader_priority::DueMove;
 use super::super::notice::Notice;
-use super::super::{DiskCondition, LEADER_PRIORITY_DEFAULT, PENDING_APPLY_ENTRIES_MAX};
-use super::Consensus;
+use super::super::{
+    DiskCondition, LEADER_PRIORITY_DEFAULT, PENDING_APPLY_ENTRIES_MAX, convert, link_probe,
+};
+use super::{Consensus, to_send_output};
 
 impl Consensus {
     /// From now on, no leader hands over to this member because of its priority.
@@ -22,17 +26,67 @@ impl Consensus {
         if !is_round_over {
             return;
         }
-        let voters = Vec::from_iter(self.other_voters());
-        let (own, committed) = (
-            self.config.leader_priority,
-            self.node.raft.raft_log.committed,
-        );
-        let successor = self.preference.end_round(own, &voters, LogIndex(committed));
-        // Another transfer has a more urgent reason.
-        if let Some(to) = successor.filter(|_| self.node.raft.lead_transferee.is_none()) {
-            tracing::info!(%to, "transferring leadership to a member with a higher --kvorum-leader-priority");
-            self.node.transfer_leader(to.0);
+        let mut others = self.replication_progress();
+        others.retain(|it| it.member != self.config.member);
+        let own = self.config.leader_priority;
+        let committed = LogIndex(self.node.raft.raft_log.committed);
+        self.preference.end_round(own, &others, committed);
+        others.retain(|it| self.preference.is_contender(it, own));
+        for contender in others {
+            let active = self.preference.active_followers();
+            if active.contains(&contender.member) {
+                self.send_link_probe(contender.member, &active);
+            }
         }
+    }
+
+    /// The move to a higher priority that is due, if any. The caller knows whether leases must delay it.
+    pub(crate) fn take_due_move(&mut self) -> Option<DueMove> {
+        let due = self.preference.take_due_move()?;
+        // Another transfer has a more urgent reason, and the next leader would have to begin a snapshot anew.
+        let raft = &self.node.raft;
+        let is_busy = raft.lead_transferee.is_some()
+            || raft.prs().iter().any(|(_, it)| it.pending_snapshot != 0);
+        (self.is_leader() && self.leadership.settled && !is_busy).then_some(due)
+    }
+
+    pub(crate) fn move_leadership(&mut self, DueMove { to, .. }: DueMove) {
+        tracing::info!(%to, "transferring leadership to a member with a higher --kvorum-leader-priority");
+        self.preference.on_transfer(to);
+        self.node.transfer_leader(to.0);
+    }
+
+    pub(super) fn on_link_probe(&mut self, probe: Message) {
+        // A member that has seen no election would take the sender for its leader.
+        if self.node.raft.term <= probe.term || self.first_start.is_some() {
+            return;
+        }
+        if probe.from == self.node.raft.leader_id {
+            let members = self.node.raft.prs().iter().map(|(id, _)| MemberId(*id));
+            let listed =
+                members.filter(|id| *id != self.config.member && link_probe::lists(&probe, *id));
+            self.preference.probed = listed.collect();
+            for member in self.preference.probed.clone() {
+                self.send_link_probe(member, &[]);
+            }
+        }
+        // raft-rs answers every heartbeat of an earlier term.
+        let _ = self.node.step(probe);
+    }
+
+    pub(super) fn on_link_probe_answered(&mut self, from: MemberId) {
+        let leader = MemberId(self.node.raft.leader_id);
+        if leader == self.config.member {
+            self.preference.on_link_proven(from, leader);
+        } else if self.preference.probed.remove(&from) && leader.0 != raft::INVALID_ID {
+            self.send_notice(Notice::Reached(from), leader);
+        }
+    }
+
+    fn send_link_probe(&mut self, to: MemberId, onward: &[MemberId]) {
+        let probe = link_probe::probe(self.config.member, to, onward);
+        self.outputs
+            .push_back(to_send_output(convert::message_to_wire(probe)));
     }
 
     fn announce_priority(&mut self, leader: MemberId) {

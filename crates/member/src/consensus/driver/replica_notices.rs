@@ -104,6 +104,7 @@ impl Consensus {
             // This member may already have entries of a later leader.
             Notice::Confirmation(_) => {}
             Notice::Priority(priority) => self.preference.on_announcement(from, priority),
+            Notice::Reached(other) => self.preference.on_link_proven(from, other),
         }
     }
 

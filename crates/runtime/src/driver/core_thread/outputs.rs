@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use kvorum_config::GoDuration;
 use kvorum_member::apply::{ApplyEffect, ApplyResponse, RequestError};
-use kvorum_member::consensus::{Leadership, RaftRole};
+use kvorum_member::consensus::{Leadership, RaftRole, is_link_probe};
 use kvorum_member::core::{self, MemberComponent};
 use kvorum_member::lease;
 use kvorum_proto::ids::{MemberId, RequestId};
@@ -115,6 +115,13 @@ impl CoreThread {
                     self.published
                         .metrics()
                         .other_history_time
+                        .set(now.as_secs_f64());
+                }
+                core::CoreOutput::PriorityMove => {
+                    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+                    self.published
+                        .metrics()
+                        .priority_move_time
                         .set(now.as_secs_f64());
                 }
                 core::CoreOutput::Removed => self.refuse_clients_and_schedule_stop(),
@@ -271,6 +278,10 @@ impl CoreThread {
     /// Sends a Raft message. If it is dropped, the peer is reported to consensus as unreachable, at most once
     /// per iteration.
     fn send_to_peer(&mut self, message: Box<raftpb::Message>, now: Instant) {
+        // It must not count as a heartbeat, nor its loss as a failure.
+        if is_link_probe(&message) {
+            return drop(self.links.send(message));
+        }
         let to = MemberId(message.to());
         if message.r#type() == raftpb::MessageType::MsgApp {
             self.published.metrics().appends_sent.increment();
