@@ -242,6 +242,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-client",
             "kvorum-etcdutl",
             "kvorum-findings",
+            "kvorum-member",
             "kvorum-metrics",
             "kvorum-net",
             "kvorum-proto",
