@@ -1,6 +1,6 @@
 //! Remembers who made the recent revisions, in memory only.
 //!
-//! Consecutive revisions by one client within one second form a *run*, so a busy client costs little memory and does
+//! Consecutive revisions by one client form a *run*, so a busy client costs little memory and does
 //! not push the others out.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -38,8 +38,6 @@ struct Run {
 
 #[derive(PartialEq)]
 struct Origin {
-    /// Seconds since 1970; 0 if unknown.
-    time: u32,
     address: Option<IpAddr>,
     proposer: Proposer,
     lease: LeaseId,
@@ -67,7 +65,7 @@ impl Proposer {
 }
 
 impl Authors {
-    /// The author of a revision, or `None` if this member does not remember.
+    /// The author of a revision without its time, or `None` if this member does not remember.
     pub fn find(&self, revision: i64, membership: &Membership) -> Option<Author> {
         let runs = &self.lock().runs;
         let Run {
@@ -77,7 +75,7 @@ impl Authors {
             ..
         } = runs.get(runs.partition_point(|run| run.last < revision))?;
         (*first <= revision).then(|| Author {
-            time: origin.time.into(),
+            time: 0,
             user: user.to_string(),
             address: origin.address.map(|it| it.to_string()).unwrap_or_default(),
             member: origin.proposer.name(membership).to_owned(),
@@ -92,9 +90,8 @@ impl Authors {
 
 impl Runs {
     /// Adds the revision that `entry` created.
-    pub(crate) fn push(&mut self, entry: &JournalEntry, time: u32, address: Option<IpAddr>) {
+    pub(crate) fn push(&mut self, entry: &JournalEntry, address: Option<IpAddr>) {
         let origin = Origin {
-            time,
             address,
             proposer: Proposer::of(entry.id),
             lease: entry.lease,
@@ -136,20 +133,20 @@ impl Runs {
 mod tests {
     use super::*;
 
-    fn push(authors: &Authors, revision: i64, user: &str, time: u32) {
+    fn push(authors: &Authors, revision: i64, user: &str) {
         let entry = JournalEntry {
             revision,
             user: user.to_owned(),
             ..JournalEntry::default()
         };
-        authors.lock().push(&entry, time, None);
+        authors.lock().push(&entry, None);
     }
 
     #[test]
     fn runs_never_cover_other_users_or_skipped_revisions() {
         let authors = Authors::default();
         for (revision, user) in [(2, "a"), (3, "a"), (4, "b"), (6, "b")] {
-            push(&authors, revision, user, 1);
+            push(&authors, revision, user);
         }
         let user = |revision| {
             authors
@@ -163,9 +160,9 @@ mod tests {
     #[test]
     fn oldest_runs_are_forgotten_with_their_user_names() {
         let authors = Authors::default();
-        push(&authors, 1, "gone", 0);
-        for time in 2..RUNS_MAX as u32 + 9 {
-            push(&authors, time.into(), "stays", time);
+        push(&authors, 1, "gone");
+        for run in 2..RUNS_MAX as i64 + 9 {
+            push(&authors, 2 * run, "stays");
         }
         let kept = authors.lock();
         assert_eq!((kept.runs.len(), kept.users.len()), (RUNS_MAX, 1));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use chrono::Utc;
 use kvorum_member::core::Core;
-use kvorum_proto::ids::{LogIndex, RequestId};
+use kvorum_proto::ids::RequestId;
 
 use crate::audit::{LINE_KEYS_MAX, Origin};
 use crate::authors::Proposer;
@@ -16,8 +16,6 @@ use crate::state::Insight;
 /// Records what a [`Core`] applies. Dropping it closes the audit log.
 pub struct Recorder {
     insight: Arc<Insight>,
-    /// Entries up to here were committed before this start, at an unknown time.
-    replay_end: LogIndex,
     /// The proposals that were answered since the last record, in order, with their clients' addresses.
     replies: Vec<(RequestId, Option<IpAddr>)>,
 }
@@ -39,7 +37,6 @@ impl Recorder {
         }
         Self {
             insight,
-            replay_end: core.replay_progress().map_or(LogIndex(0), |it| it.end),
             replies: Vec::new(),
         }
     }
@@ -56,23 +53,28 @@ impl Recorder {
 
     /// Ends a step of apply, after its replies were noted.
     pub fn record_step(&mut self, core: &mut Core) {
-        let (state, now) = (core.applied_state(), Utc::now());
-        let seconds = u32::try_from(now.timestamp()).unwrap_or_default();
+        let (state, bounds) = (core.applied_state(), core.revision_times().last_step());
+        let applied = self
+            .insight
+            .audit
+            .as_ref()
+            .map(|_| Utc::now())
+            .unwrap_or_default();
         let mut authors = self.insight.authors.lock();
         let mut audit = self.insight.audit.as_ref().map(|audit| audit.lock());
         let mut replies = &self.replies[..];
         for entry in state.journal() {
             let address = take_address(&mut replies, entry.id);
-            let is_new = entry.index > self.replay_end;
             if entry.revision != 0 {
-                authors.push(entry, if is_new { seconds } else { 0 }, address);
+                authors.push(entry, address);
             }
             if let Some(audit) = &mut audit {
                 let member = Proposer::of(entry.id).name(&state.cluster().membership);
                 audit.add_entry(
                     entry,
                     &Origin {
-                        time: is_new.then_some(now),
+                        applied,
+                        earliest: bounds.earliest,
                         address,
                         member,
                     },

@@ -1,7 +1,7 @@
 //! Decides when history has to give way, for `--kvorum-compact-when-full`.
 //!
 //! Each member watches its own quota, memory and disk, and proposes an ordinary compaction when one of them is nearly
-//! full. It knows the age of a revision only from having seen it, so after a start it waits for the minimum age.
+//! full. It knows the age of a revision only from having seen it, so after a start or a lag it waits for the minimum age.
 //!
 //! # Invariants
 //!
@@ -242,6 +242,16 @@ mod tests {
     fn young_history_stays_even_if_the_quota_is_exceeded() {
         assert!(run(900, 1, ROOMY).0 < QUOTA_BYTES);
         assert!(run(1200, 1, ROOMY).0 > QUOTA_BYTES);
+    }
+
+    #[test]
+    fn history_that_arrives_late_ages_from_its_arrival() {
+        let mut machine = CompactWhenFull::new(Duration::from_secs(10));
+        let old_enough =
+            [(0, 5), (60, 5), (61, 90), (70, 90), (71, 90)].map(|(second, revision)| {
+                machine.sample(Moment(Duration::from_secs(second)), revision)
+            });
+        assert_eq!(old_enough, [None, Some(5), Some(5), Some(5), Some(90)]);
     }
 
     #[test]

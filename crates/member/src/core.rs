@@ -47,6 +47,7 @@
 //! because no client is waiting. [`Core::replay_progress`] reports the progress.
 
 mod data_dir_check;
+mod dating;
 mod durability;
 mod health_probes;
 mod messages;
@@ -72,6 +73,7 @@ use crate::consensus::{
 use crate::history::HistoryStamp;
 use crate::lease::{self, LeaseDeadlines};
 use crate::spare::ReusableVec;
+use crate::times::{Floor, RevisionTimes};
 use health_probes::HealthProbes;
 use router::{RoutedOutput, Router, WalInput};
 use unapplied_revokes::UnappliedRevokes;
@@ -140,6 +142,9 @@ pub struct Core {
     /// TTL requests, each with the index that must be applied first.
     ttl_requests: VecDeque<(LogIndex, lease::LeaseInput)>,
     health_probes: HealthProbes,
+    times: RevisionTimes,
+    /// The end of this leader's log at its election, until its first commit.
+    election_floor: Option<Floor>,
     router: Router,
     compact_step_records: usize,
     checkpoints: Checkpointer,
@@ -273,6 +278,8 @@ impl Core {
             unapplied_revokes: UnappliedRevokes::default(),
             ttl_requests: VecDeque::new(),
             health_probes: HealthProbes::default(),
+            times: RevisionTimes::default(),
+            election_floor: None,
             router,
             compact_step_records: COMPACT_STEP_RECORDS,
             checkpoints,

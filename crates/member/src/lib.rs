@@ -34,3 +34,4 @@ mod small_file;
 pub mod snapshot_slot;
 pub mod spare;
 pub mod stop;
+pub mod times;

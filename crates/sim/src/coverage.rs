@@ -58,6 +58,8 @@ const MINIMUM_COUNTS: &[(&str, u64)] = &[
     ("keep-alives forwarded to a leader", 10_000),
     ("handovers by diverged leaders", 40),
     ("kills", 1_000),
+    ("times known", 100_000),
+    ("times known only to other members", 10_000),
     ("liveness faults survived", 200),
     ("forwarded proposals refused", 100),
     ("proposals lost with a leader", 500),

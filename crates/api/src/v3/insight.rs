@@ -1,7 +1,7 @@
 //! The Insight service, which etcd does not have. `Report` is answered by the dashboard, which wraps these services.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use kvorum_insight::{
@@ -12,12 +12,11 @@ use kvorum_member::apply::{ReadView, RequestError};
 use kvorum_member::check;
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::kvorumpb::{
-    FilteredTopRequest, HistoryRequest, HistoryResponse, QuotasRequest, QuotasResponse, TopRequest,
-    UsageRequest, UsageResponse,
+    FilteredTopRequest, HistoryRequest, HistoryResponse, QuotasRequest, QuotasResponse,
+    RevisionAtRequest, RevisionAtResponse, TopRequest, UsageRequest, UsageResponse,
 };
 use kvorum_runtime::MemberHandle;
 use kvorum_transport::{Call, Code, ReplySink, Status};
-use tokio::sync::oneshot;
 
 use super::reads::ReadRequest as _;
 use super::{GrpcApi, access, audit, caller, decode_or_reject, ok_response, to_grpc_status};
@@ -104,12 +103,14 @@ pub(super) fn history(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply: Rep
         let mut page = run_scan(&member, scan).await?;
         page.header = Some(header);
         if is_root {
-            wait_for_authors(&member).await;
-            for change in &mut page.changes {
-                change.author = member
-                    .insight()
-                    .authors
-                    .find(change.revision, &view.cluster.membership);
+            // This also waits for a running step of apply, which publishes its view before it records the authors.
+            let times = times_of(&member, &page).await;
+            let (authors, members) = (&member.insight().authors, &view.cluster.membership);
+            for (change, time) in page.changes.iter_mut().zip(times) {
+                change.author = authors.find(change.revision, members);
+                if let Some(author) = &mut change.author {
+                    author.time = time.unwrap_or(0).into();
+                }
             }
         }
         ok_response(&page)
@@ -130,11 +131,33 @@ async fn run_scan(member: &MemberHandle, mut scan: HistoryScan) -> Result<Histor
     }
 }
 
-/// A step of apply publishes its view first and records its authors last, so wait until the running step is over.
-async fn wait_for_authors(member: &MemberHandle) {
-    let (sender, between_steps) = oneshot::channel::<()>();
-    member.inspect_core(move |_, _| drop(sender));
-    _ = between_steps.await;
+async fn times_of(member: &MemberHandle, page: &HistoryResponse) -> Vec<Option<u32>> {
+    let revisions = Vec::from_iter(page.changes.iter().map(|it| it.revision));
+    let times = member.query_core(move |core| {
+        Vec::from_iter(
+            revisions
+                .iter()
+                .map(|it| core.revision_times().time_of(*it)),
+        )
+    });
+    times.await.unwrap_or_default()
+}
+
+pub(super) fn revision_at(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
+    let request: RevisionAtRequest = decode_or_reject!(message, reply);
+    let member = api.member.clone();
+    api.respond_from_task(reply, async move {
+        let bounds = member.query_core(move |core| core.revision_times().revision_at(request.time));
+        let bounds = bounds
+            .await
+            .ok_or_else(|| to_grpc_status(RequestError::Stopped))?;
+        ok_response(&RevisionAtResponse {
+            header: Some(member.response_header(member.current_revision())),
+            revision_min: bounds.min,
+            revision_max: bounds.max,
+            now_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64,
+        })
+    });
 }
 
 pub(super) fn top(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {

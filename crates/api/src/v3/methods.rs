@@ -47,6 +47,7 @@ pub(super) enum Rpc {
     Quotas,
     Top,
     FilteredTop,
+    RevisionAt,
     Report,
 }
 
@@ -199,6 +200,7 @@ methods! {
     "kvorumpb.Insight" {
         "Usage"                Unary        Identified Data           Effects Rpc::Usage;
         "History"              Unary        Identified Data           Effects Rpc::History;
+        "RevisionAt"           Unary        Root       Data           Effects Rpc::RevisionAt;
         "Top"                  Unary        Root       Diagnosis      Effects Rpc::Top;
         "FilteredTop"          Unary        Root       Diagnosis      Effects Rpc::FilteredTop;
         "Quotas"               Unary        Identified Data           Effects Rpc::Quotas;

@@ -205,6 +205,7 @@ impl GrpcApi {
             Rpc::HealthCheck => api.health.check(message, reply),
             Rpc::HealthList => api.health.list(reply),
             Rpc::Usage => insight::usage(api, call, message, reply),
+            Rpc::RevisionAt => insight::revision_at(api, message, reply),
             Rpc::Quotas => insight::quotas(api, &call, message, reply),
             Rpc::History => insight::history(api, call, message, reply),
             Rpc::Top => insight::top(api, message, reply),

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use kvorum_member::apply::JournalEntry;
+use kvorum_member::times::TimeBounds;
 use kvorum_mvcc::KeyEvent;
 use kvorum_proto::ids::LogIndex;
 
@@ -35,7 +36,9 @@ pub struct AuditedCall<'a> {
 /// When an entry was applied, and where its request came from.
 #[derive(Default)]
 pub(crate) struct Origin<'a> {
-    pub(crate) time: Option<DateTime<Utc>>,
+    pub(crate) applied: DateTime<Utc>,
+    /// The entry was not committed before this second; 0 if unknown.
+    pub(crate) earliest: u32,
     pub(crate) address: Option<IpAddr>,
     pub(crate) member: &'a str,
 }
@@ -70,6 +73,7 @@ pub(super) struct Batch {
 #[derive(Default)]
 struct Stamps {
     time: LastText<i64>,
+    earliest: LastText<u32>,
     address: LastText<IpAddr>,
 }
 
@@ -145,7 +149,7 @@ impl AuditBuffer {
         }
         self.lines += 1;
         let mut line = Line::new(&mut self.text, if is_denied { "denied" } else { "call" });
-        self.stamps.add_to(&mut line, Some(now), call.address);
+        self.stamps.add_to(&mut line, "ts", now, call.address);
         line.text("user", call.user)
             .text("method", call.method)
             .text("key", call.key)
@@ -197,7 +201,7 @@ impl AuditBuffer {
     fn add_entry_line(&mut self, entry: &JournalEntry, origin: &Origin<'_>) {
         self.lines += 1;
         let mut line = Line::new(&mut self.text, entry.operation);
-        self.stamps.add_to(&mut line, origin.time, origin.address);
+        self.stamps.add_origin_to(&mut line, origin);
         line.text("user", &entry.user)
             .text("via", origin.member)
             .number("index", entry.index.0);
@@ -231,7 +235,7 @@ impl AuditBuffer {
     fn add_marker(&mut self, operation: &str, now: DateTime<Utc>) {
         self.add_gap_up_to(self.applied);
         let mut line = Line::new(&mut self.text, operation);
-        self.stamps.add_to(&mut line, Some(now), None);
+        self.stamps.add_to(&mut line, "ts", now, None);
         line.number("index", self.covered);
     }
 
@@ -243,7 +247,7 @@ impl AuditBuffer {
     fn report_dropped_calls(&mut self, now: DateTime<Utc>) {
         if self.dropped_calls.0 > 0 {
             let mut line = Line::new(&mut self.text, "dropped");
-            self.stamps.add_to(&mut line, Some(now), None);
+            self.stamps.add_to(&mut line, "ts", now, None);
             line.number("calls", self.dropped_calls.0);
             self.dropped_calls = (0, now.timestamp());
         }
@@ -251,16 +255,32 @@ impl AuditBuffer {
 }
 
 impl Stamps {
+    /// An entry that may have been applied late gets bounds in place of a time.
+    fn add_origin_to(&mut self, line: &mut Line<'_>, origin: &Origin<'_>) {
+        let bounds = TimeBounds {
+            earliest: origin.earliest,
+            latest: origin.applied.timestamp().try_into().unwrap_or(u32::MAX),
+        };
+        if bounds.time().is_some() {
+            return self.add_to(line, "ts", origin.applied, origin.address);
+        }
+        if bounds.earliest != 0 {
+            let time = DateTime::from_timestamp(bounds.earliest.into(), 0).unwrap_or_default();
+            let format = || time.to_rfc3339_opts(SecondsFormat::Millis, true);
+            line.plain("ts_min", self.earliest.get(bounds.earliest, format));
+        }
+        self.add_to(line, "ts_max", origin.applied, origin.address);
+    }
+
     fn add_to(
         &mut self,
         line: &mut Line<'_>,
-        time: Option<DateTime<Utc>>,
+        name: &str,
+        time: DateTime<Utc>,
         address: Option<IpAddr>,
     ) {
-        if let Some(time) = time {
-            let format = || time.to_rfc3339_opts(SecondsFormat::Millis, true);
-            line.plain("ts", self.time.get(time.timestamp_millis(), format));
-        }
+        let format = || time.to_rfc3339_opts(SecondsFormat::Millis, true);
+        line.plain(name, self.time.get(time.timestamp_millis(), format));
         if let Some(address) = address {
             line.plain("remote", self.address.get(address, || address));
         }

@@ -142,3 +142,33 @@ fn any_key_stays_text_within_its_line() {
     assert_eq!(lines[0]["key"], r#""}\x0a\x1b\x5c\xff\xc2\x9bä"#);
     assert_eq!(lines[1]["key"], "k".repeat(1024) + r"\...");
 }
+
+#[test]
+fn late_entry_gets_bounds_in_place_of_a_time() {
+    for (earliest, fields) in [
+        (48, r#""ts":"1970-01-01T00:00:50.000Z""#),
+        (
+            47,
+            r#""ts_min":"1970-01-01T00:00:47.000Z","ts_max":"1970-01-01T00:00:50.000Z""#,
+        ),
+        (0, r#""ts_max":"1970-01-01T00:00:50.000Z""#),
+    ] {
+        let entry = JournalEntry {
+            index: LogIndex(1),
+            operation: "put",
+            ..JournalEntry::default()
+        };
+        let origin = Origin {
+            applied: DateTime::from_timestamp(50, 0).unwrap(),
+            earliest,
+            ..Origin::default()
+        };
+        let mut log = Log::default();
+        log.buffer.add_entry(&entry, &origin);
+        log.write(true);
+        assert_eq!(
+            log.file.trim(),
+            format!(r#"{{"op":"put",{fields},"index":1}}"#)
+        );
+    }
+}

@@ -1,6 +1,7 @@
 //! Drives raft-rs. See the parent module for an overview.
 
 mod catch_up;
+mod commit_probes;
 mod committed_changes;
 mod history;
 mod inputs;

@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 
-use kvorum_proto::ids::{MemberId, Term};
+use kvorum_proto::ids::{LogIndex, MemberId, Term};
 
 use super::{READS_WAITING_MAX, ReadToken, RejectReason};
 
@@ -24,6 +24,9 @@ const ROUND_TICKS_MAX: u64 = 5;
 /// Identifies a read index request across the cluster: member ID, boot nonce, counter and term, each
 /// big-endian.
 pub(super) type ReadContext = [u8; 32];
+
+/// Set in the counter of a commit probe.
+const PROBE_BIT: u64 = 1 << 63;
 
 /// Parses the context of a read index request. Returns `None` for a context from etcd.
 pub(super) fn parse_requester_and_term(context: &[u8]) -> Option<(MemberId, Term)> {
@@ -44,6 +47,7 @@ pub(super) struct PendingReads {
     /// The waiting reads with their arrival ticks, oldest first.
     waiting: VecDeque<(u64, ReadToken)>,
     round: Option<ReadIndexRound>,
+    probe_answer: Option<(u64, LogIndex)>,
 }
 
 #[derive(Debug)]
@@ -62,6 +66,7 @@ impl PendingReads {
             counter: 0,
             waiting: VecDeque::new(),
             round: None,
+            probe_answer: None,
         }
     }
 
@@ -88,17 +93,40 @@ impl PendingReads {
             return None;
         }
         self.counter += 1;
-        let mut context = ReadContext::default();
-        let words = [self.member.0, self.nonce, self.counter, term.0];
-        for (slot, word) in context.chunks_exact_mut(8).zip(words) {
-            slot.copy_from_slice(&word.to_be_bytes());
-        }
+        let context = self.context(self.counter, term);
         self.round = Some(ReadIndexRound {
             context,
             start_tick: now,
             read_count: self.waiting.len(),
         });
         Some(context)
+    }
+
+    pub(super) fn probe_context(&self, number: u64, term: Term) -> ReadContext {
+        self.context(number | PROBE_BIT, term)
+    }
+
+    /// Keeps the read index if `context` is that of a commit probe of this process.
+    pub(super) fn note_if_probe(&mut self, context: &[u8], index: LogIndex) {
+        if let (&[member, nonce, counter, _], []) = context.as_chunks()
+            && [member, nonce].map(u64::from_be_bytes) == [self.member.0, self.nonce]
+            && let Some(number) = u64::from_be_bytes(counter).checked_sub(PROBE_BIT)
+        {
+            self.probe_answer = Some((number, index));
+        }
+    }
+
+    pub(super) fn take_probe_answer(&mut self) -> Option<(u64, LogIndex)> {
+        self.probe_answer.take()
+    }
+
+    fn context(&self, counter: u64, term: Term) -> ReadContext {
+        let mut context = ReadContext::default();
+        let words = [self.member.0, self.nonce, counter, term.0];
+        for (slot, word) in context.chunks_exact_mut(8).zip(words) {
+            slot.copy_from_slice(&word.to_be_bytes());
+        }
+        context
     }
 
     /// Returns the confirmed reads, or nothing if `context` is not that of the current read index request.

@@ -82,6 +82,10 @@ impl Router {
         }
     }
 
+    pub(crate) fn published_revision(&self) -> i64 {
+        self.keys.current_revision()
+    }
+
     pub(crate) fn route_consensus(&mut self, output: ConsensusOutput, to: &mut Vec<RoutedOutput>) {
         to.push(match output {
             ConsensusOutput::Append(append) => RoutedOutput::Append(WalInput::Append(append)),

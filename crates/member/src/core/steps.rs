@@ -13,6 +13,7 @@ use crate::lease;
 
 impl Core {
     pub(super) fn step_consensus(&mut self) {
+        let before = self.status();
         while let Some(input) = self.queues.consensus.pop_front() {
             match input {
                 consensus::ConsensusInput::Read(token)
@@ -37,7 +38,9 @@ impl Core {
                 .input(consensus::ConsensusInput::Persisted(ticket));
         }
         self.move_leadership_unless_leases_wait();
+        self.probe_commit_if_due();
         self.consensus.poll();
+        self.collect_time_floors(&before);
         self.announce_history_if_changed();
         let mut deliveries = self.deliveries.take();
         while let Some(output) = self.consensus.take_output() {
@@ -126,6 +129,7 @@ impl Core {
                 self.on_snapshot_installed();
             }
             self.route_apply_effects(replayed, entries);
+            self.date_applied_entries();
             if !self.health_probes.is_empty() && self.apply.is_mid_entry() {
                 let passing = self.health_probes.take_passing(&self.consensus.status());
                 self.route_ready_reads(passing);

@@ -133,7 +133,7 @@ pub struct Change {
 /// Who made a change, as far as the answering member knows.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Author {
-    /// When the member applied the change, in seconds since 1970; 0 if that was before its last start.
+    /// When the change was made, in seconds since 1970 and at most 2 late; 0 if the member cannot vouch for that.
     #[prost(int64, tag = "1")]
     pub time: i64,
     /// The authenticated user, if any.
@@ -148,6 +148,27 @@ pub struct Author {
     /// The lease whose revocation or expiry deleted the keys; 0 = none.
     #[prost(int64, tag = "5")]
     pub lease: i64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionAtRequest {
+    /// Seconds since 1970.
+    #[prost(int64, tag = "1")]
+    pub time: i64,
+}
+/// The answer is revision_min, unless revision_max is higher. The bounds of several members can be combined.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionAtResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    /// This revision existed before the time.
+    #[prost(int64, tag = "2")]
+    pub revision_min: i64,
+    /// No later revision existed 2 s before the time.
+    #[prost(int64, tag = "3")]
+    pub revision_max: i64,
+    /// The member's clock, in milliseconds since 1970.
+    #[prost(int64, tag = "4")]
+    pub now_ms: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopRequest {

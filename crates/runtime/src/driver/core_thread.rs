@@ -15,7 +15,7 @@ mod wal_jobs;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use kvorum_insight::Recorder;
 use kvorum_member::apply::{AppliedEntry, ClusterState, RequestError};
@@ -421,6 +421,8 @@ impl CoreThread {
     fn step_state_machines(&mut self, only_quick_steps: bool) -> bool {
         self.wrote_inline = false;
         let now = self.clock.now();
+        self.core
+            .set_wall_clock(now, UNIX_EPOCH.elapsed().unwrap_or_default());
         if !self.proposals.is_empty() && !self.should_hold_proposals(now) {
             self.core.propose(&mut self.proposals);
         }

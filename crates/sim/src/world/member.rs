@@ -16,7 +16,7 @@ use super::node::NodeIndex;
 use super::process::{DiskJob, DiskJobOutput, MemberProcess, SimProposalWaiter};
 use super::shipping::is_shipper_token;
 use super::transfer::IncomingSnapshot;
-use super::{MemberTask, SimEvent, Simulation, wire};
+use super::{MemberTask, SimEvent, Simulation, times, wire};
 use crate::history::{ClientResponse, RecordedKeyChange, RefusalReason};
 
 /// The heartbeat interval.
@@ -60,6 +60,7 @@ impl Simulation {
             let clock = self.nodes[node_index].clock;
             let next = clock.to_simulation_time(clock.to_local_time(self.now) + TICK);
             self.schedule_at(next, SimEvent::Tick { boot });
+            self.check_times(node_index);
             self.poll_shipper(node_index);
             self.run_upkeep(node_index, boot);
         }
@@ -79,6 +80,9 @@ impl Simulation {
                         .between(0, self.config.compact_pause_micros);
                     process.compacts_at = now + Duration::from_micros(pause);
                 }
+                process
+                    .core
+                    .set_wall_clock(now, times::wall_clock(self.now));
                 process.core.step(machine, now);
             }
             MemberTask::Hub => {

@@ -37,6 +37,7 @@ mod rights;
 mod run_config;
 mod saved_changes;
 mod shipping;
+mod times;
 mod traffic;
 mod transfer;
 mod upkeep;

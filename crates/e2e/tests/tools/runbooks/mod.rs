@@ -14,6 +14,7 @@ mod outcomes;
 mod slow_stages;
 mod status;
 mod timeouts;
+mod times;
 mod tools;
 mod undo;
 mod undo_model;

@@ -3,33 +3,37 @@
 use chrono::{DateTime, FixedOffset};
 use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
 use kvorum_client::{Client, Error, KeyRange};
-use kvorum_proto::kvorumpb::{Change, HistoryRequest, HistoryResponse};
+use kvorum_proto::kvorumpb::{Author, Change, HistoryRequest, HistoryResponse};
 
-use super::members::{Connections, Target, list_members};
+use super::members::{Connections, Target, WholeCluster, list_members};
+use super::times::{Dating, ask_all_members};
 use super::{history_fallback, row_limit};
 use crate::failure::from_client_error;
 use crate::output::insight::InsightPrinter;
 use crate::run::load_settings;
 use crate::run::moments::{parse_revision, parse_typed_time};
+use crate::settings::GlobalSettings;
 
 /// The changes that the user wants to see.
 struct Filter {
     only_deletes: bool,
-    /// Unix time in seconds.
-    since: Option<i64>,
+    since: Option<Dating>,
     user: Option<String>,
 }
 
 impl Filter {
-    fn from_flags(line: &ParsedArgs) -> Result<Self, CommandError> {
-        let user = line.is_flag_set("by").then(|| line.string_flag("by"));
-        let since = line
-            .is_flag_set("since")
-            .then(|| parse_since(&line.bytes_flag("since")));
+    async fn from_flags(
+        line: &ParsedArgs,
+        settings: &GlobalSettings,
+    ) -> Result<Self, CommandError> {
+        let since = match line.is_flag_set("since") {
+            true => Some(ask_all_members(settings, parse_since(&line.bytes_flag("since"))?).await?),
+            false => None,
+        };
         Ok(Self {
             only_deletes: line.bool_flag("deletes"),
-            since: since.transpose()?.map(|it| it.timestamp()),
-            user,
+            since,
+            user: line.is_flag_set("by").then(|| line.string_flag("by")),
         })
     }
 
@@ -43,18 +47,31 @@ impl Filter {
             && (self.user.is_none() || user == self.user.as_ref())
     }
 
-    /// Whether the member knows too little of this change. It knows no more of older ones.
+    /// Whether the members know too little of this change. They know no more of older ones.
     fn cannot_judge(&self, change: &Change) -> bool {
-        match &change.author {
-            None => self.needs_authors(),
-            Some(author) => self.since.is_some() && author.time == 0,
-        }
+        let may_be_old = self
+            .since
+            .as_ref()
+            .is_some_and(|it| change.revision <= it.bounds.max);
+        let lacks_user = self.user.is_some() && change.author.is_none();
+        (may_be_old || lacks_user) && !self.is_too_old(change)
     }
 
     fn is_too_old(&self, change: &Change) -> bool {
         self.since
-            .zip(change.author.as_ref())
-            .is_some_and(|(since, author)| author.time < since)
+            .as_ref()
+            .is_some_and(|it| change.revision <= it.bounds.min)
+    }
+
+    fn explain_unjudged(&self, revision: i64) -> String {
+        let causes = match &self.since {
+            Some(since) if revision <= since.bounds.max => since.causes.join("\n"),
+            _ => "It tells only root, and only of recent changes.".to_owned(),
+        };
+        format!(
+            "the member does not tell the time or user of revisions up to\n{revision}.\n{causes}\n\
+             To list them, use --rev {revision} without that filter."
+        )
     }
 }
 
@@ -102,7 +119,6 @@ pub(crate) fn with_author_flag(arguments: &[Vec<u8>]) -> Vec<Vec<u8>> {
 }
 
 pub(crate) async fn history(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let filter = Filter::from_flags(&line)?;
     let settings = load_settings(&mut line).await?;
     let is_prefix = line.bool_flag("prefix");
     let KeyRange { key, range_end } = match line.arguments.as_slice() {
@@ -127,6 +143,7 @@ pub(crate) async fn history(mut line: ParsedArgs) -> Result<(), CommandError> {
         keys_only: is_prefix,
     };
     let limit = row_limit(&line);
+    let filter = Filter::from_flags(&line, &settings).await?;
     let cluster = match line.bool_flag("cluster") {
         true => list_members(&settings).await?,
         false => Vec::new(),
@@ -156,19 +173,23 @@ pub(crate) async fn history(mut line: ParsedArgs) -> Result<(), CommandError> {
         printer.print_history(&found, is_prefix, Some(from));
         return Ok(());
     };
-    // Another member may not know the times.
-    let filter = Filter {
-        since: None,
-        ..filter
-    };
-    complete_authors(&mut members, (request, &filter), &mut found.changes).await;
-    let mut text = String::new();
-    if let Some(revision) = unjudged {
-        text = format!(
-            "the member does not tell the time or user of revisions up to\n{revision}. It tells only root, and only of \
-             recent changes.\nTo list them, use --rev {revision} without that filter."
-        );
+    complete_authors(
+        &mut members,
+        (&request, &filter),
+        &mut found,
+        has_time_and_address,
+    )
+    .await;
+    if cluster.is_empty()
+        && !found.changes.iter().all(has_time)
+        && let Ok(all) = WholeCluster::find(&settings).await
+    {
+        let mut members = Connections::open(all.targets);
+        complete_authors(&mut members, (&request, &filter), &mut found, has_time).await;
     }
+    let text = unjudged
+        .map(|it| filter.explain_unjudged(it))
+        .unwrap_or_default();
     // "No changes" would be untrue.
     if found.changes.is_empty() && !text.is_empty() {
         return Err(CommandError::error(text));
@@ -233,34 +254,55 @@ fn cut_to_limit(found: &mut HistoryResponse, limit: usize) {
     }
 }
 
-/// Only the member that took a call knows its address, and one that has restarted may know nothing.
+fn has_time(change: &Change) -> bool {
+    change.author.as_ref().is_some_and(|it| it.time != 0)
+}
+
+fn has_time_and_address(change: &Change) -> bool {
+    has_time(change) && change.author.iter().all(|it| !it.address.is_empty())
+}
+
+/// Only the member that took a call knows its address, one that lagged knows no time, and one that has restarted may
+/// know nothing.
 async fn complete_authors(
     members: &mut Connections,
-    (mut request, filter): (HistoryRequest, &Filter),
-    changes: &mut [Change],
+    (request, filter): (&HistoryRequest, &Filter),
+    found: &mut HistoryResponse,
+    is_complete: fn(&Change) -> bool,
 ) {
-    let knowledge = |change: &Change| {
-        change
-            .author
-            .as_ref()
-            .map(|it| (!it.address.is_empty(), it.time != 0))
-    };
-    request.keys_only = true;
-    while let Some(incomplete) = changes
-        .iter()
-        .find(|change| knowledge(change) != Some((true, true)))
+    let cluster_of = |page: &HistoryResponse| page.header.map(|it| it.cluster_id);
+    while let Some(incomplete) = found.changes.iter().find(|it| !is_complete(it))
         && let Some(client) = members.next().await
     {
-        request.revision = incomplete.revision;
         let Ok(client) = client else { continue };
-        let answer = ask_member(&client, request.clone(), filter, changes.len()).await;
+        let request = HistoryRequest {
+            revision: incomplete.revision,
+            keys_only: true,
+            ..request.clone()
+        };
+        let answer = ask_member(&client, request, filter, found.changes.len()).await;
+        let answer = answer
+            .ok()
+            .filter(|it| cluster_of(&it.found) == cluster_of(found));
         for other in answer.map(|it| it.found.changes).unwrap_or_default() {
-            if let Ok(index) =
-                changes.binary_search_by(|change| other.revision.cmp(&change.revision))
-                && knowledge(&other) > knowledge(&changes[index])
+            let changes = &mut found.changes;
+            if let Ok(index) = changes.binary_search_by(|it| other.revision.cmp(&it.revision))
+                && let Some(other) = other.author
             {
-                changes[index].author = other.author;
+                merge_author(changes[index].author.get_or_insert_default(), other);
             }
         }
     }
+}
+
+fn merge_author(known: &mut Author, other: Author) {
+    // No member applies a change before it is made, so the earliest time is the best.
+    let time = [known.time, other.time]
+        .into_iter()
+        .filter(|it| *it != 0)
+        .min();
+    if known.address.is_empty() {
+        *known = other;
+    }
+    known.time = time.unwrap_or(0);
 }

@@ -2,7 +2,7 @@
 
 use kvorum_cli::CommandError;
 use kvorum_client::{Client, Code, Error};
-use kvorum_proto::etcdserverpb::Member;
+use kvorum_proto::etcdserverpb::{Member, MemberListResponse};
 use tokio::task::JoinSet;
 
 use crate::failure::from_client_error;
@@ -17,6 +17,40 @@ pub(super) struct Target {
     pub(super) endpoint: String,
     settings: GlobalSettings,
     client: Client,
+}
+
+/// The configured endpoints and the other members, for a question that any one of them may know best.
+pub(super) struct WholeCluster {
+    /// An advertised URL can lead to another cluster from here, so each answer must have this ID.
+    pub(super) id: Option<u64>,
+    pub(super) targets: Vec<Target>,
+}
+
+impl WholeCluster {
+    pub(super) async fn find(settings: &GlobalSettings) -> Result<Self, CommandError> {
+        let mut targets = Target::list(settings, &[])?;
+        let MemberListResponse {
+            header,
+            mut members,
+        } = member_list(settings).await.unwrap_or_default();
+        // A proxy may list itself, without an ID.
+        let Some(header) = header.filter(|it| it.cluster_id != 0) else {
+            return Ok(Self { id: None, targets });
+        };
+        let endpoints = &settings.config().endpoints;
+        members.retain(|member| {
+            let is_configured = member.client_ur_ls.iter().any(|it| endpoints.contains(it));
+            member.id != header.member_id && !is_configured
+        });
+        if !members.is_empty() {
+            // The client's TLS settings need not fit the advertised URLs.
+            targets.extend(Target::list(settings, &members).unwrap_or_default());
+        }
+        Ok(Self {
+            id: Some(header.cluster_id),
+            targets,
+        })
+    }
 }
 
 impl Target {
@@ -97,12 +131,12 @@ impl Connections {
 
 /// Needs no quorum.
 pub(super) async fn list_members(settings: &GlobalSettings) -> Result<Vec<Member>, CommandError> {
-    let list = settings
-        .connect_with_timeout()
-        .await?
-        .member_list(false)
-        .await;
-    Ok(list.map_err(from_client_error)?.members)
+    Ok(member_list(settings).await?.members)
+}
+
+async fn member_list(settings: &GlobalSettings) -> Result<MemberListResponse, CommandError> {
+    let client = settings.connect_with_timeout().await?;
+    client.member_list(false).await.map_err(from_client_error)
 }
 
 pub(super) fn is_unimplemented(error: &Error) -> bool {

@@ -1,84 +1,104 @@
-//! Finds the revision that was current at a time, from the authors that members remember.
+//! Finds the revision that was current at a time, from what all members can vouch for.
 
-use chrono::{DateTime, FixedOffset};
+use std::time::Duration;
+
+use chrono::{DateTime, FixedOffset, Utc};
 use kvorum_cli::CommandError;
-use kvorum_client::{Client, Code, Error, KeyRange};
-use kvorum_proto::kvorumpb::{HistoryRequest, HistoryResponse};
+use kvorum_client::{Code, Error};
+use kvorum_member::times::RevisionBounds;
+use kvorum_proto::kvorumpb::{RevisionAtRequest, RevisionAtResponse};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
-use super::members::{Connections, Target, is_unimplemented};
+use super::members::{Target, WholeCluster, is_unimplemented};
 use crate::failure::from_client_error;
 use crate::settings::GlobalSettings;
 
-const UNKNOWN: &str = "no member knows which revision was current at that time\n\
-    Members remember the times of recent changes since their start and the last\n\
-    compaction, and tell only root. Name a backup in --from, or find the revision\n\
-    with `history`.";
+/// A member whose clock differs more from this machine's would take the time for another one.
+const CLOCK_DIFFERENCE_MS_MAX: i64 = 2_000;
+
+/// Once the revision is known, another member gets this long to give a more exact one.
+const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
+
+const LATE: &str = "A member knows recent times only, and none from before its start, from while it\n\
+    lagged, or from before its clock was set.";
+
+/// What the members know together about one time.
+pub(super) struct Dating {
+    pub(super) bounds: RevisionBounds,
+    /// Why they know no more, a line or two for each cause.
+    pub(super) causes: Vec<String>,
+}
 
 /// Times are known to the second. The changes within the second of `time` count as later.
 pub(crate) async fn revision_at(
     settings: &GlobalSettings,
     time: DateTime<FixedOffset>,
 ) -> Result<i64, CommandError> {
-    let mut members = Connections::open(Target::list(settings, &[])?);
-    let mut failure = None;
-    // One that has restarted may know less than the next.
-    while let Some(client) = members.next().await {
-        match async { search(&client?, time.timestamp()).await }.await {
-            Ok(Some(revision)) => return Ok(revision),
-            Err(error) if !is_unimplemented(&error) && !is_denied(&error) => {
-                _ = failure.get_or_insert(from_client_error(error));
-            }
-            Ok(None) | Err(_) => failure = Some(CommandError::error(UNKNOWN)),
-        }
-    }
-    Err(failure.unwrap_or_else(|| CommandError::error(UNKNOWN)))
-}
-
-fn is_denied(error: &Error) -> bool {
-    error
-        .status()
-        .is_some_and(|it| it.code == Code::PERMISSION_DENIED)
-}
-
-async fn search(client: &Client, seconds: i64) -> Result<Option<i64>, Error> {
-    let newest = last_change(client, 0).await?;
-    let time_of = |page: &HistoryResponse| {
-        let change = page.changes.first()?;
-        Some(change.author.as_ref().map_or(0, |it| it.time))
-    };
-    // The answer is in `low..=high`. Unknown times count as early, because members forget the oldest first.
-    let (mut low, mut high) = (
-        newest.compact_revision.max(1),
-        newest.header.unwrap_or_default().revision,
-    );
-    while low < high {
-        let middle = high - (high - low) / 2;
-        match time_of(&last_change(client, middle).await?) {
-            Some(time) if time >= seconds => high = middle - 1,
-            _ => low = middle,
-        }
-    }
-    let page = last_change(client, low).await?;
-    let is_hidden =
-        low <= page.compact_revision && page.changes.first().is_none_or(|it| it.revision < low);
-    Ok(match time_of(&page) {
-        // A compaction has removed the change that made this revision, so its time is unknown.
-        _ if is_hidden && low > 1 => None,
-        Some(time) => (time != 0 && time < seconds).then_some(low),
-        None => Some(low),
+    let Dating { bounds, causes } = ask_all_members(settings, time).await?;
+    bounds.revision().ok_or_else(|| {
+        CommandError::error(format!(
+            "no member knows which revision was current at that time\n{}\n\
+             Name a backup in --from, or find the revision with `history`.",
+            causes.join("\n")
+        ))
     })
 }
 
-async fn last_change(client: &Client, revision: i64) -> Result<HistoryResponse, Error> {
-    let KeyRange { key, range_end } = KeyRange::prefix("");
-    let request = HistoryRequest {
-        key,
-        range_end,
-        revision,
-        limit: 1,
-        keys_only: true,
+pub(super) async fn ask_all_members(
+    settings: &GlobalSettings,
+    time: DateTime<FixedOffset>,
+) -> Result<Dating, CommandError> {
+    let WholeCluster { id, targets } = WholeCluster::find(settings).await?;
+    let ask = |target| ask_member(target, id, time.timestamp());
+    let mut calls = JoinSet::from_iter(targets.into_iter().map(ask));
+    let (mut bounds, mut causes) = (RevisionBounds::UNKNOWN, Vec::new());
+    loop {
+        let next = match bounds.revision() {
+            Some(_) => (timeout(STRAGGLER_WAIT, calls.join_next()).await).unwrap_or_default(),
+            None => calls.join_next().await,
+        };
+        let Some(Ok(answer)) = next else { break };
+        bounds = bounds.narrow(*answer.as_ref().unwrap_or(&RevisionBounds::UNKNOWN));
+        causes.push(answer.err().unwrap_or_else(|| LATE.to_owned()));
+    }
+    causes.sort();
+    causes.dedup();
+    Ok(Dating { bounds, causes })
+}
+
+async fn ask_member(
+    target: Target,
+    cluster: Option<u64>,
+    time: i64,
+) -> Result<RevisionBounds, String> {
+    let name = target.endpoint.escape_debug().to_string();
+    let explain = |error: Error| match error.status().map(|it| it.code) {
+        _ if is_unimplemented(&error) => format!("{name} runs a server that vouches for no times."),
+        Some(Code::PERMISSION_DENIED) => "Members tell only root.".to_owned(),
+        _ => format!(
+            "{name}: {}",
+            from_client_error(error).text.trim_start_matches("Error: ")
+        ),
     };
-    client
-        .call_method("/kvorumpb.Insight/History", &request)
-        .await
+    let client = target.connect().await.map_err(explain)?;
+    let (request, sent_ms) = (RevisionAtRequest { time }, Utc::now().timestamp_millis());
+    let call = client.call_method("/kvorumpb.Insight/RevisionAt", &request);
+    let answer: RevisionAtResponse = call.await.map_err(explain)?;
+    if cluster.is_some_and(|id| id != answer.header.unwrap_or_default().cluster_id) {
+        return Err(format!("{name} belongs to another cluster."));
+    }
+    // The member has read its clock at some point during the call.
+    let ahead_ms = answer.now_ms.saturating_sub(Utc::now().timestamp_millis());
+    let difference_ms = ahead_ms.max(sent_ms.saturating_sub(answer.now_ms));
+    if difference_ms > CLOCK_DIFFERENCE_MS_MAX {
+        return Err(format!(
+            "The clock of {name} differs from this machine's by {} s.",
+            difference_ms / 1000
+        ));
+    }
+    Ok(RevisionBounds {
+        min: answer.revision_min,
+        max: answer.revision_max,
+    })
 }

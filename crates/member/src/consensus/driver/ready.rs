@@ -172,6 +172,8 @@ impl Consensus {
         }
         for state in ready.take_read_states() {
             progress = true;
+            self.reads
+                .note_if_probe(&state.request_ctx, LogIndex(state.index));
             let tokens = self.reads.take_confirmed_reads(&state.request_ctx);
             if !tokens.is_empty() {
                 self.outputs.push_back(ConsensusOutput::ReadReady {
