@@ -249,8 +249,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/consensus/reads.rs",
         drill: Some("links"),
         change: (
-            "Some(round) if round.context == context => {",
-            "Some(round) if round.context == context || (BUG && round.context.len() == context.len()) => {",
+            "|round| round.context == context",
+            "|round| round.context == context || (BUG && round.context.get(..17) == context.get(..17))",
         ),
     },
     Bug {

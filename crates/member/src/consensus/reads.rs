@@ -1,8 +1,8 @@
 //! Reads that wait for a read index.
 //!
 //! One ReadIndex round is in flight at a time. It covers all reads that were pending when it started; later
-//! reads wait for the next. A round without a response is retried with a new context, so late responses are
-//! ignored.
+//! reads wait for the next. A round without a response is retried with a new context. A late response still
+//! confirms the reads of its own round, or no read would succeed over a link that is slower than the retry.
 //!
 //! # Skipping the heartbeat round
 //!
@@ -47,6 +47,8 @@ pub(super) struct PendingReads {
     /// The waiting reads with their arrival ticks, oldest first.
     waiting: VecDeque<(u64, ReadToken)>,
     round: Option<ReadIndexRound>,
+    /// Retried rounds that still cover a read. They end with their reads, at the request timeout at the latest.
+    overdue: Vec<ReadIndexRound>,
     probe_answer: Option<(u64, LogIndex)>,
 }
 
@@ -66,6 +68,7 @@ impl PendingReads {
             counter: 0,
             waiting: VecDeque::new(),
             round: None,
+            overdue: Vec::new(),
             probe_answer: None,
         }
     }
@@ -129,52 +132,50 @@ impl PendingReads {
         context
     }
 
-    /// Returns the confirmed reads, or nothing if `context` is not that of the current read index request.
+    /// Returns the confirmed reads, or nothing if `context` is not that of an open read index request.
     pub(super) fn take_confirmed_reads(&mut self, context: &[u8]) -> Vec<ReadToken> {
-        match &self.round {
-            Some(round) if round.context == context => {
-                let count = round.read_count;
-                self.round = None;
-                self.waiting
-                    .drain(..count)
-                    .map(|(_, token)| token)
-                    .collect()
-            }
-            _ => Vec::new(),
-        }
+        let current = self.round.take_if(|round| round.context == context);
+        let overdue = || self.overdue.iter().find(|it| it.context == context);
+        let count = current
+            .as_ref()
+            .or_else(overdue)
+            .map_or(0, |it| it.read_count);
+        self.take_oldest(count)
     }
 
-    /// Abandons the current read index request. Its reads join the next one.
+    /// Abandons all read index requests. Their reads join the next one.
     pub(super) fn abandon_read_index_round(&mut self) {
         self.round = None;
+        self.overdue.clear();
     }
 
-    /// Abandons a timed-out read index request, and returns the reads that arrived before `oldest`.
+    /// Lets a timed-out read index request be retried, and returns the reads that arrived before `oldest`.
     pub(super) fn expire_reads(&mut self, now: u64, oldest: u64) -> Vec<ReadToken> {
-        if self
+        let timed_out = self
             .round
-            .as_ref()
-            .is_some_and(|round| now - round.start_tick >= ROUND_TICKS_MAX)
-        {
-            self.round = None;
-        }
+            .take_if(|it| now - it.start_tick >= ROUND_TICKS_MAX);
+        self.overdue.extend(timed_out);
         let stale = self
             .waiting
             .partition_point(|&(arrived, _)| arrived < oldest);
-        if let Some(round) = &mut self.round {
-            round.read_count = round.read_count.saturating_sub(stale);
-        }
-        self.waiting
-            .drain(..stale)
-            .map(|(_, token)| token)
-            .collect()
+        self.take_oldest(stale)
     }
 
-    /// Whether the current read index request covers only pending reads.
+    /// Whether the read index requests cover only pending reads.
     pub(super) fn is_consistent(&self) -> bool {
-        self.round
-            .as_ref()
-            .is_none_or(|round| round.read_count <= self.waiting.len())
+        let mut rounds = self.round.iter().chain(&self.overdue);
+        rounds.all(|round| round.read_count <= self.waiting.len())
+    }
+
+    fn take_oldest(&mut self, count: usize) -> Vec<ReadToken> {
+        for round in self.round.iter_mut().chain(&mut self.overdue) {
+            round.read_count = round.read_count.saturating_sub(count);
+        }
+        self.overdue.retain(|round| round.read_count > 0);
+        self.waiting
+            .drain(..count)
+            .map(|(_, token)| token)
+            .collect()
     }
 }
 
@@ -233,18 +234,21 @@ mod tests {
     }
 
     #[test]
-    fn response_to_abandoned_read_index_request_is_ignored() {
+    fn late_response_confirms_only_the_reads_of_its_round() {
         let mut reads = PendingReads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
         let old = reads
             .start_read_index_round(0, Term(3))
             .expect("reads are pending");
         assert_eq!(reads.expire_reads(ROUND_TICKS_MAX, 0), []);
+        push(&mut reads, ROUND_TICKS_MAX, 2);
         let new = reads
             .start_read_index_round(ROUND_TICKS_MAX, Term(3))
             .expect("the round is retried");
+        push(&mut reads, ROUND_TICKS_MAX, 3);
+        assert_eq!(reads.take_confirmed_reads(&old), [ReadToken(1)]);
         assert_eq!(reads.take_confirmed_reads(&old), []);
-        assert_eq!(reads.take_confirmed_reads(&new), [ReadToken(1)]);
+        assert_eq!(reads.take_confirmed_reads(&new), [ReadToken(2)]);
     }
 
     #[test]

@@ -20,7 +20,8 @@ on_each_server!(
     require_leader_watch_fails_on_leader_loss,
     require_leader_watch_starts_right_after_leader_loss,
     automatic_compaction_applies_to_every_member,
-    timeout_error_mentions_leader_failure
+    timeout_error_mentions_leader_failure,
+    read_succeeds_over_link_slower_than_its_retry
 );
 
 /// Longer than two election timeouts, so that a failure is not attributed to a leader change, but shorter
@@ -363,4 +364,21 @@ fn put_with_dropped_proposal(cluster: &TestCluster, network: &FaultInjectingProx
         network.heal();
         put.join().expect("etcdctl ends").stderr
     })
+}
+
+fn read_succeeds_over_link_slower_than_its_retry(subject: ServerUnderTest) {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[subject; 3], &[]) else {
+        return;
+    };
+    let network = FaultInjectingProxy::between_members(&mut cluster, 1);
+    cluster.launch_all();
+    cluster.move_leader_to(0);
+    cluster.put("k", "v");
+    let slow = LinkFaults {
+        delay: Duration::from_millis(350),
+        ..LinkFaults::default()
+    };
+    network.set_link_faults(0, 2, slow);
+    network.set_link_faults(2, 0, slow);
+    assert_eq!(cluster.etcdctl_ok_on(2, &["get", "k"]), "k\nv\n");
 }
