@@ -34,8 +34,10 @@ const STRIKE_ROUNDS: u64 = 21_600;
 const AWAITED_TTL: Duration = Duration::from_mins(1);
 /// Each strike after the first multiplies that TTL by this.
 const AWAITED_TTL_FACTOR: u32 = 4;
-/// A missing link is logged once it has lasted for this many rounds.
-const REPORTED_ROUNDS: u64 = 10;
+/// A link is broken after this many failed probes in a row. One may be due to a member that has just stopped.
+const BROKEN_LINK_FAILURES: u64 = 2;
+/// A broken link is logged after this many.
+const REPORTED_FAILURES: u64 = 5;
 
 /// A move that only leases can still delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,10 +56,11 @@ struct Follower {
     announced: Option<(u64, u64)>,
     /// The round of its last heartbeat response.
     heard: Option<u64>,
+    /// Whether this round began with a link probe to it.
+    is_probed: bool,
     /// The members that it has exchanged a link probe with in this round, the leader included.
     reached: BTreeSet<MemberId>,
     fit_rounds: u64,
-    rounds_without_link: u64,
 }
 
 #[derive(Debug, Default)]
@@ -71,6 +74,8 @@ struct Strikes {
 pub(super) struct LeaderPreference {
     round: u64,
     followers: BTreeMap<MemberId, Follower>,
+    /// Failed probes in a row from a contender to a member, while both answered this leader.
+    link_failures: BTreeMap<(MemberId, MemberId), u64>,
     /// Followers count them too: one of them leads next.
     strikes: BTreeMap<MemberId, Strikes>,
     leader: Option<MemberId>,
@@ -99,10 +104,10 @@ impl LeaderPreference {
         active.map(|(id, _)| *id).collect()
     }
 
-    /// Whether priorities could make this member the successor, so that its links must be probed.
-    pub(super) fn is_contender(&self, peer: &PeerProgress, own_priority: u64) -> bool {
-        !peer.is_learner
-            && self.announced_by(peer.member) > own_priority.min(LEADER_PRIORITY_DEFAULT)
+    /// The members to send a link probe to at the start of this round.
+    pub(super) fn members_to_probe(&self) -> Vec<MemberId> {
+        let probed = self.followers.iter().filter(|(_, it)| it.is_probed);
+        probed.map(|(id, _)| *id).collect()
     }
 
     pub(super) fn on_announcement(&mut self, from: MemberId, priority: u64) {
@@ -151,11 +156,18 @@ impl LeaderPreference {
             self.strike(failed);
         }
         (self.strikes).retain(|_, it| self.round < it.last_round + STRIKE_ROUNDS);
-        (self.followers).retain(|id, _| members.iter().any(|it| it.member == *id));
+        let is_member = |id: &MemberId| members.iter().any(|it| it.member == *id);
+        self.followers.retain(|id, _| is_member(id));
+        self.link_failures
+            .retain(|(from, to), _| is_member(from) && (is_member(to) || Some(*to) == self.leader));
         let earlier = std::mem::replace(&mut self.committed, committed);
         for peer in members {
-            let keeps_up = self.is_contender(peer, own_priority) && peer.matched >= earlier;
-            self.judge_round(peer.member, keeps_up);
+            // Also at this leader's own priority, because it is the best successor at a shutdown.
+            let is_contender = !peer.is_learner
+                && self.announced_by(peer.member) > own_priority.min(LEADER_PRIORITY_DEFAULT)
+                && self.has_just_answered(peer.member)
+                && peer.matched >= earlier;
+            self.judge_round(peer.member, is_contender);
         }
         let due = members.iter().filter_map(|it| {
             let rank = (self.priority_of(it.member), it.matched);
@@ -173,29 +185,48 @@ impl LeaderPreference {
         self.successor = Some(to);
     }
 
-    fn judge_round(&mut self, id: MemberId, keeps_up: bool) {
-        if !keeps_up {
-            if let Some(follower) = self.followers.get_mut(&id) {
-                follower.reached.clear();
-                follower.fit_rounds = 0;
-            }
-            return;
-        }
-        let mut needed = self.leader.into_iter().chain(self.active_followers());
+    fn judge_round(&mut self, id: MemberId, is_contender: bool) {
         let follower = self.followers.entry(id).or_default();
-        let reached = std::mem::take(&mut follower.reached);
-        let Some(missing) = needed.find(|it| *it != id && !reached.contains(it)) else {
-            (follower.fit_rounds, follower.rounds_without_link) = (follower.fit_rounds + 1, 0);
-            return;
-        };
-        (follower.fit_rounds, follower.rounds_without_link) = (0, follower.rounds_without_link + 1);
-        if follower.rounds_without_link == REPORTED_ROUNDS {
-            tracing::info!(
-                member = %id,
-                other = %missing,
-                "ignoring a member's --kvorum-leader-priority until it shows that it reaches the other member"
-            );
+        let (was_probed, reached) = (follower.is_probed, std::mem::take(&mut follower.reached));
+        let is_fit = is_contender && was_probed && self.judge_links(id, &reached);
+        let follower = self.followers.entry(id).or_default();
+        follower.fit_rounds = if is_fit { follower.fit_rounds + 1 } else { 0 };
+        // Answers do not name their probe. Without a pause after a failure, late ones would pass for those of the next
+        // round, and a link that is too slow for an election would look sound.
+        follower.is_probed = is_fit || (is_contender && !was_probed);
+    }
+
+    /// Returns whether the contender has reached all members that it must.
+    fn judge_links(&mut self, id: MemberId, reached: &BTreeSet<MemberId>) -> bool {
+        self.link_failures
+            .retain(|(from, to), _| *from != id || !reached.contains(to));
+        let needed = self.leader.into_iter().chain(self.active_followers());
+        let missing = Vec::from_iter(needed.filter(|it| *it != id && !reached.contains(it)));
+        for &other in &missing {
+            if Some(other) != self.leader && !self.has_just_answered(other) {
+                continue;
+            }
+            let failures = self.link_failures.entry((id, other)).or_default();
+            *failures += 1;
+            if *failures == REPORTED_FAILURES {
+                tracing::info!(
+                    member = %id,
+                    %other,
+                    "ignoring a member's --kvorum-leader-priority until it shows that it reaches the other member"
+                );
+            }
         }
+        // A member's absence does not mend its link, and it would find no leader when it returns.
+        let mut links = self.link_failures.iter();
+        missing.is_empty()
+            && !links.any(|((from, _), failures)| *from == id && *failures >= BROKEN_LINK_FAILURES)
+    }
+
+    /// Whether the member has answered a heartbeat in the round that has just ended.
+    fn has_just_answered(&self, id: MemberId) -> bool {
+        self.followers
+            .get(&id)
+            .is_some_and(|it| it.heard == Some(self.round - 1))
     }
 
     fn move_if_due(&self, to: MemberId, own_priority: u64) -> Option<DueMove> {

@@ -31,12 +31,8 @@ impl Consensus {
         let own = self.config.leader_priority;
         let committed = LogIndex(self.node.raft.raft_log.committed);
         self.preference.end_round(own, &others, committed);
-        others.retain(|it| self.preference.is_contender(it, own));
-        for contender in others {
-            let active = self.preference.active_followers();
-            if active.contains(&contender.member) {
-                self.send_link_probe(contender.member, &active);
-            }
+        for contender in self.preference.members_to_probe() {
+            self.send_link_probe(contender, &self.preference.active_followers());
         }
     }
 

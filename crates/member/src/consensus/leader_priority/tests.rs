@@ -1,3 +1,5 @@
+use std::collections::VecDeque;
+
 use super::{LeaderPreference, LogIndex, MemberId, PeerProgress, STRIKE_ROUNDS};
 
 const OWN: MemberId = MemberId(1);
@@ -12,6 +14,8 @@ struct Cluster {
     lag: u64,
     followers: &'static [MemberId],
     reached_by_peer: &'static [MemberId],
+    /// The rounds by which the answers to a probe are late.
+    delay: usize,
 }
 
 const SOUND: Cluster = Cluster {
@@ -19,18 +23,22 @@ const SOUND: Cluster = Cluster {
     lag: 10,
     followers: &[PEER, LEARNER],
     reached_by_peer: &[OWN, LEARNER],
+    delay: 0,
 };
 
-/// Leads until a transfer begins. Returns the rounds that this took, and the awaited TTL in minutes.
+/// Leads until a transfer begins. Returns the rounds since the first probe, and the awaited TTL in minutes.
 fn lead(preference: &mut LeaderPreference, cluster: Cluster) -> Option<(u64, u64)> {
     preference.on_leader(OWN);
-    (1..=400).find_map(|round| {
+    let mut under_way = VecDeque::from(vec![false; cluster.delay]);
+    (0..400).find_map(|round| {
         let committed = preference.committed.0 + 10;
         preference.on_announcement(PEER, cluster.priorities[1]);
         for follower in cluster.followers {
             preference.on_heartbeat_response(*follower);
         }
-        for other in cluster.reached_by_peer {
+        under_way.push_back(preference.members_to_probe() == [PEER]);
+        let is_answered = under_way.pop_front() == Some(true);
+        for other in cluster.reached_by_peer.iter().filter(|_| is_answered) {
             preference.on_link_proven(PEER, *other);
         }
         let peers = [PEER, LEARNER].map(|member| PeerProgress {
@@ -56,6 +64,7 @@ fn leader_hands_over_only_to_a_fit_higher_priority() {
         (Cluster { priorities: [0, 1], ..SOUND }, Some(2), 1),
         (Cluster { priorities: [2, 2], ..SOUND }, None, 2),
         (Cluster { priorities: [0, 0], ..SOUND }, None, 0),
+        (Cluster { delay: 1, ..SOUND }, None, 1),
         (Cluster { lag: 11, ..SOUND }, None, 1),
         (Cluster { reached_by_peer: &[OWN], ..SOUND }, None, 1),
         (Cluster { reached_by_peer: &[LEARNER], ..SOUND }, None, 1),
@@ -76,6 +85,7 @@ fn strikes_lengthen_the_waits_until_they_are_forgotten() {
     let waits = [(); 5].map(|()| {
         let wait = lead(&mut preference, SOUND);
         preference.on_leader(PEER);
+        preference.end_round(1, &[], LogIndex(0));
         wait
     });
     assert_eq!(
@@ -90,4 +100,19 @@ fn strikes_lengthen_the_waits_until_they_are_forgotten() {
     preference.on_leader(PEER);
     (0..STRIKE_ROUNDS).for_each(|_| preference.end_round(1, &[], LogIndex(0)));
     assert_eq!(lead(&mut preference, SOUND), Some((5, 1)));
+}
+
+#[test]
+fn broken_link_counts_while_its_member_is_absent() {
+    let cut = Cluster {
+        reached_by_peer: &[OWN],
+        ..SOUND
+    };
+    let absent = Cluster {
+        followers: &[PEER],
+        ..cut
+    };
+    let mut preference = LeaderPreference::default();
+    let moves = [cut, absent, SOUND].map(|it| lead(&mut preference, it).is_some());
+    assert_eq!(moves, [false, false, true]);
 }
