@@ -8,7 +8,7 @@ use kvorum_e2e::peers::{kvorum_etcdctl_binary, third_party_file};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::tools::{assert_fails_with, command, etcdctl, succeed};
+use super::tools::{assert_fails_with, command, etcdctl, run, succeed};
 
 const REFUSAL: &str = "no member knows which revision was current";
 
@@ -90,4 +90,9 @@ fn member_with_a_wrong_clock_is_not_believed() {
     cluster.put("/db", "good");
     let mut undo = etcdctl(&cluster.endpoint(0), "undo --all --to now");
     assert_fails_with(&mut undo, "differs from this machine's by");
+    let history = run(&mut etcdctl(&cluster.endpoint(0), "history /db"));
+    assert!(
+        history.stderr.contains("a clock that differs"),
+        "{history:?}"
+    );
 }

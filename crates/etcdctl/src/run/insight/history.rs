@@ -6,7 +6,7 @@ use kvorum_client::{Client, Error, KeyRange};
 use kvorum_proto::kvorumpb::{Author, Change, HistoryRequest, HistoryResponse};
 
 use super::members::{Connections, Target, WholeCluster, list_members};
-use super::times::{Dating, ask_all_members};
+use super::times::{Dating, ask_all_members, vouches_for_times};
 use super::{history_fallback, row_limit};
 use crate::failure::from_client_error;
 use crate::output::insight::InsightPrinter;
@@ -241,6 +241,10 @@ async fn ask_member(
         if page.next_revision == 0 || changes.len() >= limit {
             let mut found = HistoryResponse { changes, ..page };
             cut_to_limit(&mut found, limit);
+            if found.changes.iter().any(has_time) && !vouches_for_times(client).await {
+                let authors = found.changes.iter_mut().filter_map(|it| it.author.as_mut());
+                authors.for_each(|author| author.time = 0);
+            }
             return Ok(Listing { found, unjudged });
         }
         request.revision = page.next_revision;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use chrono::{DateTime, FixedOffset, Utc};
-use kvorum_cli::CommandError;
-use kvorum_client::{Code, Error};
+use kvorum_cli::{CommandError, print_stderr};
+use kvorum_client::{Client, Code, Error};
 use kvorum_member::times::RevisionBounds;
 use kvorum_proto::kvorumpb::{RevisionAtRequest, RevisionAtResponse};
 use tokio::task::JoinSet;
@@ -50,6 +50,7 @@ pub(super) async fn ask_all_members(
     time: DateTime<FixedOffset>,
 ) -> Result<Dating, CommandError> {
     let WholeCluster { id, targets } = WholeCluster::find(settings).await?;
+    let is_only_one = targets.len() == 1;
     let ask = |target| ask_member(target, id, time.timestamp());
     let mut calls = JoinSet::from_iter(targets.into_iter().map(ask));
     let (mut bounds, mut causes) = (RevisionBounds::UNKNOWN, Vec::new());
@@ -64,6 +65,11 @@ pub(super) async fn ask_all_members(
     }
     causes.sort();
     causes.dedup();
+    if is_only_one && causes == [LATE] {
+        causes.push(
+            "Only one member was asked. Behind a proxy, name the others in --endpoints.".to_owned(),
+        );
+    }
     Ok(Dating { bounds, causes })
 }
 
@@ -82,23 +88,46 @@ async fn ask_member(
         ),
     };
     let client = target.connect().await.map_err(explain)?;
-    let (request, sent_ms) = (RevisionAtRequest { time }, Utc::now().timestamp_millis());
-    let call = client.call_method("/kvorumpb.Insight/RevisionAt", &request);
-    let answer: RevisionAtResponse = call.await.map_err(explain)?;
+    let (answer, clock_error) = call_and_compare_clocks(&client, time)
+        .await
+        .map_err(explain)?;
     if cluster.is_some_and(|id| id != answer.header.unwrap_or_default().cluster_id) {
         return Err(format!("{name} belongs to another cluster."));
     }
-    // The member has read its clock at some point during the call.
-    let ahead_ms = answer.now_ms.saturating_sub(Utc::now().timestamp_millis());
-    let difference_ms = ahead_ms.max(sent_ms.saturating_sub(answer.now_ms));
-    if difference_ms > CLOCK_DIFFERENCE_MS_MAX {
+    if let Some(seconds) = clock_error {
         return Err(format!(
-            "The clock of {name} differs from this machine's by {} s.",
-            difference_ms / 1000
+            "The clock of {name} differs from this machine's by {seconds} s."
         ));
     }
     Ok(RevisionBounds {
         min: answer.revision_min,
         max: answer.revision_max,
     })
+}
+
+/// Whether the times in this member's history are proven. Kvorum 0.3.0 tells when it applied a change, however late.
+pub(super) async fn vouches_for_times(client: &Client) -> bool {
+    let answer = call_and_compare_clocks(client, 0).await;
+    // This machine may be the one that is wrong, and `history` is then the only way to find a revision.
+    if let Ok((_, Some(seconds))) = answer {
+        print_stderr(&format!(
+            "Warning: some times are by a clock that differs from this machine's by {seconds} s."
+        ));
+    }
+    answer.is_ok()
+}
+
+/// Also returns the difference between the clocks in seconds, if it is too large.
+async fn call_and_compare_clocks(
+    client: &Client,
+    time: i64,
+) -> Result<(RevisionAtResponse, Option<i64>), Error> {
+    let (request, sent_ms) = (RevisionAtRequest { time }, Utc::now().timestamp_millis());
+    let call = client.call_method("/kvorumpb.Insight/RevisionAt", &request);
+    let answer: RevisionAtResponse = call.await?;
+    // The member has read its clock at some point during the call.
+    let ahead_ms = answer.now_ms.saturating_sub(Utc::now().timestamp_millis());
+    let difference_ms = ahead_ms.max(sent_ms.saturating_sub(answer.now_ms));
+    let is_too_large = difference_ms > CLOCK_DIFFERENCE_MS_MAX;
+    Ok((answer, is_too_large.then_some(difference_ms / 1000)))
 }
