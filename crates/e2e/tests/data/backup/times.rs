@@ -1,12 +1,13 @@
 //! Exports to a time, and retention, when stamps are late or clocks are wrong.
 
 use std::fs;
+use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 use kvorum_e2e::folder::copy_recursively;
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
-use kvorum_e2e::peers::third_party_file;
+use kvorum_e2e::peers::{kvorum_etcdctl_binary, third_party_file};
 
 use super::setup::{Site, start_single_member};
 
@@ -58,6 +59,14 @@ fn export_warns_of_writes_that_were_stamped_at_a_restart() {
     let warning = format!("revision {} is left out, but may be older", shipped + 1);
     assert!(output.stderr.contains(&warning), "{output:?}");
     assert_eq!((site.spans().len(), site.metric("gaps_total")), (1, 0.0));
+
+    let at = time.replace("--to-time", "--at");
+    let words = ["export", "key", "--from", &site.url, &at];
+    let output = site.run(Command::new(kvorum_etcdctl_binary()).args(words));
+    assert!(
+        output.code == Some(1) && output.stderr.contains(&warning),
+        "{output:?}"
+    );
 }
 
 #[test]

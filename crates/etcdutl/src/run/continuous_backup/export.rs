@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chrono::Local;
 use kvorum_backup::{
-    Catalog, Chain, Restored, Target, WallTime, find_time_doubts, restore, select_chains,
+    Catalog, Chain, Restored, Target, TimeDoubt, WallTime, find_time_doubts, restore, select_chains,
 };
 use kvorum_backup_store::ReadProgress;
 use kvorum_cli::progress::{ProgressBar, ProgressUnit, reporter};
@@ -30,8 +30,13 @@ const CLOCK_LEAD_MAX: Duration = Duration::from_secs(30);
 pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
     let output = line.path_flag("output");
     let (scratch, path) = ScratchDirectory::beside(&output)?;
-    let (restored, newest_revision, _) =
-        restore_backup(url, parse_target(line)?, line, scratch.path())?;
+    let (restored, newest_revision, _) = restore_backup(
+        url,
+        parse_target(line)?,
+        line,
+        scratch.path(),
+        warn_of_doubt,
+    )?;
     let (replaces, mut report) = (
         path.exists(),
         reporter("Writing the snapshot", ProgressUnit::Bytes),
@@ -61,8 +66,13 @@ pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandErr
 
 pub(crate) fn run_verify(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
     let scratch = ScratchDirectory::create(&std::env::temp_dir())?;
-    let (restored, _, newest_time) =
-        restore_backup(url, parse_target(line)?, line, scratch.path())?;
+    let (restored, _, newest_time) = restore_backup(
+        url,
+        parse_target(line)?,
+        line,
+        scratch.path(),
+        warn_of_doubt,
+    )?;
     // Records of the base are verified when they are read.
     kvorum_snapshot::write(
         &restored.state,
@@ -110,12 +120,13 @@ fn check_age(newest: WallTime, now: WallTime, age_max: Duration) -> Result<(), S
 }
 
 /// Returns the state at `target`, the newest revision in any chain, and the time of the newest state
-/// that the selected chains can restore.
+/// that the selected chains can restore. `on_doubt` gets each reason why a time may not stand for the restored revision.
 pub(crate) fn restore_backup(
     url: &[u8],
     target: Target,
     line: &ParsedArgs,
     scratch: &Path,
+    on_doubt: fn(TimeDoubt, i64) -> Result<(), CommandError>,
 ) -> Result<(Restored, i64, WallTime), CommandError> {
     let identities = read_identities(line)?;
     let bar = RefCell::new(None);
@@ -139,7 +150,7 @@ pub(crate) fn restore_backup(
     if let Target::Time(time) = target {
         let route = (restored.chain, restored.base, restored.position);
         for doubt in find_time_doubts((&catalog, &reader), route, (time, now())) {
-            print_stderr(&format!("Warning: --to-time: {doubt}."));
+            on_doubt(doubt, restored.position.revision)?;
         }
         bar.take();
     }
@@ -151,6 +162,12 @@ pub(crate) fn restore_backup(
         newest_revision.unwrap_or_default(),
         newest.unwrap_or_default().time,
     ))
+}
+
+/// After a disaster, the closest state is better than none.
+fn warn_of_doubt(doubt: TimeDoubt, _: i64) -> Result<(), CommandError> {
+    print_stderr(&format!("Warning: --to-time: {doubt}."));
+    Ok(())
 }
 
 fn parse_target(line: &ParsedArgs) -> Result<Target, CommandError> {
