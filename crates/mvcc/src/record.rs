@@ -154,20 +154,14 @@ impl KvRecord {
         }
     }
 
-    /// Builds a pair for a `keys_only` range from the index. As in etcd, only ranges that read the whole pair
-    /// include the lease.
-    pub(crate) fn without_value(key: KeyRef<'_>, change: &ChangeMeta, with_lease: bool) -> Self {
-        let lease = if with_lease {
-            change.lease()
-        } else {
-            LeaseId(0)
-        };
+    /// Builds a pair for a `keys_only` range from the index.
+    pub(crate) fn without_value(key: KeyRef<'_>, change: &ChangeMeta) -> Self {
         let (create, version) = (change.create_revision(), change.version());
         let at = change.mod_revision();
         KvRecord::encode(
             key,
             b"",
-            lease,
+            change.lease(),
             create,
             at,
             version,
@@ -176,17 +170,13 @@ impl KvRecord {
     }
 
     /// The encoded length of [`KvRecord::without_value`].
-    pub(crate) fn len_without_value(
-        key: KeyRef<'_>,
-        change: &ChangeMeta,
-        with_lease: bool,
-    ) -> usize {
+    pub(crate) fn len_without_value(key: KeyRef<'_>, change: &ChangeMeta) -> usize {
         let numbers = [
             key.len() as i64,
             change.create_revision(),
             change.mod_revision().main,
             change.version(),
-            if with_lease { change.lease().0 } else { 0 },
+            change.lease().0,
         ];
         let written = numbers.into_iter().filter(|number| *number != 0);
         let lengths = written.map(|number| TAG_BYTES + encoded_len_varint(number as u64));
@@ -492,20 +482,12 @@ mod tests {
             assert_eq!(record.encoded().as_ref(), message.encode_to_vec());
             assert_eq!(record.storage_encoding(), message.encode_to_vec());
             assert_eq!((record.key(), record.value()), (key, value));
-            for with_lease in [false, true] {
-                let lease = if with_lease { lease } else { 0 };
-                let bare = KeyValue {
-                    value: Bytes::new(),
-                    lease,
-                    ..message.clone()
-                };
-                let shown = KvRecord::without_value(
-                    KeyRef::from_slice(key),
-                    &record.change_meta(),
-                    with_lease,
-                );
-                assert_eq!(shown.encoded().as_ref(), bare.encode_to_vec());
-            }
+            let bare = KeyValue {
+                value: Bytes::new(),
+                ..message
+            };
+            let shown = KvRecord::without_value(KeyRef::from_slice(key), &record.change_meta());
+            assert_eq!(shown.encoded().as_ref(), bare.encode_to_vec());
             let read = KvRecord::decode(record.mod_revision(), record.encoded().clone());
             assert_eq!(read.as_ref(), Some(&record));
             assert_summary_matches(&record);

@@ -5,6 +5,7 @@
 //! the compacted revision. A failing history is shrunk before it is reported.
 
 mod generate;
+mod listed_leases;
 mod responses;
 
 use std::fmt;

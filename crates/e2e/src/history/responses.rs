@@ -16,6 +16,7 @@ use prost::Message;
 use prost::encoding::decode_varint;
 
 use super::HistoryRequest;
+use super::listed_leases::without_listed_leases;
 use crate::grpc::{RawGrpcConnection, RawGrpcError};
 
 /// Tag of field 1, the header, which comes first in every response.
@@ -74,6 +75,7 @@ pub(super) async fn send_and_normalize_response(
                 .await
         }
     };
+    let bytes = bytes.and_then(|bytes| without_listed_leases(step, bytes).map_err(decode_error));
     match bytes.and_then(|bytes| normalize_response(step, bytes)) {
         Ok(seen) => seen,
         Err(failure) => NormalizedResponse::Failure(failure),

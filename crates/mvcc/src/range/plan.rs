@@ -17,9 +17,8 @@ pub(super) type KeyAndChange<'a> = (KeyRef<'a>, ChangeMeta);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReturnedFields {
     Full,
+    /// Includes the lease, as in etcd up to 3.6. etcd 3.7 leaves it out unless it sorts by value.
     WithoutValue,
-    /// Key, revisions and version, as if read from the index alone.
-    KeyOnly,
 }
 
 /// The execution plan of a range request.
@@ -56,11 +55,9 @@ impl RangePlan {
         } else {
             usize::MAX
         };
-        let content = match (request.keys_only, target) {
-            (false, _) => ReturnedFields::Full,
-            // etcd reads whole pairs to sort by value, so this `keys_only` response includes the lease ID.
-            (true, SortTarget::Value) => ReturnedFields::WithoutValue,
-            (true, _) => ReturnedFields::KeyOnly,
+        let content = match request.keys_only {
+            true => ReturnedFields::WithoutValue,
+            false => ReturnedFields::Full,
         };
         // A bound of 0 disables its filter.
         let between = |min, max| min..=if max == 0 { i64::MAX } else { max };

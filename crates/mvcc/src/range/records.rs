@@ -31,14 +31,13 @@ impl ReturnedFields {
     pub(super) fn response_bytes(self, (key, change): &KeyAndChange<'_>) -> usize {
         encoded_field_len(match self {
             Self::Full => change.stored_bytes() as usize,
-            _ => KvRecord::len_without_value(*key, change, self == Self::WithoutValue),
+            Self::WithoutValue => KvRecord::len_without_value(*key, change),
         })
     }
 
     /// Builds a pair from the index, unless the response includes its value.
     fn build_from_index(self, (key, change): &KeyAndChange<'_>) -> Option<KvRecord> {
-        (self != Self::Full)
-            .then(|| KvRecord::without_value(*key, change, self == Self::WithoutValue))
+        (self != Self::Full).then(|| KvRecord::without_value(*key, change))
     }
 }
 

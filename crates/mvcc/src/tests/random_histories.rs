@@ -137,18 +137,17 @@ fn to_model_change(record: &KvRecord) -> ModelChange {
 }
 
 /// The pair as a `keys_only` range returns it.
-fn without_value(pair: &ModelChange, lease: i64) -> ModelChange {
+fn without_value(pair: &ModelChange) -> ModelChange {
     let message = KeyValue {
         key: pair.key.clone().into(),
         create_revision: pair.create,
         mod_revision: pair.main,
         version: pair.version,
         value: Bytes::new(),
-        lease,
+        lease: pair.lease,
     };
     ModelChange {
         value: Some(vec![]),
-        lease,
         stored: message.encode_to_vec(),
         ..pair.clone()
     }
@@ -249,15 +248,9 @@ fn run_txn(ops: &[TxnOp], store: &mut Store, model: &mut StoreModel) {
 
 fn check_range(view: &View, model: &StoreModel, request: &RangeRequest, revision: i64) {
     let mut expected = model.range(request, revision);
-    // With `keys_only`, the lease is returned only when sorting by value.
     if request.keys_only {
         for pair in &mut expected.pairs {
-            let lease = if request.sort_target == 4 {
-                pair.lease
-            } else {
-                0
-            };
-            *pair = without_value(pair, lease);
+            *pair = without_value(pair);
         }
     }
     let request = RangeRequest {
@@ -337,11 +330,6 @@ fn assert_stream_matches_range(view: &View, request: &RangeRequest, revision: i6
             sort_target: 0,
             ..request.clone()
         });
-        // Sorting by value adds leases, so the result differs from the plain range.
-        let by_value = request.keys_only && request.sort_target == 4;
-        if by_value {
-            continue;
-        }
         assert_eq!(Ok(joined), whole);
     }
 }
