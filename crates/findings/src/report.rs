@@ -70,6 +70,15 @@ pub struct MemberStatusReport {
     pub compacts_automatically: bool,
 }
 
+impl MemberStatusReport {
+    /// Removes the prefixes of the quota file, for a reader who is not root.
+    pub fn hide_prefixes(&mut self) {
+        if let Some(upkeep) = &mut self.upkeep {
+            upkeep.fullest_prefixes.clear();
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LeaderChangeReport {

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::MetricsPage;
 
 /// Numbers and fixed labels only, because anyone on the peer port may read them. Ages are in seconds.
+///
+/// The exception is `fullest_prefixes`, which `MemberStatusReport::hide_prefixes` removes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Upkeep {

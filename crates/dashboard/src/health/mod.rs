@@ -81,7 +81,12 @@ impl ClusterHealthMonitor {
     /// This member's dashboard report for an HTTP path on the peer port.
     pub(crate) async fn local_report_json(&self, path: &str) -> Option<Vec<u8>> {
         let json = match path {
-            LIVE_PATH => serde_json::to_vec(&self.local_status_report().await),
+            LIVE_PATH => {
+                // Peers need no prefixes: they have the same keys, and compare their limits by a hash.
+                let mut report = self.local_status_report().await;
+                report.hide_prefixes();
+                serde_json::to_vec(&report)
+            }
             HISTORY_PATH => serde_json::to_vec(&self.local_latency_history()),
             SLOW_PATH => {
                 // Keys and addresses stay off the peer port, which may be unprotected.
@@ -101,7 +106,15 @@ impl ClusterHealthMonitor {
     pub(crate) async fn overview(&self, viewer: &DashboardUserContext) -> Value {
         let mut facts = match viewer.check_root() {
             Ok(()) => self.all_facts().await,
-            Err(_) => self.collect_facts(viewer.check_identified().is_ok()).await,
+            Err(_) => {
+                let mut facts = self.collect_facts(viewer.check_identified().is_ok()).await;
+                // This covers the peers' reports too, because earlier releases send their prefixes.
+                let reports = facts.members.iter_mut().filter_map(|it| it.live.as_mut());
+                reports
+                    .chain([&mut facts.own])
+                    .for_each(MemberStatusReport::hide_prefixes);
+                facts
+            }
         };
         let findings = examine(&facts);
         // The page polls this every second, and has a call of its own for flags.

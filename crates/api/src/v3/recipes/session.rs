@@ -75,7 +75,15 @@ impl RecipeCallContext {
                     .memory()
                     .check_write(request_cost(&payload))
                     .map_err(recipe_error_status)?;
-                member.admit_to_prefix_quotas(&payload)?;
+                if let Err(exceeded) = member.admit_to_prefix_quotas(&payload) {
+                    // The refusal names the prefix and its use, and apply has yet to check the permission.
+                    let permitted = member.with_read_view(|view| {
+                        let access = view.cluster.auth.permission_checker(user);
+                        access.check_request(&payload, None)
+                    });
+                    permitted.map_err(|error| self.deny(&key, error))?;
+                    return Err(exceeded);
+                }
                 Ok(member.propose_for_client(user, self.call.peer.ip(), payload))
             });
         let session = self.clone();

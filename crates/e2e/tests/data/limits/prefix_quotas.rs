@@ -73,11 +73,13 @@ fn tenant_at_its_limit_fails_no_write_of_another() {
         usage.contains(" of 1.0 MiB  /a/") && usage.contains("1 of 2  "),
         "{usage}"
     );
-    let request = "POST /dashboard/api/quotas HTTP/1.0\r\nHost: localhost\r\nX-Kvorum-Dashboard: 1\r\nContent-Length: 2\r\n\r\n{}";
-    let page = http::send_raw_http(cluster.client_port(0), request.as_bytes())
-        .and_then(|it| http::parse_response(&it))
-        .unwrap();
-    assert!(page.body.contains(r#""bytesMax":1048576"#), "{}", page.body);
+    let page = send(
+        cluster.client_port(0),
+        "POST /dashboard/api/quotas",
+        "",
+        "{}",
+    );
+    assert!(page.contains(r#""bytesMax":1048576"#), "{page}");
 
     cluster.restart(0);
     let large = "x".repeat(100_000);
@@ -121,6 +123,8 @@ fn users_see_only_the_limits_of_their_keys() {
         return;
     };
     for words in [
+        "put /b/1 v",
+        "put /b/2 v",
         "user add root:pass",
         "user add ann:pass",
         "role add a",
@@ -132,4 +136,74 @@ fn users_see_only_the_limits_of_their_keys() {
     }
     let usage = own_etcdctl(&cluster, "du --user=ann:pass").stdout;
     assert!(usage.contains("/a/") && !usage.contains("/b/"), "{usage}");
+    cluster.poll_until("doctor to name the prefix", || {
+        let findings = own_etcdctl(&cluster, "doctor --user=root:pass").stdout;
+        findings.contains("/b/ has 2 of 2 keys").then_some(())
+    });
+
+    let post = |path: &str, headers: &str, body: &str| {
+        send(
+            cluster.client_port(0),
+            &format!("POST {path}"),
+            headers,
+            body,
+        )
+    };
+    let [root, ann] = ["root", "ann"].map(|name| {
+        let login = post(
+            "/v3/auth/authenticate",
+            "",
+            &format!(r#"{{"name":"{name}","password":"pass"}}"#),
+        );
+        serde_json::from_str::<serde_json::Value>(&login).unwrap()
+    });
+    let header = |login: &serde_json::Value| {
+        format!("Authorization: {}\r\n", login["token"].as_str().unwrap())
+    };
+    for (headers, is_shown) in [
+        (header(&root), true),
+        (header(&ann), false),
+        (String::new(), false),
+    ] {
+        let page = post("/dashboard/api/overview", &headers, "{}");
+        assert!(
+            page.contains("upkeep") && page.contains("/b/") == is_shown,
+            "{page}"
+        );
+    }
+    let id: u64 = root["header"]["cluster_id"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap();
+    let page = send(
+        cluster.peer_port(0),
+        "GET /kvorum/live",
+        &format!("X-Etcd-Cluster-ID: {id:x}\r\n"),
+        "",
+    );
+    assert!(page.contains("upkeep") && !page.contains("/b/"), "{page}");
+
+    post("/v3/lease/grant", &header(&ann), r#"{"ID":7,"TTL":600}"#);
+    for (login, error) in [(&root, "quota of prefix"), (&ann, "permission denied")] {
+        // The name is "/b/".
+        let refusal = post(
+            "/v3/lock/lock",
+            &header(login),
+            r#"{"name":"L2Iv","lease":7}"#,
+        );
+        assert!(refusal.contains(error), "{refusal}");
+    }
+}
+
+fn send(port: u16, route: &str, headers: &str, body: &str) -> String {
+    let request = format!(
+        "{route} HTTP/1.0\r\nHost: localhost\r\nX-Kvorum-Dashboard: 1\r\n{headers}Content-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let response = http::send_raw_http(port, request.as_bytes());
+    response
+        .and_then(|it| http::parse_response(&it))
+        .expect("the member responds")
+        .body
 }
