@@ -7,7 +7,7 @@
 //!
 //! Source: v3.7.1 `server/embed/config.go` (`configFromFile`, `configJSON`, `securityConfig`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::rc::Rc;
 
@@ -41,6 +41,12 @@ pub(super) enum ConfigFileError {
         line: usize,
         hint: String,
     },
+    #[error("configuration file: line {line}: key {key:?} is already set in line {first}")]
+    RepeatedKey {
+        key: String,
+        line: usize,
+        first: usize,
+    },
     #[error("configuration file: key {key:?}: expected {expected}, found {found}")]
     WrongType {
         key: String,
@@ -62,6 +68,7 @@ impl ConfigFileError {
                 "make the file one YAML or JSON map of settings, such as \"data-dir: /var/lib/etcd\"".to_owned()
             }
             Self::UnknownKey { .. } => "correct the key, or remove it: etcd ignores it, so it has no effect there".to_owned(),
+            Self::RepeatedKey { .. } => "remove one of the two".to_owned(),
             Self::WrongType { key, expected, .. } => format!("set {key} to {expected}"),
             Self::InvalidValue { key, .. } | Self::Url { key, .. } => find_setting(key)
                 .map_or_else(|| format!("correct {key}"), |setting| setting.kind.remedy()),
@@ -133,6 +140,7 @@ pub(super) fn apply_config_text(
 impl ParsedConfigFile {
     /// Reads the keys of one section, which is the configuration file itself or a map in it.
     fn apply_section(&mut self, section: &str, entries: &[YamlMapEntry], config: &mut Config) {
+        self.errors.extend(repeated_own_keys(entries));
         // As in etcd, if keys differ only in case, the last in byte order wins.
         let mut entries: Vec<&YamlMapEntry> = entries.iter().collect();
         entries.sort_by_key(|entry| &entry.key);
@@ -181,6 +189,21 @@ impl ParsedConfigFile {
             .push(names::invalid_old_value_warning(error.to_string()));
         Ok(())
     }
+}
+
+/// etcd's keys are read as leniently as etcd reads them. Ours need not be.
+fn is_own_key(key: &str) -> bool {
+    key.trim_start_matches("experimental-")
+        .starts_with("kvorum-")
+}
+
+fn repeated_own_keys(entries: &[YamlMapEntry]) -> impl Iterator<Item = ConfigFileError> {
+    let mut lines = BTreeMap::new();
+    entries.iter().filter_map(move |entry| {
+        let (key, line) = (entry.key.to_lowercase(), entry.line);
+        let first = entry.repeated_line.or(lines.insert(key.clone(), line))?;
+        is_own_key(&key).then_some(ConfigFileError::RepeatedKey { key, line, first })
+    })
 }
 
 pub(super) fn find_setting(key: &str) -> Option<SettingName> {
@@ -308,6 +331,13 @@ fn expect_integer<T: TryFrom<i128>>(
     let Some(ScalarValue::Integer(number)) = node.typed_value_ignoring_quotes() else {
         return Err(wrong_type_error(key, expected, node));
     };
+    if is_own_key(key) && node.scalar_text().is_some_and(yaml::is_misread_number) {
+        return Err(wrong_type_error(
+            key,
+            "a number without a dot or a leading zero",
+            node,
+        ));
+    }
     T::try_from(number).map_err(|_| wrong_type_error(key, expected, node))
 }
 

@@ -121,13 +121,15 @@ fn parse_field(entry: &YamlMapEntry, row: &mut PrefixQuota) -> Result<(), String
                     "{bytes} bytes is less than the minimum of 1kB; add a unit, as in 500MiB"
                 ));
             }
+            if may_group_thousands(text()?) {
+                return Err(
+                    "a dot before three digits is ambiguous; write 1500MB or 1.5GB".to_owned(),
+                );
+            }
             row.bytes_max = Some(bytes);
         }
         "keys" => {
-            // YAML would read 100.000 as 100, and 0100 as 64.
-            let digits = text()?.trim();
-            let is_octal = matches!(digits.as_bytes(), [b'0', b'0'..=b'9' | b'_', ..]);
-            if is_octal || (digits.contains('.') && !digits.contains(['e', 'E'])) {
+            if yaml::is_misread_number(text()?) {
                 return Err(
                     "a number must have no dot and no leading zero, as in 100000".to_owned(),
                 );
@@ -150,6 +152,16 @@ fn parse_field(entry: &YamlMapEntry, row: &mut PrefixQuota) -> Result<(), String
         _ => return Err("unknown field; a row has prefix, bytes and keys".to_owned()),
     }
     Ok(())
+}
+
+/// In much of the world, `1.500 MB` is a thousand times `1.5 MB`.
+fn may_group_thousands(size: &str) -> bool {
+    let number = size.trim().trim_end_matches(|c: char| !c.is_ascii_digit());
+    number.split_once('.').is_some_and(|(whole, rest)| {
+        matches!(whole.parse::<u16>(), Ok(1..1000))
+            && rest.len() == 3
+            && rest.bytes().all(|it| it.is_ascii_digit())
+    })
 }
 
 /// Refuses what would silently match no key.
@@ -216,6 +228,7 @@ mod tests {
             ("- {prefix: \u{201c}/a/\u{201d}, keys: 1}", "U+201C"),
             ("- {prefix: /a/, bytes: 500}", "add a unit"),
             ("- {prefix: /a/, bytes: 5 megs}", "unknown unit"),
+            ("- {prefix: /a/, bytes: 1.500 MB}", "ambiguous"),
             ("- {prefix: /a/, keys: 100,000}", "no comma"),
             ("- {prefix: /a/, keys: 100.000}", "no dot"),
             ("- {prefix: /a/, keys: 0100}", "no leading zero"),

@@ -140,6 +140,13 @@ impl Scalar {
     }
 }
 
+/// YAML reads `100.000` as 100 and `0100` as 64, which nobody who types them means.
+pub(super) fn is_misread_number(text: &str) -> bool {
+    let digits = text.trim().trim_start_matches('+');
+    let is_octal = matches!(digits.as_bytes(), [b'0', b'0'..=b'9' | b'_', ..]);
+    is_octal || (digits.contains('.') && !digits.contains(['e', 'E']))
+}
+
 /// Accepts every integer syntax of etcd's YAML library.
 fn parse_yaml_integer(text: &str) -> Option<i128> {
     let is_number = |first: char| first.is_ascii_digit() || matches!(first, '+' | '-' | '.');

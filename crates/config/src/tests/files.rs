@@ -495,3 +495,21 @@ fn invalid_url_in_file_is_reported_on_stderr() {
          \"host:port\": http://a\n"
     );
 }
+
+#[test]
+fn own_keys_are_refused_if_repeated_or_misread() {
+    for (text, cause) in [
+        (
+            "kvorum-audit-exclude: [/a]\nkvorum-audit-exclude: [/b]",
+            "already set in line 1",
+        ),
+        ("kvorum-backup-keep: 1h\nkvorum-backup-keep:", "already set"),
+        ("kvorum-digest: true\nKvorum-Digest: false", "already set"),
+        ("kvorum-restore-to-revision: 100.000", "without a dot"),
+        ("kvorum-leader-priority: 010", "leading zero"),
+    ] {
+        let error = format!("{:?}", parse_file(text).map(drop));
+        assert!(error.contains(cause), "{text}: {error}");
+    }
+    parse_valid_file("max-txn-ops: 1\nmax-txn-ops: 100.000\nkvorum-backup-keep: 1.5h");
+}
