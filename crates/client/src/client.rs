@@ -107,6 +107,8 @@ pub struct Client {
     timeout: Option<Duration>,
     require_leader: bool,
     retries_writes: bool,
+    /// Lowers the configured limit for the unary calls of this clone.
+    pub(crate) response_bytes_max: usize,
 }
 
 impl Client {
@@ -141,6 +143,7 @@ impl Client {
             timeout: None,
             require_leader: false,
             retries_writes: false,
+            response_bytes_max: usize::MAX,
         })
     }
 
@@ -323,7 +326,7 @@ impl Client {
             *last_error = None;
             let failure = match pooled
                 .connection
-                .call_unary(method.path, headers, request)
+                .call_unary(method.path, headers, request, self.response_bytes_max)
                 .await
             {
                 Ok(response) => return Ok(response),

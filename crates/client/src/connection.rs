@@ -135,6 +135,7 @@ impl EndpointConnection {
             send,
             response_state: ResponseState::AwaitingHeaders(response),
             buffer: BytesMut::new(),
+            response_bytes_max: self.limits.response_bytes_max,
             connection: self.clone(),
             wait: None,
             token: None,
@@ -146,8 +147,10 @@ impl EndpointConnection {
         path: &'static str,
         headers: &HeaderMap,
         request: &impl Message,
+        response_bytes_max: usize,
     ) -> Result<A, CallError> {
         let mut call = self.start_call(path, headers).await?;
+        call.response_bytes_max = call.response_bytes_max.min(response_bytes_max);
         call.send_first_message(request, true)?;
         let response = call.receive().await?;
         let missing = || {
@@ -225,6 +228,7 @@ pub(crate) struct GrpcCall {
     response_state: ResponseState,
     /// Received bytes that do not form a complete message yet.
     buffer: BytesMut,
+    response_bytes_max: usize,
     connection: EndpointConnection,
     /// Set from sending a request until a response message arrives.
     wait: Option<WaitStart>,
@@ -366,7 +370,7 @@ impl GrpcCall {
             );
             return Err(CallError::MaybeExecuted(status));
         }
-        let limit = self.connection.limits.response_bytes_max;
+        let limit = self.response_bytes_max;
         if length > limit {
             let text = format!("grpc: received message larger than max ({length} vs. {limit})");
             return Err(CallError::MaybeExecuted(Status::new(

@@ -11,12 +11,8 @@ use futures_util::future::{try_join, try_join_all};
 use kvorum_proto::mvccpb::KeyValue;
 
 use crate::error::Error;
-use crate::range_at::{RESERVED_PREFIX, RangeAt};
+use crate::range_at::{RangeAt, RangePages};
 
-/// A member counts all remaining keys for each page, so a larger range gets larger pages instead of more.
-const PAGES_PER_RANGE: i64 = 40;
-const PAGE_KEYS_MIN: i64 = 5000;
-const PAGE_KEYS_MAX: i64 = 200_000;
 /// The number of keys whose values are fetched at once. Their sizes are unknown, and each side may have 1.5 MiB.
 const FETCHED_KEYS_MAX: usize = 16;
 
@@ -80,7 +76,11 @@ impl Diff {
     }
 
     async fn find_candidates(&mut self) -> Result<(), Error> {
-        let is_one_cluster = self.old.source.has_same_origin_as(&self.new.source);
+        let is_one_cluster = self
+            .old
+            .pages
+            .source
+            .has_same_origin_as(&self.new.pages.source);
         while self.candidates.len() < FETCHED_KEYS_MAX {
             let (key, order) = match try_join(self.old.peek(), self.new.peek()).await? {
                 (None, None) => break,
@@ -91,7 +91,7 @@ impl Diff {
             let old = self.old.page.pop_front_if(|_| order.is_le());
             let new = self.new.page.pop_front_if(|_| order.is_ge());
             let is_untouched = is_one_cluster && mod_revision(&old) == mod_revision(&new);
-            if !is_untouched && !key.starts_with(RESERVED_PREFIX) {
+            if !is_untouched {
                 self.candidates.push(KeyChange { key, old, new });
             }
         }
@@ -101,8 +101,8 @@ impl Diff {
     async fn fetch(&self, listed: &KeyChange) -> Result<KeyChange, Error> {
         let key = listed.key.clone();
         let (old, new) = (
-            self.old.source.get(&listed.key),
-            self.new.source.get(&listed.key),
+            self.old.pages.source.get(&listed.key),
+            self.new.pages.source.get(&listed.key),
         );
         let (old, new) = match (&listed.old, &listed.new) {
             (Some(_), Some(_)) => try_join(old, new).await?,
@@ -127,33 +127,25 @@ pub(crate) fn has_same_content(one: &Option<KeyValue>, other: &Option<KeyValue>)
 
 /// The keys of one side that have yet to be merged.
 struct Listing {
-    source: RangeAt,
+    pages: RangePages,
     page: VecDeque<KeyValue>,
-    next_page_start: Option<Bytes>,
-    page_keys: i64,
 }
 
 impl Listing {
     fn new(source: RangeAt) -> Self {
+        let mut pages = source.into_pages();
+        pages.is_keys_only = true;
         Self {
-            next_page_start: Some(source.range.key.clone()),
+            pages,
             page: VecDeque::new(),
-            page_keys: PAGE_KEYS_MIN,
-            source,
         }
     }
 
     async fn peek(&mut self) -> Result<Option<&Bytes>, Error> {
-        if self.page.is_empty()
-            && let Some(start) = &self.next_page_start
+        while self.page.is_empty()
+            && let Some(page) = self.pages.next().await?
         {
-            let (page, next) = self
-                .source
-                .read_page(start.clone(), self.page_keys, true)
-                .await?;
-            self.page_keys = (page.count / PAGES_PER_RANGE).clamp(self.page_keys, PAGE_KEYS_MAX);
-            self.next_page_start = next;
-            self.page = page.kvs.into();
+            self.page = page.into();
         }
         Ok(self.page.front().map(|pair| &pair.key))
     }

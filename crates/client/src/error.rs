@@ -225,6 +225,15 @@ impl Error {
     pub fn has_status_message(&self, text: &str) -> bool {
         self.status().is_some_and(|status| status.message == text)
     }
+
+    /// Whether either side has refused a message for its size, or for its number of operations.
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.has_status_message("etcdserver: request is too large")
+            || self.has_status_message("etcdserver: too many operations in txn request")
+            || self.status().is_some_and(|it| {
+                it.code == Code::RESOURCE_EXHAUSTED && it.message.contains("larger than max")
+            })
+    }
 }
 
 impl From<Status> for Error {

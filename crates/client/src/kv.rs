@@ -35,7 +35,7 @@ pub struct KeyRange {
     pub range_end: Bytes,
 }
 
-const UNBOUNDED: &[u8] = &[0];
+pub(crate) const UNBOUNDED: &[u8] = &[0];
 
 impl KeyRange {
     /// A range that contains only `key`.

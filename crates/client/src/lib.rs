@@ -29,6 +29,8 @@
 //! connection broke, which decides whether a put can be retried.
 
 mod auth;
+#[doc(hidden)]
+pub mod bulk;
 pub mod chain;
 mod client;
 mod connection;
@@ -48,6 +50,7 @@ mod maintenance;
 mod mirror;
 mod namespace;
 mod page;
+mod page_cursor;
 mod pool;
 mod range_at;
 mod recipes;

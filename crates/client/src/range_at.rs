@@ -5,18 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum_proto::mvccpb::KeyValue;
-use prost::Message as _;
 
 use crate::client::Client;
 use crate::error::{Code, Error, Status};
 use crate::kv::KeyRange;
-
-/// Kvorum keeps v2 data under this prefix and hides it, but official members of a mixed cluster list it.
-pub(crate) const RESERVED_PREFIX: &[u8] = &[0xff; 16];
-/// A member counts all remaining keys for each page, so pages grow until they are about this large.
-const PAGE_BYTES: usize = 8 << 20;
-const PAGE_KEYS_MIN: usize = 16;
-const PAGE_KEYS_MAX: usize = 50_000;
+use crate::page_cursor::{PageCursor, RESERVED_PREFIX};
 
 /// Keys that no cluster serves, such as those in a snapshot.
 pub trait RangeSource: Send + Sync {
@@ -37,15 +30,15 @@ enum Origin {
 #[derive(Clone)]
 pub struct RangeAt {
     origin: Origin,
-    pub(crate) range: KeyRange,
+    range: KeyRange,
     revision: i64,
 }
 
 /// The keys and values of a [`RangeAt`], in key order.
 pub struct RangePages {
-    source: RangeAt,
-    start: Option<Bytes>,
-    keys: usize,
+    pub(crate) source: RangeAt,
+    pub(crate) is_keys_only: bool,
+    cursor: PageCursor,
 }
 
 impl RangeAt {
@@ -85,8 +78,8 @@ impl RangeAt {
     /// Reads the range in pages of a few megabytes.
     pub fn into_pages(self) -> RangePages {
         RangePages {
-            start: Some(self.range.key.clone()),
-            keys: PAGE_KEYS_MIN,
+            cursor: PageCursor::new(self.range.clone()),
+            is_keys_only: false,
             source: self,
         }
     }
@@ -102,7 +95,7 @@ impl RangeAt {
             range,
             revision,
         };
-        let header = opened.read(probe).await?.header;
+        let header = opened.read(probe, usize::MAX).await?.header;
         let header = header.ok_or(Error::Protocol("the range response has no header"))?;
         if revision <= 0 {
             opened.revision = header.revision;
@@ -131,37 +124,21 @@ impl RangeAt {
             key: key.clone(),
             ..RangeRequest::default()
         };
-        Ok(self.read(request).await?.kvs.pop())
+        Ok(self.read(request, usize::MAX).await?.kvs.pop())
     }
 
-    /// Returns the page that begins at `start`, and the start of the next.
-    pub(crate) async fn read_page(
+    async fn read(
         &self,
-        start: Bytes,
-        limit: i64,
-        keys_only: bool,
-    ) -> Result<(RangeResponse, Option<Bytes>), Error> {
-        let request = RangeRequest {
-            key: start,
-            range_end: self.range.range_end.clone(),
-            limit,
-            keys_only,
-            ..RangeRequest::default()
-        };
-        let page = self.read(request).await?;
-        // The next page may go to a Kvorum member, which denies a range that begins in the reserved keys.
-        let last = page
-            .kvs
-            .last()
-            .filter(|last| page.more && !last.key.starts_with(RESERVED_PREFIX));
-        let next = last.map(|last| [&last.key[..], b"\0"].concat().into());
-        Ok((page, next))
-    }
-
-    async fn read(&self, mut request: RangeRequest) -> Result<RangeResponse, Error> {
+        mut request: RangeRequest,
+        bytes_max: usize,
+    ) -> Result<RangeResponse, Error> {
         request.revision = self.revision;
         match &self.origin {
-            Origin::Cluster(client) => client.range(&request).await,
+            Origin::Cluster(client) => {
+                let mut client = client.clone();
+                client.response_bytes_max = bytes_max;
+                client.range(&request).await
+            }
             Origin::Saved(source) => source.range(&request).map_err(|message| {
                 Error::Status(Status {
                     code: Code(kvorum_proto::grpc::Code::Unknown as u32),
@@ -178,20 +155,18 @@ impl RangePages {
     /// # Errors
     /// The revision was compacted meanwhile, or a call fails.
     pub async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, Error> {
-        let Some(start) = self.start.clone() else {
-            return Ok(None);
-        };
-        let (mut page, next) = self
-            .source
-            .read_page(start, self.keys as i64, false)
-            .await?;
-        let fitting = page.kvs.len() * PAGE_BYTES / page.encoded_len().max(1);
-        self.keys = fitting
-            .min(2 * self.keys)
-            .clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX);
-        self.start = next;
-        page.kvs
-            .retain(|pair| !pair.key.starts_with(RESERVED_PREFIX));
-        Ok(Some(page.kvs))
+        while let Some(mut request) = self.cursor.request() {
+            request.keys_only = self.is_keys_only;
+            let bytes_max = self.cursor.response_bytes_max();
+            let mut page = match self.source.read(request.clone(), bytes_max).await {
+                Err(error) if error.is_too_large() && self.cursor.shrink() => continue,
+                page => page?,
+            };
+            self.cursor.advance(&request, &page);
+            page.kvs
+                .retain(|pair| !pair.key.starts_with(RESERVED_PREFIX));
+            return Ok(Some(page.kvs));
+        }
+        Ok(None)
     }
 }

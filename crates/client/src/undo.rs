@@ -3,24 +3,21 @@
 //! A plan is made for a *base* revision. Each write compares the key's mod revision at the base, or its absence, so
 //! it never overwrites a later value. The plan holds all old values before the first write, so a compaction
 //! cannot strand it. Versions and create revisions are not restored.
+//!
+//! A pair that fills a whole request leaves no space for the comparison. It is checked by a read instead; see
+//! [`UndoError::Overwritten`].
 
-use std::io::{self, Read as _, Seek as _, Write as _};
+use std::io;
 
 use futures_util::future::try_join_all;
-use kvorum_proto::etcdserverpb::compare::CompareResult;
-use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 use kvorum_proto::mvccpb::KeyValue;
-use prost::Message as _;
-use tempfile::SpooledTempFile;
 
+use crate::bulk::{self, BulkError, KeyWrite, Oversized, WriteOutcome, WriteQueue};
 use crate::client::Client;
 use crate::diff::{Diff, KeyChange, has_same_content, mod_revision};
 use crate::error::Error;
 use crate::range_at::RangeAt;
-use crate::txn::{Txn, compare_mod_revision};
 
-/// A larger plan moves to a temporary file that has no name.
-const PLAN_MEMORY_BYTES_MAX: usize = 4 << 20;
 /// The server's request limit also covers the header that it adds, with the user's name.
 const REQUEST_HEADER_BYTES: usize = 1024;
 
@@ -80,25 +77,35 @@ pub enum UndoError {
     /// A call failed. After a timeout or a broken connection, one more transaction may have been applied.
     #[error(transparent)]
     Client(#[from] Error),
+    /// A value exceeds the server's request limit, or the plan exceeds a quota. Nothing was written.
+    #[error("{0}")]
+    DoesNotFit(String),
+    /// A key that is too large for a transaction changed between its check and its write. The text names the revision
+    /// that has the change.
+    #[error("{0}")]
+    Overwritten(String),
+}
+
+impl From<BulkError> for UndoError {
+    fn from(error: BulkError) -> Self {
+        let text = error.to_string();
+        match error {
+            BulkError::TemporaryFile(error) => Self::TemporaryFile(error),
+            BulkError::Refused(_, error) if error.is_too_large() => Self::DoesNotFit(text),
+            BulkError::Client(error) | BulkError::Refused(_, error) => Self::Client(error),
+            BulkError::NoSpace(_) => Self::DoesNotFit(text),
+            BulkError::Overwritten(..) => Self::Overwritten(text),
+        }
+    }
 }
 
 /// The transactions that revert a set of changes. Plans above 4 MiB use a temporary file, with blocking calls.
 pub struct UndoPlan {
     client: Client,
     base_revision: i64,
-    /// Encoded transactions of one key each. In protobuf, their concatenation is one larger transaction.
-    writes: SpooledTempFile,
-    batches: Vec<Batch>,
-    batches_applied: usize,
+    writes: WriteQueue,
+    keys_written: usize,
     revision: i64,
-}
-
-/// A part of [`UndoPlan::writes`] that is sent as one transaction.
-#[derive(Clone, Copy)]
-struct Batch {
-    offset: u64,
-    bytes: usize,
-    keys: usize,
 }
 
 impl UndoPlan {
@@ -122,9 +129,13 @@ impl UndoPlan {
                 .cloned()
                 .ok_or(Error::Protocol("the base of an undo must be a cluster"))?,
             base_revision: base.revision(),
-            writes: SpooledTempFile::new(PLAN_MEMORY_BYTES_MAX),
-            batches: Vec::new(),
-            batches_applied: 0,
+            writes: WriteQueue::new(
+                options.txn_ops_max,
+                options
+                    .request_bytes_max
+                    .saturating_sub(REQUEST_HEADER_BYTES),
+            ),
+            keys_written: 0,
             revision: base.revision(),
         };
         let ends_at_base = new.revision() == base.revision() && new.client().is_some();
@@ -144,7 +155,7 @@ impl UndoPlan {
                 let action = choose_action(&change, &at_base, options.drop_leases);
                 report(&change.key, action);
                 if !matches!(action, UndoAction::SkipLeased | UndoAction::SkipChanged) {
-                    plan.push(&reverting_txn(change), options)?;
+                    plan.writes.push(&reverting_write(change))?;
                 }
             }
         }
@@ -153,15 +164,12 @@ impl UndoPlan {
 
     /// The number of transactions; zero if there is nothing to write.
     pub fn transactions(&self) -> usize {
-        self.batches.len()
+        self.writes.batches()
     }
 
     /// The number of keys whose writes the server has confirmed.
     pub fn keys_written(&self) -> usize {
-        self.batches[..self.batches_applied]
-            .iter()
-            .map(|batch| batch.keys)
-            .sum()
+        self.keys_written
     }
 
     /// Applies the plan atomically. Returns the new revision, or the base if there is nothing to write.
@@ -172,54 +180,36 @@ impl UndoPlan {
         if self.transactions() > 1 {
             return Err(UndoError::NeedsBatches);
         }
-        self.apply_in_batches().await
+        self.write(Oversized::Fail).await
     }
 
-    /// Like [`UndoPlan::apply`] for any size, but not atomic. Writes in key order and stops at the first failure.
+    /// Like [`UndoPlan::apply`] for any size, but not atomic. Checks permissions, sizes and quotas first. Then it writes
+    /// in key order, splits the transactions that the server finds too large, and stops at the first failure.
     ///
     /// # Errors
-    /// A key has changed, or a call or the temporary file fails.
+    /// The check fails, a key has changed, or a call or the temporary file fails.
     pub async fn apply_in_batches(&mut self) -> Result<i64, UndoError> {
-        while let Some(&batch) = self.batches.get(self.batches_applied) {
-            let txn = self.read_batch(batch)?;
-            let response = self.client.txn(&txn).await?;
-            if !response.succeeded {
-                return Err(UndoError::Conflict(self.base_revision));
+        self.write(Oversized::Split).await
+    }
+
+    async fn write(&mut self, oversized: Oversized) -> Result<i64, UndoError> {
+        if self.keys_written == 0 {
+            // An earlier attempt may have ended in the middle of its check.
+            self.writes.rewind();
+            if oversized == Oversized::Split {
+                bulk::check(&self.client, &mut self.writes).await?;
             }
-            self.batches_applied += 1;
-            self.revision = response.header.unwrap_or_default().revision;
+        }
+        while let Some(outcome) =
+            bulk::write_front(&self.client, &mut self.writes, oversized).await?
+        {
+            let WriteOutcome::Written { keys, revision } = outcome else {
+                return Err(UndoError::Conflict(self.base_revision));
+            };
+            self.keys_written += keys;
+            self.revision = revision;
         }
         Ok(self.revision)
-    }
-
-    fn push(&mut self, write: &TxnRequest, options: UndoOptions) -> io::Result<()> {
-        let encoded = write.encode_to_vec();
-        let bytes = encoded.len();
-        let bytes_max = options
-            .request_bytes_max
-            .saturating_sub(REQUEST_HEADER_BYTES);
-        match self.batches.last_mut() {
-            Some(last) if last.keys < options.txn_ops_max && last.bytes + bytes <= bytes_max => {
-                last.keys += 1;
-                last.bytes += bytes;
-            }
-            _ => {
-                let offset = self.writes.stream_position()?;
-                self.batches.push(Batch {
-                    offset,
-                    bytes,
-                    keys: 1,
-                });
-            }
-        }
-        self.writes.write_all(&encoded)
-    }
-
-    fn read_batch(&mut self, batch: Batch) -> io::Result<TxnRequest> {
-        let mut encoded = vec![0; batch.bytes];
-        self.writes.seek(io::SeekFrom::Start(batch.offset))?;
-        self.writes.read_exact(&mut encoded)?;
-        TxnRequest::decode(encoded.as_slice()).map_err(io::Error::other)
     }
 }
 
@@ -236,19 +226,11 @@ fn choose_action(change: &KeyChange, at_base: &Option<KeyValue>, drop_leases: bo
     }
 }
 
-fn reverting_txn(KeyChange { key, old, new }: KeyChange) -> TxnRequest {
-    let unchanged = compare_mod_revision(key.clone(), CompareResult::Equal, mod_revision(&new));
-    let txn = Txn::new().when(unchanged);
-    let txn = match old {
-        Some(KeyValue { value, .. }) => txn.and_then(PutRequest {
-            key,
-            value,
-            ..PutRequest::default()
-        }),
-        None => txn.and_then(DeleteRangeRequest {
-            key,
-            ..DeleteRangeRequest::default()
-        }),
-    };
-    txn.build()
+fn reverting_write(KeyChange { key, old, new }: KeyChange) -> KeyWrite {
+    KeyWrite {
+        key,
+        value: old.map(|pair| pair.value),
+        guard: Some(mod_revision(&new)),
+        is_new: new.is_none(),
+    }
 }

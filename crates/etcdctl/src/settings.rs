@@ -85,6 +85,14 @@ impl GlobalSettings {
         })
     }
 
+    /// Leaves the limit on requests to the server, which may have raised it, unless `--max-request-bytes` is set.
+    pub(crate) fn without_default_request_limit(mut self, line: &ParsedArgs) -> Self {
+        if line.int_flag("max-request-bytes") <= 0 {
+            self.config.request_bytes_max = i32::MAX as usize;
+        }
+        self
+    }
+
     pub(crate) fn endpoints(&self) -> &[String] {
         &self.config.endpoints
     }

@@ -35,9 +35,9 @@ pub(super) const IMPORT: CommandSpec<EtcdctlAction> = CommandSpec {
     usage: "import [file]",
     short: "Writes the keys from an export",
     long: "\
-Writes the keys in a file from `export`, or on standard input. It checks all the
-input first, and then writes in several transactions, so it is not atomic. It is
-safe to repeat.
+Writes the keys in a file from `export`, or on standard input. It first checks
+the input, and the server's permissions, request limit and quotas. Then it
+writes in several transactions, so it is not atomic. It is safe to repeat.
 
 A key that exists with another value is kept, and the exit code is then 1.",
     example: "  etcdctl import app.jsonl

@@ -1,5 +1,7 @@
 //! Routines that operators run with our tools: those written for etcd 3.4 to 3.6, and those that meet a failure.
 
+mod bulk_limits;
+mod bulk_scale;
 mod dead_endpoints;
 mod doctor;
 mod failover;

@@ -142,7 +142,9 @@ pub(crate) async fn undo(mut line: ParsedArgs) -> Result<(), CommandError> {
     if arguments.confirmation.is_some() {
         if_lock::refuse_guard("undo")?;
     }
-    let settings = load_settings(&mut line).await?;
+    let settings = load_settings(&mut line)
+        .await?
+        .without_default_request_limit(&line);
     if line.int_flag("max-request-bytes") > 0 {
         arguments.options.request_bytes_max = settings.config().request_bytes_max;
     }
@@ -250,6 +252,7 @@ fn advice_after(error: &UndoError) -> &'static str {
     const INVALID_ARGUMENT: Code = Code(3);
     match error {
         UndoError::NeedsBatches => "Add --batches, which is not atomic.",
+        UndoError::DoesNotFit(_) => "The server's limits do not allow this plan.",
         UndoError::Client(error) => match error.status().map(|status| status.code) {
             Some(Code::PERMISSION_DENIED) => "An undo needs read and write permission.",
             Some(INVALID_ARGUMENT | Code::RESOURCE_EXHAUSTED) => {

@@ -9,6 +9,13 @@ use crate::output::changes::count_keys;
 use crate::run::load_settings;
 use crate::run::revisions::{Moment, Past};
 
+const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+const USE_NEW_SNAPSHOT: &str = "
+No compaction can end an export from a snapshot. As root and with one endpoint, run
+`etcdctl snapshot save keys.db`, and then repeat the export with `--from keys.db`.";
+const USE_OLD_SNAPSHOT: &str = "
+Repeat it with --from and a snapshot from before the compaction, or a backup.";
+
 pub(crate) async fn export(mut line: ParsedArgs) -> Result<(), CommandError> {
     let range = match line.arguments.as_slice() {
         [prefix] => KeyRange::prefix(prefix.clone()),
@@ -34,9 +41,14 @@ pub(crate) async fn export(mut line: ParsedArgs) -> Result<(), CommandError> {
             }
             Ok(None) => break,
             Err(error) => {
+                let advice = match (error.has_status_message(COMPACTED), moment) {
+                    (false, _) => "",
+                    (true, Moment::Latest) => USE_NEW_SNAPSHOT,
+                    (true, _) => USE_OLD_SNAPSHOT,
+                };
                 let mut failure = from_client_error(error);
                 failure.text += &format!(
-                    "\nThe export is incomplete: it ends after {}.",
+                    "\nThe export is incomplete: it ends after {}.{advice}",
                     count_keys(count)
                 );
                 return Err(failure);

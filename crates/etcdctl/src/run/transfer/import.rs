@@ -1,22 +1,26 @@
-//! The `import` command. It checks the whole input before the first write.
+//! The `import` command. It reads the whole input, drops the keys that exist, and checks the rest against the
+//! server's limits. Only then does it write.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 
 use kvorum_cli::failure::INTERRUPTED;
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_text};
-use kvorum_client::{Client, Error, Txn, compare_mod_revision};
-use kvorum_proto::etcdserverpb::compare::CompareResult;
+use kvorum_client::bulk::{self, BulkError, KeyWrite, Oversized, WriteOutcome, WriteQueue};
+use kvorum_client::{Client, Error, Txn};
 use kvorum_proto::etcdserverpb::response_op::Response;
-use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest};
+use kvorum_proto::etcdserverpb::{RangeRequest, TxnResponse};
 use serde_json::Deserializer;
 
-use super::batches::{BatchWriter, Batches};
 use super::line;
 use crate::failure::from_client_error;
 use crate::output::changes::count_keys;
 use crate::run::session::ShutdownSignal;
 use crate::run::{if_lock, load_settings};
+
+/// Below the default of `--max-request-bytes`.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 
 #[derive(Default)]
 struct Counts {
@@ -32,27 +36,20 @@ pub(crate) async fn import(mut line: ParsedArgs) -> Result<(), CommandError> {
     // Read before the environment, so that no variable can allow an overwrite.
     let overwrites = line.bool_flag("overwrite");
     let mut counts = Counts::default();
-    let mut batches = read_input(&line, &mut counts)?;
+    let (input, mut writes) = (
+        read_input(&line, overwrites, &mut counts)?,
+        new_queue(&line),
+    );
     let client = load_settings(&mut line)
         .await?
+        .without_default_request_limit(&line)
         .connect_with_response_timeout()
         .await?;
+    let planned = plan(&client, input, &mut writes, &mut counts).await;
+    planned.map_err(explain_refusal)?;
     let mut stop = ShutdownSignal::new()?;
-    let writing = async {
-        while let Some(puts) = batches.next().map_err(temporary_file_error)? {
-            let first = go::quote(&puts[0].key);
-            write_batch(&client, puts, overwrites, &mut counts)
-                .await
-                .map_err(|error| {
-                    let mut failure = from_client_error(error);
-                    failure.text += &format!("\nThe failed transaction begins with {first}.");
-                    failure
-                })?;
-        }
-        Ok(())
-    };
     let outcome = tokio::select! {
-        outcome = writing => outcome,
+        outcome = write_all(&client, writes, &mut counts) => outcome.map_err(from_bulk_error),
         () = stop.wait_for_signal() => Err(CommandError::new(INTERRUPTED, "interrupted")),
     };
     report(&counts, outcome)
@@ -86,7 +83,15 @@ fn report(counts: &Counts, outcome: Result<(), CommandError>) -> Result<(), Comm
     }
 }
 
-fn read_input(line: &ParsedArgs, counts: &mut Counts) -> Result<Batches, CommandError> {
+fn new_queue(line: &ParsedArgs) -> WriteQueue {
+    WriteQueue::new(line.uint_flag("max-txn-ops") as usize, BATCH_BYTES_MAX)
+}
+
+fn read_input(
+    line: &ParsedArgs,
+    overwrites: bool,
+    counts: &mut Counts,
+) -> Result<WriteQueue, CommandError> {
     let (name, reader): (String, Box<dyn io::Read>) = match line.arguments.as_slice() {
         [] => ("standard input".to_owned(), Box::new(io::stdin())),
         [dash] if dash == b"-" => ("standard input".to_owned(), Box::new(io::stdin())),
@@ -111,8 +116,7 @@ fn read_input(line: &ParsedArgs, counts: &mut Counts) -> Result<Batches, Command
     let mut reader = BufReader::new(reader);
     skip_byte_order_mark(&mut reader).map_err(invalid)?;
     let (prefix, dest_prefix) = (line.bytes_flag("prefix"), line.bytes_flag("dest-prefix"));
-    let mut batches = BatchWriter::new(line.uint_flag("max-txn-ops").max(1) as usize)
-        .map_err(temporary_file_error)?;
+    let mut writes = new_queue(line);
     for (object, number) in Deserializer::from_reader(reader)
         .into_iter::<line::Fields>()
         .zip(1..)
@@ -133,14 +137,22 @@ fn read_input(line: &ParsedArgs, counts: &mut Counts) -> Result<Batches, Command
             counts.leased += 1;
             continue;
         }
-        let put = PutRequest {
+        let write = KeyWrite {
             key,
-            value: pair.value,
-            ..PutRequest::default()
+            value: Some(pair.value),
+            guard: (!overwrites).then_some(0),
+            is_new: false,
         };
-        batches.push(put).map_err(temporary_file_error)?;
+        if write.key.is_empty() {
+            return Err(invalid(format!(
+                "object {number}: the key is empty without its prefix"
+            )));
+        }
+        writes
+            .push(&write)
+            .map_err(|error| explain_refusal(error.into()))?;
     }
-    batches.finish().map_err(temporary_file_error)
+    Ok(writes)
 }
 
 fn skip_byte_order_mark(reader: &mut impl BufRead) -> Result<(), String> {
@@ -160,60 +172,100 @@ fn skip_byte_order_mark(reader: &mut impl BufRead) -> Result<(), String> {
     Ok(())
 }
 
-fn temporary_file_error(error: io::Error) -> CommandError {
-    CommandError::error(format!(
-        "cannot keep the input in a temporary file (check TMPDIR): {error}"
-    ))
+fn from_bulk_error(error: BulkError) -> CommandError {
+    match error {
+        BulkError::Client(error) => from_client_error(error),
+        error => CommandError::error(error.to_string()),
+    }
 }
 
-async fn write_batch(
+fn explain_refusal(error: BulkError) -> CommandError {
+    let advice = match &error {
+        BulkError::Client(error) | BulkError::Refused(_, error)
+            if error.has_status_message(PERMISSION_DENIED) =>
+        {
+            "\nAn import needs write permission, and without --overwrite also read permission."
+        }
+        BulkError::Refused(..) => "\nLeave the key out, or raise --max-request-bytes.",
+        _ => "",
+    };
+    let mut failure = from_bulk_error(error);
+    failure.text += &format!("{advice}\nNothing was written.");
+    failure
+}
+
+/// Moves the keys that need a write from `input` to `writes`, so that a repeated import needs no space for the others.
+async fn plan(
     client: &Client,
-    mut puts: Vec<PutRequest>,
-    overwrites: bool,
+    mut input: WriteQueue,
+    writes: &mut WriteQueue,
+    counts: &mut Counts,
+) -> Result<(), BulkError> {
+    while let Some(needed) = take_needed(client, &mut input, counts).await? {
+        needed.iter().try_for_each(|write| writes.push(write))?;
+    }
+    bulk::check(client, writes).await
+}
+
+async fn write_all(
+    client: &Client,
+    mut writes: WriteQueue,
+    counts: &mut Counts,
+) -> Result<(), BulkError> {
+    while let Some(outcome) = bulk::write_front(client, &mut writes, Oversized::Split).await? {
+        match outcome {
+            WriteOutcome::Written { keys, .. } => counts.written += keys,
+            // Another client, or an earlier line of the input, has created one of the keys since the plan.
+            WriteOutcome::Conflict => {
+                let needed = take_needed(client, &mut writes, counts).await?;
+                writes.push_front(needed.unwrap_or_default());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes the front batch, and returns those of its keys that need a write.
+async fn take_needed(
+    client: &Client,
+    queue: &mut WriteQueue,
+    counts: &mut Counts,
+) -> Result<Option<Vec<KeyWrite>>, BulkError> {
+    let get = |write: &KeyWrite, txn: Txn| {
+        txn.and_then(RangeRequest {
+            keys_only: write.guard.is_none(),
+            ..write.to_get()
+        })
+    };
+    let Some((mut batch, found)) = bulk::send_front(client, queue, Oversized::Split, get).await?
+    else {
+        return Ok(None);
+    };
+    queue.pop_front();
+    match found {
+        // An overwrite reads only to count the new keys for a quota. Like a put, it works without that permission.
+        Err(error) if batch[0].guard.is_none() && error.has_status_message(PERMISSION_DENIED) => {}
+        found => drop_existing(&mut batch, found?, counts)?,
+    }
+    Ok(Some(batch))
+}
+
+fn drop_existing(
+    batch: &mut Vec<KeyWrite>,
+    found: TxnResponse,
     counts: &mut Counts,
 ) -> Result<(), Error> {
-    // Each further round has fewer keys.
-    while !puts.is_empty() {
-        let mut txn = Txn::new();
-        for put in &puts {
-            txn = txn.and_then(put.clone());
-            if !overwrites {
-                let get = RangeRequest {
-                    key: put.key.clone(),
-                    ..RangeRequest::default()
-                };
-                txn = txn
-                    .when(compare_mod_revision(
-                        put.key.clone(),
-                        CompareResult::Equal,
-                        0,
-                    ))
-                    .or_else(get);
-            }
-        }
-        let response = client.txn(&txn.build()).await?;
-        if response.succeeded {
-            counts.written += puts.len();
-            break;
-        }
-        let mut found = response.responses.into_iter().map(|it| match it.response {
-            Some(Response::ResponseRange(mut range)) => range.kvs.pop(),
-            _ => None,
-        });
-        let before = puts.len();
-        puts.retain(|put| {
-            let existing = found.next().flatten();
-            match &existing {
-                Some(pair) if pair.value == put.value => counts.same += 1,
-                Some(_) => counts.different += 1,
-                None => {}
-            }
-            existing.is_none()
-        });
-        if puts.len() == before {
-            return Err(Error::Protocol(
-                "a transaction failed although none of its keys exists",
-            ));
+    let mut responses = found.responses.into_iter();
+    for mut write in std::mem::take(batch) {
+        let Some(Response::ResponseRange(mut range)) = responses.next().and_then(|it| it.response)
+        else {
+            return Err(Error::Protocol("a transaction lacks the result of a read"));
+        };
+        write.is_new = range.kvs.is_empty();
+        match range.kvs.pop().filter(|_| write.guard.is_some()) {
+            Some(pair) if Some(&pair.value) == write.value.as_ref() => counts.same += 1,
+            Some(_) => counts.different += 1,
+            None => batch.push(write),
         }
     }
     Ok(())

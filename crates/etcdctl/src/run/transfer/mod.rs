@@ -1,6 +1,5 @@
 //! `export` and `import`, which move keys as JSON lines. `line` has the format.
 
-mod batches;
 mod export;
 mod import;
 mod line;
