@@ -23,8 +23,7 @@ const MARKERS: &[&str] = &[
 
 /// The attribute that permits `unsafe`, and the only files that may use it.
 const UNSAFE_ALLOWED: &str = concat!("allow(unsafe", "_code)");
-const UNSAFE_FILES: [&str; 4] = [
-    "crates/net/src/dns/name_services.rs",
+const UNSAFE_FILES: [&str; 3] = [
     "crates/server/src/allocator.rs",
     "crates/server/src/damage.rs",
     "crates/storage/src/vfs/map.rs",

@@ -7,7 +7,6 @@
 //! (`VerifyBootstrap`, `advertiseMatchesCluster`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, ToSocketAddrs as _};
 
 use kvorum_proto::list;
 
@@ -81,7 +80,7 @@ pub fn format_initial_cluster(cluster: &InitialCluster) -> String {
 impl Config {
     /// Validates and returns the founding members. Call this only if there is no WAL.
     ///
-    /// Resolves host names if the listed and the advertised URLs differ as strings.
+    /// URLs are compared as text. `founding_members` of the runtime resolves their hosts first.
     ///
     /// # Errors
     /// The flags contradict each other.
@@ -110,7 +109,7 @@ impl Config {
         let texts =
             |urls: &[Url]| -> BTreeSet<String> { urls.iter().map(Url::to_string).collect() };
         let (listed_texts, own_texts) = (texts(listed), texts(own));
-        if listed_texts == own_texts || resolve_url_hosts(listed) == resolve_url_hosts(own) {
+        if listed_texts == own_texts {
             return Ok(());
         }
         let join = |texts: Vec<String>| texts.join(",");
@@ -129,22 +128,6 @@ impl Config {
             listed: self.initial_cluster.clone(),
         })
     }
-}
-
-/// Replaces host names with IP addresses, preferring IPv4. URLs that do not resolve are unchanged.
-pub fn resolve_url_hosts(urls: &[Url]) -> BTreeSet<String> {
-    let look_up = |url: &Url| {
-        // Unix sockets have no port.
-        let port = url.port().parse::<u16>().ok().filter(|_| !url.is_unix())?;
-        let mut addresses: Vec<_> = (url.host(), port).to_socket_addrs().ok()?.collect();
-        addresses.sort_by_key(SocketAddr::is_ipv6);
-        addresses
-            .first()
-            .map(|address| format!("{}://{address}", url.scheme().name()))
-    };
-    urls.iter()
-        .map(|url| look_up(url).unwrap_or_else(|| url.to_string()))
-        .collect()
 }
 
 #[cfg(test)]

@@ -57,7 +57,6 @@ use std::ffi::{OsStr, OsString};
 use std::net::IpAddr;
 
 pub use check::{CheckedConfig, check_if_requested};
-pub use cluster::resolve_url_hosts;
 pub use cluster::{BootstrapError, InitialCluster, format_initial_cluster, parse_initial_cluster};
 pub use exit::{EarlyExit, STATUS_FAILED, STATUS_OK, STATUS_USAGE};
 pub use gates::{FeatureGate, FeatureGates, FeatureStage, GateError};

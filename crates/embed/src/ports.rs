@@ -74,7 +74,7 @@ pub(crate) struct BoundListeners {
 }
 
 /// `peer_tls` applies to https peer URLs, and `security` to all others.
-pub(crate) fn bind_all_listeners(
+pub(crate) async fn bind_all_listeners(
     config: &Config,
     peer_tls: Option<&Arc<TlsServer>>,
     security: &ClientPortTlsConfigs,
@@ -97,7 +97,10 @@ pub(crate) fn bind_all_listeners(
     for (purpose, urls) in purposes {
         // The runtime that binds a socket also polls it.
         let is_for_clients = purpose.client_protocol_label().is_some();
-        let _context = (!is_for_clients).then(|| peer_runtime.enter());
+        let runtime = match is_for_clients {
+            true => Handle::current(),
+            false => peer_runtime.clone(),
+        };
         // An address may be listed twice, for example as http and https.
         let mut seen = BTreeSet::new();
         for url in urls.iter().filter(|url| seen.insert(url.address())) {
@@ -118,7 +121,9 @@ pub(crate) fn bind_all_listeners(
                 service: None,
                 http: None,
             };
-            let listener = Listener::bind(listener)
+            let listener = runtime
+                .spawn(Listener::bind(listener))
+                .await?
                 .map_err(|error| anyhow!(go_style_listen_error(url, &error)))?;
             if purpose == clients {
                 free_client_ports.extend(chosen_port(url, &listener));

@@ -159,13 +159,13 @@ fn open_and_serve(
     let tracer = Tracer::start(&config.tracing, clients.handle())
         .context("invalid --distributed-tracing-address")?;
     // Bind first, so that an address conflict is reported before anything is written.
-    let bound = ports::bind_all_listeners(
+    let bound = clients.block_on(ports::bind_all_listeners(
         &config,
         security.server.as_ref(),
         &client_security,
         connections_max,
         peers.handle(),
-    )?;
+    ))?;
     if matches!(owner.host, Host::Program) {
         free_ports::advertise_bound_ports(&mut config, &bound)?;
     }

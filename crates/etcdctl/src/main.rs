@@ -25,7 +25,6 @@ use std::process::ExitCode;
 use kvorum_cli::{CommandError, completion, input, line, print_text, process};
 
 fn main() -> ExitCode {
-    kvorum_net::dns::use_built_in_name_services();
     match parse_and_run(&input::process_arguments()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

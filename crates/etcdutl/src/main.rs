@@ -3,7 +3,6 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    kvorum_net::dns::use_built_in_name_services();
     match kvorum_etcdutl::parse_and_run(&kvorum_cli::input::process_arguments()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

@@ -4,8 +4,8 @@
 //! `server/config/config.go` (`VerifyBootstrap`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::ToSocketAddrs as _;
 
+use kvorum_net::dns::{block_on_lookups, resolve_url_hosts};
 use kvorum_proto::address::Url;
 use kvorum_proto::list;
 
@@ -51,11 +51,7 @@ pub(crate) fn validate_initial_cluster(
     let listed = members
         .get(name)
         .ok_or_else(|| name_not_listed_message(name))?;
-    let same = |a: &[String], b: &[String]| {
-        let set = |urls: &[String]| urls.iter().cloned().collect::<BTreeSet<_>>();
-        set(a) == set(b) || resolve_url_hosts(a) == resolve_url_hosts(b)
-    };
-    if !same(listed, own) {
+    if !are_same_urls(listed, own)? {
         let named = |urls: &[String]| -> Vec<String> {
             urls.iter().map(|url| format!("{name}={url}")).collect()
         };
@@ -110,8 +106,7 @@ fn describe_url_mismatch(own: &[String], listed: &[String]) -> String {
         return format!("len({}) != len({})", quoted(own), quoted(listed));
     }
     let differs = |(own, listed): &(&String, &String)| {
-        resolve_url_hosts(std::slice::from_ref(own))
-            != resolve_url_hosts(std::slice::from_ref(listed))
+        are_same_urls(std::slice::from_ref(own), std::slice::from_ref(listed)) == Ok(false)
     };
     let pair = own.iter().zip(listed).find(differs);
     let (own, listed) = pair.unwrap_or((&own[0], &listed[0]));
@@ -127,19 +122,12 @@ fn normalize_peer_url(text: &str) -> Result<String, String> {
     Ok(url.to_string())
 }
 
-/// Replaces host names with IP addresses. Unresolvable URLs are kept unchanged.
-fn resolve_url_hosts(urls: &[String]) -> BTreeSet<String> {
-    let look_up = |url: &String| {
-        let url = Url::parse(url).ok().filter(|url| !url.is_unix())?;
-        let port: u16 = url.port().parse().ok()?;
-        let mut addresses: Vec<_> = (url.host(), port).to_socket_addrs().ok()?.collect();
-        addresses.sort_by_key(std::net::SocketAddr::is_ipv6);
-        let first = addresses.first()?;
-        Some(format!("{}://{first}", url.scheme().name()))
-    };
-    urls.iter()
-        .map(|url| look_up(url).unwrap_or_else(|| url.clone()))
-        .collect()
+/// Compares as text, or else after name resolution.
+fn are_same_urls(one: &[String], other: &[String]) -> Result<bool, String> {
+    if one == other {
+        return Ok(true);
+    }
+    block_on_lookups(async { resolve_url_hosts(one).await == resolve_url_hosts(other).await })
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! | [`files`] | reads certificates, keys, CAs and revocation lists, and reloads them |
 //! | [`handshake`] | connects both to `rustls` |
 //! | [`hpack`] | decodes HTTP/2 header blocks |
-//! | [`dns`] | looks up hosts, and SRV and PTR records by the rules of Go's resolver |
+//! | [`dns`] | looks up hosts, SRV and PTR records, by the rules of Go's resolver |
 //! | [`dial`] | opens outgoing connections, directly or through a forward proxy |
 //! | [`listen()`] | binds TCP ports |
 //!

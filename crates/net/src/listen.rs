@@ -3,32 +3,29 @@
 //! Source: Go 1.26 `net/ipsock_posix.go`, `favoriteAddrFamily`; `net/sockopt_linux.go`.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket};
+
+use crate::dns::resolve_address;
 
 /// Length of the listen backlog. The kernel caps it at `net.core.somaxconn`, the value that Go uses.
 const BACKLOG: u32 = 4096;
 
 /// Listens on `host:port`. An empty host, `0.0.0.0` and `[::]` all serve both IP versions, or IPv4 on a machine
-/// without IPv6. A name stands for its first IPv4 address, if it has one. Must be called within a tokio runtime.
+/// without IPv6. A name stands for its first IPv4 address, if it has one.
 ///
 /// # Errors
 /// Name resolution or binding fails.
-pub fn listen(address: &str, reuse_port: bool) -> io::Result<TcpListener> {
+pub async fn listen(address: &str, reuse_port: bool) -> io::Result<TcpListener> {
     let wildcard = if address.starts_with(':') {
         "0.0.0.0"
     } else {
         ""
     };
-    let resolved = format!("{wildcard}{address}").to_socket_addrs()?;
-    let chosen = resolved.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| {
-        io::Error::new(
-            io::ErrorKind::NotFound,
-            "listen host does not resolve to an IP address",
-        )
-    })?;
+    let resolved = resolve_address(&format!("{wildcard}{address}")).await;
+    let chosen = resolved.map_err(io::Error::other)?;
     widen_wildcard(chosen, |address| bind_and_listen(address, reuse_port))
 }
 

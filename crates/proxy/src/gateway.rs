@@ -42,6 +42,7 @@ struct TcpGateway {
 pub async fn start(line: &ParsedArgs) -> Result<()> {
     let address = endpoints::listen_address_flag(line);
     let listener = kvorum_net::listen(&address, false)
+        .await
         .with_context(|| format!("cannot listen on {address}"))?;
     let own = listener.local_addr()?;
     let mut targets = Vec::new();

@@ -35,6 +35,7 @@ pub async fn start(args: &ParsedArgs, methods: &'static [GrpcMethod]) -> Result<
     let listener_tls = tls::listener_tls(args, &address)?;
     let mut listener =
         listeners::bind_address(SocketAddress::Tcp(address.clone()), listener_tls.as_ref())
+            .await
             .with_context(|| format!("cannot listen on {address}"))?;
     let own = listeners::tcp_address(&listener).context("--listen-addr is not a TCP address")?;
     let cluster_tls = tls::cluster_tls_options(args);
@@ -73,7 +74,7 @@ pub async fn start(args: &ParsedArgs, methods: &'static [GrpcMethod]) -> Result<
     let metrics_url = args.string_flag("metrics-addr");
     if !metrics_url.is_empty() {
         let url = Url::parse(&metrics_url).context("invalid --metrics-addr")?;
-        let mut listener = listeners::bind_url(&url, listener_tls.as_ref())?;
+        let mut listener = listeners::bind_url(&url, listener_tls.as_ref()).await?;
         listener.set_handlers(None, Some(pages(false)));
         listeners.push(listener);
         info!(address = metrics_url, "gRPC proxy listening for metrics");

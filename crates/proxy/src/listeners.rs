@@ -8,7 +8,7 @@ use kvorum_config::Url;
 use kvorum_transport::{Listener, ListenerConfig, PortRole, SocketAddress, TlsServer};
 
 /// Binds a listener at `url`. Uses `tls` only if the URL's scheme asks for it.
-pub(crate) fn bind_url(url: &Url, tls: Option<&Arc<TlsServer>>) -> Result<Listener> {
+pub(crate) async fn bind_url(url: &Url, tls: Option<&Arc<TlsServer>>) -> Result<Listener> {
     ensure!(
         tls.is_some() || !url.is_tls(),
         "{url} needs --cert-file and --key-file, or --auto-tls"
@@ -19,10 +19,11 @@ pub(crate) fn bind_url(url: &Url, tls: Option<&Arc<TlsServer>>) -> Result<Listen
         SocketAddress::Tcp(url.address())
     };
     bind_address(address, tls.filter(|_| url.is_tls()))
+        .await
         .with_context(|| format!("cannot listen on {url}"))
 }
 
-pub(crate) fn bind_address(
+pub(crate) async fn bind_address(
     address: SocketAddress,
     tls: Option<&Arc<TlsServer>>,
 ) -> std::io::Result<Listener> {
@@ -35,6 +36,7 @@ pub(crate) fn bind_address(
         service: None,
         http: None,
     })
+    .await
 }
 
 pub(crate) fn tcp_address(listener: &Listener) -> Option<SocketAddr> {

@@ -17,7 +17,6 @@ mod systemd;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    kvorum_net::dns::use_built_in_name_services();
     // If no thread can be started, `--version` still works, and a server fails with a better message.
     let _ = allocator::purge_in_background();
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();

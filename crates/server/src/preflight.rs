@@ -21,6 +21,7 @@ use kvorum_embed::binary::{
 };
 use kvorum_logging::{LogLine, format_error_chain};
 use kvorum_metrics::Metrics;
+use kvorum_net::dns::block_on_lookups;
 use kvorum_runtime::bootstrap;
 use kvorum_runtime::disk::data_directory::unlocked_files;
 use kvorum_traces::Tracer;
@@ -218,7 +219,15 @@ fn founding_members_problem(config: &Config, invalid: &BTreeSet<&str>) -> Option
     {
         return None;
     }
-    let error = config.validated_founding_members().err()?;
+    let error = match block_on_lookups(bootstrap::founding_members(config)) {
+        Ok(members) => members.err()?,
+        Err(error) => {
+            return Some(Problem::new(
+                error,
+                "raise the limits on open files and threads",
+            ));
+        }
+    };
     let remedy = format!(
         "list each member in --initial-cluster as its --name, '=' and its --initial-advertise-peer-urls. If this \
          member already has data, mount its volume or correct --data-dir: {} has none",

@@ -34,14 +34,14 @@ impl Drop for SocketFileGuard {
 }
 
 impl Listener {
-    /// Binds the socket, first removing a stale Unix socket file. Must be called within a tokio runtime.
+    /// Binds the socket, first removing a stale Unix socket file. The current runtime will poll it.
     ///
     /// # Errors
     /// Name resolution or binding fails.
-    pub fn bind(config: ListenerConfig) -> io::Result<Self> {
+    pub async fn bind(config: ListenerConfig) -> io::Result<Self> {
         let bound = match &config.address {
             SocketAddress::Tcp(address) => {
-                let listener = kvorum_net::listen(address, config.reuse_port)?;
+                let listener = kvorum_net::listen(address, config.reuse_port).await?;
                 enable_tcp_keepalive(&listener, config.port_role)?;
                 ListeningSocket::Tcp(listener)
             }

@@ -163,7 +163,7 @@ impl Restore {
         let settings = RestoreSettings {
             id: request.id,
             name: config.name.clone(),
-            founders: settings::founders(config)?,
+            founders: context.runtime.block_on(settings::founders(config))?,
             peer_urls: bootstrap::configured_peer_urls(config),
             is_source_live: source.is_live(),
         };

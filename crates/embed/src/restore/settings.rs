@@ -201,12 +201,12 @@ pub(super) fn suggested_deadline() -> String {
 }
 
 /// The members of the restored cluster; none if this member only joins clusters.
-pub(super) fn founders(config: &Config) -> anyhow::Result<Vec<ClusterMember>> {
+pub(super) async fn founders(config: &Config) -> anyhow::Result<Vec<ClusterMember>> {
     let has_only_itself = bootstrap::founder_urls(config).is_empty();
     if config.kvorum_serve_as_learner
         || (has_only_itself && !bootstrap::configured_peer_urls(config).is_empty())
     {
         return Ok(Vec::new());
     }
-    Ok(bootstrap::founding_members(config)?)
+    Ok(bootstrap::founding_members(config).await?)
 }

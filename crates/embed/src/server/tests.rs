@@ -166,7 +166,9 @@ async fn member_is_not_ready_before_it_serves_grpc() {
     } = &server.opened;
     let _context = clients.enter();
     let tls = ClientPortTlsConfigs::from_config(&config).unwrap();
-    let bound = ports::bind_all_listeners(&config, None, &tls, None, clients).unwrap();
+    let bound = ports::bind_all_listeners(&config, None, &tls, None, clients)
+        .await
+        .unwrap();
     let metrics = || Arc::clone(member.shared_metrics());
     let services = kvorum_api::v3::create_services(&config, member.clone(), metrics());
     let port = ports::start_client_server(&config, bound, services, member, metrics(), None);

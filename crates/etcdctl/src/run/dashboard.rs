@@ -68,6 +68,7 @@ pub(super) async fn serve_dashboard(mut line: ParsedArgs) -> Result<(), CommandE
         service: None,
         http: Some(Arc::new(RelayHandler(Arc::clone(&relay)))),
     })
+    .await
     .map_err(|error| {
         CommandError::error(format!(
             "cannot listen on 127.0.0.1:{port}: {}",

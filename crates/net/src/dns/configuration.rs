@@ -3,9 +3,12 @@
 //! Source: Go 1.26 `net`, `dnsReadConfig` and `dnsConfig.nameList`; resolv.conf(5). No line makes the file invalid.
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
+use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
-pub(super) const RESOLV_CONF: &str = "/etc/resolv.conf";
+use rustix::net::netdevice::name_to_index;
+
+const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
 const DNS_PORT: u16 = 53;
 /// Maximum number of name servers. Additional ones are ignored, as in other resolvers.
@@ -29,15 +32,14 @@ pub(super) struct ResolverConfig {
     /// Whether to pick the first name server round-robin.
     pub(super) rotate: bool,
     pub(super) tcp_only: bool,
+    /// Whether to ask for IPv6 addresses only after the response about IPv4.
+    pub(super) single_request: bool,
 }
 
 impl ResolverConfig {
     /// Reads `/etc/resolv.conf`. Falls back to a name server on localhost if the file is missing.
     pub(super) fn from_system() -> Self {
-        // The resolver's configuration files are tiny, so blocking reads are fine.
-        let text = std::fs::read(RESOLV_CONF).unwrap_or_default();
-        let host = std::fs::read_to_string(HOSTNAME_FILE).unwrap_or_default();
-        Self::parse(&String::from_utf8_lossy(&text), host.trim())
+        Self::parse(&read_text(RESOLV_CONF), read_text(HOSTNAME_FILE).trim())
     }
 
     /// Parses the text of `resolv.conf`. The domain of `host`, the local host name, is the default search
@@ -51,18 +53,20 @@ impl ResolverConfig {
             attempts: 2,
             rotate: false,
             tcp_only: false,
+            single_request: false,
         };
         for line in text.lines().filter(|line| !line.starts_with([';', '#'])) {
             let mut words = line.split_ascii_whitespace();
             match words.next() {
                 Some("nameserver") if this.servers.len() < SERVERS_MAX => {
                     this.servers
-                        .extend(words.next().and_then(parse_name_server));
+                        .extend(words.next().and_then(|it| parse_address(it, DNS_PORT)));
                 }
                 // The last `domain` or `search` line wins.
                 Some("domain") => {
                     if let Some(domain) = words.next() {
-                        this.search = normalize_domains([domain]);
+                        // Unlike `search .`, `domain .` also turns off the default.
+                        this.search = vec![domain.strip_suffix('.').unwrap_or(domain).to_owned()];
                     }
                 }
                 Some("search") => this.search = normalize_domains(words),
@@ -89,6 +93,9 @@ impl ResolverConfig {
             Some(("attempts", value)) => self.attempts = parse_leading_digits(value).max(1),
             None if word == "rotate" => self.rotate = true,
             None if matches!(word, "use-vc" | "usevc" | "tcp") => self.tcp_only = true,
+            None if matches!(word, "single-request" | "single-request-reopen") => {
+                self.single_request = true
+            }
             _ => {}
         }
     }
@@ -96,6 +103,9 @@ impl ResolverConfig {
     /// Returns the fully qualified names to query for `name`, in order.
     pub(super) fn candidate_names(&self, name: &str) -> Vec<String> {
         let mut names = Vec::new();
+        if !is_domain_name(name) {
+            return names;
+        }
         if name.ends_with('.') {
             names.push(name.to_owned());
         } else {
@@ -106,9 +116,33 @@ impl ResolverConfig {
             names.insert(index, format!("{name}."));
         }
         // `.onion` names must not leak to DNS (RFC 7686).
-        names.retain(|name| name.len() <= NAME_BYTES_MAX && !name.ends_with(".onion."));
+        names.retain(|name| {
+            name.len() <= NAME_BYTES_MAX && !name.to_ascii_lowercase().ends_with(".onion.")
+        });
         names
     }
+}
+
+/// A missing file counts as empty, and a comment in another encoding does no harm.
+pub(super) fn read_text(path: &str) -> String {
+    String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
+}
+
+/// Parses an IP address. A link-local one includes its interface: `fe80::1%eth0`.
+pub(super) fn parse_address(word: &str, port: u16) -> Option<SocketAddr> {
+    let Some((address, zone)) = word.split_once('%').filter(|(_, zone)| !zone.is_empty()) else {
+        return Some((word.parse::<IpAddr>().ok()?.to_canonical(), port).into());
+    };
+    let interface = || name_to_index(UnixDatagram::unbound().ok()?, zone).ok();
+    let scope = zone.parse().ok().or_else(interface).unwrap_or_default();
+    Some(SocketAddrV6::new(address.parse().ok()?, port, 0, scope).into())
+}
+
+/// Digits alone are a mistyped address.
+fn is_domain_name(name: &str) -> bool {
+    let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"-_".contains(&it);
+    let is_label = |it: &str| it.bytes().all(is_allowed) && it.trim_matches('-') == it;
+    name.split('.').all(is_label) && name.contains(|it: char| !it.is_ascii_digit() && it != '.')
 }
 
 /// Parses the number at the start of `text`. Returns 0 if there is none, like Go.
@@ -123,27 +157,12 @@ fn parse_leading_digits(text: &str) -> usize {
 }
 
 fn normalize_domains<'a>(words: impl IntoIterator<Item = &'a str>) -> Vec<String> {
-    let bare = words.into_iter().map(|word| word.trim_end_matches('.'));
+    let bare = words
+        .into_iter()
+        .map(|word| word.strip_suffix('.').unwrap_or(word));
     bare.filter(|it| !it.is_empty())
         .map(str::to_owned)
         .collect()
-}
-
-/// Parses the address on a `nameserver` line. Link-local addresses include their interface: `fe80::1%eth0`.
-fn parse_name_server(word: &str) -> Option<SocketAddr> {
-    let Some((address, zone)) = word.split_once('%') else {
-        return Some(SocketAddr::new(word.parse().ok()?, DNS_PORT));
-    };
-    let interface = || std::fs::read_to_string(format!("/sys/class/net/{zone}/ifindex"));
-    let scope = zone.parse().ok();
-    let scope = scope.or_else(|| interface().ok()?.trim().parse().ok());
-    let address = SocketAddrV6::new(
-        address.parse().ok()?,
-        DNS_PORT,
-        0,
-        scope.unwrap_or_default(),
-    );
-    Some(address.into())
 }
 
 #[cfg(test)]
@@ -166,6 +185,7 @@ mod tests {
             attempts: 2,
             rotate: false,
             tcp_only: false,
+            single_request: false,
         };
         assert_eq!(read, expected);
         assert!(ResolverConfig::parse("", "db-0").search.is_empty());
@@ -177,7 +197,7 @@ mod tests {
         let text = "# nameserver 10.9.9.9\n;search nobody\n\n  nameserver\t10.0.0.1  # the first\r\n\
             nameserver fe80::1%7\nnameserver ?\nnameserver\nbogus words\n\
             search first.example\ndomain one.example two.example\nsearch\t. b.example.  c.example\n\
-            options  ndots:99 timeout:0 attempts:3x\noptions rotate use-vc edns0 ndots\n\
+            options  ndots:99 timeout:0 attempts:3x\noptions rotate use-vc single-request edns0 ndots\n\
             nameserver 2001:db8::1\nnameserver 10.0.0.4\n";
         let expected = ResolverConfig {
             servers: parse_addresses(&["10.0.0.1:53", "[fe80::1%7]:53", "[2001:db8::1]:53"]),
@@ -187,6 +207,7 @@ mod tests {
             attempts: 3,
             rotate: true,
             tcp_only: true,
+            single_request: true,
         };
         assert_eq!(ResolverConfig::parse(text, "host.elsewhere"), expected);
         let text = "search a\ndomain b\noptions ndots:-3 attempts:99999999999";

@@ -4,7 +4,7 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -12,7 +12,9 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use super::configuration::ResolverConfig;
-use super::message::{DnsError, DnsQuery, UDP_BYTES_MAX, is_truncated, parse_records};
+use super::message::{
+    A, AAAA, DnsError, DnsQuery, UDP_BYTES_MAX, is_truncated, parse_ip_address, parse_records,
+};
 
 /// Round-robin counter that picks the first name server for the `rotate` option.
 static NEXT_SERVER: AtomicUsize = AtomicUsize::new(0);
@@ -34,6 +36,39 @@ pub(super) async fn look_up_records<T>(
         }
     }
     Err(format!("lookup {name}{failure}"))
+}
+
+/// Returns the addresses of the first candidate name that has any, with port 0.
+pub(super) async fn look_up_addresses(
+    configuration: &ResolverConfig,
+    name: &str,
+) -> Result<Vec<SocketAddr>, String> {
+    let mut failure = ": no such host".to_owned();
+    for fqdn in configuration.candidate_names(name) {
+        let ask = |kind| look_up_fqdn(configuration, &fqdn, kind, parse_ip_address);
+        let results = match configuration.single_request {
+            true => (ask(A).await, ask(AAAA).await),
+            false => tokio::join!(ask(A), ask(AAAA)),
+        };
+        match results {
+            // The error is about the name as it was given, not about a search domain.
+            (Err(reason), Err(_)) if fqdn.len() <= name.len() + 1 => failure = reason,
+            (Err(_), Err(_)) => {}
+            (v4, v6) => {
+                let found = v4.into_iter().chain(v6).flatten();
+                return Ok(found.map(|ip| SocketAddr::new(ip, 0)).collect());
+            }
+        }
+    }
+    Err(format!("lookup {name}{failure}"))
+}
+
+/// The address to bind for reaching `remote`.
+pub(super) fn any_local_address(remote: SocketAddr) -> SocketAddr {
+    match remote {
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+    }
 }
 
 async fn look_up_fqdn<T>(
@@ -61,7 +96,7 @@ async fn look_up_fqdn<T>(
                 Ok(records) => return Ok(records),
                 Err(lookup_error) => lookup_error,
             },
-            Err(error) => DnsError::Other(error.to_string()),
+            Err(error) => DnsError::Other(kvorum_go::format_os_error(&error)),
         };
         match lookup_error {
             DnsError::NoSuchHost => return Err(format!(" on {server}: no such host")),
@@ -90,11 +125,7 @@ async fn query_server(
 }
 
 async fn query_over_udp(server: SocketAddr, query: &DnsQuery) -> io::Result<Vec<u8>> {
-    let local: IpAddr = match server {
-        SocketAddr::V4(_) => [0, 0, 0, 0].into(),
-        SocketAddr::V6(_) => [0u16; 8].into(),
-    };
-    let socket = UdpSocket::bind((local, 0)).await?;
+    let socket = UdpSocket::bind(any_local_address(server)).await?;
     // A connected socket only receives datagrams from this server.
     socket.connect(server).await?;
     socket.send(query.bytes()).await?;

@@ -4,6 +4,10 @@
 //!
 //! Source: RFC 1035, RFC 2782, RFC 6891.
 
+use std::net::IpAddr;
+
+pub(super) const A: u16 = 1;
+pub(super) const AAAA: u16 = 28;
 /// DNS record type for reverse lookups.
 pub(super) const PTR: u16 = 12;
 pub(super) const SRV: u16 = 33;
@@ -105,7 +109,7 @@ pub(super) fn parse_records<T>(
     kind: u16,
     read: impl Fn(&[u8], usize) -> Option<T>,
 ) -> Result<Vec<T>, DnsError> {
-    /// An empty DNS response is only conclusive if the AA or RA flag is set.
+    /// An empty DNS response is only conclusive if the AA or RA flag is set, or it has additional records.
     const AUTHORITATIVE_OR_RECURSIVE: u16 = 0x0480;
     let malformed = || DnsError::Other("cannot unmarshal DNS message".to_owned());
     let number = |at: usize| read_u16(response, at);
@@ -117,17 +121,17 @@ pub(super) fn parse_records<T>(
     }
     let questions = number(4).ok_or_else(malformed)?;
     let answers = number(6).ok_or_else(malformed)?;
-    if answers == 0 && flags & AUTHORITATIVE_OR_RECURSIVE == 0 {
+    if answers == 0 && flags & AUTHORITATIVE_OR_RECURSIVE == 0 && number(10) == Some(0) {
         return Err(DnsError::Other("lame referral".to_owned()));
     }
     let mut at = HEADER_BYTES;
     for _ in 0..questions {
-        at = parse_name(response, at).ok_or_else(malformed)?.1 + 4;
+        at = skip_name(response, at).ok_or_else(malformed)? + 4;
     }
     let mut records = Vec::new();
     for _ in 0..answers {
         // Type, class, TTL and length precede a DNS record's data.
-        let fixed = parse_name(response, at).ok_or_else(malformed)?.1;
+        let fixed = skip_name(response, at).ok_or_else(malformed)?;
         let found = number(fixed).ok_or_else(malformed)?;
         let length = number(fixed + 8).ok_or_else(malformed)?;
         let data = fixed + 10;
@@ -140,6 +144,28 @@ pub(super) fn parse_records<T>(
         return Err(DnsError::NoSuchHost);
     }
     Ok(records)
+}
+
+/// Parses the data of an A or AAAA record, which follows its length.
+pub(super) fn parse_ip_address(response: &[u8], data: usize) -> Option<IpAddr> {
+    let bytes = response.get(data..)?;
+    match read_u16(response, data.checked_sub(2)?)? {
+        4 => Some(IpAddr::from(*bytes.first_chunk::<4>()?)),
+        16 => Some(IpAddr::from(*bytes.first_chunk::<16>()?).to_canonical()),
+        _ => None,
+    }
+}
+
+/// Returns the offset after a name that is not used, and so may have any characters.
+fn skip_name(response: &[u8], mut at: usize) -> Option<usize> {
+    loop {
+        match *response.get(at)? {
+            0 => return Some(at + 1),
+            length @ 1..=63 => at += 1 + usize::from(length),
+            0xc0.. => return Some(at + 2),
+            _ => return None,
+        }
+    }
 }
 
 fn read_u16(response: &[u8], at: usize) -> Option<u16> {
@@ -253,10 +279,7 @@ pub(super) mod tests {
             );
         }
         // A compression pointer that points to itself.
-        let mut looped = good.clone();
-        looped[HEADER_BYTES] = 0xc0;
-        looped[HEADER_BYTES + 1] = HEADER_BYTES as u8;
-        assert!(parse_records(&looped, SRV, SrvRecord::parse_at).is_err());
+        assert_eq!(parse_name(&[0xc0, 0], 0), None);
         for no_name in ["a..b", "", ".", &"a".repeat(64)] {
             assert!(DnsQuery::new(1, no_name, SRV).is_none(), "{no_name}");
         }

@@ -1,18 +1,21 @@
 //! DNS lookups: the addresses of a host, the names of an address, and endpoint discovery through SRV records.
 //!
 //! A domain advertises its members under `_etcd-client-ssl._tcp` (TLS) and `_etcd-client._tcp` (plaintext).
-//! An optional suffix distinguishes clusters in one domain. `getaddrinfo` cannot look up SRV records, so this
-//! module sends the queries itself. It follows Go's resolver, which etcd uses, including the search list and
-//! options in `/etc/resolv.conf`.
+//! An optional suffix distinguishes clusters in one domain.
+//!
+//! This is the only resolver. It reads `resolv.conf`, `hosts` and `nsswitch.conf` as Go does, and sends the queries itself,
+//! because glibc gives up where Go goes on: after a refused search domain, or after the first matching line of `hosts`.
 //!
 //! `hickory-resolver` is not used: it rejects configurations with no name servers or an unusual search list,
 //! supports neither `rotate` nor `use-vc`, and adds 78 packages.
 //!
 //! Source: v3.7.1 `client/pkg/srv/srv.go`, `GetClient`.
 
+mod address_order;
 mod configuration;
 pub mod fuzzing;
 mod host;
+mod hosts_file;
 mod lookup;
 mod message;
 mod name_services;
@@ -20,13 +23,12 @@ mod shared;
 
 use std::net::IpAddr;
 
-use configuration::ResolverConfig;
-pub use host::{look_up_host, look_up_names};
+use configuration::{ResolverConfig, read_text};
+pub(crate) use host::LOOKUP_PATIENCE;
+pub use host::{block_on_lookups, look_up_host, look_up_names, resolve_address, resolve_url_hosts};
+use hosts_file::{HOSTS_FILE, names_in_hosts_file};
 use lookup::look_up_records;
 use message::{PTR, SRV, SrvRecord, parse_name};
-pub use name_services::use_built_in_name_services;
-
-const HOSTS_FILE: &str = "/etc/hosts";
 
 /// How strongly an SRV record recommends its target (RFC 2782).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,8 +70,7 @@ pub async fn look_up_srv(name: &str) -> Result<Vec<(String, u16)>, String> {
 ///
 /// Source: Go `net`, `Resolver.LookupAddr`.
 pub async fn reverse_lookup(address: IpAddr) -> Result<Vec<String>, String> {
-    let hosts = std::fs::read_to_string(HOSTS_FILE).unwrap_or_default();
-    let local = names_in_hosts_file(&hosts, address);
+    let local = names_in_hosts_file(&read_text(HOSTS_FILE), address);
     if !local.is_empty() {
         return Ok(local);
     }
@@ -85,21 +86,6 @@ pub async fn reverse_lookup(address: IpAddr) -> Result<Vec<String>, String> {
         .iter()
         .map(|name| name.trim_end_matches('.').to_owned());
     Ok(bare.collect())
-}
-
-/// Returns each name in a hosts file, after its address.
-fn hosts_entries(hosts: &str) -> impl Iterator<Item = (IpAddr, &str)> {
-    let lines = hosts.lines().filter_map(|line| {
-        let mut words = line.split('#').next()?.split_whitespace();
-        let address = words.next()?.parse::<IpAddr>().ok()?;
-        Some(words.map(move |name| (address, name)))
-    });
-    lines.flatten()
-}
-
-fn names_in_hosts_file(hosts: &str, address: IpAddr) -> Vec<String> {
-    let entries = hosts_entries(hosts).filter(|(own, _)| *own == address);
-    entries.map(|(_, name)| name.to_owned()).collect()
 }
 
 fn reverse_dns_name(address: IpAddr) -> String {
@@ -228,7 +214,7 @@ mod tests {
     fn reverse_lookup_uses_hosts_file_and_arpa_names() {
         let v4 = "10.0.0.1".parse().expect("valid address");
         let v6 = "2001:db8::1".parse().expect("valid address");
-        let hosts = "127.0.0.1 localhost\n10.0.0.1 a a.example # b\n#10.0.0.1 c\n2001:DB8::1 d";
+        let hosts = "127.0.0.1 localhost\n10.0.0.1 a a.example. # b\n#10.0.0.1 c\n2001:DB8::1 d";
         assert_eq!(names_in_hosts_file(hosts, v4), ["a", "a.example"]);
         assert_eq!(names_in_hosts_file(hosts, v6), ["d"]);
         assert_eq!(reverse_dns_name(v4), "1.0.0.10.in-addr.arpa.");

@@ -85,7 +85,7 @@ impl<T: Clone + Send + Sync> SharedLookups<T> {
             self.record_result(owned_name, result.as_ref().ok());
             sender.send_replace(Some(result));
         };
-        // A blocking thread of the runtime would delay its shutdown, because `getaddrinfo` cannot be interrupted.
+        // A blocking thread of the runtime would delay its shutdown, because a lookup cannot be interrupted.
         let spawned = thread::Builder::new().name("lookup".to_owned()).spawn(run);
         spawned.map_err(|error| format!("lookup {name}: cannot start a thread: {error}"))?;
         let lookup = RunningLookup { started, result };

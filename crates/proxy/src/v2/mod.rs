@@ -48,10 +48,10 @@ pub fn should_run_as_v2_proxy(config: &Config) -> bool {
 pub async fn start(config: &Config, security: V2ProxySecurity) -> Result<TransportServer> {
     info!("v2 API proxy starting");
     let urls = &config.listen_client_urls;
-    let bound = urls
-        .iter()
-        .map(|url| listeners::bind_url(url, security.listener.as_ref()));
-    let mut listeners = bound.collect::<Result<Vec<_>>>()?;
+    let mut listeners = Vec::new();
+    for url in urls {
+        listeners.push(listeners::bind_url(url, security.listener.as_ref()).await?);
+    }
     let own = listeners
         .iter()
         .filter_map(listeners::tcp_address)

@@ -32,8 +32,9 @@ impl Admission<'_> {
         context: &StartContext<'_>,
     ) -> Result<(MemberId, AdmissionRecord, &'static str), MemberStartError> {
         let config = &bootstrap::with_srv_members(self.config).await?;
-        let mut own =
-            ClusterMember::new(random_member_id(), bootstrap::own_peer_urls(config), true);
+        let own_urls = bootstrap::own_peer_urls(config).await;
+        let own_urls = own_urls.iter().map(ToString::to_string).collect();
+        let mut own = ClusterMember::new(random_member_id(), own_urls, true);
         own.name.clone_from(&config.name);
         let mut urls = bootstrap::configured_peer_urls(config);
         let recorded = self.record.iter().flat_map(|record| &record.members);

@@ -11,10 +11,10 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
 use kvorum_client::{Client, Credentials, KeyRange, Tls, TlsOptions, look_up_srv};
+use kvorum_net::dns::resolve_address;
 use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 use kvorum_proto::ids::MemberId;
@@ -74,7 +74,9 @@ pub enum DiscoveryServiceError {
 pub(super) async fn discover_via_srv(config: &Config) -> Result<String, DiscoveryError> {
     let mut own = BTreeMap::new();
     for url in &config.initial_advertise_peer_urls {
-        let address = resolve_preferring_ipv4(&url.address()).map_err(DiscoveryError::SrvLookup)?;
+        let address = resolve_address(&format!("{}:{}", url.host(), url.port()))
+            .await
+            .map_err(DiscoveryError::SrvLookup)?;
         own.insert(address, url.clone());
     }
     let mut parts = Vec::new();
@@ -100,12 +102,12 @@ pub(super) async fn discover_via_srv(config: &Config) -> Result<String, Discover
                 warn!(%error, "skipping an SRV record whose target is not a valid host name");
                 continue;
             }
-            // Try the absolute name first, which bypasses search domains. Then retry without the trailing
-            // dot, because `/etc/hosts` only matches that form.
-            let address = resolve_preferring_ipv4(&format!("{target}:{port}"));
-            let Ok(address) =
-                address.or_else(|_| resolve_preferring_ipv4(&format!("{host}:{port}")))
-            else {
+            let mut address = resolve_address(&format!("{target}:{port}")).await;
+            if address.is_err() {
+                // Members dial the name without its trailing dot, to which search domains apply.
+                address = resolve_address(&format!("{host}:{port}")).await;
+            }
+            let Ok(address) = address else {
                 warn!(
                     host,
                     "skipping an SRV record whose target cannot be resolved"
@@ -141,16 +143,6 @@ pub(super) async fn discover_via_srv(config: &Config) -> Result<String, Discover
     let list = parts.join(",");
     info!(list, "got bootstrap from DNS for etcd-server");
     Ok(list)
-}
-
-fn resolve_preferring_ipv4(address: &str) -> Result<SocketAddr, String> {
-    let mut addresses: Vec<SocketAddr> = address
-        .to_socket_addrs()
-        .map_err(|error| format!("lookup {address}: {error}"))?
-        .collect();
-    addresses.sort_by_key(SocketAddr::is_ipv6);
-    let not_found = || format!("lookup {address}: no such host");
-    addresses.into_iter().next().ok_or_else(not_found)
 }
 
 /// Builds the `--initial-cluster` value using a discovery service.

@@ -2,25 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvorum_member::cluster::{ClusterMember, PeerMemberList};
-use kvorum_net::dns::look_up_host;
+use kvorum_net::dns::resolve_url_hosts;
 use kvorum_proto::ids::ClusterId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
 use crate::peer::{Dialer, rpc};
-use kvorum_config::Url;
 
 /// How long to wait for the remaining peers' member lists after a conclusive response.
 const GRACE_PERIOD: Duration = Duration::from_millis(100);
-
-/// How long a comparison of URLs waits for a name server before it uses a recent answer.
-const LOOKUP_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A cluster id and member list, as reported by one peer.
 type ClusterAndMembers = (ClusterId, Vec<ClusterMember>);
@@ -112,25 +107,7 @@ pub(super) async fn position_by_urls(
     if found.is_some() || candidates.is_empty() {
         return found;
     }
-    let others = join_all(candidates.iter().map(resolve_peer_urls));
-    let (own, others) = tokio::join!(resolve_peer_urls(member), others);
+    let others = join_all(candidates.iter().map(|it| resolve_url_hosts(&it.peer_urls)));
+    let (own, others) = tokio::join!(resolve_url_hosts(&member.peer_urls), others);
     others.iter().position(|other| matches(&own, other))
-}
-
-/// Replaces host names with IP addresses, preferring IPv4. URLs that do not resolve are unchanged.
-async fn resolve_peer_urls(member: &ClusterMember) -> BTreeSet<String> {
-    async fn resolve(text: &str) -> Option<String> {
-        let url = Url::parse(text).ok().filter(|url| !url.is_unix())?;
-        let addresses = look_up_host(url.host(), url.port().parse().ok()?, LOOKUP_PATIENCE).await;
-        let address = addresses
-            .ok()?
-            .into_iter()
-            .min_by_key(SocketAddr::is_ipv6)?;
-        Some(format!("{}://{address}", url.scheme().name()))
-    }
-    let resolved = join_all(member.peer_urls.iter().map(|url| resolve(url))).await;
-    let pairs = resolved.into_iter().zip(&member.peer_urls);
-    pairs
-        .map(|(resolved, url)| resolved.unwrap_or_else(|| url.clone()))
-        .collect()
 }

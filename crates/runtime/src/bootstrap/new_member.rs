@@ -23,6 +23,7 @@ use kvorum_storage::vfs::OsVfs;
 use tracing::{info, warn};
 
 use super::member_lists::{MemberListRequests, find_by_id_or_url, position_by_urls};
+use super::peer_urls::own_peer_urls;
 use super::{MemberStartError, admission_files, discovery, discovery_v2, election_timeout};
 use crate::MemberIdentity;
 use crate::peer::{Dialer, MIN_CLUSTER_VERSION, rpc};
@@ -125,7 +126,7 @@ pub(super) async fn plan_bootstrap(
     }
     let config = &with_discovered_members(config).await?;
     let timeout = Duration::from_secs(1) + election_timeout(config);
-    let members = founding_members(config)?;
+    let members = founding_members(config).await?;
     let peer_urls: BTreeSet<String> = members
         .iter()
         .filter(|member| member.name != config.name)
@@ -186,9 +187,14 @@ async fn with_discovered_members(config: &Config) -> Result<Config, MemberStartE
 ///
 /// # Errors
 /// The list is invalid, or lacks this member.
-pub fn founding_members(
+pub async fn founding_members(
     config: &Config,
 ) -> Result<Vec<ClusterMember>, kvorum_config::BootstrapError> {
+    let mut config = config.clone();
+    // The URLs of a joining member are not compared.
+    if config.initial_cluster_state != "existing" {
+        config.initial_advertise_peer_urls = own_peer_urls(&config).await;
+    }
     let (configured, token) = (
         config.validated_founding_members()?,
         &config.initial_cluster_token,

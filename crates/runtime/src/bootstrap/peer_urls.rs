@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_config::{Config, Url, parse_initial_cluster, resolve_url_hosts};
+use kvorum_config::{Config, Url, parse_initial_cluster};
+use kvorum_net::dns::resolve_url_hosts;
 
 use super::discovery::{self, DiscoveryError};
 
@@ -29,15 +30,20 @@ fn without_own<'a>(config: &Config, urls: impl IntoIterator<Item = &'a Url>) -> 
 }
 
 /// This member's URLs as the membership has them. `--initial-cluster` may give a host name for an advertised address.
-pub(crate) fn own_peer_urls(config: &Config) -> Vec<String> {
+pub(crate) async fn own_peer_urls(config: &Config) -> Vec<Url> {
+    async fn resolve(urls: &[Url]) -> BTreeSet<String> {
+        let texts = Vec::from_iter(urls.iter().map(Url::to_string));
+        resolve_url_hosts(&texts).await
+    }
     let advertised = &config.initial_advertise_peer_urls;
-    let is_same = |listed: &&Vec<Url>| {
-        *listed == advertised || resolve_url_hosts(listed) == resolve_url_hosts(advertised)
-    };
     let cluster = parse_initial_cluster(&config.initial_cluster).unwrap_or_default();
-    let urls = cluster.get(&config.name).filter(is_same);
-    let urls = urls.unwrap_or(advertised);
-    urls.iter().map(Url::to_string).collect()
+    if let Some(listed) = cluster.get(&config.name)
+        && listed != advertised
+        && resolve(listed).await == resolve(advertised).await
+    {
+        return listed.clone();
+    }
+    advertised.clone()
 }
 
 /// Returns `config` with `initial_cluster` filled in from `--discovery-srv`, unless `--kvorum-join` names the peers.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::FutureExt as _;
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request};
@@ -84,7 +85,9 @@ pub(super) fn start_server_at(
         accepts_plaintext: false,
         service: Some(Arc::new(echo)),
         http: Some(Arc::new(EchoPathHandler)),
-    });
+    })
+    .now_or_never()
+    .expect("an address needs no lookup");
     let listener = listener.unwrap();
     let address = match listener.local_address() {
         SocketAddress::Tcp(address) => address,

@@ -64,7 +64,7 @@ pub(super) async fn serve_until_formed(pods: &Pods, replicas: usize) -> Result<(
 
 /// Returns only if it finds a running server, or the port fails.
 async fn answer_reports(pods: &Pods, replicas: usize) -> io::Result<()> {
-    let listener = kvorum_net::listen(&format!(":{PORT}"), false)?;
+    let listener = kvorum_net::listen(&format!(":{PORT}"), false).await?;
     let mut volumes = vec![Volume::Unknown; replicas];
     volumes.resize(surplus_ordinals(replicas).end, Volume::NoPod);
     loop {
