@@ -9,7 +9,8 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use kvorum_net::TcpKeepalive;
 use kvorum_net::dial::{
-    Destination, DialOptions, ForwardProxy, ProxiedProtocol, Socket, dial, proxy_from_environment,
+    Destination, DialOptions, ForwardProxy, LOOKUP_ALLOWANCE, ProxiedProtocol, Socket, dial,
+    proxy_from_environment,
 };
 use kvorum_net::dns::look_up_host;
 use kvorum_net::handshake::ReadFailure;
@@ -19,10 +20,6 @@ use tokio::time::timeout;
 
 use super::http_body::HyperBodyAdapter;
 use super::{HttpBody, OutgoingHttpBody, TlsClient};
-
-/// How long resolvers wait for a name server before they ask the next one. Some requests, such as those of a joining
-/// member, are made only once, so this time does not count towards the dial timeout.
-const LOOKUP_ALLOWANCE: Duration = Duration::from_secs(5);
 
 /// A request to send. `Host` and `Content-Length` (or chunked encoding) are added automatically.
 #[derive(Debug)]
@@ -105,6 +102,7 @@ impl HttpDialer {
         };
         let options = DialOptions {
             timeout: limit,
+            // Some requests, such as those of a joining member, are made only once.
             lookup_allowance: LOOKUP_ALLOWANCE,
             source: self.source,
             keepalive: TcpKeepalive::BETWEEN_PEERS,

@@ -1,29 +1,47 @@
-//! The HTTP client for S3 and its credential services. It verifies certificates as the rest of Kvorum does.
+//! The HTTP client for S3 and its credential services. It dials and verifies certificates as the rest of Kvorum does.
 
 use std::error::Error;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use http::StatusCode;
-use http::header::CONTENT_RANGE;
+use futures_util::stream::try_unfold;
+use http::header::{CONTENT_RANGE, HOST, LOCATION, USER_AGENT};
+use http::{HeaderValue, Response, StatusCode};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::Incoming;
+use kvorum_net::dial::ProxySetting;
 use kvorum_net::handshake::{Connector, Protocols, Trust};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService,
 };
 use object_store::{ClientConfigKey as Key, ClientOptions};
-use reqwest::{ClientBuilder, NoProxy, Proxy};
+use tokio::time::{Instant, timeout};
+use url::{Position, Url};
 
-type SetTimeout = fn(ClientBuilder, Duration) -> ClientBuilder;
+use super::connections::{ConnectionPool, connection_error, request_error};
+
+/// An older connection is not used again, because a firewall may have forgotten it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// Stops a loop of redirects.
+const REDIRECTS_MAX: usize = 10;
+/// These do not follow a redirect to another server.
+const SECRET_HEADERS: [&str; 5] = [
+    "authorization",
+    "x-amz-s3session-token",
+    "x-amz-security-token",
+    "x-amz-server-side-encryption-customer-key",
+    "x-aws-ec2-metadata-token",
+];
 
 #[derive(Clone, Debug)]
 pub(super) struct VerifyingConnector(pub(super) Trust);
 
 impl HttpConnector for VerifyingConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let client = self.build(options);
-        let store = "S3";
-        (client.map(|it| HttpClient::new(LenientClient(it))))
-            .map_err(|source| object_store::Error::Generic { store, source })
+        let (client, store) = (self.build(options).map(HttpClient::new), "S3");
+        client.map_err(|source| object_store::Error::Generic { store, source })
     }
 }
 
@@ -31,54 +49,124 @@ impl VerifyingConnector {
     fn build(
         &self,
         options: &ClientOptions,
-    ) -> Result<reqwest::Client, Box<dyn Error + Send + Sync>> {
+    ) -> Result<DialingClient, Box<dyn Error + Send + Sync>> {
         let get = |key| options.get_config_value(&key);
         let is_on = |key| get(key).is_some_and(|it| super::settings::is_true(&it));
-        let duration = |key| {
-            get(key)
-                .map(|it| kvorum_go::parse_duration(it.replace(' ', "")))
-                .transpose()
+        let duration = |key, default| {
+            get(key).map_or(Ok(default), |it| {
+                kvorum_go::parse_duration(it.replace(' ', ""))
+            })
         };
         let trust = match is_on(Key::AllowInvalidCertificates) {
             true => Trust::everyone(),
             false => self.0.clone(),
         };
-        let tls = Connector::new(Protocols::default(), trust, None)?.config(None);
-        let mut builder = ClientBuilder::new()
-            .tls_backend_preconfigured(tls)
-            .user_agent(get(Key::UserAgent).unwrap_or_else(|| "kvorum".to_owned()))
-            .http1_only()
-            .https_only(!is_on(Key::AllowHttp));
-        let setters: [(Key, SetTimeout); 4] = [
-            (Key::Timeout, ClientBuilder::timeout),
-            (Key::ConnectTimeout, ClientBuilder::connect_timeout),
-            (Key::ReadTimeout, ClientBuilder::read_timeout),
-            (Key::PoolIdleTimeout, ClientBuilder::pool_idle_timeout),
-        ];
-        for (key, set) in setters {
-            if let Some(time) = duration(key)? {
-                builder = set(builder, time);
-            }
-        }
-        if let Some(url) = get(Key::ProxyUrl) {
-            let excluded = get(Key::ProxyExcludes).and_then(|it| NoProxy::from_string(&it));
-            builder = builder.proxy(Proxy::all(url)?.no_proxy(excluded));
-        }
-        Ok(builder.build()?)
+        let proxy = get(Key::ProxyUrl).map(|url| ProxySetting {
+            variable: "AWS_PROXY_URL",
+            url: url.into(),
+            no_proxy: get(Key::ProxyExcludes).unwrap_or_default(),
+        });
+        Ok(DialingClient {
+            pool: ConnectionPool {
+                tls: Connector::new(Protocols::default(), trust, None)?,
+                proxy,
+                connect_timeout: duration(Key::ConnectTimeout, Duration::MAX)?,
+                idle_timeout: duration(Key::PoolIdleTimeout, IDLE_TIMEOUT)?,
+                connections: Mutex::default(),
+            },
+            user_agent: get(Key::UserAgent).as_deref().unwrap_or("kvorum").parse()?,
+            allows_http: is_on(Key::AllowHttp),
+            request_timeout: duration(Key::Timeout, Duration::MAX)?,
+            read_timeout: duration(Key::ReadTimeout, Duration::MAX)?,
+        })
     }
 }
 
 #[derive(Debug)]
-struct LenientClient(reqwest::Client);
+struct DialingClient {
+    pool: ConnectionPool,
+    user_agent: HeaderValue,
+    allows_http: bool,
+    /// Until the end of the response's body.
+    request_timeout: Duration,
+    /// For the response's headers, and for each chunk of its body.
+    read_timeout: Duration,
+}
 
 #[async_trait]
-impl HttpService for LenientClient {
+impl HttpService for DialingClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let mut response = self.0.call(request).await?;
+        let (started, total, each) = (Instant::now(), self.request_timeout, self.read_timeout);
+        let time_left = move || total.saturating_sub(started.elapsed()).min(each);
+        let timed_out = |_| request_error(HttpErrorKind::Timeout, "operation timed out");
+        let response = timeout(time_left(), self.follow_redirects(request)).await;
+        let (mut head, body) = response.map_err(timed_out)??.into_parts();
         // rclone sends a range with the wrong status. The caller compares the range with the one it has asked for.
-        if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
-            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        if head.status == StatusCode::OK && head.headers.contains_key(CONTENT_RANGE) {
+            head.status = StatusCode::PARTIAL_CONTENT;
         }
-        Ok(response)
+        let frames = try_unfold(body, move |mut body: Incoming| async move {
+            let frame = timeout(time_left(), body.frame())
+                .await
+                .map_err(timed_out)?;
+            let frame = frame
+                .transpose()
+                .map_err(|error| connection_error(&error))?;
+            Ok::<_, HttpError>(frame.map(|frame| (frame, body)))
+        });
+        Ok(Response::from_parts(
+            head,
+            HttpResponseBody::new(StreamBody::new(frames)),
+        ))
     }
+}
+
+impl DialingClient {
+    /// Some gateways redirect reads to the server that has the object.
+    async fn follow_redirects(
+        &self,
+        mut request: HttpRequest,
+    ) -> Result<Response<Incoming>, HttpError> {
+        let mut url = Url::parse(&request.uri().to_string()).map_err(invalid)?;
+        for _ in 0..=REDIRECTS_MAX {
+            let response = self.send(&url, request.clone()).await?;
+            let follows = response.status().is_redirection() && request.method().is_safe();
+            let location = response.headers().get(LOCATION).filter(|_| follows);
+            let Some(next) = location.and_then(|it| url.join(it.to_str().ok()?).ok()) else {
+                return Ok(response);
+            };
+            if next.origin() != url.origin() {
+                for name in SECRET_HEADERS {
+                    request.headers_mut().remove(name);
+                }
+            }
+            url = next;
+        }
+        Err(invalid("too many redirects"))
+    }
+
+    async fn send(
+        &self,
+        url: &Url,
+        mut request: HttpRequest,
+    ) -> Result<Response<Incoming>, HttpError> {
+        if !matches!(
+            (url.scheme(), self.allows_http),
+            ("https", _) | ("http", true)
+        ) {
+            return Err(invalid("the URL must start with https://"));
+        }
+        // The signature covers the host and the path as `Url` writes them.
+        let host = &url[Position::BeforeHost..Position::AfterPort];
+        let path = &url[Position::BeforePath..Position::AfterQuery];
+        *request.uri_mut() = path.parse::<http::Uri>().map_err(invalid)?;
+        let headers = request.headers_mut();
+        headers.insert(HOST, HeaderValue::from_str(host).map_err(invalid)?);
+        headers.insert(USER_AGENT, self.user_agent.clone());
+        self.pool.send(url, request).await
+    }
+}
+
+fn invalid(cause: impl Into<Box<dyn Error + Send + Sync>>) -> HttpError {
+    HttpError::new_boxed(HttpErrorKind::InvalidRequest, cause.into())
 }

@@ -1,5 +1,6 @@
 //! A client for S3 that does without the features that a server lacks.
 
+mod connections;
 mod deletion;
 mod http;
 mod settings;

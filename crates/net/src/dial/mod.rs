@@ -1,4 +1,4 @@
-//! Opens the outgoing connections of members, proxies, clients and tools, like Go's `net.Dialer`.
+//! Opens the outgoing connections of members, backups, proxies, clients and tools, like Go's `net.Dialer`.
 //!
 //! A dial looks up the host (`dns::look_up_host`), races its addresses (`tcp`), and may ask a forward proxy for a
 //! tunnel (`forward_proxy`). Errors name the step in Go's words, because operators and scripts search for them:
@@ -33,12 +33,14 @@ use tokio::time::{Instant, timeout, timeout_at};
 pub use destination::Destination;
 pub use error::is_dial_error;
 pub use forward_proxy::{ForwardProxy, ProxiedProtocol};
-pub use proxy_variables::proxy_from_environment;
+pub use proxy_variables::{ProxySetting, proxy_from_environment};
 
 use crate::TcpKeepalive;
-use crate::dns::look_up_host;
+use crate::dns::{LOOKUP_PATIENCE, look_up_host};
 use error::{dial_error, system_call_error, timed_out, with_prefix};
 
+/// The usual [`DialOptions::lookup_allowance`]: how long the resolver waits for a name server before it asks the next one.
+pub const LOOKUP_ALLOWANCE: Duration = Duration::from_secs(5);
 /// Longer time limits mean "never", and would overflow an `Instant`.
 const TIME_LIMIT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -117,8 +119,8 @@ pub async fn dial_addresses(addresses: &[SocketAddr], options: &DialOptions) -> 
 
 async fn dial_host(host: &str, port: u16, options: &DialOptions) -> io::Result<TcpStream> {
     let started = Instant::now();
-    // The other half of the time is for connecting to the previous answer.
-    let lookup = look_up_host(host, port, options.timeout / 2);
+    // At least half of the time is for connecting to the previous answer.
+    let lookup = look_up_host(host, port, LOOKUP_PATIENCE.min(options.timeout / 2));
     let limit = options.timeout.saturating_add(options.lookup_allowance);
     let addresses = match timeout(limit, lookup).await {
         Ok(Ok(addresses)) => addresses,

@@ -3,12 +3,57 @@
 //! Source: Go 1.26 `net/http`, `ProxyFromEnvironment`.
 
 use std::ffi::OsString;
-use std::io;
+use std::{fmt, io};
 
 use super::destination::Destination;
 use super::error::dial_error;
 use super::forward_proxy::{ForwardProxy, ProxiedProtocol, split_scheme};
 use super::no_proxy::bypasses_proxy;
+
+/// A proxy as the environment names it.
+pub struct ProxySetting {
+    /// The variable that has the URL, for errors.
+    pub variable: &'static str,
+    /// The proxy's URL, perhaps with a password.
+    pub url: OsString,
+    /// The exempt destinations, as in `NO_PROXY`.
+    pub no_proxy: String,
+}
+
+impl fmt::Debug for ProxySetting {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.variable)
+    }
+}
+
+impl ProxySetting {
+    /// Returns the proxy, or `None` to dial directly.
+    ///
+    /// # Errors
+    /// The proxy's URL cannot be used.
+    pub fn proxy_for(
+        &self,
+        destination: &Destination,
+        protocol: ProxiedProtocol,
+    ) -> io::Result<Option<ForwardProxy>> {
+        match destination {
+            Destination::Tcp(host, port) if !bypasses_proxy(&self.no_proxy, host, *port) => {}
+            _ => return Ok(None),
+        }
+        let url = self.url.as_encoded_bytes();
+        match ForwardProxy::parse(url, protocol) {
+            Ok(proxy) => Ok(Some(proxy)),
+            // Go ignores a value that is no URL at all, such as a blank.
+            Err(_) if split_scheme(url).is_none() => Ok(None),
+            Err(reason) => Err(self.unusable(reason)),
+        }
+    }
+
+    fn unusable(&self, reason: &str) -> io::Error {
+        let text = format!("proxyconnect tcp: {}: {reason}", self.variable);
+        dial_error(io::ErrorKind::InvalidInput, text)
+    }
+}
 
 /// Returns the proxy that the environment sets for a connection, or `None` to dial directly.
 ///
@@ -32,28 +77,22 @@ fn choose_proxy(
         ProxiedProtocol::Grpc | ProxiedProtocol::Https => "HTTPS_PROXY",
         ProxiedProtocol::Http => "HTTP_PROXY",
     };
-    let (Destination::Tcp(host, port), Some(url)) = (destination, either_case(variable)) else {
+    let Some(url) = either_case(variable) else {
         return Ok(None);
     };
     let no_proxy = either_case("NO_PROXY").unwrap_or_default();
-    if bypasses_proxy(&no_proxy.to_string_lossy(), host, *port) {
-        return Ok(None);
-    }
-    let unusable = |reason| {
-        let text = format!("proxyconnect tcp: {variable}: {reason}");
-        dial_error(io::ErrorKind::InvalidInput, text)
+    let setting = ProxySetting {
+        variable,
+        url,
+        no_proxy: no_proxy.to_string_lossy().into_owned(),
     };
+    let proxy = setting.proxy_for(destination, protocol)?;
     // In a CGI program, the request's `Proxy` header sets this variable.
-    if protocol == ProxiedProtocol::Http && non_empty("REQUEST_METHOD").is_some() {
-        return Err(unusable("refusing to use its value in a CGI environment"));
+    if proxy.is_some() && protocol == ProxiedProtocol::Http && non_empty("REQUEST_METHOD").is_some()
+    {
+        return Err(setting.unusable("refusing to use its value in a CGI environment"));
     }
-    let url = url.as_encoded_bytes();
-    match ForwardProxy::parse(url, protocol) {
-        Ok(proxy) => Ok(Some(proxy)),
-        // Go ignores a value that is no URL at all, such as a blank.
-        Err(_) if split_scheme(url).is_none() => Ok(None),
-        Err(reason) => Err(unusable(reason)),
-    }
+    Ok(proxy)
 }
 
 #[cfg(test)]

@@ -329,7 +329,7 @@ fn wrong_s3_settings_are_named_while_writes_continue(kind: S3Kind) {
             "http://a:b@127.0.0.1:8333",
             "must not have a user",
         ),
-        ("AWS_ENDPOINT_URL", &closed, "Connection refused"),
+        ("AWS_ENDPOINT_URL", &closed, "connection refused"),
         (
             "AWS_ENDPOINT_URL",
             "127.0.0.1:8333",
