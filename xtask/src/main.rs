@@ -9,6 +9,7 @@ mod compat;
 mod cycles;
 mod dashboard;
 mod developer_tools;
+mod dialing;
 mod dist;
 mod docs;
 mod installer;

@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 
 use crate::source::{self, Source};
-use crate::{arrows, codegen, compat, cycles, docs, planted};
+use crate::{arrows, codegen, compat, cycles, dialing, docs, planted};
 
 /// Maximum length of a source file, including tests. [`LONG_FILES`] lists the exceptions.
 const FILE_LINES_MAX: usize = 1_000;
@@ -63,6 +63,7 @@ pub(crate) fn run() -> Result<()> {
     for source in &sources {
         check_file_style_rules(source, &mut findings);
         findings.extend(find_write_by_path(source));
+        findings.extend(dialing::find_other_dialer(source));
     }
     findings.extend(cycles::import_cycle_violations(&sources)?);
     findings.extend(compat::find_row_and_test_mismatches(&sources)?);
