@@ -2,6 +2,8 @@
 
 use std::{fmt, io};
 
+use kvorum_proto::comment::read_variable;
+
 /// A server's message is cut after this many bytes.
 const TEXT_BYTES_MAX: usize = 1_000;
 const SECRET_VARIABLES: [&str; 4] = [
@@ -147,7 +149,8 @@ fn without_secrets(text: &str) -> String {
     while let Some(password) = url_password(&text) {
         text.replace_range(password, "");
     }
-    for secret in SECRET_VARIABLES.into_iter().flat_map(std::env::var) {
+    for secret in SECRET_VARIABLES.into_iter().filter_map(read_variable) {
+        let secret = secret.to_string_lossy();
         if secret.trim().len() >= SECRET_BYTES_MIN {
             text = text.replace(secret.trim(), "(secret)");
         }

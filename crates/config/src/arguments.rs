@@ -11,10 +11,12 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
+use kvorum_logging::LogLine;
+
 use super::names::{self, SettingName};
 use super::problem::Problem;
 use super::settings::Config;
-use super::{flags, retired, spelling};
+use super::{comments, flags, retired, spelling};
 
 #[derive(Debug, Default)]
 pub(super) struct ParsedCommandLine {
@@ -24,6 +26,7 @@ pub(super) struct ParsedCommandLine {
     pub(super) invalid: BTreeSet<&'static str>,
     /// In the order of the arguments.
     pub(super) errors: Vec<CommandLineError>,
+    pub(super) warnings: Vec<LogLine>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -86,6 +89,7 @@ impl ParsedCommandLine {
     }
 
     fn set_flag(&mut self, flag: &SettingName, value: &OsStr, config: &mut Config) {
+        let value = &comments::remove_from_value(flag, value, &mut self.warnings);
         let parse = |config: &mut Config| flag.kind.parse_into(config, value);
         if let Err(error) = flag.store(config, &mut self.set, parse) {
             self.invalid.insert(flag.name);

@@ -5,7 +5,7 @@ use std::ffi::{OsStr, OsString};
 
 use kvorum_go::to_bool;
 use kvorum_logging::{LogLevel, LogLine};
-use kvorum_proto::list;
+use kvorum_proto::{comment, list};
 
 use super::arguments::{self, CommandLineError};
 use super::exit::EarlyExit;
@@ -49,6 +49,7 @@ pub fn check_if_requested(
 }
 
 fn is_not_false(value: &OsStr) -> bool {
+    let value = comment::remove(value).unwrap_or_else(|| value.to_owned());
     to_bool(list::trim_quotes_and_whitespace(&value.to_string_lossy())) != Some(false)
 }
 

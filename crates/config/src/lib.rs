@@ -24,6 +24,7 @@ mod arguments;
 mod changed;
 mod check;
 mod cluster;
+mod comments;
 mod environment;
 mod exit;
 mod file;

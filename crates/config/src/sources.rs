@@ -9,7 +9,7 @@ use super::arguments::ParsedCommandLine;
 use super::file::{self, ConfigFileError};
 use super::problem::Problem;
 use super::settings::Config;
-use super::{environment, flags, go_runtime, names, startup};
+use super::{comments, environment, flags, go_runtime, names, startup};
 
 /// The outcome of reading the environment or the configuration file.
 #[derive(Default)]
@@ -49,6 +49,8 @@ pub(super) fn read_variables_or_file(
     variables: &[(OsString, OsString)],
     config: &mut Config,
 ) -> SettingsReadOutcome {
+    let mut comment_warnings = command_line.warnings.clone();
+    let variables = &comments::remove_from_variables(variables, &mut comment_warnings);
     if config.config_file.is_empty()
         && let Some(path) = environment::non_empty_variable(variables, "ETCD_CONFIG_FILE")
     {
@@ -76,6 +78,7 @@ pub(super) fn read_variables_or_file(
     } else {
         read_environment(command_line, variables, config)
     };
+    read.notices.extend(comment_warnings);
     config.worker_threads_max =
         go_runtime::read_gomaxprocs_and_warn_about_gc_variables(variables, &mut read.notices);
     startup::replace_zeros_with_defaults(config);

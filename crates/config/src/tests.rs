@@ -1,6 +1,7 @@
 //! Tests that parse complete configurations.
 
 mod check;
+mod comments;
 mod files;
 mod old_names;
 mod reference;

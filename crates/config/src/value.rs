@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use kvorum_go::{GoDuration, NumberError, to_bool, to_i64, to_u64};
-use kvorum_proto::list;
+use kvorum_proto::{comment, list};
 
 use super::gates::FeatureGate;
 use super::settings::Config;
@@ -245,7 +245,9 @@ pub(super) fn describe_stray_characters(value: &OsStr) -> Option<&'static str> {
         [.., b'\r'] => Some("a trailing carriage return"),
         [b'"', .., b'"'] | [b'\'', .., b'\''] => Some("surrounding quotes"),
         [b' ' | b'\t', ..] | [.., b' ' | b'\t' | b'\n'] => Some("leading or trailing whitespace"),
-        bytes if bytes.windows(2).any(|pair| pair == b" #") => Some("a trailing comment"),
+        _ if comment::remove(value).is_some() && !comment::is_in_file_name(value) => {
+            Some("a trailing comment")
+        }
         _ => None,
     }
 }

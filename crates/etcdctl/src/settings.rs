@@ -253,7 +253,13 @@ impl GlobalSettings {
 
 /// Whether the variables come from the file that `etcdutl init` writes. They then only stand in for missing flags.
 pub(crate) fn are_variables_defaults() -> bool {
-    input::env_var("KVORUM_ETCDCTL_DEFAULTS").trim_ascii() == b"true"
+    setting_from_variable("KVORUM_ETCDCTL_DEFAULTS").trim_ascii() == b"true"
+}
+
+/// Returns a variable without its comment, or an empty value if it is unset.
+pub(crate) fn setting_from_variable(name: &str) -> Vec<u8> {
+    let value = kvorum_proto::comment::read_variable(name);
+    value.unwrap_or_default().into_encoded_bytes()
 }
 
 fn env_var_name(flag: &str) -> String {
@@ -265,7 +271,14 @@ fn set_flags_from_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), 
     let mut shadowed = Vec::new();
     for flag in line.known_flags().to_vec() {
         let name = env_var_name(flag.name);
-        let mut value = input::env_var(&name);
+        // Passwords may be any text, and so may the keys in a command's own flags.
+        let is_global = crate::commands::GLOBAL_FLAGS
+            .iter()
+            .any(|it| it.name == flag.name);
+        let mut value = match is_global && !flag.is_secret {
+            true => setting_from_variable(&name),
+            false => input::env_var(&name),
+        };
         // A shell keeps the CR of a file with Windows line ends.
         value.pop_if(|last| *last == b'\r' && !flag.is_secret);
         if line.is_flag_set(flag.name) {
@@ -309,7 +322,8 @@ fn set_flags_from_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), 
             return Err(CommandError::silent(ERROR));
         }
         // Scripts for etcdctl 3.3 to 3.5 select the API, and this is the one that they get.
-        let selects_v3 = name == "ETCDCTL_API" && matches!(&*value, "" | "3");
+        let selects_v3 =
+            name == "ETCDCTL_API" && matches!(setting_from_variable(&name)[..], [] | [b'3']);
         if !(selects_v3 || is_watch && WATCH_ENV_VARS.contains(&&*name)) {
             let variable = format_env_var_redacting_secrets(&name, &value);
             log_json(

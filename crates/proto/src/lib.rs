@@ -1,10 +1,11 @@
 //! etcd's protobuf types for clients, peers and files.
 //!
 //! `cargo xtask codegen` generates one module per protobuf package from `proto/*.proto`. [`ids`] has newtypes
-//! for IDs and indexes. [`address`] and [`list`] parse user input consistently for the server, the client
+//! for IDs and indexes. [`address`], [`comment`] and [`list`] parse user input consistently for the server, the client
 //! library and the tools.
 
 pub mod address;
+pub mod comment;
 mod field_buffer;
 pub mod folders;
 pub mod grpc;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvorum_net::handshake::{AllowedCertNames, Trust};
+use kvorum_proto::comment::read_variable;
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 
@@ -36,16 +37,19 @@ impl S3Settings {
             omits_checksums: false,
             warnings: Vec::new(),
         };
-        for (name, value) in std::env::vars_os() {
-            let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+        for (name, _) in std::env::vars_os() {
+            let name = name.to_string_lossy();
+            let value = name.starts_with("AWS_").then(|| read_variable(&name));
+            let value = value.flatten().unwrap_or_default();
+            let value = value.to_string_lossy();
             // A value from a file or a Kubernetes secret often ends with a line break.
-            if name.starts_with("AWS_") && !value.trim().is_empty() {
+            if !value.trim().is_empty() {
                 (settings.set(&name, value.trim()))
                     .map_err(|problem| io::Error::other(format!("{name} {problem}")))?;
             }
         }
         settings.adapt_to_endpoint(bucket);
-        let bundle = std::env::var_os("AWS_CA_BUNDLE").unwrap_or_default();
+        let bundle = read_variable("AWS_CA_BUNDLE").unwrap_or_default();
         let bundle: &std::ffi::OsStr = OsStrExt::from_bytes(bundle.as_bytes().trim_ascii());
         let bundle = Some(Path::new(bundle)).filter(|_| !bundle.is_empty());
         let trust = Trust::open(bundle, AllowedCertNames::default())

@@ -10,7 +10,7 @@ mod settings;
 mod text;
 mod users;
 
-use kvorum_cli::{CommandError, ParsedArgs, input, line, print_text};
+use kvorum_cli::{CommandError, ParsedArgs, line, print_text};
 
 use crate::commands::TOOL as V3_TOOL;
 use crate::run::VERSION;
@@ -22,7 +22,7 @@ const UNKNOWN_COMMAND: u8 = 3;
 
 /// Whether `ETCDCTL_API` is 2, or is unset and the arguments have a command or flag that only v2 has.
 pub(crate) fn is_v2_mode(arguments: &[Vec<u8>]) -> bool {
-    match &input::env_var("ETCDCTL_API")[..] {
+    match &crate::settings::setting_from_variable("ETCDCTL_API")[..] {
         [] => {
             !is_valid_v3_command(arguments)
                 && has_v2_only_command_or_flag(&V2CommandLine::parse(arguments))

@@ -104,8 +104,10 @@ fn path_from_flag_or_env(line: &ParsedArgs, flag: &str) -> Option<PathBuf> {
 }
 
 fn env_value_for_flag(flag: &str) -> Vec<u8> {
-    input::env_var(&format!(
-        "ETCDCTL_{}",
-        flag.to_uppercase().replace('-', "_")
-    ))
+    let name = format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"));
+    match flag {
+        // It may include a password, which may be any text.
+        "username" => input::env_var(&name),
+        _ => crate::settings::setting_from_variable(&name),
+    }
 }

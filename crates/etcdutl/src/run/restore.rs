@@ -107,7 +107,7 @@ pub(super) fn run_restore(line: &ParsedArgs) -> Result<(), CommandError> {
 }
 
 fn wants_marker() -> bool {
-    let value = std::env::var_os("ETCD_KVORUM_DB_MARKER").unwrap_or_default();
+    let value = kvorum_proto::comment::read_variable("ETCD_KVORUM_DB_MARKER").unwrap_or_default();
     kvorum_go::parse_bool(value.as_encoded_bytes()) == Ok(true)
 }
 

@@ -63,7 +63,7 @@ pub fn proxy_from_environment(
     destination: &Destination,
     protocol: ProxiedProtocol,
 ) -> io::Result<Option<ForwardProxy>> {
-    choose_proxy(destination, protocol, |name| std::env::var_os(name))
+    choose_proxy(destination, protocol, kvorum_proto::comment::read_variable)
 }
 
 fn choose_proxy(

@@ -4,6 +4,8 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+use kvorum_proto::comment::read_variable;
+
 use super::error::{FileError, read};
 use super::pem::PemFile;
 use crate::Problem;
@@ -70,7 +72,7 @@ impl Roots {
 
     /// `SSL_CERT_FILE` replaces the bundles, and `SSL_CERT_DIR` the directories.
     fn from_system() -> Self {
-        let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
+        let variable = |name| read_variable(name).filter(|value| !value.is_empty());
         let bundle = match variable("SSL_CERT_FILE") {
             Some(file) => fs::read(file).ok(),
             None => SYSTEM_BUNDLES.iter().find_map(|file| fs::read(file).ok()),
