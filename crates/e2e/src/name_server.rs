@@ -249,7 +249,7 @@ fn encode_dns_name(name: &str) -> Vec<u8> {
 }
 
 /// Returns the lowercase name, the record type and the end offset of the question section.
-fn parse_query(query: &[u8]) -> Option<(String, u8, usize)> {
+pub fn parse_query(query: &[u8]) -> Option<(String, u8, usize)> {
     let mut labels = Vec::new();
     let mut at = HEADER_BYTES;
     loop {

@@ -1,6 +1,9 @@
 //! How members, proxies and tools reach each other: slow name servers, forward proxies, Unix sockets and wildcards.
 
 mod forward_proxy;
+mod own_host;
+mod resolver;
+mod s3;
 
 use std::fs;
 use std::net::TcpStream;
@@ -243,6 +246,11 @@ fn tools_and_grpc_proxy_honour_the_proxy_variables() {
     site.assert_put_succeeds(&format!("--endpoints=127.0.0.1:{port}"));
     site.variables.push(("NO_PROXY", "0.0.0.0/8".to_owned()));
     site.assert_put_succeeds(&format!("--endpoints=0.0.0.0:{client}"));
+    site.variables = vec![
+        ("HTTPS_PROXY", proxy.url_with_password() + " # office"),
+        ("ETCDCTL_ENDPOINTS", format!("0.0.0.0:{closed} # first")),
+    ];
+    site.assert_put_succeeds("");
 
     let wrong_password = proxy.url_with_password().replace("%40", "secret");
     site.variables = vec![("HTTPS_PROXY", wrong_password)];
