@@ -15,8 +15,7 @@ use crate::root;
 pub(crate) const BINARIES: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
 pub(crate) const PACKAGES: [&str; 3] = ["kvorum-server", "kvorum-etcdctl", "kvorum-etcdutl"];
 
-/// Links glibc statically. musl would resolve names differently from etcd: it skips the search list for a name with
-/// `ndots` dots, and asks all name servers at once.
+/// Links glibc statically.
 pub(crate) const STATIC_FLAGS: [&str; 2] = [
     "-Ctarget-feature=+crt-static",
     // The default finds the system call with `dlsym`, which fails in a static program, and then needs /dev/urandom.
