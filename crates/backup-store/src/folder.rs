@@ -57,7 +57,11 @@ impl Folder {
 
     /// Stores a log object or a claim in the member's chain.
     pub(crate) fn put(&self, chain: ChainId, name: String, content: Bytes) -> io::Result<()> {
-        let (directory, _) = self.prepare_chain(chain, false)?;
+        let (directory, is_own) = self.prepare_chain(chain, false)?;
+        // The base that the previous process was writing may fill the disk, and no base is stored before the claim.
+        if is_own && name.starts_with(&chain.base_folder()) {
+            remove_unfinished_files(&directory, &chain.base_folder())?;
+        }
         self.put_in_chain(&directory, name, iter::once(Ok(content)))
     }
 

@@ -107,7 +107,7 @@ pub(crate) struct Standpoint {
     pub(crate) started_at: LogIndex,
     /// The same for one that was asked for after the survey.
     pub(crate) committed: LogIndex,
-    /// Whether the member's own chain is known to be whole.
+    /// Whether the member's own chain is known to be whole, and so can replace others.
     pub(crate) may_delete: bool,
 }
 
@@ -139,11 +139,7 @@ impl Verdict {
                 !self.kept.contains(chain),
                 "a chain that may have the only copy of writes must never expire"
             );
-            assert_eq!(
-                *is_whole,
-                *chain != own,
-                "a member trims only its own chain, and never deletes that"
-            );
+            assert!(!*is_whole || *chain != own, "a member must keep its chain");
             let first_kept = catalog[chain].bases.iter().nth(bases.len());
             assert!(
                 *is_whole || first_kept.is_some_and(|base| base.index >= *log_before),
@@ -189,7 +185,6 @@ impl Retention {
 
     pub(crate) fn judge(&self, survey: &Survey, catalog: &Catalog, at: &Standpoint) -> Verdict {
         let mut verdict = Verdict::default();
-        let old = survey.old.filter(|_| at.may_delete);
         for (&id, chain) in catalog {
             let is_own = id == survey.own;
             let has_diverged = self.has_diverged(id, survey, catalog, at);
@@ -197,22 +192,17 @@ impl Retention {
                 verdict.cleanups.push(Cleanup::Keep(id));
             }
             verdict.has_rival |= is_own && has_diverged;
-            if is_own && !has_diverged {
-                let trim = old.and_then(|old| self.trim(id, chain, old, at));
-                verdict.cleanups.extend(trim);
-            } else if has_diverged || survey.is_foreign(id, chain) {
+            let ended_by = (survey.old).filter(|it| self.has_ended(id, chain, *it, at.now));
+            let ends = chain.positions().max().zip(ended_by).filter(|_| !is_own);
+            // A recovery by an older release raises the revision, and leaves the name of the history alone.
+            let is_other_log = ends.is_some_and(|(end, old)| !can_follow(end, old));
+            if has_diverged || is_other_log || (!is_own && survey.is_foreign(id, chain)) {
                 verdict.kept.insert(id);
-            } else if let Some(old) = old.filter(|old| self.has_ended(id, chain, *old, at.now)) {
-                // A recovery by an older release raises the revision, and leaves the name of the history alone.
-                if chain
-                    .positions()
-                    .max()
-                    .is_none_or(|end| can_follow(end, old))
-                {
-                    verdict.cleanups.push(delete_whole(id, chain));
-                } else {
-                    verdict.kept.insert(id);
-                }
+            } else if !is_own && ended_by.is_some() && at.may_delete {
+                verdict.cleanups.push(delete_whole(id, chain));
+            } else if id.member == survey.own.member || ended_by.is_some() {
+                // A trimmed chain still restores the period, so it can free the space for a new chain's first base.
+                verdict.cleanups.extend(self.trim(id, chain, survey, at));
             }
         }
         verdict.assert_only_expired_objects_are_deleted(survey.own, catalog);
@@ -250,14 +240,18 @@ impl Retention {
     }
 
     /// Keeps the last base from before the period, and all that follows.
-    fn trim(&self, id: ChainId, folder: &Chain, old: Position, at: &Standpoint) -> Option<Cleanup> {
-        let (now, run) = (at.now, at.run);
+    fn trim(&self, id: ChainId, folder: &Chain, of: &Survey, at: &Standpoint) -> Option<Cleanup> {
+        let (now, run, old) = (at.now, at.run, of.old?);
         let is_old = |it: &Position| {
             (it.index, it.time) <= (old.index, old.time) && now.since(it.time) > self.keep
         };
         let mut branches = folder.clone().into_branches();
-        // A late listing may not show yet that this process has branched off.
-        let is_on_path = |base: &&Position| base.run == run || base.index <= run.link;
+        // A late listing may not show yet that a run has branched off. In another chain, only its claim does.
+        let serves = |base: &Position, run: Run| base.run == run || base.index <= run.link;
+        let is_on_path = |base: &&Position| match id == of.own {
+            true => serves(base, run),
+            false => (folder.claims()).all(|it| it.link < base.run.link || serves(base, it)),
+        };
         let mut own = folder.bases.iter().filter(is_on_path);
         let mut first_kept = *own.rfind(|base| is_old(base))?;
         branches.retain(|it| it.positions().max().is_some_and(|end| !is_old(&end)));

@@ -35,6 +35,10 @@ impl Lane {
         self.running_since.is_some()
     }
 
+    pub(super) fn is_failing(&self) -> bool {
+        !self.retry_delay.is_zero()
+    }
+
     pub(super) fn is_ready(&self, now: Moment) -> bool {
         !self.is_running() && self.not_before <= now
     }

@@ -17,7 +17,7 @@ use crate::stamps::Now;
 /// A bucket that refuses deletes should not get a survey every few seconds.
 const SURVEY_RETRY_DELAY_MAX: Duration = Duration::from_mins(2);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Upkeep {
     checks: Lane,
     /// The running check, and when it began.
@@ -51,16 +51,8 @@ struct RunningSurvey {
 impl Upkeep {
     pub(super) fn new() -> Self {
         Self {
-            checks: Lane::default(),
-            check: None,
-            check_ended: Moment::default(),
             surveys: Lane::with_retry_delay_max(SURVEY_RETRY_DELAY_MAX),
-            survey: None,
-            judged: None,
-            has_seen_hole: false,
-            is_marked: false,
-            surveyed: None,
-            kept: BTreeSet::new(),
+            ..Self::default()
         }
     }
 
@@ -118,14 +110,13 @@ impl Shipper {
         if self.upkeep.survey.is_some() {
             return self.judge_survey(now);
         }
-        let started_at = self.first_read?;
+        let started_at = self.first_read.filter(|_| self.has_chain())?;
         // The sooner a member from an old disk looks, the more clearly a newer chain is ahead of it.
-        let is_new = self.phase == Phase::Shipping && self.upkeep.surveyed != Some(self.chain);
         let upkeep = &mut self.upkeep;
-        if is_new {
+        if upkeep.surveyed != Some(self.chain) {
             upkeep.surveys.hasten_to(now.moment);
         }
-        if self.phase != Phase::Shipping || !upkeep.surveys.is_ready(now.moment) {
+        if !upkeep.surveys.is_ready(now.moment) {
             return None;
         }
         upkeep.surveys.start(now.moment);
@@ -172,7 +163,7 @@ impl Shipper {
         let (running, read) = (self.upkeep.survey.as_mut()?, self.newest_read?);
         let (catalog, _) = running.found.take_if(|it| it.1 < read.asked.moment)?;
         let (survey, applied, listed) = (running.survey.clone(), running.applied, running.listed);
-        let is_current = survey.own == self.chain && self.phase == Phase::Shipping;
+        let is_current = survey.own == self.chain && self.has_chain();
         let own = catalog.get(&survey.own).cloned().unwrap_or_default();
         let tip = own.tip().map(|it| it.end());
         let has_hole = is_current && tip.map(|it| it.index) < listed;
@@ -214,6 +205,11 @@ impl Shipper {
             return None;
         }
         Some(Action::CleanUp(verdict.cleanups))
+    }
+
+    /// A full disk refuses a claim, or the last uploads of an ended chain, until a survey has freed space.
+    fn has_chain(&self) -> bool {
+        self.phase == Phase::Shipping || (self.logs.is_failing() && self.evidence.base().is_some())
     }
 
     fn give_up_lost_chain(&mut self) {
