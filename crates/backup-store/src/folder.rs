@@ -13,6 +13,7 @@ use std::{io, iter};
 use bytes::Bytes;
 use kvorum_backup::{Chain, ChainId, Object, ObjectName};
 use rustix::fs::{Access, access};
+use rustix::io::Errno;
 
 use crate::failure::{FailureCause, describe_file_error};
 use directory::{Directory, Privacy};
@@ -236,11 +237,11 @@ fn allow_absent<T>(
     result: io::Result<T>,
 ) -> io::Result<Option<T>> {
     match result {
-        // Another program's file may have a name like that of a folder.
+        // Another program's file, directory or link may have a name like one of ours.
         Err(error)
             if matches!(
-                error.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                Errno::from_io_error(&error),
+                Some(Errno::NOENT | Errno::NOTDIR | Errno::ISDIR | Errno::LOOP)
             ) =>
         {
             Ok(None)

@@ -2,6 +2,7 @@
 
 mod connections;
 mod deletion;
+mod foreign_keys;
 mod http;
 mod settings;
 

@@ -10,6 +10,7 @@ use kvorum_proto::comment::read_variable;
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 
+use super::foreign_keys::WithoutForeignKeys;
 use super::http::VerifyingConnector;
 use crate::failure::describe_error;
 
@@ -56,7 +57,7 @@ impl S3Settings {
             .map_err(|error| io::Error::other(format!("AWS_CA_BUNDLE: {error}")))?;
         settings.change(|it| {
             it.with_bucket_name(bucket)
-                .with_http_connector(VerifyingConnector(trust))
+                .with_http_connector(WithoutForeignKeys(VerifyingConnector(trust)))
         });
         Ok(settings)
     }
