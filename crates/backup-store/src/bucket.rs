@@ -16,6 +16,7 @@ use crate::failure::describe_error;
 use crate::folder::Folder;
 use crate::location::Location;
 use crate::s3::S3;
+use crate::uploads::Uploads;
 
 const RECEIPT_TEXT: &str =
     "This object keeps a forgotten setting from restoring this backup again.\n";
@@ -30,6 +31,7 @@ pub struct Bucket {
     pub(crate) store: Arc<dyn ObjectStore>,
     prefix: Path,
     pub(crate) kind: BucketKind,
+    pub(crate) uploads: Arc<Uploads>,
 }
 
 #[derive(Clone)]
@@ -44,6 +46,7 @@ impl Bucket {
     /// # Errors
     /// The path or an `AWS_*` variable is malformed.
     pub fn new(location: &Location) -> io::Result<Self> {
+        let uploads = Arc::default();
         Ok(match location {
             Location::S3 { bucket, prefix } => {
                 let s3 = Arc::new(S3::new(bucket)?);
@@ -51,14 +54,32 @@ impl Bucket {
                     store: Arc::clone(&s3.full),
                     prefix: prefix.clone(),
                     kind: BucketKind::S3(s3),
+                    uploads,
                 }
             }
             Location::Folder(folder) => Self {
                 store: Arc::new(LocalFileSystem::new()),
                 prefix: Path::from_absolute_path(folder).map_err(io::Error::other)?,
-                kind: BucketKind::Folder(Arc::new(Folder::new(folder.clone()))),
+                kind: BucketKind::Folder(Arc::new(Folder::new(
+                    folder.clone(),
+                    Arc::clone(&uploads),
+                ))),
+                uploads,
             },
         })
+    }
+
+    /// What has been uploaded. A member keeps it across restarts.
+    pub fn uploads(&self) -> &Uploads {
+        &self.uploads
+    }
+
+    /// Makes requests to a folder fail while its disk is not mounted: the one that earlier [`uploads`](Self::uploads)
+    /// went to, or one in this text of `/etc/fstab`.
+    pub fn expect_mounts(&self, fstab: &str) {
+        if let BucketKind::Folder(folder) = &self.kind {
+            folder.expect_mounts(fstab);
+        }
     }
 
     /// The settings that are probably a mistake.
@@ -74,6 +95,7 @@ impl Bucket {
     /// # Errors
     /// The request failed or timed out. The object may be stored all the same.
     pub async fn put(&self, name: ObjectName, stored: Bytes) -> io::Result<()> {
+        self.uploads.note(name, stored.len() as u64);
         self.put_small(name.chain, &name.to_string(), stored).await
     }
 
@@ -109,6 +131,18 @@ impl Bucket {
     /// # Errors
     /// A request failed, or `parts` has an error.
     pub async fn put_parts(
+        &self,
+        name: ObjectName,
+        parts: impl Stream<Item = io::Result<Bytes>>,
+    ) -> io::Result<()> {
+        let mut bytes = 0;
+        let parts = parts.inspect_ok(|part| bytes += part.len() as u64);
+        self.put_base(name, parts).await?;
+        self.uploads.note(name, bytes);
+        Ok(())
+    }
+
+    async fn put_base(
         &self,
         name: ObjectName,
         parts: impl Stream<Item = io::Result<Bytes>>,

@@ -6,6 +6,7 @@ use kvorum_backup::{ChainId, Cleanup, Marker, Object};
 use kvorum_proto::ids::LogIndex;
 
 use crate::bucket::{Bucket, BucketKind, run_blocking};
+use crate::listing::Show;
 
 /// Log objects that are listed and deleted at a time, and the number of such rounds. The next cleanup takes the rest.
 const BATCH_OBJECTS: usize = 20_000;
@@ -26,6 +27,16 @@ impl Bucket {
                 claims,
                 is_whole,
             } => {
+                if let Some(newest) = bases.last().filter(|_| !is_whole) {
+                    let intact = self.list_bases(chain, Show::Intact).await?.bases;
+                    // The base that replaces them is damaged. They expire together with it.
+                    if !intact
+                        .iter()
+                        .any(|it| it > newest && it.index == log_before)
+                    {
+                        return Ok(());
+                    }
+                }
                 for base in bases {
                     self.delete(chain, vec![chain.name(Object::Base(base)).to_string()])
                         .await?;
@@ -45,7 +56,7 @@ impl Bucket {
     async fn delete_log(&self, chain: ChainId, before: LogIndex) -> io::Result<()> {
         for _ in 0..BATCHES_MAX {
             let logs = self
-                .list_log(chain, LogIndex(0)..before, BATCH_OBJECTS)
+                .list_log(chain, LogIndex(0)..before, BATCH_OBJECTS, Show::All)
                 .await?
                 .logs;
             let names = logs

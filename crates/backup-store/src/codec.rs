@@ -13,6 +13,7 @@ const BASE_COMPRESSION_LEVEL: i32 = 1;
 /// At -5, random values take half the time of -1, and objects are 5 to 20 % larger.
 const LOG_COMPRESSION_LEVEL: i32 = -5;
 const AGE_MAGIC: [u8; 4] = *b"age-";
+const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
 /// Turns the content of an object into its stored bytes.
 pub struct ObjectEncoder<W: Write>(zstd::Encoder<'static, Envelope<W>>);
@@ -64,6 +65,12 @@ impl<W: Write> ObjectEncoder<W> {
             Envelope::Encrypted(output) => output.finish(),
         }
     }
+}
+
+/// Whether these can be the first and last bytes of an object. It ends with a checksum, while the blocks that a file
+/// system has lost read as zeros.
+pub(crate) fn are_valid_ends(head: [u8; 4], tail: [u8; 32]) -> bool {
+    [AGE_MAGIC, ZSTD_MAGIC].contains(&head) && tail != [0; 32]
 }
 
 /// Returns the content of an object.

@@ -5,17 +5,21 @@
 
 mod directory;
 mod identity;
+mod mounts;
 
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::{io, iter};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{io, iter, mem};
 
 use bytes::Bytes;
 use kvorum_backup::{Chain, ChainId, Object, ObjectName};
-use rustix::fs::{Access, access};
+use rustix::fs::{Access, OFlags, access};
 use rustix::io::Errno;
 
+use crate::codec::are_valid_ends;
 use crate::failure::{FailureCause, describe_file_error};
+use crate::uploads::Uploads;
 use directory::{Directory, Privacy};
 use identity::KnownDirectory;
 
@@ -24,12 +28,22 @@ pub(crate) struct Folder {
     root: PathBuf,
     /// Locked from the opening of the folder until the request is judged, so that both concern the same directory.
     known: Mutex<KnownDirectory>,
+    uploads: Arc<Uploads>,
 }
 
 impl Folder {
-    pub(crate) fn new(root: PathBuf) -> Self {
+    pub(crate) fn new(root: PathBuf, uploads: Arc<Uploads>) -> Self {
         let known = Mutex::default();
-        Self { root, known }
+        Self {
+            root,
+            known,
+            uploads,
+        }
+    }
+
+    pub(crate) fn expect_mounts(&self, fstab: &str) {
+        self.lock().expected_mounts =
+            mounts::ExpectedMounts::new(fstab, self.uploads.mount_point());
     }
 
     /// Fails if an upload would, as far as that shows without one.
@@ -108,11 +122,46 @@ impl Folder {
             true
         });
         allow_absent(&directory, &bases, listed)?;
-        for log in logs {
-            let name = id.name(log).to_string();
-            found.extend(allow_absent(&directory, &name, directory.stat(&name))?.map(|_| log));
+        found.extend(logs);
+        self.keep_intact_in(&directory, id, found)
+    }
+
+    /// Leaves out the objects that are gone, or have lost their content.
+    pub(crate) fn keep_intact(&self, id: ChainId, chain: Chain) -> io::Result<Chain> {
+        let directory = self.open_if_present(&mut self.lock())?;
+        directory.map_or(Ok(Chain::default()), |it| {
+            self.keep_intact_in(&it, id, chain)
+        })
+    }
+
+    fn keep_intact_in(
+        &self,
+        directory: &Directory,
+        id: ChainId,
+        mut chain: Chain,
+    ) -> io::Result<Chain> {
+        let bases = mem::take(&mut chain.bases).into_iter().map(Object::Base);
+        for object in bases.chain(mem::take(&mut chain.logs).into_iter().map(Object::Log)) {
+            let name = id.name(object);
+            let found = allow_absent(
+                directory,
+                &name.to_string(),
+                self.is_intact(directory, name),
+            )?;
+            chain.extend((found == Some(true)).then_some(object));
         }
-        Ok(found)
+        Ok(chain)
+    }
+
+    fn is_intact(&self, directory: &Directory, name: ObjectName) -> io::Result<bool> {
+        let file = directory.open_with(Path::new(&name.to_string()), OFlags::NONBLOCK)?;
+        let (bytes, mut head, mut tail) = (file.metadata()?.len(), [0; 4], [0; 32]);
+        let Some(offset) = bytes.checked_sub(tail.len() as u64) else {
+            return Ok(false);
+        };
+        file.read_exact_at(&mut head, 0)?;
+        file.read_exact_at(&mut tail, offset)?;
+        Ok(self.uploads.accepts(name, bytes) && are_valid_ends(head, tail))
     }
 
     /// Deletes objects of a chain. Accepts that another member was faster.
@@ -171,7 +220,8 @@ impl Folder {
             directory.stat(&folder).map(|_| false)
         };
         let is_new = prepared.map_err(|error| directory.describe(&folder, &error))?;
-        known.note_chain(&self.root, chain, is_new);
+        let mount_point = known.note_chain(&self.root, chain, is_new);
+        self.uploads.note_mount_point(mount_point);
         Ok((directory, known.owns(chain)))
     }
 
@@ -191,7 +241,7 @@ impl Folder {
     fn open_if_present(&self, known: &mut KnownDirectory) -> io::Result<Option<Directory>> {
         match self.root.try_exists() {
             // A disk that is not mounted does not prove that anything is missing.
-            Ok(false) => known.check_mounted().map(|()| None),
+            Ok(false) => known.check_mounted(&self.root).map(|()| None),
             _ => self.open(known, Directory::open).map(Some),
         }
     }
@@ -203,9 +253,9 @@ impl Folder {
     ) -> io::Result<Directory> {
         let failed = |error| describe_file_error(&self.root, &error);
         // Before, so that nothing is created in a bare mount point; and after, so that it was not opened either.
-        known.check_mounted()?;
+        known.check_mounted(&self.root)?;
         let directory = open(&self.root).map_err(failed)?;
-        known.check_mounted()?;
+        known.check_mounted(&self.root)?;
         known.recognize(&self.root, &directory).map_err(failed)?;
         Ok(directory)
     }

@@ -10,6 +10,7 @@ mod listing;
 mod location;
 mod reader;
 mod s3;
+mod uploads;
 
 pub use bucket::Bucket;
 pub use codec::ObjectEncoder;
@@ -17,3 +18,4 @@ pub use failure::FailureCause;
 pub use keys::{Identities, Recipients, describe_key_path};
 pub use location::Location;
 pub use reader::{BackupReader, ReadProgress};
+pub use uploads::Uploads;

@@ -15,6 +15,15 @@ use crate::folder::Folder;
 const CONCURRENT_LISTINGS: usize = 8;
 const LOG_END: LogIndex = LogIndex(u64::MAX);
 
+/// The objects that a listing shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Show {
+    /// Also the damaged ones, which a cleanup must delete and an export must report.
+    All,
+    /// Not those that are seen to have lost their content.
+    Intact,
+}
+
 impl Bucket {
     /// Tests the settings as far as that is possible without a change.
     ///
@@ -46,14 +55,17 @@ impl Bucket {
 
     async fn list_recent(&self, id: ChainId) -> io::Result<Chain> {
         let newest = |chain: &Chain| Some(chain.bases.last().copied().unwrap_or_default().index);
-        self.list_from(id, newest).await
+        self.list_from(id, Show::All, newest).await
     }
 
-    /// Lists a chain's markers, and at least the `expected` objects that exist.
+    /// Lists a chain's markers, and at least the `expected` objects that are intact.
     ///
     /// # Errors
     /// A request failed.
     pub async fn check(&self, id: ChainId, expected: Vec<Object>) -> io::Result<Chain> {
+        if let Some(Object::Base(base)) = expected.first() {
+            self.uploads.forget_log_before(base.index);
+        }
         let logs: Vec<_> = expected
             .into_iter()
             .filter(|it| matches!(it, Object::Log(_)))
@@ -61,10 +73,13 @@ impl Bucket {
         if let BucketKind::Folder(folder) = &self.kind {
             return run_blocking(folder, move |it| it.check(id, logs)).await;
         }
-        let mut chain = self.list_bases(id).await?;
+        let mut chain = self.list_bases(id, Show::Intact).await?;
         if let Some((first, last)) = logs.first().zip(logs.last()) {
             let range = first.end().index..LogIndex(last.end().index.0 + 1);
-            chain.logs = self.list_log(id, range, usize::MAX).await?.logs;
+            chain.logs = self
+                .list_log(id, range, usize::MAX, Show::Intact)
+                .await?
+                .logs;
         }
         Ok(chain)
     }
@@ -80,8 +95,13 @@ impl Bucket {
         ids.retain(|id| *id != survey.own);
         let mut catalog = Catalog::new();
         for id in std::iter::once(survey.own).chain(ids) {
+            let logs = if id == survey.own {
+                Show::Intact
+            } else {
+                Show::All
+            };
             match self
-                .list_from(id, |chain| survey.log_start(id, chain))
+                .list_from(id, logs, |chain| survey.log_start(id, chain))
                 .await
             {
                 Err(error) if id != survey.own && self.is_other_users(&error) => {}
@@ -115,36 +135,47 @@ impl Bucket {
         id: ChainId,
         range: Range<LogIndex>,
         count_max: usize,
+        show: Show,
     ) -> io::Result<Chain> {
         // Only S3 lists in order.
         let (is_ordered, offset) = (
             matches!(self.kind, BucketKind::S3(_)),
             id.log_offset(range.start),
         );
-        self.list_paths(id.log_folder(), Some(offset), move |chain, path| {
-            let Some(object) = ObjectName::parse(path).map(|name| name.object) else {
-                return true;
-            };
-            chain.extend(range.contains(&object.end().index).then_some(object));
-            chain.logs.len() < count_max && !(is_ordered && object.end().index >= range.end)
-        })
+        self.list_paths(
+            id,
+            id.log_folder(),
+            Some(offset),
+            show,
+            move |chain, path| {
+                let Some(object) = ObjectName::parse(path).map(|name| name.object) else {
+                    return true;
+                };
+                chain.extend(range.contains(&object.end().index).then_some(object));
+                chain.logs.len() < count_max && !(is_ordered && object.end().index >= range.end)
+            },
+        )
         .await
     }
 
     async fn list_from(
         &self,
         id: ChainId,
+        logs: Show,
         log_start: impl FnOnce(&Chain) -> Option<LogIndex>,
     ) -> io::Result<Chain> {
-        let mut chain = self.list_bases(id).await?;
+        let mut chain = self.list_bases(id, Show::All).await?;
         if let Some(start) = log_start(&chain) {
-            chain.logs = self.list_log(id, start..LOG_END, usize::MAX).await?.logs;
+            chain.logs = self
+                .list_log(id, start..LOG_END, usize::MAX, logs)
+                .await?
+                .logs;
         }
         Ok(chain)
     }
 
     async fn list_chain(&self, id: ChainId) -> io::Result<Chain> {
-        let mut chain = self.list_bases(id).await?;
+        let mut chain = self.list_bases(id, Show::All).await?;
         let mut bounds = vec![LogIndex(0)];
         if matches!(self.kind, BucketKind::Folder(_)) {
             // While a member writes, a directory may show a new file without the one before it. That would look
@@ -155,7 +186,7 @@ impl Bucket {
             bounds.extend(chain.bases.iter().map(|base| base.index).chain([LOG_END]));
         }
         let parts = stream::iter(bounds.windows(2));
-        let parts = parts.map(|two| self.list_log(id, two[0]..two[1], usize::MAX));
+        let parts = parts.map(|two| self.list_log(id, two[0]..two[1], usize::MAX, Show::All));
         let mut parts = parts.buffer_unordered(CONCURRENT_LISTINGS);
         while let Some(part) = parts.try_next().await? {
             chain.logs.extend(part.logs);
@@ -192,8 +223,8 @@ impl Bucket {
             .collect())
     }
 
-    async fn list_bases(&self, id: ChainId) -> io::Result<Chain> {
-        self.list_paths(id.base_folder(), None, move |chain, path| {
+    pub(crate) async fn list_bases(&self, id: ChainId, show: Show) -> io::Result<Chain> {
+        self.list_paths(id, id.base_folder(), None, show, move |chain, path| {
             chain.add_path(id, path);
             true
         })
@@ -203,15 +234,20 @@ impl Bucket {
     /// Gives the paths in a folder to `add` until that returns false. S3 leaves out those before `offset`.
     async fn list_paths(
         &self,
+        id: ChainId,
         relative: String,
         offset: Option<String>,
+        show: Show,
         add: impl Fn(&mut Chain, &str) -> bool + Send + 'static,
     ) -> io::Result<Chain> {
         let mut chain = Chain::default();
         if let BucketKind::Folder(_) = self.kind {
             let listed = self.in_folder(move |folder| {
                 folder.list(&relative, |path| add(&mut chain, &path))?;
-                Ok(chain)
+                match show {
+                    Show::All => Ok(chain),
+                    Show::Intact => folder.keep_intact(id, chain),
+                }
             });
             return Ok(listed.await?.unwrap_or_default());
         }
@@ -223,7 +259,10 @@ impl Bucket {
             None => self.store.list(Some(&folder)),
         };
         while let Some(object) = listing.try_next().await.map_err(describe_error)? {
-            if !add(&mut chain, self.relative(&object.location)) {
+            let path = self.relative(&object.location);
+            let is_intact = |name| self.uploads.accepts(name, object.size);
+            let is_shown = show == Show::All || ObjectName::parse(path).is_none_or(is_intact);
+            if is_shown && !add(&mut chain, path) {
                 break;
             }
         }

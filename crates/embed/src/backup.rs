@@ -9,6 +9,7 @@ mod bookmark;
 mod failures;
 mod settings;
 mod shared;
+mod uploads;
 
 use std::io;
 use std::sync::Arc;
@@ -47,6 +48,11 @@ impl Backup {
             warn!(problem, "a setting of the backup may be wrong");
         }
         let vfs = member.files.vfs.clone();
+        settings.uploads.read(&vfs, settings.bucket.uploads());
+        let fstab = std::fs::read("/etc/fstab").unwrap_or_default();
+        settings
+            .bucket
+            .expect_mounts(&String::from_utf8_lossy(&fstab));
         let member = StartingMember {
             cluster: member.identity.cluster,
             member: member.identity.member,

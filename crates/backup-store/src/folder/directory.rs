@@ -167,7 +167,7 @@ impl Directory {
         self.open_with(&parent, OFlags::DIRECTORY)
     }
 
-    fn open_with(&self, relative: &Path, flags: OFlags) -> io::Result<File> {
+    pub(super) fn open_with(&self, relative: &Path, flags: OFlags) -> io::Result<File> {
         let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o666));
         Ok(retry_on_intr(|| rustix::fs::openat(&self.file, relative, flags, mode))?.into())
     }

@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use kvorum_backup::ChainId;
-use rustix::fs::{AtFlags, CWD, Stat, StatxAttributes, StatxFlags, statx};
+use rustix::fs::Stat;
 use tracing::warn;
 
 use super::directory::Directory;
+use super::mounts::{ExpectedMounts, is_mount_point, mount_point_of};
 use crate::failure::FailureCause;
 
 /// A file system may reuse the numbers of a directory, but not its time of birth.
@@ -30,6 +31,8 @@ pub(super) struct KnownDirectory {
     id: Option<DirectoryId>,
     /// The mount point that uploads have gone to.
     mount_point: Option<PathBuf>,
+    /// They stand in for it until the first upload.
+    pub(super) expected_mounts: ExpectedMounts,
     /// The name and attributes of the newest object. They show that a network disk is the same after a remount.
     pub(super) newest_object: Option<(String, Stat)>,
     /// The chains created since the path has led here; `None` for the directory that it led to first.
@@ -42,12 +45,13 @@ pub(super) struct KnownDirectory {
 
 impl KnownDirectory {
     /// Fails while the disk is gone. Its bare mount point is on the member's own disk, where a backup is none.
-    pub(super) fn check_mounted(&self) -> io::Result<()> {
-        match self.mount_point.as_ref().filter(|it| !is_mount_point(it)) {
+    pub(super) fn check_mounted(&self, root: &Path) -> io::Result<()> {
+        match &self.mount_point {
+            Some(path) if is_mount_point(path) => Ok(()),
             Some(path) => {
                 Err(FailureCause::Folder.error(format!("{} is no longer mounted", path.display())))
             }
-            None => Ok(()),
+            None => self.expected_mounts.check(root),
         }
     }
 
@@ -78,17 +82,13 @@ impl KnownDirectory {
         (self.created_chains.as_ref()).is_none_or(|created| created.contains(&chain))
     }
 
-    /// Notes that the directory of the member's chain exists below `root`.
-    pub(super) fn note_chain(&mut self, root: &Path, chain: ChainId, is_new: bool) {
+    /// Notes that the directory of the member's chain exists below `root`. Returns its mount point.
+    pub(super) fn note_chain(&mut self, root: &Path, chain: ChainId, is_new: bool) -> &Path {
         self.current_chain = Some(chain);
         if let Some(created) = &mut self.created_chains {
             created.extend(is_new.then_some(chain));
         }
-        self.mount_point.get_or_insert_with(|| {
-            let real = root.canonicalize().unwrap_or_default();
-            let found = real.ancestors().find(|it| is_mount_point(it));
-            found.unwrap_or(Path::new("/")).to_owned()
-        });
+        self.mount_point.get_or_insert_with(|| mount_point_of(root))
     }
 
     /// A copy has another time of change, even if it keeps the time of modification.
@@ -101,17 +101,4 @@ impl KnownDirectory {
                 .is_ok_and(|it| changed(&it) == changed(own))
         })
     }
-}
-
-fn is_mount_point(path: &Path) -> bool {
-    // A bind mount may have the device of its parent. Linux knows this attribute since 5.8.
-    let found = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
-    // The root of a chroot is none, but cannot go away.
-    if let Some(found) = found.ok().filter(|_| path.parent().is_some())
-        && (found.stx_attributes_mask).contains(StatxAttributes::MOUNT_ROOT)
-    {
-        return found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT);
-    }
-    let device = |path: &Path| path.metadata().map(|it| it.dev()).ok();
-    (path.parent()).is_none_or(|parent| device(path).is_some_and(|it| Some(it) != device(parent)))
 }

@@ -214,7 +214,7 @@ impl Shipper {
 
     fn give_up_lost_chain(&mut self) {
         self.evidence.give_up_chain();
-        self.abandon_chain("objects have disappeared from the bucket");
+        self.abandon_chain("objects have disappeared from the bucket, or lost their content");
     }
 
     fn leave_chain_to_rival(&mut self) {

@@ -28,7 +28,9 @@ pub(super) async fn run_action(action: Action, shared: Arc<SharedBackup>, member
         Action::Save(bookmark) => {
             let shared = Arc::clone(&shared);
             let save = tokio::task::spawn_blocking(move || {
-                shared.settings.bookmark.write(&shared.vfs, &bookmark)
+                let (settings, vfs) = (&shared.settings, &shared.vfs);
+                settings.bookmark.write(vfs, &bookmark)?;
+                settings.uploads.write(vfs, settings.bucket.uploads())
             });
             let saved = failures.watch(Request::Save, metrics, async { save.await? });
             Outcome::Saved(saved.await.is_some())
@@ -59,6 +61,17 @@ pub(super) async fn run_action(action: Action, shared: Arc<SharedBackup>, member
             Outcome::CleanedUp(done.await.is_some())
         }
     };
+    if matches!(outcome, Outcome::Log(Some(_)) | Outcome::Base(Some(_))) {
+        let shared = Arc::clone(&shared);
+        let save = move || {
+            let (settings, vfs) = (&shared.settings, &shared.vfs);
+            settings
+                .uploads
+                .write_unless_failing(vfs, settings.bucket.uploads());
+        };
+        // Before the object counts, so that a restart knows its size.
+        let _ = tokio::task::spawn_blocking(save).await;
+    }
     shared.with_shipper(|shipper, now| shipper.finish(outcome, now.moment));
 }
 

@@ -12,6 +12,7 @@ use kvorum_runtime::memory::MemoryPlan;
 use tokio::time::timeout;
 
 use super::bookmark::BookmarkFile;
+use super::uploads::UploadsFile;
 
 /// A full queue holds at least this many log objects, so that uploads start long before it is full.
 const OBJECTS_PER_QUEUE: usize = 8;
@@ -29,6 +30,7 @@ pub struct BackupSettings {
     pub(super) policy: Policy,
     pub(super) is_forced: bool,
     pub(super) bookmark: BookmarkFile,
+    pub(super) uploads: UploadsFile,
 }
 
 impl BackupSettings {
@@ -82,6 +84,7 @@ impl BackupSettings {
             policy,
             is_forced: config.force_new_cluster,
             bookmark: BookmarkFile::new(config, &recipients),
+            uploads: UploadsFile::new(config),
             recipients,
         }))
     }

@@ -63,8 +63,8 @@ fn explain(cause: &str) -> (Text, Text) {
         "unreachable" => text!("the storage does not answer", "存储没有响应"),
         "missing" => {
             let remedy = text!(
-                "The member starts a new chain by itself. Find out what deletes or hides the objects.",
-                "该成员会自动开始新的备份链。请查明是什么删除或隐藏了这些对象。"
+                "The member starts a new chain by itself. Find out what deletes, hides or truncates the objects.",
+                "该成员会自动开始新的备份链。请查明是什么删除、隐藏或截断了这些对象。"
             );
             return (
                 text!("stored objects are missing", "已存储的对象丢失"),

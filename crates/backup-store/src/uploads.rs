@@ -1,0 +1,159 @@
+//! What a member remembers of its uploads: their sizes, and the disk that they went to.
+//!
+//! A member may not read its bucket, and cannot decrypt it. But a listing has sizes, which show a truncated object.
+//! `docs/formats/backup.md` has the text form.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use kvorum_backup::{Object, ObjectName};
+use kvorum_proto::ids::LogIndex;
+
+const FORMAT: &str = "kvorum-uploads 1\n";
+/// For bases, and for more than a day of log objects, which take 4 MiB. At the limit, the older half is forgotten.
+const OBJECTS_MAX: [usize; 2] = [1 << 10, 1 << 18];
+
+/// The last index, a checksum of the name, and the low bits of the size in bytes. An object has one for each attempt
+/// to upload it: encryption varies the size, and any attempt may arrive last.
+type Upload = (u64, u32, u32);
+
+/// Shared by all clones of a [`Bucket`](crate::Bucket).
+#[derive(Debug, Default)]
+pub struct Uploads(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// The bases and the log objects, each sorted.
+    lists: [Vec<Upload>; 2],
+    mount_point: Option<PathBuf>,
+    /// The lines to append to the saved text; `None` if that must be replaced.
+    unsaved: Option<String>,
+}
+
+impl Uploads {
+    /// Takes the text that an earlier process has saved, without the lines that a crash has damaged.
+    pub fn restore(&self, text: &str) {
+        let mut state = self.lock();
+        let lines = text
+            .strip_prefix(FORMAT)
+            .unwrap_or_default()
+            .split_inclusive('\n');
+        for line in lines.filter_map(|it| it.strip_suffix('\n')) {
+            let numbers: Result<Vec<u64>, _> = line.split(' ').map(str::parse).collect();
+            if let Ok(&[kind @ 0..2, index, name, size]) = numbers.as_deref() {
+                state.insert(kind as usize, (index, name as u32, size as u32));
+            } else if let Some(path) = line.strip_prefix("mount ") {
+                state.mount_point = Some(path.into());
+            }
+        }
+    }
+
+    /// Returns the text to save, and whether to append it. `is_saved` says whether the previous one was saved.
+    pub fn take_unsaved(&self, is_saved: bool) -> (String, bool) {
+        let mut state = self.lock();
+        if let Some(lines) = state.unsaved.replace(String::new()).filter(|_| is_saved) {
+            return (lines, true);
+        }
+        let mut text = FORMAT.to_owned();
+        if let Some(path) = &state.mount_point {
+            let _ = writeln!(text, "mount {}", path.display());
+        }
+        for (kind, list) in state.lists.iter().enumerate() {
+            for upload in list {
+                write_line(&mut text, kind, *upload);
+            }
+        }
+        (text, false)
+    }
+
+    pub(crate) fn note(&self, name: ObjectName, bytes: u64) {
+        self.lock()
+            .insert(kind_of(name.object), upload_of(name, bytes));
+    }
+
+    /// Whether an object may have this size. An unknown one only must not be empty.
+    pub(crate) fn accepts(&self, name: ObjectName, bytes: u64) -> bool {
+        let (state, (index, sum, size)) = (self.lock(), upload_of(name, bytes));
+        let list = &state.lists[kind_of(name.object)];
+        let rest = &list[list.partition_point(|it| *it < (index, sum, 0))..];
+        let known = &rest[..rest.partition_point(|it| (it.0, it.1) == (index, sum))];
+        bytes > 0 && (known.is_empty() || known.contains(&(index, sum, size)))
+    }
+
+    /// Forgets the log objects that a base has made unnecessary.
+    pub(crate) fn forget_log_before(&self, base: LogIndex) {
+        let mut state = self.lock();
+        let count = state.lists[1].partition_point(|it| it.0 < base.0);
+        if count > 0 {
+            state.lists[1].drain(..count);
+            state.unsaved = None;
+        }
+    }
+
+    pub(crate) fn mount_point(&self) -> Option<PathBuf> {
+        self.lock().mount_point.clone()
+    }
+
+    pub(crate) fn note_mount_point(&self, path: &Path) {
+        let mut state = self.lock();
+        if state.mount_point.as_deref() != Some(path) {
+            (state.mount_point, state.unsaved) = (Some(path.to_owned()), None);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn insert(&mut self, kind: usize, upload: Upload) {
+        let list = &mut self.lists[kind];
+        if list.len() == OBJECTS_MAX[kind] {
+            list.drain(..OBJECTS_MAX[kind] / 2);
+            self.unsaved = None;
+        }
+        if let Err(at) = list.binary_search(&upload) {
+            list.insert(at, upload);
+            if let Some(text) = &mut self.unsaved {
+                write_line(text, kind, upload);
+            }
+        }
+    }
+}
+
+fn kind_of(object: Object) -> usize {
+    usize::from(matches!(object, Object::Log(_)))
+}
+
+fn upload_of(name: ObjectName, bytes: u64) -> Upload {
+    let sum = crc32c::crc32c(name.to_string().as_bytes());
+    (name.object.end().index.0, sum, bytes as u32)
+}
+
+fn write_line(text: &mut String, kind: usize, (index, name, size): Upload) {
+    let _ = writeln!(text, "{kind} {index} {name} {size}");
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_backup::{ChainId, Position};
+
+    use super::*;
+
+    #[test]
+    fn size_of_any_attempt_is_accepted_after_a_restart() {
+        let name = ChainId::default().name(Object::Base(Position::default()));
+        let (before, after, mut text) = (Uploads::default(), Uploads::default(), String::new());
+        for bytes in [100, 120, 140] {
+            before.note(name, bytes);
+            text += &before.take_unsaved(true).0;
+        }
+        let accepted = || [0, 14, 100, 120].map(|bytes| after.accepts(name, bytes));
+        assert_eq!(accepted(), [false, true, true, true]);
+        // A crash has torn the last line.
+        after.restore(&text[..text.len() - 2]);
+        assert_eq!(accepted(), [false, false, true, true]);
+    }
+}

@@ -1,0 +1,56 @@
+//! The file `member/state/backup-uploads`, which keeps the bucket's [`Uploads`] across restarts.
+
+use std::io::{self, Seek as _, SeekFrom, Write as _};
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+
+use kvorum_backup_store::Uploads;
+use kvorum_config::Config;
+use kvorum_storage::vfs::{OpenMode, OsVfs, Vfs as _};
+
+pub(super) struct UploadsFile {
+    path: PathBuf,
+    /// Whether the last write has succeeded. It is locked during a write.
+    is_saved: Mutex<bool>,
+}
+
+impl UploadsFile {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            path: config.member_directory().join("state/backup-uploads"),
+            is_saved: Mutex::new(true),
+        }
+    }
+
+    pub(super) fn read(&self, vfs: &OsVfs, uploads: &Uploads) {
+        let file = vfs.open_file(&self.path, OpenMode::Read);
+        uploads.restore(&file.and_then(io::read_to_string).unwrap_or_default());
+    }
+
+    /// Appended lines need no sync: without its line, an object is only checked less closely.
+    pub(super) fn write(&self, vfs: &OsVfs, uploads: &Uploads) -> io::Result<()> {
+        let mut is_saved = self.is_saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let (text, is_appended) = uploads.take_unsaved(std::mem::take(&mut *is_saved));
+        if is_appended {
+            let mut file = vfs.open_file(&self.path, OpenMode::ReadWrite)?;
+            file.seek(SeekFrom::End(0))?;
+            file.write_all(text.as_bytes())?;
+        } else {
+            let next = self.path.with_extension("tmp");
+            let mut file = vfs.create_file(&next)?;
+            file.write_all(text.as_bytes())?;
+            // The mount point matters most after a power failure.
+            file.sync_all()?;
+            vfs.rename(&next, &self.path)?;
+        }
+        *is_saved = true;
+        Ok(())
+    }
+
+    /// Like [`write`](Self::write), but leaves it to that to report a failure and to start again.
+    pub(super) fn write_unless_failing(&self, vfs: &OsVfs, uploads: &Uploads) {
+        if *self.is_saved.lock().unwrap_or_else(PoisonError::into_inner) {
+            let _ = self.write(vfs, uploads);
+        }
+    }
+}
