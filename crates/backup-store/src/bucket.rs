@@ -108,7 +108,7 @@ impl Bucket {
         let stored: Bytes = zstd::encode_all(&format::encode_header(&path)[..], 0)?.into();
         match (marker, &self.kind) {
             // The chain may be another member's.
-            (Marker::Keep, BucketKind::Folder(folder)) => {
+            (Marker::Keep | Marker::Followed(_), BucketKind::Folder(folder)) => {
                 run_blocking(folder, move |it| it.put_unless_present(&path, stored)).await
             }
             _ => self.put_small(chain, &path, stored).await,

@@ -24,7 +24,7 @@ impl Bucket {
                 chain,
                 bases,
                 log_before,
-                claims,
+                markers,
                 is_whole,
             } => {
                 if let Some(newest) = bases.last().filter(|_| !is_whole) {
@@ -42,8 +42,8 @@ impl Bucket {
                         .await?;
                 }
                 self.delete_log(chain, log_before).await?;
-                let claims = claims.into_iter().map(|it| Marker::Claim(it).path(chain));
-                self.delete(chain, claims.collect()).await?;
+                let markers = markers.into_iter().map(|it| it.path(chain));
+                self.delete(chain, markers.collect()).await?;
                 if is_whole {
                     self.in_folder(move |folder| folder.remove_chain(chain))
                         .await?;

@@ -80,7 +80,7 @@ impl Folder {
         self.put_in_chain(&directory, name, iter::once(Ok(content)))
     }
 
-    /// Stores a file that only has to exist: a receipt, or the marker that keeps anyone's chain.
+    /// Stores a file that only has to exist: a receipt, or a marker on anyone's chain.
     pub(crate) fn put_unless_present(&self, name: &str, content: Bytes) -> io::Result<()> {
         let directory = self.open(&mut self.lock(), Directory::create)?;
         match directory.stat(name) {

@@ -8,6 +8,7 @@ mod folder;
 mod keys;
 mod listing;
 mod location;
+pub mod predecessors;
 mod reader;
 mod s3;
 mod uploads;

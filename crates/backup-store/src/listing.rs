@@ -48,7 +48,7 @@ impl Bucket {
     }
 
     /// Whether a chain's folder was made under another user ID.
-    fn is_other_users(&self, error: &io::Error) -> bool {
+    pub(crate) fn is_other_users(&self, error: &io::Error) -> bool {
         matches!(self.kind, BucketKind::Folder(_))
             && FailureCause::of(error) == FailureCause::Permission
     }
@@ -194,7 +194,7 @@ impl Bucket {
         Ok(chain)
     }
 
-    async fn list_chain_ids(&self, cluster_folder: &str) -> io::Result<Vec<ChainId>> {
+    pub(crate) async fn list_chain_ids(&self, cluster_folder: &str) -> io::Result<Vec<ChainId>> {
         let folders = self.list_folders(cluster_folder).await?;
         Ok(folders.iter().filter_map(|it| ChainId::parse(it)).collect())
     }

@@ -16,7 +16,7 @@ pub fn split_branches(folders: Catalog) -> Catalog {
     let mut catalog = Catalog::new();
     for (id, folder) in folders {
         for (number, chain) in folder.into_branches().into_iter().enumerate() {
-            let end = chain.positions().max().unwrap_or_default();
+            let end = chain.end().unwrap_or_default();
             let branch = (number > 0).then_some(end.run.id);
             catalog.insert(ChainId { branch, ..id }, chain);
         }

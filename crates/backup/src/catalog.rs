@@ -66,7 +66,7 @@ impl Chain {
     pub(crate) fn claims(&self) -> impl Iterator<Item = Run> {
         self.markers.iter().filter_map(|marker| match marker {
             Marker::Claim(run) => Some(*run),
-            Marker::Keep => None,
+            Marker::Keep | Marker::Followed(_) => None,
         })
     }
 
@@ -97,6 +97,11 @@ impl Chain {
     /// The object with the newest state that can be restored.
     pub fn tip(&self) -> Option<Object> {
         Some(self.last_object_from(*self.bases.last()?))
+    }
+
+    /// The end of the last object, whether or not that can be restored.
+    pub fn end(&self) -> Option<Position> {
+        (self.bases.last().copied()).max(self.logs.last().map(|log| log.last))
     }
 
     /// The end of each object, in no particular order.

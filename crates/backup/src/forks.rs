@@ -1,15 +1,10 @@
 //! Detects chains of different histories under one URL, as after a restore or a start with empty disks.
 
-use std::time::Duration;
-
 use kvorum_proto::ids::LogIndex;
 
 use crate::catalog::{Catalog, Chain};
 use crate::name::{ChainId, Object, Position};
 use crate::source::{ObjectSource, read_records};
-
-/// Clocks that differ by more may look like different histories, if nothing else compares the chains.
-const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Each election leaves one. A comparison looks back over this many.
 const EMPTY_ENTRIES_MAX: usize = 16;
@@ -21,7 +16,10 @@ pub fn find_fork(catalog: &Catalog, source: &impl ObjectSource) -> Option<[Chain
     let chains = || catalog.iter().filter(|(_, chain)| !chain.bases.is_empty());
     for (number, one) in chains().enumerate() {
         for other in chains().skip(number + 1) {
-            if are_different(one, other, source) {
+            // Nothing says that chains without the name of a history belong together across a gap.
+            let is_unnamed = one.0.has_same_history_as(other.0).is_none();
+            if (is_unnamed && has_gap(catalog, one.1, other.1)) || are_different(one, other, source)
+            {
                 return Some([*one.0, *other.0]);
             }
         }
@@ -38,20 +36,26 @@ pub fn find_fork(catalog: &Catalog, source: &impl ObjectSource) -> Option<[Chain
 }
 
 fn are_different(one: Named<'_>, other: Named<'_>, source: &impl ObjectSource) -> bool {
-    let is_same_history = one.0.has_same_history_as(other.0);
-    if one.0.cluster != other.0.cluster || is_same_history == Some(false) {
+    if one.0.cluster != other.0.cluster || one.0.has_same_history_as(other.0) == Some(false) {
         return true;
     }
     let ends = [(one, other), (other, one)].map(|(it, other)| has_same_end(it, other, source));
     if ends.iter().any(Option::is_some) {
         return ends.contains(&Some(false));
     }
-    let is_behind = starts_behind(one, other.1) || starts_behind(other, one.1);
-    let is_marked = one.1.is_kept() || other.1.is_kept();
-    let is_same_member = one.0.member == other.0.member;
-    // The times decide only where nothing else does, because a clock may have been wrong.
-    (is_same_member && (is_marked || overlaps(one.1, other.1)))
-        || (is_behind && (is_marked || is_same_history.is_none()))
+    one.1.is_kept()
+        || other.1.is_kept()
+        || (one.0.member == other.0.member && overlaps(one.1, other.1))
+}
+
+/// Whether there is an entry between the two that no chain covers.
+fn has_gap(all: &Catalog, one: &Chain, other: &Chain) -> bool {
+    let range = |it: &Chain| Some(it.bases.first()?.index..it.end()?.index);
+    let ranges = || all.values().filter_map(range);
+    let [one, other] = [one, other].map(|it| range(it).unwrap_or_default());
+    let between = one.end.min(other.end)..one.start.max(other.start);
+    let mut ends = ranges().map(|it| it.end);
+    ends.any(|end| between.contains(&end) && !ranges().any(|it| it.contains(&end)))
 }
 
 /// Whether each chain goes on beyond the start of the other. One member writes its chains one after another.
@@ -70,15 +74,6 @@ pub(crate) fn contradicts_itself(folder: &Chain) -> bool {
         !can_follow(one.last, next.last)
             || (one.last.index == next.last.index && one.sum != next.sum)
     })
-}
-
-/// Whether a chain lacks entries that `other` had before it started.
-fn starts_behind((id, chain): Named<'_>, other: &Chain) -> bool {
-    let earlier = other
-        .positions()
-        .filter(|at| id.started.since(at.time) > CLOCK_DIFFERENCE_MAX);
-    let first = chain.bases.first().map(|base| base.index);
-    first.is_some() && earlier.map(|at| at.index).max() > first
 }
 
 /// Whether `other` has the entries with which `one` ends; `None` if that shows nothing.

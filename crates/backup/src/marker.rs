@@ -2,7 +2,7 @@
 
 use kvorum_proto::ids::LogIndex;
 
-use crate::name::{ChainId, Run};
+use crate::name::{ChainId, Run, WallTime};
 
 const KEEP: &str = "keep";
 
@@ -13,6 +13,17 @@ pub enum Marker {
     Claim(Run),
     /// The chain may have the only copy of writes, so no member deletes it.
     Keep,
+    /// A restore or a recovery has ended the chain.
+    Followed(Succession),
+}
+
+/// Says that another history has taken the place of a chain's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Succession {
+    /// The index and stamp of the chain's last object. On an idle cluster, only the stamp tells two bases apart.
+    pub end: (LogIndex, WallTime),
+    /// The chain with which the other history began.
+    pub by: ChainId,
 }
 
 impl Marker {
@@ -26,13 +37,21 @@ impl Marker {
                 format!("{folder}/{:020}-0-{parent}-{id}", link.0 + 1)
             }
             Self::Keep => format!("{folder}/{KEEP}"),
+            Self::Followed(Succession { end, by }) => {
+                let by = by.folder().replace('/', "-");
+                format!("{folder}/followed-{}-{}-{by}", end.0.0, end.1.0)
+            }
         }
     }
 
     /// The reverse of [`path`](Self::path).
     pub fn parse(chain: ChainId, path: &str) -> Option<Self> {
-        let marker = match path.rsplit_once('/')?.1.split('-').collect::<Vec<_>>()[..] {
+        let marker = match path.rsplit_once('/')?.1.splitn(4, '-').collect::<Vec<_>>()[..] {
             [KEEP] => Self::Keep,
+            ["followed", index, time, by] => Self::Followed(Succession {
+                end: (LogIndex(index.parse().ok()?), WallTime(time.parse().ok()?)),
+                by: ChainId::parse(&by.replacen('-', "/", 1))?,
+            }),
             [next, "0", parent, id] => Self::Claim(Run {
                 id: id.parse().ok()?,
                 parent: parent.parse().ok()?,

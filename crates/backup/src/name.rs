@@ -50,7 +50,7 @@ pub struct ChainId {
 impl ChainId {
     /// Names the chain's history inside [`random`](Self::random), where readers that know nothing of it are not
     /// disturbed. The other fields must be final.
-    pub(crate) fn name_history(&mut self, history: HistoryId) {
+    pub fn name_history(&mut self, history: HistoryId) {
         let low = ((self.random >> (2 * TAG_BITS)) << TAG_BITS) | tag_of(history);
         self.random = (self.seal(low) << (u64::BITS - TAG_BITS)) | low;
     }
@@ -60,8 +60,9 @@ impl ChainId {
         Some(self.history_tag()? == other.history_tag()?)
     }
 
-    pub(crate) fn names_history(&self) -> bool {
-        self.history_tag().is_some()
+    /// Whether this chain names the history of `other`, or is from its cluster and names none.
+    pub fn is_in_history_of(&self, other: &Self) -> bool {
+        self.cluster == other.cluster && [None, other.history_tag()].contains(&self.history_tag())
     }
 
     pub(crate) fn names_other_history_than(&self, history: HistoryId) -> bool {

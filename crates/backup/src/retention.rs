@@ -4,7 +4,7 @@
 //! been running for a whole period since it had that state, which no wall clock can fake.
 //!
 //! Another chain must also be part of this member's past. One that is not may have the only copy of its writes, so it
-//! gets a [`Marker::Keep`](crate::Marker::Keep): later on, and for other members, nothing would show that.
+//! gets a [`Marker::Keep`]: later on, and for other members, nothing would show that.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use kvorum_proto::ids::LogIndex;
 
 use crate::catalog::{Catalog, Chain};
 use crate::forks::{can_follow, contradicts_itself, overlaps};
+use crate::marker::Marker;
 use crate::name::{ChainId, Position, Run, WallTime};
-use crate::selection::REVISION_GAP_MIN;
 
 /// Milestones per period. It bounds the bookmark, and objects stay longer by this fraction at most.
 const MILESTONES_MAX: u32 = 64;
@@ -61,27 +61,24 @@ impl Survey {
     }
 
     fn is_foreign(&self, id: ChainId, chain: &Chain) -> bool {
-        chain.is_kept() || self.has_other_history(id)
+        chain.is_kept() || self.has_other_history(id, chain)
     }
 
-    /// Whether an export would take the chain for this history's successor, as after a restore that was undone.
-    fn has_outlived(&self, id: ChainId, catalog: &Catalog) -> bool {
-        let revision = |id| Some(catalog.get(id)?.bases.last()?.revision);
-        let revisions = revision(&self.own).zip(revision(&id));
-        self.has_other_history(id) && revisions.is_some_and(|(own, theirs)| own < theirs)
+    /// A chain of an older release names no history, so only a record shows that this one has followed it.
+    fn has_other_history(&self, id: ChainId, chain: &Chain) -> bool {
+        let is_other = |it| id.names_other_history_than(it) && !self.absorbed.contains(&id);
+        self.history.is_some_and(is_other) || self.follows(chain)
     }
 
-    fn has_other_history(&self, id: ChainId) -> bool {
-        self.history
-            .is_some_and(|it| id.names_other_history_than(it))
-            && !self.absorbed.contains(&id)
+    fn follows(&self, chain: &Chain) -> bool {
+        (chain.successions()).any(|it| it.by.is_in_history_of(&self.own))
     }
 }
 
 /// A change to the bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cleanup {
-    /// Store [`Marker::Keep`](crate::Marker::Keep).
+    /// Store [`Marker::Keep`].
     Keep(ChainId),
     /// Delete objects in the order of the fields, so that an interruption leaves no base without its log.
     Delete {
@@ -91,8 +88,8 @@ pub enum Cleanup {
         bases: Vec<Position>,
         /// The log objects that end before this index.
         log_before: LogIndex,
-        /// Claims.
-        claims: Vec<Run>,
+        /// Markers.
+        markers: Vec<Marker>,
         /// Whether its folder goes too.
         is_whole: bool,
     },
@@ -188,12 +185,12 @@ impl Retention {
         for (&id, chain) in catalog {
             let is_own = id == survey.own;
             let has_diverged = self.has_diverged(id, survey, catalog, at);
-            if (has_diverged || survey.has_outlived(id, catalog)) && !chain.is_kept() {
+            if has_diverged && !chain.is_kept() && !survey.follows(chain) {
                 verdict.cleanups.push(Cleanup::Keep(id));
             }
             verdict.has_rival |= is_own && has_diverged;
             let ended_by = (survey.old).filter(|it| self.has_ended(id, chain, *it, at.now));
-            let ends = chain.positions().max().zip(ended_by).filter(|_| !is_own);
+            let ends = chain.end().zip(ended_by).filter(|_| !is_own);
             // A recovery by an older release raises the revision, and leaves the name of the history alone.
             let is_other_log = ends.is_some_and(|(end, old)| !can_follow(end, old));
             if has_diverged || is_other_log || (!is_own && survey.is_foreign(id, chain)) {
@@ -223,13 +220,8 @@ impl Retention {
         };
         // A copy that is behind, or has come and gone while this member was down.
         // A restore keeps the member IDs and starts the log anew, so chains of another history overlap without a copy.
-        // Those of an older release name no history, so the restore has to show in another way.
         let mut same_member = all.iter().filter(|it| {
-            it.0.member == id.member
-                && *it.0 != id
-                && !survey.has_other_history(*it.0)
-                && !follows_bump(chain, it.1)
-                && !was_abandoned_before(id, *it, at)
+            it.0.member == id.member && *it.0 != id && !survey.has_other_history(*it.0, it.1)
         });
         self.contradicted == Some(id)
             || (chain.positions()).any(|it| it.index > at.committed || is_from_copy(it))
@@ -254,27 +246,24 @@ impl Retention {
         };
         let mut own = folder.bases.iter().filter(is_on_path);
         let mut first_kept = *own.rfind(|base| is_old(base))?;
-        branches.retain(|it| it.positions().max().is_some_and(|end| !is_old(&end)));
+        branches.retain(|it| it.end().is_some_and(|end| !is_old(&end)));
         for bases in branches.iter().map(|it| &it.bases) {
             let needed = bases.iter().rfind(|base| is_old(base)).or(bases.first());
             first_kept = first_kept.min(needed.copied().unwrap_or(first_kept));
         }
         let is_stale = |run: &Run| !self.own_runs.contains(&(id, run.id));
+        let claims = folder.claims().filter(|it| it.link < first_kept.index);
         Some(Cleanup::Delete {
             chain: id,
             bases: folder.bases.range(..first_kept).copied().collect(),
             log_before: first_kept.index,
-            claims: folder
-                .claims()
-                .filter(is_stale)
-                .filter(|it| it.link < first_kept.index)
-                .collect(),
+            markers: claims.filter(is_stale).map(Marker::Claim).collect(),
             is_whole: false,
         })
     }
 
     fn has_ended(&self, id: ChainId, chain: &Chain, old: Position, now: WallTime) -> bool {
-        let end = chain.positions().max();
+        let end = chain.end();
         let (index, time) = end.map_or((old.index, id.started), |it| (it.index, it.time));
         let is_old = now.since(time) > self.keep;
         // On an idle cluster, only the stamps show whether a chain goes on.
@@ -283,34 +272,14 @@ impl Retention {
     }
 }
 
-/// Whether a restore or a recovery has raised the revision between the end of `earlier` and the start of `chain`.
-fn follows_bump(chain: &Chain, earlier: &Chain) -> bool {
-    let ends = chain.bases.first().zip(earlier.positions().max());
-    ends.is_some_and(|(start, end)| start.revision - end.revision >= REVISION_GAP_MIN)
-}
-
-/// Whether `earlier` is an older release's chain that is known to be no part of this history, and had ended when `id`
-/// began. That explains their overlap, as after a restore without a bump. The original of a clone would have gone on.
-fn was_abandoned_before(
-    id: ChainId,
-    (earlier, chain): (&ChainId, &Chain),
-    at: &Standpoint,
-) -> bool {
-    let end = chain.positions().max();
-    !earlier.names_history()
-        && end.is_some_and(|end| {
-            end.time <= id.started && (chain.is_kept() || end.index > at.committed)
-        })
-}
-
 fn delete_whole(id: ChainId, chain: &Chain) -> Cleanup {
     // Its member may return at any moment. It then finds its base gone, and starts a new chain.
-    let end = chain.positions().max().map(|it| it.index.0 + 1);
+    let end = chain.end().map(|it| it.index.0 + 1);
     Cleanup::Delete {
         chain: id,
         bases: chain.bases.iter().copied().collect(),
         log_before: end.map_or(LogIndex(0), LogIndex),
-        claims: chain.claims().collect(),
+        markers: chain.markers.iter().copied().collect(),
         is_whole: true,
     }
 }

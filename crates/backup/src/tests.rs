@@ -17,7 +17,7 @@ use crate::queue::LogQueue;
 use crate::retention::{Retention, Standpoint};
 use crate::{
     Catalog, Chain, ChainId, Marker, Object, ObjectName, ObjectSource, Position, Run, Stamp,
-    Target, Unreachable, WallTime, find_fork, split_branches,
+    Target, Unreachable, WallTime, find_fork, select_chains, split_branches,
 };
 
 /// Entry N creates revision N at second N.
@@ -83,6 +83,12 @@ pub(crate) fn stored_chain() -> Chain {
 struct Backup(Catalog, BTreeMap<ObjectName, Bytes>);
 
 impl Backup {
+    fn record(&mut self, id: ChainId, by: ChainId) {
+        let chain = self.0.get_mut(&id).unwrap();
+        let marker = chain.record_for(id, by, &vec![(id, LogIndex(u64::MAX))]);
+        chain.markers.extend(marker);
+    }
+
     fn with(mut self, id: ChainId, history: &str, bases: &[u64], logs: &[(u64, u64)]) -> Self {
         let objects = self.0.entry(id).or_default();
         objects.bases.extend(bases.iter().copied().map(at));
@@ -197,11 +203,10 @@ fn chains_of_different_histories_are_told_apart() {
     let is_fork = |backup: Backup| find_fork(&backup.0, &backup).is_some();
     assert!(!is_fork(first().with(chain(2), "a", &[12], &[(13, 40)])));
     assert!(is_fork(first().with(chain(2), "b", &[12], &[(13, 40)])));
-    let started_empty = ChainId {
-        started: at(60).time,
-        ..chain(2)
-    };
-    assert!(is_fork(first().with(started_empty, "b", &[4], &[])));
+    // Chains that name no history belong together only if a third one spans the gap.
+    let apart = || first().with(chain(2), "a", &[35], &[]);
+    assert!(is_fork(apart()));
+    assert!(!is_fork(apart().with(chain(3), "a", &[12], &[(13, 40)])));
     let mut bumped = first();
     bumped
         .0
@@ -210,7 +215,7 @@ fn chains_of_different_histories_are_told_apart() {
         .bases
         .insert(Position {
             revision: 1_000,
-            ..at(35)
+            ..at(30)
         });
     assert!(is_fork(bumped));
 }
@@ -227,7 +232,7 @@ fn chains_without_common_entries_are_compared_by_their_ids() {
     for (one, other, is_fork) in [
         (Some(1), Some(1), false),
         (Some(1), Some(2), true),
-        (Some(1), None, false),
+        (Some(1), None, true),
     ] {
         let backup = Backup::default().with(named(1, one), "a", &[10], &[(11, 20)]);
         let backup = backup.with(named(2, other), "a", &[40], &[(41, 50)]);
@@ -321,22 +326,61 @@ fn live_chain_of_a_restored_peer_expires_as_usual() {
     let unnamed = ChainId { random: 0, ..old };
     backup = backup.with(unnamed, "a", &[3], &[(4, 30)]);
     let kept = |backup: &Backup| retention.judge(&survey, &backup.0, &standpoint).kept;
-    assert_eq!(kept(&backup), [old, unnamed].into());
-
-    // If it goes on beside the new chain, either may be a clone's, unless the revisions show the restore.
-    backup = backup.with(unnamed, "a", &[3], &[(31, 50)]);
+    // Without a record, either may be a clone's.
     assert_eq!(kept(&backup), [old, unnamed, live].into());
-    let bumped = |index| Position {
-        revision: 1 << 40,
-        ..at(index)
-    };
-    let bases = [3, 9].map(bumped).into();
-    backup.0.insert(
-        live,
-        Chain {
-            bases,
-            ..Chain::default()
-        },
-    );
+    backup.record(unnamed, own);
     assert_eq!(kept(&backup), [old, unnamed].into());
+}
+
+#[test]
+fn only_a_valid_record_orders_two_histories() {
+    let named = |history, started| {
+        let mut id = ChainId {
+            started: at(started).time,
+            ..chain(0)
+        };
+        id.name_history(HistoryId::from_random(history));
+        id
+    };
+    let select = |backup: &Backup, target| {
+        let mut catalog = backup.0.clone();
+        select_chains(&mut catalog, "", target, backup).ok()?;
+        assert_eq!(catalog.len(), 1);
+        catalog.into_keys().next()
+    };
+    // The clock of the last one was behind, and the first bases of the middle one have expired.
+    let (first, middle, last) = (named(1, 10), named(2, 30), named(3, 55));
+    let mut backup = Backup::default()
+        .with(first, "a", &[10], &[(11, 20)])
+        .with(middle, "b", &[50], &[(51, 60)])
+        .with(last, "c", &[70], &[]);
+    backup.record(first, middle);
+    assert_eq!(select(&backup, Target::Latest), None);
+    backup.record(middle, last);
+    for (target, chosen) in [
+        (Target::Latest, Some(last)),
+        (Target::Revision(15), Some(first)),
+        (Target::Revision(55), Some(middle)),
+        (Target::Time(at(25).time), Some(first)),
+        (Target::Time(at(35).time), Some(middle)),
+        (Target::Time(at(57).time), None),
+        (Target::Time(at(75).time), Some(last)),
+    ] {
+        assert_eq!(select(&backup, target), chosen, "{target:?}");
+    }
+    // The last restore is undone, and a founder that comes late does not hide that.
+    backup = backup.with(middle, "b", &[], &[(61, 61)]);
+    backup.record(middle, last);
+    assert_eq!(select(&backup, Target::Latest), None);
+}
+
+#[test]
+fn name_of_a_record_stays_readable() {
+    let by = "00000000000000c1-00000000000030-00000000000000a1-0000000000000002";
+    let path = format!("{}/followed-20-20000-{by}", chain(1).base_folder());
+    let Some(Marker::Followed(it)) = Marker::parse(chain(1), &path) else {
+        panic!("{path} is a record");
+    };
+    assert_eq!((it.end, it.by.random), ((at(20).index, at(20).time), 2));
+    assert_eq!(ObjectName::parse(&path), None);
 }

@@ -7,6 +7,7 @@ mod actions;
 mod base;
 mod bookmark;
 mod failures;
+pub(crate) mod predecessors;
 mod settings;
 mod shared;
 mod uploads;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_backup::{Position, Shipper, StartingMember};
+use kvorum_member::history::HistoryRecord;
 use kvorum_runtime::bootstrap::BootstrappedMember;
 use kvorum_runtime::{EntrySink, MemberHandle, lower_priority};
 use kvorum_threads::JoinHandle;
@@ -38,7 +40,16 @@ pub(crate) struct Backup {
 }
 
 impl Backup {
-    pub(crate) fn new(settings: BackupSettings, member: &BootstrappedMember) -> Self {
+    /// `before_recovery` is the history from before the bootstrap, if the settings ask for a recovery.
+    pub(crate) fn new(
+        settings: BackupSettings,
+        member: &BootstrappedMember,
+        before_recovery: Option<HistoryRecord>,
+    ) -> Self {
+        if let Some(Err(error)) = before_recovery.map(|it| predecessors::note_recovery(member, it))
+        {
+            warn!(action = "note the recovery", %error, "backup request failed");
+        }
         if settings.recipients.texts().is_empty() {
             warn!(
                 "the backup has all values and password hashes, and is not encrypted; see --kvorum-backup-recipients"
@@ -47,8 +58,8 @@ impl Backup {
         for problem in settings.warnings() {
             warn!(problem, "a setting of the backup may be wrong");
         }
-        let vfs = member.files.vfs.clone();
-        settings.uploads.read(&vfs, settings.bucket.uploads());
+        let (files, vfs) = (&member.files, &member.files.vfs);
+        settings.uploads.read(vfs, settings.bucket.uploads());
         let fstab = std::fs::read("/etc/fstab").unwrap_or_default();
         settings
             .bucket
@@ -59,11 +70,11 @@ impl Backup {
             history: member.core.history().id(),
             is_forced: settings.is_forced,
             checkpoint: Position::of_view(&member.core.applied_state().read_view()),
-            bookmark: settings.bookmark.read(&vfs).unwrap_or_default(),
+            bookmark: settings.bookmark.read(vfs).unwrap_or_default(),
             random: fastrand::u64(..),
         };
         Self {
-            shared: Arc::new(SharedBackup::new(settings, vfs, member)),
+            shared: Arc::new(SharedBackup::new(settings, files, member)),
             thread: None,
         }
     }

@@ -75,6 +75,8 @@ pub(crate) fn bootstrap_and_start_member(
     });
     let mut request_ids = None;
     let context = networking.start_context(metrics);
+    let may_recover = !config.kvorum_recover.is_empty() && !config.force_new_cluster;
+    let before_recovery = may_recover.then(|| directory.files().load().ok()?.best());
     let bootstrapped = admission.bootstrap_member(directory, &context, |member| {
         request_ids
             .insert(RequestIdSource::new(member))
@@ -84,7 +86,8 @@ pub(crate) fn bootstrap_and_start_member(
     let election_timeout = bootstrap::election_timeout(config);
     let identity = bootstrapped.identity;
     let request_ids = request_ids.unwrap_or_else(|| RequestIdSource::new(identity.member));
-    let backup = backup.map(|settings| Backup::new(settings, &bootstrapped));
+    let backup =
+        backup.map(|settings| Backup::new(settings, &bootstrapped, before_recovery.flatten()));
     let options = MemberStartOptions {
         settings: CoreSettings {
             tick: Duration::from_millis(config.heartbeat_interval_ms),

@@ -3,6 +3,7 @@
 use std::io;
 
 use kvorum_config::Config;
+use kvorum_member::history::HistoryRecord;
 use kvorum_runtime::bootstrap::BootstrappedMember;
 use kvorum_runtime::{EntrySink, MemberHandle};
 
@@ -26,7 +27,11 @@ impl BackupSettings {
 pub(crate) struct Backup(BackupSettings);
 
 impl Backup {
-    pub(crate) fn new(settings: BackupSettings, _: &BootstrappedMember) -> Self {
+    pub(crate) fn new(
+        settings: BackupSettings,
+        _: &BootstrappedMember,
+        _: Option<HistoryRecord>,
+    ) -> Self {
         Self(settings)
     }
 
@@ -36,5 +41,15 @@ impl Backup {
 
     pub(crate) fn start(self, _: &MemberHandle) -> io::Result<Self> {
         match self.0 {}
+    }
+}
+
+pub(crate) mod predecessors {
+    #[expect(
+        clippy::unnecessary_wraps,
+        reason = "it has the signature of the real one"
+    )]
+    pub(crate) fn note_restore<T>(_: &T, _: bool) -> std::io::Result<()> {
+        Ok(())
     }
 }

@@ -98,18 +98,18 @@ impl SimBucket {
 
     /// Is interrupted after `objects_max` objects.
     pub(crate) fn clean_up(&mut self, cleanup: &Cleanup, objects_max: usize) {
-        let (id, bases, log_before, claims) = match cleanup {
+        let (id, bases, log_before, markers) = match cleanup {
             Cleanup::Keep(id) => return self.mark(*id, Marker::Keep),
             Cleanup::Delete {
                 chain,
                 bases,
                 log_before,
-                claims,
+                markers,
                 ..
-            } => (*chain, bases, *log_before, claims),
+            } => (*chain, bases, *log_before, markers),
         };
         let folder = self.folders.entry(id).or_default();
-        (folder.markers).retain(|it| !matches!(it, Marker::Claim(run) if claims.contains(run)));
+        folder.markers.retain(|it| !markers.contains(it));
         let logs = folder.logs.iter().filter(|log| log.last.index < log_before);
         let objects =
             (bases.iter().copied().map(Object::Base)).chain(logs.copied().map(Object::Log));

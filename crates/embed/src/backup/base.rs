@@ -36,6 +36,9 @@ pub(super) async fn put_base(
     let Ok((Some(name), state)) = capture_state(Arc::clone(shared), member).await else {
         return Ok(None);
     };
+    // First, so that no export finds the new history without the record.
+    let bucket = &shared.settings.bucket;
+    shared.predecessors.record(bucket, name.chain).await?;
     let (sender, mut receiver) = mpsc::channel::<NextPart>(1);
     let (own_shared, member) = (Arc::clone(shared), member.clone());
     kvorum_threads::spawn("backup-base", move || {
@@ -48,7 +51,7 @@ pub(super) async fn put_base(
             .poll_recv(context)
             .map(|next| next.unwrap_or_else(closed).transpose())
     });
-    shared.settings.bucket.put_parts(name, parts).await?;
+    bucket.put_parts(name, parts).await?;
     info!(%name, took = %GoDuration::from(started.elapsed()), "uploaded a backup base");
     Ok(Some(name))
 }

@@ -5,12 +5,14 @@ use std::sync::{Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use kvorum_backup::{Now, Shipper, StartingMember, WallTime};
+use kvorum_member::history::HistoryFiles;
 use kvorum_metrics::Metrics;
 use kvorum_proto::ids::Moment;
 use kvorum_runtime::MonotonicClock;
 use kvorum_storage::vfs::OsVfs;
 
 use super::failures::Failures;
+use super::predecessors::PredecessorsFile;
 use super::settings::BackupSettings;
 
 /// The labels for objects that were stored, and are not in the bucket.
@@ -20,6 +22,7 @@ pub(super) struct SharedBackup {
     pub(super) settings: BackupSettings,
     /// For the bookmark.
     pub(super) vfs: OsVfs,
+    pub(super) predecessors: PredecessorsFile,
     pub(super) failures: Failures,
     shipper: Mutex<Shipper>,
     clock: MonotonicClock,
@@ -35,12 +38,17 @@ struct Shown {
 }
 
 impl SharedBackup {
-    pub(super) fn new(settings: BackupSettings, vfs: OsVfs, member: StartingMember) -> Self {
+    pub(super) fn new(
+        settings: BackupSettings,
+        files: &HistoryFiles<OsVfs>,
+        member: StartingMember,
+    ) -> Self {
         let clock = MonotonicClock::start();
         Self {
             shipper: Mutex::new(Shipper::new(settings.policy, member, read(&clock))),
             settings,
-            vfs,
+            vfs: files.vfs.clone(),
+            predecessors: PredecessorsFile::of_member(files),
             failures: Failures::default(),
             clock,
             shown: Mutex::default(),

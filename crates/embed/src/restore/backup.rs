@@ -5,6 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, anyhow, ensure};
 use kvorum_backup::{Catalog, Chain, Target, WallTime, find_time_doubts, restore, select_chains};
+use kvorum_backup_store::predecessors::note_for_source;
 use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, describe_key_path};
 use kvorum_config::Config;
 use kvorum_member::restore::{RestoreFiles, RestoreId};
@@ -15,6 +16,7 @@ use tracing::{info, warn};
 
 use super::settings::RestoreRequest;
 use super::source::Source;
+use crate::backup::predecessors::PredecessorsFile;
 
 pub(super) struct ContinuousBackup {
     location: Location,
@@ -105,9 +107,11 @@ impl Source for ContinuousBackup {
     fn fetch(&self) -> anyhow::Result<()> {
         let reader = self.open(self.read_identities()?)?;
         let mut catalog = reader.list().context("cannot list the backup")?;
+        let note = note_for_source(&catalog, &self.chain);
         self.select_chains(&mut catalog, &reader)?;
         let state = self.snapshot.with_file_name("export");
         self.files.create_directory(&state)?;
+        PredecessorsFile::of_source(&self.files).write(&note)?;
         let vfs = &self.files.0.vfs;
         let directory = CheckpointDir::new(vfs.with_sync(SyncMode::Never), state.clone());
         let restored = restore(&catalog, self.target, &reader, &directory).map_err(|error| {

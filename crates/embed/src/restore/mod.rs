@@ -27,6 +27,7 @@ use kvorum_storage::vfs::{OpenMode, OsFile, OsVfs, Vfs as _};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use crate::backup::predecessors::note_restore;
 use settings::RestoreRequest;
 use source::Source;
 
@@ -142,6 +143,7 @@ struct Restore {
     source: Box<dyn Source>,
     /// The backup in `--kvorum-backup-url`, unless that is the source. Its failures must not hold a restore up.
     own_backup: Option<Box<dyn Source>>,
+    has_backup: bool,
     settings: RestoreSettings,
     files: RestoreFiles<OsVfs>,
     record: RestoreRecord,
@@ -174,6 +176,7 @@ impl Restore {
         });
         Ok(Self {
             own_backup: request.own_backup(config, &files),
+            has_backup: !config.kvorum_backup_url.is_empty(),
             request,
             source,
             settings,
@@ -345,6 +348,8 @@ impl Restore {
         );
         self.files
             .stage(&self.record, (path, snapshot), (founders, own.id()))?;
+        note_restore(&self.files, self.has_backup)
+            .context("cannot note the restore for the backup")?;
         self.ask_own_backup(|it| it.leave_receipt());
         match self.source.leave_receipt() {
             Err(error) if !self.request.expires() => {

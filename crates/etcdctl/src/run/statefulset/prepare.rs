@@ -62,6 +62,7 @@ async fn create_cluster(line: &ParsedArgs, scratch: &Path) -> Result<(), Command
     let snapshot = scratch.join("snapshot.db");
     let mut restore = Command::new("etcdutl");
     restore.args(["snapshot", "restore"]).arg(&snapshot);
+    let mut predecessors = None;
     if line.arguments.is_empty() {
         fs::write(&snapshot, kvorum_etcdutl::empty_database())
             .map_err(|error| file_error("write", &snapshot, &error))?;
@@ -76,6 +77,7 @@ async fn create_cluster(line: &ParsedArgs, scratch: &Path) -> Result<(), Command
                  lost for good, set restore.attempt to any new text",
             ));
         }
+        predecessors = Some(list_predecessors(line).await?);
         let bump = export_backup(&line.arguments, &snapshot).await?;
         restore.args(["--mark-compacted", "--bump-revision", &bump.to_string()]);
     }
@@ -94,6 +96,15 @@ async fn create_cluster(line: &ParsedArgs, scratch: &Path) -> Result<(), Command
         format!("--initial-cluster-token={token}"),
     ]);
     run_etcdutl(&mut restore).await?;
+    if let Some((path, note)) = predecessors {
+        let path = line.path_flag("data-dir").join(path);
+        // The receipt must still be left.
+        if let Err(error) = fs::write(path, note) {
+            print_stderr(&format!(
+                "Warning: cannot note the restore ({error}); the next one needs restore.chain."
+            ));
+        }
+    }
     print_stderr("Created the cluster.");
     if !line.arguments.is_empty()
         && let Err(error) = with_receipt(line, RestoreReceipt::leave).await?
@@ -106,10 +117,21 @@ async fn create_cluster(line: &ParsedArgs, scratch: &Path) -> Result<(), Command
     Ok(())
 }
 
+/// See [`RestoreReceipt::predecessors`].
+async fn list_predecessors(line: &ParsedArgs) -> Result<(String, String), CommandError> {
+    let arguments = line.arguments.join(&b'=');
+    let mut words = arguments
+        .split(|it| *it == b'=')
+        .skip_while(|it| *it != b"--chain");
+    let chain = String::from_utf8_lossy(words.nth(1).unwrap_or_default()).into_owned();
+    let listed = with_receipt(line, move |it| it.predecessors(&chain)).await?;
+    listed.map_err(|error| file_error("read", Path::new("the backup"), &error))
+}
+
 /// The bootstrap Job remembers that a cluster has formed, but tools may create it again after all volumes are lost.
 async fn with_receipt<T: Send + 'static>(
     line: &ParsedArgs,
-    action: fn(&RestoreReceipt) -> T,
+    action: impl FnOnce(&RestoreReceipt) -> T + Send + 'static,
 ) -> Result<T, CommandError> {
     let own =
         ["initial-advertise-peer-urls", "attempt"].map(|flag| line.string_flag(flag).into_bytes());

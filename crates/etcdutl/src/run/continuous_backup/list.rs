@@ -2,11 +2,12 @@
 
 use std::io::IsTerminal as _;
 
-use kvorum_backup::{Catalog, ChainId, Marker, REVISION_GAP_MIN, Span};
+use kvorum_backup::{Catalog, ChainId, Marker, Span};
 use kvorum_backup_store::Identities;
 use kvorum_cli::frame::render_table;
 use kvorum_cli::json::{self, ObjectBuilder};
 use kvorum_cli::{CommandError, ParsedArgs, failure, print_stderr, print_text};
+use kvorum_member::recovery::REVISION_BUMP;
 
 use super::open::open_and_list;
 use crate::output::WriteOutFormat;
@@ -91,7 +92,7 @@ pub(super) fn warn_about_gaps(catalog: &Catalog) {
     let mut next = None;
     for (from, to) in spans {
         // A restore or a recovery skips that many revisions.
-        if let Some(first) = next.filter(|first| (1..REVISION_GAP_MIN).contains(&(from - first))) {
+        if let Some(first) = next.filter(|first| (1..REVISION_BUMP / 2).contains(&(from - first))) {
             print_stderr(&format!(
                 "Warning: no chain can restore revisions {first}-{}.",
                 from - 1

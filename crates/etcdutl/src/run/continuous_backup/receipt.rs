@@ -1,5 +1,6 @@
 //! The receipt that keeps the Helm chart from restoring one backup twice. The server leaves its own.
 
+use kvorum_backup_store::predecessors::{FILE_NAME, note_for_source};
 use kvorum_backup_store::{BackupReader, Identities};
 use kvorum_cli::CommandError;
 use kvorum_member::restore::RestoreId;
@@ -30,6 +31,16 @@ impl RestoreReceipt {
     /// The backup cannot be read.
     pub fn exists(&self) -> std::io::Result<bool> {
         self.reader.has_receipt(&self.name)
+    }
+
+    /// The file that tells a restored member which histories it follows: its path in the data directory, and its text.
+    /// `chain` is the export's `--chain`.
+    ///
+    /// # Errors
+    /// The backup cannot be listed.
+    pub fn predecessors(&self, chain: &str) -> std::io::Result<(String, String)> {
+        let note = note_for_source(&self.reader.list()?, chain);
+        Ok((format!("member/state/{FILE_NAME}"), note))
     }
 
     /// Records the restore.
