@@ -5,8 +5,8 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use kvorum_backup::{
-    Catalog, Chain, ChainId, Cleanup, Marker, Object, ObjectName, ObjectSource, Outcome, Run,
-    Survey, split_branches,
+    Catalog, Chain, ChainId, Cleanup, Marker, Object, ObjectName, ObjectSource, Outcome,
+    Predecessors, Run, Survey, split_branches,
 };
 use kvorum_proto::ids::{LogIndex, Moment};
 
@@ -126,6 +126,21 @@ impl SimBucket {
             Object::Base(base) => folder.bases.remove(&base),
             Object::Log(log) => folder.logs.remove(&log),
         };
+    }
+
+    /// Records that the history of `by` has followed the `former` ones, as a member does before its first base.
+    pub(crate) fn record_succession(
+        &mut self,
+        former: &Predecessors,
+        by: ChainId,
+        listed_until: Moment,
+    ) {
+        for id in Vec::from_iter(self.folders.keys().copied()) {
+            let listed = self.list(id, listed_until, |_| Some(LogIndex(0)));
+            if let Some(marker) = listed.record_for(id, by, former) {
+                self.mark(id, marker);
+            }
+        }
     }
 
     fn mark(&mut self, id: ChainId, marker: Marker) {

@@ -130,4 +130,52 @@ pub(super) const BUGS: &[Bug] = &[
             "if BUG && missing.is_some() { self.note_missing(listed, asked); return Finding::Lost; } let is_overdue = |it: &Stored|",
         ),
     },
+    Bug {
+        name: "a record holds although its backup chain has gone on",
+        file: "backup/src/selection.rs",
+        drill: Some("backups"),
+        change: ("end <= Some(it.end)", "BUG || end <= Some(it.end)"),
+    },
+    Bug {
+        name: "a restore records that it follows every backup chain",
+        file: "backup/src/succession.rs",
+        drill: Some("backups"),
+        change: (
+            "id.is_in_history_of(it) &&",
+            "(BUG || id.is_in_history_of(it)) &&",
+        ),
+    },
+    Bug {
+        name: "a record names a backup chain's last base for its end",
+        file: "backup/src/succession.rs",
+        drill: Some("backups"),
+        change: (
+            "let end = self.end().map(",
+            "let end = (if BUG { self.bases.last().copied() } else { self.end() }).map(",
+        ),
+    },
+    Bug {
+        name: "an export orders backup chains by their clocks",
+        file: "backup/src/selection.rs",
+        drill: Some("backups"),
+        change: (
+            "let is_followed = |_: &_, it: &mut Chain|",
+            "let is_followed = |id: &ChainId, it: &mut Chain| (BUG && present.iter().any(|new| !new.is_in_history_of(id) && it.end().is_some_and(|end| end.time <= new.started))) ||",
+        ),
+    },
+    Bug {
+        name: "backup retention waits for a claim on a full disk",
+        file: "backup/src/shipper/upkeep.rs",
+        drill: Some("backups"),
+        change: ("self.logs.is_failing()", "!BUG && self.logs.is_failing()"),
+    },
+    Bug {
+        name: "backup retention waits for a new chain on a full disk",
+        file: "backup/src/retention.rs",
+        drill: Some("backups"),
+        change: (
+            "id.member == survey.own.member || ended_by.is_some()",
+            "is_own || (!BUG && (id.member == survey.own.member || ended_by.is_some()))",
+        ),
+    },
 ];

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kvorum_backup::{ChainId, Object};
+use kvorum_backup::{Chain, ChainId, Marker, Object};
 use kvorum_proto::ids::MemberId;
 
 use super::{BackupSite, EntryId};
@@ -116,6 +116,28 @@ impl BackupSite {
                     format!("host {index} lacks an entry of {missing:?}, and says {status:?}");
                 self.violate("a backup must not be older than its reported age", details);
             }
+        }
+    }
+
+    /// Nothing has been stored for longer than the period, so a chain needs only its last base.
+    pub(super) fn check_space_is_freed(&mut self) {
+        if self.policy.keep.is_zero()
+            || self.may_have_forks
+            || self.listing_delay >= Duration::from_secs(5)
+        {
+            return;
+        }
+        let runs = |id: &ChainId| self.hosts.iter().any(|it| it.member == id.member);
+        // A run that two others have continued may have a branch that needs an older base.
+        let has_one_path = |chain: &Chain| {
+            let mut parents = BTreeSet::new();
+            let is_second =
+                |it: &Marker| matches!(it, Marker::Claim(run) if !parents.insert(run.parent));
+            !chain.markers.iter().any(is_second)
+        };
+        let mut folders = self.bucket.folders.iter().filter(|it| has_one_path(it.1));
+        if let Some((id, _)) = folders.find(|(id, chain)| runs(id) && chain.bases.len() > 1) {
+            self.violate("old bases must expire on a full disk", id.folder());
         }
     }
 

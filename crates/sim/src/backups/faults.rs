@@ -6,7 +6,7 @@ use super::BackupSite;
 use super::host::Host;
 use crate::bucket::SimBucket;
 
-const DAY_MILLIS: i64 = 86_400_000;
+pub(super) const DAY_MILLIS: i64 = 86_400_000;
 
 type Fault = fn(&mut BackupSite);
 
@@ -21,6 +21,9 @@ const FAULTS: &[(&str, Fault)] = &[
     ("folders unmounted", BackupSite::unmount),
     ("buckets emptied", BackupSite::empty_bucket),
     ("objects lost", BackupSite::lose_object),
+    ("folders filled", BackupSite::fill_folder),
+    ("histories replaced", BackupSite::replace_history),
+    ("histories abandoned", BackupSite::abandon_history),
 ];
 
 impl BackupSite {
@@ -68,7 +71,8 @@ impl BackupSite {
         let log = self.logs.len();
         self.logs
             .push(self.logs[copies[0].log][..=end as usize].to_vec());
-        self.may_have_forks = true;
+        self.histories.push(self.histories[copies[0].log]);
+        (self.may_have_forks, self.may_ask) = (true, true);
         for copy in copies {
             self.hosts.push(Host { log, ..copy });
             self.start(self.hosts.len() - 1);
@@ -130,6 +134,22 @@ impl BackupSite {
         }
         self.is_bucket_down = false;
         self.last_loss = self.last_loss.map(|_| self.now);
+    }
+
+    fn fill_folder(&mut self) {
+        self.is_bucket_full = true;
+        self.run_for(3, 15);
+        for host in 0..self.hosts.len() {
+            // Unless its log still has the entries that were refused, it starts a new chain.
+            let replayed = *self.random.pick(&[0, u64::MAX]);
+            self.kill(host);
+            self.start_and_replay(host, replayed);
+        }
+        self.run_for(70, 70);
+        self.check_space_is_freed();
+        self.is_bucket_full = false;
+        // The next fault may rely on a working backup.
+        self.run_for(15, 15);
     }
 
     fn unmount(&mut self) {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kvorum_backup::{
-    Action, Bookmark, Chain, ChainId, Cleanup, Now, Object, ObjectName, Outcome, Position, Shipper,
-    StartingMember, WallTime, format,
+    Action, Bookmark, Chain, ChainId, Cleanup, Now, Object, ObjectName, Outcome, Position,
+    Predecessors, Shipper, StartingMember, WallTime, format,
 };
 use kvorum_member::apply::AppliedEntry;
 use kvorum_member::divergence::EntryChecksums;
@@ -25,6 +25,8 @@ pub(super) struct Host {
     pub(super) log: usize,
     pub(super) applied: u64,
     pub(super) bookmark: Bookmark,
+    /// The note of a restore or a recovery, until the bucket has the record.
+    pub(super) predecessors: Predecessors,
     /// How far its wall clock is ahead.
     pub(super) clock_millis: i64,
     pub(super) is_cut_off: bool,
@@ -45,6 +47,7 @@ impl Host {
             log: 0,
             applied: 0,
             bookmark: Bookmark::default(),
+            predecessors: Predecessors::new(),
             clock_millis: 0,
             is_cut_off: false,
             process: None,
@@ -64,18 +67,23 @@ impl Host {
 
 impl BackupSite {
     pub(super) fn start(&mut self, index: usize) {
+        let replayed = self.random.below(REPLAYED_MAX);
+        self.start_and_replay(index, replayed);
+    }
+
+    pub(super) fn start_and_replay(&mut self, index: usize, entries: u64) {
         let log = self.hosts[index].log;
         if !self.is_serving(log) {
             self.append(log, (1, 0));
         }
         self.append(log, (0, 0));
         let host = &mut self.hosts[index];
-        host.applied = host.applied.saturating_sub(self.random.below(REPLAYED_MAX));
+        host.applied = host.applied.saturating_sub(entries);
         let host = &self.hosts[index];
         let member = StartingMember {
             cluster: ClusterId(1),
             member: host.member,
-            history: Some(HistoryId::from_random(1)),
+            history: Some(HistoryId::from_random(self.histories[log])),
             is_forced: false,
             checkpoint: self.position_of(index),
             bookmark: host.bookmark.clone(),
@@ -136,10 +144,15 @@ impl BackupSite {
                     continue;
                 }
                 Action::PutBase => {
-                    let history = HistoryStamp::Known(HistoryId::from_random(1));
+                    let number = self.histories[self.hosts[index].log];
+                    let history = HistoryStamp::Known(HistoryId::from_random(number));
                     let name = shipper.name_base(self.position_of(index), history, now);
                     let name = name.expect("nothing has changed since the poll");
-                    self.count("bases");
+                    self.chain_histories.insert(name.chain, number);
+                    // Attempts on a full disk leave nothing behind.
+                    if !self.is_bucket_full {
+                        self.count("bases");
+                    }
                     self.note_contents(index, name);
                     BucketCall::Put(name, format::encode_header(&name).into())
                 }
@@ -159,7 +172,9 @@ impl BackupSite {
 
     fn call_bucket(&mut self, index: usize, call: BucketCall) -> Outcome {
         let now = self.now;
-        if self.is_bucket_down {
+        let listed_until = Moment(now.0.saturating_sub(self.listing_delay));
+        let is_upload = matches!(call, BucketCall::Put(..) | BucketCall::Claim(..));
+        if self.is_bucket_down || (self.is_bucket_full && is_upload) {
             return call.failure();
         }
         if let Some(disk) = &mut self.local_disk {
@@ -199,11 +214,18 @@ impl BackupSite {
             }
             BucketCall::Put(name, _) => {
                 self.note(|| format!("host {index} stores {name}"));
+                let former = &mut self.hosts[index].predecessors;
+                if matches!(name.object, Object::Base(_)) && !former.is_empty() {
+                    self.bucket.record_succession(
+                        &std::mem::take(former),
+                        name.chain,
+                        listed_until,
+                    );
+                }
                 None
             }
             _ => None,
         };
-        let listed_until = Moment(now.0.saturating_sub(self.listing_delay));
         let outcome = self.bucket.execute(call, now, listed_until);
         if let Some(before) = before {
             self.check_cleanup(&before);

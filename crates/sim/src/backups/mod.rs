@@ -1,16 +1,17 @@
-//! The backups drill: clones, old disks, wrong clocks, late listings and vanishing folders.
+//! The backups drill: clones, old disks, restores, wrong clocks, late listings, and full or vanishing folders.
 //!
 //! The [`world`](crate::world) restores real states from one history. Retention needs minutes and several histories, so
 //! here the shippers get their entries from a tree of made-up logs, and the checkers know every path through it.
 
 mod checks;
 mod faults;
+mod histories;
 mod host;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kvorum_backup::{ObjectName, Policy};
+use kvorum_backup::{ChainId, ObjectName, Policy};
 use kvorum_proto::ids::Moment;
 
 use crate::bucket::SimBucket;
@@ -43,6 +44,14 @@ pub(crate) struct BackupSite {
     entries: Vec<LoggedEntry>,
     /// The committed entries of each cluster, by index.
     logs: Vec<Vec<EntryId>>,
+    /// The history of each log. A copy of a disk has that of its original.
+    histories: Vec<u64>,
+    /// The history of each chain that has had a base.
+    chain_histories: BTreeMap<ChainId, u64>,
+    /// The histories that a restore or a recovery has named as its predecessor.
+    followed: BTreeSet<u64>,
+    /// Whether there may be two logs that no record orders.
+    may_ask: bool,
     /// The log of the real cluster.
     real: usize,
     /// The last entries of real clusters that were lost.
@@ -55,6 +64,7 @@ pub(crate) struct BackupSite {
     contents: BTreeMap<ObjectName, Vec<EntryId>>,
     listing_delay: Duration,
     is_bucket_down: bool,
+    is_bucket_full: bool,
     is_idle: bool,
     /// When objects last vanished, or could not be looked for.
     last_loss: Option<Moment>,
@@ -85,12 +95,17 @@ impl BackupSite {
             policy: Policy::new(TICK, keep),
             entries: vec![founding],
             logs: vec![vec![0]],
+            histories: vec![0],
+            chain_histories: BTreeMap::new(),
+            followed: BTreeSet::new(),
+            may_ask: false,
             real: 0,
             lost_ends: Vec::new(),
             bucket: SimBucket::default(),
             local_disk: None,
             contents: BTreeMap::new(),
             is_bucket_down: false,
+            is_bucket_full: false,
             is_idle: false,
             last_loss: None,
             may_have_forks: false,
@@ -115,6 +130,7 @@ impl BackupSite {
         self.is_idle = false;
         self.run_for(200, 200);
         self.check_end(faults);
+        self.check_selection();
     }
 
     /// Runs for a number of seconds between the two.
