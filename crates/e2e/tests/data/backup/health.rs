@@ -106,6 +106,8 @@ fn shared_folder_stays_open_to_other_users_and_their_files() {
         )
         .expect("a folder");
     }
+    let name = "0123456789abcdef";
+    std::os::unix::fs::symlink(name, site.folder().join(name)).expect("a folder");
     site.assert_restores("verify", revision);
 }
 

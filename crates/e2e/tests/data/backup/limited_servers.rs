@@ -52,7 +52,7 @@ fn relay_request(mut client: TcpStream, rule: Rule, heads: &Mutex<Vec<String>>) 
     io::copy(&mut server, &mut client).map(drop)
 }
 
-fn start_site() -> Option<(S3Server, Site)> {
+pub(super) fn start_site() -> Option<(S3Server, Site)> {
     let s3 = S3Server::start(S3Kind::Rclone)?;
     Site::new(&[Kvorum], Some(&s3)).map(|site| (s3, site))
 }

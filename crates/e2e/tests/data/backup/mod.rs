@@ -2,9 +2,11 @@
 
 mod bucket;
 mod copies;
+mod damage;
 mod folder;
 mod formats;
 mod health;
+mod histories;
 mod limited_servers;
 mod setup;
 mod swapped_folder;

@@ -252,7 +252,7 @@ impl Site {
         let chains = children(self.folder()).flat_map(children);
         let files = chains.flat_map(|chain| children(chain.join(kind)));
         let mut files: Vec<_> = files
-            .filter(|file| !file_name(file).contains('#'))
+            .filter(|file| file_name(file).starts_with('0') && !file_name(file).contains('#'))
             // Markers have no term.
             .filter(|file| {
                 file_name(file)

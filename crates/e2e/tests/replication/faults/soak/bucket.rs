@@ -18,7 +18,7 @@ pub(super) struct Bucket {
     folder: PathBuf,
     s3: Option<(BackgroundProcess, String)>,
     pub(super) is_broken: bool,
-    /// The operator has let a second cluster or a clone upload, so an export may ask for `--chain`.
+    /// A clone has uploaded, or a history that no record orders, so an export may ask for `--chain`.
     pub(super) has_rival_chains: bool,
 }
 

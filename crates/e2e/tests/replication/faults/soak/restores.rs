@@ -105,12 +105,13 @@ pub(super) fn restore(site: &mut Site, rng: &mut TestRng) {
         1 if !site.bucket.has_rival_chains => backup_of_this_second(site),
         _ => None,
     };
+    let is_file = source.is_none();
     let Some(source) = source.or_else(|| Some(save_snapshot(site, rng)?.1)) else {
         return;
     };
     eprintln!("    {:?}", source.settings);
-    // A chain that began or ended under a wrong clock may seem to overlap with the new ones.
-    site.bucket.has_rival_chains |= site.truth.has_had_wrong_clock;
+    // A frozen server may store the last uploads of the old members after the record, which voids it.
+    site.bucket.has_rival_chains |= site.bucket.is_broken;
     let hosts = shuffled(occupy_all(site), rng);
     for &host in &hosts {
         site.stop_service(host);
@@ -119,6 +120,8 @@ pub(super) fn restore(site: &mut Site, rng: &mut TestRng) {
         }
         if rng.once_in(3) {
             site.empty_disk(host);
+            // This founder cannot know which history it follows, and may upload before one that does.
+            site.bucket.has_rival_chains |= is_file && site.truth.hosts[host].is_voter();
         }
         set_restore_flags(site, host, &source.settings);
         if !site.truth.hosts[host].is_voter() {

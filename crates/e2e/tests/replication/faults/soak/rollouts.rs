@@ -73,6 +73,8 @@ pub(super) fn change_setting(site: &mut Site, rng: &mut TestRng) {
 pub(super) fn upgrade(site: &mut Site, rng: &mut TestRng) {
     let mut hosts = shuffled(site.truth.select(Host::is_healthy), rng);
     hosts.truncate(rng.pick(&[1, 2, usize::MAX]));
+    // Its chains name no history, so an export asks if a gap follows them.
+    site.bucket.has_rival_chains = true;
     roll(site, hosts.clone(), rng, |site, host| {
         install(site, host, ServerUnderTest::PreviousRelease);
     });

@@ -1,0 +1,60 @@
+//! Several histories under one URL. Only a record says which has followed which.
+
+use std::process::Command;
+
+use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use kvorum_e2e::peers::kvorum_etcdutl_binary;
+use kvorum_e2e::warnings::{self, causes};
+
+use super::setup::{Site, start_single_member};
+
+#[test]
+fn restore_from_a_file_is_recorded_unless_it_is_done_by_hand() {
+    warnings::allow(causes::OTHER_CLUSTER);
+    warnings::allow(causes::OTHER_SETTINGS);
+    let Some(mut site) = start_single_member(&[]) else {
+        return;
+    };
+    let old = site.put_and_ship("old");
+    site.assert_restores("export -o out.db", old);
+    site.cluster.terminate(0);
+    site.launch(&["--kvorum-restore=out.db"]);
+    site.assert_restores("export -o out.db", site.put_and_ship("restored"));
+    site.assert_restores(&format!("verify --to-revision {old}"), old);
+
+    site.cluster.terminate(0);
+    site.cluster.wipe_data(0);
+    let line = "snapshot restore out.db --bump-revision 2000000000 --mark-compacted --data-dir";
+    let mut etcdutl = Command::new(kvorum_etcdutl_binary());
+    let output = site.run(
+        etcdutl
+            .args(line.split(' '))
+            .arg(site.cluster.data_directory(0)),
+    );
+    assert_eq!(output.code, Some(0), "{output:?}");
+    site.launch(&["--kvorum-restore="]);
+    site.assert_fails("verify", &["choose one with --chain"]);
+}
+
+#[test]
+fn recovery_is_recorded() {
+    warnings::allow(causes::OTHER_CLUSTER);
+    let Some(mut site) = Site::new(&[Kvorum; 2], None) else {
+        return;
+    };
+    site.launch(&[]);
+    let old = site.put_and_ship("old");
+    (0..2).for_each(|member| site.cluster.kill(member));
+    let plan = site.run(
+        site.cluster
+            .build_launch_command(0)
+            .arg("--kvorum-recover=plan"),
+    );
+    let mut words = plan.stdout.split_whitespace();
+    let flag = words.find(|it| it.starts_with("--kvorum-recover="));
+    site.cluster
+        .add_flags(0, &[flag.unwrap_or_else(|| panic!("{plan:?}"))]);
+    site.cluster.restart(0);
+    site.assert_restores("verify", site.put_and_ship("recovered"));
+    site.assert_restores(&format!("verify --to-revision {old}"), old);
+}
