@@ -117,6 +117,9 @@ struct Start {
     is_forced: bool,
     uptime: Duration,
     age: Duration,
+    wall: WallTime,
+    /// The age of the newest state that the bookmarked chain could restore.
+    tip_age: Duration,
 }
 
 impl Shipper {
@@ -138,6 +141,8 @@ impl Shipper {
                 is_forced: member.is_forced,
                 uptime: bookmark.uptime,
                 age: age.unwrap_or_default(),
+                wall: now.wall,
+                tip_age: Duration::ZERO,
             },
             phase: resumed.map_or(Phase::Ended, |_| Phase::Resuming),
             chain: resumed.unwrap_or(unstarted),
@@ -276,6 +281,8 @@ impl Shipper {
         self.try_resume(now.moment);
         if !self.is_stopping && self.reads.is_ready(now.moment) {
             self.reads.start(now.moment);
+            // The next start adds the time since the bookmark to its age, and would find none.
+            self.is_unsaved |= now.wall < self.read_asked.wall;
             self.read_asked = now;
             return Some(Action::Confirm);
         }
@@ -314,6 +321,10 @@ impl Shipper {
             Outcome::Checked(found) => self.on_checked(found, now),
             Outcome::Surveyed(found) => self.on_surveyed(found, now),
             Outcome::CleanedUp(is_done) => self.end_survey(is_done, now),
+        }
+        // The bookmark's age may count objects that are gone, and no upload is making up for them.
+        if self.logs.is_failing() || self.bases.is_failing() {
+            self.start.age = self.start.age.max(self.start.tip_age);
         }
         let mut cover = |it: &ConfirmedRead| self.evidence.cover(it.index, it.asked.moment);
         self.uncovered_read.take_if(|read| cover(read));
@@ -460,6 +471,7 @@ impl Shipper {
             return self.abandon_chain("it is not in the bucket");
         };
         let (end, checkpoint) = (tip.end(), self.start.checkpoint);
+        self.start.tip_age = self.start.wall.since(end.time);
         // The tip was committed before this start, so only another history can have a lower read index.
         if self.newest_read.is_some_and(|read| read.index < end.index) {
             return self.leave_other_history("the backup is ahead of the cluster");
