@@ -104,6 +104,8 @@ pub(crate) struct Standpoint {
     pub(crate) started_at: LogIndex,
     /// The same for one that was asked for after the survey.
     pub(crate) committed: LogIndex,
+    /// Whether uploads fail, perhaps for lack of space.
+    pub(crate) is_failing: bool,
     /// Whether the member's own chain is known to be whole, and so can replace others.
     pub(crate) may_delete: bool,
 }
@@ -193,11 +195,12 @@ impl Retention {
             let ends = chain.end().zip(ended_by).filter(|_| !is_own);
             // A recovery by an older release raises the revision, and leaves the name of the history alone.
             let is_other_log = ends.is_some_and(|(end, old)| !can_follow(end, old));
+            let is_left = id.member == survey.own.member || ended_by.is_some();
             if has_diverged || is_other_log || (!is_own && survey.is_foreign(id, chain)) {
                 verdict.kept.insert(id);
             } else if !is_own && ended_by.is_some() && at.may_delete {
                 verdict.cleanups.push(delete_whole(id, chain));
-            } else if id.member == survey.own.member || ended_by.is_some() {
+            } else if is_own || (at.is_failing && is_left) {
                 // A trimmed chain still restores the period, so it can free the space for a new chain's first base.
                 verdict.cleanups.extend(self.trim(id, chain, survey, at));
             }

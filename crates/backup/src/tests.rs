@@ -206,7 +206,11 @@ fn chains_of_different_histories_are_told_apart() {
     // Chains that name no history belong together only if a third one spans the gap.
     let apart = || first().with(chain(2), "a", &[35], &[]);
     assert!(is_fork(apart()));
-    assert!(!is_fork(apart().with(chain(3), "a", &[12], &[(13, 40)])));
+    let peer = ChainId {
+        member: MemberId(2),
+        ..chain(3)
+    };
+    assert!(!is_fork(apart().with(peer, "a", &[12], &[(13, 40)])));
     let mut bumped = first();
     bumped
         .0
@@ -314,6 +318,7 @@ fn live_chain_of_a_restored_peer_expires_as_usual() {
         run: Run::default(),
         started_at: LogIndex(3),
         committed: LogIndex(9),
+        is_failing: false,
         may_delete: true,
     };
     let survey = retention.survey(own, LogIndex(0), Duration::ZERO);

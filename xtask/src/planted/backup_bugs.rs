@@ -167,15 +167,15 @@ pub(super) const BUGS: &[Bug] = &[
         name: "backup retention waits for a claim on a full disk",
         file: "backup/src/shipper/upkeep.rs",
         drill: Some("backups"),
-        change: ("self.logs.is_failing()", "!BUG && self.logs.is_failing()"),
+        change: (
+            "(self.logs.is_failing() &&",
+            "(!BUG && self.logs.is_failing() &&",
+        ),
     },
     Bug {
         name: "backup retention waits for a new chain on a full disk",
         file: "backup/src/retention.rs",
         drill: Some("backups"),
-        change: (
-            "id.member == survey.own.member || ended_by.is_some()",
-            "is_own || (!BUG && (id.member == survey.own.member || ended_by.is_some()))",
-        ),
+        change: ("at.is_failing", "!BUG && at.is_failing"),
     },
 ];

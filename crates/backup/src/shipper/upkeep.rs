@@ -149,9 +149,7 @@ impl Shipper {
         if upkeep.has_seen_hole {
             upkeep.surveys.pause_until(now + SECOND_LOOK_DELAY);
         } else if has_succeeded {
-            upkeep
-                .surveys
-                .pause_until(now + self.policy.survey_interval);
+            (upkeep.surveys).pause_until(now + self.policy.survey_interval);
         } else {
             // What it has found must be found again.
             upkeep.judged = None;
@@ -172,7 +170,9 @@ impl Shipper {
             run: self.run,
             started_at: self.first_read?,
             committed: read.index,
+            is_failing: self.logs.is_failing() || self.bases.is_failing(),
             may_delete: is_current
+                && self.phase == Phase::Shipping
                 && listed.is_some()
                 && !has_hole
                 && !self.evidence.is_missing_objects(),
@@ -189,10 +189,8 @@ impl Shipper {
         }
         (self.upkeep.kept, self.upkeep.judged) = (verdict.kept, Some(applied));
         if has_hole && self.upkeep.has_seen_hole {
-            let left = Reach {
-                position: tip,
-                covered: None,
-            };
+            let (position, covered) = (tip, None);
+            let left = Reach { position, covered };
             self.evidence.note_missing(left, now.moment);
             self.give_up_lost_chain();
         }
