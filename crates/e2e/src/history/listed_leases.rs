@@ -52,10 +52,10 @@ fn clear_in_txn(request: &TxnRequest, response: &mut TxnResponse) {
     for (asked, answered) in branch.iter().zip(&mut response.responses) {
         match asked.request.as_ref().zip(answered.response.as_mut()) {
             Some((Request::RequestRange(request), Response::ResponseRange(response))) => {
-                clear_in_range(request, response)
+                clear_in_range(request, response);
             }
             Some((Request::RequestTxn(request), Response::ResponseTxn(response))) => {
-                clear_in_txn(request, response)
+                clear_in_txn(request, response);
             }
             _ => {}
         }

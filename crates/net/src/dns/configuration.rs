@@ -94,7 +94,7 @@ impl ResolverConfig {
             None if word == "rotate" => self.rotate = true,
             None if matches!(word, "use-vc" | "usevc" | "tcp") => self.tcp_only = true,
             None if matches!(word, "single-request" | "single-request-reopen") => {
-                self.single_request = true
+                self.single_request = true;
             }
             _ => {}
         }

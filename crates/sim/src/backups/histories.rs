@@ -103,7 +103,7 @@ impl BackupSite {
             Err(_) if self.may_ask => self.count("exports that asked"),
             Err(_) => self.violate("an export must follow the records", details),
             Ok(()) if chosen != [real].into() => {
-                self.violate("an export must choose the real history", details)
+                self.violate("an export must choose the real history", details);
             }
             Ok(()) if !(&all - &chosen).is_subset(&self.followed) => {
                 self.violate("an export must ask unless there is a record", details);
