@@ -1,7 +1,9 @@
 //! Reaches members one by one, because a mixed cluster has the Insight service only on some.
 
+use std::net::IpAddr;
+
 use kvorum_cli::CommandError;
-use kvorum_client::{Client, Code, Error};
+use kvorum_client::{Client, Code, Endpoint, Error};
 use kvorum_proto::etcdserverpb::{Member, MemberListResponse};
 use tokio::task::JoinSet;
 
@@ -37,12 +39,16 @@ impl WholeCluster {
         let Some(header) = header.filter(|it| it.cluster_id != 0) else {
             return Ok(Self { id: None, targets });
         };
-        let endpoints = &settings.config().endpoints;
-        members.retain(|member| {
-            let is_configured = member.client_ur_ls.iter().any(|it| endpoints.contains(it));
-            member.id != header.member_id && !is_configured
-        });
-        if !members.is_empty() {
+        let config = settings.config();
+        for member in &mut members {
+            let urls = &mut member.client_ur_ls;
+            let is_configured = urls.iter().any(|it| config.endpoints.contains(it));
+            urls.retain(|url| {
+                !is_configured && may_get_password(url, &config.endpoints, config.tls.is_some())
+            });
+        }
+        // A single member is the endpoint. Through a tunnel, its URL could lead to another one with the default IDs.
+        if members.len() > 1 {
             // The client's TLS settings need not fit the advertised URLs.
             targets.extend(Target::list(settings, &members).unwrap_or_default());
         }
@@ -51,6 +57,23 @@ impl WholeCluster {
             targets,
         })
     }
+}
+
+/// Whether a URL that the user has not named is as safe as those that they have: not plaintext in place of TLS, and not
+/// this machine in place of another.
+fn may_get_password(url: &str, configured: &[String], has_tls_config: bool) -> bool {
+    let risks = |text: &str| {
+        let endpoint: Endpoint = text.parse().ok()?;
+        let is_own = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
+        let is_local = endpoint
+            .host_and_port()
+            .is_none_or(|(host, _)| host == "localhost" || host.parse().is_ok_and(is_own));
+        Some((!endpoint.uses_tls(has_tls_config), is_local))
+    };
+    let mut accepted = configured.iter().filter_map(|it| risks(it));
+    risks(url).is_some_and(|(is_plain, is_local)| {
+        accepted.any(|(plain, local)| (plain || !is_plain) && (local || !is_local))
+    })
 }
 
 impl Target {
@@ -144,4 +167,22 @@ pub(super) fn is_unimplemented(error: &Error) -> bool {
     error
         .status()
         .is_some_and(|status| status.code == UNIMPLEMENTED)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn advertised_url_must_be_as_safe_as_the_endpoint() {
+        for (endpoint, url, is_used) in [
+            ("https://lb:1", "https://m2:1", true),
+            ("https://lb:1", "http://m2:1", false),
+            ("lb:1", "http://m2:1", false),
+            ("http://m1:1", "http://localhost:1", false),
+            ("http://m1:1", "http://[::1]:1", false),
+            ("http://127.0.0.1:1", "http://localhost:2", true),
+        ] {
+            let found = super::may_get_password(url, &[endpoint.to_owned()], true);
+            assert_eq!(found, is_used, "{url} beside {endpoint}");
+        }
+    }
 }
