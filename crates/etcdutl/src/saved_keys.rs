@@ -4,7 +4,7 @@ use std::path::Path;
 
 use chrono::{DateTime, FixedOffset};
 use kvorum_backup::{Target, TimeDoubt, WallTime};
-use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
+use kvorum_cli::{CommandError, ParsedArgs, input};
 use kvorum_member::official;
 use kvorum_mvcc::View;
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
@@ -110,11 +110,6 @@ impl SavedKeys {
 
 /// An undo to a state that is too early would delete good keys.
 fn refuse_doubt(doubt: TimeDoubt, revision: i64) -> Result<(), CommandError> {
-    // The backup of every idle cluster looks like this.
-    if doubt == TimeDoubt::EndsEarlier {
-        print_stderr(&format!("Warning: {doubt}."));
-        return Ok(());
-    }
     Err(CommandError::error(format!(
         "the backup cannot vouch for that time: {doubt}\nName a revision instead. Its stamps point to {revision}."
     )))
