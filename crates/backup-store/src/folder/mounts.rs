@@ -27,7 +27,12 @@ impl ExpectedMounts {
     /// Fails if `root` is at or below one of the paths, but on a disk that is mounted above it.
     pub(super) fn check(&self, root: &Path) -> io::Result<()> {
         let (real, actual) = (resolve(root), mount_point_of(root));
-        let is_bare = |path: &Path| real.starts_with(path) && !actual.starts_with(path);
+        // Only paths above the folder are resolved: another one may be a share that hangs.
+        let is_above = |path: &Path| real.starts_with(path) || root.starts_with(path);
+        let is_bare = |path: &Path| {
+            let path = is_above(path).then(|| resolve(path));
+            path.is_some_and(|it| real.starts_with(&it) && !actual.starts_with(&it))
+        };
         let Some((path, reason)) = self.0.iter().find(|it| is_bare(&it.0)) else {
             return Ok(());
         };
@@ -66,6 +71,13 @@ pub(super) fn is_mount_point(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn entry_of_fstab_may_lead_through_a_link() {
+        let path = "/proc/self/root/no-such-share";
+        let mounts = ExpectedMounts::new(&format!("c:/x {path} nfs"), None);
+        assert!(mounts.check(Path::new(path)).is_err());
+    }
 
     #[test]
     fn folder_below_a_bare_entry_of_fstab_is_refused() {
