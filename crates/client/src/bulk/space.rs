@@ -126,7 +126,8 @@ fn check_limit(
 ) -> Result<(), BulkError> {
     match added.map(|it| used.saturating_add_signed(it)).zip(limit) {
         Some((needed, limit)) if needed > limit => Err(BulkError::NoSpace(format!(
-            "the quota of {name} is {limit} {unit}, but its use would go from {used} to {needed}; raise it, or select fewer keys"
+            "the quota of {name} is {limit} {unit}, but its use would go from {used} to {needed}; raise it, select fewer keys, \
+             or compact the history (deleted keys count until a revision after their delete is compacted)"
         ))),
         _ => Ok(()),
     }
