@@ -6,7 +6,8 @@ use kvorum_config::Problem;
 use kvorum_logging::LogLine;
 
 /// The fields that say what a warning about the settings refers to.
-const WARNING_FIELDS: [&str; 10] = [
+const WARNING_FIELDS: [&str; 11] = [
+    "problem",
     "settings",
     "flag",
     "gate",
