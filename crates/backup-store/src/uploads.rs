@@ -67,6 +67,11 @@ impl Uploads {
         (text, false)
     }
 
+    /// Whether the size of any base is known. Release 0.3.0 kept no sizes.
+    pub fn has_base(&self) -> bool {
+        !self.lock().lists[0].is_empty()
+    }
+
     pub(crate) fn note(&self, name: ObjectName, bytes: u64) {
         self.lock()
             .insert(kind_of(name.object), upload_of(name, bytes));
@@ -141,6 +146,26 @@ mod tests {
     use kvorum_backup::{ChainId, Position};
 
     use super::*;
+
+    #[test]
+    fn text_of_format_1_stays_readable() {
+        let uploads = Uploads::default();
+        uploads.restore("kvorum-uploads 1\nmount /\n0 4 1379923978 398\n1 5 3535586753 191\n");
+        assert_eq!(uploads.mount_point(), Some("/".into()));
+        for (name, bytes) in [
+            (
+                "cdf818194e3a8c32/01798794698346-8e9e05c52164694d-5bd8302ae36baf9a/log/00000000000000000005-2-2-1798794701995-5-4e7aaef1",
+                191,
+            ),
+            (
+                "cdf818194e3a8c32/01798794698346-8e9e05c52164694d-5bd8302ae36baf9a/base/00000000000000000004-2-1-1798794698469",
+                398,
+            ),
+        ] {
+            let name = ObjectName::parse(name).unwrap();
+            assert!(uploads.accepts(name, bytes) && !uploads.accepts(name, bytes - 1));
+        }
+    }
 
     #[test]
     fn size_of_any_attempt_is_accepted_after_a_restart() {

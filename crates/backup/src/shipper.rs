@@ -165,7 +165,7 @@ impl Shipper {
             },
             upkeep: Upkeep::new(),
             base_time: None,
-            log_bytes_since_base: 0,
+            log_bytes_since_base: if member.needs_base { u64::MAX / 2 } else { 0 },
             store_bytes: 0,
             read_asked: Now::default(),
             first_read: None,

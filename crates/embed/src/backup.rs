@@ -69,6 +69,7 @@ impl Backup {
             member: member.identity.member,
             history: member.core.history().id(),
             is_forced: settings.is_forced,
+            needs_base: !settings.bucket.uploads().has_base(),
             checkpoint: Position::of_view(&member.core.applied_state().read_view()),
             bookmark: settings.bookmark.read(vfs).unwrap_or_default(),
             random: fastrand::u64(..),

@@ -61,6 +61,8 @@ pub struct StartingMember {
     pub history: Option<HistoryId>,
     /// Whether it has just forced a new cluster.
     pub is_forced: bool,
+    /// Whether damage to the bookmarked chain could go unnoticed, so that a new base is due at once.
+    pub needs_base: bool,
     /// Where the replay begins.
     pub checkpoint: Position,
     /// What its directory remembers.

@@ -36,6 +36,7 @@ impl Bench {
             member: chain(1).member,
             history: None,
             is_forced: false,
+            needs_base: false,
             checkpoint: at(checkpoint),
             bookmark: Bookmark {
                 chain: folder.bases.first().map(|_| chain(1)),

@@ -85,6 +85,7 @@ impl BackupSite {
             member: host.member,
             history: Some(HistoryId::from_random(self.histories[log])),
             is_forced: false,
+            needs_base: false,
             checkpoint: self.position_of(index),
             bookmark: host.bookmark.clone(),
             random: self.random.next_u64(),

@@ -50,6 +50,22 @@ fn log_object_that_was_truncated_while_the_member_was_down_is_noticed() {
 }
 
 #[test]
+fn member_that_knows_no_sizes_uploads_a_base() {
+    let Some(mut site) = start_single_member(&[]) else {
+        return;
+    };
+    site.put_and_ship("a");
+    site.cluster.terminate(0);
+    let base = site.files("base").remove(0);
+    fs::write(&base, &fs::read(&base).expect("a base")[..100]).expect("a writable file");
+    let state = site.cluster.data_directory(0).join("member/state");
+    fs::remove_file(state.join("backup-uploads")).expect("a file");
+    site.cluster.restart(0);
+    site.expect_log_line("uploaded a backup base");
+    site.assert_restores("verify", site.put_and_ship("b"));
+}
+
+#[test]
 fn truncated_base_in_a_bucket_is_replaced() {
     let Some((_s3, mut site)) = start_site() else {
         return;

@@ -125,6 +125,7 @@ impl Simulation {
             member: node.id,
             history: process.core.history().id(),
             is_forced: false,
+            needs_base: false,
             checkpoint: Position::of_view(&process.view),
             bookmark: backups.bookmarks.get(&node.id).cloned().unwrap_or_default(),
             random: backups.random.next_u64(),
