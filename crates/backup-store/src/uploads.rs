@@ -67,6 +67,11 @@ impl Uploads {
         (text, false)
     }
 
+    /// Keeps only the mount point, for a history that begins a new chain.
+    pub fn forget_sizes(&self) {
+        self.lock().lists = Default::default();
+    }
+
     /// Whether the size of any base is known. Release 0.3.0 kept no sizes.
     pub fn has_base(&self) -> bool {
         !self.lock().lists[0].is_empty()

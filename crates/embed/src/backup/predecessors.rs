@@ -13,6 +13,8 @@ use kvorum_proto::ids::LogIndex;
 use kvorum_runtime::bootstrap::BootstrappedMember;
 use kvorum_storage::vfs::{OpenMode, OsVfs, Vfs as _};
 
+use super::uploads::UploadsFile;
+
 pub(crate) struct PredecessorsFile {
     vfs: OsVfs,
     path: PathBuf,
@@ -57,6 +59,10 @@ impl PredecessorsFile {
 
 /// Adds the note to a staged restore: its source, and the data that it sets aside if the member `has_backup`.
 pub(crate) fn note_restore(files: &RestoreFiles<OsVfs>, has_backup: bool) -> io::Result<()> {
+    if has_backup {
+        let staged = UploadsFile::new(&files.scratch().join("member"));
+        UploadsFile::new(&files.0.member).copy_mount_point(&files.0.vfs, &staged)?;
+    }
     let mut note = PredecessorsFile::of_source(files).read();
     // Nothing says where this history has ended, so its note must not wait for a backup that is turned on later.
     if has_backup && let Some(former) = files.0.load().ok().and_then(|it| it.best()) {

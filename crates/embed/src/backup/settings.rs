@@ -84,7 +84,7 @@ impl BackupSettings {
             policy,
             is_forced: config.force_new_cluster,
             bookmark: BookmarkFile::new(config, &recipients),
-            uploads: UploadsFile::new(config),
+            uploads: UploadsFile::new(&config.member_directory()),
             recipients,
         }))
     }

@@ -1,11 +1,10 @@
 //! The file `member/state/backup-uploads`, which keeps the bucket's [`Uploads`] across restarts.
 
 use std::io::{self, Seek as _, SeekFrom, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use kvorum_backup_store::Uploads;
-use kvorum_config::Config;
 use kvorum_storage::vfs::{OpenMode, OsVfs, Vfs as _};
 
 pub(super) struct UploadsFile {
@@ -15,9 +14,9 @@ pub(super) struct UploadsFile {
 }
 
 impl UploadsFile {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(super) fn new(member_directory: &Path) -> Self {
         Self {
-            path: config.member_directory().join("state/backup-uploads"),
+            path: member_directory.join("state/backup-uploads"),
             is_saved: Mutex::new(true),
         }
     }
@@ -25,6 +24,14 @@ impl UploadsFile {
     pub(super) fn read(&self, vfs: &OsVfs, uploads: &Uploads) {
         let file = vfs.open_file(&self.path, OpenMode::Read);
         uploads.restore(&file.and_then(io::read_to_string).unwrap_or_default());
+    }
+
+    /// Passes on the mount point. A share may well be missing on the day of a restore.
+    pub(super) fn copy_mount_point(&self, vfs: &OsVfs, to: &Self) -> io::Result<()> {
+        let uploads = Uploads::default();
+        self.read(vfs, &uploads);
+        uploads.forget_sizes();
+        to.write(vfs, &uploads)
     }
 
     /// Appended lines need no sync: without its line, an object is only checked less closely.

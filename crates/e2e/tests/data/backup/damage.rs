@@ -5,6 +5,7 @@ use std::process::Command;
 
 use kvorum_e2e::peers;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use kvorum_e2e::warnings::{self, causes};
 
 use super::limited_servers::start_site;
 use super::setup::{Site, start_single_member};
@@ -97,6 +98,16 @@ fn mount_at_start(site: &mut Site, script: &str) -> Option<()> {
 
 #[test]
 fn restarted_member_waits_for_its_share() {
+    check_member_waits_for_its_share(&[]);
+}
+
+#[test]
+fn restored_member_waits_for_its_share() {
+    warnings::allow(causes::OTHER_CLUSTER);
+    check_member_waits_for_its_share(&["--kvorum-restore=saved.db"]);
+}
+
+fn check_member_waits_for_its_share(flags: &[&str]) {
     let Some(mut site) = Site::new(&[Kvorum], None) else {
         return;
     };
@@ -105,13 +116,18 @@ fn restarted_member_waits_for_its_share() {
         return;
     }
     site.launch(&[]);
+    let saved = site.cluster.folder().join("saved.db");
+    site.cluster
+        .etcdctl_ok(&["snapshot", "save", &saved.to_string_lossy()]);
     site.cluster.terminate(0);
+    site.cluster.add_flags(0, flags);
     mount_at_start(&mut site, "true");
     site.cluster.restart(0);
     site.wait_for("a request", || {
         site.metric("failures_total") + site.metric("revision") > 0.0
     });
-    assert_eq!(fs::read_dir(site.folder()).expect("a folder").count(), 0);
+    let mut names = fs::read_dir(site.folder()).expect("a folder").flatten();
+    assert!(names.all(|it| it.file_name() == "restores"));
     site.expect_log_line("is not mounted, but the backup was on a disk there");
     shell(
         &site,
