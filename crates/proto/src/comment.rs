@@ -2,7 +2,7 @@
 //!
 //! `docker --env-file` and systemd's `EnvironmentFile=` pass on the whole line of `URL=s3://backups # nightly`. After a
 //! quoted value, systemd also drops the blank before the `#`. So a `#` starts a comment if a blank stands on either side
-//! of it, except before a number, as in `node #2`, or inside quotes.
+//! of it, except before a number that no word follows, as in `node #2`, or inside quotes.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
@@ -66,7 +66,8 @@ fn starts_comment(line: &[u8], at: usize) -> bool {
         .iter()
         .take_while(|byte| byte.is_ascii_digit())
         .count();
-    let is_number = digits > 0 && !after.get(digits).is_some_and(u8::is_ascii_alphabetic);
+    let is_number = digits > 0
+        && !(after[digits..].trim_ascii_start().first()).is_some_and(u8::is_ascii_alphabetic);
     !is_number
         && BLANKS
             .iter()
@@ -83,6 +84,7 @@ mod tests {
             ("a b  # c # d\r", "a b"),
             ("a\t#c", "a"),
             ("a\u{a0}#8GB", "a"),
+            ("a #7 days", "a"),
             ("a #", "a"),
             ("a## c", "a"),
             ("# c", ""),
