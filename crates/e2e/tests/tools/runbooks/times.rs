@@ -58,7 +58,7 @@ fn paused_member_leaves_its_pause_to_the_others() {
     assert!(line["ts"].is_null() && line["ts_max"].is_string(), "{line}");
 
     cluster.kill(1);
-    let undo = format!("--endpoints={late} --command-timeout=10m undo --all --to @{time}");
+    let undo = format!("--endpoints={late} --dial-timeout=10s undo --all --to @{time}");
     assert_fails_with(&mut command(&kvorum_etcdctl_binary(), &undo), REFUSAL);
 }
 
