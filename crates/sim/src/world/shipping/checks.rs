@@ -193,7 +193,14 @@ impl Simulation {
 
     fn restore_and_compare(&self, catalog: &Catalog, target: Target) -> Result<Restored, String> {
         let bucket = &self.backups.bucket;
-        if let Some(chains) = find_fork(catalog, bucket) {
+        // A chain that began before its member knew the ID has no record of its history, so an export may ask.
+        let is_named = |it: &ChainId| {
+            !it.is_in_history_of(&ChainId {
+                cluster: it.cluster,
+                ..ChainId::default()
+            })
+        };
+        if let Some(chains) = find_fork(catalog, bucket).filter(|it| it.iter().all(is_named)) {
             return Err(format!("{chains:?} are taken for different histories"));
         }
         let scratch = CheckpointDir::new(Disk::new(self.backups.random.clone()), "/".into());
