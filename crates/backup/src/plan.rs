@@ -79,16 +79,6 @@ impl Stop {
     }
 }
 
-impl Target {
-    /// Goes by the names of the objects alone.
-    ///
-    /// # Errors
-    /// No chain leads there.
-    pub fn check_reachable(self, catalog: &Catalog) -> Result<(), Unreachable> {
-        plan(catalog, self).map(drop)
-    }
-}
-
 /// Returns the routes that lead to `target`, best first. None of them ends early, so a fallback never loses writes.
 pub(crate) fn plan(catalog: &Catalog, target: Target) -> Result<(Vec<Route>, Stop), Unreachable> {
     let mut routes = Vec::new();

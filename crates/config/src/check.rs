@@ -87,6 +87,11 @@ fn check_settings(
         startup::derive_unset_values(&mut config, &mut read.notices, host);
         config
     });
+    if !read.overruled.is_empty() {
+        let line =
+            LogLine::warn("these variables, or their flags, have no effect beside --config-file");
+        read.notices.push(line.field("settings", read.overruled));
+    }
     let lines = read.early_lines.into_iter().chain(read.notices);
     Ok(CheckedConfig {
         config,

@@ -516,7 +516,7 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
         flag("kvorum-backup-recipients", Path(|c| &mut c.kvorum_backup_recipients), "", Works,
             "File of age public keys, one per line, for which the backup is encrypted."),
         flag("kvorum-check", Bool(|c| &mut c.kvorum_check), "false", Works,
-            "Report all problems with the settings, certificates, data directory and disk space, and exit with 0 or 1. Changes nothing.")
+            "Say what the next start will do, or report all problems with the settings, certificates, data directory and disk space, and exit with 0 or 1. Changes nothing.")
             .without_config_file_key(),
         flag("kvorum-checkpoint-pause",
             Duration(|c| &mut c.kvorum_checkpoint_pause),

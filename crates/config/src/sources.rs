@@ -22,6 +22,8 @@ pub(super) struct SettingsReadOutcome {
     pub(super) notices: Vec<LogLine>,
     /// Environment variables whose flag is set too.
     pub(super) conflicts: Vec<String>,
+    /// The variables, and flags by the names of their variables, that the configuration file overrules.
+    pub(super) overruled: Vec<String>,
     variable_problems: Vec<Problem>,
     pub(super) file_errors: Vec<ConfigFileError>,
     /// The configuration file could not be read or parsed, so nothing is known about the member.
@@ -71,8 +73,22 @@ pub(super) fn read_variables_or_file(
         );
         let problems =
             environment::set_flags_from_environment(&one_time, &command_line.set, config).problems;
+        let names = variables
+            .iter()
+            .map(|(name, _)| name.to_string_lossy().into_owned());
+        let given = names.chain(command_line.set.iter().map(|it| flags::variable_name(it)));
+        let is_overruled = |name: &String| {
+            let counts = [
+                "ETCD_CONFIG_FILE",
+                "ETCD_KVORUM_CHECK",
+                "ETCD_KVORUM_DB_MARKER",
+            ]
+            .contains(&&**name);
+            name.starts_with("ETCD_") && !counts && !is_one_time(&name.into())
+        };
         SettingsReadOutcome {
             variable_problems: problems,
+            overruled: given.filter(is_overruled).collect(),
             ..replace_config_from_file(config)
         }
     } else {

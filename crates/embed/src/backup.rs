@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_backup::{Position, Shipper, StartingMember};
-use kvorum_member::history::HistoryRecord;
 use kvorum_runtime::bootstrap::BootstrappedMember;
 use kvorum_runtime::{EntrySink, MemberHandle, lower_priority};
 use kvorum_threads::JoinHandle;
@@ -40,14 +39,8 @@ pub(crate) struct Backup {
 }
 
 impl Backup {
-    /// `before_recovery` is the history from before the bootstrap, if the settings ask for a recovery.
-    pub(crate) fn new(
-        settings: BackupSettings,
-        member: &BootstrappedMember,
-        before_recovery: Option<HistoryRecord>,
-    ) -> Self {
-        if let Some(Err(error)) = before_recovery.map(|it| predecessors::note_recovery(member, it))
-        {
+    pub(crate) fn new(settings: BackupSettings, member: &BootstrappedMember) -> Self {
+        if let Err(error) = predecessors::note_recovery(member) {
             warn!(action = "note the recovery", %error, "backup request failed");
         }
         if settings.recipients.texts().is_empty() {

@@ -22,11 +22,13 @@ mod free_ports;
 mod limits;
 mod member;
 mod ports;
+mod preview;
 mod publish;
 mod restore;
 mod security;
 mod server;
 mod serving;
+mod start;
 mod upkeep;
 
 pub use builder::Builder;
@@ -40,7 +42,7 @@ pub mod binary {
     pub use crate::backup::BackupSettings;
     pub use crate::error::UnusableSetting;
     pub use crate::limits::{OpenFileLimitTooLow, client_connections_max};
-    pub use crate::restore::describe_next_restore;
+    pub use crate::preview::{StartPreview, preview_start};
     pub use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, certificate_problems};
     pub use crate::server::{Opened, downgrade_target};
     pub use crate::serving::Host;

@@ -1,5 +1,6 @@
 //! Passes the flags on to the runtime, and starts the member's threads.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +18,15 @@ use kvorum_runtime::disk::data_directory::DataDirectory;
 use kvorum_runtime::memory::MemoryPlan;
 use kvorum_runtime::peer::Dialer;
 use kvorum_runtime::{
-    CoreSettings, MemberSettings, MemberStartOptions, PeerSettings, RequestIdSource, RunningMember,
-    bootstrap,
+    CoreSettings, MemberSettings, MemberStartOptions, PeerSettings, RunningMember, bootstrap,
 };
 use kvorum_transport::{HttpHandler, TransportServer};
 use tokio::runtime::Handle;
 
 use crate::backup::{Backup, BackupSettings};
+use crate::error::unusable;
 use crate::ports;
+use crate::start::take_steps;
 
 /// The two runtimes, and the way to the peers.
 pub(crate) struct Networking<'a> {
@@ -34,35 +36,22 @@ pub(crate) struct Networking<'a> {
     pub(crate) serve_peer_ports: &'a dyn Fn(Arc<dyn HttpHandler>) -> TransportServer,
 }
 
-impl Networking<'_> {
-    pub(crate) fn start_context<'a>(&'a self, metrics: &'a Metrics) -> StartContext<'a> {
-        StartContext {
-            runtime: &self.peers,
-            dialer: &self.dialer,
-            metrics,
-            serve_peer_ports: self.serve_peer_ports,
-        }
-    }
-}
-
 /// Finds bad settings before anything is written, and before the member waits for its peers.
-pub(crate) fn check_settings(config: &Config) -> anyhow::Result<()> {
-    BackupSettings::from_config(config)?;
+fn check_settings(config: &Config) -> anyhow::Result<Option<BackupSettings>> {
     if !config.kvorum_quota_file.is_empty() {
         kvorum_config::read_quota_file(Path::new(&config.kvorum_quota_file))?;
     }
-    Ok(())
+    BackupSettings::from_config(config)
 }
 
 pub(crate) fn bootstrap_and_start_member(
     config: &Config,
-    directory: &mut DataDirectory,
-    admission: &mut Admission<'_>,
+    directory: &DataDirectory,
     metrics: &Arc<Metrics>,
     networking: Networking<'_>,
-) -> anyhow::Result<(RunningMember, Option<Backup>)> {
+) -> anyhow::Result<(RunningMember, Admission, Option<Backup>)> {
     let (backup, memory) = (
-        BackupSettings::from_config(config)?,
+        check_settings(config).map_err(unusable)?,
         MemoryPlan::new(config),
     );
     let authenticator = Arc::new(Authenticator::open(config, Arc::clone(metrics))?);
@@ -73,21 +62,23 @@ pub(crate) fn bootstrap_and_start_member(
         audit: open_audit_log(config, metrics)?,
         ..Insight::default()
     });
-    let mut request_ids = None;
-    let context = networking.start_context(metrics);
-    let may_recover = !config.kvorum_recover.is_empty() && !config.force_new_cluster;
-    let before_recovery = may_recover.then(|| directory.files().load().ok()?.best());
-    let bootstrapped = admission.bootstrap_member(directory, &context, |member| {
-        request_ids
-            .insert(RequestIdSource::new(member))
-            .first_request_id()
-    })?;
-    directory.write_format_version()?;
+    let context = StartContext {
+        config,
+        runtime: &networking.peers,
+        dialer: &networking.dialer,
+        metrics,
+        serve_peer_ports: networking.serve_peer_ports,
+        peer_server: Cell::default(),
+    };
+    let started = take_steps(directory.files(), &context).and_then(|(start, launch)| {
+        let admission = Admission::new(&start, &launch, &context);
+        Ok((bootstrap::launch(config, start, launch)?, admission))
+    });
+    context.answer_peers(None);
+    let (bootstrapped, admission) = started?;
     let election_timeout = bootstrap::election_timeout(config);
     let identity = bootstrapped.identity;
-    let request_ids = request_ids.unwrap_or_else(|| RequestIdSource::new(identity.member));
-    let backup =
-        backup.map(|settings| Backup::new(settings, &bootstrapped, before_recovery.flatten()));
+    let backup = backup.map(|settings| Backup::new(settings, &bootstrapped));
     let options = MemberStartOptions {
         settings: CoreSettings {
             tick: Duration::from_millis(config.heartbeat_interval_ms),
@@ -140,11 +131,11 @@ pub(crate) fn bootstrap_and_start_member(
         metrics: Arc::clone(metrics),
     };
     ports::set_static_info_metrics(config, identity, metrics);
-    let running = RunningMember::start(bootstrapped, request_ids, options)?;
+    let running = RunningMember::start(bootstrapped, options)?;
     let backup = backup
         .map(|backup| backup.start(&running.member))
         .transpose()?;
-    Ok((running, backup))
+    Ok((running, admission, backup))
 }
 
 fn open_audit_log(config: &Config, metrics: &Arc<Metrics>) -> anyhow::Result<Option<AuditLog>> {

@@ -3,7 +3,6 @@
 use std::io;
 
 use kvorum_config::Config;
-use kvorum_member::history::HistoryRecord;
 use kvorum_runtime::bootstrap::BootstrappedMember;
 use kvorum_runtime::{EntrySink, MemberHandle};
 
@@ -27,11 +26,7 @@ impl BackupSettings {
 pub(crate) struct Backup(BackupSettings);
 
 impl Backup {
-    pub(crate) fn new(
-        settings: BackupSettings,
-        _: &BootstrappedMember,
-        _: Option<HistoryRecord>,
-    ) -> Self {
+    pub(crate) fn new(settings: BackupSettings, _: &BootstrappedMember) -> Self {
         Self(settings)
     }
 

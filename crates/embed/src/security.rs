@@ -20,6 +20,7 @@ use tracing::{info, warn};
 pub use check::certificate_problems;
 pub use clients::ClientPortTlsConfigs;
 pub use peers::PeerTlsAndDialer;
+pub(crate) use peers::dialer_for_check;
 
 fn tls_options_from_flags(tls: &ServerTlsFlags) -> TransportTlsOptions {
     let path = |path: &OsString| (!path.is_empty()).then(|| PathBuf::from(path));

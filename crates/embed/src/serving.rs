@@ -25,10 +25,10 @@ use tokio::sync::watch;
 use tracing::info;
 
 use crate::error::unusable;
-use crate::member::{Networking, bootstrap_and_start_member, check_settings};
+use crate::member::{Networking, bootstrap_and_start_member};
 use crate::ports::{self, BoundListeners};
 use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, expiry};
-use crate::{free_ports, limits, publish, restore, upkeep};
+use crate::{free_ports, limits, publish, upkeep};
 
 /// What a member runs in.
 #[derive(Clone, Copy)]
@@ -88,7 +88,6 @@ pub(crate) fn run_member(config: Config, owner: &Owner) {
     let threads = ThreadGroup::new(tracing::error_span!("member", name = config.name));
     let (mut directory, mut defects, mut downgrade) = (None, None, None);
     let outcome = threads.run(|| {
-        bootstrap::check_data_for_recovery(&config)?;
         data_directory::detect_and_log_kind(config.data_dir.as_ref())?;
         let directory = directory.insert(match owner.host {
             Host::Binary { .. } => DataDirectory::open(&config)?,
@@ -138,13 +137,14 @@ pub(crate) fn run_member(config: Config, owner: &Owner) {
 /// right order: first the member, which stops its core thread, and then the runtimes.
 fn open_and_serve(
     mut config: Config,
-    directory: &mut DataDirectory,
+    directory: &DataDirectory,
     defects: &DefectRecorder,
     threads: &ThreadGroup,
     owner: &Owner,
 ) -> anyhow::Result<(StopReason, Option<Version>)> {
-    // Bootstrap finds the same error, and may be able to cure it.
-    let has_restarted = bootstrap::is_initialized(directory.files()).unwrap_or(true);
+    // The planner gets the same error, and may be able to cure it.
+    let files = directory.files();
+    let has_restarted = kvorum_storage::wal::exists(&files.vfs, &files.wal).unwrap_or(true);
     config.startup_log_line(has_restarted).write();
     if let Some(warning) = bootstrap::proxied_peers_warning(&config) {
         warning.write();
@@ -183,13 +183,8 @@ fn open_and_serve(
         serve_peer_ports: &|handler| bound.serve_peer_ports_during_start(handler, &metrics),
     };
     let probes = bound.serve_metrics_ports_during_start(&metrics);
-    // Before a restore, which must not be followed by a start that fails.
-    check_settings(&config).map_err(unusable)?;
-    restore::restore_if_requested(&config, directory, &networking.start_context(&metrics))
-        .map_err(unusable)?;
-    let mut admission = Admission::open(&config, directory)?;
-    let (mut running, backup) =
-        bootstrap_and_start_member(&config, directory, &mut admission, &metrics, networking)?;
+    let (mut running, mut admission, backup) =
+        bootstrap_and_start_member(&config, directory, &metrics, networking)?;
     peers.block_on(probes.shutdown());
     defects.apply_records(&running.member)?;
     disk_space::spawn_monitor_thread(running.member.clone(), disk);
@@ -246,7 +241,7 @@ async fn serve(
     mut bound: BoundListeners,
     tracer: Option<&Tracer>,
     has_restarted: bool,
-    admission: &mut Admission<'_>,
+    admission: &mut Admission,
     owner: &Owner,
 ) -> anyhow::Result<Option<Version>> {
     owner.wait_for(Order::Serve).await;

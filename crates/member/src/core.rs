@@ -54,7 +54,7 @@ mod messages;
 mod router;
 mod steps;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod unapplied_revokes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -33,5 +33,6 @@ pub mod serving;
 mod small_file;
 pub mod snapshot_slot;
 pub mod spare;
+pub mod start;
 pub mod stop;
 pub mod times;

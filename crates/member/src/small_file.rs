@@ -1,9 +1,9 @@
-//! Small files that are read whole and replaced atomically.
+//! Small files that are read whole and replaced atomically, and the directories that they are in.
 
 use std::io;
 use std::path::Path;
 
-use kvorum_storage::vfs::{FILE_MODE, OpenMode, Vfs, VfsFile as _};
+use kvorum_storage::vfs::{DIRECTORY_MODE, FILE_MODE, OpenMode, Vfs, VfsFile as _};
 
 /// Returns `None` if there is no such file.
 pub(crate) fn read(vfs: &impl Vfs, path: &Path) -> io::Result<Option<Vec<u8>>> {
@@ -36,4 +36,15 @@ pub(crate) fn remove_if_present(vfs: &impl Vfs, path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
+}
+
+/// Durably creates a directory and its parents, unless they exist.
+pub(crate) fn create_directory(vfs: &impl Vfs, path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|it| *it != Path::new(""));
+    if !vfs.exists(path)? {
+        parent.map_or(Ok(()), |it| create_directory(vfs, it))?;
+        vfs.create_directory(path, DIRECTORY_MODE)?;
+    }
+    // Also if it exists: a killed process may not have synced it.
+    vfs.sync_directory(parent.unwrap_or(Path::new(".")))
 }

@@ -46,7 +46,7 @@ pub use pacing::priority::lower_priority;
 pub use pacing::yield_to_writes::YieldToWrites;
 pub use peer_port::PeerPortHandler;
 pub use published_state::PublishedState;
-pub use running::{MemberStartOptions, PeerSettings, RequestIdSource, RunningMember};
+pub use running::{MemberStartOptions, PeerSettings, RunningMember};
 pub use telemetry::measure::record_request_duration;
 pub use wait_log::WaitLog;
 pub use watch_thread::{WatchDestination, WatchHandle};

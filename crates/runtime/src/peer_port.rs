@@ -144,6 +144,7 @@ impl PeerPortHandler {
             peer::restore::PATH => {
                 let report = RestoreReport {
                     restoring: None,
+                    only_joins: false,
                     cluster: Some(self.member.identity().cluster.0),
                     history: self.member.history(),
                     record: self.restores.clone(),

@@ -15,7 +15,6 @@ use kvorum_member::apply;
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::restore::RestoreFiles;
 use kvorum_mvcc::watch;
-use kvorum_proto::ids::MemberId;
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::OsVfs;
 use kvorum_threads::JoinHandle;
@@ -31,29 +30,11 @@ use crate::disk::scrub::Scrubber;
 use crate::disk::wal_threads::WalThreads;
 use crate::driver::core_driver::SharedCoreDriver;
 use crate::driver::core_thread::{CoreSettings, CoreThread, EntrySink, StopReason};
-use crate::member::request_ids::RequestIdGenerator;
 use crate::memory::MemoryGate;
 use crate::peer::{Dialer, LocalMemberContext, PeerLinks};
 use crate::running::receive::SnapshotInstaller;
 use kvorum_metrics::Metrics;
 use kvorum_transport::HttpHandler;
-
-/// The request id generator for this run. Created before the state machines, which need its first id.
-pub struct RequestIdSource(RequestIdGenerator);
-
-impl RequestIdSource {
-    /// Seeds the request id generator from the member id and the current time.
-    #[must_use]
-    pub fn new(member: MemberId) -> Self {
-        Self(RequestIdGenerator::new(member))
-    }
-
-    /// The first request ID that this process uses.
-    #[must_use]
-    pub fn first_request_id(&self) -> kvorum_proto::ids::RequestId {
-        self.0.peek_next_id()
-    }
-}
 
 /// Settings and shared services needed to start a member.
 pub struct MemberStartOptions {
@@ -113,7 +94,6 @@ impl RunningMember {
     /// If a thread cannot be spawned.
     pub fn start(
         bootstrapped: BootstrappedMember,
-        request_ids: RequestIdSource,
         options: MemberStartOptions,
     ) -> io::Result<Self> {
         let BootstrappedMember {
@@ -126,6 +106,8 @@ impl RunningMember {
             background,
             state,
             files,
+            request_ids,
+            ..
         } = bootstrapped;
         let state_path = files.member.join("state");
         let must_compare_histories = core.require_history_check();
@@ -157,7 +139,7 @@ impl RunningMember {
             CheckpointThreads::start(state, wal_threads.wal_load(), &queue, &options.metrics)?;
         let local = apply::LocalIdentity {
             member: identity.member,
-            first_request: request_ids.first_request_id(),
+            first_request: request_ids.peek_next_id(),
         };
         let published = PublishedState::new(
             identity,
@@ -175,7 +157,7 @@ impl RunningMember {
         let member = MemberHandle::new(
             Arc::clone(&published),
             Arc::clone(&queue),
-            request_ids.0,
+            request_ids,
             options.member,
             memory,
             renewals,

@@ -3,6 +3,7 @@
 mod allocator;
 mod damage;
 mod downgrade;
+mod environment_file;
 mod huge_pages;
 mod limits;
 mod member;

@@ -7,7 +7,7 @@ use kvorum_config::Config;
 use kvorum_embed::binary::{Host, Opened, downgrade_target};
 use kvorum_embed::{Server, StopReason};
 use kvorum_member::cluster::Version;
-use kvorum_runtime::bootstrap::{MemberStartError, NewMemberError};
+use kvorum_runtime::bootstrap::MemberStartError;
 use kvorum_runtime::memory::MemoryPlan;
 
 use crate::huge_pages::DeferredHugePages;
@@ -62,10 +62,7 @@ pub(crate) fn run_member_and_flush_logs(
 }
 
 fn is_removal(error: &anyhow::Error) -> bool {
-    matches!(
-        error.downcast_ref(),
-        Some(MemberStartError::NewMember(NewMemberError::Removed))
-    )
+    matches!(error.downcast_ref(), Some(MemberStartError::Removed))
 }
 
 async fn serve_until_signal(server: &Server, mut signals: StopSignalListener) -> ExitReason {

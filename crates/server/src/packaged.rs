@@ -5,12 +5,14 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use kvorum_config::STATUS_FAILED;
+
+use crate::environment_file::{self, Line};
 
 /// As in `deploy/linux/kvorum.service`. Later files override earlier ones.
 const FILES: [&str; 3] = [
@@ -19,6 +21,8 @@ const FILES: [&str; 3] = [
     "/etc/sysconfig/kvorum",
 ];
 const DATA_DIR: (&str, &str) = ("ETCD_DATA_DIR", "/var/lib/kvorum/default");
+/// Tells the new process where its variables come from.
+const ADOPTED: &str = "KVORUM_HAS_PACKAGED_SETTINGS";
 
 /// Starts this program again with the packaged variables, or says that there are none. Returns only if the command is to
 /// go on as it is, or with the exit code of a failure.
@@ -53,20 +57,12 @@ pub(crate) fn adopt_packaged_settings(
         }
         return None;
     }
-    let (mut found, mut settings) = (
-        Vec::new(),
-        BTreeMap::from([(DATA_DIR.0.into(), DATA_DIR.1.into())]),
-    );
-    for file in FILES {
-        match std::fs::read(file) {
-            Ok(text) => {
-                settings.extend(parse_environment_file(&text));
-                found.push(file);
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Some(fail(&format!("cannot read {file}"), &error)),
-        }
-    }
+    let (found, lines) = match read_files() {
+        Ok(read) => read,
+        Err((file, error)) => return Some(fail(&format!("cannot read {file}"), &error)),
+    };
+    let mut settings = BTreeMap::from([(DATA_DIR.0.into(), DATA_DIR.1.into())]);
+    settings.extend(environment_file::variables(&lines));
     if found.is_empty() {
         say("No settings were given or found, so this examines the defaults.");
         return None;
@@ -97,6 +93,7 @@ pub(crate) fn adopt_packaged_settings(
     let error = Command::new("/proc/self/exe")
         .args(arguments)
         .envs(settings)
+        .env(ADOPTED, "1")
         .exec();
     Some(fail("cannot run with these settings", &error))
 }
@@ -111,77 +108,31 @@ fn fail(what: &str, error: &io::Error) -> ExitCode {
     ExitCode::from(STATUS_FAILED)
 }
 
-/// Reads the assignments as systemd does. Source: systemd.exec(5), `EnvironmentFile=`.
-fn parse_environment_file(text: &[u8]) -> Vec<(OsString, OsString)> {
-    let (mut rest, mut found) = (text, Vec::new());
-    while !rest.is_empty() {
-        rest = rest.trim_ascii_start();
-        let line_end = rest
-            .iter()
-            .position(|it| b"\r\n".contains(it))
-            .unwrap_or(rest.len());
-        let equals = rest[..line_end].iter().position(|it| *it == b'=');
-        let Some(equals) = equals.filter(|_| !rest.starts_with(b"#") && !rest.starts_with(b";"))
-        else {
-            rest = &rest[line_end..];
-            continue;
-        };
-        let name = rest[..equals].trim_ascii_end();
-        rest = &rest[equals + 1..];
-        let value = take_value(&mut rest);
-        // Such as `export NAME`, which systemd ignores too.
-        if !name.is_empty()
-            && name
-                .iter()
-                .all(|it| it.is_ascii_alphanumeric() || *it == b'_')
-        {
-            found.push((OsString::from_vec(name.to_vec()), OsString::from_vec(value)));
+/// Reads the files that exist. The error names the one that cannot be read.
+fn read_files() -> Result<(Vec<&'static str>, Vec<Line>), (&'static str, io::Error)> {
+    let (mut found, mut lines) = (Vec::new(), Vec::new());
+    for file in FILES {
+        match std::fs::read(file) {
+            Ok(text) => {
+                lines.extend(environment_file::parse(file, &text));
+                found.push(file);
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err((file, error)),
         }
     }
-    found
+    Ok((found, lines))
 }
 
-fn take_value(rest: &mut &[u8]) -> Vec<u8> {
-    let (mut value, mut quote, mut is_plain, mut kept) = (Vec::new(), None, false, 0);
-    while let Some(&byte) = rest.split_off_first() {
-        match (byte, quote) {
-            (b'\r' | b'\n', None) => break,
-            (b' ' | b'\t', None) => {
-                value.extend(is_plain.then_some(byte));
-                continue;
-            }
-            // Quotes count only before the first plain character.
-            (b'\'' | b'"', None) if !is_plain => quote = Some(byte),
-            (_, Some(open)) if byte == open => quote = None,
-            (b'\\', None | Some(b'"')) => match rest.split_off_first() {
-                None | Some(b'\n') => {}
-                Some(&next) if quote.is_none() || b"\"\\`$".contains(&next) => value.push(next),
-                Some(&next) => value.extend([byte, next]),
-            },
-            _ => {
-                value.push(byte);
-                is_plain |= quote.is_none();
-            }
-        }
-        kept = value.len();
-    }
-    value.truncate(kept);
-    value
+/// The lines of the packaged files, if this process has its settings from them.
+pub(crate) fn adopted_lines() -> Vec<Line> {
+    let read = std::env::var_os(ADOPTED).and_then(|_| read_files().ok());
+    read.unwrap_or_default().1
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{DATA_DIR, FILES, parse_environment_file};
-
-    #[test]
-    fn files_are_read_as_systemd_reads_them() {
-        let text = b"# A=0\n; A=0\nexport A=0\nno value\r\n B = x y \r\nC='it'\"'\"'s'\nD=\"a\\\"\\n\nb\"\nE=a\\\nb\"c\"\nF=";
-        let found = parse_environment_file(text).into_iter();
-        let found = Vec::from_iter(
-            found.map(|(name, value)| format!("{}={}", name.display(), value.display())),
-        );
-        assert_eq!(found, ["B=x y", "C=it's", "D=a\"\\n\nb", "E=ab\"c\"", "F="]);
-    }
+    use super::{DATA_DIR, FILES};
 
     #[test]
     fn files_and_data_directory_are_those_of_the_unit() {

@@ -1,7 +1,7 @@
-//! `etcd --kvorum-check`: reports everything that would keep a member from starting, each with its remedy.
+//! `etcd --kvorum-check`: says what the next start will do, or everything that would keep it from starting, with remedies.
 //!
-//! It runs beside the member that Kvorum is about to replace, so it takes no lock, listens on no port, contacts no
-//! peer and writes no file. That rules out setting up the log.
+//! It runs beside the member that is about to be restarted or replaced, so it takes no lock, listens on no port and changes
+//! no file. That rules out setting up the log.
 
 mod report;
 
@@ -17,20 +17,22 @@ use kvorum_config::{
     self as config, CheckedConfig, Config, EarlyExit, Problem, STATUS_FAILED, STATUS_OK, Url,
 };
 use kvorum_embed::binary::{
-    BackupSettings, certificate_problems, client_connections_max, describe_next_restore,
+    BackupSettings, certificate_problems, client_connections_max, preview_start,
 };
 use kvorum_logging::{LogLine, format_error_chain};
 use kvorum_metrics::Metrics;
-use kvorum_net::dns::block_on_lookups;
 use kvorum_runtime::bootstrap;
-use kvorum_runtime::disk::data_directory::unlocked_files;
 use kvorum_traces::Tracer;
 use rustix::fs::{Access, access};
 
+use crate::{environment_file, packaged};
 use report::Report;
 
 /// Where `--log-outputs=systemd/journal` sends its lines.
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
+
+/// If one of these is invalid, its default says nothing about the peers.
+const FOUNDER_FLAGS: [&str; 3] = ["name", "initial-cluster", "initial-advertise-peer-urls"];
 
 /// Runs the check and returns the exit code, or returns `None` if no check was requested.
 pub(crate) fn check_if_requested(
@@ -62,7 +64,14 @@ fn check_member(checked: CheckedConfig) -> Report {
             .as_ref()
             .and_then(bootstrap::proxied_peers_warning),
     );
+    let (mistakes, unused) = environment_file::find_ineffective(&packaged::adopted_lines());
+    let no_effect = |line| LogLine::warn("a line has no effect").field("reason", line);
+    warnings.extend(unused.into_iter().map(no_effect));
     let mut report = Report::new(warnings);
+    let mistakes = mistakes
+        .into_iter()
+        .map(|it| Problem::new(it, "write each setting as NAME=VALUE, on a line of its own"));
+    report.add("settings", Some(mistakes.collect()));
     report.add("settings", Some(checked.problems));
     let Some(config) = checked.config else {
         report.add("certificates", None);
@@ -74,13 +83,11 @@ fn check_member(checked: CheckedConfig) -> Report {
     let mut problems = shared_address_problems(&config, invalid);
     problems.extend(log_output_problems(&config));
     if is_member {
-        problems.extend(founding_members_problem(&config, invalid));
         problems.extend(auth_token_problem(&config));
         problems.extend(audit_log_problem(&config));
         problems.extend(quota_file_problem(&config));
         problems.extend(tracing_problem(&config));
         problems.extend(backup_problem(&config, &mut report));
-        problems.extend(restore_problem(&config, &mut report));
         problems.extend(v2_emulation_problem(&config));
         problems.extend(open_file_limit_problem());
     }
@@ -91,14 +98,16 @@ fn check_member(checked: CheckedConfig) -> Report {
     // After an invalid path, the configuration has the default directory, which is not the member's.
     let has_member_directory =
         is_member && !invalid.contains("data-dir") && !invalid.contains("wal-dir");
-    let directory = has_member_directory.then(|| {
-        let found = bootstrap::check_data_directory(&config);
-        report.add_warnings(found.warning);
-        (found.problems.into_iter())
-            .map(|found| Problem::new(found.problem, found.remedy))
-            .collect()
-    });
-    report.add("data", directory);
+    let asks_peers = !FOUNDER_FLAGS.iter().any(|flag| invalid.contains(flag));
+    match has_member_directory.then(|| preview_start(&config, asks_peers)) {
+        None => report.add("data", None),
+        Some(preview) => {
+            report.add_warnings(preview.warnings);
+            report.add("settings", Some(preview.setting_problems));
+            report.add("data", Some(preview.data_problems));
+            report.steps = preview.steps;
+        }
+    }
     report
 }
 
@@ -203,39 +212,6 @@ fn check_writable(path: &Path) -> io::Result<()> {
     Ok(access(path, Access::WRITE_OK)?)
 }
 
-/// The founding members matter only at the first start, and discovery would have to contact a service.
-fn founding_members_problem(config: &Config, invalid: &BTreeSet<&str>) -> Option<Problem> {
-    let inputs = [
-        "name",
-        "initial-cluster",
-        "initial-advertise-peer-urls",
-        "data-dir",
-        "wal-dir",
-    ];
-    if inputs.iter().any(|flag| invalid.contains(flag))
-        || config.discovery.is_enabled()
-        || !config.kvorum_join.is_empty()
-        || bootstrap::is_initialized(&unlocked_files(config)).unwrap_or(true)
-    {
-        return None;
-    }
-    let error = match block_on_lookups(bootstrap::founding_members(config)) {
-        Ok(members) => members.err()?,
-        Err(error) => {
-            return Some(Problem::new(
-                error,
-                "raise the limits on open files and threads",
-            ));
-        }
-    };
-    let remedy = format!(
-        "list each member in --initial-cluster as its --name, '=' and its --initial-advertise-peer-urls. If this \
-         member already has data, mount its volume or correct --data-dir: {} has none",
-        config.data_dir.display()
-    );
-    Some(Problem::new(error.to_string(), remedy))
-}
-
 fn auth_token_problem(config: &Config) -> Option<Problem> {
     let error = Authenticator::open(config, Arc::new(Metrics::new(false))).err()?;
     Some(Problem::new(
@@ -263,19 +239,6 @@ fn backup_problem(config: &Config, report: &mut Report) -> Option<Problem> {
         ),
         "correct that, or the member runs without a backup",
     ))
-}
-
-fn restore_problem(config: &Config, report: &mut Report) -> Option<Problem> {
-    match describe_next_restore(config) {
-        Ok(effect) => {
-            report.add_warnings(effect.map(|it| LogLine::warn("restore").field("reason", it)));
-            None
-        }
-        Err(error) => Some(Problem::new(
-            format_error_chain(&*error),
-            "correct the setting, or remove --kvorum-restore",
-        )),
-    }
 }
 
 fn tracing_problem(config: &Config) -> Option<Problem> {

@@ -30,7 +30,7 @@ pub(crate) fn print_plan(config: &Config) -> ExitCode {
 }
 
 fn make_plan(config: &Config) -> anyhow::Result<RecoveryReport> {
-    bootstrap::check_data_for_recovery(config)?;
+    bootstrap::check_data_for_plan(config)?;
     let directory = DataDirectory::open_unless_locked(config)
         .context("a plan needs the data directory of a stopped member")?;
     let dialer = PeerTlsAndDialer::from_config(config, true)?.dialer;

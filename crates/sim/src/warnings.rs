@@ -31,6 +31,12 @@ pub(crate) enum Cause {
     OldLeader,
     /// A backup has missed entries, or lost objects.
     BackupGap,
+    /// A member has lost its data or its place in the cluster.
+    Replacement,
+    /// A checkpoint was damaged.
+    Repair,
+    /// An operator has set `--kvorum-restore`.
+    Restore,
 }
 
 /// A part of each line that has a cause.
@@ -47,6 +53,12 @@ const CAUSES: &[(&str, Cause)] = &[
     ("that it supports read replicas", Cause::OldLeader),
     ("cannot continue the backup chain", Cause::BackupGap),
     ("keeping a backup chain for good", Cause::OtherHistory),
+    ("moved the old data aside", Cause::Replacement),
+    ("canceled an unfinished join", Cause::Replacement),
+    ("cannot open the checkpoint", Cause::Repair),
+    ("this member's data from a peer", Cause::Repair),
+    ("--kvorum-restore", Cause::Restore),
+    ("canceled an unfinished restore", Cause::Restore),
 ];
 
 thread_local! {

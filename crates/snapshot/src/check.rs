@@ -1,5 +1,6 @@
 //! Finds out whether a file can be restored.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
 use std::path::Path;
@@ -140,4 +141,25 @@ pub fn newest_revision<S: ReadAt>(
         report(count, 0);
     }
     Ok(newest)
+}
+
+/// The revision of the last change, or 0 without one, and the keys that exist then.
+///
+/// # Errors
+/// The database is damaged.
+pub fn read_keys<S: ReadAt>(
+    file: &BoltReader<S>,
+) -> Result<(i64, BTreeSet<Box<[u8]>>), BackendImportError> {
+    // Each key is a copy. A slice of its record would keep the value in memory.
+    let (mut revision, mut keys) = (0, BTreeSet::new());
+    let mut changes = KeyBucketReader::new(file)?;
+    while let Some(change) = changes.next()? {
+        revision = change.revision.main;
+        if change.is_tombstone {
+            keys.remove(&change.pair.key[..]);
+        } else {
+            keys.insert(change.pair.key[..].into());
+        }
+    }
+    Ok((revision, keys))
 }

@@ -5,5 +5,5 @@
 mod check;
 mod write;
 
-pub use check::{CheckError, Checksum, check_format, newest_revision, verify_checksum};
+pub use check::{CheckError, Checksum, check_format, newest_revision, read_keys, verify_checksum};
 pub use write::{save, write};

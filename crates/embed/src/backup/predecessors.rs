@@ -74,15 +74,12 @@ pub(crate) fn note_restore(files: &RestoreFiles<OsVfs>, has_backup: bool) -> io:
     PredecessorsFile::new(&files.0.vfs, &files.scratch().join("member/state")).write(&note)
 }
 
-/// Leaves the note if a member that was started with `--kvorum-recover` has left its `former` history.
-pub(super) fn note_recovery(member: &BootstrappedMember, former: HistoryRecord) -> io::Result<()> {
-    // A token that is stale or refused changes nothing.
-    let is_recovered = former.owner.node == member.identity.member
-        && !matches!(former.stamp, HistoryStamp::Provisional(_))
-        && ![None, former.stamp.id()].contains(&member.core.history().id());
-    if !is_recovered {
+/// Leaves the note if the member has just recovered its cluster.
+pub(super) fn note_recovery(member: &BootstrappedMember) -> io::Result<()> {
+    let is_named = |it: &HistoryRecord| !matches!(it.stamp, HistoryStamp::Provisional(_));
+    let Some(former) = member.recovered_from.filter(is_named) else {
         return Ok(());
-    }
+    };
     PredecessorsFile::of_member(&member.files).write(&note_for_data(&member.files, former))
 }
 

@@ -40,7 +40,7 @@ impl SingleMemberFixture {
             Err(exit) => panic!("status {}", exit.write_output()),
         };
         let runtime = tokio::runtime::Runtime::new().expect("create runtime");
-        let mut directory = DataDirectory::open(&config).expect("open data directory");
+        let directory = DataDirectory::open(&config).expect("open data directory");
         let security =
             PeerTlsAndDialer::from_config(&config, false).expect("load peer TLS settings");
         let networking = Networking {
@@ -50,14 +50,7 @@ impl SingleMemberFixture {
             serve_peer_ports: &|_| unreachable!("a founder does not apply for admission"),
         };
         let metrics = Arc::new(Metrics::new(false));
-        let mut admission = Admission::open(&config, &directory).expect("read the data directory");
-        let running = bootstrap_and_start_member(
-            &config,
-            &mut directory,
-            &mut admission,
-            &metrics,
-            networking,
-        );
+        let running = bootstrap_and_start_member(&config, &directory, &metrics, networking);
         Self {
             running: running.expect("start member").0,
             runtime,

@@ -4,14 +4,16 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, anyhow, ensure};
-use kvorum_backup::{Catalog, Chain, Target, WallTime, find_time_doubts, restore, select_chains};
+use kvorum_backup::{Chain, Restored, Target, WallTime, find_time_doubts, restore, select_chains};
 use kvorum_backup_store::predecessors::note_for_source;
 use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, describe_key_path};
 use kvorum_config::Config;
 use kvorum_member::restore::{RestoreFiles, RestoreId};
+use kvorum_mvcc::Interval;
 use kvorum_runtime::memory::MemoryPlan;
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{OsVfs, SyncMode};
+use rustix::fs::{Access, access};
 use tracing::{info, warn};
 
 use super::settings::RestoreRequest;
@@ -25,7 +27,6 @@ pub(super) struct ContinuousBackup {
     target: Target,
     files: RestoreFiles<OsVfs>,
     snapshot: PathBuf,
-    receipt: RestoreId,
     download_bytes_max: u64,
 }
 
@@ -33,7 +34,7 @@ impl ContinuousBackup {
     pub(super) fn new(
         location: Location,
         (request, config): (&RestoreRequest, &Config),
-        (files, receipt): (&RestoreFiles<OsVfs>, RestoreId),
+        files: &RestoreFiles<OsVfs>,
     ) -> Self {
         let target = match (request.time, config.kvorum_restore_to_revision) {
             (Some(time), _) => Target::Time(WallTime(time.timestamp_millis().max(0) as u64)),
@@ -47,7 +48,6 @@ impl ContinuousBackup {
             target,
             files: files.clone(),
             snapshot: files.scratch().join("snapshot.db"),
-            receipt,
             download_bytes_max: MemoryPlan::new(config).queue_bytes_max() as u64,
         }
     }
@@ -57,14 +57,35 @@ impl ContinuousBackup {
         Ok(reader.with_download_bytes_max(self.download_bytes_max))
     }
 
-    fn select_chains(
+    /// Replays the backup into the empty directory `scratch`. Also returns the note for the backup's next history, and the
+    /// doubts about the result.
+    fn replay(
         &self,
-        catalog: &mut Catalog,
-        reader: &BackupReader<'_>,
-    ) -> anyhow::Result<()> {
-        select_chains(catalog, &self.chain, self.target, reader).map_err(|problem| {
+        vfs: &OsVfs,
+        scratch: &Path,
+    ) -> anyhow::Result<(Restored, String, Vec<String>)> {
+        let reader = self.open(self.read_identities()?)?;
+        let mut catalog = reader.list().context("cannot list the backup")?;
+        let note = note_for_source(&catalog, &self.chain);
+        select_chains(&mut catalog, &self.chain, self.target, &reader).map_err(|problem| {
             anyhow!("{problem}; find one with `etcdutl backup list`, and name it in --kvorum-restore-chain")
-        })
+        })?;
+        let directory = CheckpointDir::new(vfs.with_sync(SyncMode::Never), scratch.to_owned());
+        let restored = restore(&catalog, self.target, &reader, &directory).map_err(|error| {
+            anyhow!(
+                error
+                    .to_string()
+                    .replace("--identity", "--kvorum-restore-identity")
+            )
+        })?;
+        let mut doubts = Vec::new();
+        if let Target::Time(time) = self.target {
+            let now = WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
+            let route = (restored.chain, restored.base, restored.position);
+            let found = find_time_doubts((&catalog, &reader), route, (time, now));
+            doubts.extend(found.iter().map(ToString::to_string));
+        }
+        Ok((restored, note, doubts))
     }
 
     /// Not read before it is needed: the private key should be deleted after a restore.
@@ -88,11 +109,39 @@ impl Source for ContinuousBackup {
         true
     }
 
-    fn check(&self) -> anyhow::Result<()> {
-        let reader = self.open(self.read_identities()?)?;
-        let mut catalog = reader.list().context("cannot list the backup")?;
-        self.select_chains(&mut catalog, &reader)?;
-        Ok(self.target.check_reachable(&catalog)?)
+    fn list_contents(&self) -> anyhow::Result<Vec<String>> {
+        // The export comes only after all members have stopped, which is too late for a typing error to show.
+        let catalog = self
+            .open(self.read_identities()?)?
+            .list()
+            .context("cannot list the backup")?;
+        ensure!(
+            !catalog.is_empty(),
+            "there is no backup; use the URL of the members' --kvorum-backup-url"
+        );
+        Ok(catalog.keys().map(ToString::to_string).collect())
+    }
+
+    fn describe(&self) -> anyhow::Result<String> {
+        let scratch =
+            tempfile::tempdir().context("cannot create a temporary directory; set TMPDIR")?;
+        let (restored, _, doubts) = self.replay(&OsVfs::default(), scratch.path())?;
+        let keys = restored
+            .state
+            .read_view()
+            .keys
+            .live_keys(&Interval::all())
+            .filter(|(key, _)| !key.to_slice().is_empty())
+            .count();
+        let later = match self.target {
+            Target::Latest => ", or a newer state if the backup has one by then",
+            _ => "",
+        };
+        let doubts = doubts
+            .iter()
+            .chain(&restored.failures)
+            .map(|it| format!(" ({it})"));
+        Ok(format!("{}, with {keys} keys{later}", restored.position) + &doubts.collect::<String>())
     }
 
     fn newest_revision(&self) -> anyhow::Result<i64> {
@@ -105,31 +154,15 @@ impl Source for ContinuousBackup {
     }
 
     fn fetch(&self) -> anyhow::Result<()> {
-        let reader = self.open(self.read_identities()?)?;
-        let mut catalog = reader.list().context("cannot list the backup")?;
-        let note = note_for_source(&catalog, &self.chain);
-        self.select_chains(&mut catalog, &reader)?;
-        let state = self.snapshot.with_file_name("export");
+        let (vfs, state) = (&self.files.0.vfs, self.snapshot.with_file_name("export"));
         self.files.create_directory(&state)?;
+        let (restored, note, doubts) = self.replay(vfs, &state)?;
         PredecessorsFile::of_source(&self.files).write(&note)?;
-        let vfs = &self.files.0.vfs;
-        let directory = CheckpointDir::new(vfs.with_sync(SyncMode::Never), state.clone());
-        let restored = restore(&catalog, self.target, &reader, &directory).map_err(|error| {
-            anyhow!(
-                error
-                    .to_string()
-                    .replace("--identity", "--kvorum-restore-identity")
-            )
-        })?;
         for failure in &restored.failures {
             warn!(failure, "a part of the backup is unusable");
         }
-        if let Target::Time(time) = self.target {
-            let now = WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
-            let route = (restored.chain, restored.base, restored.position);
-            for doubt in find_time_doubts((&catalog, &reader), route, (time, now)) {
-                warn!(%doubt, "--kvorum-restore-to-time may be inexact");
-            }
+        for doubt in doubts {
+            warn!(doubt, "--kvorum-restore-to-time may be inexact");
         }
         let unfinished = state.join("snapshot");
         kvorum_snapshot::save(
@@ -148,33 +181,29 @@ impl Source for ContinuousBackup {
         &self.snapshot
     }
 
-    fn has_receipt(&self) -> anyhow::Result<bool> {
-        let reader = self.open(Identities::default())?;
-        if reader
-            .has_receipt(&self.receipt.to_string())
-            .context("cannot read the backup")?
-        {
-            return Ok(true);
-        }
-        // The export comes only after all members have stopped, which is too late for a typing error to show.
-        self.read_identities()?;
-        let catalog = reader.list().context("cannot list the backup")?;
-        ensure!(
-            !catalog.is_empty(),
-            "there is no backup; use the URL of the members' --kvorum-backup-url"
-        );
-        Ok(false)
+    fn has_receipt(&self, receipt: RestoreId) -> anyhow::Result<bool> {
+        let found = self
+            .open(Identities::default())?
+            .has_receipt(&receipt.to_string());
+        found.context("cannot read the backup")
     }
 
     fn check_receipt_access(&self) -> anyhow::Result<()> {
-        Ok(self
-            .open(Identities::default())?
-            .leave_receipt(&format!("{}.begun", self.receipt))?)
+        match &self.location {
+            // A check by root must leave no directory that the member cannot write to.
+            Location::Folder(root) => {
+                access(root, Access::WRITE_OK).with_context(|| root.display().to_string())
+            }
+            Location::S3 { .. } => Ok(self
+                .open(Identities::default())?
+                .leave_receipt("access.begun")?),
+        }
     }
 
-    fn leave_receipt(&self) -> anyhow::Result<()> {
-        Ok(self
-            .open(Identities::default())?
-            .leave_receipt(&self.receipt.to_string())?)
+    fn leave_receipts(&self, receipts: &[RestoreId]) -> anyhow::Result<()> {
+        let reader = self.open(Identities::default())?;
+        Ok(receipts
+            .iter()
+            .try_for_each(|it| reader.leave_receipt(&it.to_string()))?)
     }
 }

@@ -1,38 +1,72 @@
 //! A snapshot file as the source of a restore. Its receipts lie beside it.
 
-use std::fs::File;
-use std::io::Write as _;
+use std::ffi::{OsStr, OsString};
+use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use chrono::{DateTime, SecondsFormat, Utc};
+use kvorum_member::backend::import::BackendMetadata;
+use kvorum_member::official::check_space_for_import;
 use kvorum_member::restore::RestoreId;
-use kvorum_storage::vfs::OsVfs;
+use kvorum_storage::bolt::BoltReader;
+use kvorum_storage::vfs::{FILE_MODE, OpenMode, OsFile, OsVfs, Vfs as _, VfsFile as _};
+use rustix::fs::{Access, access};
+use tracing::warn;
 
 use super::source::Source;
 
-const RECEIPT_TEXT: &str = "Kvorum has restored a member from the snapshot of this name.\n\
+const RECEIPT_TEXT: &str = "kvorum-receipt 1\nKvorum has restored a member from a snapshot in this folder.\n\
     This file keeps a forgotten --kvorum-restore from doing that again.\n";
 
 pub(super) struct SnapshotFile {
     path: PathBuf,
-    receipt: PathBuf,
+    /// The `member` directory that it is to be restored into.
+    member: PathBuf,
+}
+
+/// Verifies a snapshot. Returns its SHA-256 in hexadecimal.
+pub(super) fn verify_snapshot(vfs: &OsVfs, path: &Path) -> anyhow::Result<String> {
+    let checksum = kvorum_snapshot::verify_checksum(vfs, path, &mut |_, _| ());
+    let checksum = checksum.with_context(|| path.display().to_string())?;
+    if !checksum.is_appended {
+        warn!(path = %path.display(), "the snapshot has no checksum, so damage may go unnoticed");
+    }
+    Ok(checksum.bytes.iter().fold(String::new(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    }))
+}
+
+pub(super) fn open_snapshot(vfs: &OsVfs, path: &Path) -> anyhow::Result<BoltReader<OsFile>> {
+    let file = vfs
+        .open(path, OpenMode::Read)
+        .with_context(|| path.display().to_string())?;
+    let invalid = || format!("{}: invalid database", path.display());
+    let snapshot = BoltReader::open(file).with_context(invalid)?;
+    BackendMetadata::read(&snapshot).with_context(invalid)?;
+    Ok(snapshot)
 }
 
 impl SnapshotFile {
-    pub(super) fn new(path: &Path, receipt: RestoreId) -> Self {
+    pub(super) fn new(path: &Path, member: PathBuf) -> Self {
         let path = Path::new(".").join(path);
-        // Hidden, so that a script that picks the newest file in the folder does not get this one.
-        let mut name = std::ffi::OsString::from(".");
-        name.push(path.file_name().unwrap_or_default());
-        name.push(format!(".restored-{receipt}"));
-        Self {
-            receipt: path.with_file_name(name),
-            path,
-        }
+        Self { path, member }
     }
 
     fn folder(&self) -> &Path {
         self.path.parent().unwrap_or(Path::new("."))
+    }
+
+    /// Hidden, so that a script that picks the newest file in the folder does not get this one. Only the receipt of the
+    /// exact settings has the snapshot's name, because the others must outlast a rename.
+    fn receipt_path(&self, receipt: RestoreId, is_exact: bool) -> PathBuf {
+        let mut name = OsString::new();
+        if is_exact {
+            name.extend([OsStr::new("."), self.path.file_name().unwrap_or_default()]);
+        }
+        name.push(format!(".restored-{receipt}"));
+        self.path.with_file_name(name)
     }
 }
 
@@ -41,12 +75,31 @@ impl Source for SnapshotFile {
         false
     }
 
-    fn check(&self) -> anyhow::Result<()> {
-        let checksum =
-            kvorum_snapshot::verify_checksum(&OsVfs::default(), &self.path, &mut |_, _| ());
-        checksum
-            .map(drop)
-            .with_context(|| self.path.display().to_string())
+    fn list_contents(&self) -> anyhow::Result<Vec<String>> {
+        Ok(vec![verify_snapshot(&OsVfs::default(), &self.path)?])
+    }
+
+    fn describe(&self) -> anyhow::Result<String> {
+        let (vfs, path) = (OsVfs::default(), &self.path);
+        let snapshot = open_snapshot(&vfs, path)?;
+        let read = kvorum_snapshot::read_keys(&snapshot);
+        let (revision, mut keys) = read.with_context(|| path.display().to_string())?;
+        // The record of a raised revision has no key.
+        keys.remove(&[][..]);
+        let directory = self.member.ancestors().find(|it| it.exists());
+        check_space_for_import(
+            &vfs,
+            directory.unwrap_or(Path::new(".")),
+            path,
+            &snapshot,
+            0,
+        )?;
+        let time = DateTime::<Utc>::from(path.metadata()?.modified()?);
+        let time = time.to_rfc3339_opts(SecondsFormat::Secs, true);
+        Ok(format!(
+            "revision {revision}, from a file written at {time}, with {} keys",
+            keys.len()
+        ))
     }
 
     fn fetch(&self) -> anyhow::Result<()> {
@@ -61,29 +114,26 @@ impl Source for SnapshotFile {
         &self.path
     }
 
-    fn has_receipt(&self) -> anyhow::Result<bool> {
-        if self.receipt.exists() {
-            return Ok(true);
-        }
-        kvorum_snapshot::check_format(&self.path)
-            .with_context(|| self.path.display().to_string())?;
-        Ok(false)
+    fn has_receipt(&self, receipt: RestoreId) -> anyhow::Result<bool> {
+        Ok([true, false]
+            .iter()
+            .any(|it| self.receipt_path(receipt, *it).exists()))
     }
 
     fn check_receipt_access(&self) -> anyhow::Result<()> {
-        let probe = tempfile::tempfile_in(self.folder());
-        probe
-            .map(drop)
-            .with_context(|| self.folder().display().to_string())
+        access(self.folder(), Access::WRITE_OK).with_context(|| self.folder().display().to_string())
     }
 
-    fn leave_receipt(&self) -> anyhow::Result<()> {
-        let write = || {
-            let mut file = File::create(&self.receipt)?;
-            file.write_all(RECEIPT_TEXT.as_bytes())?;
-            file.sync_all()?;
-            File::open(self.folder())?.sync_all()
-        };
-        write().with_context(|| self.receipt.display().to_string())
+    fn leave_receipts(&self, receipts: &[RestoreId]) -> anyhow::Result<()> {
+        let vfs = OsVfs::default();
+        for (at, receipt) in receipts.iter().enumerate() {
+            let path = self.receipt_path(*receipt, at == 0);
+            if !path.exists() {
+                let file = vfs.open(&path, OpenMode::CreateNew { mode: FILE_MODE });
+                let written = file.and_then(|mut it| it.write_through(0, RECEIPT_TEXT.as_bytes()));
+                written.with_context(|| path.display().to_string())?;
+            }
+        }
+        Ok(vfs.sync_directory(self.folder())?)
     }
 }

@@ -7,325 +7,308 @@ mod settings;
 mod source;
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use kvorum_config::Config;
 use kvorum_member::recovery::revision_after_recovery;
 use kvorum_member::restore::{
-    Agreement, PendingRestore, Proposal, RestoreFiles, RestoreRecord, RestoreReport,
-    RestoreSettings, RestoreStage, RestoreStep, Restorer,
+    AGAIN, Agreement, Proposal, RestoreFiles, RestoreId, RestoreIdentity, RestoreRecord,
+    RestoreReport, RestoreSettings, RestoreStage, RestoreStep, Restorer,
 };
+use kvorum_member::start::Start;
 use kvorum_runtime::WaitLog;
 use kvorum_runtime::bootstrap::{self, StartContext};
-use kvorum_runtime::disk::data_directory::{DataDirectory, unlocked_files};
+use kvorum_runtime::peer::Dialer;
 use kvorum_runtime::peer::restore::{RestoringPort, fetch_reports};
-use kvorum_storage::bolt::BoltReader;
-use kvorum_storage::vfs::{OpenMode, OsFile, OsVfs, Vfs as _};
+use kvorum_storage::vfs::OsVfs;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::backup::predecessors::note_restore;
-use settings::RestoreRequest;
+use file::{open_snapshot, verify_snapshot};
+pub(crate) use settings::{RestoreRequest, find_unused_restore_flags};
 use source::Source;
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-const TARGET_ALONE: &str = "--kvorum-restore-to-* has no effect without --kvorum-restore";
-const AGAIN: &str = "to restore it again, add --kvorum-restore-until with a time in the near future, on all members";
+const FAILED: &str = "cannot restore from --kvorum-restore";
 
-/// Completes or cancels an interrupted restore, and carries out the one that the settings ask for. Blocks until the
-/// other members are ready for it.
-pub(crate) fn restore_if_requested(
-    config: &Config,
-    directory: &DataDirectory,
-    context: &StartContext<'_>,
-) -> anyhow::Result<()> {
-    let files = RestoreFiles(directory.files().clone());
-    let request = RestoreRequest::from_config(config)?;
-    let mut record = match files.load() {
-        Err(error) if request.is_none() => {
-            warn!(%error, "ignoring the record of earlier restores");
-            return Ok(());
-        }
-        loaded => {
-            loaded.context("cannot tell whether --kvorum-restore has been used; remove it")?
-        }
-    };
-    install(&files, &mut record)?;
-    let pending = record.pending.as_ref().map(|it| it.id);
-    if pending.is_none() || pending != request.as_ref().map(|it| it.id) {
-        // The others may have replaced their data already, and need this member for their quorum.
-        ensure!(
-            record
-                .pending
-                .as_ref()
-                .is_none_or(|it| it.progress.is_none()),
-            "all members have agreed on a restore, and this one has not finished it; start it with the same \
-             --kvorum-restore settings; only if no member has finished, delete member/restores on all to cancel it"
-        );
-        if pending.is_some() {
-            warn!("canceled an unfinished restore, because the settings no longer ask for it");
-        }
-        files
-            .cancel(&mut record)
-            .context("cannot remove the files of a restore")?;
-    }
-    match request {
-        Some(request) if record.find_finished(request.id).is_none() => {
-            Restore::new(config, context, request, files, record)?.run(context)
-        }
-        Some(_) => {
-            warn!(
-                "ignoring --kvorum-restore, because it has been used; remove the setting; {AGAIN}"
-            );
-            Ok(())
-        }
-        None => {
-            if has_target(config) {
-                warn!("{TARGET_ALONE}");
-            }
-            Ok(())
-        }
-    }
-}
-
-fn has_target(config: &Config) -> bool {
-    !config.kvorum_restore_to_time.is_empty() || config.kvorum_restore_to_revision != 0
-}
-
-/// Says what the next start will do about `--kvorum-restore`, if that is set. Writes nothing, and asks no peer.
-///
-/// # Errors
-/// The settings or the source cannot be used.
-pub fn describe_next_restore(config: &Config) -> anyhow::Result<Option<String>> {
-    let Some(request) = RestoreRequest::from_config(config)? else {
-        return Ok(has_target(config).then(|| TARGET_ALONE.to_owned()));
-    };
-    let files = RestoreFiles(unlocked_files(config));
-    if files.load()?.find_finished(request.id).is_some() {
-        return Ok(Some(
-            "--kvorum-restore has been used, and will be ignored; remove it".to_owned(),
-        ));
-    }
-    let source = request.source(config, &files)?;
-    ensure!(!request.has_expired(), "--kvorum-restore-until has passed");
-    ensure!(
-        !source.has_receipt()?,
-        "--kvorum-restore has been used before, so it will not be carried out; {AGAIN}"
-    );
-    source.check().context("--kvorum-restore cannot be used")?;
-    Ok(Some(
-        "the next start stops serving, restores the cluster, and sets this member's data aside"
-            .to_owned(),
-    ))
-}
-
-fn install(files: &RestoreFiles<OsVfs>, record: &mut RestoreRecord) -> anyhow::Result<()> {
-    let installed = files.install(record);
-    if let Some(archives) = installed.context("cannot put the restored data in place")? {
-        log_archives(&archives);
-        warn!("restored this member's data; remove --kvorum-restore once the cluster is healthy");
-    }
-    Ok(())
-}
-
-fn log_archives(archives: &[PathBuf]) {
-    if !archives.is_empty() {
-        warn!(directories = ?archives, "moved the old data aside; delete it once the cluster is healthy");
-    }
+/// What a restore would do.
+pub(crate) enum RestoreEffect {
+    Ignored,
+    /// The others have restored without this member.
+    SetsDataAside,
+    /// With a description for the operator.
+    Restores(String),
 }
 
 /// A restore that this member has not finished.
-struct Restore {
-    request: RestoreRequest,
+pub(crate) struct Restore<'a> {
+    request: &'a RestoreRequest,
     source: Box<dyn Source>,
     /// The backup in `--kvorum-backup-url`, unless that is the source. Its failures must not hold a restore up.
     own_backup: Option<Box<dyn Source>>,
     has_backup: bool,
-    settings: RestoreSettings,
+    restorer: Restorer,
     files: RestoreFiles<OsVfs>,
     record: RestoreRecord,
+    /// The checksum of a snapshot file, from when it was read until it is proposed.
+    checksum: Option<String>,
     report: watch::Sender<RestoreReport>,
 }
 
-impl Restore {
-    fn new(
+impl<'a> Restore<'a> {
+    pub(crate) fn new(
         config: &Config,
-        context: &StartContext<'_>,
-        request: RestoreRequest,
-        files: RestoreFiles<OsVfs>,
-        record: RestoreRecord,
+        request: &'a RestoreRequest,
+        start: &Start<OsVfs>,
+        runtime: &Handle,
     ) -> anyhow::Result<Self> {
-        let config = &context
-            .runtime
-            .block_on(bootstrap::with_srv_members(config))?;
+        let config = &runtime.block_on(bootstrap::with_srv_members(config))?;
+        let (files, record) = (
+            RestoreFiles(start.files.clone()),
+            start.disk.restores.clone()?,
+        );
         let source = request.source(config, &files)?;
         let settings = RestoreSettings {
-            id: request.id,
+            identity: request.identity.clone(),
             name: config.name.clone(),
-            founders: context.runtime.block_on(settings::founders(config))?,
+            founders: runtime.block_on(settings::founders(config))?,
             peer_urls: bootstrap::configured_peer_urls(config),
             is_source_live: source.is_live(),
         };
-        let report = watch::Sender::new(RestoreReport {
-            restoring: Some(config.name.clone()),
-            record: record.clone(),
-            ..RestoreReport::default()
-        });
         Ok(Self {
-            own_backup: request.own_backup(config, &files),
-            has_backup: !config.kvorum_backup_url.is_empty(),
             request,
             source,
-            settings,
+            own_backup: request.own_backup(config, &files),
+            has_backup: !config.kvorum_backup_url.is_empty(),
+            report: watch::Sender::new(RestoreReport {
+                restoring: Some(config.name.clone()),
+                only_joins: settings.founders.is_empty(),
+                record: record.clone(),
+                ..RestoreReport::default()
+            }),
+            restorer: Restorer::new(settings, files.inspect(), record.clone()),
             files,
             record,
-            report,
+            checksum: None,
         })
     }
 
-    fn run(mut self, context: &StartContext<'_>) -> anyhow::Result<()> {
-        let port = (context.serve_peer_ports)(Arc::new(RestoringPort(self.report.subscribe())));
-        let outcome = self.take_steps(context);
-        context.runtime.block_on(port.shutdown());
-        outcome.context("cannot restore from --kvorum-restore")
+    /// Blocks until the restored data is staged, or the member knows that it will not restore.
+    pub(crate) fn run(mut self, context: &StartContext<'_>) -> anyhow::Result<()> {
+        context.answer_peers(Some(Arc::new(RestoringPort(self.report.subscribe()))));
+        self.take_steps(context).context(FAILED)
+    }
+
+    /// Finds out what [`Self::run`] would do. Writes nothing into the data directory.
+    pub(crate) fn preview(
+        mut self,
+        runtime: &Handle,
+        dialer: &Dialer,
+    ) -> anyhow::Result<RestoreEffect> {
+        let answers = runtime.block_on(fetch_reports(dialer, self.restorer.peer_urls()));
+        let founders = self.restorer.settings().founders.len();
+        loop {
+            match self.restorer.next_step(&answers, Duration::ZERO) {
+                RestoreStep::ReadSource => self.read_source().context(FAILED)?,
+                RestoreStep::Skip(_) => return Ok(RestoreEffect::Ignored),
+                RestoreStep::Rejoin(_) => return Ok(RestoreEffect::SetsDataAside),
+                RestoreStep::Blocked(reason) => bail!(reason),
+                _ => break,
+            }
+        }
+        let mut text = match founders {
+            0 => "the other members found it, and this one joins them".to_owned(),
+            _ => self.source.describe().context(FAILED)? + &format!(", in a cluster of {founders}"),
+        };
+        let unlisted = self.restorer.unlisted_urls();
+        for url in unlisted.filter(|url| founders > 0 && answers[*url].is_ok()) {
+            let _ = write!(
+                text,
+                "; it waits until {url}, which is not in --initial-cluster, stops or only asks to join"
+            );
+        }
+        Ok(RestoreEffect::Restores(text))
     }
 
     fn take_steps(&mut self, context: &StartContext<'_>) -> anyhow::Result<()> {
-        let pending = self.record.pending.clone();
-        if let Some((agreement, _)) = pending.as_ref().and_then(|it| it.progress.as_ref()) {
-            return self.replace_data(agreement);
-        }
-        let (settings, former) = (self.settings.clone(), self.files.inspect());
-        let former_revision = former.revision;
-        let mut restorer = Restorer::new(settings, former, pending.map(|it| it.proposal));
-        let mut log = WaitLog::new("waiting to restore the cluster");
-        loop {
-            let answers = fetch_reports(context.dialer, restorer.peer_urls());
-            match restorer.next_step(&context.wait_for(answers)?) {
-                RestoreStep::Wait(reason) => {
+        let (mut log, started) = (
+            WaitLog::new("waiting to restore the cluster"),
+            Instant::now(),
+        );
+        let agreement = loop {
+            let answers =
+                context.wait_for(fetch_reports(context.dialer, self.restorer.peer_urls()))?;
+            match self.restorer.next_step(&answers, started.elapsed()) {
+                RestoreStep::Wait(reason) | RestoreStep::Blocked(reason) => {
                     log.report(reason);
                     std::thread::sleep(RETRY_DELAY);
                 }
-                RestoreStep::LookForReceipt => restorer.on_receipt(self.look_for_receipt()?),
-                RestoreStep::Propose => restorer.on_proposed(self.propose(former_revision)?),
-                RestoreStep::Restore(agreement) => return self.replace_data(&agreement),
+                RestoreStep::ReadSource => self.read_source()?,
+                RestoreStep::Propose => self.propose()?,
+                RestoreStep::Restore(agreement) => return self.stage(&agreement),
                 RestoreStep::Skip(agreement) => {
                     warn!(
-                        "ignoring --kvorum-restore, because it has been used or has expired; remove the setting; {AGAIN}"
+                        "ignoring --kvorum-restore, because it has been used or has expired; {AGAIN}"
                     );
-                    return Ok(self
-                        .files
-                        .skip(&mut self.record, self.request.id, agreement)?);
+                    break agreement;
                 }
                 RestoreStep::Rejoin(agreement) => {
                     warn!(
                         "the other members have restored the cluster; this one has to join it as a new member, with \
                          --kvorum-join or `etcdctl member add`"
                     );
-                    log_archives(&self.files.set_aside(&agreement)?);
-                    return Ok(self.files.skip(
-                        &mut self.record,
-                        self.request.id,
-                        Some(agreement),
-                    )?);
+                    self.files.set_aside(&agreement)?;
+                    break Some(agreement);
                 }
             }
-        }
+        };
+        let identity = &self.restorer.settings().identity;
+        Ok(self.files.skip(&mut self.record, identity, agreement)?)
     }
 
-    /// Explains why the settings cannot be used any more. If they can, checks that a receipt can be left.
-    fn look_for_receipt(&self) -> anyhow::Result<Option<String>> {
-        if self.request.has_expired() {
-            return Ok(Some(format!("--kvorum-restore-until has passed; {AGAIN}")));
+    /// Tells the restorer what the source is, and whether it can still be used.
+    fn read_source(&mut self) -> anyhow::Result<()> {
+        let (request, mut identity) = (self.request, self.request.identity.clone());
+        let contents = self.source.list_contents();
+        for content in contents.iter().flatten() {
+            identity.add_content(content, &request.terms);
+            self.checksum = Some(content.clone()).filter(|_| !self.source.is_live());
         }
-        if self.source.has_receipt()? || self.ask_own_backup(|it| it.has_receipt()) == Some(true) {
-            return Ok(Some(format!(
+        // A member that only joins needs no copy of the source.
+        let needs_source = !self.restorer.settings().founders.is_empty()
+            && self.record.find_finished(&identity).is_none();
+        let found = if !needs_source {
+            None
+        } else if request.has_expired() {
+            Some(format!("--kvorum-restore-until has passed; {AGAIN}"))
+        } else if self.has_receipt()? {
+            Some(format!(
                 "--kvorum-restore has been used before, and would now bring back an old state; mount the \
-                 volumes, run --kvorum-recover=plan on any member that still has its data, or restore a newer \
-                 backup; {AGAIN}"
-            )));
+                 volumes, run --kvorum-recover=plan on any member that still has its data, restore a newer \
+                 backup, or set --kvorum-restore-until to a new time in the near future, on all members"
+            ))
+        } else {
+            contents?;
+            if let Err(error) = self.source.check_receipt_access()
+                && !request.expires()
+            {
+                return Err(error.context(format!(
+                    "cannot leave a receipt with the backup, which would keep it from being restored again after \
+                     a loss of disks; let the member write there, or add --kvorum-restore-until={} on all members",
+                    settings::suggested_deadline()
+                )));
+            }
+            None
+        };
+        self.restorer.on_source(identity, found);
+        Ok(())
+    }
+
+    /// The IDs of this restore in the source, and in the member's own backup. The chains of a backup come and go, but its
+    /// receipts move with it, so there the source itself stands for the content.
+    fn receipt_identities(&self, checksum: Option<&str>) -> [RestoreIdentity; 2] {
+        let (mut in_source, terms) = (self.request.identity.clone(), &self.request.terms);
+        if self.source.is_live() {
+            in_source.add_content("this backup", terms);
+            return [in_source, self.request.identity.clone()];
         }
-        match self.source.check_receipt_access() {
-            Err(error) if !self.request.expires() => Err(error.context(format!(
-                "cannot leave a receipt with the backup, which would keep it from being restored again after \
-                 a loss of disks; let the member write there, or add --kvorum-restore-until={} on all members",
-                settings::suggested_deadline()
-            ))),
-            _ => Ok(None),
+        checksum.inspect(|it| in_source.add_content(it, terms));
+        [in_source.clone(), in_source]
+    }
+
+    fn has_receipt(&self) -> anyhow::Result<bool> {
+        let any = |source: &dyn Source, mut ids: Vec<RestoreId>| {
+            while let Some(id) = ids.pop() {
+                if source.has_receipt(self.request.receipt(id))? {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        let [in_source, in_backup] = self.receipt_identities(self.checksum.as_deref());
+        // Release 0.3 has left only the receipt of its exact settings, which may have had a deadline.
+        let old = self
+            .record
+            .finished
+            .iter()
+            .filter(|it| it.aliases.is_empty() && !self.request.expires());
+        Ok(any(
+            &*self.source,
+            in_source.wanted().chain(old.map(|it| it.id)).collect(),
+        )? || self.ask_own_backup(|it| any(it, in_backup.wanted().collect())) == Some(true))
+    }
+
+    fn leave_receipts(&self, checksum: &str) -> anyhow::Result<()> {
+        let [in_source, in_backup] = self.receipt_identities(Some(checksum)).map(|it| {
+            let others = it.all().into_iter().filter(|id| *id != it.id());
+            Vec::from_iter(
+                [it.id()]
+                    .into_iter()
+                    .chain(others)
+                    .map(|id| self.request.receipt(id)),
+            )
+        });
+        self.ask_own_backup(|it| it.leave_receipts(&in_backup));
+        match self.source.leave_receipts(&in_source) {
+            Err(error) if !self.request.expires() => Err(error.context("cannot leave a receipt")),
+            _ => Ok(()),
         }
     }
 
     fn ask_own_backup<T>(&self, ask: impl FnOnce(&dyn Source) -> anyhow::Result<T>) -> Option<T> {
         let answer = ask(self.own_backup.as_deref()?);
-        answer
-            .inspect_err(|error| {
-                warn!(
-                    error = format!("{error:#}"),
-                    "restoring without --kvorum-backup-url"
-                );
-            })
-            .ok()
+        let warn = |error: &anyhow::Error| {
+            warn!(
+                error = format!("{error:#}"),
+                "restoring without --kvorum-backup-url"
+            )
+        };
+        answer.inspect_err(warn).ok()
     }
 
-    fn propose(&mut self, former_revision: i64) -> anyhow::Result<Proposal> {
+    fn propose(&mut self) -> anyhow::Result<()> {
         // Peers must not agree with a proposal whose snapshot is about to be replaced.
         self.files.cancel(&mut self.record)?;
         self.publish();
         self.source.fetch()?;
-        let newest_in_backup = self
-            .source
-            .newest_revision()?
-            .max(self.ask_own_backup(|it| it.newest_revision()).unwrap_or(0));
-        let (checksum, snapshot) = self.open_snapshot()?;
-        let snapshot_revision = kvorum_snapshot::newest_revision(&snapshot, &mut |_, _| ())?;
+        let in_own_backup = self.ask_own_backup(|it| it.newest_revision()).unwrap_or(0);
+        let seen = in_own_backup
+            .max(self.source.newest_revision()?)
+            .max(self.restorer.former().revision);
+        let (vfs, path) = (&self.files.0.vfs, self.source.snapshot_path());
+        let checksum = self
+            .checksum
+            .take()
+            .map_or_else(|| verify_snapshot(vfs, path), Ok)?;
+        let snapshot_revision =
+            kvorum_snapshot::newest_revision(&open_snapshot(vfs, path)?, &mut |_, _| ())?;
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         let proposal = Proposal {
-            cluster: self.settings.cluster(),
+            cluster: self.restorer.settings().cluster(),
             checksum,
             snapshot_revision,
-            revision_min: revision_after_recovery(
-                snapshot_revision.max(newest_in_backup).max(former_revision),
-                now,
-            ),
+            revision_min: revision_after_recovery(snapshot_revision.max(seen), now),
             nonce: fastrand::u64(..),
         };
-        self.record.pending = Some(PendingRestore {
-            id: self.request.id,
-            proposal: proposal.clone(),
-            progress: None,
-        });
-        self.files.save(&self.record)?;
+        let identity = &self.restorer.settings().identity;
+        self.files
+            .propose(&mut self.record, identity, proposal.clone())?;
         self.publish();
         info!(
             revision = snapshot_revision,
             sha256 = proposal.checksum,
             "the snapshot is ready to be restored"
         );
-        Ok(proposal)
+        self.restorer.on_proposed(proposal);
+        Ok(())
     }
 
-    fn open_snapshot(&self) -> anyhow::Result<(String, BoltReader<OsFile>)> {
-        let (vfs, path) = (&self.files.0.vfs, self.source.snapshot_path());
-        let context = || path.display().to_string();
-        let checksum =
-            kvorum_snapshot::verify_checksum(vfs, path, &mut |_, _| ()).with_context(context)?;
-        let file = vfs.open(path, OpenMode::Read).with_context(context)?;
-        let snapshot = BoltReader::open(file);
-        let snapshot = snapshot.with_context(|| format!("{}: invalid database", path.display()))?;
-        if !checksum.is_appended {
-            warn!(path = %path.display(), "the snapshot has no checksum, so damage may go unnoticed");
-        }
-        let digits = checksum.bytes.iter().fold(String::new(), |mut text, byte| {
-            let _ = write!(text, "{byte:02x}");
-            text
-        });
-        Ok((digits, snapshot))
-    }
-
-    fn replace_data(&mut self, agreement: &Agreement) -> anyhow::Result<()> {
+    /// Verifies the snapshot again, and writes the new data beside the old.
+    fn stage(&mut self, agreement: &Agreement) -> anyhow::Result<()> {
         self.files
             .advance(&mut self.record, agreement, RestoreStage::Agreed)?;
         self.publish();
@@ -333,12 +316,11 @@ impl Restore {
             revision = agreement.revision,
             "all members have the same snapshot; restoring it"
         );
-        let (checksum, snapshot) = self.open_snapshot()?;
-        let (path, founders) = (self.source.snapshot_path(), &self.settings.founders);
+        let (vfs, path) = (&self.files.0.vfs, self.source.snapshot_path());
+        let (settings, checksum) = (self.restorer.settings(), verify_snapshot(vfs, path)?);
         let proposed = self.record.pending.as_ref().map(|it| &it.proposal);
-        let own = founders.iter().find(|it| it.name == self.settings.name);
-        let cluster = self.settings.cluster();
-        let own = own.filter(|_| proposed.is_some_and(|it| it.cluster == cluster));
+        let own = settings.founders.iter().find(|it| it.name == settings.name);
+        let own = own.filter(|_| proposed.is_some_and(|it| it.cluster == settings.cluster()));
         let own =
             own.context("--initial-cluster has changed since the members agreed; change it back")?;
         ensure!(
@@ -346,20 +328,17 @@ impl Restore {
             "{} has changed since the members agreed on it; put the same snapshot back",
             path.display()
         );
-        self.files
-            .stage(&self.record, (path, snapshot), (founders, own.id()))?;
+        self.files.stage(
+            &self.record,
+            (path, open_snapshot(vfs, path)?),
+            (&settings.founders, own.id()),
+        )?;
         note_restore(&self.files, self.has_backup)
             .context("cannot note the restore for the backup")?;
-        self.ask_own_backup(|it| it.leave_receipt());
-        match self.source.leave_receipt() {
-            Err(error) if !self.request.expires() => {
-                return Err(error.context("cannot leave a receipt"));
-            }
-            _ => self
-                .files
-                .advance(&mut self.record, agreement, RestoreStage::Staged)?,
-        }
-        install(&self.files, &mut self.record)
+        self.leave_receipts(&checksum)?;
+        Ok(self
+            .files
+            .advance(&mut self.record, agreement, RestoreStage::Staged)?)
     }
 
     fn publish(&self) {

@@ -9,8 +9,9 @@ use chrono::{DateTime, FixedOffset, Local, SecondsFormat, TimeDelta, Timelike as
 use kvorum_backup_store::Location;
 use kvorum_cli::time::{parse_any_time, parse_time};
 use kvorum_config::Config;
+use kvorum_logging::LogLine;
 use kvorum_member::cluster::ClusterMember;
-use kvorum_member::restore::{RestoreFiles, RestoreId};
+use kvorum_member::restore::{RestoreFiles, RestoreId, RestoreIdentity, RestoreTerms};
 use kvorum_runtime::bootstrap;
 use kvorum_storage::vfs::OsVfs;
 
@@ -23,8 +24,12 @@ use super::source::Source;
 const DEADLINE_DAYS_MAX: i64 = 7;
 
 /// A restore, as the flags ask for it.
-pub(super) struct RestoreRequest {
-    pub(super) id: RestoreId,
+pub(crate) struct RestoreRequest {
+    pub(crate) identity: RestoreIdentity,
+    /// With times as numbers, so that another spelling asks for nothing new.
+    pub(super) terms: RestoreTerms,
+    /// What makes a receipt this member's, so that the same backup can be restored into another cluster too.
+    member: Vec<String>,
     url: Option<String>,
     pub(super) time: Option<DateTime<FixedOffset>>,
     deadline: Option<DateTime<FixedOffset>>,
@@ -32,7 +37,7 @@ pub(super) struct RestoreRequest {
 
 impl RestoreRequest {
     /// Returns `None` without `--kvorum-restore`. Does not look at the source, which may be gone after the restore.
-    pub(super) fn from_config(config: &Config) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn from_config(config: &Config) -> anyhow::Result<Option<Self>> {
         if config.kvorum_restore.is_empty() {
             return Ok(None);
         }
@@ -62,22 +67,37 @@ impl RestoreRequest {
         // Another spelling of the same path asks for nothing new.
         let parts = Path::new(&config.kvorum_restore).components();
         let source = PathBuf::from_iter(parts.filter(|it| *it != Component::CurDir));
-        let (source, revision) = (source.as_os_str().as_bytes(), revision.to_be_bytes());
+        let typed = RestoreTerms {
+            time: time.clone(),
+            revision,
+            deadline: until.clone(),
+        };
+        let time = read_time("--kvorum-restore-to-time", time, parse_time)?;
+        let number = |it: Option<DateTime<_>>| {
+            it.map(|it| it.timestamp_millis().to_string())
+                .unwrap_or_default()
+        };
+        let urls = config
+            .initial_advertise_peer_urls
+            .iter()
+            .map(ToString::to_string);
         let url = config
             .kvorum_restore
             .to_str()
             .filter(|it| it.contains("://"));
         Ok(Some(Self {
             // The chain and the key only help to read the same state, so changing them asks for nothing new.
-            id: RestoreId::of([source, time.as_bytes(), &revision, until.as_bytes()]),
+            identity: RestoreIdentity::new(source.as_os_str().as_bytes(), &typed),
+            terms: RestoreTerms {
+                time: number(time),
+                revision,
+                deadline: number(deadline),
+            },
+            member: urls.chain([config.initial_cluster_token.clone()]).collect(),
             url: url.map(str::to_owned),
-            time: read_time("--kvorum-restore-to-time", time, parse_time)?,
+            time,
             deadline,
         }))
-    }
-
-    pub(super) fn url(&self) -> Option<&str> {
-        self.url.as_deref()
     }
 
     pub(super) fn expires(&self) -> bool {
@@ -88,40 +108,21 @@ impl RestoreRequest {
         self.deadline.is_some_and(|it| it < Utc::now())
     }
 
-    /// One per member, so that the same backup can be restored into another cluster too.
-    fn receipt(&self, config: &Config) -> RestoreId {
-        let urls = config
-            .initial_advertise_peer_urls
-            .iter()
-            .map(ToString::to_string);
-        let parts =
-            Vec::from_iter(urls.chain([config.initial_cluster_token.clone(), self.id.to_string()]));
-        RestoreId::of(parts.iter().map(String::as_bytes))
+    /// The name of this member's receipt for the restore `id`.
+    pub(super) fn receipt(&self, id: RestoreId) -> RestoreId {
+        let id = id.to_string();
+        RestoreId::of(self.member.iter().chain([&id]).map(String::as_bytes))
     }
 
-    #[cfg(feature = "backup")]
+    /// The backup in `--kvorum-backup-url`, unless that is the source.
     pub(super) fn own_backup(
         &self,
         config: &Config,
         files: &RestoreFiles<OsVfs>,
     ) -> Option<Box<dyn Source>> {
-        let url = Some(&config.kvorum_backup_url)
-            .filter(|it| !it.is_empty() && self.url() != Some(it))?;
-        Some(Box::new(ContinuousBackup::new(
-            url.parse().ok()?,
-            (self, config),
-            (files, self.receipt(config)),
-        )))
-    }
-
-    #[cfg(not(feature = "backup"))]
-    #[expect(clippy::unused_self, reason = "the same signature as with the feature")]
-    pub(super) fn own_backup(
-        &self,
-        _: &Config,
-        _: &RestoreFiles<OsVfs>,
-    ) -> Option<Box<dyn Source>> {
-        None
+        let url = &config.kvorum_backup_url;
+        let is_other = !url.is_empty() && self.url.as_ref() != Some(url);
+        is_other.then(|| self.backup(Some(url), config, files).ok())?
     }
 
     pub(super) fn source(
@@ -129,12 +130,9 @@ impl RestoreRequest {
         config: &Config,
         files: &RestoreFiles<OsVfs>,
     ) -> anyhow::Result<Box<dyn Source>> {
-        let receipt = self.receipt(config);
         let path = Path::new(&config.kvorum_restore);
-        let file_url = self
-            .url()
-            .and_then(|it| it.strip_prefix("file://"))
-            .map(Path::new);
+        let url = self.url.as_deref();
+        let file_url = url.and_then(|it| it.strip_prefix("file://")).map(Path::new);
         let file = match file_url {
             Some(path) => Some(path).filter(|it| it.is_file()),
             None => Some(path).filter(|it| self.url.is_none() && !it.is_dir()),
@@ -146,30 +144,48 @@ impl RestoreRequest {
                  --kvorum-restore-to-time and --kvorum-restore-to-revision",
                 path.display()
             );
-            return Ok(Box::new(SnapshotFile::new(path, receipt)));
+            return Ok(Box::new(SnapshotFile::new(path, files.0.member.clone())));
         }
-        #[cfg(feature = "backup")]
-        {
-            let location = match self.url() {
-                Some(url) => url
-                    .parse()
-                    .map_err(|error| anyhow!("invalid --kvorum-restore: {error}"))?,
-                None => Location::Folder(std::path::absolute(path)?),
-            };
-            Ok(Box::new(ContinuousBackup::new(
-                location,
-                (self, config),
-                (files, receipt),
-            )))
-        }
-        #[cfg(not(feature = "backup"))]
-        {
-            let _ = files;
-            bail!(
-                "--kvorum-restore from a continuous backup needs the feature `backup` of kvorum-embed"
-            )
-        }
+        self.backup(url, config, files)
     }
+
+    /// The continuous backup at `url`, or else in the folder that `--kvorum-restore` names.
+    #[cfg(feature = "backup")]
+    fn backup(
+        &self,
+        url: Option<&str>,
+        config: &Config,
+        files: &RestoreFiles<OsVfs>,
+    ) -> anyhow::Result<Box<dyn Source>> {
+        let location = match url.map(str::parse) {
+            Some(parsed) => parsed.map_err(|error| anyhow!("invalid --kvorum-restore: {error}"))?,
+            None => Location::Folder(std::path::absolute(&config.kvorum_restore)?),
+        };
+        let backup = ContinuousBackup::new(location, (self, config), files);
+        Ok(Box::new(backup))
+    }
+
+    #[cfg(not(feature = "backup"))]
+    #[expect(clippy::unused_self, reason = "the same signature as with the feature")]
+    fn backup(
+        &self,
+        _: Option<&str>,
+        _: &Config,
+        _: &RestoreFiles<OsVfs>,
+    ) -> anyhow::Result<Box<dyn Source>> {
+        bail!("a restore from a continuous backup needs the feature `backup` of kvorum-embed")
+    }
+}
+
+/// Warns of flags that only mean something beside `--kvorum-restore`.
+pub(crate) fn find_unused_restore_flags(config: &Config) -> Option<LogLine> {
+    let has_any = !config.kvorum_restore_to_time.is_empty()
+        || !config.kvorum_restore_until.is_empty()
+        || !config.kvorum_restore_chain.is_empty()
+        || !config.kvorum_restore_identity.is_empty()
+        || config.kvorum_restore_to_revision != 0;
+    let warning = LogLine::warn("--kvorum-restore-* has no effect without --kvorum-restore");
+    (has_any && config.kvorum_restore.is_empty()).then_some(warning)
 }
 
 /// Refuses a time that would be another one on each host and at each start.

@@ -2,25 +2,30 @@
 
 use std::path::Path;
 
+use kvorum_member::restore::RestoreId;
+
 pub(super) trait Source {
     /// Whether it changes for as long as the old cluster runs.
     fn is_live(&self) -> bool;
 
-    /// Finds the faults that show without writing anything.
-    fn check(&self) -> anyhow::Result<()>;
+    /// Names of the content, which outlast a rename. Fails if the source is unusable.
+    fn list_contents(&self) -> anyhow::Result<Vec<String>>;
+
+    /// Reads all that a restore would, and says which state that gives. Leaves the data directory alone.
+    fn describe(&self) -> anyhow::Result<String>;
 
     /// Makes the snapshot available.
     fn fetch(&self) -> anyhow::Result<()>;
 
-    /// The highest revision that the source knows beyond the snapshot, or 0.
-    fn newest_revision(&self) -> anyhow::Result<i64>;
-
     fn snapshot_path(&self) -> &Path;
 
-    /// Whether this member has restored from here with the same settings. Fails if the source is unusable.
-    fn has_receipt(&self) -> anyhow::Result<bool>;
+    fn has_receipt(&self, receipt: RestoreId) -> anyhow::Result<bool>;
 
     fn check_receipt_access(&self) -> anyhow::Result<()>;
 
-    fn leave_receipt(&self) -> anyhow::Result<()>;
+    /// The first receipt is that of the exact settings.
+    fn leave_receipts(&self, receipts: &[RestoreId]) -> anyhow::Result<()>;
+
+    /// The highest revision in a continuous backup, or 0.
+    fn newest_revision(&self) -> anyhow::Result<i64>;
 }

@@ -71,6 +71,16 @@ impl PeerTlsAndDialer {
     }
 }
 
+/// A dialer that needs no new certificate. Unusable files give one without any; the check reports them elsewhere.
+pub(crate) fn dialer_for_check(config: &Config) -> Dialer {
+    let options = TransportTlsOptions {
+        skips_server_verification: config.peer_tls.auto && config.peer_tls.is_empty(),
+        ..tls_options_from_flags(&config.peer_tls)
+    };
+    let options = with_versions_and_ciphers(config, options).unwrap_or_default();
+    Dialer::new(TlsClient::new(options), config.peer_source_address())
+}
+
 /// A self-signed certificate cannot be verified, so all verification flags are ignored.
 fn auto_tls_options(config: &Config) -> Result<TransportTlsOptions, TlsError> {
     let tls = &config.peer_tls;

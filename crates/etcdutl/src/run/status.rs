@@ -3,9 +3,8 @@
 //! Source: v3.7.1 `etcdutl/snapshot/v3_snapshot.go` (`Status`).
 
 use kvorum_cli::{CommandError, ParsedArgs, input};
-use kvorum_member::backend::import::{BackendImportError, BackendMetadata, KeyBucketReader};
+use kvorum_member::backend::import::{BackendImportError, BackendMetadata};
 use kvorum_storage::bolt::{BoltReadError, BoltReader, ReadAt};
-use std::collections::BTreeSet;
 
 use crate::files;
 use crate::output::{self, SnapshotFileStatus, ToolStyle, WriteOutFormat};
@@ -43,18 +42,7 @@ fn read_snapshot_status<S: ReadAt>(
     file: &BoltReader<S>,
 ) -> Result<SnapshotFileStatus, BackendImportError> {
     let imported = BackendMetadata::read(file)?;
-    // Each key is a copy. A slice of its record would keep the value in memory.
-    let mut keys = BTreeSet::<Box<[u8]>>::new();
-    let mut revision = 0;
-    let mut changes = KeyBucketReader::new(file)?;
-    while let Some(change) = changes.next()? {
-        revision = change.revision.main;
-        if change.is_tombstone {
-            keys.remove(&change.pair.key[..]);
-        } else {
-            keys.insert(change.pair.key[..].into());
-        }
-    }
+    let (revision, keys) = kvorum_snapshot::read_keys(file)?;
     let (hash, total_pairs) = hash_and_count_all_buckets(file)?;
     Ok(SnapshotFileStatus {
         hash,

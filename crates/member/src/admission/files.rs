@@ -1,4 +1,4 @@
-//! The files that carry an admission across restarts.
+//! The files that carry an admission across restarts. `docs/formats/start.md` has the format.
 //!
 //! They are inside `member`, so that an operator who empties or restores that directory also cancels the admission.
 
@@ -7,16 +7,19 @@ use std::path::{Path, PathBuf};
 
 use kvorum_storage::checkpoint::FORMAT_NAME;
 use kvorum_storage::reserve::RESERVE_NAME;
-use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs};
+use kvorum_storage::vfs::Vfs;
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 
 use crate::cluster::ClusterMember;
-use crate::{history, small_file};
+use crate::history::{self, HistoryFiles};
+use crate::small_file;
 
+const FORMAT: &str = "kvorum-admission 1";
 const RECORD: &str = "admission";
 const REJOIN_KEY: &str = "rejoin-key";
 const TEMPORARY: &str = "admission.tmp";
-const ARCHIVE_PREFIX: &str = "replaced-";
+pub(crate) const ARCHIVE_PREFIX: &str = "replaced-";
 pub(crate) const RESTORE_RECORD: &str = "restores";
 pub(crate) const RESTORE_SCRATCH: &str = "restore.new";
 const STATE: &str = "state";
@@ -70,6 +73,15 @@ pub enum AdmissionStage {
     },
 }
 
+/// The content of `member/admission`.
+#[derive(Serialize, Deserialize)]
+struct RecordFile {
+    /// Release 0.3 writes none.
+    format: Option<String>,
+    #[serde(flatten)]
+    record: AdmissionRecord,
+}
+
 /// A member's directories.
 ///
 /// # Errors
@@ -85,13 +97,21 @@ pub struct AdmissionFiles<V> {
 }
 
 impl<V: Vfs> AdmissionFiles<V> {
+    /// The admission's files in these directories.
+    pub fn of(files: &HistoryFiles<V>) -> Self {
+        let HistoryFiles { vfs, member, wal } = files.clone();
+        Self { vfs, member, wal }
+    }
+
     /// Reads the record of an unfinished admission.
     pub fn load(&self) -> io::Result<Option<AdmissionRecord>> {
         let parse = |bytes: Vec<u8>| {
-            serde_json::from_slice(&bytes).map_err(|error| {
+            let file = serde_json::from_slice::<RecordFile>(&bytes).ok();
+            let file = file.filter(|it| it.format.as_ref().is_none_or(|it| it == FORMAT));
+            file.map(|it| it.record).ok_or_else(|| {
                 let text = format!(
-                    "the file `{RECORD}` is damaged ({error}); delete it and start the member again, which \
-                     loses no data; if the member then stays a learner, run `etcdctl member promote`"
+                    "the file `{RECORD}` is damaged, or from a later release; delete it and start the member \
+                     again, which loses no data; if the member then stays a learner, run `etcdctl member promote`"
                 );
                 io::Error::new(io::ErrorKind::InvalidData, text)
             })
@@ -101,7 +121,8 @@ impl<V: Vfs> AdmissionFiles<V> {
 
     /// Replaces the record atomically.
     pub fn save(&self, record: &AdmissionRecord) -> io::Result<()> {
-        self.write(RECORD, &serde_json::to_vec(record)?)
+        let (format, record) = (Some(FORMAT.to_owned()), record.clone());
+        self.write(RECORD, &serde_json::to_vec(&RecordFile { format, record })?)
     }
 
     /// Removes the record.
@@ -138,9 +159,22 @@ impl<V: Vfs> AdmissionFiles<V> {
         Ok(used)
     }
 
+    /// Like [`Self::set_aside`], and leaves a directory that the next start takes for empty.
+    pub(crate) fn vacate(&self, label: &str) -> io::Result<()> {
+        self.clear()?;
+        self.set_aside(label)?;
+        // With this file, a start would take the directory for that of a member that has lost its WAL.
+        let state = self.member.join(STATE);
+        if self.vfs.exists(&state)? {
+            small_file::remove_if_present(&self.vfs, &state.join(FORMAT_NAME))?;
+            self.vfs.sync_directory(&state)?;
+        }
+        Ok(())
+    }
+
     /// Moves the old data into the archive with this `label`, and returns the directories that received data. After a
     /// crash, the same call completes the move.
-    pub(crate) fn set_aside(&self, label: &str) -> io::Result<Vec<PathBuf>> {
+    fn set_aside(&self, label: &str) -> io::Result<Vec<PathBuf>> {
         let name = format!("{ARCHIVE_PREFIX}{label}");
         let archive = self.member.join(&name);
         // A separate WAL directory may be a mount point, which can be neither renamed nor left.
@@ -159,6 +193,9 @@ impl<V: Vfs> AdmissionFiles<V> {
                 used.push(to);
             }
         }
+        if !used.is_empty() {
+            warn!(directories = ?used, "moved the old data aside; delete it once the cluster is healthy");
+        }
         Ok(used)
     }
 
@@ -170,7 +207,13 @@ impl<V: Vfs> AdmissionFiles<V> {
         let mut names = self.vfs.list(from)?;
         names.retain(|name| self.is_old_data(from, name));
         if !names.is_empty() {
-            self.create_archive(to)?;
+            // A killed process may have left the archive of a part, such as the WAL, unsynced.
+            let parent = to
+                .parent()
+                .filter(|it| *it != self.member && *it != self.wal);
+            for directory in parent.into_iter().chain([to]) {
+                small_file::create_directory(&self.vfs, directory)?;
+            }
         }
         for name in names {
             self.vfs.rename(&from.join(&name), &to.join(&name))?;
@@ -192,17 +235,6 @@ impl<V: Vfs> AdmissionFiles<V> {
         !NAMES_LEFT_IN_PLACE.contains(&name)
             && !name.starts_with(ARCHIVE_PREFIX)
             && !self.wal.starts_with(directory.join(name))
-    }
-
-    fn create_archive(&self, path: &Path) -> io::Result<()> {
-        let parent = path.parent().expect("an archive is inside a directory");
-        if parent != self.member && parent != self.wal {
-            self.create_archive(parent)?;
-        }
-        if !self.vfs.exists(path)? {
-            self.vfs.create_directory(path, DIRECTORY_MODE)?;
-        }
-        self.vfs.sync_directory(parent)
     }
 
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {

@@ -20,8 +20,8 @@ mod messages;
 pub use applicant::{
     Applicant, ApplicantAction, DataOrigin, JoinFlags, OldData, find_prepared_member,
 };
+pub(crate) use files::{ARCHIVE_PREFIX, RESTORE_RECORD, RESTORE_SCRATCH};
 pub use files::{AdmissionFiles, AdmissionRecord, AdmissionStage};
-pub(crate) use files::{RESTORE_RECORD, RESTORE_SCRATCH};
 pub use leader::{AdmissionPolicy, LeaderDecision, LeaderView};
 pub use messages::{DEFAULT_TOKEN, JoinAnswer, JoinRequest, JoinStep};
 

@@ -2,7 +2,7 @@
 
 use kvorum_mvcc::{Store, StoreRestoreError};
 use kvorum_proto::ids::LogIndex;
-use kvorum_proto::raftpb;
+use kvorum_proto::{raftpb, walpb};
 use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, Manifest};
 use kvorum_storage::segment::Segment;
 use kvorum_storage::vfs::Vfs;
@@ -103,8 +103,16 @@ pub struct PreloadedCheckpoint {
 
 type CheckpointContents = (BackendMetadata, Store);
 
-/// Loads the current manifest's checkpoint. Returns `None` if it is missing or unreadable; [`open_preloaded`]
-/// reports the error if it matters.
+/// A checkpoint that is sound, and that the WAL continues. No file has been changed yet.
+#[derive(Debug)]
+pub(crate) struct VerifiedCheckpoint {
+    /// `None` if the WAL has everything.
+    current: Option<PreloadedCheckpoint>,
+    adopted: bool,
+}
+
+/// Loads the current manifest's checkpoint. Returns `None` if it is missing or unreadable; the start reports the error
+/// if it matters.
 pub fn preload_checkpoint<V: Vfs>(directory: &CheckpointDir<V>) -> Option<PreloadedCheckpoint> {
     let manifest = directory.load_manifest().ok()??;
     let loaded = load_checkpoint(directory, &manifest).ok()?;
@@ -121,46 +129,74 @@ pub fn open<V: Vfs>(
     recovered: RecoveredRaftState,
     local: LocalIdentity,
 ) -> Result<OpenedCheckpoint, OpenError> {
-    open_preloaded(directory, None, recovered, local)
+    verify(directory, None, &recovered)?.open(directory, recovered, local)
 }
 
-/// Like [`open()`], but reuses a preloaded checkpoint if it is still the current one.
-///
-/// # Errors
-///
-/// [`OpenError`], with nothing changed.
-pub fn open_preloaded<V: Vfs>(
+/// Loads the checkpoint, unless `preloaded` is still the current one.
+pub(crate) fn verify<V: Vfs>(
     directory: &CheckpointDir<V>,
     preloaded: Option<PreloadedCheckpoint>,
-    mut recovered: RecoveredRaftState,
-    local: LocalIdentity,
-) -> Result<OpenedCheckpoint, OpenError> {
-    let (manifest, adopted) = select_manifest(directory, &recovered)?;
-    if adopted {
-        directory.install_received_manifest()?;
+    recovered: &RecoveredRaftState,
+) -> Result<VerifiedCheckpoint, OpenError> {
+    let (manifest, adopted) = select_manifest(directory, recovered)?;
+    // First, because a damaged segment must not hide that the WAL has forgotten entries and votes.
+    check_wal_continues(directory, manifest.as_ref(), recovered)?;
+    let load = |manifest| match preloaded {
+        Some(preloaded) if preloaded.manifest == manifest => Ok(preloaded),
+        _ => load_checkpoint(directory, &manifest)
+            .map(|loaded| PreloadedCheckpoint { manifest, loaded }),
+    };
+    let current = manifest.map(load).transpose()?;
+    Ok(VerifiedCheckpoint { current, adopted })
+}
+
+impl VerifiedCheckpoint {
+    /// The last entry that it covers, and the membership there.
+    pub(crate) fn membership(&self) -> (LogIndex, Membership) {
+        let current = self.current.as_ref();
+        let found = current.map(|it| (it.manifest.index, it.loaded.0.cluster.membership.clone()));
+        found.unwrap_or_default()
     }
-    let Some(manifest) = manifest else {
-        check_wal_is_complete(directory, &recovered)?;
-        return Ok(OpenedCheckpoint {
-            apply: Apply::new(local),
+
+    /// Puts the checkpoint to use, and removes leftover files. `recovered` is the log that it was verified with.
+    pub(crate) fn open<V: Vfs>(
+        self,
+        directory: &CheckpointDir<V>,
+        mut recovered: RecoveredRaftState,
+        local: LocalIdentity,
+    ) -> Result<OpenedCheckpoint, OpenError> {
+        let adopted = self.adopted;
+        if adopted {
+            directory.install_received_manifest()?;
+        }
+        let apply = self.into_state(&mut recovered, local);
+        Ok(OpenedCheckpoint {
+            removed: directory.remove_leftover_files(apply.segment_files())?,
+            apply,
             recovered,
             adopted,
-            removed: directory.remove_leftover_files(&[])?,
-        });
-    };
-    let (imported, store) = match preloaded {
-        Some(preloaded) if preloaded.manifest == manifest => preloaded.loaded,
-        _ => load_checkpoint(directory, &manifest)?,
-    };
-    let apply = Apply::restore(local, imported, store, manifest.segments.clone());
-    align_wal_with_checkpoint(directory, &manifest, &mut recovered)?;
-    recovered.snapshot.conf_state = Some(apply.conf_state());
-    Ok(OpenedCheckpoint {
-        removed: directory.remove_leftover_files(apply.segment_files())?,
-        apply,
-        recovered,
-        adopted,
-    })
+        })
+    }
+
+    /// Also drops the entries that the checkpoint covers.
+    fn into_state(self, recovered: &mut RecoveredRaftState, local: LocalIdentity) -> Apply {
+        let Some(PreloadedCheckpoint { manifest, loaded }) = self.current else {
+            return Apply::new(local);
+        };
+        let apply = Apply::restore(local, loaded.0, loaded.1, manifest.segments);
+        let covered = manifest.index.0 - recovered.snapshot.index();
+        recovered.entries.drain(..covered as usize);
+        recovered.entries.shrink_to_fit();
+        recovered.snapshot = walpb::Snapshot {
+            index: Some(manifest.index.0),
+            term: Some(manifest.term.0),
+            conf_state: Some(apply.conf_state()),
+        };
+        // Checkpointed entries are committed, even if the WAL's hard state lags behind.
+        let commit = recovered.hard_state.commit();
+        recovered.hard_state.commit = Some(commit.max(manifest.index.0));
+        apply
+    }
 }
 
 /// Like [`open()`], without changing any file.
@@ -169,13 +205,7 @@ pub(crate) fn open_read_only<V: Vfs>(
     recovered: &mut RecoveredRaftState,
     local: LocalIdentity,
 ) -> Result<Apply, OpenError> {
-    let Some(manifest) = current_manifest(directory, recovered)? else {
-        check_wal_is_complete(directory, recovered)?;
-        return Ok(Apply::new(local));
-    };
-    let apply = load_state(directory, &manifest, local)?;
-    align_wal_with_checkpoint(directory, &manifest, recovered)?;
-    Ok(apply)
+    Ok(verify(directory, None, recovered)?.into_state(recovered, local))
 }
 
 /// Makes the changes that a successful [`open_read_only`] has left out. `state` is the one that it has returned.
@@ -199,6 +229,11 @@ pub(crate) fn membership_in_manifest(manifest: &Manifest) -> Option<Membership> 
     Some(body::decode_body(manifest).ok()?.1.cluster.membership)
 }
 
+/// The store's revision, or `None` if the manifest's body cannot be decoded.
+pub(crate) fn revision_in_manifest(manifest: &Manifest) -> Option<i64> {
+    Some(body::decode_body(manifest).ok()?.0.current_revision)
+}
+
 /// Returns the manifest that [`open()`] would use.
 pub(crate) fn current_manifest<V: Vfs>(
     directory: &CheckpointDir<V>,
@@ -220,20 +255,6 @@ pub(crate) fn load_state<V: Vfs>(
         store,
         manifest.segments.clone(),
     ))
-}
-
-/// Without a checkpoint, the WAL must begin with the first entry.
-fn check_wal_is_complete<V: Vfs>(
-    directory: &CheckpointDir<V>,
-    recovered: &RecoveredRaftState,
-) -> Result<(), OpenError> {
-    match recovered.snapshot.index() {
-        0 => Ok(()),
-        start => Err(OpenError::NoCheckpoint {
-            directory: directory.path().display().to_string(),
-            first: start + 1,
-        }),
-    }
 }
 
 /// Selects the manifest to open. Also returns whether it is a received snapshot's, which takes effect once
@@ -303,44 +324,39 @@ pub(crate) fn state_from_checkpoint(
     Ok(Apply::restore(local, imported, store, files))
 }
 
-/// Checks that the WAL continues the checkpoint, and drops the entries that the checkpoint covers.
-pub(crate) fn align_wal_with_checkpoint<V: Vfs>(
+/// Checks that the WAL continues the checkpoint, or without one, that it begins with the first entry.
+pub(crate) fn check_wal_continues<V: Vfs>(
     directory: &CheckpointDir<V>,
-    manifest: &Manifest,
-    recovered: &mut RecoveredRaftState,
+    manifest: Option<&Manifest>,
+    recovered: &RecoveredRaftState,
 ) -> Result<(), OpenError> {
-    let (start, index) = (recovered.snapshot.index(), manifest.index.0);
-    let directory_name = || directory.path().display().to_string();
-    if index < start {
-        return Err(OpenError::Gap {
-            directory: directory_name(),
-            first: start + 1,
-            state: manifest.index,
-        });
-    }
-    let covered = index - start;
-    let term = match covered.checked_sub(1) {
-        None => recovered.snapshot.term.unwrap_or_default(),
-        Some(last) => {
-            let last = usize::try_from(last)
-                .ok()
-                .and_then(|at| recovered.entries.get(at));
-            last.map_or(0, raftpb::Entry::term)
-        }
+    let directory = directory.path().display().to_string();
+    let (start, first) = (recovered.snapshot.index(), recovered.snapshot.index() + 1);
+    let Some(&Manifest { index, term, .. }) = manifest else {
+        return match start {
+            0 => Ok(()),
+            _ => Err(OpenError::NoCheckpoint { directory, first }),
+        };
     };
-    if term != manifest.term.0 {
+    let logged = match index.0.checked_sub(first) {
+        None if index.0 < start => {
+            let state = index;
+            return Err(OpenError::Gap {
+                directory,
+                first,
+                state,
+            });
+        }
+        None => recovered.snapshot.term(),
+        Some(at) => (recovered.entries.get(at as usize)).map_or(0, raftpb::Entry::term),
+    };
+    if logged != term.0 {
+        let term = term.0;
         return Err(OpenError::WalMismatch {
-            directory: directory_name(),
-            index: manifest.index,
-            term: manifest.term.0,
+            directory,
+            index,
+            term,
         });
     }
-    recovered.entries.drain(..covered as usize);
-    recovered.entries.shrink_to_fit();
-    recovered.snapshot.index = Some(index);
-    recovered.snapshot.term = Some(term);
-    // Checkpointed entries are committed, even if the WAL's hard state lags behind.
-    let commit = recovered.hard_state.commit();
-    recovered.hard_state.commit = Some(commit.max(index));
     Ok(())
 }

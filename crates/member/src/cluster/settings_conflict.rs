@@ -10,6 +10,7 @@ use kvorum_proto::ids::MemberId;
 use kvorum_storage::wal::WalMetadata;
 
 use super::{ClusterMember, Membership, PeerMemberList};
+use crate::history::{HistoryId, HistoryStamp};
 
 /// What the settings say about a member.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +37,8 @@ pub struct SettingsConflict {
     lacks_founders: bool,
     is_alone: bool,
     is_just_restored: bool,
+    /// The directory is a cluster of one that was never meant for these settings, as after a run with the defaults.
+    is_from_other_settings: bool,
 }
 
 /// Reasons a member does not start despite its data.
@@ -60,9 +63,10 @@ pub enum SettingsRefusal {
     /// The settings name a member that runs in another cluster.
     #[error(
         "starting would make a second cluster: --initial-cluster names {url}, where a member runs, but the data \
-         directory does not have that member; restore every member with its own --name and \
-         --initial-advertise-peer-urls and the whole --initial-cluster, or empty this directory and add the \
-         member; to go on with this directory instead, stop the other members and empty theirs"
+         directory does not have that member; if this host has run with other settings before, empty the \
+         directory; after a restore, restore every member with its own --name and --initial-advertise-peer-urls \
+         and the whole --initial-cluster; to go on with this directory instead, stop the other members, empty \
+         theirs and add them"
     )]
     SecondCluster {
         /// The peer URL at which the other cluster answers.
@@ -75,7 +79,7 @@ impl SettingsConflict {
     pub fn find(
         configured: ConfiguredMember,
         owner: WalMetadata,
-        membership: &Membership,
+        (membership, history): (&Membership, HistoryStamp),
         is_just_restored: bool,
     ) -> Option<Self> {
         let listed = membership.member(owner.node)?.clone();
@@ -86,7 +90,11 @@ impl SettingsConflict {
         let is_alone = membership.members().count() == 1;
         // A cluster that has replaced all its founders is nothing to warn of.
         let lacks_founders = lacks_founders && (is_alone || has_other_urls || is_just_restored);
+        // The survivor of a recovery, and a member that was restored alone, are meant to do without the others.
+        let was_always_alone = membership.removed_ids().next().is_none()
+            && history.id().is_some_and(HistoryId::was_founded_empty);
         (has_other_urls || lacks_founders).then_some(Self {
+            is_from_other_settings: is_alone && (has_other_urls || was_always_alone),
             configured,
             owner,
             listed,
@@ -100,12 +108,13 @@ impl SettingsConflict {
     /// Whether the member lists of the configured peers can turn the warning into a refusal, or the reverse.
     pub fn needs_peers(&self) -> bool {
         self.asks_for_new_member()
-            || (self.lacks_founders && (self.has_other_urls || self.is_just_restored))
+            || (self.lacks_founders && self.has_other_urls)
+            || self.must_watch_peers()
     }
 
     /// Whether the other hosts may be starting from the same mistake, so that it pays to wait for them.
-    pub fn is_restore_without_founders(&self) -> bool {
-        self.lacks_founders && self.is_just_restored
+    pub fn must_watch_peers(&self) -> bool {
+        self.lacks_founders && (self.is_just_restored || self.is_from_other_settings)
     }
 
     /// Decides whether the member starts, given the lists of the configured peers that have answered.
@@ -139,7 +148,9 @@ impl SettingsConflict {
             let is_own_cluster = list.cluster == self.owner.cluster && !self.is_alone;
             self.configured.founder_urls.contains(&list.url)
                 && !is_own_cluster
+                && !list.members.is_empty()
                 && (self.is_just_restored
+                    || (self.is_from_other_settings && list.members.len() == 1)
                     || at_configured_url(list).is_some_and(|it| it.cluster != self.owner.cluster))
         };
         match lists.iter().find(is_second).filter(|_| self.lacks_founders) {

@@ -1,7 +1,7 @@
 //! Tests a complete member on an in-memory disk, stepped manually.
 
 mod checkpoints;
-mod disk;
+pub(crate) mod disk;
 mod force_new_cluster;
 mod lost_replies;
 mod slices;

@@ -96,6 +96,11 @@ impl HistoryId {
         }
     }
 
+    /// Whether the cluster is known to have begun without data.
+    pub fn was_founded_empty(self) -> bool {
+        self.origin == ORIGIN_EMPTY
+    }
+
     fn is_restored(self) -> bool {
         self.origin >= ORIGIN_RESTORED_MIN
     }

@@ -18,7 +18,7 @@ use crate::cluster::{SERVER_VERSION, Version};
 use crate::legacy_v2::has_v2_store;
 
 /// An open etcd database and its metadata.
-pub(super) struct EtcdDatabase<F> {
+pub(crate) struct EtcdDatabase<F> {
     pub(super) path: PathBuf,
     pub(super) reader: BoltReader<F>,
     pub(super) imported: BackendMetadata,
@@ -28,7 +28,7 @@ pub(super) struct EtcdDatabase<F> {
 }
 
 impl<F: kvorum_storage::vfs::VfsFile> EtcdDatabase<F> {
-    pub(super) fn open<V: Vfs<File = F>>(vfs: &V, snap: &Path) -> Result<Self, ConversionError> {
+    pub(crate) fn open<V: Vfs<File = F>>(vfs: &V, snap: &Path) -> Result<Self, ConversionError> {
         Self::open_at(vfs, snap.join(DATABASE))
     }
 
@@ -131,6 +131,16 @@ impl<F: kvorum_storage::vfs::VfsFile> EtcdDatabase<F> {
             visit(record)?;
         }
         Ok(())
+    }
+
+    /// The store's revision. Reads all records, and so finds any damage in them.
+    pub(crate) fn scan_revision(&self) -> Result<i64, ConversionError> {
+        let mut last = 0;
+        self.for_each_record(|record| {
+            last = record.revision.main;
+            Ok(())
+        })?;
+        Ok(self.imported.current_revision(last))
     }
 
     /// Streams the key history into segments in `directory`, and returns the state and its record count. A positive

@@ -1,5 +1,6 @@
 //! Establishes the history and the members of a stopped member's directories, whichever release wrote them.
 
+use kvorum_proto::ids::LogIndex;
 use kvorum_proto::raftpb::{ConfChange, Entry, EntryType};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::Vfs;
@@ -62,8 +63,16 @@ pub fn is_unused_and_empty<V: Vfs>(files: &HistoryFiles<V>) -> bool {
 }
 
 /// The membership at the commit index of `log`, given that at its start. Names may be outdated.
-pub fn committed_membership(mut membership: Membership, log: &RecoveredRaftState) -> Membership {
-    let entries = log.entries.iter();
+pub fn committed_membership(membership: Membership, log: &RecoveredRaftState) -> Membership {
+    membership_after((LogIndex(0), membership), log)
+}
+
+/// Like [`committed_membership`], given the membership after the entry `applied`.
+pub(crate) fn membership_after(
+    (applied, mut membership): (LogIndex, Membership),
+    log: &RecoveredRaftState,
+) -> Membership {
+    let entries = log.entries.iter().skip_while(|it| it.index() <= applied.0);
     let committed = entries.take_while(|entry| entry.index() <= log.hard_state.commit());
     for change in committed.filter_map(membership_change) {
         if membership.check_change(&change).is_ok() {
@@ -79,7 +88,7 @@ fn membership_change(entry: &Entry) -> Option<MembershipChange> {
 }
 
 /// Whether the log has more than the founding entries.
-fn is_used(log: &RecoveredRaftState) -> bool {
+pub(crate) fn is_used(log: &RecoveredRaftState) -> bool {
     log.entries.last().map_or(log.snapshot.term(), Entry::term) > FOUNDING_TERM
 }
 
@@ -127,7 +136,7 @@ fn is_foreign_wal<V: Vfs>(
 }
 
 /// Whether the checkpoint, or else etcd's database, ends with the founding entries.
-pub fn is_state_just_restored<V: Vfs>(files: &HistoryFiles<V>) -> bool {
+pub(crate) fn is_state_just_restored<V: Vfs>(files: &HistoryFiles<V>) -> bool {
     let state = CheckpointDir::new(files.vfs.clone(), files.member.join(STATE));
     if let Ok(Some(manifest)) = state.load_manifest() {
         return manifest.term.0 == FOUNDING_TERM;

@@ -4,6 +4,8 @@
 //! empty store. So our checkpoint wins whenever the WAL continues it, which loses nothing, because etcd's writes
 //! are in the WAL too. Once etcd has recorded a later snapshot there, its database is the only way on, and has to
 //! show that it descends from our checkpoint.
+//!
+//! The exception is a script for etcd that has replaced `member/snap` and the WAL together ([`is_swapped_in`]).
 
 use std::path::Path;
 
@@ -14,7 +16,7 @@ use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::RecoveredRaftState;
 
 use super::database::{EtcdDatabase, term_at};
-use super::{ConversionError, OFFLINE_IDENTITY, STATE, exists};
+use super::{ConversionError, OFFLINE_IDENTITY, STATE, exists, is_used, snap_directory};
 use crate::apply::Apply;
 use crate::backend::import::ImportedRecord;
 use crate::checkpoint;
@@ -32,6 +34,27 @@ pub fn has_own_state<V: Vfs>(vfs: &V, member: &Path) -> Result<bool, ConversionE
         || exists(vfs, &directory.manifest_path())?)
 }
 
+/// Whether `database` and the WAL were put beside our state from elsewhere, as by a script that knows only etcd's files.
+///
+/// The guard is gone, the two fit each other, and the WAL cannot be the one that our state was built from: it has just
+/// been restored, or lacks an entry of our checkpoint. etcd's own work on the directory leaves neither.
+pub(crate) fn is_swapped_in<V: Vfs>(
+    vfs: &V,
+    member: &Path,
+    database: &EtcdDatabase<V::File>,
+    log: &RecoveredRaftState,
+) -> Result<bool, ConversionError> {
+    let manifest = CheckpointDir::new(vfs.clone(), member.join(STATE)).load_manifest();
+    let is_contradicted = manifest.ok().flatten().is_some_and(|it| {
+        it.index.0 >= log.snapshot.index() && term_at(log, it.index) != Some(it.term)
+    });
+    Ok(has_own_state(vfs, member)?
+        && !snap_directory::has_guard(vfs, member)?
+        && database.imported.applied.0 > 0
+        && database.check_version_and_wal_match(log).is_ok()
+        && (is_contradicted || !is_used(log)))
+}
+
 /// Returns the database if it has to be imported, and `None` if our state is used. In that case the database may
 /// be unreadable, as etcd leaves it when it is killed while creating it.
 pub(super) fn select_database<V: Vfs>(
@@ -40,7 +63,10 @@ pub(super) fn select_database<V: Vfs>(
     database: Result<EtcdDatabase<V::File>, ConversionError>,
     recovered: &RecoveredRaftState,
 ) -> Result<Option<EtcdDatabase<V::File>>, ConversionError> {
-    if !has_own_state(vfs, member)? {
+    let is_swapped = database
+        .as_ref()
+        .map(|it| is_swapped_in(vfs, member, it, recovered));
+    if !has_own_state(vfs, member)? || is_swapped.unwrap_or(Ok(false))? {
         return database.map(Some);
     }
     let directory = CheckpointDir::new(vfs.clone(), member.join(STATE));

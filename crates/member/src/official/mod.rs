@@ -49,7 +49,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use kvorum_proto::ids::{LogIndex, MemberId, RequestId};
 use kvorum_storage::bolt::BoltReadError;
-use kvorum_storage::checkpoint::CheckpointFileError;
+use kvorum_storage::checkpoint::{CheckpointFileError, FORMAT_NAME, format_file_contents};
 use kvorum_storage::vfs::{OpenMode, Vfs, VfsFile as _};
 use kvorum_storage::wal::{self, WalError};
 
@@ -57,20 +57,25 @@ use crate::apply::LocalIdentity;
 use crate::backend::import::BackendImportError;
 use crate::checkpoint::ReplayError;
 use crate::cluster::Version;
+use crate::small_file;
 
-pub(crate) use database::term_at;
+pub(crate) use database::{EtcdDatabase, term_at};
 pub use directory_history::{
-    committed_membership, founding_stamp, is_state_just_restored, is_unused_and_empty, read_history,
+    committed_membership, founding_stamp, is_unused_and_empty, read_history,
 };
+pub(crate) use directory_history::{is_state_just_restored, is_used, membership_after};
 pub use lineage::has_own_state;
+pub(crate) use lineage::is_swapped_in;
 pub use marker::{MARKER_FIRST_LINE, has_etcd_database, has_marker, set_marker};
 pub use membership::correct_membership_from_snapshot;
-pub use plan::{StartReport, examine_start};
+pub(crate) use plan::plan_takeover;
 pub use restore::{
     RestoreClusterConfig, RestorePaths, import_keys, is_empty_for_restore, restore_member,
 };
 pub use snap::SnapFileError;
+pub(crate) use snap_directory::BACKUP_PREFIX;
 pub use snap_directory::write_guard;
+pub use space::check_space_for_import;
 pub use take_over::{
     TakeoverOutcome, TakeoverReport, claim_directory, clean_up_interrupted_conversion, take_over,
 };
@@ -78,7 +83,7 @@ pub use to_etcd::{MigrationReport, migrate_to_etcd};
 pub use v2_data::{V2DataPolicy, load_v2_store_from_snapshot, read_v2_store};
 
 /// The directory below `member` in which etcd keeps its database and `.snap` files.
-const SNAP: &str = "snap";
+pub(crate) const SNAP: &str = "snap";
 const DATABASE: &str = "db";
 /// The directory below `member` that holds Kvorum's checkpoint.
 pub(crate) const STATE: &str = "state";
@@ -150,7 +155,7 @@ pub enum ConversionError {
         directory: PathBuf,
     },
     /// The data was written by a newer release.
-    #[error("etcd database {} has version {version}, which is newer than this release supports", file.display())]
+    #[error("etcd database {} has version {version}, which is newer than this release supports; downgrade the cluster to etcd 3.7 first", file.display())]
     Newer {
         /// The path of the database.
         file: PathBuf,
@@ -231,7 +236,7 @@ impl ConversionError {
     pub(crate) fn wrap_io_error(
         file: &Path,
         operation: &'static str,
-    ) -> impl FnOnce(io::Error) -> Self {
+    ) -> impl FnOnce(io::Error) -> Self + use<> {
         let file = file.to_owned();
         move |source| Self::Disk {
             operation,
@@ -281,15 +286,21 @@ pub(crate) fn write_file<V: Vfs>(
 
 /// Reads a small file.
 fn read_file<V: Vfs>(vfs: &V, path: &Path) -> Result<Bytes, ConversionError> {
-    let read = || -> io::Result<Bytes> {
-        let file = vfs.open(path, OpenMode::Read)?;
-        let length = usize::try_from(file.length()?).map_err(io::Error::other)?;
-        let mut bytes = vec![0; length];
-        let count = file.read_at(0, &mut bytes)?;
-        bytes.truncate(count);
-        Ok(bytes.into())
-    };
-    read().map_err(ConversionError::wrap_io_error(path, "read"))
+    let read = small_file::read(vfs, path).and_then(|it| it.ok_or(io::ErrorKind::NotFound.into()));
+    Ok(read
+        .map_err(ConversionError::wrap_io_error(path, "read"))?
+        .into())
+}
+
+pub(crate) fn create_directory<V: Vfs>(vfs: &V, path: &Path) -> Result<(), ConversionError> {
+    small_file::create_directory(vfs, path).map_err(ConversionError::wrap_io_error(path, "create"))
+}
+
+/// Durably marks the directory `state` as having our format.
+pub(crate) fn write_format_file<V: Vfs>(vfs: &V, state: &Path) -> Result<(), ConversionError> {
+    let (names, text) = ((FORMAT_NAME, "format.tmp"), format_file_contents());
+    let failed = ConversionError::wrap_io_error(&state.join(FORMAT_NAME), "write");
+    small_file::replace(vfs, state, names, text.as_bytes()).map_err(failed)
 }
 
 pub(crate) fn exists<V: Vfs>(vfs: &V, path: &Path) -> Result<bool, ConversionError> {

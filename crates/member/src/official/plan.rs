@@ -4,33 +4,26 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use kvorum_proto::raftpb::Entry;
-use kvorum_storage::checkpoint::CheckpointDir;
-use kvorum_storage::vfs::Vfs;
-use kvorum_storage::wal::{self, RecoveredRaftState, WalMetadata};
+use kvorum_storage::vfs::{Vfs, VfsFile};
+use kvorum_storage::wal::RecoveredRaftState;
 
 use super::database::EtcdDatabase;
-use super::directory_history::{committed_membership, read_history};
 use super::v2_data::{self, V2DataPolicy};
-use super::{
-    ConversionError, OFFLINE_IDENTITY, SNAP, STATE, has_etcd_database, lineage, membership, space,
-};
+use super::{ConversionError, SNAP, is_used, lineage, membership, space};
 use crate::backend::import::BackendMetadata;
-use crate::checkpoint;
 use crate::cluster::Membership;
-use crate::consensus::FOUNDING_TERM;
-use crate::history::HistoryFiles;
 use crate::legacy_v2::has_v2_store;
 
 /// A database with corrected metadata, and the committed entries to replay on top of it.
-pub(super) struct PlannedImport<'a, F> {
+pub(crate) struct PlannedImport<'a, F> {
     pub(super) database: EtcdDatabase<F>,
     pub(super) entries: Cow<'a, [Entry]>,
     /// Each reason why the import cannot be done.
-    pub(super) obstacles: Vec<ConversionError>,
+    pub(crate) obstacles: Vec<ConversionError>,
 }
 
 /// Returns `None` if the database is not needed.
-pub(super) fn plan_takeover<'a, V: Vfs>(
+pub(crate) fn plan_takeover<'a, V: Vfs>(
     vfs: &V,
     member: &Path,
     database: Result<EtcdDatabase<V::File>, ConversionError>,
@@ -73,8 +66,7 @@ pub(super) fn plan_takeover<'a, V: Vfs>(
     }
     let (applied, commit) = (database.imported.applied.0, log.hard_state.commit());
     // After a restore, the database may still list the members of the old cluster, whatever its version.
-    let last_term = log.entries.last().map_or(log.snapshot.term(), Entry::term);
-    let is_unused = last_term <= FOUNDING_TERM;
+    let is_unused = !is_used(&log);
     let later = log.entries.partition_point(|it| it.index() <= applied);
     if let Some(members) = members.filter(|_| database.is_before_3_6 || is_unused) {
         match membership::replay_membership(members, &log.entries[..later]) {
@@ -108,47 +100,19 @@ pub(super) fn plan_takeover<'a, V: Vfs>(
     }))
 }
 
-/// What a start on a data directory would find.
-#[derive(Debug, Default)]
-pub struct StartReport {
-    /// Every reason why it would fail.
-    pub obstacles: Vec<ConversionError>,
-    /// The member and its cluster, if the directory can be read.
-    pub member: Option<(WalMetadata, Membership)>,
-}
+impl<F: VfsFile> PlannedImport<'_, F> {
+    /// The members after the import.
+    pub(crate) fn membership(&self) -> Membership {
+        let mut members = self.database.imported.cluster.membership.clone();
+        for entry in &*self.entries {
+            membership::apply_conf_change(&mut members, entry);
+        }
+        members
+    }
 
-/// Examines a member's directories. Takes no lock and changes nothing. Files that a running server changes meanwhile
-/// can look damaged.
-pub fn examine_start<V: Vfs>(files: &HistoryFiles<V>, v2: V2DataPolicy) -> StartReport {
-    let (vfs, member) = (&files.vfs, files.member.as_path());
-    let examine = || {
-        // A running server writes an entry to the WAL first, so the database has to be read first.
-        let database =
-            has_etcd_database(vfs, member)?.then(|| EtcdDatabase::open(vfs, &member.join(SNAP)));
-        let mut recovered = wal::read(vfs, &files.wal)?;
-        read_history(files, &recovered)?;
-        let plan = database.map(|database| plan_takeover(vfs, member, database, &recovered, v2));
-        let (obstacles, membership) = if let Some(mut planned) = plan.transpose()?.flatten() {
-            // By now, a running server may have reused the pages of the state that was opened above.
-            let reopened = EtcdDatabase::open_at(vfs, planned.database.path);
-            let scanned = reopened.and_then(|database| database.for_each_record(|_| Ok(())));
-            planned.obstacles.extend(scanned.err());
-            let mut members = planned.database.imported.cluster.membership;
-            for entry in &*planned.entries {
-                membership::apply_conf_change(&mut members, entry);
-            }
-            (planned.obstacles, members)
-        } else {
-            let directory = CheckpointDir::new(vfs.clone(), member.join(STATE));
-            let state = checkpoint::open_read_only(&directory, &mut recovered, OFFLINE_IDENTITY)?;
-            let membership = state.cluster().membership.clone();
-            (Vec::new(), committed_membership(membership, &recovered))
-        };
-        let member = Some((recovered.metadata, membership));
-        Ok(StartReport { obstacles, member })
-    };
-    examine().unwrap_or_else(|error| StartReport {
-        obstacles: vec![error],
-        member: None,
-    })
+    /// Finds the damage that only the import itself would meet.
+    pub(crate) fn scan<V: Vfs<File = F>>(&self, vfs: &V) -> Result<i64, ConversionError> {
+        // By now, a running server may have reused the pages of the state that was opened first.
+        EtcdDatabase::open_at(vfs, self.database.path.clone())?.scan_revision()
+    }
 }

@@ -13,7 +13,7 @@ use kvorum_proto::ids::{LogIndex, MemberId, RequestId, Term};
 use kvorum_proto::raftpb::HardState;
 use kvorum_proto::walpb;
 use kvorum_storage::bolt::BoltReader;
-use kvorum_storage::checkpoint::{CheckpointDir, FORMAT_NAME, format_file_contents};
+use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs};
 use kvorum_storage::wal::{self, AppendTicket, WalMetadata};
 
@@ -21,7 +21,7 @@ use super::database::EtcdDatabase;
 use super::directory_history::founding_stamp;
 use super::{
     ConversionError, OFFLINE_IDENTITY, STATE, exists, recreate_directory, remove_directory, rename,
-    snap_directory, space, sync_directory, sync_wal, write_file,
+    snap_directory, space, sync_directory, sync_wal, write_format_file,
 };
 use crate::apply::LocalIdentity;
 use crate::cluster::identity::cluster_id;
@@ -217,12 +217,7 @@ fn write_restored_checkpoint<V: Vfs>(
     restored
         .write_checkpoint()
         .map_err(ConversionError::wrap_replay_error(path))?;
-    write_file(
-        vfs,
-        &state.join(FORMAT_NAME),
-        format_file_contents().as_bytes(),
-    )?;
-    sync_directory(vfs, state)?;
+    write_format_file(vfs, state)?;
     Ok(walpb::Snapshot {
         index: Some(last),
         term: Some(TERM.0),

@@ -14,11 +14,11 @@ use std::path::{Path, PathBuf};
 
 use kvorum_proto::ids::{LogIndex, Term};
 use kvorum_proto::raftpb::{ConfState, Snapshot, SnapshotMetadata};
-use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs};
+use kvorum_storage::vfs::Vfs;
 
 use super::{
-    ConversionError, DATABASE, SNAP, exists, marker, read_file, rename, snap, sync_directory,
-    write_file,
+    ConversionError, DATABASE, SNAP, create_directory, exists, marker, read_file, rename, snap,
+    sync_directory, write_file,
 };
 
 /// etcd 3.5 and 3.6 quote an invalid time in their error message, so the operator gets to read this one.
@@ -26,7 +26,7 @@ const GUARD_STORE: &str = r#"{"Root":{"ExpireTime":"this is a Kvorum data direct
 /// Name of a file while it is written. etcd removes files that start with `tmp`.
 const STAGED: &str = "tmp.kvorum";
 /// etcd's files are kept as a backup in a directory named `official-N`.
-const BACKUP_PREFIX: &str = "official-";
+pub(crate) const BACKUP_PREFIX: &str = "official-";
 
 fn guard_name() -> String {
     snap::file_name(Term(0), LogIndex(0))
@@ -43,7 +43,7 @@ fn guard_contents() -> Vec<u8> {
     })
 }
 
-fn has_guard<V: Vfs>(vfs: &V, member: &Path) -> Result<bool, ConversionError> {
+pub(super) fn has_guard<V: Vfs>(vfs: &V, member: &Path) -> Result<bool, ConversionError> {
     let path = member.join(SNAP).join(guard_name());
     Ok(exists(vfs, &path)? && read_file(vfs, &path)? == guard_contents())
 }
@@ -55,7 +55,7 @@ fn has_guard<V: Vfs>(vfs: &V, member: &Path) -> Result<bool, ConversionError> {
 /// [`ConversionError::Disk`].
 pub fn write_guard<V: Vfs>(vfs: &V, member: &Path) -> Result<(), ConversionError> {
     let directory = member.join(SNAP);
-    create_directory_if_missing(vfs, member, &directory)?;
+    create_directory(vfs, &directory)?;
     if has_guard(vfs, member)? {
         // The process that wrote it may have been killed before this sync.
         return sync_directory(vfs, &directory);
@@ -151,7 +151,7 @@ fn move_files_to_backup<V: Vfs>(
         }
         number += 1;
     };
-    create_directory_if_missing(vfs, parent, &kept)?;
+    create_directory(vfs, &kept)?;
     for name in names {
         rename(vfs, &directory.join(name), &kept.join(name)).inspect_err(|_| {
             // This succeeds only if nothing was moved.
@@ -161,18 +161,6 @@ fn move_files_to_backup<V: Vfs>(
     sync_directory(vfs, &kept)?;
     sync_directory(vfs, directory)?;
     Ok(kept)
-}
-
-fn create_directory_if_missing<V: Vfs>(
-    vfs: &V,
-    parent: &Path,
-    directory: &Path,
-) -> Result<(), ConversionError> {
-    if !exists(vfs, directory)? {
-        vfs.create_directory(directory, DIRECTORY_MODE)
-            .map_err(ConversionError::wrap_io_error(directory, "create"))?;
-    }
-    sync_directory(vfs, parent)
 }
 
 pub(super) fn remove_file<V: Vfs>(vfs: &V, path: &Path) -> Result<(), ConversionError> {

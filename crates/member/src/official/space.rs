@@ -37,7 +37,10 @@ pub(super) fn check_free_space<V: Vfs>(
 }
 
 /// Checks the space for importing `database` and replaying `entries_bytes` of log.
-pub(super) fn check_space_for_import<V: Vfs, S: ReadAt>(
+///
+/// # Errors
+/// There is too little, or the database is damaged.
+pub fn check_space_for_import<V: Vfs, S: ReadAt>(
     vfs: &V,
     directory: &Path,
     file: &Path,

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use kvorum_proto::ids::LogIndex;
 use kvorum_proto::raftpb::Entry;
-use kvorum_storage::checkpoint::{CheckpointDir, FORMAT_NAME, format_file_contents};
+use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{AppendTicket, OpenWal, RecoveredRaftState};
 
@@ -13,7 +13,7 @@ use super::plan::{PlannedImport, plan_takeover};
 use super::v2_data::V2DataPolicy;
 use super::{
     ConversionError, SNAP, STATE, exists, recreate_directory, remove_directory, rename,
-    snap_directory, sync_directory, sync_wal, write_file,
+    snap_directory, sync_directory, sync_wal, write_format_file,
 };
 use crate::apply::LocalIdentity;
 use crate::cluster::Version;
@@ -161,13 +161,7 @@ fn write_staged_checkpoint<V: Vfs>(
     let serves_v2 = has_v2_store(state.state().cluster().version);
     state.set_legacy_v2(legacy_v2.filter(|store| store.has_data() || serves_v2));
     state.write_checkpoint().map_err(failed())?;
-
-    write_file(
-        vfs,
-        &new.join(FORMAT_NAME),
-        format_file_contents().as_bytes(),
-    )?;
-    sync_directory(vfs, &new)?;
+    write_format_file(vfs, &new)?;
     Ok(TakeoverReport {
         database: file,
         version,

@@ -26,9 +26,9 @@ use crate::official::{
 use crate::repair::{Defect, RepairRecords};
 use crate::rescue::{ForceNewClusterError, Learners, plan_single_member};
 
-/// A recovery skips at least this many revisions, which the lost members may have given to clients.
+/// Without a usable clock, a recovery skips at least this many revisions, which the lost members may have given to clients.
 pub const REVISION_BUMP: i64 = 1_000_000_000;
-/// And this many terms. A lost leader then cannot overwrite the log, and clients that compare terms see no step back.
+/// A recovery skips this many terms. A lost leader then cannot overwrite the log, and clients that compare terms see no step back.
 const TERM_BUMP: u64 = 1_000_000;
 
 /// Revisions after a recovery count microseconds from this Unix time, the start of 2026.
@@ -75,6 +75,11 @@ pub enum RecoveryError {
         "this member has no data; mount its volume, or make the plan on a member that has data"
     )]
     NoData,
+    /// The directory has not been taken over yet.
+    #[error(
+        "the data directory is in etcd's format; start Kvorum on it once, which needs no quorum, and stop it again"
+    )]
+    EtcdFormat,
     /// The new checkpoint cannot be written.
     #[error(transparent)]
     Write(#[from] ReceiveError),
@@ -383,7 +388,11 @@ fn first_unused_segment<V: Vfs>(
 pub fn revision_after_recovery(kept: i64, now: Duration) -> i64 {
     let micros = now.saturating_sub(REVISION_EPOCH).as_micros();
     let clock = micros.min(CLOCK_REVISION_MAX) as i64;
-    // Soon after an earlier recovery, the clock is too low. Adding only the bump would give two attempts the same result.
+    // A revision ahead of the clock would be out of reach for a later restore that has lost all trace of this one.
+    if clock > kept.max(REVISION_BUMP * 2) {
+        return clock;
+    }
+    // A clock is wrong. Adding only the bump would give two attempts the same result.
     let lack = (kept + REVISION_BUMP - clock).max(0).unsigned_abs();
     clock + lack.next_multiple_of(CLOCK_REVISION_STEP) as i64
 }
@@ -400,4 +409,31 @@ fn bump_revision(state: &mut Apply, now: Duration) -> Result<i64, RecoveryError>
         .pending
     {}
     Ok(revision)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{REVISION_BUMP, REVISION_EPOCH, revision_after_recovery};
+
+    /// Guards against a second restore that jumps ahead of the clock, which a third one on new disks cannot know.
+    #[test]
+    fn revisions_follow_the_clock_unless_it_is_wrong() {
+        let at = |seconds: u64| REVISION_EPOCH + Duration::from_secs(30_000_000 + seconds);
+        let first = revision_after_recovery(1_000, at(0));
+        let second = revision_after_recovery(first + 1_000, at(10));
+        let from_old_snapshot = revision_after_recovery(1_000, at(20));
+        assert!(first + 1_000 < second && second + 1_000 < from_old_snapshot);
+        for (kept, now) in [
+            (second, at(0)),
+            (1_000, Duration::ZERO),
+            (1_000, REVISION_EPOCH + Duration::from_secs(1)),
+        ] {
+            assert!(
+                revision_after_recovery(kept, now) >= kept + REVISION_BUMP,
+                "{now:?}"
+            );
+        }
+    }
 }

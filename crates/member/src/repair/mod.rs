@@ -28,12 +28,28 @@ use crate::official::ConversionError;
 pub use offer::{StateOffer, StateRefusal, StateRequest, offer_state};
 pub(crate) use plan::known_peers;
 pub use plan::{RepairPlan, is_repairable};
-pub use records::{DAMAGE_MARKER, Defect, REPAIRS_PER_DAY_MAX, RepairRecords};
+pub use records::{
+    COPY_MARKER, DAMAGE_MARKER, Defect, REPAIRS_PER_DAY_MAX, RepairRecords, create_marker,
+};
 pub use staging::{IncomingState, has_staged_state, install_staged_state};
+pub(crate) use staging::{KEPT_STATE, STAGED_STATE};
 
 /// Reasons a checkpoint is not repaired, or not from a certain peer.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
+    /// `--kvorum-repair=false`.
+    #[error("--kvorum-repair is off")]
+    Disabled,
+    /// What each peer answered.
+    #[error("no peer has sent its state ({0})")]
+    NoSender(String),
+    /// The old files are never deleted to make space.
+    #[error(
+        "the disk has no space for a second copy of the data, which needs about {} MB; free that \
+         much, or move member/state to another disk",
+        .0.div_ceil(1_000_000)
+    )]
+    NoSpace(u64),
     /// Repairs would hide a failing disk.
     #[error(
         "the member has been repaired {REPAIRS_PER_DAY_MAX} times within a day; replace its disk, or \

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use kvorum_proto::ids::{LogIndex, MemberId, Term};
-use kvorum_proto::raftpb::{ConfChange, Entry, EntryType};
+use kvorum_proto::raftpb::{ConfChange, EntryType};
 use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, Manifest, ManifestDamage};
 use kvorum_storage::segment::SegmentDamageKind;
 use kvorum_storage::vfs::Vfs;
@@ -17,9 +17,8 @@ use super::offer::{EntryFingerprint, StateOffer, StateRequest};
 use super::records::{Defect, RepairRecords};
 use crate::checkpoint::{self, OpenError};
 use crate::cluster::MembershipChange;
-use crate::consensus::FOUNDING_TERM;
 use crate::history::HistoryStamp;
-use crate::official::{STATE, term_at};
+use crate::official::{STATE, is_used, term_at};
 
 /// The error number of an unreadable sector.
 const EIO: i32 = 5;
@@ -76,12 +75,12 @@ impl<'a> RepairPlan<'a> {
             Err(error) if is_repairable(&error) => None,
             Err(error) => return Err(error.into()),
         };
-        // Opening reports a damaged segment first, which would hide that the WAL has forgotten entries and votes.
-        if let Some(manifest) = &manifest {
-            checkpoint::align_wal_with_checkpoint(&directory, manifest, &mut log.clone())?;
+        // A peer's state cannot make up for forgotten entries and votes.
+        if manifest.is_some() {
+            checkpoint::check_wal_continues(&directory, manifest.as_ref(), log)?;
         }
         // Such a log may stand in for a lost one, and a repair would skip the checks of `consensus::first_start`.
-        if log.entries.last().map_or(log.snapshot.term(), Entry::term) <= FOUNDING_TERM {
+        if !is_used(log) {
             return Err(RepairError::NeverJoined);
         }
         let peers = known_peers(manifest.as_ref(), log);
@@ -200,7 +199,7 @@ pub(crate) fn known_peers(
 #[cfg(test)]
 mod tests {
     use kvorum_proto::ids::ClusterId;
-    use kvorum_proto::raftpb::{ConfState, HardState};
+    use kvorum_proto::raftpb::{ConfState, Entry, HardState};
     use kvorum_proto::walpb::Snapshot;
     use kvorum_storage::wal::WalMetadata;
 

@@ -13,6 +13,8 @@ use crate::official::{ConversionError, exists, sync_directory, write_file};
 
 /// The file that records [`Defect::Damage`].
 pub const DAMAGE_MARKER: &str = "damaged";
+/// Marks a data directory whose member was found running elsewhere.
+pub const COPY_MARKER: &str = "is-a-copy";
 /// Followed by the log index.
 const DIVERGENCE_PREFIX: &str = "diverged-";
 /// Followed by the Unix time, a hyphen and the name of the defect's marker.
@@ -45,11 +47,7 @@ impl Defect {
     /// # Errors
     /// A file operation failed.
     pub fn record<V: Vfs>(self, vfs: &V, state: &Path) -> Result<(), ConversionError> {
-        let marker = state.join(self.marker_name());
-        if !exists(vfs, &marker)? {
-            write_file(vfs, &marker, &[])?;
-        }
-        sync_directory(vfs, state)
+        create_marker(vfs, state, &self.marker_name())
     }
 
     fn marker_name(self) -> String {
@@ -65,6 +63,17 @@ impl Defect {
             None => (name == DAMAGE_MARKER).then_some(Self::Damage),
         }
     }
+}
+
+/// Durably creates the empty file `name` in the directory `state`, unless it exists.
+///
+/// # Errors
+/// A file operation failed.
+pub fn create_marker<V: Vfs>(vfs: &V, state: &Path, name: &str) -> Result<(), ConversionError> {
+    if !exists(vfs, &state.join(name))? {
+        write_file(vfs, &state.join(name), &[])?;
+    }
+    sync_directory(vfs, state)
 }
 
 /// The records in a state directory.

@@ -5,9 +5,7 @@ use std::path::Path;
 use kvorum_proto::ids::LogIndex;
 use kvorum_proto::raftpb::{ConfState, HardState};
 use kvorum_proto::walpb;
-use kvorum_storage::checkpoint::{
-    CheckpointDir, CheckpointFileError, FORMAT_NAME, Manifest, format_file_contents,
-};
+use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, Manifest};
 use kvorum_storage::reserve::RESERVE_NAME;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{AppendTicket, OpenWal};
@@ -20,12 +18,12 @@ use crate::checkpoint::{self, StateJobExecutor};
 use crate::cluster::Membership;
 use crate::official::{
     ConversionError, OFFLINE_IDENTITY, STATE, exists, recreate_directory, remove_directory, rename,
-    sync_directory, sync_wal, term_at, unused_numbered_name, write_file,
+    sync_directory, sync_wal, term_at, unused_numbered_name, write_file, write_format_file,
 };
 
 /// In `state` itself, the IDs of received segments could collide with those of a checkpoint that is further ahead.
-const STAGED_STATE: &str = "state.repair";
-const KEPT_STATE: &str = "state.damaged";
+pub(crate) const STAGED_STATE: &str = "state.repair";
+pub(crate) const KEPT_STATE: &str = "state.damaged";
 
 /// A peer's state that is being received. [`install_staged_state`] installs it, or removes it if it is incomplete.
 pub struct IncomingState<V: Vfs> {
@@ -47,11 +45,7 @@ impl<V: Vfs> IncomingState<V> {
         plan.check_offer(offer)?;
         let staged = member.join(STAGED_STATE);
         recreate_directory(vfs, &staged)?;
-        write_file(
-            vfs,
-            &staged.join(FORMAT_NAME),
-            format_file_contents().as_bytes(),
-        )?;
+        write_format_file(vfs, &staged)?;
         for name in &plan.record_names {
             write_file(vfs, &staged.join(name), &[])?;
         }

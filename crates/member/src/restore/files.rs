@@ -6,19 +6,23 @@ use std::path::{Path, PathBuf};
 
 use kvorum_proto::ids::MemberId;
 use kvorum_storage::bolt::BoltReader;
-use kvorum_storage::checkpoint::{CheckpointDir, FORMAT_NAME};
-use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs};
+use kvorum_storage::checkpoint::CheckpointDir;
+use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal;
+use tracing::warn;
 
-use super::record::{Agreement, FORMAT, FinishedRestore, RestoreId, RestoreRecord, RestoreStage};
+use super::record::{
+    Agreement, FORMAT, FinishedRestore, PendingRestore, Proposal, RestoreIdentity, RestoreRecord,
+    RestoreStage,
+};
 use crate::admission::{AdmissionFiles, RESTORE_RECORD, RESTORE_SCRATCH};
 use crate::cluster::ClusterMember;
 use crate::history::{HistoryFiles, HistoryStamp};
 use crate::official::{
-    self, ConversionError, RestoreClusterConfig, RestorePaths, STATE, has_etcd_database,
+    self, EtcdDatabase, RestoreClusterConfig, RestorePaths, SNAP, STATE, has_etcd_database,
     remove_directory,
 };
-use crate::{repair, small_file};
+use crate::{checkpoint, repair, small_file};
 
 const TEMPORARY: &str = "restores.tmp";
 /// A separate WAL directory may be on another disk, so the new WAL is written inside it.
@@ -82,13 +86,11 @@ impl<V: Vfs> RestoreFiles<V> {
             .iter()
             .map(|log| repair::known_peers(manifest.as_ref(), log));
         let saved = self.0.load().ok().and_then(|it| it.best());
-        let (segments, record) = (
-            manifest.iter().flat_map(|it| &it.segments),
-            self.load().unwrap_or_default(),
-        );
-        let revisions = segments
-            .map(|it| it.last.main)
-            .chain(record.agreements().map(|it| it.revision));
+        let record = self.load().unwrap_or_default();
+        let database = EtcdDatabase::open(vfs, &member.join(SNAP));
+        let revisions = (record.agreements().map(|it| it.revision))
+            .chain(manifest.as_ref().and_then(checkpoint::revision_in_manifest))
+            .chain(database.and_then(|it| it.scan_revision()));
         FormerData {
             revision: revisions.max().unwrap_or(0),
             is_empty: !has_database && (!has_files || official::is_unused_and_empty(&self.0)),
@@ -109,7 +111,7 @@ impl<V: Vfs> RestoreFiles<V> {
     /// If it has to be [installed](Self::install) instead.
     pub fn cancel(&self, record: &mut RestoreRecord) -> io::Result<()> {
         assert!(
-            !must_install(record),
+            record.stage() < Some(RestoreStage::Staged),
             "a half-installed restore cannot be canceled"
         );
         if record.pending.take().is_some() {
@@ -118,32 +120,50 @@ impl<V: Vfs> RestoreFiles<V> {
         self.remove_scratch()
     }
 
-    /// Notes that the member will not carry out the restore `id`.
+    /// Saves this founder's proposal.
+    pub fn propose(
+        &self,
+        record: &mut RestoreRecord,
+        identity: &RestoreIdentity,
+        proposal: Proposal,
+    ) -> io::Result<()> {
+        record.pending = Some(PendingRestore {
+            id: identity.id(),
+            aliases: identity.all(),
+            proposal,
+            progress: None,
+        });
+        self.save(record)
+    }
+
+    /// Notes that the member will not carry out this restore.
     pub fn skip(
         &self,
         record: &mut RestoreRecord,
-        id: RestoreId,
+        identity: &RestoreIdentity,
         agreement: Option<Agreement>,
     ) -> io::Result<()> {
+        let (id, aliases) = (identity.id(), identity.all());
+        self.finish(
+            record,
+            FinishedRestore {
+                id,
+                aliases,
+                agreement,
+            },
+        )
+    }
+
+    fn finish(&self, record: &mut RestoreRecord, finished: FinishedRestore) -> io::Result<()> {
         record.pending = None;
-        record.finished.push(FinishedRestore { id, agreement });
+        record.finished.push(finished);
         self.save(record)?;
         self.remove_scratch()
     }
 
-    /// Moves the old data into an archive, and returns the directories that have it.
-    pub fn set_aside(&self, agreement: &Agreement) -> io::Result<Vec<PathBuf>> {
-        let HistoryFiles { vfs, member, wal } = self.0.clone();
-        let files = AdmissionFiles { vfs, member, wal };
-        files.clear()?;
-        let archives = files.set_aside(&format!("by-restore-{}", agreement.revision))?;
-        // With this file, a start would take the directory for that of a member that has lost its WAL.
-        let state = files.member.join(STATE);
-        if files.vfs.exists(&state)? {
-            small_file::remove_if_present(&files.vfs, &state.join(FORMAT_NAME))?;
-            files.vfs.sync_directory(&state)?;
-        }
-        Ok(archives)
+    /// Moves the old data into an archive.
+    pub fn set_aside(&self, agreement: &Agreement) -> io::Result<()> {
+        AdmissionFiles::of(&self.0).vacate(&format!("by-restore-{}", agreement.revision))
     }
 
     /// Writes the restored state beside the old data.
@@ -178,7 +198,7 @@ impl<V: Vfs> RestoreFiles<V> {
             data: &scratch,
             log: self.0.has_separate_wal().then_some(&log),
         };
-        official::restore_member(vfs, path, snapshot, &config, paths).map_err(to_io_error)
+        official::restore_member(vfs, path, snapshot, &config, paths).map_err(io::Error::other)
     }
 
     /// Saves how far the pending restore has come.
@@ -196,26 +216,40 @@ impl<V: Vfs> RestoreFiles<V> {
         self.save(record)
     }
 
-    /// Puts a staged state in the place of the old data, or completes that after a crash. Returns the directories that
-    /// have received old data, or `None` if nothing is staged. Each start must call it, whatever its settings.
-    pub fn install(&self, record: &mut RestoreRecord) -> io::Result<Option<Vec<PathBuf>>> {
-        let pending = record.pending.clone().filter(|_| must_install(record));
-        let Some((id, (agreement, stage))) = pending.and_then(|it| Some((it.id, it.progress?)))
+    /// Puts a staged state in the place of the old data, or completes that after a crash.
+    ///
+    /// # Panics
+    /// If nothing is staged.
+    pub fn install(&self, record: &mut RestoreRecord) -> io::Result<()> {
+        let Some(PendingRestore {
+            id,
+            aliases,
+            progress: Some((agreement, stage @ (RestoreStage::Staged | RestoreStage::SetAside))),
+            ..
+        }) = record.pending.clone()
         else {
-            return Ok(None);
+            panic!("only a staged state may replace the data");
         };
-        let mut archives = Vec::new();
         // Afterwards, the directories hold new data that must not be taken for old.
         if stage == RestoreStage::Staged {
-            archives = self.set_aside(&agreement)?;
+            self.set_aside(&agreement)?;
             self.advance(record, &agreement, RestoreStage::SetAside)?;
         }
         let (staged, member) = (self.scratch().join("member"), &self.0.member);
         self.move_contents(&self.staged_wal(), &self.0.wal)?;
         self.move_contents(&staged.join(STATE), &member.join(STATE))?;
         self.move_contents(&staged, member)?;
-        self.skip(record, id, Some(agreement))?;
-        Ok(Some(archives))
+        let agreement = Some(agreement);
+        self.finish(
+            record,
+            FinishedRestore {
+                id,
+                aliases,
+                agreement,
+            },
+        )?;
+        warn!("restored this member's data; remove --kvorum-restore once the cluster is healthy");
+        Ok(())
     }
 
     fn staged_wal(&self) -> PathBuf {
@@ -240,30 +274,16 @@ impl<V: Vfs> RestoreFiles<V> {
 
     /// Durably creates a directory and its parents, unless they exist.
     pub fn create_directory(&self, path: &Path) -> io::Result<()> {
-        let (vfs, parent) = (&self.0.vfs, path.parent().filter(|it| *it != Path::new("")));
-        if !vfs.exists(path)? {
-            parent.map_or(Ok(()), |it| self.create_directory(it))?;
-            vfs.create_directory(path, DIRECTORY_MODE)?;
-        }
-        vfs.sync_directory(parent.unwrap_or(Path::new(".")))
+        small_file::create_directory(&self.0.vfs, path)
     }
 
     /// Removes a directory with everything in it, if it exists.
     pub fn remove_directory(&self, path: &Path) -> io::Result<()> {
-        remove_directory(&self.0.vfs, path).map_err(to_io_error)
+        remove_directory(&self.0.vfs, path).map_err(io::Error::other)
     }
 
-    fn remove_scratch(&self) -> io::Result<()> {
+    pub(crate) fn remove_scratch(&self) -> io::Result<()> {
         self.remove_directory(&self.staged_wal())?;
         self.remove_directory(&self.scratch())
     }
-}
-
-fn must_install(record: &RestoreRecord) -> bool {
-    let progress = record.pending.as_ref().and_then(|it| it.progress.as_ref());
-    progress.is_some_and(|(_, stage)| *stage >= RestoreStage::Staged)
-}
-
-fn to_io_error(error: ConversionError) -> io::Error {
-    io::Error::other(error)
 }

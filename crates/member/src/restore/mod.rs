@@ -2,12 +2,12 @@
 //!
 //! The *founders* are the members in `--initial-cluster`. Each checks its snapshot, saves a [`Proposal`], and shows it
 //! on its peer port. Once all proposals are for the same state and cluster, they make an [`Agreement`]. Only then does a
-//! founder set its old data aside. Other members wait for the result, and join it. [`Restorer`] decides, and
+//! founder set its old data aside, and only if no other member of that data answers as a founder. Other members wait for the result, and join it. [`Restorer`] decides, and
 //! [`RestoreFiles`] carries the decision across crashes.
 //!
 //! # Why it works only once
 //!
-//! - A member remembers each restore that it has finished, and ignores that setting from then on.
+//! - A member remembers each restore that it has finished, and ignores settings with that [`RestoreIdentity`] from then on.
 //! - A member that has lost its disk learns from its peers that they have finished.
 //! - If all have lost theirs, a *receipt* beside the snapshot or in the backup remains.
 //!
@@ -24,7 +24,11 @@ mod tests;
 
 pub use files::{FormerData, RestoreFiles};
 pub use record::{
-    Agreement, FinishedRestore, PendingRestore, Proposal, RestoreId, RestoreRecord, RestoreReport,
-    RestoreStage,
+    Agreement, FinishedRestore, PendingRestore, Proposal, RestoreId, RestoreIdentity,
+    RestoreRecord, RestoreReport, RestoreStage, RestoreTerms,
 };
 pub use restorer::{RestoreAnswers, RestoreSettings, RestoreStep, Restorer};
+
+/// The advice for an operator whose `--kvorum-restore` has been used or has expired.
+pub const AGAIN: &str = "remove the setting, or to restore again, set --kvorum-restore-until to a new time in the near \
+                         future, on all members";

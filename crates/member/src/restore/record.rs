@@ -1,6 +1,6 @@
 //! What a member remembers of restores, and tells its peers. `docs/formats/restores.md` has the format.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -10,9 +10,8 @@ use crate::history::HistoryStamp;
 
 pub(super) const FORMAT: &str = "kvorum-restores 1";
 
-/// A hash of the settings that ask for a restore. The snapshot's content is no part of it, because a backup job may
-/// overwrite the file that a forgotten setting names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// One of the hashes by which a restore is recognized; see [`RestoreIdentity`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RestoreId(u64);
 
 impl RestoreId {
@@ -31,6 +30,64 @@ impl RestoreId {
 impl fmt::Display for RestoreId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
+    }
+}
+
+/// What the settings ask for, besides the source. Empty texts and 0 stand for flags that are not set.
+#[derive(Clone, Debug, Default)]
+pub struct RestoreTerms {
+    /// `--kvorum-restore-to-time`.
+    pub time: String,
+    /// `--kvorum-restore-to-revision`.
+    pub revision: i64,
+    /// `--kvorum-restore-until`.
+    pub deadline: String,
+}
+
+impl RestoreTerms {
+    /// The IDs of restoring `source`: with the deadline, and without.
+    pub fn ids(&self, source: &[u8]) -> [RestoreId; 2] {
+        let (time, revision) = (self.time.as_bytes(), self.revision.to_be_bytes());
+        [&self.deadline, ""].map(|it| RestoreId::of([source, time, &revision, it.as_bytes()]))
+    }
+}
+
+/// Tells whether two settings ask for the same restore.
+///
+/// A source has several names: its path, which survives an overwrite, and its content, which survives a rename. A member
+/// remembers each name both with the deadline and without, and looks only for the form that its settings have. So
+/// removing the deadline asks for nothing new, and another deadline does.
+#[derive(Clone, Debug)]
+pub struct RestoreIdentity(Vec<[RestoreId; 2]>);
+
+impl RestoreIdentity {
+    /// The identity as far as the settings show it.
+    pub fn new(path: &[u8], terms: &RestoreTerms) -> Self {
+        Self(vec![terms.ids(path)])
+    }
+
+    /// Adds a name that the source itself has shown.
+    pub fn add_content(&mut self, content: &str, terms: &RestoreTerms) {
+        self.0.push(terms.ids(content.as_bytes()));
+    }
+
+    /// The ID of exactly these settings.
+    pub fn id(&self) -> RestoreId {
+        self.0[0][0]
+    }
+
+    /// The IDs of which any shows that the restore has been done.
+    pub fn wanted(&self) -> impl Iterator<Item = RestoreId> {
+        self.0.iter().map(|it| it[0])
+    }
+
+    /// The IDs to remember once it has.
+    pub fn all(&self) -> BTreeSet<RestoreId> {
+        self.0.iter().flatten().copied().collect()
+    }
+
+    fn is_among(&self, id: RestoreId, aliases: &BTreeSet<RestoreId>) -> bool {
+        self.wanted().any(|it| it == id || aliases.contains(&it))
     }
 }
 
@@ -75,6 +132,9 @@ pub enum RestoreStage {
 pub struct PendingRestore {
     /// Its settings.
     pub id: RestoreId,
+    /// All its [IDs](RestoreIdentity::all). Release 0.3 writes none.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub aliases: BTreeSet<RestoreId>,
     /// This member's proposal.
     pub proposal: Proposal,
     /// `None` until all founders have made theirs.
@@ -86,6 +146,9 @@ pub struct PendingRestore {
 pub struct FinishedRestore {
     /// Its settings.
     pub id: RestoreId,
+    /// All its [IDs](RestoreIdentity::all). Release 0.3 writes none.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub aliases: BTreeSet<RestoreId>,
     /// `None` if the member knows only that the settings have been used.
     pub agreement: Option<Agreement>,
 }
@@ -111,9 +174,21 @@ impl Default for RestoreRecord {
 }
 
 impl RestoreRecord {
-    /// Looks up a finished restore.
-    pub fn find_finished(&self, id: RestoreId) -> Option<&FinishedRestore> {
-        self.finished.iter().find(|it| it.id == id)
+    /// The last restore with this identity that the member has finished.
+    pub fn find_finished(&self, identity: &RestoreIdentity) -> Option<&FinishedRestore> {
+        let mut finished = self.finished.iter();
+        finished.rfind(|it| identity.is_among(it.id, &it.aliases))
+    }
+
+    /// The restore that is under way, if it has this identity.
+    pub fn find_pending(&self, identity: &RestoreIdentity) -> Option<&PendingRestore> {
+        let pending = self.pending.as_ref();
+        pending.filter(|it| identity.is_among(it.id, &it.aliases))
+    }
+
+    /// How far the restore that is under way has come, if the founders have agreed.
+    pub fn stage(&self) -> Option<RestoreStage> {
+        Some(self.pending.as_ref()?.progress.as_ref()?.1)
     }
 
     pub(super) fn agreements(&self) -> impl Iterator<Item = &Agreement> {
@@ -129,6 +204,8 @@ impl RestoreRecord {
 pub struct RestoreReport {
     /// The member's name, if it has stopped for a restore. Otherwise it runs.
     pub restoring: Option<String>,
+    /// Whether it waits to join the restored cluster, and founds none.
+    pub only_joins: bool,
     /// The cluster of a running member.
     pub cluster: Option<u64>,
     /// The history of a running member.

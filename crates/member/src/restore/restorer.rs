@@ -1,12 +1,17 @@
 //! Decides on a member's next step from the answers of its peers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::files::FormerData;
-use super::record::{Agreement, Proposal, RestoreId, RestoreReport};
+use super::record::{Agreement, Proposal, RestoreIdentity, RestoreRecord, RestoreReport};
 use crate::cluster::ClusterMember;
 use crate::cluster::identity::cluster_id;
 use crate::history::Relation;
+
+/// An old member that the settings do not list counts as stopped once it has been silent for this long. It may be
+/// restarting with the same settings.
+const SILENCE_MIN: Duration = Duration::from_secs(5);
 
 /// The report from each peer URL, or the reason why there is none.
 pub type RestoreAnswers = BTreeMap<String, Result<RestoreReport, String>>;
@@ -14,8 +19,8 @@ pub type RestoreAnswers = BTreeMap<String, Result<RestoreReport, String>>;
 /// What a member's flags say about a restore.
 #[derive(Clone, Debug)]
 pub struct RestoreSettings {
-    /// The hash of the `--kvorum-restore*` flags.
-    pub id: RestoreId,
+    /// What the `--kvorum-restore*` flags ask for.
+    pub identity: RestoreIdentity,
     /// `--name`.
     pub name: String,
     /// The members of the restored cluster, including this one. Empty if this member only joins clusters.
@@ -38,8 +43,10 @@ impl RestoreSettings {
 pub enum RestoreStep {
     /// Ask the peers again later, for this reason.
     Wait(String),
-    /// Find out whether the settings have been used, and call [`Restorer::on_receipt`].
-    LookForReceipt,
+    /// Likewise, but only an operator can end the wait: the settings have been used, and the member has no data.
+    Blocked(String),
+    /// Find out what the source is and whether it has been used, and call [`Restorer::on_source`].
+    ReadSource,
     /// Check the snapshot, save a proposal for it, and call [`Restorer::on_proposed`].
     Propose,
     /// Save this agreement, and replace the data.
@@ -63,22 +70,39 @@ enum Receipt {
 pub struct Restorer {
     settings: RestoreSettings,
     former: FormerData,
+    /// The member's record at its start.
+    record: RestoreRecord,
     receipt: Receipt,
     proposal: Option<Proposal>,
     /// Whether proposing again would give the same state.
     is_proposal_current: bool,
+    /// The uptime at which each URL has last answered.
+    answered_at: BTreeMap<String, Duration>,
 }
 
 impl Restorer {
-    /// `proposal` is the one that an earlier process has saved for the same settings.
-    pub fn new(settings: RestoreSettings, former: FormerData, proposal: Option<Proposal>) -> Self {
+    /// Continues with the proposal in `record`, if an earlier process has saved one for the same restore.
+    pub fn new(settings: RestoreSettings, former: FormerData, record: RestoreRecord) -> Self {
+        let pending = record.find_pending(&settings.identity);
         Self {
+            proposal: pending.map(|it| it.proposal.clone()),
             settings,
             former,
+            record,
             receipt: Receipt::Unknown,
-            proposal,
             is_proposal_current: false,
+            answered_at: BTreeMap::new(),
         }
+    }
+
+    /// The settings, with all that is known of the source.
+    pub fn settings(&self) -> &RestoreSettings {
+        &self.settings
+    }
+
+    /// The data that the restore would set aside.
+    pub fn former(&self) -> &FormerData {
+        &self.former
     }
 
     /// The URLs to ask: those of the settings, and those of the members that the old data knows.
@@ -86,8 +110,17 @@ impl Restorer {
         &self.settings.peer_urls | &self.former.peer_urls
     }
 
-    /// `found` explains why the settings cannot be used any more.
-    pub fn on_receipt(&mut self, found: Option<String>) {
+    /// The URLs of the old data's members that will not be founders.
+    pub fn unlisted_urls(&self) -> impl Iterator<Item = &String> {
+        let urls = self.former.peer_urls.iter();
+        urls.filter(|url| !self.is_founder_url(url))
+    }
+
+    /// `identity` includes the source's content. `found` explains why the settings cannot be used any more.
+    pub fn on_source(&mut self, identity: RestoreIdentity, found: Option<String>) {
+        self.settings.identity = identity;
+        // This founder has looked before it proposed. Later receipts are from this very attempt.
+        let found = found.filter(|_| self.proposal.is_none());
         self.receipt = found.map_or(Receipt::Absent, Receipt::Found);
     }
 
@@ -96,37 +129,40 @@ impl Restorer {
         (self.proposal, self.is_proposal_current) = (Some(proposal), true);
     }
 
-    /// Decides on the next step.
-    pub fn next_step(&mut self, answers: &RestoreAnswers) -> RestoreStep {
+    /// Decides on the next step, `uptime` after the restorer was created.
+    pub fn next_step(&mut self, answers: &RestoreAnswers, uptime: Duration) -> RestoreStep {
+        let answered = answers.iter().filter(|(_, answer)| answer.is_ok());
+        (self.answered_at).extend(answered.map(|(url, _)| (url.clone(), uptime)));
         let reports = || answers.values().flatten();
         let running = || reports().filter(|it| it.restoring.is_none());
-        let mut agreements = reports().flat_map(|it| it.record.agreements());
-        if let Some(agreement) = agreements.find(|it| self.is_part_of(it)) {
+        let records = reports().map(|it| &it.record).chain([&self.record]);
+        let agreements = records.flat_map(RestoreRecord::agreements);
+        if let Some(agreement) = agreements.filter(|it| self.is_part_of(it)).last() {
             return RestoreStep::Restore(agreement.clone());
+        }
+        if let Some(finished) = self.record.find_finished(&self.settings.identity) {
+            return RestoreStep::Skip(finished.agreement.clone());
         }
         if let Some(step) = running().find_map(|it| self.follow(it)) {
             return step;
         }
         match &self.receipt {
-            // This founder has looked before it proposed. Later receipts are from this very attempt.
-            _ if self.proposal.is_some() => {}
-            Receipt::Unknown if !self.settings.founders.is_empty() => {
-                return RestoreStep::LookForReceipt;
-            }
+            // Not before the peers are asked: the source may be gone once they have finished.
+            Receipt::Unknown => RestoreStep::ReadSource,
             // Without a peer, an empty member would found an empty cluster in place of the lost one.
             Receipt::Found(reason) if self.former.is_empty && running().next().is_none() => {
-                return RestoreStep::Wait(format!(
+                RestoreStep::Blocked(format!(
                     "this member has no data, and none of the members in its settings runs; {reason}"
-                ));
+                ))
             }
-            Receipt::Found(_) => return RestoreStep::Skip(None),
-            Receipt::Unknown | Receipt::Absent => {}
+            Receipt::Found(_) => RestoreStep::Skip(None),
+            Receipt::Absent if self.settings.founders.is_empty() => {
+                Self::wait_as_joiner(running().any(|it| self.has_same_history_as(it)))
+            }
+            Receipt::Absent => self
+                .agree_with_founders(answers, uptime)
+                .unwrap_or_else(RestoreStep::Wait),
         }
-        if self.settings.founders.is_empty() {
-            return self.wait_as_joiner(running().any(|it| self.has_same_history_as(it)));
-        }
-        self.agree_with_founders(answers)
-            .unwrap_or_else(RestoreStep::Wait)
     }
 
     fn is_part_of(&self, agreement: &Agreement) -> bool {
@@ -140,7 +176,7 @@ impl Restorer {
 
     /// The step to take if the running `peer` has finished this restore without this member's proposal.
     fn follow(&self, peer: &RestoreReport) -> Option<RestoreStep> {
-        let finished = peer.record.find_finished(self.settings.id)?;
+        let finished = peer.record.find_finished(&self.settings.identity)?;
         let keep = RestoreStep::Skip(finished.agreement.clone());
         let Some(agreement) = &finished.agreement else {
             return Some(keep);
@@ -157,7 +193,7 @@ impl Restorer {
         }
     }
 
-    fn wait_as_joiner(&self, does_old_cluster_run: bool) -> RestoreStep {
+    fn wait_as_joiner(does_old_cluster_run: bool) -> RestoreStep {
         RestoreStep::Wait(match does_old_cluster_run {
             true => "the other members still run without this restore".to_owned(),
             false => "this member only joins, and no running member has restored with the same \
@@ -168,7 +204,11 @@ impl Restorer {
     }
 
     /// The error is the reason to wait.
-    fn agree_with_founders(&mut self, answers: &RestoreAnswers) -> Result<RestoreStep, String> {
+    fn agree_with_founders(
+        &mut self,
+        answers: &RestoreAnswers,
+        uptime: Duration,
+    ) -> Result<RestoreStep, String> {
         // The operator may have taken a founder out of the list since the last process proposed.
         let cluster = self.settings.cluster();
         let own = self.proposal.as_ref().filter(|it| it.cluster == cluster);
@@ -183,6 +223,7 @@ impl Restorer {
                 "the member at {url} runs without this restore; restart it with the setting, or stop it"
             ));
         }
+        self.check_unlisted_members(answers, uptime)?;
         let others = self.settings.founders.iter();
         let others = others.filter(|it| it.name != self.settings.name);
         let reports = others.map(|it| Ok((&it.name, report_of(it, answers)?)));
@@ -229,18 +270,57 @@ impl Restorer {
         Ok(RestoreStep::Restore(agreement))
     }
 
+    fn is_founder_url(&self, url: &String) -> bool {
+        let mut founders = self.settings.founders.iter();
+        founders.any(|it| it.peer_urls.contains(url))
+    }
+
     /// A member that would go on as a second cluster. Its address may have been given to a stranger since.
     fn find_old_member<'a>(&self, answers: &'a RestoreAnswers) -> Option<&'a String> {
-        let is_founder = |url: &String| {
-            let mut founders = self.settings.founders.iter();
-            founders.any(|it| it.peer_urls.contains(url))
+        // A restore with other founders has given the member another cluster ID.
+        let is_stranger = |it: &RestoreReport| {
+            it.cluster.is_some()
+                && it.cluster != self.former.cluster
+                && it.record.agreements().next().is_none()
         };
-        let is_stranger =
-            |it: &RestoreReport| it.cluster.is_some() && it.cluster != self.former.cluster;
         answers.iter().find_map(|(url, answer)| {
             let report = answer.as_ref().ok().filter(|it| it.restoring.is_none())?;
-            (is_founder(url) || !is_stranger(report)).then_some(url)
+            (self.is_founder_url(url) || !is_stranger(report)).then_some(url)
         })
+    }
+
+    /// Fails if an old member that the settings leave out may be restoring a cluster of its own.
+    fn check_unlisted_members(
+        &self,
+        answers: &RestoreAnswers,
+        uptime: Duration,
+    ) -> Result<(), String> {
+        // The old data may have another name for a founder's host. Without `--name`, all members are called alike.
+        let is_listed = |name: &String| {
+            *name != self.settings.name && self.settings.founders.iter().any(|it| it.name == *name)
+        };
+        for url in self.unlisted_urls() {
+            let answered_at = self.answered_at.get(url).copied().unwrap_or_default();
+            match answers.get(url).and_then(|it| it.as_ref().ok()) {
+                Some(RestoreReport {
+                    restoring: Some(name),
+                    only_joins: false,
+                    ..
+                }) if !is_listed(name) => {
+                    return Err(format!(
+                        "{name} at {url} is a member of the old cluster, but is not in --initial-cluster; list \
+                         all voters there, on all members, or stop it"
+                    ));
+                }
+                None if uptime < answered_at + SILENCE_MIN => {
+                    return Err(format!(
+                        "making sure that the old member at {url}, which is not in --initial-cluster, has stopped"
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
     }
 }
 

@@ -1,17 +1,34 @@
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use kvorum_proto::ids::MemberId;
 
 use super::{
     Agreement, FinishedRestore, FormerData, PendingRestore, Proposal, RestoreAnswers, RestoreId,
-    RestoreRecord, RestoreReport, RestoreSettings, RestoreStage, RestoreStep, Restorer,
+    RestoreIdentity, RestoreRecord, RestoreReport, RestoreSettings, RestoreStage, RestoreStep,
+    RestoreTerms, Restorer,
 };
 use crate::cluster::ClusterMember;
 use crate::cluster::identity::cluster_id;
 use crate::history::{HistoryId, HistoryStamp};
 
-fn id() -> RestoreId {
-    RestoreId::of([&b"/backup.db"[..]])
+/// Long enough for a silent member to count as stopped.
+const LATE: Duration = Duration::from_secs(60);
+
+/// The restore of a file at `path`, with its checksum as `content`.
+fn identity(path: &str, content: &str, deadline: &str) -> RestoreIdentity {
+    let deadline = deadline.to_owned();
+    let terms = RestoreTerms {
+        deadline,
+        ..RestoreTerms::default()
+    };
+    let mut identity = RestoreIdentity::new(path.as_bytes(), &terms);
+    identity.add_content(content, &terms);
+    identity
+}
+
+fn own_identity() -> RestoreIdentity {
+    identity("/backup.db", "x", "")
 }
 
 fn history(number: u64) -> HistoryStamp {
@@ -35,8 +52,16 @@ fn agreement() -> Agreement {
     }
 }
 
-/// The member `name`, where `a` and `b` are the founders. Each name is also a URL.
+/// A member that has read its source, and found no receipt.
 fn restorer(name: &str, is_empty: bool, proposed: Option<Proposal>) -> Restorer {
+    let mut restorer = new_restorer(name, is_empty, RestoreRecord::default());
+    restorer.on_source(own_identity(), None);
+    proposed.into_iter().for_each(|it| restorer.on_proposed(it));
+    restorer
+}
+
+/// The member `name`, where `a` and `b` are the founders, and the old cluster also had `c`. Each name is also a URL.
+fn new_restorer(name: &str, is_empty: bool, record: RestoreRecord) -> Restorer {
     let founder = |name: &str| {
         let mut member = ClusterMember::new(MemberId(1), vec![name.to_owned()], false);
         member.name = name.to_owned();
@@ -44,7 +69,7 @@ fn restorer(name: &str, is_empty: bool, proposed: Option<Proposal>) -> Restorer 
     };
     let founders = ["a", "b"].map(founder).to_vec();
     let settings = RestoreSettings {
-        id: id(),
+        identity: own_identity(),
         name: name.to_owned(),
         founders: if name == "joiner" {
             Vec::new()
@@ -58,11 +83,10 @@ fn restorer(name: &str, is_empty: bool, proposed: Option<Proposal>) -> Restorer 
         is_empty,
         cluster: Some(7),
         history: history(1),
+        peer_urls: ["b".to_owned(), "c".to_owned()].into(),
         ..FormerData::default()
     };
-    let mut restorer = Restorer::new(settings, former, None);
-    proposed.into_iter().for_each(|it| restorer.on_proposed(it));
-    restorer
+    Restorer::new(settings, former, record)
 }
 
 fn restoring(proposal: Proposal) -> RestoreReport {
@@ -71,7 +95,8 @@ fn restoring(proposal: Proposal) -> RestoreReport {
         ..RestoreReport::default()
     };
     report.record.pending = Some(PendingRestore {
-        id: id(),
+        id: own_identity().id(),
+        aliases: BTreeSet::new(),
         proposal,
         progress: None,
     });
@@ -84,7 +109,8 @@ fn finished(history: HistoryStamp) -> RestoreReport {
         ..RestoreReport::default()
     };
     report.record.finished.push(FinishedRestore {
-        id: id(),
+        id: own_identity().id(),
+        aliases: BTreeSet::new(),
         agreement: Some(agreement()),
     });
     report
@@ -104,7 +130,7 @@ fn assert_waits(step: RestoreStep, words: &str) {
 
 #[test]
 fn founders_agree_only_on_one_state_and_one_cluster() {
-    let step = |answers| restorer("a", false, Some(proposal("x", 1))).next_step(&answers);
+    let step = |answers| restorer("a", false, Some(proposal("x", 1))).next_step(&answers, LATE);
     let other_cluster = Proposal {
         cluster: 8,
         ..proposal("x", 2)
@@ -134,7 +160,8 @@ fn proposal_for_other_founders_is_made_again() {
         cluster: 8,
         ..proposal("x", nonce)
     };
-    let step = restorer("a", false, Some(outdated(1))).next_step(&from_b(restoring(outdated(2))));
+    let step =
+        restorer("a", false, Some(outdated(1))).next_step(&from_b(restoring(outdated(2))), LATE);
     assert_eq!(step, RestoreStep::Propose);
 }
 
@@ -147,7 +174,7 @@ fn former_member_that_still_runs_holds_the_restore_back_but_a_stranger_does_not(
             ..RestoreReport::default()
         };
         answers.insert("c".to_owned(), Ok(running));
-        let step = restorer("a", false, Some(proposal("x", 1))).next_step(&answers);
+        let step = restorer("a", false, Some(proposal("x", 1))).next_step(&answers, LATE);
         assert_eq!(
             matches!(step, RestoreStep::Wait(_)),
             must_wait,
@@ -169,7 +196,7 @@ fn finished_restore_is_completed_joined_or_skipped() {
     ];
     for (name, is_empty, nonce, peers_history, expected) in cases {
         let mut restorer = restorer(name, is_empty, nonce.map(|it| proposal("x", it)));
-        let step = restorer.next_step(&from_b(finished(history(peers_history))));
+        let step = restorer.next_step(&from_b(finished(history(peers_history))), LATE);
         assert_eq!(step, expected, "{name} {is_empty} {nonce:?}");
     }
 }
@@ -178,17 +205,99 @@ fn finished_restore_is_completed_joined_or_skipped() {
 fn receipt_keeps_the_old_state_from_returning_after_all_disks_are_lost() {
     let nobody = RestoreAnswers::new();
     let step = |is_empty, receipt: Option<&str>| {
-        let mut restorer = restorer("a", is_empty, None);
-        assert_eq!(restorer.next_step(&nobody), RestoreStep::LookForReceipt);
-        restorer.on_receipt(receipt.map(str::to_owned));
-        restorer.next_step(&nobody)
+        let mut restorer = new_restorer("a", is_empty, RestoreRecord::default());
+        assert_eq!(restorer.next_step(&nobody, LATE), RestoreStep::ReadSource);
+        restorer.on_source(own_identity(), receipt.map(str::to_owned));
+        restorer.next_step(&nobody, LATE)
     };
     assert_eq!(step(true, None), RestoreStep::Propose);
     assert_eq!(step(false, Some("used")), RestoreStep::Skip(None));
-    assert_waits(
-        step(true, Some("used")),
-        "none of the members in its settings runs; used",
+    assert!(
+        matches!(step(true, Some("used")), RestoreStep::Blocked(it) if it.ends_with("runs; used"))
     );
+}
+
+#[test]
+fn old_member_that_the_list_leaves_out_holds_the_restore_back() {
+    let with_c = |report: RestoreReport| {
+        let mut answers = from_b(restoring(proposal("x", 2)));
+        answers.insert("c".to_owned(), Ok(report));
+        answers
+    };
+    let stopped = |name: &str, only_joins| RestoreReport {
+        restoring: Some(name.to_owned()),
+        only_joins,
+        ..RestoreReport::default()
+    };
+    let step =
+        |report| restorer("a", false, Some(proposal("x", 1))).next_step(&with_c(report), LATE);
+    // Without `--name`, it is called like this member.
+    for name in ["c", "a"] {
+        assert_waits(step(stopped(name, false)), "is not in --initial-cluster");
+    }
+    // The second is a founder, under another name of its host.
+    for report in [stopped("c", true), stopped("b", false)] {
+        assert_eq!(step(report), RestoreStep::Restore(agreement()));
+    }
+    let mut restored_alone = finished(history(2));
+    let other = &mut restored_alone.record.finished[0];
+    other.id = RestoreId::of([]);
+    other.agreement.as_mut().unwrap().founders = [("c".to_owned(), 9)].into();
+    restored_alone.cluster = Some(9);
+    assert_waits(step(restored_alone), "runs without this restore");
+}
+
+/// Guards against two clusters from members that restart at the same moment.
+#[test]
+fn unlisted_member_counts_as_stopped_only_after_some_seconds() {
+    let (mut restorer, silent) = (
+        restorer("a", false, Some(proposal("x", 1))),
+        from_b(restoring(proposal("x", 2))),
+    );
+    let mut running = silent.clone();
+    running.insert("c".to_owned(), Ok(RestoreReport::default()));
+    let mut step = |answers, seconds| restorer.next_step(answers, Duration::from_secs(seconds));
+    assert_waits(step(&silent, 1), "has stopped");
+    assert_waits(step(&running, 20), "runs without this restore");
+    assert_waits(step(&silent, 21), "has stopped");
+    assert_eq!(step(&silent, 30), RestoreStep::Restore(agreement()));
+}
+
+#[test]
+fn only_a_new_deadline_or_another_source_with_other_content_restores_again() {
+    let mut record = RestoreRecord::default();
+    let done = identity("/a", "x", "noon");
+    let (id, aliases) = (done.id(), done.all());
+    record.finished.push(FinishedRestore {
+        id,
+        aliases,
+        agreement: None,
+    });
+    for (path, content, deadline, is_new) in [
+        ("/a", "x", "noon", false),
+        ("/a", "x", "", false),
+        ("/a", "overwritten", "noon", false),
+        ("/a", "overwritten", "", false),
+        ("/renamed", "x", "noon", false),
+        ("/renamed", "x", "", false),
+        ("/a", "x", "night", true),
+        ("/renamed", "x", "night", true),
+        ("/b", "y", "noon", true),
+        ("/b", "y", "", true),
+    ] {
+        let mut restorer = new_restorer("a", false, record.clone());
+        restorer.on_source(identity(path, content, deadline), None);
+        let expected = if is_new {
+            RestoreStep::Propose
+        } else {
+            RestoreStep::Skip(None)
+        };
+        assert_eq!(
+            restorer.next_step(&RestoreAnswers::new(), LATE),
+            expected,
+            "{path} {content} {deadline}"
+        );
+    }
 }
 
 /// Later releases must keep reading this text, and derive the same ID from the same settings.
@@ -196,7 +305,20 @@ fn receipt_keeps_the_old_state_from_returning_after_all_disks_are_lost() {
 fn record_of_format_1_is_read() {
     let text = include_str!("../../testdata/restores-1.json");
     let record: RestoreRecord = serde_json::from_str(text).expect("a record");
-    assert_eq!(record.finished, finished(history(1)).record.finished);
+    let (id, aliases) = (RestoreId::of([&b"/backup.db"[..]]), BTreeSet::new());
+    assert_eq!(
+        record.finished,
+        [FinishedRestore {
+            id,
+            aliases,
+            agreement: Some(agreement())
+        }]
+    );
+    let settings = [&b"/backup.db"[..], b"", &[0; 8], b"noon"];
+    assert_eq!(
+        identity("/backup.db", "x", "noon").id(),
+        RestoreId::of(settings)
+    );
     let pending = record.pending.clone().expect("a pending restore");
     let expected = Proposal {
         cluster: 7,

@@ -6,133 +6,131 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use kvorum_config::Config;
+use kvorum_logging::format_error_chain;
 use kvorum_member::admission::{
-    AdmissionRecord, Applicant, ApplicantAction, DEFAULT_TOKEN, JoinAnswer, JoinStep, OldData,
-    find_prepared_member,
+    AdmissionFiles, AdmissionRecord, Applicant, ApplicantAction, DEFAULT_TOKEN, JoinAnswer,
+    JoinStep, find_prepared_member,
 };
 use kvorum_member::cluster::{ClusterMember, PeerMemberList};
+use kvorum_member::start::{Launch, NewMember, Refusal, Start};
 use kvorum_proto::ids::{ClusterId, MemberId};
+use kvorum_storage::vfs::OsVfs;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::{Admission, Obstacle, REJOIN_HINT, RETRY_DELAY, WAITING, file_error};
-use crate::bootstrap::{self, MemberStartError, NewMemberError, StartContext};
-use crate::disk::defects::{JOIN_RECORD, REPLACEMENT_RECORD};
+use super::{REJOIN_HINT, RETRY_DELAY, WAITING};
+use crate::bootstrap::{self, MemberStartError, StartContext};
+use crate::disk::defects::{DefectRecorder, JOIN_RECORD, REPLACEMENT_RECORD};
 use crate::peer::Dialer;
 use crate::peer::admission::{ApplicantPort, ask_leader};
 use crate::wait_log::WaitLog;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Admission<'_> {
-    /// Returns the new member ID, the record to enter with, and the kind of admission for the metric.
-    pub(super) async fn apply(
-        &self,
-        obstacle: Obstacle,
-        context: &StartContext<'_>,
-    ) -> Result<(MemberId, AdmissionRecord, &'static str), MemberStartError> {
-        let config = &bootstrap::with_srv_members(self.config).await?;
-        let own_urls = bootstrap::own_peer_urls(config).await;
-        let own_urls = own_urls.iter().map(ToString::to_string).collect();
-        let mut own = ClusterMember::new(random_member_id(), own_urls, true);
-        own.name.clone_from(&config.name);
-        let mut urls = bootstrap::configured_peer_urls(config);
-        let recorded = self.record.iter().flat_map(|record| &record.members);
-        urls.extend(recorded.flat_map(|it| it.peer_urls.clone()));
-        urls.retain(|url| !own.peer_urls.contains(url));
-        if urls.is_empty() && !obstacle.is_empty {
-            return Err(obstacle.if_unlisted);
+/// Carries out [`Step::Apply`](kvorum_member::start::Step::Apply), for as long as that takes.
+///
+/// # Errors
+/// The cluster does not take the member, or the disk has failed.
+pub fn apply(
+    start: &mut Start<OsVfs>,
+    context: &StartContext<'_>,
+    reason: Refusal,
+    is_empty: bool,
+) -> Result<Launch, MemberStartError> {
+    let config = &context.wait_for(bootstrap::with_srv_members(context.config))??;
+    let own_urls = context.wait_for(bootstrap::own_peer_urls(config))?;
+    let own_urls = own_urls.iter().map(ToString::to_string).collect();
+    let mut own = ClusterMember::new(random_member_id(), own_urls, true);
+    own.name.clone_from(&config.name);
+    let mut urls = bootstrap::configured_peer_urls(config);
+    let recorded = start
+        .disk
+        .admission()
+        .into_iter()
+        .flat_map(|it| &it.members);
+    urls.extend(recorded.flat_map(|it| it.peer_urls.clone()));
+    urls.retain(|url| !own.peer_urls.contains(url));
+    info!(
+        reason = format_error_chain(&reason),
+        "asking to join the cluster under a new member ID"
+    );
+    context.metrics.admission_pending.set(1.0);
+    context.answer_peers(Some(Arc::new(ApplicantPort(own.id()))));
+    let mut applicant = start.applicant(own, stated_token(config), is_empty)?;
+    let files = AdmissionFiles::of(&start.files);
+    let asking = ask_until_added(&mut applicant, urls, (&reason, &files), context);
+    let Some(record) = context.wait_for(asking)?? else {
+        if is_empty {
+            warn!("{REJOIN_HINT}");
         }
-        info!(
-            reason = obstacle.reason,
-            "asking to join the cluster under a new member ID"
-        );
-        context.metrics.admission_pending.set(1.0);
-        let port = (context.serve_peer_ports)(Arc::new(ApplicantPort(own.id())));
-        let (token, record) = (stated_token(config), self.record.as_ref());
-        let data = match obstacle.is_empty {
-            true => OldData::Empty,
-            false => OldData::Present(self.directories.load()?.best()),
-        };
-        let mut applicant = Applicant::new(self.flags, own, token, record, data);
-        let record = self
-            .ask_until_added(&mut applicant, urls, obstacle, context.dialer)
-            .await?;
-        port.shutdown().await;
+        return Err(match reason {
+            Refusal::AdmissionPending(_) => MemberStartError::Removed,
+            reason => reason.into(),
+        });
+    };
+    let request = applicant.request();
+    let kind = match request.step {
+        JoinStep::Enter { replaces: Some(_) } => REPLACEMENT_RECORD,
+        _ => JOIN_RECORD,
+    };
+    info!("local-member-id" = %request.member.id(), kind, "the cluster has added this member");
+    let launch = start.enter(record, request.member.id())?;
+    DefectRecorder::new(config, &start.files).record_admission(kind);
+    let saved = files.save_key(&config.kvorum_rejoin_key);
+    saved.map_err(|error| Refusal::admission_files(&files.member, error))?;
+    start.settings.join.has_new_key = false;
+    Ok(launch)
+}
 
-        let request = applicant.request();
-        let kind = match request.step {
-            JoinStep::Enter { replaces: Some(_) } => REPLACEMENT_RECORD,
-            _ => JOIN_RECORD,
-        };
-        info!("local-member-id" = %request.member.id(), kind, "the cluster has added this member");
-        Ok((request.member.id(), record, kind))
+/// Returns the record to enter with, or `None` if the cluster does not list this member.
+async fn ask_until_added(
+    applicant: &mut Applicant,
+    mut urls: BTreeSet<String>,
+    (reason, files): (&Refusal, &AdmissionFiles<OsVfs>),
+    &StartContext { config, dialer, .. }: &StartContext<'_>,
+) -> Result<Option<AdmissionRecord>, MemberStartError> {
+    let own = applicant.request().member.clone();
+    let mut log = WaitLog::new(WAITING);
+    let mut founders = bootstrap::founder_urls(config);
+    let mut joined = config.kvorum_join.iter();
+    if !joined.any(|url| founders.contains(&url.to_string())) {
+        founders.clear();
     }
-
-    async fn ask_until_added(
-        &self,
-        applicant: &mut Applicant,
-        mut urls: BTreeSet<String>,
-        obstacle: Obstacle,
-        dialer: &Dialer,
-    ) -> Result<AdmissionRecord, MemberStartError> {
-        let own = applicant.request().member.clone();
-        let mut log = WaitLog::new(WAITING);
-        let mut founders = bootstrap::founder_urls(self.config);
-        let mut joined = self.config.kvorum_join.iter();
-        if !joined.any(|url| founders.contains(&url.to_string())) {
-            founders.clear();
+    loop {
+        let lists = bootstrap::fetch_member_lists(dialer, &urls, PEER_TIMEOUT).await;
+        let known = urls.len();
+        let listed = lists.iter().flat_map(|list| &list.members);
+        let listed = listed.flat_map(|it| it.peer_urls.clone());
+        urls.extend(listed.filter(|url| !own.peer_urls.contains(url)));
+        if urls.len() > known {
+            continue;
         }
-        loop {
-            let lists = bootstrap::fetch_member_lists(dialer, &urls, PEER_TIMEOUT).await;
-            let known = urls.len();
-            let listed = lists.iter().flat_map(|list| &list.members);
-            urls.extend(
-                listed
-                    .flat_map(|it| it.peer_urls.clone())
-                    .filter(|url| !own.peer_urls.contains(url)),
-            );
-            if urls.len() > known {
-                continue;
+        let answer = match applicant.choose_cluster(&lists, &founders) {
+            Ok(chosen) => {
+                if let Some(record) = adopt_prepared_member(applicant, &chosen) {
+                    return Ok(Some(record));
+                }
+                ask_chosen_cluster(dialer, &urls, &chosen, applicant).await
             }
-            let answer = match applicant.choose_cluster(&lists, &founders) {
-                Ok(chosen) => {
-                    if let Some(record) = adopt_prepared_member(applicant, &chosen) {
-                        return Ok(record);
-                    }
-                    ask_chosen_cluster(dialer, &urls, &chosen, applicant).await
-                }
-                Err(reason) => JoinAnswer::Wait(reason),
-            };
-            match applicant.on_answer(answer) {
-                ApplicantAction::Wait(reason) => {
-                    log.report(reason);
-                    sleep(RETRY_DELAY).await;
-                }
-                ApplicantAction::Accept(record) => {
-                    bootstrap::check_version_compatibility(
-                        dialer,
-                        &record.members,
-                        own.id(),
-                        PEER_TIMEOUT,
-                    )
-                    .await?;
-                    self.files
-                        .save(&record)
-                        .map_err(|source| file_error(self.config, source))?;
-                    info!(cluster_id = %ClusterId(record.cluster), "the leader is ready to add this member");
-                }
-                ApplicantAction::Enter(record) => return Ok(record),
-                ApplicantAction::StayOut => {
-                    if obstacle.is_empty {
-                        warn!("{REJOIN_HINT}");
-                    }
-                    return Err(obstacle.if_unlisted);
-                }
-                ApplicantAction::GiveUp(refusal) => {
-                    let reason = obstacle.reason;
-                    return Err(NewMemberError::NotReplaced { refusal, reason }.into());
-                }
+            Err(reason) => JoinAnswer::Wait(reason),
+        };
+        match applicant.on_answer(answer) {
+            ApplicantAction::Wait(reason) => {
+                log.report(reason);
+                sleep(RETRY_DELAY).await;
+            }
+            ApplicantAction::Accept(record) => {
+                let new = NewMember::admitted(&record, own.id());
+                bootstrap::check_version_compatibility(config, dialer, &new).await?;
+                let saved = files.save(&record);
+                saved.map_err(|error| Refusal::admission_files(&files.member, error))?;
+                info!(cluster_id = %ClusterId(record.cluster), "the leader is ready to add this member");
+            }
+            ApplicantAction::Enter(record) => return Ok(Some(record)),
+            ApplicantAction::StayOut => return Ok(None),
+            ApplicantAction::GiveUp(refusal) => {
+                let reason = format_error_chain(reason);
+                return Err(MemberStartError::NotReplaced { refusal, reason });
             }
         }
     }

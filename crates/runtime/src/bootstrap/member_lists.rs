@@ -1,72 +1,106 @@
 //! Fetches member lists from running peers at startup.
 
 use std::collections::BTreeSet;
-use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use kvorum_config::Config;
 use kvorum_member::cluster::{ClusterMember, PeerMemberList};
+use kvorum_member::start::{PeerAnswers, Question, Start};
 use kvorum_net::dns::resolve_url_hosts;
 use kvorum_proto::ids::ClusterId;
-use tokio::task::JoinSet;
+use kvorum_storage::vfs::OsVfs;
+use kvorum_transport::{HttpHandler, HttpRequest, HttpResponseFuture, http_responses};
 use tokio::time::{Instant, timeout_at};
-use tracing::warn;
+use tracing::{info, warn};
 
+use super::new_member::{founding_members, with_discovered_members};
+use super::{MemberStartError, StartContext, election_timeout};
 use crate::peer::{Dialer, rpc};
 
 /// How long to wait for the remaining peers' member lists after a conclusive response.
 const GRACE_PERIOD: Duration = Duration::from_millis(100);
+/// The length of a [`Question::Watch`]. All members that are started together must see each other, so none leaves early.
+const WATCH_TIME: Duration = Duration::from_secs(3);
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A cluster id and member list, as reported by one peer.
-type ClusterAndMembers = (ClusterId, Vec<ClusterMember>);
-
-/// In-flight member list requests. They run concurrently so that an unresponsive peer does not delay the
-/// others.
-pub(super) struct MemberListRequests {
-    pending: JoinSet<Result<ClusterAndMembers, (String, io::Error)>>,
-    deadline: Option<Instant>,
+pub(super) fn peer_timeout(config: &Config) -> Duration {
+    Duration::from_secs(1) + election_timeout(config)
 }
 
-impl MemberListRequests {
-    /// Requests the member list from each URL.
-    pub(super) fn send_to_all(dialer: &Dialer, urls: &BTreeSet<String>, timeout: Duration) -> Self {
-        let mut pending = JoinSet::new();
-        for url in urls.clone() {
-            let dialer = dialer.clone();
-            pending.spawn(async move {
-                let response = rpc::fetch_members(&dialer, &url, timeout).await;
-                response
-                    .map(|it| (it.cluster, it.members))
-                    .map_err(|error| (format!("{url}/members"), error))
-            });
-        }
-        Self {
-            pending,
-            deadline: None,
+/// Carries out [`Step::AskPeers`](kvorum_member::start::Step::AskPeers).
+///
+/// # Errors
+/// See [`ask_peers`].
+pub fn consult_peers(
+    start: &mut Start<OsVfs>,
+    context: &StartContext<'_>,
+    question: Question,
+) -> Result<(), MemberStartError> {
+    let &StartContext { config, dialer, .. } = context;
+    let mut earlier = Vec::new();
+    if let (Question::Watch(urls), Some(member)) = (&question, start.member()) {
+        info!(
+            "checking that the other members in --initial-cluster do not run as a second cluster"
+        );
+        let members = Vec::from_iter(member.membership.members());
+        let members = serde_json::to_vec(&members).expect("strings and numbers serialize to JSON");
+        let port = MemberListPort(member.history.owner.cluster, members);
+        context.answer_peers(Some(Arc::new(port)));
+        let end = Instant::now() + WATCH_TIME;
+        while Instant::now() < end {
+            earlier.extend(context.wait_for(fetch_member_lists(dialer, urls, WATCH_TIMEOUT))?);
+            std::thread::sleep(WATCH_INTERVAL);
         }
     }
+    let answers = context.wait_for(ask_peers(config, dialer, question))??;
+    start.answers.peers.insert(answers).lists.extend(earlier);
+    Ok(())
+}
 
-    /// Limits the wait for the remaining member lists. Founding members only respond once they have
-    /// bootstrapped, so waiting for all of them would stall each one.
-    pub(super) fn start_grace_period(&mut self) {
-        let deadline = Instant::now() + GRACE_PERIOD;
-        self.deadline.get_or_insert(deadline);
-    }
-
-    /// Returns the next peer's member list, or `None` once all requests have finished or timed out.
-    pub(super) async fn next_response(&mut self) -> Option<ClusterAndMembers> {
-        loop {
-            let next = self.pending.join_next();
-            let next = match self.deadline {
-                Some(deadline) => timeout_at(deadline, next).await.ok()?,
-                None => next.await,
-            };
-            match next?.expect("member list request panicked") {
-                Ok(response) => return Some(response),
-                Err((address, error)) => warn!(address, %error, "failed to get cluster response"),
-            }
+/// Asks each peer once.
+///
+/// # Errors
+/// The founders cannot be discovered, or their list is invalid.
+pub async fn ask_peers(
+    config: &Config,
+    dialer: &Dialer,
+    question: Question,
+) -> Result<PeerAnswers, MemberStartError> {
+    let mut answers = PeerAnswers::default();
+    let urls = match question {
+        Question::Founders => {
+            let config = &with_discovered_members(config).await?;
+            answers.founders = founding_members(config).await?;
+            answers.token.clone_from(&config.initial_cluster_token);
+            let others = answers.founders.iter().filter(|it| it.name != config.name);
+            others.flat_map(|it| it.peer_urls.clone()).collect()
+        }
+        Question::Members(urls) | Question::Watch(urls) => urls,
+    };
+    // All at once, so that an unresponsive peer does not delay the others.
+    let timeout = peer_timeout(config);
+    let ask = async |url| (url, rpc::fetch_members(dialer, url, timeout).await);
+    let mut pending = FuturesUnordered::from_iter(urls.iter().map(String::as_str).map(ask));
+    let mut deadline = Instant::now() + Duration::from_hours(1);
+    while let Ok(Some((url, response))) = timeout_at(deadline, pending.next()).await {
+        let address = format!("{url}/members");
+        let warn = |error: &_| warn!(address, %error, "failed to get cluster response");
+        if let Ok(list) = response.inspect_err(warn) {
+            let names = Vec::from_iter(answers.urls_to_resolve(&list));
+            let resolved = join_all(names.chunks(1).map(resolve_url_hosts)).await;
+            let addresses = names.into_iter().zip(resolved.into_iter().flatten());
+            answers.addresses.extend(addresses);
+            answers.lists.push(list);
+        }
+        if answers.are_enough(&config.name, config.initial_cluster_state == "existing") {
+            deadline = deadline.min(Instant::now() + GRACE_PERIOD);
         }
     }
+    Ok(answers)
 }
 
 /// Asks all `urls` at once. Leaves out the peers that fail, and those that know no members yet.
@@ -82,32 +116,42 @@ pub(crate) async fn fetch_member_lists(
     lists.filter(|list| !list.members.is_empty()).collect()
 }
 
-/// Finds `member` in `running` by id, or else by peer URL. Peer URLs are unique within a cluster.
+/// Finds `member` in `running` by ID, or else by peer URL. Each look-up may take seconds, so they are a last resort, and
+/// run at once.
 pub(crate) async fn find_by_id_or_url<'a>(
     running: &'a [ClusterMember],
     member: &ClusterMember,
 ) -> Option<&'a ClusterMember> {
-    if let Some(found) = running.iter().find(|other| other.id() == member.id()) {
-        return Some(found);
-    }
-    let index = position_by_urls(running, member, |one, other| !one.is_disjoint(other));
-    running.get(index.await?)
-}
-
-/// Finds the candidate whose peer URLs match those of `member`, literally or else after name resolution. Each look-up
-/// may take seconds, so they are a last resort, and run at once.
-pub(super) async fn position_by_urls(
-    candidates: &[ClusterMember],
-    member: &ClusterMember,
-    matches: fn(&BTreeSet<String>, &BTreeSet<String>) -> bool,
-) -> Option<usize> {
-    let literal = |member: &ClusterMember| member.peer_urls.iter().cloned().collect();
-    let mut others = candidates.iter();
-    let found = others.position(|other| matches(&literal(member), &literal(other)));
-    if found.is_some() || candidates.is_empty() {
+    let shares_url = |it: &&ClusterMember| {
+        it.peer_urls
+            .iter()
+            .any(|url| member.peer_urls.contains(url))
+    };
+    let by_id = running.iter().find(|it| it.id() == member.id());
+    let found = by_id.or_else(|| running.iter().find(shares_url));
+    if found.is_some() || running.is_empty() {
         return found;
     }
-    let others = join_all(candidates.iter().map(|it| resolve_url_hosts(&it.peer_urls)));
+    let others = join_all(running.iter().map(|it| resolve_url_hosts(&it.peer_urls)));
     let (own, others) = tokio::join!(resolve_url_hosts(&member.peer_urls), others);
-    others.iter().position(|other| matches(&own, other))
+    running.get(others.iter().position(|other| !own.is_disjoint(other))?)
 }
+
+/// The peer port of a member that has yet to start: it only shows its cluster ID and its members.
+struct MemberListPort(ClusterId, Vec<u8>);
+
+impl HttpHandler for MemberListPort {
+    fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
+        let mut response = match request.path.as_str() {
+            "/members" => http_responses::ok("application/json", self.1.clone()),
+            _ => http_responses::error(503, "this member is starting"),
+        };
+        response
+            .headers
+            .push(("X-Etcd-Cluster-ID", self.0.to_string()));
+        Box::pin(async { response })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,34 +1,81 @@
 //! Converts flags to settings of the state machines and their files.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kvorum_member::admission::AdmissionFiles;
+use kvorum_member::admission::{AdmissionFiles, JoinFlags};
 use kvorum_member::checkpoint::CheckpointPolicy;
+use kvorum_member::cluster::ConfiguredMember;
 use kvorum_member::consensus;
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::lease::LeaseDeadlines;
 use kvorum_member::official::V2DataPolicy;
+use kvorum_member::restore::RestoreIdentity;
+use kvorum_member::start::{Refusal, Start, StartSettings};
 use kvorum_proto::ids::MemberId;
 use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::wal;
 
+use super::peer_urls::{configured_peer_urls, founder_urls};
 use crate::memory::MemoryPlan;
-use kvorum_config::{Config, FeatureGate};
+use kvorum_config::{Config, FeatureGate, Url};
 
 /// How often the remaining TTL of long leases is persisted (feature gate `LeaseCheckpoint`).
 /// Source: etcd v3.7.1 `server/lease/lessor.go`, `defaultLeaseCheckpointInterval`.
 const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
-pub(crate) fn admission_files(files: &HistoryFiles<OsVfs>) -> AdmissionFiles<OsVfs> {
-    let HistoryFiles { vfs, member, wal } = files.clone();
-    AdmissionFiles { vfs, member, wal }
+/// Begins a start: reads the small files that steer it.
+///
+/// # Errors
+/// They cannot be read.
+pub fn begin(
+    config: &Config,
+    files: &HistoryFiles<OsVfs>,
+    restore: Option<RestoreIdentity>,
+) -> Result<Start<OsVfs>, Refusal> {
+    let has_new_key = AdmissionFiles::of(files).is_new_key(&config.kvorum_rejoin_key);
+    let has_new_key = has_new_key.map_err(|it| Refusal::admission_files(&files.member, it))?;
+    let is_forced = config.force_new_cluster;
+    let settings = StartSettings {
+        member: configured_member(config),
+        peer_urls: configured_peer_urls(config),
+        discovers_peers: !config.discovery.srv.is_empty(),
+        is_cluster_existing: config.initial_cluster_state == "existing",
+        join: JoinFlags {
+            joins: !config.kvorum_join.is_empty() && !is_forced,
+            replaces_lost: config.kvorum_replace_lost && !is_forced,
+            serves_as_learner: config.kvorum_serve_as_learner,
+            has_new_key,
+        },
+        forces_new_cluster: is_forced,
+        repairs: config.kvorum_repair,
+        recovery_token: Some(config.kvorum_recover.clone()).filter(|it| !it.is_empty()),
+        restore,
+        v2: match config.enable_v2 {
+            true => V2DataPolicy::Keep,
+            false => V2DataPolicy::Refuse,
+        },
+        has_db_marker: config.kvorum_db_marker,
+    };
+    Start::new(files.clone(), settings)
 }
 
-pub(super) fn v2_data_policy(config: &Config) -> V2DataPolicy {
-    if config.enable_v2 {
-        V2DataPolicy::Keep
-    } else {
-        V2DataPolicy::Refuse
+fn configured_member(config: &Config) -> ConfiguredMember {
+    let advertised = &config.initial_advertise_peer_urls;
+    let is_set = *advertised != Config::defaults().initial_advertise_peer_urls;
+    // `--initial-cluster` may have a host name for an advertised address.
+    let listed = kvorum_config::parse_initial_cluster(&config.initial_cluster).unwrap_or_default();
+    let aliases = listed.get(&config.name);
+    let urls = advertised
+        .iter()
+        .chain(aliases.into_iter().flatten())
+        .filter(|_| is_set);
+    ConfiguredMember {
+        name: config.name.clone(),
+        peer_urls: Vec::from_iter(BTreeSet::from_iter(urls.map(Url::to_string))),
+        // A list without this member does not say that it belongs there, as for a server that only opens a backup.
+        founder_urls: aliases.map(|_| founder_urls(config)).unwrap_or_default(),
+        joins: !config.kvorum_join.is_empty(),
     }
 }
 

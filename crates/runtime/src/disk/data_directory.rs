@@ -9,10 +9,8 @@
 //!       format           "kvorum-state N": the format of everything below `state`
 //! ```
 //!
-//! Opening takes three idempotent steps: [`detect_and_log_kind`] only reads, [`DataDirectory::open`] creates and locks
-//! the directories and reads the format version, and [`DataDirectory::write_format_version`] writes the version once
-//! startup is certain to use the directory. A newer format is rejected, so an older release never misreads
-//! it.
+//! [`detect_and_log_kind`] only reads. [`DataDirectory::open`] creates and locks the directories, and rejects a newer
+//! format, so that an older release never misreads it. The launch of the member writes the version.
 //!
 //! A member reaches its files only through [`DataDirectory::files`], which stay in the directories that it has locked
 //! even if their paths come to lead elsewhere.
@@ -24,7 +22,7 @@ mod access;
 mod swap;
 
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -33,13 +31,12 @@ use kvorum_config::Config;
 use kvorum_member::cluster::Version;
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::official::{self, ConversionError, MigrationReport};
-use kvorum_storage::checkpoint::{FORMAT, FORMAT_NAME, FORMAT_WORD, format_file_contents};
+use kvorum_storage::checkpoint::{FORMAT, FORMAT_NAME, FORMAT_WORD};
 use kvorum_storage::vfs::{DIRECTORY_MODE, OpenMode, OsVfs, SyncMode, Vfs as _};
 
 use kvorum_logging::LogLine;
 
-pub use access::DirectoryProblem;
-pub(crate) use access::find_access_problems;
+pub use access::find_access_problems;
 pub use swap::SwappedDirectory;
 
 /// Retry interval while another process holds the data directory lock.
@@ -75,7 +72,7 @@ pub enum DirectoryError {
     /// The data directory was written by a newer release.
     #[error(
         "version file {} says data format {found}, but this release reads formats up to \
-         {FORMAT}: the data was written by a newer release",
+         {FORMAT}: the data was written by a newer release; use that release",
         path.display()
     )]
     NewerFormat {
@@ -92,32 +89,25 @@ pub enum DirectoryError {
     },
 }
 
-/// Whether a data directory is empty or already holds a member's data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DataDirectoryKind {
-    /// The data directory is missing or has no member data.
-    Empty,
-    /// The directory holds a member's data.
-    Member,
-}
-
 /// Inspects a data directory without changing it, and logs the result.
 ///
 /// # Errors
 /// The directory cannot be listed, or does not belong to a member.
-pub fn detect_and_log_kind(directory: &Path) -> Result<DataDirectoryKind, DirectoryError> {
-    let (contents, lines) = detect_directory_kind(directory)?;
-    for line in lines {
+pub fn detect_and_log_kind(directory: &Path) -> Result<(), DirectoryError> {
+    for line in detect_directory_kind(directory)? {
         line.write();
     }
-    Ok(contents)
+    Ok(())
 }
 
 /// Makes the checks of [`detect_and_log_kind`] and [`DataDirectory::open`] that only read.
-pub(crate) fn check_kind_and_format(config: &Config) -> Result<(), DirectoryError> {
+///
+/// # Errors
+/// As for those.
+pub fn check_kind_and_format(config: &Config) -> Result<(), DirectoryError> {
     detect_directory_kind(config.data_dir.as_ref())?;
     check_links(config)?;
-    read_format_version(&unlocked_files(config)).map(drop)
+    check_format_version(&unlocked_files(config))
 }
 
 /// Creating the target of a broken link would give the member an empty store.
@@ -138,14 +128,7 @@ pub fn unlocked_files(config: &Config) -> HistoryFiles<OsVfs> {
     }
 }
 
-/// Whether the `member` directory holds an etcd backend file. An unreadable file counts, and fails the takeover.
-pub(crate) fn has_official_backend(files: &HistoryFiles<OsVfs>) -> bool {
-    official::has_etcd_database(&files.vfs, &files.member).unwrap_or(true)
-}
-
-fn detect_directory_kind(
-    directory: &Path,
-) -> Result<(DataDirectoryKind, Vec<LogLine>), DirectoryError> {
+fn detect_directory_kind(directory: &Path) -> Result<Vec<LogLine>, DirectoryError> {
     let path_text = directory.display().to_string();
     let mut lines = Vec::new();
     let (mut member, mut proxy) = (false, false);
@@ -160,26 +143,18 @@ fn detect_directory_kind(
             ),
         }
     }
-    let (contents, text, kind) = match (member, proxy) {
+    let (text, kind) = match (member, proxy) {
         (true, true) => return Err(DirectoryError::Ambiguous),
         (false, true) => return Err(DirectoryError::Proxy),
-        (true, false) => (
-            DataDirectoryKind::Member,
-            "server has already been initialized",
-            "member",
-        ),
-        (false, false) => (
-            DataDirectoryKind::Empty,
-            "Initialize and start etcd server",
-            "empty",
-        ),
+        (true, false) => ("server has already been initialized", "member"),
+        (false, false) => ("Initialize and start etcd server", "empty"),
     };
     lines.push(
         LogLine::info(text)
             .field("data-dir", path_text)
             .field("dir-type", kind),
     );
-    Ok((contents, lines))
+    Ok(lines)
 }
 
 /// Returns an empty list if the directory does not exist.
@@ -210,12 +185,11 @@ fn sorted_entry_names(directory: &Path) -> Result<Vec<String>, DirectoryError> {
 #[derive(Debug)]
 pub struct DataDirectory {
     files: HistoryFiles<OsVfs>,
-    format: Option<u32>,
     _lock: File,
 }
 
 impl DataDirectory {
-    /// Creates missing directories, locks the member directory and reads the format version.
+    /// Creates missing directories, locks the member directory and checks the format version.
     ///
     /// Blocks and logs warnings while another process holds the lock.
     ///
@@ -257,29 +231,14 @@ impl DataDirectory {
         ensure_writable_directory(&files.vfs, data)?;
         ensure_writable_directory(&files.vfs, &files.member)?;
         let lock = lock(&files)?;
-        Ok(Self {
-            format: read_format_version(&files)?,
-            files,
-            _lock: lock,
-        })
+        check_format_version(&files)?;
+        Ok(Self { files, _lock: lock })
     }
 
     /// The member's directories, and the only way to their files.
     #[must_use]
     pub fn files(&self) -> &HistoryFiles<OsVfs> {
         &self.files
-    }
-
-    /// The checkpoint directory, which may not exist yet.
-    #[must_use]
-    pub fn state_path(&self) -> PathBuf {
-        self.files.member.join("state")
-    }
-
-    /// The data directory's format version, at most [`FORMAT`], or `None` if none has been written yet.
-    #[must_use]
-    pub fn format_version(&self) -> Option<u32> {
-        self.format
     }
 
     /// Converts the data directory for the given etcd version.
@@ -292,31 +251,6 @@ impl DataDirectory {
     ) -> Result<MigrationReport, ConversionError> {
         let HistoryFiles { vfs, member, wal } = &self.files;
         official::migrate_to_etcd(vfs, member, wal, version)
-    }
-
-    /// Durably records [`FORMAT`] as the format version.
-    ///
-    /// # Errors
-    /// The format file cannot be written.
-    pub fn write_format_version(&mut self) -> Result<(), DirectoryError> {
-        if self.format == Some(FORMAT) {
-            return Ok(());
-        }
-        let (vfs, state) = (&self.files.vfs, self.state_path());
-        create_if_missing(vfs, &state)?;
-        let (path, temp_path) = (state.join(FORMAT_NAME), state.join("format.tmp"));
-        let failed = |source| io_error("write", &path, source);
-        let mut file = vfs.create_file(&temp_path).map_err(failed)?;
-        file.write_all(format_file_contents().as_bytes())
-            .map_err(failed)?;
-        file.sync_all().map_err(failed)?;
-        vfs.rename(&temp_path, &path).map_err(failed)?;
-        for directory in [&state, &self.files.member] {
-            let synced = vfs.sync_directory(directory);
-            synced.map_err(|source| io_error("sync", directory, source))?;
-        }
-        self.format = Some(FORMAT);
-        Ok(())
     }
 }
 
@@ -390,8 +324,8 @@ fn try_lock(files: &HistoryFiles<OsVfs>) -> Result<Option<File>, DirectoryError>
     }
 }
 
-/// Returns `None` if the format file does not exist.
-fn read_format_version(files: &HistoryFiles<OsVfs>) -> Result<Option<u32>, DirectoryError> {
+/// A directory that no member has run on has no format file.
+fn check_format_version(files: &HistoryFiles<OsVfs>) -> Result<(), DirectoryError> {
     let path = &files.member.join("state").join(FORMAT_NAME);
     let text = match files
         .vfs
@@ -399,10 +333,10 @@ fn read_format_version(files: &HistoryFiles<OsVfs>) -> Result<Option<u32>, Direc
         .and_then(io::read_to_string)
     {
         Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(io_error("read", path, error)),
     };
-    let found = text
+    let found: u32 = text
         .strip_suffix('\n')
         .and_then(|text| text.split_once(' '))
         .filter(|(word, _)| *word == FORMAT_WORD)
@@ -418,7 +352,7 @@ fn read_format_version(files: &HistoryFiles<OsVfs>) -> Result<Option<u32>, Direc
             found,
         });
     }
-    Ok(Some(found))
+    Ok(())
 }
 
 fn io_error(action: &'static str, path: &Path, source: io::Error) -> DirectoryError {
@@ -435,8 +369,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::{
-        DataDirectory, DataDirectoryKind, DirectoryError, FORMAT, detect_directory_kind,
-        format_permission_bits, try_lock,
+        DataDirectory, DirectoryError, detect_directory_kind, format_permission_bits, try_lock,
     };
     use tempfile::TempDir;
 
@@ -447,29 +380,37 @@ mod tests {
         })
     }
 
+    fn write_format_file(data: &std::path::Path) -> std::path::PathBuf {
+        fs::create_dir_all(data.join("member/state")).expect("create directory");
+        let path = data.join("member/state/format");
+        fs::write(&path, kvorum_storage::checkpoint::format_file_contents()).expect("write file");
+        path
+    }
+
     #[test]
     fn new_data_directory_is_owner_only_and_empty() {
         let scratch = TempDir::new().expect("create temp directory");
         let path = scratch.path().join("a/b");
-        let (contents, _) = detect_directory_kind(&path).expect("inspect missing directory");
-        assert_eq!(contents, DataDirectoryKind::Empty);
-        let directory = open(&path).expect("open data directory");
-        assert_eq!(directory.format_version(), None);
+        let kind = || {
+            let lines = detect_directory_kind(&path).expect("inspect directory");
+            lines[0].field_value("dir-type").cloned()
+        };
+        assert_eq!(kind(), Some("empty".into()));
+        open(&path).expect("open data directory");
         let mode = fs::metadata(&path)
             .expect("stat directory")
             .permissions()
             .mode()
             & 0o777;
         assert_eq!(mode, 0o700);
-        let (contents, _) = detect_directory_kind(&path).expect("inspect member directory");
-        assert_eq!(contents, DataDirectoryKind::Member);
+        assert_eq!(kind(), Some("member".into()));
     }
 
     #[test]
     fn unexpected_file_in_data_directory_logs_warning() {
         let scratch = TempDir::new().expect("create temp directory");
         fs::write(scratch.path().join("notes.txt"), "").expect("write file");
-        let (_, lines) = detect_directory_kind(scratch.path()).expect("inspect directory");
+        let lines = detect_directory_kind(scratch.path()).expect("inspect directory");
         assert_eq!(
             lines[0].message(),
             "found invalid file under data directory"
@@ -505,14 +446,8 @@ mod tests {
     #[test]
     fn newer_or_malformed_format_version_is_rejected() {
         let scratch = TempDir::new().expect("create temp directory");
-        let mut directory = open(scratch.path()).expect("open data directory");
-        directory.write_format_version().expect("write format file");
-        assert_eq!(directory.format_version(), Some(FORMAT));
-        let format_file = directory.state_path().join("format");
-        drop(directory);
-        let reopened = open(scratch.path()).expect("reopen data directory");
-        assert_eq!(reopened.format_version(), Some(FORMAT));
-        drop(reopened);
+        let format_file = write_format_file(scratch.path());
+        open(scratch.path()).expect("open data directory");
         fs::write(&format_file, "kvorum-state 2\n").expect("write format file");
         let error = open(scratch.path())
             .expect_err("newer format must be rejected")
@@ -540,10 +475,7 @@ mod tests {
     #[test]
     fn format_file_bit_flips_are_reported_with_path() {
         let scratch = TempDir::new().expect("create temp directory");
-        let mut directory = open(scratch.path()).expect("open data directory");
-        directory.write_format_version().expect("write format file");
-        let format_file = directory.state_path().join("format");
-        drop(directory);
+        let format_file = write_format_file(scratch.path());
         let original = fs::read(&format_file).expect("read format file");
         for bit in 0..original.len() * 8 {
             let mut damaged = original.clone();

@@ -10,7 +10,9 @@ use kvorum_logging::format_error_chain;
 use kvorum_member::consensus::DataDirMismatch;
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::official::ConversionError;
-use kvorum_member::repair::{DAMAGE_MARKER, Defect, RepairError, RepairRecords};
+use kvorum_member::repair::{
+    COPY_MARKER, DAMAGE_MARKER, Defect, RepairError, RepairRecords, create_marker,
+};
 use kvorum_member::stop::StopCause;
 use kvorum_proto::ids::LogIndex;
 use kvorum_storage::vfs::{DIRECTORY_MODE, OpenMode, OsVfs, Vfs as _};
@@ -24,9 +26,6 @@ const RECOVERY_RECORD: &str = "recovered";
 /// Likewise for this member's admission. The names are also the values of the metric's label.
 pub(crate) const JOIN_RECORD: &str = "joined";
 pub(crate) const REPLACEMENT_RECORD: &str = "replaced";
-
-/// Marks a data directory whose member was found running elsewhere.
-const COPY_RECORD: &str = "is-a-copy";
 
 /// The records of defects and repairs in a member's state directory.
 #[derive(Clone, Debug)]
@@ -63,16 +62,11 @@ impl DefectRecorder {
         self.record_stop(error.downcast_ref().copied().map(StopCause::Damage));
     }
 
-    /// Whether an earlier process has proved that this directory is a copy.
-    pub(crate) fn is_copy(&self) -> bool {
-        matches!(self.vfs.exists(&self.state.join(COPY_RECORD)), Ok(true))
-    }
-
     /// Records the cause of a stop, if the next start must know it.
     pub fn record_stop(&self, cause: Option<StopCause>) {
         // A supervisor keeps restarting the clone, which would take the original's place as soon as that is silent.
         if cause == Some(StopCause::Mismatch(DataDirMismatch::Cloned))
-            && let Err(error) = self.touch(COPY_RECORD)
+            && let Err(error) = create_marker(&self.vfs, &self.state, COPY_MARKER)
         {
             warn!(%error, "cannot record that this data directory is a copy");
         }
@@ -156,7 +150,9 @@ impl DefectRecorder {
     }
 }
 
-pub(crate) fn unix_seconds() -> u64 {
+/// The Unix time.
+#[must_use]
+pub fn unix_seconds() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()

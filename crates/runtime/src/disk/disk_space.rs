@@ -62,7 +62,10 @@ impl DiskSpaceMonitor {
     ///
     /// If free space cannot be read, or the reserve cannot be released.
     pub fn open(directory: &DataDirectory, memory: MemoryPlan) -> io::Result<Self> {
-        let (vfs, state) = (&directory.files().vfs, directory.state_path());
+        let (vfs, state) = (
+            &directory.files().vfs,
+            directory.files().member.join("state"),
+        );
         let reserve = DiskReserve::new(vfs.clone(), &state);
         let is_held = reserve.is_allocated()?;
         let mut monitor = Self {

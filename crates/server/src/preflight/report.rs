@@ -22,6 +22,8 @@ const WARNING_FIELDS: [&str; 11] = [
 
 pub(super) struct Report {
     warnings: Vec<LogLine>,
+    /// What the next start does, if there is no problem.
+    pub(super) steps: Vec<String>,
     /// The problems of each area; `None` if it could not be checked.
     areas: Vec<(&'static str, Option<Vec<Problem>>)>,
 }
@@ -30,6 +32,7 @@ impl Report {
     pub(super) fn new(warnings: Vec<LogLine>) -> Self {
         Self {
             warnings,
+            steps: Vec::new(),
             areas: Vec::new(),
         }
     }
@@ -73,6 +76,9 @@ impl fmt::Display for Report {
                     }
                 }
             }
+        }
+        for step in self.steps.iter().filter(|_| !self.has_problems()) {
+            writeln!(f, "next start: the member {}", on_one_line(step))?;
         }
         match self.problem_count() {
             0 => writeln!(f, "no problems found"),

@@ -1,30 +1,46 @@
-//! Starts a member, with the server's rules in the server's order.
+//! The drill's loop over the planner of [`kvorum_member::start`]. Like the server's, it decides nothing.
 
-use std::collections::BTreeMap;
 use std::error::Error;
-use std::path::Path;
 use std::time::Duration;
 
-use kvorum_member::admission::{AdmissionStage, DataOrigin};
-use kvorum_member::apply::{Apply, LocalIdentity};
-use kvorum_member::checkpoint::{self, StateJobExecutor};
-use kvorum_member::cluster::identity::cluster_id;
-use kvorum_member::cluster::{ClusterMember, PeerRoutes, SettingsConflict};
-use kvorum_member::consensus::{InitialMember, LEADER_PRIORITY_DEFAULT, RaftConfig};
-use kvorum_member::core::Core;
-use kvorum_member::history::{HistoryRecord, HistoryStamp};
+use kvorum_member::admission::Applicant;
+use kvorum_member::apply::LocalIdentity;
+use kvorum_member::checkpoint::StateJobExecutor;
+use kvorum_member::cluster::PeerRoutes;
+use kvorum_member::consensus::{LEADER_PRIORITY_DEFAULT, RaftConfig};
 use kvorum_member::lease::LeaseDeadlines;
-use kvorum_member::repair::{self, IncomingState, RepairPlan};
-use kvorum_member::{official, rescue};
+use kvorum_member::start::{CoreParts, Launch, PeerAnswers, Preparation, Question, Start, Step};
 use kvorum_proto::ids::{MemberId, RequestId};
-use kvorum_storage::wal::{self, OpenWal, WalError, WalMetadata, WalOptions};
+use kvorum_storage::wal::{self, WalOptions};
 
-use super::host::{HostIndex, MEMBER_DIRECTORY, founder, host_at, state_directory};
+use super::Site;
+use super::host::HostIndex;
 use super::process::Process;
-use super::{Site, checks};
+use super::restoring::Restoring;
 use crate::disk::Disk;
 
+/// The server's length of a [`Question::Watch`].
+pub(super) const WATCH_TICKS: u64 = 30;
+
 pub(super) type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+
+/// A step of a start that takes time.
+pub(super) enum Wait {
+    /// Asks this question until that tick, and shows the member's own list.
+    Watch(Question, u64, PeerAnswers),
+    Restore(Box<Restoring>),
+    Admission(Box<Applicant>),
+}
+
+/// What has come of a step.
+pub(super) enum Progress {
+    Waiting(Wait),
+    /// The planner is to be asked again.
+    Done,
+    Launch(Launch),
+    /// The process has ended, for this reason.
+    Exit(String),
+}
 
 pub(super) fn wal_options() -> WalOptions {
     WalOptions {
@@ -38,283 +54,158 @@ impl Site {
     /// Starts the host's member if it should run and does not.
     pub(super) fn supervise(&mut self, index: HostIndex) {
         let host = &self.hosts[index];
-        let is_running =
-            host.process.is_some() || host.applicant.is_some() || host.restorer.is_some();
+        let is_running = host.process.is_some() || host.starting.is_some();
         if !host.is_enabled || is_running || self.ticks < host.restarts_at {
             return;
         }
-        if let Err(error) = self.start(index) {
-            self.note(|| format!("host {index} does not start: {error}"));
+        let begin = || -> Outcome<_> {
+            host.create_member_directory()?;
+            Ok(Start::new(host.files(), host.start_settings())?)
+        };
+        let start = begin().expect("this drill has no disk faults");
+        self.follow_planner(index, start, Progress::Done);
+    }
+
+    /// Goes on with a start that is waiting for its peers.
+    pub(super) fn resume_start(&mut self, index: HostIndex) {
+        let Some((mut start, wait)) = self.hosts[index].starting.take() else {
+            return;
+        };
+        let progress = match wait {
+            Wait::Watch(question, end, mut answers) => {
+                answers.lists.extend(self.ask_peers(index, &question).lists);
+                if self.ticks < end {
+                    Progress::Waiting(Wait::Watch(question, end, answers))
+                } else {
+                    start.answers.peers = Some(answers);
+                    Progress::Done
+                }
+            }
+            Wait::Restore(restoring) => self.step_restore(index, &mut start, restoring),
+            Wait::Admission(applicant) => self
+                .step_applicant(index, &mut start, applicant)
+                .expect("this drill has no disk faults"),
+        };
+        self.follow_planner(index, start, progress);
+    }
+
+    fn follow_planner(&mut self, index: HostIndex, mut start: Start<Disk>, mut progress: Progress) {
+        let failure = loop {
+            progress = match progress {
+                Progress::Done => self
+                    .take_step(index, &mut start)
+                    .unwrap_or_else(|error| Progress::Exit(error.to_string())),
+                Progress::Waiting(wait) => {
+                    self.hosts[index].starting = Some((start, wait));
+                    break None;
+                }
+                Progress::Launch(launch) => {
+                    break self
+                        .launch(index, start, launch)
+                        .err()
+                        .map(|it| it.to_string());
+                }
+                Progress::Exit(reason) => break Some(reason),
+            };
+        };
+        if let Some(reason) = failure {
+            self.note(|| format!("host {index} does not start: {reason}"));
             self.hosts[index].restarts_at = self.ticks + self.random.between(5, 20);
         }
+        self.check_warnings(index);
     }
 
-    fn start(&mut self, index: HostIndex) -> Outcome {
-        self.hosts[index].create_directories()?;
-        if self.begin_restore(index)? {
-            return Ok(());
-        }
-        let host = &self.hosts[index];
-        let (files, flags) = (host.files(), host.join_flags());
-        let mut record = host.admission_files().load()?;
-        if !flags.joins && !flags.replaces_lost && record.take().is_some() {
-            host.admission_files().clear()?;
-        }
-        let has_entered = |stage: &AdmissionStage| matches!(stage, AdmissionStage::Entered { .. });
-        if record.as_ref().is_some_and(|it| !has_entered(&it.stage)) {
-            return self.apply_for_admission(index, official::is_unused_and_empty(&files));
-        }
-        if !wal::exists(&files.vfs, &files.wal)? {
-            if state_directory(&files.vfs).load_manifest()?.is_some() {
-                return Err("the state has no WAL".into());
+    fn take_step(&mut self, index: HostIndex, start: &mut Start<Disk>) -> Outcome<Progress> {
+        // Each start is on another day, so that no repair is one too many.
+        let now = self.ticks << 20;
+        match start.next_step() {
+            Step::ReadData => {
+                let wal = wal::open(&start.files.vfs, &start.files.wal, wal_options());
+                start.read_data(wal, None, now)?;
             }
-            return match flags.joins || record.is_some() {
-                true => self.apply_for_admission(index, true),
-                false => self.found(index),
-            };
-        }
-        match wal::open(&files.vfs, &files.wal, wal_options()) {
-            Err(WalError::Damaged { .. }) if flags.replaces_lost => {
-                return self.apply_for_admission(index, false);
+            Step::AskPeers(question) => {
+                let answers = self.ask_peers(index, &question);
+                if matches!(question, Question::Watch(_)) {
+                    let end = self.ticks + WATCH_TICKS;
+                    return Ok(Progress::Waiting(Wait::Watch(question, end, answers)));
+                }
+                start.answers.peers = Some(answers);
             }
-            opened => drop(opened?),
-        }
-        self.recover_if_confirmed(index)?;
-        let opened = self.restart(index);
-        if matches!(&opened, Err(error) if error.downcast_ref().is_some_and(repair::is_repairable))
-        {
-            self.repair(index)?;
-            return self.restart(index);
-        }
-        opened
-    }
-
-    fn found(&mut self, index: HostIndex) -> Outcome {
-        let (host, own) = (&self.hosts[index], founder(index));
-        let members: Vec<_> = host
-            .settings
-            .founders
-            .iter()
-            .map(|it| founder(*it))
-            .collect();
-        let owner = WalMetadata {
-            node: own.id(),
-            cluster: cluster_id(members.iter().map(ClusterMember::id)),
-        };
-        if self.is_listed_as_started(index, owner) {
-            return match self.hosts[index].join_flags().replaces_lost {
-                true => self.apply_for_admission(index, true),
-                false => Err("the member has already been bootstrapped".into()),
-            };
-        }
-        let files = self.hosts[index].files();
-        let opened = match wal::exists(&files.vfs, &files.wal)? {
-            true => wal::open(&files.vfs, &files.wal, wal_options())?,
-            false => wal::create(&files.vfs, &files.wal, owner, wal_options())?,
-        };
-        let initial = members.iter().map(|member| InitialMember {
-            id: member.id(),
-            context: member.to_json().into(),
-        });
-        let initial: Vec<_> = initial.collect();
-        let (config, local) = self.new_process_settings(index, owner.node);
-        let history = HistoryRecord::new(owner, official::founding_stamp());
-        self.launch(index, opened, history, &[], |log| {
-            Ok(Core::bootstrap(
-                config,
-                &initial,
-                log,
-                Apply::new(local),
-                deadlines(),
-            )?)
-        })
-    }
-
-    /// Starts a member that the leader has just added to `members`.
-    pub(super) fn join(
-        &mut self,
-        index: HostIndex,
-        owner: WalMetadata,
-        members: &[ClusterMember],
-    ) -> Outcome {
-        let files = self.hosts[index].files();
-        let opened = wal::create(&files.vfs, &files.wal, owner, wal_options())?;
-        let (config, local) = self.new_process_settings(index, owner.node);
-        let history = HistoryRecord::new(owner, HistoryStamp::Unnamed);
-        self.launch(index, opened, history, members, |log| {
-            Ok(Core::join(config, log, Apply::new(local), deadlines())?)
-        })
-    }
-
-    fn restart(&mut self, index: HostIndex) -> Outcome {
-        let files = self.hosts[index].files();
-        let opened = wal::open(&files.vfs, &files.wal, wal_options())?;
-        let (log, owner) = (opened.recovered.clone(), opened.recovered.metadata);
-        let admitted = self.hosts[index].admission_files().load()?;
-        if log.hard_state.term() == 0 {
-            drop(opened);
-            return match admitted {
-                Some(_) => self.apply_for_admission(index, true),
-                None => self.found(index),
-            };
-        }
-        let mut history = official::read_history(&files, &log)?;
-        let (config, local) = self.new_process_settings(index, owner.node);
-        let state = checkpoint::open(&state_directory(&files.vfs), log, local)?;
-        let (apply, mut log) = (state.apply, state.recovered);
-        let membership = apply.cluster().membership.clone();
-        let is_forced = self.hosts[index].settings.forces_new_cluster;
-        let committed = official::committed_membership(membership.clone(), &log);
-        history.decide_on_fork(is_forced, committed.members().count());
-        let mut changes = Vec::new();
-        if is_forced {
-            changes = rescue::plan_force_new_cluster(owner.node, &membership, &mut log)?.changes;
-        } else {
-            let is_restored = apply.applied_index().0 > 0
-                && log
-                    .entries
-                    .last()
-                    .map_or(log.snapshot.term(), |it| it.term())
-                    == 1;
-            let configured = self.hosts[index].configured();
-            if let Some(conflict) =
-                SettingsConflict::find(configured, owner, &committed, is_restored)
-                && conflict.needs_peers()
-            {
-                let lists = self.member_lists(index, &self.hosts[index].configured_peers());
-                conflict.check_against(&lists)?;
+            Step::Prepare(Preparation::InstallRestore) => {
+                return Ok(self.install_restore(index, start));
             }
-            if is_restored && self.is_listed_as_started(index, owner) {
-                return Err("the restored member has already been bootstrapped".into());
+            Step::Prepare(preparation) => {
+                self.note(|| format!("host {index} prepares: {preparation:?}"));
+                start.prepare(preparation)?;
+            }
+            Step::Restore => return self.begin_restore(index, start),
+            Step::Repair => self.repair(index, start, now)?,
+            Step::Recover => self.recover(index, start)?,
+            Step::Apply { reason, is_empty } => {
+                self.note(|| format!("host {index} applies: {reason}"));
+                return self.apply_for_admission(index, start, is_empty);
+            }
+            Step::Launch(launch) => return Ok(Progress::Launch(launch)),
+            Step::Refuse(refusal) => {
+                self.count_refusal(&refusal);
+                return Err(refusal.into());
             }
         }
-        self.check_restored_data(index, &checks::writes_in(&apply, &log));
-        let members = admitted.map(|record| record.members).unwrap_or_default();
-        self.launch(index, opened, history, &members, |wal| {
-            Ok(Core::restore_as_single_member(
-                config,
-                log,
-                changes,
-                wal,
-                apply,
-                deadlines(),
-            )?)
-        })
+        Ok(Progress::Done)
     }
 
-    fn launch(
-        &mut self,
-        index: HostIndex,
-        opened: OpenWal<Disk>,
-        history: HistoryRecord,
-        peers: &[ClusterMember],
-        build: impl FnOnce(wal::WriteAheadLog) -> Outcome<Core>,
-    ) -> Outcome {
-        let (host, owner) = (&mut self.hosts[index], opened.recovered.metadata);
-        let (files, mut core) = (host.files(), build(opened.log)?);
+    fn launch(&mut self, index: HostIndex, start: Start<Disk>, launch: Launch) -> Outcome {
+        self.check_launch(index, &launch);
+        let (files, origin) = (start.files.clone(), start.origin(&launch));
+        let state = StateJobExecutor::new(start.state_directory()).with_history(files.clone());
+        let is_forced = launch == Launch::Force;
+        let started = start.launch(launch, wal_options(), |id| self.core_parts(index, id))?;
+        let (host, mut core, history) = (&mut self.hosts[index], started.core, started.history);
         if !host.settings.is_old_release {
             files.save_if_changed(&history)?;
             core.set_history(history);
         }
-        let origin = match (
-            core.is_first_start(),
-            core.applied_state().applied_index().0,
-        ) {
-            (false, _) => DataOrigin::Cluster,
-            (true, 0) => DataOrigin::Founding,
-            (true, _) => DataOrigin::Restored,
-        };
         core.require_peer_records("", &[]);
-        let is_comparing = core.require_history_check();
-        let peers = peers.iter().map(|it| (it.id(), it.peer_urls.clone()));
-        let state = StateJobExecutor::new(state_directory(&files.vfs)).with_history(files);
+        let (owner, is_comparing) = (history.owner, core.require_history_check());
+        let peers = started.peers.into_iter().map(|it| (it.id(), it.peer_urls));
         host.process = Some(Process::new(
             core,
             (owner, origin),
-            PeerRoutes::new(owner.node, peers.collect::<BTreeMap<_, _>>()),
-            (opened.executor, opened.background, state),
+            PeerRoutes::new(owner.node, peers.collect()),
+            (started.executor, started.background, state),
             (self.ticks, is_comparing),
         ));
-        self.note(|| {
-            format!(
-                "host {index} starts as {} with history {}",
-                owner.node, history.stamp
-            )
-        });
+        let (id, stamp) = (owner.node, history.stamp);
+        self.note(|| format!("host {index} starts as {id} with history {stamp}"));
+        if is_forced {
+            self.fork_truth(index);
+        }
         Ok(())
     }
 
-    fn new_process_settings(
-        &mut self,
-        index: HostIndex,
-        member: MemberId,
-    ) -> (RaftConfig, LocalIdentity) {
+    fn core_parts(&mut self, index: HostIndex, member: MemberId) -> CoreParts {
         let boot = self.next_serial();
-        let config = RaftConfig {
+        let settings = &self.hosts[index].settings;
+        let raft = RaftConfig {
             snapshot_count: self.log_length,
             catch_up_entries: self.log_length,
             keeps_log_for_absent: false,
             // One entry per message lets a member stop between any two.
             message_bytes_max: *self.random.pick(&[1, 1 << 20]),
             disk_timeout_ticks: 0,
-            serves_as_learner: self.hosts[index].settings.is_replica,
-            leader_priority: self.hosts[index]
-                .settings
-                .leader_priority
-                .unwrap_or(LEADER_PRIORITY_DEFAULT),
-            requires_all_founders: self.hosts[index].settings.requires_all_founders
-                || !self.hosts[index].settings.join.is_empty(),
+            serves_as_learner: settings.is_replica,
+            leader_priority: settings.leader_priority.unwrap_or(LEADER_PRIORITY_DEFAULT),
+            requires_all_founders: settings.requires_all_founders || !settings.join.is_empty(),
             ..RaftConfig::new(member, self.random.next_u64(), boot)
         };
         let first_request = RequestId((member.0 << 48) + (boot << 24));
-        let local = LocalIdentity {
-            member,
-            first_request,
-        };
-        (config, local)
-    }
-
-    /// Whether a peer of the same cluster lists a member at this host that has served before.
-    fn is_listed_as_started(&self, index: HostIndex, owner: WalMetadata) -> bool {
-        let lists = self.member_lists(index, &self.hosts[index].configured_peers());
-        let lists = lists.iter().filter(|list| list.cluster == owner.cluster);
-        let mut listed = lists.flat_map(|list| &list.members);
-        listed.any(|it| host_at(&it.peer_urls[0]) == Some(index) && it.has_published())
-    }
-
-    fn repair(&mut self, index: HostIndex) -> Outcome {
-        let (files, member) = (self.hosts[index].files(), Path::new(MEMBER_DIRECTORY));
-        let opened = wal::open(&files.vfs, &files.wal, wal_options())?;
-        let log = opened.recovered.clone();
-        let stamp = official::read_history(&files, &log)?.stamp;
-        // Each repair is on another day.
-        let plan = RepairPlan::new(&files.vfs, member, (&log, stamp), self.ticks << 20)?;
-        for peer in self.hosts[index].configured_peers() {
-            let Some(sender) = self.reach(index, peer) else {
-                continue;
-            };
-            let offered =
-                repair::offer_state(&sender.core, sender.owner.cluster, false, &plan.request());
-            let Ok((offer, state)) = offered else {
-                continue;
-            };
-            let Ok(mut incoming) = IncomingState::begin(&files.vfs, member, &plan, &offer) else {
-                continue;
-            };
-            incoming.push_bytes(&super::network::encode_state(&state)?)?;
-            incoming.finish()?;
-            repair::install_staged_state(&files.vfs, member, opened)?;
-            self.check_same_history(peer, index, "a repair");
-            let theirs = self.hosts[peer].mounted.truth;
-            let ours = &mut self.hosts[index].mounted.truth;
-            *ours = theirs.or(*ours);
-            self.count("members repaired");
-            return Ok(());
+        CoreParts {
+            raft,
+            local: LocalIdentity {
+                member,
+                first_request,
+            },
+            deadlines: LeaseDeadlines::new(Duration::from_secs(1)),
         }
-        Err("no peer has sent its state".into())
     }
-}
-
-fn deadlines() -> LeaseDeadlines {
-    LeaseDeadlines::new(Duration::from_secs(1))
 }

@@ -39,11 +39,9 @@ impl AcknowledgedWrites {
         self.revisions.contains_key(&truth.founding)
     }
 
-    /// Whether a client of this founding has seen `revision` or a later one.
-    pub(super) fn has_seen(&self, truth: Truth, revision: i64) -> bool {
-        self.revisions
-            .get(&truth.founding)
-            .is_some_and(|it| *it >= revision)
+    /// The highest revision that a client has seen, in any history.
+    pub(super) fn highest_revision(&self) -> i64 {
+        self.revisions.values().copied().max().unwrap_or(0)
     }
 
     pub(super) fn acknowledge(&mut self, write: u64, truth: Truth, revision: i64) {
@@ -258,30 +256,18 @@ impl Site {
         }
     }
 
-    /// Checks a member that is about to start with these `writes`.
-    pub(super) fn check_restored_data(&mut self, index: HostIndex, writes: &BTreeSet<u64>) {
-        let restored = self.hosts[index].mounted.restored_writes.take();
-        if restored.is_some_and(|restored| restored != *writes) {
-            let details = format!("host {index} starts with other writes than its snapshot has");
-            self.violate("an old WAL must not be replayed on a restore", details);
-        }
-    }
-
     pub(super) fn check_recovery(&mut self, index: HostIndex, token: RecoveryToken, revision: i64) {
         let host = &self.hosts[index];
-        let used = host
-            .mounted
-            .truth
-            .and_then(|it| self.writes.revisions.get(&it.founding));
+        let used = self.writes.highest_revision();
         if host.refused_tokens.contains(&token) {
             self.violate(
                 "a refused token must stay void",
                 format!("host {index} uses {token}"),
             );
-        } else if used.is_some_and(|used| *used >= revision) {
+        } else if used >= revision {
             self.violate(
                 "a recovery must reuse no revision",
-                format!("{revision} after {used:?}"),
+                format!("{revision} after {used}"),
             );
         }
     }

@@ -3,16 +3,19 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kvorum_member::admission::{AdmissionFiles, Applicant, JoinFlags};
+use kvorum_member::admission::{AdmissionFiles, JoinFlags};
 use kvorum_member::cluster::identity::initial_member_id;
 use kvorum_member::cluster::{ClusterMember, ConfiguredMember};
 use kvorum_member::history::HistoryFiles;
+use kvorum_member::official::V2DataPolicy;
 use kvorum_member::recovery::RecoveryToken;
-use kvorum_member::restore::{RestoreId, Restorer};
+use kvorum_member::start::{Start, StartSettings};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs as _};
 
+use super::boot::Wait;
 use super::process::Process;
+use super::restoring::RestoreSetting;
 use crate::disk::Disk;
 use crate::random::SimRng;
 
@@ -31,8 +34,19 @@ pub(super) struct Volume {
     pub(super) disk: Disk,
     /// `None` until it has a committed request.
     pub(super) truth: Option<Truth>,
-    /// The writes in the snapshot that it was restored from, until it has started.
-    pub(super) restored_writes: Option<BTreeSet<u64>>,
+    /// The restore that it has written beside its data, until it has started.
+    pub(super) staged: Option<RestoreSetting>,
+    /// What it was restored from, until it has started.
+    pub(super) restored: Option<Restored>,
+    pub(super) has_set_data_aside: bool,
+}
+
+#[derive(Clone)]
+pub(super) struct Restored {
+    /// The writes in the snapshot.
+    pub(super) writes: BTreeSet<u64>,
+    /// The revision that it must exceed. `etcdutl snapshot restore` promises none.
+    pub(super) seen_revision: Option<i64>,
 }
 
 impl Volume {
@@ -40,17 +54,35 @@ impl Volume {
         Self {
             disk: Disk::new(random),
             truth: None,
-            restored_writes: None,
+            staged: None,
+            restored: None,
+            has_set_data_aside: false,
         }
     }
 
     pub(super) fn copy(&self) -> Self {
         Self {
             disk: self.disk.deep_copy(),
-            truth: self.truth,
-            restored_writes: self.restored_writes.clone(),
+            staged: self.staged.clone(),
+            restored: self.restored.clone(),
+            ..*self
         }
     }
+
+    /// Notes that its member sets the data aside.
+    pub(super) fn give_up_data(&mut self) {
+        self.has_set_data_aside |= self.truth.take().is_some() | self.restored.take().is_some();
+    }
+
+    /// The number of files that have been set aside.
+    pub(super) fn archived_files(&self) -> usize {
+        let files = self.disk.files().into_iter();
+        files.filter(|(path, _)| is_archived(path)).count()
+    }
+}
+
+pub(super) fn is_archived(path: &Path) -> bool {
+    path.to_string_lossy().contains("replaced")
 }
 
 /// A member's flags.
@@ -71,14 +103,6 @@ pub(super) struct Settings {
     pub(super) is_old_release: bool,
 }
 
-/// A host's `--kvorum-restore`.
-#[derive(Clone)]
-pub(super) struct RestoreSetting {
-    pub(super) id: RestoreId,
-    pub(super) snapshot: Disk,
-    pub(super) writes: BTreeSet<u64>,
-}
-
 pub(super) struct Host {
     pub(super) index: HostIndex,
     pub(super) settings: Settings,
@@ -86,9 +110,9 @@ pub(super) struct Host {
     /// The volume that should be mounted, if the host has booted without it.
     pub(super) unmounted: Option<Volume>,
     pub(super) process: Option<Process>,
-    pub(super) applicant: Option<Applicant>,
+    /// A process that has not launched its member yet.
+    pub(super) starting: Option<(Start<Disk>, Wait)>,
     pub(super) restore: Option<RestoreSetting>,
-    pub(super) restorer: Option<Restorer>,
     /// Whether the supervisor keeps the member running.
     pub(super) is_enabled: bool,
     pub(super) restarts_at: u64,
@@ -106,9 +130,8 @@ impl Host {
             mounted,
             unmounted: None,
             process: None,
-            applicant: None,
+            starting: None,
             restore: None,
-            restorer: None,
             is_enabled: true,
             restarts_at: 0,
             cut_off_until: 0,
@@ -148,6 +171,31 @@ impl Host {
         }
     }
 
+    pub(super) fn start_settings(&self) -> StartSettings {
+        StartSettings {
+            member: self.configured(),
+            peer_urls: self.configured_peers().into_iter().map(url).collect(),
+            discovers_peers: false,
+            is_cluster_existing: false,
+            join: self.join_flags(),
+            forces_new_cluster: self.settings.forces_new_cluster,
+            repairs: true,
+            recovery_token: self.settings.recovery_token.map(|it| it.to_string()),
+            restore: self.restore.as_ref().map(RestoreSetting::identity),
+            v2: V2DataPolicy::Refuse,
+            has_db_marker: false,
+        }
+    }
+
+    /// The members in `--initial-cluster`.
+    pub(super) fn founders(&self) -> Vec<ClusterMember> {
+        self.settings
+            .founders
+            .iter()
+            .map(|it| founder(*it))
+            .collect()
+    }
+
     pub(super) fn configured(&self) -> ConfiguredMember {
         let founders = self.settings.founders.iter();
         let others = founders.filter(|it| **it != self.index);
@@ -165,13 +213,11 @@ impl Host {
         named.copied().filter(|it| *it != self.index).collect()
     }
 
-    pub(super) fn create_directories(&self) -> std::io::Result<()> {
-        let disk = &self.mounted.disk;
-        for (parent, path) in [("/", MEMBER_DIRECTORY), (MEMBER_DIRECTORY, "/member/state")] {
-            if !disk.exists(Path::new(path))? {
-                disk.create_directory(Path::new(path), DIRECTORY_MODE)?;
-                disk.sync_directory(Path::new(parent))?;
-            }
+    pub(super) fn create_member_directory(&self) -> std::io::Result<()> {
+        let (disk, path) = (&self.mounted.disk, Path::new(MEMBER_DIRECTORY));
+        if !disk.exists(path)? {
+            disk.create_directory(path, DIRECTORY_MODE)?;
+            disk.sync_directory(Path::new("/"))?;
         }
         Ok(())
     }

@@ -5,56 +5,57 @@ use std::time::Duration;
 
 use kvorum_member::admission::{
     AdmissionPolicy, AdmissionStage, Applicant, ApplicantAction, JoinAnswer, JoinRequest, JoinStep,
-    LeaderDecision, LeaderView, OldData,
+    LeaderDecision, LeaderView,
 };
 use kvorum_member::cluster::{ClusterMember, MembershipChange};
 use kvorum_member::core::CoreInput;
 use kvorum_member::history::HistoryStamp;
 use kvorum_member::reconfiguration::Contact;
-use kvorum_proto::ids::{ClusterId, MemberId};
-use kvorum_storage::wal::WalMetadata;
+use kvorum_member::start::Start;
+use kvorum_proto::ids::MemberId;
 
 use super::Site;
-use super::boot::Outcome;
+use super::boot::{Outcome, Progress, Wait};
 use super::host::{HostIndex, host_at, url};
+use crate::disk::Disk;
 
 /// Ticks between two requests.
 const RETRY_TICKS: u64 = 3;
 
 impl Site {
-    pub(super) fn apply_for_admission(&mut self, index: HostIndex, is_empty: bool) -> Outcome {
+    /// Begins [`Step::Apply`](kvorum_member::start::Step::Apply).
+    pub(super) fn apply_for_admission(
+        &mut self,
+        index: HostIndex,
+        start: &mut Start<Disk>,
+        is_empty: bool,
+    ) -> Outcome<Progress> {
         let mut own = ClusterMember::new(MemberId(self.next_serial()), vec![url(index)], true);
         own.name = url(index);
-        let host = &mut self.hosts[index];
-        let data = match is_empty {
-            true => OldData::Empty,
-            false if host.settings.is_old_release => OldData::Present(None),
-            false => OldData::Present(host.files().load()?.best()),
-        };
-        let record = host.admission_files().load()?;
-        host.applicant = Some(Applicant::new(
-            host.join_flags(),
-            own,
-            None,
-            record.as_ref(),
-            data,
-        ));
-        self.note(|| format!("host {index} applies with {data:?}"));
-        Ok(())
-    }
-
-    pub(super) fn step_admission(&mut self, index: HostIndex) {
-        if !self.ticks.is_multiple_of(RETRY_TICKS) {
-            return;
+        let contents = start.disk.contents.as_ref();
+        if !is_empty && contents.is_some_and(|it| it.missing_wal.is_some()) {
+            self.count("applications after a missing WAL");
         }
-        let stepped = match self.hosts[index].applicant.take() {
-            Some(applicant) => self.step_applicant(index, applicant),
-            None => self.ask_for_promotion(index),
-        };
-        stepped.expect("this drill has no disk faults");
+        let applicant = start.applicant(own, None, is_empty)?;
+        Ok(Progress::Waiting(Wait::Admission(Box::new(applicant))))
     }
 
-    fn step_applicant(&mut self, index: HostIndex, mut applicant: Applicant) -> Outcome {
+    pub(super) fn step_promotion(&mut self, index: HostIndex) {
+        if self.ticks.is_multiple_of(RETRY_TICKS) {
+            let asked = self.ask_for_promotion(index);
+            asked.expect("this drill has no disk faults");
+        }
+    }
+
+    pub(super) fn step_applicant(
+        &mut self,
+        index: HostIndex,
+        start: &mut Start<Disk>,
+        mut applicant: Box<Applicant>,
+    ) -> Outcome<Progress> {
+        if !self.ticks.is_multiple_of(RETRY_TICKS) {
+            return Ok(Progress::Waiting(Wait::Admission(applicant)));
+        }
         let host = &self.hosts[index];
         let lists = self.member_lists(index, &host.configured_peers());
         let mut founders = host.configured().founder_urls;
@@ -78,8 +79,7 @@ impl Site {
             .filter(|it| self.is_confirmed_leader(*it))
             .collect();
         if leaders.is_empty() {
-            self.hosts[index].applicant = Some(applicant);
-            return Ok(());
+            return Ok(Progress::Waiting(Wait::Admission(applicant)));
         }
         let leader = *self.random.pick(&leaders);
         let answer = self.ask_leader(index, leader, applicant.request());
@@ -88,29 +88,22 @@ impl Site {
         match action {
             ApplicantAction::Wait(_) => {}
             ApplicantAction::Accept(record) => self.hosts[index].admission_files().save(&record)?,
-            ApplicantAction::Enter(mut record) => {
+            ApplicantAction::Enter(record) => {
                 self.check_same_history(leader, index, "a replacement");
-                self.hosts[index].admission_files().enter(&mut record)?;
+                let launch = start.enter(record, applicant.request().member.id())?;
+                self.hosts[index].mounted.give_up_data();
                 self.hosts[index].mounted.truth = self.hosts[leader].mounted.truth;
                 self.count("members admitted");
-                let owner = WalMetadata {
-                    node: applicant.request().member.id(),
-                    cluster: ClusterId(record.cluster),
-                };
-                return self.join(index, owner, &record.members);
+                return Ok(Progress::Launch(launch));
             }
-            ApplicantAction::GiveUp(_) => {
-                self.kill(index);
-                return Ok(());
-            }
+            ApplicantAction::GiveUp(reason) => return Ok(Progress::Exit(reason)),
             ApplicantAction::StayOut => {
                 self.check_stop(index, kvorum_member::stop::StopCause::Removed);
                 self.hosts[index].is_enabled = false;
-                return Ok(());
+                return Ok(Progress::Exit("it has been removed".to_owned()));
             }
         }
-        self.hosts[index].applicant = Some(applicant);
-        Ok(())
+        Ok(Progress::Waiting(Wait::Admission(applicant)))
     }
 
     fn ask_for_promotion(&mut self, index: HostIndex) -> Outcome {

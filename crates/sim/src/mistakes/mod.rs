@@ -14,13 +14,17 @@ mod operator;
 mod priorities;
 mod process;
 mod recovering;
+mod repairing;
+mod restore_mistakes;
 mod restoring;
+mod start_checks;
 mod two_sites;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::restore::RestoreId;
 use kvorum_proto::ids::Moment;
 
 use crate::checkers::Violation;
@@ -55,7 +59,10 @@ pub(crate) struct Site {
     /// The histories in which clients may write, with the founders that had published by then.
     open_histories: BTreeSet<(Truth, Vec<u64>)>,
     writes: AcknowledgedWrites,
-    restores: restoring::Restores,
+    /// By the operator's request.
+    restores: BTreeMap<u64, start_checks::AgreedRestore>,
+    /// The receipts of restores, which outlast the hosts' volumes.
+    receipts: BTreeSet<(HostIndex, RestoreId)>,
     priorities: priorities::PriorityDrill,
     /// Whether messages and disk jobs are delayed or lost.
     is_rough: bool,
@@ -88,7 +95,8 @@ impl Site {
             foundings: BTreeMap::new(),
             open_histories: BTreeSet::new(),
             writes: AcknowledgedWrites::default(),
-            restores: restoring::Restores::default(),
+            restores: BTreeMap::new(),
+            receipts: BTreeSet::new(),
             priorities: priorities::PriorityDrill::default(),
             is_rough: true,
             has_made_mistakes: false,
@@ -153,8 +161,8 @@ impl Site {
         self.ticks += 1;
         for host in 0..self.hosts.len() {
             self.supervise(host);
-            self.step_restore(host);
-            self.step_admission(host);
+            self.resume_start(host);
+            self.step_promotion(host);
             self.ask_peers_at_start(host);
             self.tick_process(host);
         }
@@ -195,7 +203,9 @@ impl Site {
             let is_injected = |cause| match cause {
                 // Hosts stop for upgrades too, and the network is rough until the end.
                 Cause::SilentVoters | Cause::UnhealthyMembers | Cause::SlowDisk => true,
-                Cause::OtherHistory => self.has_made_mistakes,
+                Cause::OtherHistory | Cause::Repair | Cause::Restore => self.has_made_mistakes,
+                // Hosts are wiped during upgrades too.
+                Cause::Replacement => true,
                 Cause::OldLeader => self.priorities.cut_links.iter().any(|it| it.0 == index),
                 _ => false,
             };

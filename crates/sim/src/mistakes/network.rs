@@ -11,11 +11,12 @@ use kvorum_member::consensus::{HistoryCheck, SnapshotNumber, StartStatusAtPeer};
 use kvorum_member::core::CoreInput;
 use kvorum_member::history::{HistoryStamp, Relation};
 use kvorum_member::recovery::PeerPosition;
+use kvorum_member::start::{PeerAnswers, Question};
 use kvorum_proto::ids::{LogIndex, MemberId};
 use kvorum_proto::raftpb::Message;
 use kvorum_storage::wal::WalMetadata;
 
-use super::boot::Outcome;
+use super::boot::{Outcome, Wait};
 use super::host::{HostIndex, Truth, host_at, url};
 use super::process::Process;
 use super::{Site, TICK};
@@ -33,12 +34,33 @@ pub(super) struct Packet {
 }
 
 impl Site {
-    /// The process on host `to`, if `from` can talk to it.
-    pub(super) fn reach(&self, from: HostIndex, to: HostIndex) -> Option<&Process> {
+    pub(super) fn is_connected(&self, from: HostIndex, to: HostIndex) -> bool {
         let is_cut = |host: HostIndex| self.hosts[host].cut_off_until > self.ticks;
         let is_link_cut = self.priorities.cut_links.contains(&(from, to));
-        let is_connected = from == to || !(is_cut(from) || is_cut(to) || is_link_cut);
-        self.hosts[to].process.as_ref().filter(|_| is_connected)
+        from == to || !(is_cut(from) || is_cut(to) || is_link_cut)
+    }
+
+    /// The process on host `to`, if `from` can talk to it.
+    pub(super) fn reach(&self, from: HostIndex, to: HostIndex) -> Option<&Process> {
+        self.hosts[to]
+            .process
+            .as_ref()
+            .filter(|_| self.is_connected(from, to))
+    }
+
+    /// Asks the planner's question once.
+    pub(super) fn ask_peers(&self, index: HostIndex, question: &Question) -> PeerAnswers {
+        let host = &self.hosts[index];
+        let (founders, urls) = match question {
+            Question::Founders => (host.founders(), &host.configured().founder_urls),
+            Question::Members(urls) | Question::Watch(urls) => (Vec::new(), urls),
+        };
+        let peers = urls.iter().filter_map(|it| host_at(it));
+        PeerAnswers {
+            founders,
+            lists: peers.filter_map(|it| self.member_list(index, it)).collect(),
+            ..PeerAnswers::default()
+        }
     }
 
     pub(super) fn member_lists(
@@ -51,6 +73,16 @@ impl Site {
     }
 
     pub(super) fn member_list(&self, from: HostIndex, to: HostIndex) -> Option<PeerMemberList> {
+        if let Some((start, Wait::Watch(..))) = &self.hosts[to].starting {
+            let member = start.member().filter(|_| self.is_connected(from, to))?;
+            return Some(PeerMemberList {
+                url: url(to),
+                cluster: member.history.owner.cluster,
+                history: HistoryStamp::Unsupported,
+                members: member.membership.members().cloned().collect(),
+                founding_revision: None,
+            });
+        }
         let peer = self.reach(from, to)?;
         peer_answers::member_list(&peer.core, peer.owner.cluster, url(to))
     }

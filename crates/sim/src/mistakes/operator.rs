@@ -1,24 +1,20 @@
 //! What the operator does: an upgrade, mistakes, and in the end the right thing.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use kvorum_member::admission::AdmissionStage;
 use kvorum_member::cluster::{ClusterMember, Membership, MembershipChange};
 use kvorum_member::core::CoreInput;
 use kvorum_member::official::{self, RestoreClusterConfig, RestorePaths};
-use kvorum_storage::bolt::BoltReader;
-use kvorum_storage::vfs::{OpenMode, Vfs as _};
+use kvorum_storage::vfs::Vfs as _;
 
 use super::Site;
-use super::boot::Outcome;
+use super::boot::{Outcome, WATCH_TICKS};
 use super::checks::{self, RIGHT_HISTORY};
-use super::host::{HostIndex, Volume, founder, host_at};
+use super::host::{HostIndex, Restored, Volume, founder, host_at, is_archived};
 use super::process::Process;
-use crate::disk::Disk;
+use super::restoring::{SNAPSHOT, Snapshot};
 use crate::world::export_backup_file;
-
-pub(super) const SNAPSHOT: &str = "/snapshot.db";
 
 type Mistake = fn(&mut Site);
 
@@ -184,16 +180,26 @@ impl Site {
 
     /// Damages a stopped member so that it would repair or replace itself.
     fn maybe_damage(&mut self, index: HostIndex) {
-        let ending = *self.random.pick(&["", "", "state/manifest", ".wal"]);
+        let ending = *self
+            .random
+            .pick(&["", "", "state/manifest", ".wal", ".wal"]);
         let disk = self.hosts[index].mounted.disk.clone();
-        let mut files = disk.files().into_iter().map(|(path, _)| path);
-        let is_wanted = |path: &std::path::PathBuf| {
-            let path = path.to_string_lossy();
-            !ending.is_empty() && path.ends_with(ending) && !path.contains("replaced")
+        let mut files = Vec::from_iter(disk.files().into_iter().map(|(path, _)| path));
+        files.retain(|path| path.to_string_lossy().ends_with(ending) && !is_archived(path));
+        let Some(last) = files.last().filter(|_| !ending.is_empty()) else {
+            return;
         };
-        if let Some(path) = files.rfind(is_wanted) {
+        if ending == ".wal" && self.random.chance(1, 2) {
+            self.count("WALs deleted");
+            self.change_host(index, |site| {
+                let removed = files.iter().try_for_each(|path| disk.remove(path));
+                let synced =
+                    removed.and_then(|()| disk.sync_directory(&site.hosts[index].files().wal));
+                synced.expect("this drill has no disk faults");
+            });
+        } else {
             self.count("volumes damaged");
-            self.change_host(index, |_| disk.flip_bit(&path, 30, 0));
+            self.change_host(index, |_| disk.flip_bit(last, 30, 0));
         }
     }
 
@@ -278,13 +284,14 @@ impl Site {
             host.is_enabled,
             host.restarts_at,
         ) = (true, true, 0);
+        // The server refuses the two flags together.
+        host.restore = None;
         let has_history = host.mounted.truth.is_some();
         if has_history {
             self.supervise(index);
         }
         self.hosts[index].settings.forces_new_cluster = false;
         if self.hosts[index].process.is_some() {
-            self.fork_truth(index);
             self.run_for_random(5, 10);
         }
     }
@@ -329,6 +336,7 @@ impl Site {
             self.hosts[index].is_enabled = true;
             self.run_for_random(12, 14);
         }
+        self.run_for_random(WATCH_TICKS, 2 * WATCH_TICKS);
         let serving = hosts.iter().filter(|it| self.hosts[**it].process.is_some());
         if serving.count() > 1 {
             let details = "several members that were restored alone are serving".to_owned();
@@ -340,21 +348,26 @@ impl Site {
         hosts.into_iter().for_each(|index| self.wipe(index));
     }
 
-    /// Returns a disk with a snapshot of the host, and the writes in it.
-    pub(super) fn take_snapshot(&mut self, index: HostIndex) -> Option<(Disk, BTreeSet<u64>)> {
+    /// Returns `None` unless the host has a write.
+    pub(super) fn take_snapshot(&mut self, index: HostIndex) -> Option<Snapshot> {
         let host = &self.hosts[index];
         let (state, mut log) = checks::read_volume(host, &host.mounted)?;
         log.entries.clear();
         let (disk, writes) = (self.blank_volume().disk, checks::writes_in(&state, &log));
         export_backup_file(&disk, Path::new(SNAPSHOT), &state)
             .expect("this drill has no disk faults");
-        (!writes.is_empty()).then_some((disk, writes))
+        let checksum = self.next_serial().to_string();
+        (!writes.is_empty()).then_some(Snapshot {
+            disk,
+            checksum,
+            writes,
+        })
     }
 
     fn restore(
         &mut self,
         index: HostIndex,
-        (snapshot, writes): &(Disk, BTreeSet<u64>),
+        snapshot: &Snapshot,
         (members, own): (&[ClusterMember], ClusterMember),
         keeps_wal: bool,
     ) {
@@ -383,7 +396,7 @@ impl Site {
                     data: Path::new("/"),
                     log: (host.settings.has_separate_wal && !keeps_wal).then_some(&wal),
                 };
-                let reader = BoltReader::open(snapshot.open(path, OpenMode::Read)?)?;
+                let reader = snapshot.open()?;
                 Ok(official::restore_member(
                     &volume.disk,
                     path,
@@ -394,7 +407,10 @@ impl Site {
             };
             restore().expect("this drill has no disk faults");
             host.mounted = Volume {
-                restored_writes: Some(writes.clone()),
+                restored: Some(Restored {
+                    writes: snapshot.writes.clone(),
+                    seen_revision: None,
+                }),
                 ..volume
             };
         });
@@ -441,7 +457,8 @@ impl Site {
         self.is_rough = false;
         for host in &mut self.hosts[..self.founders] {
             (host.cut_off_until, host.is_enabled) = (0, true);
-            (host.settings.recovery_token, host.restore, host.restorer) = (None, None, None);
+            // A process that is still starting has read the old flags.
+            (host.settings.recovery_token, host.restore, host.starting) = (None, None, None);
         }
         self.run_for_random(40, 50);
         self.audit();

@@ -11,6 +11,7 @@ use kvorum_member::consensus::LogReadResult;
 use kvorum_member::consensus::{DataDirMismatch, Proposal, RaftRole};
 use kvorum_member::core::{Core, CoreInput, CoreOutput};
 use kvorum_member::history::{HistoryStamp, SavedHistory};
+use kvorum_member::repair::{self, COPY_MARKER};
 use kvorum_member::stop::StopCause;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{InternalRaftRequest, PutRequest};
@@ -348,7 +349,12 @@ impl Site {
             StopCause::Mismatch(DataDirMismatch::OtherCluster { .. }) => {
                 self.count("members that yielded to another history");
             }
-            StopCause::Mismatch(DataDirMismatch::Cloned) => self.count("clones noticed"),
+            StopCause::Mismatch(DataDirMismatch::Cloned) => {
+                let files = self.hosts[index].files();
+                repair::create_marker(&files.vfs, &files.member.join("state"), COPY_MARKER)
+                    .expect("this drill has no disk faults");
+                self.count("clones noticed");
+            }
             _ => {}
         }
         self.kill(index);
@@ -359,7 +365,7 @@ impl Site {
     /// Ends the host's process, perhaps by a power failure. The supervisor starts it again.
     pub(super) fn kill(&mut self, index: HostIndex) {
         let host = &mut self.hosts[index];
-        (host.process, host.applicant, host.restorer) = (None, None, None);
+        (host.process, host.starting) = (None, None);
         host.restarts_at = self.ticks + self.random.between(1, 10);
         if self.random.chance(1, 2) {
             host.mounted.disk.crash();

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvorum_member::official;
 use kvorum_member::recovery::{
     PeerAnswer, RecoveryError, RecoveryObstacle, RecoveryToken, Survivor,
 };
+use kvorum_member::start::Start;
 use kvorum_proto::ids::MemberId;
 use kvorum_storage::wal;
 
@@ -14,6 +14,7 @@ use super::Site;
 use super::boot::{Outcome, wal_options};
 use super::host::{HostIndex, host_at};
 use super::process::Process;
+use crate::disk::Disk;
 
 /// The Unix time at which a run begins.
 pub(super) const START_TIME: Duration = Duration::from_secs(1_800_000_000);
@@ -111,20 +112,15 @@ impl Site {
         answers
     }
 
-    pub(super) fn recover_if_confirmed(&mut self, index: HostIndex) -> Outcome {
-        let (files, token) = (
-            self.hosts[index].files(),
-            self.hosts[index].settings.recovery_token,
-        );
-        let Some(token) = token else {
-            return Ok(());
-        };
-        let opened = wal::open(&files.vfs, &files.wal, wal_options())?;
-        let log = opened.recovered.clone();
-        if RecoveryToken::of(&log, &official::read_history(&files, &log)?) != token {
-            return Ok(());
-        }
-        let mut survivor = Survivor::load(&files, log)?;
+    /// Carries out [`Step::Recover`](kvorum_member::start::Step::Recover).
+    pub(super) fn recover(&mut self, index: HostIndex, start: &mut Start<Disk>) -> Outcome {
+        let token = self.hosts[index]
+            .settings
+            .recovery_token
+            .ok_or("no token")?;
+        start.settings.recovery_token = None;
+        let (opened, files) = (start.take_wal(), start.files.clone());
+        let mut survivor = Survivor::load(&files, opened.recovered.clone())?;
         let answers = self.ask_survivors_peers(index, &mut survivor);
         self.audit();
         match survivor.recover(&files, opened, &answers, START_TIME + self.now().0) {
@@ -138,7 +134,7 @@ impl Site {
                 self.fork_truth(index);
             }
         }
-        Ok(())
+        Ok(start.reread()?)
     }
 
     /// Notes that an operator has started a new history on the host, and given up the writes that it lacks.

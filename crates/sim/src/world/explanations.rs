@@ -61,6 +61,8 @@ impl Simulation {
             Cause::OldLeader => self.config.drill == Some(FaultDrill::Replicas),
             // The bucket fails at random throughout such a run.
             Cause::BackupGap => self.config.has_random_faults,
+            Cause::Replacement => self.joins.is_active,
+            Cause::Repair | Cause::Restore => false,
         }
     }
 

@@ -21,7 +21,7 @@ fn check_creates_no_log_data_directory_or_certificate() {
     let report = Report::run(&mut check_command(&scratch.0, &flags));
     assert_eq!(
         report.text,
-        "settings: ok\ncertificates: ok\ndata: ok\nno problems found\n"
+        "settings: ok\ncertificates: ok\ndata: ok\nnext start: the member founds an empty cluster of 1\nno problems found\n"
     );
     assert_eq!(fs::read_dir(&scratch.0).expect("a directory").count(), 0);
 }

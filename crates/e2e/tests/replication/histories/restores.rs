@@ -174,6 +174,8 @@ fn backup_goes_on_under_the_url_that_was_restored() {
         return;
     };
     let oldest = save_snapshot(&cluster, "oldest.db");
+    cluster.put("k", "old");
+    let old = save_snapshot(&cluster, "old.db");
     let url = format!("file://{}/bucket", cluster.folder().display());
     let (backup, restore) = (
         format!("--kvorum-backup-url={url}"),
@@ -218,17 +220,11 @@ fn backup_goes_on_under_the_url_that_was_restored() {
     relaunch_all(&mut cluster, &[&oldest]);
     assert!(cluster.wait_for_equal_hashes().1 > revision);
     // Without disks, the backup knows.
-    let copy = oldest.replace("oldest.db", "copy.db");
-    std::fs::copy(
-        cluster.folder().join("oldest.db"),
-        cluster.folder().join("copy.db"),
-    )
-    .expect("writable");
     for member in 0..3 {
         cluster.kill(member);
         cluster.wipe_data(member);
     }
-    relaunch_all(&mut cluster, &[&backup, &copy]);
+    relaunch_all(&mut cluster, &[&backup, &old]);
     assert!(cluster.wait_for_equal_hashes().1 > revision);
 }
 

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::io;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use chrono::Local;
 use kvorum_backup::{
@@ -12,6 +12,7 @@ use kvorum_backup::{
 use kvorum_backup_store::ReadProgress;
 use kvorum_cli::progress::{ProgressBar, ProgressUnit, reporter};
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr, print_text, time};
+use kvorum_member::recovery::revision_after_recovery;
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{OsVfs, SyncMode};
 
@@ -20,8 +21,6 @@ use super::open::{open_and_list, read_identities};
 use crate::files;
 use crate::scratch::ScratchDirectory;
 
-/// The advised revision is this far above the backup's newest, because clients may have seen later ones.
-const REVISION_MARGIN: i64 = 1_000_000_000;
 /// Even an idle member uploads a base every 24 h, so a backup of twice that age has stopped.
 const STALE_AGE: Duration = Duration::from_hours(48);
 /// How far a member's clock may be ahead of this machine's.
@@ -51,7 +50,9 @@ pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandErr
     .map_err(|error| files::io_error("write", &output, &error))?;
     drop(report);
     print_summary(&restored);
-    let bump = (newest_revision - restored.position.revision).saturating_add(REVISION_MARGIN);
+    // A recovery or a restore that the backup has missed has gone by the clock too.
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let bump = revision_after_recovery(newest_revision, now) - restored.position.revision;
     let output = input::display_path(&output);
     if replaces {
         print_stderr(&format!("Warning: replaced the existing {output}."));

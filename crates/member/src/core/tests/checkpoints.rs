@@ -277,7 +277,8 @@ fn outdated_preloaded_checkpoint_is_ignored() {
     for prepared in [None, old, current] {
         let recovered = wal::read(&fixture.disk, Path::new(WAL)).unwrap();
         let local = fixture.core.applied_state().local_identity();
-        let opened = checkpoint::open_preloaded(&directory, prepared, recovered, local).unwrap();
+        let verified = checkpoint::verify(&directory, prepared, &recovered).unwrap();
+        let opened = verified.open(&directory, recovered, local).unwrap();
         assert_eq!(opened.apply.applied_index(), fixture.core.last_checkpoint());
         digests.push(opened.apply.digest());
     }

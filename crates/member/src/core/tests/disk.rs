@@ -17,7 +17,7 @@ type SharedFileContents = Arc<Mutex<FileContents>>;
 
 /// An in-memory disk; clones share its files.
 #[derive(Clone, Debug, Default)]
-pub(super) struct MemoryDisk {
+pub(crate) struct MemoryDisk {
     files: Arc<Mutex<BTreeMap<PathBuf, SharedFileContents>>>,
     /// The reported disk capacity, which is not enforced. `None` is unlimited.
     total_bytes: Arc<Mutex<Option<u64>>>,
@@ -28,7 +28,7 @@ pub(super) struct MemoryDisk {
 type SyncsLeft = Arc<Mutex<Option<usize>>>;
 
 #[derive(Debug)]
-pub(super) struct MemoryFile {
+pub(crate) struct MemoryFile {
     contents: SharedFileContents,
     syncs_left: SyncsLeft,
 }

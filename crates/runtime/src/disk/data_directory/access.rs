@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use kvorum_config::{Config, Problem};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
@@ -13,18 +14,11 @@ const DIRECTORY_ACCESS: Access = Access::READ_OK
     .union(Access::WRITE_OK)
     .union(Access::EXEC_OK);
 
-/// A reason why a member would not start on its data directory.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DirectoryProblem {
-    /// What is wrong, and with which file.
-    pub problem: String,
-    /// What the operator can do about it.
-    pub remedy: String,
-}
-
 /// Returns at most one problem for the data directory and one for a separate WAL directory, because one command
 /// repairs a whole tree.
-pub(crate) fn find_access_problems(data: &Path, wal: &Path) -> Vec<DirectoryProblem> {
+#[must_use]
+pub fn find_access_problems(config: &Config) -> Vec<Problem> {
+    let (data, wal) = (Path::new(&config.data_dir), &*config.wal_directory());
     let member = data.join("member");
     let own = [data, &member].map(|path| (path.to_owned(), DIRECTORY_ACCESS));
     let mut in_data = own.to_vec();
@@ -58,13 +52,13 @@ fn needed_access(directory: &Path) -> Vec<(PathBuf, Access)> {
         .collect()
 }
 
-fn check_tree(root: &Path, needed: &[(PathBuf, Access)]) -> Option<DirectoryProblem> {
+fn check_tree(root: &Path, needed: &[(PathBuf, Access)]) -> Option<Problem> {
     let (user, group) = (geteuid().as_raw(), getegid().as_raw());
     if !root.exists() {
         let absolute = std::path::absolute(root).ok()?;
         let parent = absolute.ancestors().find(|path| path.exists())?;
-        return Some(DirectoryProblem {
-            problem: find_denial(parent, Access::WRITE_OK | Access::EXEC_OK)?.0,
+        return Some(Problem {
+            description: find_denial(parent, Access::WRITE_OK | Access::EXEC_OK)?.0,
             remedy: match root.try_exists() {
                 // In a new directory, the member would found an empty store beside its real data.
                 Ok(_) => format!(
@@ -93,7 +87,7 @@ fn check_tree(root: &Path, needed: &[(PathBuf, Access)]) -> Option<DirectoryProb
         ),
         false => remedy,
     };
-    Some(DirectoryProblem { problem, remedy })
+    Some(Problem::new(problem, remedy))
 }
 
 /// Describes why `path` cannot be used. A path that does not exist is created when it is needed.

@@ -1,24 +1,42 @@
-//! Opens and locks the WAL at startup.
+//! Locks and reads the WAL at startup, and loads the checkpoint meanwhile.
 
 use std::path::Path;
 use std::time::Duration;
 
 use kvorum_config::Config;
 use kvorum_member::history::HistoryFiles;
+use kvorum_member::start::{Refusal, Start};
+use kvorum_member::{checkpoint, official};
 use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::wal::{self, WalError};
 use tracing::warn;
 
 use super::settings::wal_options;
-use crate::disk::data_directory::has_official_backend;
+use crate::disk::defects::unix_seconds;
 use crate::memory::MemoryPlan;
 
 /// Retry interval while another process holds the WAL lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const LOCK_RETRIES_PER_WARNING: u32 = 100;
 
+/// Carries out [`Step::ReadData`](kvorum_member::start::Step::ReadData).
+///
+/// # Errors
+/// Leftover files cannot be removed.
+pub fn read_data(config: &Config, start: &mut Start<OsVfs>) -> Result<(), Refusal> {
+    // With many keys, the two take about equally long.
+    let (files, directory) = (&start.files, start.state_directory());
+    let (wal, preloaded) = std::thread::scope(|scope| {
+        let wal = scope.spawn(|| open_wal_waiting_for_lock(config, files));
+        let preloaded = checkpoint::preload_checkpoint(&directory);
+        (wal.join(), preloaded)
+    });
+    let wal = wal.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    start.read_data(wal, preloaded, unix_seconds())
+}
+
 /// Opens the WAL. Like etcd, waits and logs warnings while another process holds the lock.
-pub(super) fn open_wal_waiting_for_lock(
+fn open_wal_waiting_for_lock(
     config: &Config,
     files: &HistoryFiles<OsVfs>,
 ) -> Result<wal::OpenWal<OsVfs>, WalError> {
@@ -47,7 +65,7 @@ pub(super) fn open_wal_waiting_for_lock(
 /// The core keeps its entries for long, so any log that the member can have written under its limit is copied. A
 /// takeover drops the committed ones.
 fn copied_bytes_max(config: &Config, files: &HistoryFiles<OsVfs>) -> u64 {
-    match has_official_backend(files) {
+    match official::has_etcd_database(&files.vfs, &files.member).unwrap_or(true) {
         true => wal::COPIED_BYTES_MAX,
         false => 2 * MemoryPlan::new(config).replay_bytes_max(),
     }

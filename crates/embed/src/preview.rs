@@ -1,0 +1,168 @@
+//! The loop of `--kvorum-check` over the planner of [`kvorum_member::start`]. It reads and asks as a start would, but takes
+//! no lock and only assumes the steps that would change a file. So a server may be running on the directory.
+
+use kvorum_config::{Config, Problem};
+use kvorum_logging::{LogLine, format_error_chain};
+use kvorum_member::repair::RepairError;
+use kvorum_member::start::{Data, Launch, Preparation, Question, Refusal, Start, Step};
+use kvorum_runtime::bootstrap::{self, MemberStartError, ask_peers, check_version_compatibility};
+use kvorum_runtime::disk::data_directory::{self, DirectoryError, unlocked_files};
+use kvorum_runtime::disk::defects::unix_seconds;
+use kvorum_storage::vfs::OsVfs;
+
+use crate::restore::{Restore, RestoreEffect, RestoreRequest, find_unused_restore_flags};
+use crate::security::dialer_for_check;
+
+/// Damage is reported only if this many readings find the same. A running server changes its files during a reading,
+/// which looks like damage in a different place each time.
+const READINGS: usize = 4;
+
+/// What the next start would do.
+#[derive(Debug, Default)]
+pub struct StartPreview {
+    /// Its steps, each as a phrase about the member.
+    pub steps: Vec<String>,
+    /// The settings that would have no effect.
+    pub warnings: Vec<LogLine>,
+    /// The reasons for a failure that lie in the settings or the cluster.
+    pub setting_problems: Vec<Problem>,
+    /// Those that lie in the data directory.
+    pub data_problems: Vec<Problem>,
+    lacks_access: bool,
+}
+
+/// Finds out what a start would do now. Without `asks_peers`, it stops where it would need their answers.
+#[must_use]
+pub fn preview_start(config: &Config, asks_peers: bool) -> StartPreview {
+    let mut preview = StartPreview::default();
+    preview.warnings.extend(find_unused_restore_flags(config));
+    preview.data_problems = data_directory::find_access_problems(config);
+    preview.lacks_access = !preview.data_problems.is_empty();
+    let planned = preview.plan(config, asks_peers);
+    planned.unwrap_or_else(|error| preview.add_problem(config, &error));
+    preview
+}
+
+impl StartPreview {
+    fn plan(&mut self, config: &Config, asks_peers: bool) -> anyhow::Result<()> {
+        match data_directory::check_kind_and_format(config) {
+            // The member's files can be read all the same.
+            Err(error @ DirectoryError::Ambiguous) => self.add_problem(config, &error.into()),
+            checked => checked?,
+        }
+        let request = RestoreRequest::from_config(config)?;
+        let identity = request.as_ref().map(|it| it.identity.clone());
+        let mut start = bootstrap::begin(config, &unlocked_files(config), identity)?;
+        let taken = self.take_steps(config, &mut start, request.as_ref(), asks_peers);
+        for (message, reason) in start.warnings() {
+            let warning = LogLine::warn(message).field("reason", reason);
+            self.warnings.push(warning);
+        }
+        taken
+    }
+
+    fn take_steps(
+        &mut self,
+        config: &Config,
+        start: &mut Start<OsVfs>,
+        request: Option<&RestoreRequest>,
+        asks_peers: bool,
+    ) -> anyhow::Result<()> {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).enable_all().build()?;
+        let (runtime, dialer) = (runtime.handle(), &dialer_for_check(config));
+        let last = loop {
+            let step = start.next_step();
+            let text = start.describe(&step);
+            match step {
+                Step::ReadData if self.examine_data(config, start) => {}
+                Step::ReadData => {
+                    break "restarts with data that is still being written".to_owned();
+                }
+                // Discovery would register the member.
+                Step::AskPeers(Question::Founders) if config.discovery.is_enabled() => break text,
+                Step::AskPeers(_) if !asks_peers => break text,
+                Step::AskPeers(question) => {
+                    let answers = runtime.block_on(ask_peers(config, dialer, question))?;
+                    start.answers.peers = Some(answers);
+                }
+                Step::Prepare(preparation) if start.assume(preparation) => self.steps.push(text),
+                Step::Restore => {
+                    let request = request.expect("the settings ask for it");
+                    let restore = Restore::new(config, request, start, runtime)?;
+                    let preparation = match restore.preview(runtime, dialer)? {
+                        RestoreEffect::Restores(details) => break format!("{text}: {details}"),
+                        RestoreEffect::Ignored => Preparation::IgnoreRestore,
+                        RestoreEffect::SetsDataAside => Preparation::SetDataAside,
+                    };
+                    start.assume_restore_by_others(preparation);
+                    self.steps.push(start.describe(&Step::Prepare(preparation)));
+                }
+                Step::Repair if !runtime.block_on(bootstrap::can_repair(config, start, dialer)) => {
+                    let answer = RepairError::NoSender("none answers".to_owned());
+                    start.answers.no_repair = Some(answer.into());
+                }
+                Step::Launch(Launch::Join(new)) => {
+                    runtime.block_on(check_version_compatibility(config, dialer, &new))?;
+                    break text;
+                }
+                Step::Refuse(refusal) => return Err(refusal.into()),
+                _ => break text,
+            }
+        };
+        self.steps.push(last);
+        Ok(())
+    }
+
+    /// Reads the data, and reports all lasting problems but the first, which the planner returns. Returns false if it
+    /// looks damaged in another way each time.
+    fn examine_data(&mut self, config: &Config, start: &mut Start<OsVfs>) -> bool {
+        let mut lasting = Vec::<Refusal>::new();
+        for reading in 0..READINGS {
+            let mut found = start.examine_data(unix_seconds()).problems();
+            if !found.iter().any(Refusal::may_be_transient) {
+                lasting = found;
+                break;
+            }
+            let before = Vec::from_iter(lasting.iter().map(|it| format_error_chain(it)));
+            let is_repeated = |it: &Refusal| before.contains(&format_error_chain(it));
+            found.retain(|it| reading == 0 || !it.may_be_transient() || is_repeated(it));
+            lasting = found;
+            if lasting.is_empty() && reading == READINGS - 1 {
+                return false;
+            }
+        }
+        for reason in lasting.iter().skip(1) {
+            self.add_problem(config, &reason.clone().into());
+        }
+        if let Some(Data::Unusable(reasons)) = start.disk.contents.as_mut().map(|it| &mut it.data) {
+            *reasons = lasting;
+        }
+        true
+    }
+
+    fn add_problem(&mut self, config: &Config, error: &anyhow::Error) {
+        let text = format_error_chain(&**error);
+        let is_about_files = bootstrap::is_about_files(&**error);
+        let problem = if let Some(MemberStartError::Flags(_)) = error.downcast_ref() {
+            let remedy = format!(
+                "list each member in --initial-cluster as its --name, '=' and its --initial-advertise-peer-urls. If \
+                 this member already has data, mount its volume or correct --data-dir: {} has none",
+                config.data_dir.display()
+            );
+            Problem::new(text, remedy)
+        } else if let Some((problem, remedy)) = text.split_once("; ") {
+            // Our own messages name the problem first, and then what to do.
+            Problem::new(problem, remedy)
+        } else if is_about_files {
+            Problem::new(text, "check the disk, replace the member, or restore")
+        } else {
+            Problem::new(text, "correct the setting, or remove it")
+        };
+        match is_about_files {
+            true if self.lacks_access && bootstrap::is_access_error(&**error) => {}
+            true => self.data_problems.push(problem),
+            false => self.setting_problems.push(problem),
+        }
+    }
+}

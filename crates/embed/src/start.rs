@@ -1,0 +1,56 @@
+//! The server's loop over the planner of [`kvorum_member::start`].
+
+use kvorum_member::history::HistoryFiles;
+use kvorum_member::start::{Launch, Start, Step};
+use kvorum_runtime::admission;
+use kvorum_runtime::bootstrap::{self, StartContext, check_version_compatibility};
+use kvorum_storage::vfs::OsVfs;
+use tracing::{info, warn};
+
+use crate::error::unusable;
+use crate::restore::{Restore, RestoreRequest, find_unused_restore_flags};
+
+/// Carries out the planner's steps up to the launch, and blocks while they wait for peers.
+pub(crate) fn take_steps(
+    files: &HistoryFiles<OsVfs>,
+    context: &StartContext<'_>,
+) -> anyhow::Result<(Start<OsVfs>, Launch)> {
+    let &StartContext { config, dialer, .. } = context;
+    find_unused_restore_flags(config).inspect(|it| it.write());
+    let request = RestoreRequest::from_config(config).map_err(unusable)?;
+    let identity = request.as_ref().map(|it| it.identity.clone());
+    let mut start = bootstrap::begin(config, files, identity)?;
+    let launch = loop {
+        let step = start.next_step();
+        if matches!(step, Step::Launch(_) | Step::Apply { .. } | Step::Refuse(_)) {
+            for (message, reason) in start.warnings() {
+                warn!(reason, "{message}");
+            }
+        }
+        match step {
+            Step::ReadData => bootstrap::read_data(config, &mut start)?,
+            Step::AskPeers(question) => bootstrap::consult_peers(&mut start, context, question)?,
+            Step::Prepare(preparation) => start.prepare(preparation)?,
+            Step::Restore => {
+                let request = request.as_ref().expect("the settings ask for it");
+                let restore = Restore::new(config, request, &start, context.runtime);
+                restore.and_then(|it| it.run(context)).map_err(unusable)?;
+                start.settings.restore = None;
+                start.reread()?;
+            }
+            Step::Repair => bootstrap::repair(&mut start, context)?,
+            Step::Recover => bootstrap::recover(&mut start, context)?,
+            Step::Apply { reason, is_empty } => {
+                break admission::apply(&mut start, context, reason, is_empty)?;
+            }
+            Step::Launch(Launch::Join(new)) => {
+                context.wait_for(check_version_compatibility(config, dialer, &new))??;
+                info!(cluster_id = %new.owner.cluster, members = new.members.len(), "joining a running cluster");
+                break Launch::Join(new);
+            }
+            Step::Launch(launch) => break launch,
+            Step::Refuse(refusal) => return Err(refusal.into()),
+        }
+    };
+    Ok((start, launch))
+}

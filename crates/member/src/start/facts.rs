@@ -1,0 +1,193 @@
+//! The inputs of the [planner](super::next_step).
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use kvorum_storage::checkpoint::CheckpointDir;
+use kvorum_storage::vfs::Vfs;
+use kvorum_storage::wal::{self, WalMetadata};
+
+use super::peers::PeerAnswers;
+use super::refusal::Refusal;
+use crate::admission::{
+    ARCHIVE_PREFIX, AdmissionFiles, AdmissionRecord, DataOrigin, JoinFlags, RESTORE_RECORD,
+};
+use crate::cluster::{ConfiguredMember, Membership};
+use crate::history::{self, HistoryFiles, HistoryRecord};
+use crate::official::{BACKUP_PREFIX, ConversionError, STATE, V2DataPolicy, exists};
+use crate::recovery::RecoveryToken;
+use crate::repair::{COPY_MARKER, Defect, KEPT_STATE, RepairError, RepairRecords, STAGED_STATE};
+use crate::rescue::ForceNewClusterError;
+use crate::restore::{RestoreFiles, RestoreIdentity, RestoreRecord};
+
+/// The settings that steer a start.
+#[derive(Clone, Debug)]
+pub struct StartSettings {
+    /// The member and its founders.
+    pub member: ConfiguredMember,
+    /// The URLs of other members in `--initial-cluster` and `--kvorum-join`.
+    pub peer_urls: BTreeSet<String>,
+    /// Whether `--discovery-srv` may name further ones.
+    pub discovers_peers: bool,
+    /// `--initial-cluster-state=existing`.
+    pub is_cluster_existing: bool,
+    /// The flags of an admission.
+    pub join: JoinFlags,
+    /// `--force-new-cluster`.
+    pub forces_new_cluster: bool,
+    /// `--kvorum-repair`.
+    pub repairs: bool,
+    /// `--kvorum-recover`, until it has been tried.
+    pub recovery_token: Option<String>,
+    /// `--kvorum-restore`, until it has been carried out or ignored.
+    pub restore: Option<RestoreIdentity>,
+    /// What a takeover does with etcd's v2 data.
+    pub v2: V2DataPolicy,
+    /// `--kvorum-db-marker`.
+    pub has_db_marker: bool,
+}
+
+/// What a member's directories hold.
+#[derive(Clone, Debug)]
+pub struct DiskFacts {
+    /// `member/restores`.
+    pub restores: Result<RestoreRecord, Refusal>,
+    /// `member/admission`.
+    pub admission: Result<Option<AdmissionRecord>, Refusal>,
+    /// An earlier process has found this member running elsewhere.
+    pub is_copy: bool,
+    /// The defect that an earlier process has found in the checkpoint.
+    pub defect: Option<Defect>,
+    /// Whether the state that an interrupted repair has received is complete; `None` without one.
+    pub staged_repair: Option<bool>,
+    /// A file that shows that the member has had data other than what it has now.
+    pub earlier_data: Option<PathBuf>,
+    /// `None` until [`Step::ReadData`](super::Step::ReadData). A restore does without, since old data may not even fit
+    /// into memory.
+    pub contents: Option<Contents>,
+}
+
+/// What the WAL, the checkpoint and etcd's database show.
+#[derive(Clone, Debug, Default)]
+pub struct Contents {
+    /// What they amount to.
+    pub data: Data,
+    /// The WAL directory, if it has no WAL at all.
+    pub missing_wal: Option<PathBuf>,
+    /// Whether etcd's database lies beside a sound WAL.
+    pub has_etcd_database: bool,
+    /// Whether these two have been put beside our state from elsewhere. [`Self::data`] then describes them.
+    pub is_swapped: bool,
+    /// The token that confirms a recovery from this log.
+    pub recovery_token: Option<RecoveryToken>,
+    /// Why a defective checkpoint must not be repaired.
+    pub repair_obstacle: Option<Arc<RepairError>>,
+}
+
+/// The kinds of data that a start can meet.
+#[derive(Clone, Debug, Default)]
+pub enum Data {
+    /// Nothing.
+    #[default]
+    Empty,
+    /// A WAL that nothing has been written to. The first start was interrupted.
+    Unfinished(WalMetadata),
+    /// A member that can run.
+    Member(Box<MemberData>),
+    /// A sound WAL, and a checkpoint that a peer's state could replace.
+    StateDamaged(Arc<ConversionError>),
+    /// A member whose WAL is missing, damaged or too short, so that it must give up its ID.
+    WalLost(Refusal),
+    /// Our state alone: `member/snap` and the WAL are gone, which is how scripts for etcd empty a member.
+    StateOnly(Refusal),
+    /// Only an operator can help, for each of these reasons.
+    Unusable(Vec<Refusal>),
+}
+
+/// A member that can run.
+#[derive(Clone, Debug)]
+pub struct MemberData {
+    /// Its IDs and its history.
+    pub history: HistoryRecord,
+    /// Where its data comes from.
+    pub origin: DataOrigin,
+    /// The members at its commit index.
+    pub membership: Membership,
+    /// Why it cannot force a new cluster.
+    pub force_obstacle: Option<ForceNewClusterError>,
+}
+
+/// What the member has learned from its peers during this start.
+#[derive(Clone, Debug, Default)]
+pub struct Answers {
+    /// The result of [`Step::AskPeers`](super::Step::AskPeers).
+    pub peers: Option<PeerAnswers>,
+    /// Why [`Step::Repair`](super::Step::Repair) has brought no state.
+    pub no_repair: Option<Arc<RepairError>>,
+}
+
+impl Data {
+    /// What is wrong with it.
+    pub fn problems(&self) -> Vec<Refusal> {
+        match self {
+            Self::Empty | Self::Unfinished(_) | Self::Member(_) => Vec::new(),
+            Self::StateDamaged(damage) => vec![Refusal::Files(Arc::clone(damage))],
+            Self::WalLost(reason) | Self::StateOnly(reason) => vec![reason.clone()],
+            Self::Unusable(reasons) => reasons.clone(),
+        }
+    }
+}
+
+impl DiskFacts {
+    /// Reads the small files and the names, but not the data.
+    pub(super) fn read<V: Vfs>(files: &HistoryFiles<V>) -> Result<Self, ConversionError> {
+        let (vfs, member) = (&files.vfs, &files.member);
+        let (state, staged) = (member.join(STATE), member.join(STAGED_STATE));
+        let staged_manifest = CheckpointDir::new(vfs.clone(), staged.clone()).manifest_path();
+        let restores = RestoreFiles(files.clone()).load();
+        // Also a restore that only the peers have carried out shows that the cluster has data.
+        let has_restored = restores.as_ref().is_ok_and(|it| !it.finished.is_empty());
+        let admission = AdmissionFiles::of(files).load();
+        Ok(Self {
+            restores: restores.map_err(|error| Refusal::RestoreRecord(Arc::new(error))),
+            admission: admission.map_err(|error| Refusal::admission_files(member, error)),
+            is_copy: exists(vfs, &state.join(COPY_MARKER))?,
+            defect: RepairRecords::read(vfs, &state)?.defect,
+            staged_repair: exists(vfs, &staged)?.then_some(exists(vfs, &staged_manifest)?),
+            earlier_data: find_earlier_data(files)?
+                .or(has_restored.then(|| member.join(RESTORE_RECORD))),
+            contents: None,
+        })
+    }
+
+    /// The record of an unfinished admission.
+    pub fn admission(&self) -> Option<&AdmissionRecord> {
+        self.admission.as_ref().ok()?.as_ref()
+    }
+}
+
+fn find_earlier_data<V: Vfs>(files: &HistoryFiles<V>) -> Result<Option<PathBuf>, ConversionError> {
+    // Beside a WAL, the files of a takeover or a repair and the history describe the data that the member still has.
+    let has_wal = wal::exists(&files.vfs, &files.wal)?;
+    let has_served = || {
+        files
+            .load()
+            .is_ok_and(|it| it.best().is_some_and(|it| it.stamp.id().is_some()))
+    };
+    let is_trace = |name: &String| {
+        let is_kept = name.starts_with(BACKUP_PREFIX) || name.starts_with(KEPT_STATE);
+        name.starts_with(ARCHIVE_PREFIX)
+            || (!has_wal && (is_kept || (name == history::FILE_NAME && has_served())))
+    };
+    for directory in [&files.member, &files.wal] {
+        if exists(&files.vfs, directory)? {
+            let names = files.vfs.list(directory);
+            let names = names.map_err(ConversionError::wrap_io_error(directory, "list"))?;
+            if let Some(name) = names.into_iter().filter(is_trace).max() {
+                return Ok(Some(directory.join(name)));
+            }
+        }
+    }
+    Ok(None)
+}

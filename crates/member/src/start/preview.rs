@@ -1,0 +1,82 @@
+//! What `--kvorum-check` does with a step instead of carrying it out.
+
+use kvorum_storage::vfs::Vfs;
+
+use super::facts::Contents;
+use super::peers::Question;
+use super::plan::{Launch, Preparation, Step};
+use super::steps::Start;
+use crate::admission::{DataOrigin, RESTORE_RECORD};
+use crate::restore::AGAIN;
+
+impl<V: Vfs> Start<V> {
+    /// Says what the member does in `step`.
+    pub fn describe(&self, step: &Step) -> String {
+        use Preparation as P;
+        let size = self
+            .member()
+            .map_or(0, |it| it.membership.members().count());
+        let text = match step {
+            Step::ReadData => "reads its data",
+            Step::AskPeers(Question::Founders) => "has no data, and looks for its cluster",
+            Step::AskPeers(_) => "asks the other members whether it may restart",
+            Step::Restore => "stops serving, sets its data aside, and restores the cluster",
+            Step::Repair => "replaces its defective state with that of a peer, and restarts",
+            Step::Recover => "recovers the cluster alone, unless other members void the token",
+            Step::Apply { is_empty: true, .. } => "has no data, and asks the cluster to add it",
+            Step::Apply { .. } => "asks to join under a new ID, and then sets its data aside",
+            Step::Refuse(_) => "exits",
+            Step::Prepare(P::InstallRestore) => "finishes an interrupted restore",
+            Step::Prepare(P::CancelRestore) => "cancels an unfinished restore",
+            Step::Prepare(P::IgnoreRestore) => &format!("ignores a used --kvorum-restore; {AGAIN}"),
+            Step::Prepare(P::CancelAdmission) => "cancels an unfinished join",
+            Step::Prepare(P::InstallRepair) => "finishes an interrupted repair",
+            Step::Prepare(P::SetStateAside) => "sets member/state aside, to use etcd's files",
+            Step::Prepare(P::SetDataAside) => "sets its data aside, to join as a new member",
+            Step::Prepare(P::TakeOver) => "takes over etcd's data, and converts it",
+            Step::Launch(Launch::Force) => "keeps its data, and removes all other members",
+            Step::Launch(Launch::Join(new)) => &format!("joins cluster {}", new.owner.cluster),
+            Step::Launch(Launch::Found(new)) => {
+                &format!("founds an empty cluster of {}", new.members.len())
+            }
+            Step::Launch(launch) => &match self.origin(launch) {
+                DataOrigin::Founding => format!("goes on founding an empty cluster of {size}"),
+                DataOrigin::Restored => format!("starts a restored cluster of {size}"),
+                DataOrigin::Cluster => format!("restarts with its data, in a cluster of {size}"),
+            },
+        };
+        text.to_owned()
+    }
+
+    /// Changes the facts as `preparation` would, and no file. Returns false if its result cannot be foreseen.
+    pub fn assume(&mut self, preparation: Preparation) -> bool {
+        let disk = &mut self.disk;
+        match (preparation, &mut disk.contents, &mut disk.restores) {
+            (Preparation::CancelRestore, _, Ok(record)) => record.pending = None,
+            (Preparation::IgnoreRestore, ..) => self.settings.restore = None,
+            (Preparation::CancelAdmission, ..) => disk.admission = Ok(None),
+            (Preparation::InstallRepair, ..) => return disk.staged_repair.take() == Some(false),
+            (Preparation::SetStateAside, Some(contents), _) => {
+                (contents.is_swapped, disk.admission) = (false, Ok(None));
+                (disk.is_copy, disk.defect, disk.staged_repair) = (false, None, None);
+            }
+            (Preparation::SetDataAside, contents, _) => {
+                contents.insert(Contents::default()).missing_wal = Some(self.files.wal.clone());
+                (disk.is_copy, disk.admission) = (false, Ok(None));
+            }
+            (Preparation::TakeOver, Some(contents), _) => {
+                (contents.has_etcd_database, disk.defect) = (false, None);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Changes the facts as a [`Step::Restore`] would that ends with `outcome`, and not with a restore of this member.
+    pub fn assume_restore_by_others(&mut self, outcome: Preparation) {
+        self.assume(Preparation::CancelRestore);
+        self.assume(outcome);
+        self.settings.restore = None;
+        self.disk.earlier_data = Some(self.files.member.join(RESTORE_RECORD));
+    }
+}

@@ -1,0 +1,197 @@
+//! Why a member does not start.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kvorum_proto::ids::MemberId;
+
+use crate::cluster::{ReplacementInstructions, SettingsRefusal};
+use crate::consensus::RaftRestoreError;
+use crate::official::ConversionError;
+use crate::recovery::RecoveryError;
+use crate::repair::RepairError;
+use crate::rescue::ForceNewClusterError;
+
+/// Reasons a member does not start.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Refusal {
+    /// A file is damaged, from a later release, or cannot be read or written.
+    #[error(transparent)]
+    Files(Arc<ConversionError>),
+    /// The WAL's contents are inconsistent.
+    #[error(transparent)]
+    Log(Arc<RaftRestoreError>),
+    /// etcd's data cannot be imported.
+    #[error("cannot take over etcd's data directory and convert it to Kvorum's format")]
+    Takeover(#[source] Arc<ConversionError>),
+    /// An etcd data directory has a database but no WAL.
+    #[error(
+        "{directory} holds an etcd database (member/snap/db) but no write-ahead log; nothing was \
+         changed; use `etcdutl snapshot restore --skip-hash-check` on that file"
+    )]
+    DatabaseWithoutLog {
+        /// Path of the data directory.
+        directory: String,
+    },
+    /// Only the marker is left of a member, as after "restoring" a copy of `member/snap/db`.
+    #[error(
+        "{directory} has no WAL and no data: its member/snap/db is only the marker of --kvorum-db-marker, and no \
+         backup; restore a snapshot, or delete that file to start empty"
+    )]
+    MarkerWithoutLog {
+        /// Path of the data directory.
+        directory: String,
+    },
+    /// The data directory has our state but no WAL.
+    #[error(
+        "{directory} holds a member's data (member/state), but {wal} has no write-ahead log; nothing \
+         was changed; check --wal-dir, and that its volume is mounted; after a restore without that flag, move the \
+         files in member/wal there; if the log is lost, empty the data directory and replace the member"
+    )]
+    StateWithoutLog {
+        /// Path of the data directory.
+        directory: String,
+        /// Path of the WAL directory.
+        wal: String,
+    },
+    /// The WAL is that of a restore, and the state is not.
+    #[error(
+        "the write-ahead log comes from `etcdutl snapshot restore`, but the restored data in member/state is \
+         missing; nothing was changed; put the whole restored `member` directory in place, not only snap and wal"
+    )]
+    RestoredLogWithoutState,
+    /// An earlier process found this member running elsewhere.
+    #[error(
+        "this data directory is a copy: its member was found running elsewhere; if this host is a clone, empty the \
+         directory; to recover a lost cluster from it, first delete member/state/is-a-copy"
+    )]
+    Copy,
+    /// The checkpoint cannot be opened, and no peer has replaced it.
+    #[error("{0}; cannot repair it from a peer")]
+    Unrepaired(Arc<ConversionError>, #[source] Arc<RepairError>),
+    /// The repair of a recorded defect is impossible or has failed.
+    #[error("cannot repair member/state from a peer")]
+    Repair(#[source] Arc<RepairError>),
+    /// `member/restores` cannot be read.
+    #[error("cannot tell whether --kvorum-restore has been used; remove it")]
+    RestoreRecord(#[source] Arc<io::Error>),
+    /// The others may have replaced their data already, and need this member for their quorum.
+    #[error(
+        "all members have agreed on a restore, and this one has not finished it; start it with the same \
+         --kvorum-restore settings; only if no member has finished, delete member/restores on all to cancel it"
+    )]
+    RestoreAgreed,
+    /// A wrong path must not found an empty cluster in place of the one to recover.
+    #[error(
+        "cannot recover the cluster from this member: {} has no write-ahead log; check --data-dir and --wal-dir and \
+         that their volumes are mounted, or remove --kvorum-recover from a new member",
+        .0.display()
+    )]
+    NothingToRecover(PathBuf),
+    /// The admission would wait for a quorum that the operator knows to be lost.
+    #[error(
+        "cannot recover the cluster from this member: this member is waiting to join under a new ID, so its data may be \
+         outdated; recover from another member, or accept this data by starting with the token but without \
+         --kvorum-join and --kvorum-replace-lost"
+    )]
+    RecoveryDuringAdmission,
+    /// The member's data is unfit for a recovery.
+    #[error("cannot recover the cluster from this member")]
+    Recovery(#[source] Arc<RecoveryError>),
+    /// `--force-new-cluster` is impossible.
+    #[error(transparent)]
+    Force(ForceNewClusterError),
+    /// The settings contradict the data directory in a dangerous way.
+    #[error(transparent)]
+    Settings(SettingsRefusal),
+    /// An earlier process has given up its ID, for this reason.
+    #[error("{0}")]
+    AdmissionPending(String),
+    /// The member must not found a cluster.
+    #[error("this member has no data, and may only join a running cluster")]
+    MustJoin,
+    /// The member would found an empty cluster in place of one with data.
+    #[error(
+        "this member does not found an empty cluster, because {} shows that it has had data; to join the running \
+         cluster, start it with --kvorum-join, or use `etcdctl member add` and --initial-cluster-state=existing; \
+         to start afresh, empty the data directory and any --wal-dir",
+        .0.display()
+    )]
+    EarlierData(PathBuf),
+    /// The WAL has the IDs that other settings have given.
+    #[error(
+        "the first start of this member was interrupted, and had other settings; empty the data directory"
+    )]
+    OtherFirstStart,
+    /// One of the founders would go on as a second cluster.
+    #[error(
+        "starting would make a second cluster: --initial-cluster names {0}, where a member runs as a cluster of \
+         one; if it has the right data, start this member with --kvorum-join; if not, stop it and empty its data \
+         directory"
+    )]
+    FounderRunsAlone(String),
+    /// A running peer lists this member as started.
+    #[error(
+        "member {} has already been bootstrapped; its data directory was lost or replaced; {}",
+        .0.member.id(), .0.for_lost_data()
+    )]
+    AlreadyBootstrapped(Box<ReplacementInstructions>),
+    /// The member was added to a running cluster, but the flags ask for a new cluster.
+    #[error(
+        "member {0} was added to a running cluster and cannot bootstrap a new one: start it with \
+         an empty data directory and --initial-cluster-state=existing"
+    )]
+    AddedToExistingCluster(MemberId),
+    /// No member of the running cluster responded.
+    #[error(
+        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs"
+    )]
+    NoResponse,
+    /// The members in the flags do not match those of the running cluster.
+    #[error("error validating peerURLs {cluster}: {reason}")]
+    MembershipMismatch {
+        /// The running cluster's ID and members, formatted as etcd does.
+        cluster: String,
+        /// How the configured members differ from the running ones.
+        reason: String,
+    },
+}
+
+impl<E: Into<ConversionError>> From<E> for Refusal {
+    fn from(error: E) -> Self {
+        Self::Files(Arc::new(error.into()))
+    }
+}
+
+impl Refusal {
+    /// The files of an admission in the directory `member` cannot be read, written or moved.
+    pub fn admission_files(member: &Path, error: io::Error) -> Self {
+        ConversionError::wrap_io_error(member, "prepare for joining the cluster in")(error).into()
+    }
+
+    pub(super) fn takeover(error: ConversionError) -> Self {
+        Self::Takeover(Arc::new(error))
+    }
+
+    /// Whether the cause lies in the data directory alone, and not in the settings or the cluster.
+    pub fn is_about_files(&self) -> bool {
+        !matches!(
+            self,
+            Self::Force(_)
+                | Self::Settings(_)
+                | Self::MustJoin
+                | Self::FounderRunsAlone(_)
+                | Self::AlreadyBootstrapped(_)
+                | Self::AddedToExistingCluster(_)
+                | Self::NoResponse
+                | Self::MembershipMismatch { .. }
+        )
+    }
+
+    /// Whether a server that is writing to the directory can make it look like this.
+    pub fn may_be_transient(&self) -> bool {
+        use ConversionError::{HasV2Data, Newer, Space};
+        !matches!(self, Self::Takeover(error) if matches!(**error, HasV2Data { .. } | Newer { .. } | Space { .. }))
+    }
+}

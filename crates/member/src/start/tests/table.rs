@@ -1,0 +1,468 @@
+//! Every state of the disk with every setting.
+
+use std::fmt::Write as _;
+use std::io;
+use std::sync::Arc;
+
+use kvorum_proto::ids::{ClusterId, LogIndex, MemberId};
+use kvorum_storage::wal::{RecoveredRaftState, WalMetadata};
+
+use super::{added, answers, founder, founders, list, list_with, own_cluster, published, url};
+use crate::admission::{AdmissionRecord, AdmissionStage, DataOrigin, JoinFlags};
+use crate::checkpoint::OpenError;
+use crate::cluster::{
+    ClusterMember, ConfiguredMember, Membership, MembershipChange, PeerMemberList,
+};
+use crate::core::tests::disk::MemoryDisk;
+use crate::history::{HistoryFiles, HistoryId, HistoryRecord, HistoryStamp};
+use crate::official::{V2DataPolicy, founding_stamp};
+use crate::recovery::RecoveryToken;
+use crate::repair::{Defect, RepairError};
+use crate::rescue::ForceNewClusterError;
+use crate::restore::{
+    Agreement, FinishedRestore, PendingRestore, Proposal, RestoreIdentity, RestoreStage,
+    RestoreTerms,
+};
+use crate::start::{
+    Contents, Data, DiskFacts, Launch, MemberData, Preparation, Refusal, Start, StartSettings, Step,
+};
+
+type Named<T> = (&'static str, T);
+type ChangeDisk = fn(&mut DiskFacts, &mut Contents);
+type ChangeSettings = fn(&mut StartSettings);
+
+const DISKS: &[Named<ChangeDisk>] = &[
+    ("empty", |_, contents| lose_wal(contents, Data::Empty)),
+    ("empty, data set aside", |disk, contents| {
+        lose_wal(contents, Data::Empty);
+        disk.earlier_data = Some("replaced-1".into());
+    }),
+    ("unfinished", |_, contents| {
+        contents.data = Data::Unfinished(owner())
+    }),
+    ("unfinished, other IDs", |_, contents| {
+        contents.data = Data::Unfinished(WalMetadata {
+            node: MemberId(5),
+            ..owner()
+        });
+    }),
+    ("founding", |_, contents| {
+        make_unused(contents, DataOrigin::Founding)
+    }),
+    ("founding, data set aside", |disk, contents| {
+        make_unused(contents, DataOrigin::Founding);
+        disk.earlier_data = Some("replaced-1".into());
+    }),
+    ("restored", |_, contents| {
+        make_unused(contents, DataOrigin::Restored)
+    }),
+    ("used", |_, _| {}),
+    ("used, alone", |_, contents| {
+        member(contents).membership = membership(&[founder("b")])
+    }),
+    ("used, learner", |_, contents| {
+        member(contents).force_obstacle = Some(ForceNewClusterError::Learner(owner().node));
+    }),
+    ("etcd's", |_, contents| {
+        (contents.has_etcd_database, contents.recovery_token) = (true, None)
+    }),
+    ("etcd's, swapped in", |disk, contents| {
+        make_unused(contents, DataOrigin::Restored);
+        (contents.has_etcd_database, contents.recovery_token) = (true, None);
+        (contents.is_swapped, disk.is_copy) = (true, true);
+    }),
+    ("copy", |disk, _| disk.is_copy = true),
+    ("damage recorded", |disk, _| {
+        disk.defect = Some(Defect::Damage)
+    }),
+    ("damage recorded too often", |disk, contents| {
+        disk.defect = Some(Defect::Damage);
+        contents.repair_obstacle = Some(Arc::new(RepairError::TooOften));
+    }),
+    ("diverged again", |disk, contents| {
+        disk.defect = Some(Defect::Divergence(LogIndex(9)));
+        contents.repair_obstacle = Some(Arc::new(RepairError::DivergedAgain));
+    }),
+    ("state damaged", |_, contents| damage_state(contents)),
+    ("state damaged, no peers", |_, contents| {
+        damage_state(contents);
+        contents.repair_obstacle = Some(Arc::new(RepairError::NoPeers));
+    }),
+    ("repair received", |disk, contents| {
+        damage_state(contents);
+        disk.staged_repair = Some(true);
+    }),
+    ("WAL lost", |_, contents| {
+        lose_wal(contents, Data::WalLost(no_wal()))
+    }),
+    ("only state left", |_, contents| {
+        lose_wal(contents, Data::StateOnly(no_wal()))
+    }),
+    ("unusable", |_, contents| {
+        (contents.data, contents.recovery_token) =
+            (Data::Unusable(vec![Refusal::RestoredLogWithoutState]), None);
+    }),
+    ("admission stopped", |disk, _| {
+        admit(
+            disk,
+            AdmissionStage::Stopped {
+                reason: String::new(),
+            },
+        )
+    }),
+    ("admission stopped, restored", |disk, contents| {
+        admit(
+            disk,
+            AdmissionStage::Stopped {
+                reason: String::new(),
+            },
+        );
+        make_unused(contents, DataOrigin::Restored);
+    }),
+    ("admission entered", |disk, _| {
+        admit(disk, AdmissionStage::Entered { votes: true })
+    }),
+    ("admission entered, no WAL", |disk, contents| {
+        admit(disk, AdmissionStage::Entered { votes: true });
+        lose_wal(contents, Data::Empty);
+        disk.earlier_data = Some("replaced-1".into());
+    }),
+    ("admission unreadable", |disk, _| {
+        disk.admission = Err(Refusal::admission_files(
+            "member".as_ref(),
+            io::Error::other(""),
+        ));
+    }),
+    ("restore proposed", |disk, _| propose(disk, None)),
+    ("restore agreed", |disk, _| {
+        propose(disk, Some(RestoreStage::Agreed))
+    }),
+    ("restore staged", |disk, _| {
+        propose(disk, Some(RestoreStage::Staged))
+    }),
+    ("restore finished", |disk, _| {
+        let (id, aliases) = (restore("soon").id(), restore("soon").all());
+        let finished = FinishedRestore {
+            id,
+            aliases,
+            agreement: None,
+        };
+        disk.restores.as_mut().unwrap().finished.push(finished);
+        disk.earlier_data = Some("restores".into());
+    }),
+    ("restores unreadable", |disk, _| {
+        disk.restores = Err(Refusal::RestoreRecord(Arc::new(io::Error::other(""))));
+    }),
+];
+
+const SETTINGS: &[Named<ChangeSettings>] = &[
+    ("plain", |_| {}),
+    ("existing", |it| it.is_cluster_existing = true),
+    ("join", |it| (it.member.joins, it.join.joins) = (true, true)),
+    ("replace", |it| it.join.replaces_lost = true),
+    ("no repair", |it| it.repairs = false),
+    ("force", |it| {
+        it.forces_new_cluster = true;
+        (it.join.joins, it.join.replaces_lost) = (false, false);
+    }),
+    ("token", |it| {
+        it.recovery_token = Some(token().to_string().to_uppercase())
+    }),
+    ("old token", |it| it.recovery_token = Some("r0".to_owned())),
+    ("restore", |it| it.restore = Some(restore("soon"))),
+    ("no deadline", |it| it.restore = Some(restore(""))),
+    ("new deadline", |it| it.restore = Some(restore("later"))),
+];
+
+fn peer_lists() -> Vec<Named<Vec<PeerMemberList>>> {
+    let alone = list(ClusterId(7), &[published(added(1, "localhost"))]);
+    vec![
+        ("no peer answers", Vec::new()),
+        (
+            "the peers are founding",
+            vec![list(own_cluster(), &founders())],
+        ),
+        (
+            "the cluster waits for this founder",
+            vec![list_with(founder("b"))],
+        ),
+        (
+            "the cluster has seen this member start",
+            vec![list_with(published(founder("b")))],
+        ),
+        (
+            "the cluster expects a new member here",
+            vec![list_with(added(9, "b"))],
+        ),
+        ("a founder runs as a cluster of one", vec![alone]),
+    ]
+}
+
+fn owner() -> WalMetadata {
+    WalMetadata {
+        node: founder("b").id(),
+        cluster: own_cluster(),
+    }
+}
+
+fn history() -> HistoryRecord {
+    HistoryRecord::new(
+        owner(),
+        HistoryStamp::Known(HistoryId::before_first_request(0)),
+    )
+}
+
+fn token() -> RecoveryToken {
+    let log = RecoveredRaftState {
+        metadata: owner(),
+        hard_state: kvorum_proto::raftpb::HardState::default(),
+        snapshot: kvorum_proto::walpb::Snapshot::default(),
+        entries: Vec::new(),
+    };
+    RecoveryToken::of(&log, &history())
+}
+
+fn restore(deadline: &str) -> RestoreIdentity {
+    let deadline = deadline.to_owned();
+    RestoreIdentity::new(
+        b"backup.db",
+        &RestoreTerms {
+            deadline,
+            ..RestoreTerms::default()
+        },
+    )
+}
+
+fn membership(members: &[ClusterMember]) -> Membership {
+    let mut membership = Membership::new();
+    for member in members {
+        membership.apply(MembershipChange::Add(member.clone()));
+    }
+    membership
+}
+
+fn member(contents: &mut Contents) -> &mut MemberData {
+    match &mut contents.data {
+        Data::Member(member) => member,
+        data => panic!("{data:?}"),
+    }
+}
+
+fn make_unused(contents: &mut Contents, origin: DataOrigin) {
+    let member = member(contents);
+    (member.origin, member.history.stamp) = (origin, founding_stamp());
+    // A plan gives no token for a member without data.
+    contents
+        .recovery_token
+        .take_if(|_| origin == DataOrigin::Founding);
+}
+
+fn no_wal() -> Refusal {
+    Refusal::StateWithoutLog {
+        directory: String::new(),
+        wal: String::new(),
+    }
+}
+
+fn lose_wal(contents: &mut Contents, data: Data) {
+    *contents = Contents {
+        data,
+        missing_wal: Some("wal".into()),
+        ..Contents::default()
+    };
+}
+
+fn damage_state(contents: &mut Contents) {
+    let damage = OpenError::NoCheckpoint {
+        directory: String::new(),
+        first: 9,
+    };
+    contents.data = Data::StateDamaged(Arc::new(damage.into()));
+}
+
+fn admit(disk: &mut DiskFacts, stage: AdmissionStage) {
+    disk.admission = Ok(Some(AdmissionRecord {
+        cluster: own_cluster().0,
+        members: founders(),
+        stage,
+    }));
+}
+
+fn propose(disk: &mut DiskFacts, stage: Option<RestoreStage>) {
+    let agreement = Agreement {
+        revision: 9,
+        founders: [].into(),
+    };
+    disk.restores.as_mut().unwrap().pending = Some(PendingRestore {
+        id: restore("soon").id(),
+        aliases: restore("soon").all(),
+        proposal: Proposal {
+            cluster: own_cluster().0,
+            checksum: String::new(),
+            snapshot_revision: 1,
+            revision_min: 9,
+            nonce: 1,
+        },
+        progress: stage.map(|stage| (agreement, stage)),
+    });
+}
+
+/// Plans a start as the check does. Returns the facts at its beginning, and all steps but those that only read or ask.
+fn plan(
+    disk: ChangeDisk,
+    settings: &[ChangeSettings],
+    lists: &[PeerMemberList],
+) -> (DiskFacts, Vec<Step>) {
+    let others = [url("a"), url("c")];
+    let mut flags = StartSettings {
+        member: ConfiguredMember {
+            name: "b".to_owned(),
+            peer_urls: vec![url("b")],
+            founder_urls: others.clone().into(),
+            joins: false,
+        },
+        peer_urls: others.into(),
+        discovers_peers: false,
+        is_cluster_existing: false,
+        join: JoinFlags::default(),
+        forces_new_cluster: false,
+        repairs: true,
+        recovery_token: None,
+        restore: None,
+        v2: V2DataPolicy::Refuse,
+        has_db_marker: false,
+    };
+    settings.iter().for_each(|change| change(&mut flags));
+    let files = HistoryFiles {
+        vfs: MemoryDisk::default(),
+        member: "/member".into(),
+        wal: "/wal".into(),
+    };
+    let mut start = Start::new(files, flags).unwrap();
+    let mut contents = Contents {
+        data: Data::Member(Box::new(MemberData {
+            history: history(),
+            origin: DataOrigin::Cluster,
+            membership: membership(&founders()),
+            force_obstacle: None,
+        })),
+        recovery_token: Some(token()),
+        ..Contents::default()
+    };
+    disk(&mut start.disk, &mut contents);
+    let facts = DiskFacts {
+        contents: Some(contents.clone()),
+        ..start.disk.clone()
+    };
+    let (mut contents, mut steps) = (Some(contents), Vec::new());
+    loop {
+        assert!(
+            steps.len() < 6,
+            "the planner must come to an end: {steps:?}"
+        );
+        match start.next_step() {
+            Step::ReadData => {
+                start.disk.contents = Some(contents.take().expect("the data is read once"))
+            }
+            Step::AskPeers(_) => {
+                assert!(
+                    start.answers.peers.replace(answers(lists)).is_none(),
+                    "the peers are asked once"
+                );
+            }
+            step @ Step::Prepare(preparation) if start.assume(preparation) => steps.push(step),
+            step => {
+                steps.push(step);
+                return (facts, steps);
+            }
+        }
+    }
+}
+
+fn name(step: &Step) -> String {
+    let text = match step {
+        Step::Prepare(preparation) => format!("{preparation:?}"),
+        Step::Launch(launch) => format!("{launch:?}"),
+        Step::Refuse(refusal) => format!("!{refusal:?}"),
+        Step::Apply {
+            is_empty: false, ..
+        } => "Replace".to_owned(),
+        step => format!("{step:?}"),
+    };
+    text.split([' ', '(']).next().unwrap().to_owned()
+}
+
+/// One line for each disk, with the settings that lead elsewhere than `plain`. The answers of the peers add a line where
+/// they change something.
+fn render() -> String {
+    let mut text = String::new();
+    for (disk_name, disk) in DISKS {
+        let row = |lists: &[PeerMemberList]| {
+            let outcome =
+                |change| Vec::from_iter(plan(*disk, &[change], lists).1.iter().map(name)).join("+");
+            let plain = outcome(SETTINGS[0].1);
+            let cells = SETTINGS
+                .iter()
+                .map(|(name, change)| (name, outcome(*change)));
+            let others = cells
+                .filter(|(_, it)| *it != plain)
+                .map(|(name, it)| format!("; {name}: {it}"));
+            plain.clone() + &others.collect::<String>()
+        };
+        writeln!(text, "{disk_name}: {}", row(&[])).unwrap();
+        for (peers, lists) in peer_lists() {
+            if row(&lists) != row(&[]) {
+                writeln!(text, "    if {peers}: {}", row(&lists)).unwrap();
+            }
+        }
+    }
+    text
+}
+
+#[test]
+fn each_disk_with_each_setting_starts_as_the_table_says() {
+    let (found, expected) = (render(), include_str!("../../../testdata/start.txt"));
+    assert!(found == expected, "testdata/start.txt should be:\n{found}");
+}
+
+#[test]
+fn no_combination_of_settings_breaks_an_invariant() {
+    for chosen in 0..1 << (SETTINGS.len() - 1) {
+        let settings = SETTINGS[1..]
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| chosen >> at & 1 == 1);
+        let (names, settings): (Vec<_>, Vec<_>) = settings.map(|(_, it)| *it).unzip();
+        for (peers, lists) in peer_lists() {
+            for (disk, change) in DISKS {
+                let (facts, steps) = plan(*change, &settings, &lists);
+                assert!(
+                    is_safe(&facts, &steps, peers),
+                    "{disk} with {names:?}, if {peers}: {steps:?}"
+                );
+            }
+        }
+    }
+}
+
+fn is_safe(facts: &DiskFacts, steps: &[Step], peers: &str) -> bool {
+    let contents = facts.contents.as_ref().unwrap();
+    let is_blank = matches!(contents.data, Data::Empty | Data::Unfinished(_));
+    let origin = match &contents.data {
+        Data::Member(member) => Some(member.origin),
+        _ => None,
+    };
+    steps.iter().all(|step| match step {
+        Step::Launch(Launch::Found(_)) => is_blank && facts.earlier_data.is_none(),
+        Step::Launch(Launch::Restart | Launch::Force) | Step::Recover => {
+            let is_founding_again =
+                origin == Some(DataOrigin::Founding) && facts.earlier_data.is_some();
+            origin.is_some() && (!facts.is_copy || contents.is_swapped) && !is_founding_again
+        }
+        Step::Apply { .. } => origin != Some(DataOrigin::Restored),
+        Step::Prepare(Preparation::SetDataAside) => {
+            origin.is_none_or(|it| it == DataOrigin::Founding) && peers != "no peer answers"
+        }
+        _ => true,
+    })
+}

@@ -1,0 +1,63 @@
+//! Asks mock peers.
+
+use std::time::Duration;
+
+use kvorum_config::{Config, Url};
+use kvorum_member::start::{PeerAnswers, Question};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+
+use super::ask_peers;
+use crate::peer::Dialer;
+
+/// Asks as the new member `own` of a running cluster. One peer never responds, and the other lists `own` as `listed_host`.
+async fn ask_as_new_member(listed_host: &str) -> PeerAnswers {
+    let bind = async || TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let (silent, responsive) = (bind().await, bind().await);
+    let [a, b] =
+        [&silent, &responsive].map(|it| format!("http://{}", it.local_addr().expect("an address")));
+    let members = format!(
+        r#"[{{"id":1,"peerURLs":["{a}"]}},{{"id":2,"peerURLs":["{b}"]}},{{"id":3,"peerURLs":["http://{listed_host}:1"]}}]"#
+    );
+    tokio::spawn(async move {
+        let (mut stream, _) = responsive.accept().await.expect("a connection");
+        let mut request = Vec::new();
+        while !request.ends_with(b"\r\n\r\n") {
+            request.push(stream.read_u8().await.expect("a whole request"));
+        }
+        let length = members.len();
+        let response = format!(
+            "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: ab\r\nContent-Length: {length}\r\n\r\n{members}"
+        );
+        stream.write_all(response.as_bytes()).await
+    });
+    let config = Config {
+        name: "own".to_owned(),
+        initial_cluster: format!("a={a},b={b},own=http://127.0.0.1:1"),
+        initial_advertise_peer_urls: vec![Url::parse("http://127.0.0.1:1").expect("a URL")],
+        initial_cluster_state: "existing".to_owned(),
+        // The silent peer would hold the test up for longer than it may run.
+        election_timeout_ms: 3_000_000,
+        ..Config::defaults()
+    };
+    let dialer = Dialer::default();
+    let answers = ask_peers(&config, &dialer, Question::Founders);
+    let answers = tokio::time::timeout(Duration::from_secs(60), answers).await;
+    answers.expect("no wait").expect("valid flags")
+}
+
+#[tokio::test]
+async fn unresponsive_peer_is_not_waited_for_once_a_list_matches() {
+    let answers = ask_as_new_member("127.0.0.1").await;
+    assert_eq!((answers.lists.len(), answers.addresses.len()), (1, 0));
+}
+
+#[tokio::test]
+async fn members_are_matched_by_resolved_peer_urls() {
+    let answers = ask_as_new_member("localhost").await;
+    assert_eq!(
+        answers.addresses["http://localhost:1"],
+        "http://127.0.0.1:1"
+    );
+    assert!(answers.are_enough("own", true));
+}

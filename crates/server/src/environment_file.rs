@@ -1,0 +1,232 @@
+//! Reads files of variables as systemd does, and finds the lines that will not take effect.
+//!
+//! Source: systemd.exec(5), `EnvironmentFile=`.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+
+/// A line that is neither empty nor a comment, with those that continue it.
+pub(crate) struct Line {
+    /// The file and the line's number.
+    place: String,
+    /// Its first word. The rest may be a secret, and is never shown.
+    name: String,
+    /// `None` if systemd drops the line.
+    value: Option<Vec<u8>>,
+    /// Why the line is not what its author has meant.
+    mistake: Option<&'static str>,
+}
+
+/// The lines of the file `path`, which has this `text`.
+pub(crate) fn parse(path: &str, text: &[u8]) -> Vec<Line> {
+    let (mut rest, mut lines, mut number) = (text, Vec::new(), 1);
+    while !rest.is_empty() {
+        let before = rest;
+        let end = rest
+            .iter()
+            .position(|it| b"\r\n".contains(it))
+            .unwrap_or(rest.len());
+        let first = rest[..end].trim_ascii();
+        let equals = rest[..end].iter().position(|it| *it == b'=');
+        let is_comment = matches!(first.first(), None | Some(b'#' | b';'));
+        let value = equals.filter(|_| !is_comment).map(|equals| {
+            rest = &rest[equals + 1..];
+            take_value(&mut rest)
+        });
+        if value.is_none() {
+            rest = rest.get(end + 1..).unwrap_or_default();
+        }
+        if !is_comment {
+            let name = first.strip_prefix(b"export ").unwrap_or(first).trim_ascii();
+            let name = name
+                .split(|it| b"=: \t".contains(it))
+                .next()
+                .unwrap_or_default();
+            let is_valid = |name: &[u8]| {
+                name.first().is_some_and(|it| !it.is_ascii_digit())
+                    && name
+                        .iter()
+                        .all(|it| it.is_ascii_alphanumeric() || *it == b'_')
+            };
+            let value =
+                value.filter(|_| equals.is_some_and(|it| is_valid(before[..it].trim_ascii())));
+            lines.push(Line {
+                place: format!("{path}, line {number}"),
+                name: String::from_utf8_lossy(name).into_owned(),
+                mistake: find_mistake(first, value.as_deref()),
+                value,
+            });
+        }
+        number += before[..before.len() - rest.len()]
+            .split(|it| *it == b'\n')
+            .count()
+            - 1;
+    }
+    lines
+}
+
+fn find_mistake(line: &[u8], value: Option<&[u8]>) -> Option<&'static str> {
+    let swallows = |value: &str| {
+        value
+            .split_once("ETCD_")
+            .is_some_and(|it| it.1.contains('='))
+    };
+    Some(match value.map(str::from_utf8) {
+        None if line.starts_with(b"export") => "systemd ignores a line that begins with `export`",
+        None if line.starts_with(b"\xef\xbb\xbf") => {
+            "systemd ignores a line behind a byte order mark"
+        }
+        None => "systemd ignores it",
+        Some(Err(_)) => "it is not UTF-8, so systemd ignores the whole file",
+        Some(Ok(value)) if swallows(value) => {
+            "its value includes the next setting, so a quote is open or a line break is missing"
+        }
+        Some(Ok(_)) => return None,
+    })
+}
+
+/// The variables that `lines` set. Later ones override earlier ones.
+pub(crate) fn variables(lines: &[Line]) -> impl Iterator<Item = (OsString, OsString)> {
+    let set = lines
+        .iter()
+        .filter_map(|it| Some((&it.name, it.value.clone()?)));
+    set.map(|(name, value)| (name.into(), OsString::from_vec(value)))
+}
+
+/// Describes the lines that are mistakes, and those that are sound but have no effect.
+pub(crate) fn find_ineffective(lines: &[Line]) -> (Vec<String>, Vec<String>) {
+    let (mut mistakes, mut unused) = (Vec::new(), Vec::new());
+    for (at, line) in lines.iter().enumerate() {
+        let (place, upper) = (&line.place, line.name.to_uppercase());
+        let is_setting = ["ETCD", "KVORUM"].iter().any(|it| upper.contains(it));
+        let name = if is_setting {
+            format!(" ({})", line.name)
+        } else {
+            String::new()
+        };
+        let last = lines[at..]
+            .iter()
+            .rfind(|it| it.name == line.name && it.value.is_some());
+        if let Some(mistake) = line.mistake {
+            mistakes.push(format!("{place}{name}: {mistake}"));
+        } else if let Some(last) = last.filter(|it| it.value != line.value) {
+            unused.push(format!("{place}{name} is overridden by {}", last.place));
+        } else if is_setting && !line.name.starts_with("ETCD_") {
+            unused.push(format!(
+                "{place}{name}: the member's variables begin with ETCD_"
+            ));
+        }
+    }
+    (mistakes, unused)
+}
+
+fn take_value(rest: &mut &[u8]) -> Vec<u8> {
+    let (mut value, mut quote, mut is_plain, mut kept) = (Vec::new(), None, false, 0);
+    while let Some(&byte) = rest.split_off_first() {
+        match (byte, quote) {
+            (b'\r' | b'\n', None) => break,
+            (b' ' | b'\t', None) => {
+                value.extend(is_plain.then_some(byte));
+                continue;
+            }
+            // Quotes count only before the first plain character.
+            (b'\'' | b'"', None) if !is_plain => quote = Some(byte),
+            (_, Some(open)) if byte == open => quote = None,
+            (b'\\', None | Some(b'"')) => match rest.split_off_first() {
+                None | Some(b'\n') => {}
+                Some(&next) if quote.is_none() || b"\"\\`$".contains(&next) => value.push(next),
+                Some(&next) => value.extend([byte, next]),
+            },
+            _ => {
+                value.push(byte);
+                is_plain |= quote.is_none();
+            }
+        }
+        kept = value.len();
+    }
+    value.truncate(kept);
+    value
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{find_ineffective, parse, variables};
+
+    #[test]
+    fn files_are_read_as_systemd_reads_them() {
+        let text = b"# A=0\n; A=0\nexport A=0\nno value\r\n B = x y \r\nC='it'\"'\"'s'\nD=\"a\\\"\\n\nb\"\nE=a\\\nb\"c\"\n1G=\nH:I=\nF=";
+        let lines = parse("f", text);
+        let found = variables(&lines)
+            .map(|(name, value)| format!("{}={}", name.display(), value.display()));
+        assert_eq!(
+            Vec::from_iter(found),
+            ["B=x y", "C=it's", "D=a\"\\n\nb", "E=ab\"c\"", "F="]
+        );
+    }
+
+    #[test]
+    fn each_ineffective_line_is_named_without_its_value() {
+        let cases: [(&[u8], &str, bool); 11] = [
+            (
+                b"export ETCD_A=secret",
+                "f, line 4 (ETCD_A): systemd ignores a line that begins",
+                true,
+            ),
+            (b"\xef\xbb\xbfETCD_A=secret", "byte order mark", true),
+            (
+                b"ETCD_A: secret",
+                "line 4 (ETCD_A): systemd ignores it",
+                true,
+            ),
+            (
+                b"ETCD_A secret",
+                "line 4 (ETCD_A): systemd ignores it",
+                true,
+            ),
+            (b"--name=secret", "line 4: systemd ignores it", true),
+            (b"ETCD_A=secret\xe9", "not UTF-8", true),
+            (
+                b"ETCD_A=\"secret\nETCD_B=1",
+                "line 4 (ETCD_A): its value includes",
+                true,
+            ),
+            (
+                b"ETCD_A=secretETCD_B=1",
+                "line 4 (ETCD_A): its value includes",
+                true,
+            ),
+            (
+                b"ETCD_A=secret\n\nETCD_A=2",
+                "line 4 (ETCD_A) is overridden by f, line 6",
+                false,
+            ),
+            (
+                b"etcd_a=secret",
+                "line 4 (etcd_a): the member's variables",
+                false,
+            ),
+            (b"KVORUM_RESTORE=secret", "line 4 (KVORUM_RESTORE)", false),
+        ];
+        for (line, expected, is_mistake) in cases {
+            let text = [
+                b"# a comment\r\nAWS_REGION='a\nb'\n",
+                line,
+                b"\nTZ=UTC\nTZ=UTC",
+            ]
+            .concat();
+            let (mistakes, unused) = find_ineffective(&parse("f", &text));
+            let (found, other) = if is_mistake {
+                (mistakes, unused)
+            } else {
+                (unused, mistakes)
+            };
+            assert!(
+                found.len() == 1
+                    && found[0].contains(expected)
+                    && !found[0].contains("secret")
+                    && other.is_empty(),
+                "{expected}: {found:?} {other:?}"
+            );
+        }
+    }
+}
