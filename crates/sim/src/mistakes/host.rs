@@ -90,6 +90,8 @@ pub(super) fn is_archived(path: &Path) -> bool {
 pub(super) struct Settings {
     /// `--initial-cluster`.
     pub(super) founders: Vec<HostIndex>,
+    /// The host whose name and URL stand for the defaults, if this one does not set its own.
+    pub(super) runs_as: Option<HostIndex>,
     /// `--kvorum-join`.
     pub(super) join: Vec<HostIndex>,
     pub(super) replaces_lost: bool,
@@ -197,11 +199,11 @@ impl Host {
     }
 
     pub(super) fn configured(&self) -> ConfiguredMember {
-        let founders = self.settings.founders.iter();
-        let others = founders.filter(|it| **it != self.index);
+        let (own, founders) = (self.identity(), self.settings.founders.iter());
+        let others = founders.filter(|it| **it != own);
         ConfiguredMember {
-            name: url(self.index),
-            peer_urls: vec![url(self.index)],
+            name: url(own),
+            peer_urls: Vec::from_iter((own == self.index).then(|| url(own))),
             founder_urls: others.map(|it| url(*it)).collect(),
             joins: !self.settings.join.is_empty(),
         }
@@ -210,7 +212,11 @@ impl Host {
     /// The other hosts that the settings name.
     pub(super) fn configured_peers(&self) -> BTreeSet<HostIndex> {
         let named = self.settings.founders.iter().chain(&self.settings.join);
-        named.copied().filter(|it| *it != self.index).collect()
+        named.copied().filter(|it| *it != self.identity()).collect()
+    }
+
+    fn identity(&self) -> HostIndex {
+        self.settings.runs_as.unwrap_or(self.index)
     }
 
     pub(super) fn create_member_directory(&self) -> std::io::Result<()> {

@@ -19,6 +19,7 @@ mod restore_mistakes;
 mod restoring;
 mod start_checks;
 mod two_sites;
+mod used_hosts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
