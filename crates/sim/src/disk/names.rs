@@ -98,6 +98,10 @@ impl DirectoryTree {
         if !self.list(path)?.is_empty() {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
+        // Once its removal is durable, so is that of its entries.
+        let changes = self.pending.remove(path).unwrap_or_default();
+        let of_parent = self.pending.entry(parent(path).to_owned()).or_default();
+        of_parent.extend(changes);
         self.record_change(
             parent(path).to_owned(),
             DirectoryChange::Remove(path.to_owned()),
@@ -172,6 +176,16 @@ impl DirectoryTree {
     }
 
     fn record_change(&mut self, directory: PathBuf, change: DirectoryChange) {
+        // Entries are kept by path, so the removal of an earlier directory would hit the entries of this one. A real
+        // file system is free to write that removal now.
+        if let DirectoryChange::Set(path, DirectoryEntry::Directory)
+        | DirectoryChange::Rename(_, path, DirectoryEntry::Directory) = &change
+        {
+            let mut pending = self.pending.get(parent(path)).into_iter().flatten();
+            if pending.any(|it| matches!(it, DirectoryChange::Remove(removed) if removed == path)) {
+                self.sync(parent(path));
+            }
+        }
         apply_change(&mut self.current, &change);
         self.pending.entry(directory).or_default().push(change);
     }

@@ -211,3 +211,25 @@ fn removed_file_is_freed_after_close_and_directory_sync() {
     disk.sync_directory(root).unwrap();
     assert_eq!(held(), 1, "only the renamed file remains");
 }
+
+/// Guards against the unsynced removals in a directory hitting its successor.
+#[test]
+fn synced_entries_of_a_recreated_directory_survive_crash() {
+    let (root, outer, inner) = (Path::new("/"), Path::new("/d"), Path::new("/d/e"));
+    for seed in 0..50 {
+        let disk = disk(seed);
+        for is_last in [false, true] {
+            disk.create_directory(outer, 0o700).unwrap();
+            disk.create_directory(inner, 0o700).unwrap();
+            disk.sync_directory(outer).unwrap();
+            disk.sync_directory(root).unwrap();
+            if !is_last {
+                disk.remove_directory(inner).unwrap();
+                disk.remove_directory(outer).unwrap();
+            }
+        }
+        disk.crash();
+        disk.restart();
+        assert!(disk.exists(inner).unwrap(), "seed {seed}");
+    }
+}
