@@ -161,8 +161,8 @@ impl<'a> Restore<'a> {
                         "the other members have restored the cluster; this one has to join it as a new member, with \
                          --kvorum-join or `etcdctl member add`"
                     );
-                    self.files.set_aside(&agreement)?;
-                    break Some(agreement);
+                    let (files, identity) = (&self.files, &self.restorer.settings().identity);
+                    return Ok(files.stage_nothing(&mut self.record, identity, agreement)?);
                 }
             }
         };

@@ -161,9 +161,24 @@ impl<V: Vfs> RestoreFiles<V> {
         self.remove_scratch()
     }
 
-    /// Moves the old data into an archive.
-    pub fn set_aside(&self, agreement: &Agreement) -> io::Result<()> {
-        AdmissionFiles::of(&self.0).vacate(&format!("by-restore-{}", agreement.revision))
+    /// Stages an empty state for a member that the founders have restored without, so that [`Self::install`] only sets
+    /// its data aside. The record has to come first: without its data, the member no longer knows whom to ask.
+    pub fn stage_nothing(
+        &self,
+        record: &mut RestoreRecord,
+        identity: &RestoreIdentity,
+        agreement: Agreement,
+    ) -> io::Result<()> {
+        self.cancel(record)?;
+        self.create_directory(&self.scratch().join("member").join(STATE))?;
+        self.create_directory(&self.staged_wal())?;
+        record.pending = Some(PendingRestore {
+            id: identity.id(),
+            aliases: identity.all(),
+            proposal: Proposal::default(),
+            progress: Some((agreement, RestoreStage::Staged)),
+        });
+        self.save(record)
     }
 
     /// Writes the restored state beside the old data.
@@ -224,15 +239,15 @@ impl<V: Vfs> RestoreFiles<V> {
         let Some(PendingRestore {
             id,
             aliases,
+            proposal,
             progress: Some((agreement, stage @ (RestoreStage::Staged | RestoreStage::SetAside))),
-            ..
         }) = record.pending.clone()
         else {
             panic!("only a staged state may replace the data");
         };
         // Afterwards, the directories hold new data that must not be taken for old.
         if stage == RestoreStage::Staged {
-            self.set_aside(&agreement)?;
+            AdmissionFiles::of(&self.0).vacate(&format!("by-restore-{}", agreement.revision))?;
             self.advance(record, &agreement, RestoreStage::SetAside)?;
         }
         let (staged, member) = (self.scratch().join("member"), &self.0.member);
@@ -248,7 +263,11 @@ impl<V: Vfs> RestoreFiles<V> {
                 agreement,
             },
         )?;
-        warn!("restored this member's data; remove --kvorum-restore once the cluster is healthy");
+        if proposal != Proposal::default() {
+            warn!(
+                "restored this member's data; remove --kvorum-restore once the cluster is healthy"
+            );
+        }
         Ok(())
     }
 

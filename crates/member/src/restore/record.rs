@@ -91,8 +91,8 @@ impl RestoreIdentity {
     }
 }
 
-/// The state that one founder is ready to restore.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The state that one founder is ready to restore. The default stands for a member that restores none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     /// The ID of the cluster that its settings describe.
     pub cluster: u64,

@@ -119,22 +119,14 @@ impl Site {
             return Progress::Waiting(Wait::Restore(restoring));
         }
         self.note(|| format!("host {index} is restoring: {step:?}"));
-        let is_rejoining = matches!(step, RestoreStep::Rejoin(_));
-        if is_rejoining {
-            self.check_rejoin(index);
-        }
-        let progress = self.with_crashes(index, |site| {
+        self.with_crashes(index, |site| {
             let progress = site.take_restore_step(index, restoring, step)?;
             if matches!(progress, Progress::Done) {
                 start.settings.restore = None;
                 start.reread()?;
             }
             Ok(progress)
-        });
-        if is_rejoining {
-            self.forgive_lost_writes();
-        }
-        progress
+        })
     }
 
     /// Carries out [`Preparation::InstallRestore`].
@@ -223,8 +215,7 @@ impl Site {
                 return Ok(Progress::Done);
             }
             RestoreStep::Rejoin(agreement) => {
-                files.set_aside(&agreement)?;
-                files.skip(record, &restorer.settings().identity, Some(agreement))?;
+                files.stage_nothing(record, &restorer.settings().identity, agreement)?;
                 return Ok(Progress::Done);
             }
         }

@@ -106,9 +106,13 @@ impl Site {
         self.hosts[index].mounted.staged = Some(setting.clone());
     }
 
-    /// Checks a founder that is about to replace its data, or to complete that after a crash.
+    /// Checks a member that is about to replace its data, or to complete that after a crash.
     pub(super) fn check_install(&mut self, index: HostIndex) {
         self.audit();
+        if self.is_left_out(index) {
+            self.count("members left out of a restore");
+            return self.hosts[index].mounted.give_up_data();
+        }
         let volume = &mut self.hosts[index].mounted;
         let Some(setting) = volume.staged.clone() else {
             return self.violate(VERIFIED_FIRST, format!("host {index} has staged nothing"));
@@ -123,16 +127,6 @@ impl Site {
         if agreed.hosts.insert(index) {
             self.count("members restored by the setting");
         }
-    }
-
-    /// Checks a member that is about to set its data aside, because the others have restored without it.
-    pub(super) fn check_rejoin(&mut self, index: HostIndex) {
-        self.audit();
-        self.count("members left out of a restore");
-        if !self.is_left_out(index) {
-            self.violate(VERIFIED_FIRST, format!("host {index} follows no restore"));
-        }
-        self.hosts[index].mounted.give_up_data();
     }
 
     /// Checks a step of a restore, before which the volume had set `archived` files aside.
