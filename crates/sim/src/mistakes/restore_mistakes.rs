@@ -59,7 +59,7 @@ impl Site {
             setting.terms.deadline.clear();
         }
         match self.random.below(6) {
-            0 => {
+            0 | 4 => {
                 self.count("restore sources renamed");
                 setting.path = format!("/archive/{serial}");
             }
@@ -218,9 +218,19 @@ impl Site {
     /// Snapshots of a whole cluster, oldest first.
     fn take_snapshots<const N: usize>(&mut self) -> Option<[Snapshot; N]> {
         let (index, mut snapshots) = (self.shuffled_hosts()[0], Vec::new());
-        while snapshots.len() < N && self.is_whole() {
+        // A new cluster takes a while to accept its first write.
+        for _ in 0..N + 3 {
             self.run_for_random(5, 15);
-            snapshots.push(self.take_snapshot(index)?);
+            // A member does not count while it writes a checkpoint.
+            let end = self.ticks + 10;
+            self.run_until(|site| site.is_whole() || site.ticks >= end);
+            if !self.is_whole() {
+                return None;
+            }
+            snapshots.extend(self.take_snapshot(index));
+            if snapshots.len() == N {
+                break;
+            }
         }
         snapshots.try_into().ok()
     }

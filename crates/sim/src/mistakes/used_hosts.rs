@@ -18,8 +18,13 @@ impl Site {
             (host.restore, host.settings.recovery_token) = (None, None);
             host.cut_off_until = 0;
         }
-        let used = *self.random.pick(&[1, 2, self.founders, self.founders]);
+        let used = *self.random.pick(&[1, 1, 2, self.founders, self.founders]);
         self.run_each_alone(&hosts[..used]);
+        if self.random.chance(1, 2) {
+            // It sees no peer, so it serves, and the others have to notice that.
+            self.hosts[hosts[0]].is_enabled = true;
+            self.watch_for_second_cluster(2 * WATCH_TICKS);
+        }
         hosts = self.shuffled_hosts();
         let pause_max = *self.random.pick(&[0, 10, 2 * WATCH_TICKS]);
         for &index in &hosts {
