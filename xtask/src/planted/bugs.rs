@@ -176,10 +176,7 @@ pub(super) const BUGS: &[Bug] = &[
         name: "a WAL that lost its tail is repaired",
         file: "member/src/repair/plan.rs",
         drill: Some("repairs"),
-        change: (
-            "if let Some(manifest) = &manifest {",
-            "if let Some(manifest) = &manifest && !BUG {",
-        ),
+        change: ("if manifest.is_some() {", "if manifest.is_some() && !BUG {"),
     },
     Bug {
         name: "a recovery chooses the survivor by commit index",

@@ -1,0 +1,70 @@
+//! The planted bugs in the decisions of a start.
+
+use super::Bug;
+
+/// See [`super::bugs::BUGS`].
+pub(super) const BUGS: &[Bug] = &[
+    Bug {
+        name: "a start restores without the old members that its list leaves out",
+        file: "member/src/restore/restorer.rs",
+        drill: Some("mistakes"),
+        change: (
+            "self.check_unlisted_members(answers, uptime)?;",
+            "if !BUG { self.check_unlisted_members(answers, uptime)?; }",
+        ),
+    },
+    Bug {
+        name: "a start founds an empty cluster after its data was set aside",
+        file: "member/src/start/facts.rs",
+        drill: Some("mistakes"),
+        change: (
+            "name.starts_with(ARCHIVE_PREFIX)",
+            "(!BUG && name.starts_with(ARCHIVE_PREFIX))",
+        ),
+    },
+    Bug {
+        name: "a start founds an empty cluster after its data was set aside",
+        file: "member/src/start/facts.rs",
+        drill: Some("mistakes"),
+        change: ("!it.finished.is_empty()", "!BUG && !it.finished.is_empty()"),
+    },
+    Bug {
+        name: "a start restores again once the deadline is removed",
+        file: "member/src/restore/record.rs",
+        drill: Some("mistakes"),
+        change: (
+            "[&self.deadline, \"\"]",
+            "[&*self.deadline, if BUG { &*self.deadline } else { \"\" }]",
+        ),
+    },
+    Bug {
+        name: "a start restores again once the source is renamed",
+        file: "member/src/restore/record.rs",
+        drill: Some("mistakes"),
+        change: (
+            "self.0.push(terms.ids(content.as_bytes()));",
+            "if !BUG { self.0.push(terms.ids(content.as_bytes())); }",
+        ),
+    },
+    Bug {
+        name: "a start on a used host makes a second cluster",
+        file: "member/src/cluster/settings_conflict.rs",
+        drill: Some("mistakes"),
+        change: (
+            "is_from_other_settings: is_alone",
+            "is_from_other_settings: !BUG && is_alone",
+        ),
+    },
+    Bug {
+        name: "a start founds a cluster beside a used host",
+        file: "member/src/start/peers.rs",
+        drill: Some("mistakes"),
+        change: ("it.members.len() == 1", "!BUG && it.members.len() == 1"),
+    },
+    Bug {
+        name: "a start raises a restored revision beyond the clock",
+        file: "member/src/recovery/survivor.rs",
+        drill: Some("mistakes"),
+        change: ("if clock > kept.max(", "if !BUG && clock > kept.max("),
+    },
+];
