@@ -102,6 +102,16 @@ impl StartPreview {
                     let answer = RepairError::NoSender("none answers".to_owned());
                     start.answers.no_repair = Some(answer.into());
                 }
+                Step::Recover => {
+                    let scratch = tempfile::tempdir()?;
+                    let found = bootstrap::find_recovery_obstacle(start, scratch.path(), dialer);
+                    let Some(obstacle) = runtime.block_on(found)? else {
+                        break text;
+                    };
+                    start.settings.recovery_token = None;
+                    let text = format!("refuses to recover, which voids the token: {obstacle}");
+                    self.steps.push(text);
+                }
                 Step::Launch(Launch::Join(new)) => {
                     runtime.block_on(check_version_compatibility(config, dialer, &new))?;
                     break text;

@@ -225,7 +225,11 @@ impl RecoveryPlan<'_> {
             .map(|(peer, _)| peer)
     }
 
-    pub(super) fn check_ready(&self) -> Result<(), RecoveryObstacle> {
+    /// Checks that the recovery can take place now.
+    ///
+    /// # Errors
+    /// The plan has no token, or a peer still runs.
+    pub fn check_ready(&self) -> Result<(), RecoveryObstacle> {
         self.token()?;
         self.running()
             .next()

@@ -22,7 +22,7 @@ impl<V: Vfs> Start<V> {
             Step::AskPeers(_) => "asks the other members whether it may restart",
             Step::Restore => "stops serving, sets its data aside, and restores the cluster",
             Step::Repair => "replaces its defective state with that of a peer, and restarts",
-            Step::Recover => "recovers the cluster alone, unless other members void the token",
+            Step::Recover => "recovers the cluster as its only member",
             Step::Apply { is_empty: true, .. } => "has no data, and asks the cluster to add it",
             Step::Apply { .. } => "asks to join under a new ID, and then sets its data aside",
             Step::Refuse(_) => "exits",
@@ -30,6 +30,9 @@ impl<V: Vfs> Start<V> {
             Step::Prepare(P::CancelRestore) => "cancels an unfinished restore",
             Step::Prepare(P::IgnoreRestore) => &format!("ignores a used --kvorum-restore; {AGAIN}"),
             Step::Prepare(P::CancelAdmission) => "cancels an unfinished join",
+            Step::Prepare(P::InstallRepair) if self.disk.staged_repair == Some(false) => {
+                "discards the incomplete files of an interrupted repair"
+            }
             Step::Prepare(P::InstallRepair) => "finishes an interrupted repair",
             Step::Prepare(P::SetStateAside) => "sets member/state aside, to use etcd's files",
             Step::Prepare(P::SetDataAside) => "sets its data aside, to join as a new member",

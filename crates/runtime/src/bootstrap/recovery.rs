@@ -1,14 +1,16 @@
 //! `--kvorum-recover`: asks the peers, and prints a plan or carries it out; see [`kvorum_member::recovery`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use kvorum_config::Config;
 use kvorum_member::official::has_etcd_database;
-use kvorum_member::recovery::{PeerAnswer, RecoveryError, Survivor};
+use kvorum_member::recovery::{PeerAnswer, RecoveryError, RecoveryObstacle, Survivor};
 use kvorum_member::start::{Refusal, Start};
 use kvorum_proto::ids::MemberId;
+use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::wal;
 use tokio::task::JoinSet;
@@ -67,6 +69,24 @@ pub async fn plan_recovery(
         text: plan.to_string(),
         has_token: plan.token().is_ok(),
     })
+}
+
+/// Finds out whether the peers' answers would make [`recover`] refuse. A long log needs files in the empty directory
+/// `scratch`.
+///
+/// # Errors
+/// The member's data cannot be read, or is unfit for a recovery.
+pub async fn find_recovery_obstacle(
+    start: &Start<OsVfs>,
+    scratch: &Path,
+    dialer: &Dialer,
+) -> Result<Option<RecoveryObstacle>, Refusal> {
+    let files = &start.files;
+    let log = wal::read(&files.vfs, &files.wal)?;
+    let scratch = CheckpointDir::new(files.vfs.clone(), scratch.to_owned());
+    let mut survivor = Survivor::inspect(files, log, Some(scratch)).map_err(refusal)?;
+    let answers = ask_peers(&mut survivor, dialer).await;
+    Ok(survivor.plan(&answers).check_ready().err())
 }
 
 /// Carries out [`Step::Recover`](kvorum_member::start::Step::Recover).
