@@ -19,6 +19,7 @@
 //! | `KVORUM_E2E_PLAN` | one plan of the random operator to replay; with `KVORUM_E2E_SHRINK=1`, a failing plan is shrunk |
 //! | `KVORUM_E2E_SEEDS` | number of random histories to compare with etcd |
 //! | `KVORUM_E2E_MEMORY_SEEDS` | seeds of the random test of the memory limit, such as `0..10` |
+//! | `KVORUM_E2E_START_SEEDS` | seeds of the comparison of `--kvorum-check` with the start, such as `0..500` |
 //! | `KVORUM_E2E_SEED` | seed of a single history to rerun, or the random operator's first |
 
 pub mod certificates;

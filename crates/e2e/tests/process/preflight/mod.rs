@@ -1,5 +1,6 @@
 //! Tests of switching from etcd: `--kvorum-check`, and the flags and routines of older releases.
 
+mod agreement;
 mod certificates;
 mod check;
 mod directories;
