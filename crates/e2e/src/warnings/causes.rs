@@ -279,6 +279,9 @@ pub const SWITCH: Cause = &[
     "removed member/snap/db, because --kvorum-db-marker is not set",
 ];
 
+/// A script for etcd replaces or removes `member/snap` and the WAL, and nothing else.
+pub const SWAP: Cause = &["moved the old data aside"];
+
 /// A peer runs etcd, whose snapshot may have two member lists that differ.
 pub const ETCD_PEER: Cause = &["the member list in the database received from the leader differs"];
 

@@ -1,8 +1,14 @@
 //! Mistakes that make a second cluster with the IDs of the real one; see `docs/design/history.md`.
 
+mod checked_restores;
 mod empty_clusters;
+mod missing_lists;
 mod recoveries;
 mod restores;
+mod steps;
+mod swapped_folders;
+mod used_hosts;
+mod used_restores;
 mod wrong_settings;
 
 use std::fs;

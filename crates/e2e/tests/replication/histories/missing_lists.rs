@@ -1,0 +1,84 @@
+//! `--kvorum-restore` on members whose `--initial-cluster` leaves out the others. etcd needs that flag only once.
+
+use super::steps::{
+    expect_line_before_serving, expect_refusal, full_list, relaunch_with, save_snapshot, value_on,
+};
+use super::{KEY, has_set_data_aside, start_with_data, wait_for_one_history};
+use crate::joining::{expect_voters, supervise_until_joined};
+
+const RESTORE: &str = "--kvorum-restore=s.db";
+
+/// Guards against three clusters of one that all take writes.
+#[test]
+fn members_without_a_list_wait_instead_of_restoring_alone() {
+    let Some(mut cluster) = start_with_data(3, &[]) else {
+        return;
+    };
+    save_snapshot(&cluster, "s.db");
+    cluster.put(KEY, "spoiled");
+    // One at a time, because a member restores alone if all others are silent for some seconds.
+    for member in 0..2 {
+        relaunch_with(&mut cluster, member, &[RESTORE]);
+        expect_line_before_serving(&cluster, member, "runs without this restore");
+    }
+    relaunch_with(&mut cluster, 2, &[RESTORE]);
+    for member in 0..3 {
+        expect_line_before_serving(
+            &cluster,
+            member,
+            "of the old cluster, but is not in --initial-cluster",
+        );
+    }
+
+    // A partial list is no better.
+    let (n0, n1) = (cluster.peer_url(0), cluster.peer_url(1));
+    let partial = format!("--initial-cluster=n0={n0},n1={n1}");
+    for member in 0..2 {
+        relaunch_with(&mut cluster, member, &[RESTORE, &partial]);
+        expect_line_before_serving(&cluster, member, "n2 at http");
+    }
+    assert!(!(0..3).any(|member| has_set_data_aside(&cluster, member)));
+
+    let list = full_list(&cluster);
+    (0..3).for_each(|member| relaunch_with(&mut cluster, member, &[RESTORE, &list]));
+    (0..3).for_each(|member| cluster.wait_ready(member));
+    wait_for_one_history(&cluster);
+    assert_eq!(value_on(&cluster, 2), "v");
+}
+
+/// Guards against an empty cluster without users beside the restored one.
+#[test]
+fn members_that_missed_a_restore_join_instead_of_founding_an_empty_cluster() {
+    let Some(mut cluster) = start_with_data(3, &["--kvorum-accept-joins"]) else {
+        return;
+    };
+    save_snapshot(&cluster, "s.db");
+    cluster.put(KEY, "spoiled");
+    (1..3).for_each(|member| cluster.kill(member));
+    relaunch_with(&mut cluster, 0, &[RESTORE]);
+    cluster.wait_ready(0);
+
+    let list = full_list(&cluster);
+    relaunch_with(&mut cluster, 1, &[RESTORE, &list]);
+    relaunch_with(&mut cluster, 2, &[RESTORE]);
+    for member in 1..3 {
+        expect_refusal(&mut cluster, member, "does not found an empty cluster");
+        assert!(has_set_data_aside(&cluster, member));
+    }
+
+    // The directories alone must be enough, without the setting and without the restored member.
+    cluster.kill(0);
+    (1..3).for_each(|member| relaunch_with(&mut cluster, member, &[&list]));
+    (1..3)
+        .for_each(|member| expect_refusal(&mut cluster, member, "does not found an empty cluster"));
+
+    cluster.restart(0);
+    let join = format!("--kvorum-join={}", cluster.peer_url(0));
+    relaunch_with(&mut cluster, 1, &[&join, RESTORE]);
+    relaunch_with(&mut cluster, 2, &[&join]);
+    for member in 1..3 {
+        supervise_until_joined(&mut cluster, member);
+        assert_eq!(value_on(&cluster, member), "v");
+    }
+    expect_voters(&cluster, 3);
+}
