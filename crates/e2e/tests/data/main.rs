@@ -5,6 +5,7 @@ mod bolt_files;
 mod conversions;
 mod damage;
 mod disks;
+mod interrupted_release;
 mod kill;
 mod limits;
 mod log_exchange;

@@ -137,8 +137,9 @@ fn official_etcd_restores_any_revision_after_total_loss(kind: S3Kind) {
             newest - 1,
         )
         .stdout;
-    let flags = ["--bump-revision", "1000000001", "--mark-compacted"];
-    assert!(advice.contains(&flags.join(" ")), "{advice}");
+    let flags = &advice[advice.find("--bump-revision").expect(&advice)..];
+    let flags = Vec::from_iter(flags.split_whitespace().take(3));
+    assert!(flags[1].parse::<i64>().expect(&advice) > 1_000_000_000);
     let server = restore_with_official_etcd(&site, &flags);
     let ask = |words: &[&str]| {
         site.cluster.etcdctl_at(

@@ -132,8 +132,10 @@ fn check_reports_all_problems_of_a_configuration_file() {
 #[test]
 fn check_warns_of_a_forward_proxy_between_the_members() {
     let scratch = Scratch::new();
+    // The check of a member that only joins asks no peer.
     let flags = "--name a --initial-advertise-peer-urls http://127.0.0.1:2380
-         --initial-cluster a=http://127.0.0.1:2380,b=http://b.test:2380,c=http://c.test:2380";
+         --initial-cluster a=http://127.0.0.1:2380,b=http://b.test:2380,c=http://c.test:2380
+         --kvorum-join http://b.test:2380";
     for (exempt, warning) in [("c.test", Some(": http://b.test:2380")), (".test", None)] {
         let mut command = check_command(&scratch.0, flags);
         command.envs([("HTTP_PROXY", "127.0.0.1:1"), ("NO_PROXY", exempt)]);

@@ -45,11 +45,11 @@ fn check_names_the_revision_time_and_keys_of_a_restore() {
     let file = cluster.folder().join("s.db");
     let written = date(&["-r", &file.to_string_lossy()]);
     let text = format!(
-        "cluster of 1 to revision {revision}, from a file written at {written}, with 2 keys"
+        "revision {revision}, from a file written at {written}, with 2 keys, in a cluster of 1"
     );
     assert_check(&cluster, &["--kvorum-restore=s.db"], 0, &text);
     let target = format!("--kvorum-restore-to-time={time}");
-    let text = format!("cluster of 1 to revision {revision} of {time}, with 2 keys");
+    let text = format!("revision {revision} of {time}, with 2 keys, in a cluster of 1");
     assert_check(&cluster, &[&restore, &target], 0, &text);
     assert_check(&cluster, &[&restore], 0, "with 3 keys, or a newer state");
     fs::write(file, "").expect("a writable file");
@@ -107,6 +107,6 @@ fn check_fails_for_an_encrypted_backup_without_its_key() {
         &cluster,
         &[&restore, "--kvorum-restore-identity=right"],
         0,
-        "to revision 2 of",
+        "cluster: revision 2 of",
     );
 }

@@ -33,8 +33,8 @@ const BLOCKED: &str = "this member has no data, and none of the members in its s
 /// The check cannot foresee what follows these steps. Each has the log lines of which the start shows one.
 #[rustfmt::skip]
 const OPEN_STEPS: &[(&str, &[&str])] = &[
-    ("restores a cluster of", &["restored this member's data", WAITS_TO_RESTORE]),
-    ("until the others have restored", &[WAITS_TO_RESTORE]),
+    ("the other members found it", &[WAITS_TO_RESTORE]),
+    ("restores the cluster", &["restored this member's data", WAITS_TO_RESTORE]),
     ("replaces its defective state", &["repairing this member's data"]),
     ("recovers the cluster", &["recovered the cluster"]),
 ];
@@ -42,18 +42,18 @@ const OPEN_STEPS: &[(&str, &[&str])] = &[
 /// The other steps, in all of the check's wordings, and their log line.
 #[rustfmt::skip]
 const STEPS: &[(&[&str], &str)] = &[
-    (&["ignores --kvorum-restore"], "ignoring --kvorum-restore"),
+    (&["ignores a used --kvorum-restore"], "ignoring --kvorum-restore"),
     (&["cancels an unfinished restore"], "canceled an unfinished restore"),
     (&["cancels an unfinished join"], "canceled an unfinished join"),
     (&["finishes an interrupted repair"], "repaired this member's data"),
-    (&["sets member/state aside", "sets its old data aside", "aside, because the others"], "moved the old data aside"),
+    (&["sets member/state aside", "sets its data aside, to join"], "moved the old data aside"),
     (&["refuses to recover"], "refused to recover the cluster"),
     (&["takes over etcd's data"], "found an etcd database"),
     (&["asks the cluster to add it", "asks to join under a new ID"], APPLIES),
     (&["founds an empty cluster", "joins cluster"], "\"starting local member"),
     (&["joins cluster"], "joining a running cluster"),
     (&["removes all other members"], "forcing restart member"),
-    (&["goes on founding", "starts with restored data", "restarts with its data"], "restarting local member"),
+    (&["goes on founding", "starts a restored cluster", "restarts with its data"], "restarting local member"),
 ];
 
 #[test]
