@@ -21,6 +21,7 @@ type Mistake = fn(&mut Site);
 const MISTAKES: &[(&str, Mistake)] = &[
     ("volumes not mounted", Site::boot_without_volumes),
     ("volumes not mounted", Site::boot_without_volumes),
+    ("volumes not mounted", Site::boot_without_volumes),
     ("majorities wiped", Site::wipe_majority),
     (
         "majorities lost after a replacement",
@@ -29,6 +30,7 @@ const MISTAKES: &[(&str, Mistake)] = &[
     ("recovery tokens left set", Site::leave_token_set),
     ("recoveries repeated from a copy", Site::recover_twice),
     ("new clusters forced", Site::force_new_cluster),
+    ("restores", Site::restore_some),
     ("restores", Site::restore_some),
     ("restores without the member list", Site::restore_each_alone),
     ("restores by the setting", Site::restore_by_setting),
@@ -188,7 +190,7 @@ impl Site {
     fn maybe_damage(&mut self, index: HostIndex) {
         let ending = *self
             .random
-            .pick(&["", "", "state/manifest", ".wal", ".wal"]);
+            .pick(&["", "state/manifest", "state/manifest", ".wal", ".wal"]);
         let disk = self.hosts[index].mounted.disk.clone();
         let mut files = Vec::from_iter(disk.files().into_iter().map(|(path, _)| path));
         files.retain(|path| path.to_string_lossy().ends_with(ending) && !is_archived(path));
