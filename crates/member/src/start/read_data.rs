@@ -68,6 +68,8 @@ impl<'a, V: Vfs> DataReader<'a, V> {
             Err(error) => Err(error.into()),
         };
         contents.data = match data {
+            // A member keeps the checkpoint of its restore until it writes the next one.
+            Ok(data @ Data::StateOnly(_)) if self.has_served() => data,
             // An operator has put that state there, and it may be the only good copy.
             Ok(Data::WalLost(reason) | Data::StateOnly(reason))
                 if official::is_state_just_restored(self.files) =>
@@ -78,6 +80,11 @@ impl<'a, V: Vfs> DataReader<'a, V> {
             Err(reason) => Data::Unusable(vec![reason]),
         };
         contents
+    }
+
+    fn has_served(&self) -> bool {
+        let saved = self.files.load().ok().and_then(|it| it.in_member);
+        saved.is_some_and(|it| it.stamp.id().is_some())
     }
 
     fn read_without_log(&self) -> Result<Data, Refusal> {
