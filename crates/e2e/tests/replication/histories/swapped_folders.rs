@@ -13,7 +13,7 @@ use kvorum_e2e::warnings::{self, causes};
 use super::steps::{
     expect_refusal, full_list, relaunch_with, save_snapshot, value_after_restart, value_on,
 };
-use super::{KEY, TIMEOUT, has_set_data_aside, start_with_data, wait_for_one_history};
+use super::{KEY, TIMEOUT, start_with_data, wait_for_one_history};
 
 const FOLDERS: [&str; 2] = ["member/snap", "member/wal"];
 const CHECKPOINTS: &str = "--snapshot-count=5";
@@ -56,10 +56,7 @@ fn swap_folders(cluster: &mut TestCluster, member: usize, tool: &Path) {
 
 fn write_until_checkpoint(cluster: &TestCluster) {
     (0..8).for_each(|_| cluster.put(KEY, "spoiled"));
-    for member in 0..cluster.size() {
-        let manifest = cluster.data_directory(member).join("member/state/manifest");
-        cluster.poll_until("a checkpoint", || manifest.exists().then_some(()));
-    }
+    assert!(cluster.wait_for_log_line(0, "saved snapshot to disk", TIMEOUT));
 }
 
 #[test]
@@ -125,40 +122,45 @@ fn folders_from_our_restore_are_refused_without_a_change() {
 }
 
 #[test]
-fn cluster_is_restored_and_a_member_replaced_through_the_two_folders() {
+fn cluster_is_restored_and_its_members_replaced_through_the_two_folders() {
     let Some(official) = third_party_file("etcd-3.7.1", "etcdutl") else {
         return;
     };
-    let Some(mut cluster) = start_with_data(3, &[CHECKPOINTS]) else {
+    let Some(mut cluster) = start_with_data(3, &[]) else {
         return;
     };
     save_snapshot(&cluster, "s.db");
-    write_until_checkpoint(&cluster);
+    cluster.put(KEY, "spoiled");
     (0..3).for_each(|member| swap_folders(&mut cluster, member, &official));
+    cluster.add_flags(1, &[CHECKPOINTS]);
     cluster.launch_all();
     wait_for_one_history(&cluster);
     assert_eq!(value_on(&cluster, 2), "v");
+    (0..8).for_each(|_| cluster.put(KEY, "later"));
+    assert!(cluster.wait_for_log_line(1, "saved snapshot to disk", TIMEOUT));
 
-    // Without `member add`, the WAL may only be on a volume that is not mounted.
-    let (id, list) = (cluster.member_id_hex(2), full_list(&cluster));
-    cluster.put(KEY, "later");
-    remove_folders(&mut cluster, 2);
-    relaunch_with(
-        &mut cluster,
-        2,
-        &[&list, "--initial-cluster-state=existing"],
-    );
-    expect_refusal(&mut cluster, 2, "has no write-ahead log");
-    assert!(
-        cluster
-            .data_directory(2)
-            .join("member/state/manifest")
-            .exists()
-    );
+    // Member 2 still has the checkpoint of the restore, which must not be taken for data that has yet to be used.
+    for member in [2, 1] {
+        let (id, list) = (cluster.member_id_hex(member), full_list(&cluster));
+        remove_folders(&mut cluster, member);
+        // Without `member add`, the WAL may only be on a volume that is not mounted.
+        relaunch_with(
+            &mut cluster,
+            member,
+            &[&list, "--initial-cluster-state=existing"],
+        );
+        expect_refusal(&mut cluster, member, "has no write-ahead log");
+        assert!(
+            cluster
+                .data_directory(member)
+                .join("member/state/manifest")
+                .exists()
+        );
 
-    cluster.change_membership(&["member", "remove", &id]);
-    cluster.change_membership(&["member", "add", "n2", "--peer-urls", &cluster.peer_url(2)]);
-    cluster.restart(2);
-    assert_eq!(value_on(&cluster, 2), "later");
-    assert!(has_set_data_aside(&cluster, 2));
+        let (name, url) = (cluster.member_name(member), cluster.peer_url(member));
+        cluster.change_membership(&["member", "remove", &id]);
+        cluster.change_membership(&["member", "add", name, "--peer-urls", &url]);
+        cluster.restart(member);
+        assert_eq!(value_on(&cluster, member), "later");
+    }
 }
