@@ -111,15 +111,18 @@ impl PeerAnswers {
                 self.check_not_started(list, own)?;
             }
         }
-        let runs_alone = |it: &&PeerMemberList| it.members.len() == 1 && it.cluster != cluster;
-        if let Some(list) = self.lists.iter().find(runs_alone) {
-            return Err(Refusal::FounderRunsAlone(list.url.clone()));
-        }
         let node = own.id();
         Ok(NewMember {
             owner: WalMetadata { node, cluster },
             members: self.founders.clone(),
         })
+    }
+
+    /// Checks that no other founder would go on as a second cluster.
+    pub(super) fn check_none_runs_alone(&self) -> Result<(), Refusal> {
+        let mut strangers = self.lists.iter().filter(|it| it.cluster != self.cluster());
+        let alone = strangers.find(|it| it.members.len() == 1);
+        alone.map_or(Ok(()), |it| Err(Refusal::FounderRunsAlone(it.url.clone())))
     }
 
     /// The `founder` as a newcomer, if its cluster is in use already and still waits for it.

@@ -210,7 +210,11 @@ impl<'a> Planner<'a> {
         let name = &self.settings.member.name;
         let launch = match (self.settings.is_cluster_existing, &self.disk.earlier_data) {
             (true, _) => Launch::Join(peers.join(name)?),
-            (false, None) => Launch::Found(peers.found(name)?),
+            (false, None) => {
+                let founder = peers.found(name)?;
+                peers.check_none_runs_alone()?;
+                Launch::Found(founder)
+            }
             (false, Some(path)) => {
                 let late = peers.join_late(peers.found(name)?.owner);
                 Launch::Join(late.ok_or_else(|| Refusal::EarlierData(path.clone()))?)
