@@ -54,6 +54,11 @@ impl StartPreview {
         let identity = request.as_ref().map(|it| it.identity.clone());
         let mut start = bootstrap::begin(config, &unlocked_files(config), identity)?;
         let taken = self.take_steps(config, &mut start, request.as_ref(), asks_peers);
+        if taken.is_err() {
+            let steps = self.steps.drain(..);
+            let warn = |step| LogLine::warn(format!("before it fails, the member {step}"));
+            self.warnings.extend(steps.map(warn));
+        }
         for (message, reason) in start.warnings() {
             let warning = LogLine::warn(message).field("reason", reason);
             self.warnings.push(warning);

@@ -124,12 +124,12 @@ impl<'a> Restore<'a> {
             0 => "the other members found it, and this one joins them".to_owned(),
             _ => self.source.describe().context(FAILED)? + &format!(", in a cluster of {founders}"),
         };
-        let unlisted = self.restorer.unlisted_urls();
-        for url in unlisted.filter(|url| founders > 0 && answers[*url].is_ok()) {
-            let _ = write!(
-                text,
-                "; it waits until {url}, which is not in --initial-cluster, stops or only asks to join"
-            );
+        for url in self.restorer.unlisted_urls().filter(|_| founders > 0) {
+            let effect = match &answers[url] {
+                Err(silence) if !silence.is_listening => "does not answer, so it is left out",
+                _ => "holds the restore back until it stops or only asks to join",
+            };
+            let _ = write!(text, "; {url} is not in --initial-cluster, and {effect}");
         }
         Ok(RestoreEffect::Restores(text))
     }

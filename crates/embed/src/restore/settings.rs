@@ -23,6 +23,27 @@ use super::source::Source;
 /// A deadline stands in for a receipt, and a distant one would protect nothing.
 const DEADLINE_DAYS_MAX: i64 = 7;
 
+/// One text for all spellings of a path or URL. It follows no link, because the source's volume may be gone or may hang.
+fn plain_path(source: &Path) -> String {
+    let is_url = source
+        .iter()
+        .next()
+        .is_some_and(|it| it.as_bytes().ends_with(b":"));
+    let absolute = match source.strip_prefix("file:") {
+        Ok(path) => Path::new("/").join(path),
+        Err(_) if is_url => source.to_owned(),
+        Err(_) => std::env::current_dir().unwrap_or_default().join(source),
+    };
+    let mut path = PathBuf::new();
+    for part in absolute.components() {
+        match part {
+            Component::ParentDir => _ = path.pop(),
+            part => path.push(part),
+        }
+    }
+    path.display().to_string()
+}
+
 /// A restore, as the flags ask for it.
 pub(crate) struct RestoreRequest {
     pub(crate) identity: RestoreIdentity,
@@ -64,7 +85,7 @@ impl RestoreRequest {
             "--kvorum-restore-until must be within {DEADLINE_DAYS_MAX} days, such as {}",
             suggested_deadline()
         );
-        // Another spelling of the same path asks for nothing new.
+        // The ID that release 0.3 gives these settings.
         let parts = Path::new(&config.kvorum_restore).components();
         let source = PathBuf::from_iter(parts.filter(|it| *it != Component::CurDir));
         let typed = RestoreTerms {
@@ -85,14 +106,17 @@ impl RestoreRequest {
             .kvorum_restore
             .to_str()
             .filter(|it| it.contains("://"));
+        let terms = RestoreTerms {
+            time: number(time),
+            revision,
+            deadline: number(deadline),
+        };
+        // The chain and the key only help to read the same state, so changing them asks for nothing new.
+        let mut identity = RestoreIdentity::new(source.as_os_str().as_bytes(), &typed);
+        identity.add_content(&plain_path(&source), &terms);
         Ok(Some(Self {
-            // The chain and the key only help to read the same state, so changing them asks for nothing new.
-            identity: RestoreIdentity::new(source.as_os_str().as_bytes(), &typed),
-            terms: RestoreTerms {
-                time: number(time),
-                revision,
-                deadline: number(deadline),
-            },
+            identity,
+            terms,
             member: urls.chain([config.initial_cluster_token.clone()]).collect(),
             url: url.map(str::to_owned),
             time,

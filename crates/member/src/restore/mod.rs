@@ -27,7 +27,7 @@ pub use record::{
     Agreement, FinishedRestore, PendingRestore, Proposal, RestoreId, RestoreIdentity,
     RestoreRecord, RestoreReport, RestoreStage, RestoreTerms,
 };
-pub use restorer::{RestoreAnswers, RestoreSettings, RestoreStep, Restorer};
+pub use restorer::{RestoreAnswers, RestoreSettings, RestoreStep, Restorer, Silence};
 
 /// The advice for an operator whose `--kvorum-restore` has been used or has expired.
 pub const AGAIN: &str = "remove the setting, or to restore again, set --kvorum-restore-until to a new time in the near \

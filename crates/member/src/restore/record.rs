@@ -66,9 +66,17 @@ impl RestoreIdentity {
         Self(vec![terms.ids(path)])
     }
 
-    /// Adds a name that the source itself has shown.
+    /// Adds another name of the source.
     pub fn add_content(&mut self, content: &str, terms: &RestoreTerms) {
         self.0.push(terms.ids(content.as_bytes()));
+    }
+
+    /// Takes over the IDs under which a peer with this `record` has finished the restore.
+    pub(super) fn learn_from(&mut self, record: &RestoreRecord) {
+        if let Some(finished) = record.find_finished(self) {
+            let (id, unknown) = (self.id(), &finished.aliases - &self.all());
+            self.0.extend(unknown.into_iter().map(|alias| [id, alias]));
+        }
     }
 
     /// The ID of exactly these settings.

@@ -14,7 +14,16 @@ use crate::history::Relation;
 const SILENCE_MIN: Duration = Duration::from_secs(5);
 
 /// The report from each peer URL, or the reason why there is none.
-pub type RestoreAnswers = BTreeMap<String, Result<RestoreReport, String>>;
+pub type RestoreAnswers = BTreeMap<String, Result<RestoreReport, Silence>>;
+
+/// Why a peer has given no report.
+#[derive(Clone, Debug, Default)]
+pub struct Silence {
+    /// The error.
+    pub cause: String,
+    /// Whether a process takes connections there. It may be paused, starting, or have other certificates.
+    pub is_listening: bool,
+}
 
 /// What a member's flags say about a restore.
 #[derive(Clone, Debug)]
@@ -131,7 +140,9 @@ impl Restorer {
 
     /// Decides on the next step, `uptime` after the restorer was created.
     pub fn next_step(&mut self, answers: &RestoreAnswers, uptime: Duration) -> RestoreStep {
-        let answered = answers.iter().filter(|(_, answer)| answer.is_ok());
+        let answered = answers
+            .iter()
+            .filter(|(_, it)| it.as_ref().err().is_none_or(|it| it.is_listening));
         (self.answered_at).extend(answered.map(|(url, _)| (url.clone(), uptime)));
         let reports = || answers.values().flatten();
         let running = || reports().filter(|it| it.restoring.is_none());
@@ -142,6 +153,10 @@ impl Restorer {
         }
         if let Some(finished) = self.record.find_finished(&self.settings.identity) {
             return RestoreStep::Skip(finished.agreement.clone());
+        }
+        for peer in running() {
+            // This member may never read the source, and has to know it under its other names too.
+            self.settings.identity.learn_from(&peer.record);
         }
         if let Some(step) = running().find_map(|it| self.follow(it)) {
             return step;
@@ -301,8 +316,8 @@ impl Restorer {
         };
         for url in self.unlisted_urls() {
             let answered_at = self.answered_at.get(url).copied().unwrap_or_default();
-            match answers.get(url).and_then(|it| it.as_ref().ok()) {
-                Some(RestoreReport {
+            match &answers.get(url).cloned().unwrap_or(Err(Silence::default())) {
+                Ok(RestoreReport {
                     restoring: Some(name),
                     only_joins: false,
                     ..
@@ -312,7 +327,14 @@ impl Restorer {
                          all voters there, on all members, or stop it"
                     ));
                 }
-                None if uptime < answered_at + SILENCE_MIN => {
+                Err(silence) if silence.is_listening => {
+                    return Err(format!(
+                        "the old member at {url} is not in --initial-cluster, and has not stopped, although it gives \
+                         no answer ({}); stop it, or list all voters there",
+                        silence.cause
+                    ));
+                }
+                Err(_) if uptime < answered_at + SILENCE_MIN => {
                     return Err(format!(
                         "making sure that the old member at {url}, which is not in --initial-cluster, has stopped"
                     ));
@@ -333,7 +355,7 @@ fn report_of<'a>(
         match answers.get(url) {
             Some(Ok(report)) if report.restoring.as_ref() == Some(name) => return Ok(report),
             Some(Ok(_)) => cause = format!("another member answers at {url}"),
-            Some(Err(error)) => cause = format!("{url}: {error}"),
+            Some(Err(silence)) => cause = format!("{url}: {}", silence.cause),
             None => {}
         }
     }

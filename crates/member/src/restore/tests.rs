@@ -6,7 +6,7 @@ use kvorum_proto::ids::MemberId;
 use super::{
     Agreement, FinishedRestore, FormerData, PendingRestore, Proposal, RestoreAnswers, RestoreId,
     RestoreIdentity, RestoreRecord, RestoreReport, RestoreSettings, RestoreStage, RestoreStep,
-    RestoreTerms, Restorer,
+    RestoreTerms, Restorer, Silence,
 };
 use crate::cluster::ClusterMember;
 use crate::cluster::identity::cluster_id;
@@ -260,7 +260,35 @@ fn unlisted_member_counts_as_stopped_only_after_some_seconds() {
     assert_waits(step(&silent, 1), "has stopped");
     assert_waits(step(&running, 20), "runs without this restore");
     assert_waits(step(&silent, 21), "has stopped");
-    assert_eq!(step(&silent, 30), RestoreStep::Restore(agreement()));
+    let (mut paused, cause, is_listening) = (silent.clone(), String::new(), true);
+    paused.insert(
+        "c".to_owned(),
+        Err(Silence {
+            cause,
+            is_listening,
+        }),
+    );
+    assert_waits(step(&paused, 30), "has not stopped");
+    assert_waits(step(&silent, 31), "has stopped");
+    assert_eq!(step(&silent, 40), RestoreStep::Restore(agreement()));
+}
+
+/// Guards against a second restore from a renamed source, once the founders are gone.
+#[test]
+fn member_that_follows_a_peer_remembers_the_content_without_reading_it() {
+    let mut restorer = new_restorer("joiner", true, RestoreRecord::default());
+    let mut settings = restorer.settings().clone();
+    settings.identity = RestoreIdentity::new(b"/backup.db", &RestoreTerms::default());
+    restorer = Restorer::new(
+        settings,
+        restorer.former().clone(),
+        RestoreRecord::default(),
+    );
+    let mut peer = finished(history(2));
+    peer.record.finished[0].aliases = own_identity().all();
+    let step = restorer.next_step(&from_b(peer), LATE);
+    assert_eq!(step, RestoreStep::Skip(Some(agreement())));
+    assert_eq!(restorer.settings().identity.all(), own_identity().all());
 }
 
 #[test]

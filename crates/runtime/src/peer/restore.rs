@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use kvorum_member::restore::{RestoreAnswers, RestoreReport};
+use kvorum_config::Url;
+use kvorum_member::restore::{RestoreAnswers, RestoreReport, Silence};
+
 use kvorum_transport::{
-    HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, http_responses,
+    HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, http_responses, is_proxied,
 };
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -14,7 +16,7 @@ use tokio::task::JoinSet;
 use super::{Dialer, PeerRequest};
 
 pub(crate) const PATH: &str = "/kvorum/restore";
-/// Generous, because a former member that misses it is taken for stopped.
+/// Generous, because a former member whose host misses it is taken for stopped.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The peer port of a member that has stopped for a restore.
@@ -44,8 +46,14 @@ pub async fn fetch_reports(dialer: &Dialer, urls: BTreeSet<String>) -> RestoreAn
     for url in urls {
         let dialer = dialer.clone();
         requests.spawn(async move {
-            let report = fetch_report(&dialer, &url).await;
-            (url, report.map_err(|error| error.to_string()))
+            let report = match fetch_report(&dialer, &url).await {
+                Ok(report) => Ok(report),
+                Err(error) => Err(Silence {
+                    is_listening: is_listening(&dialer, &url, &error).await,
+                    cause: error.to_string(),
+                }),
+            };
+            (url, report)
         });
     }
     requests.join_all().await.into_iter().collect()
@@ -58,5 +66,20 @@ async fn fetch_report(dialer: &Dialer, url: &str) -> io::Result<RestoreReport> {
         200 => Ok(serde_json::from_slice(&response.body)?),
         404 => Ok(RestoreReport::default()),
         _ => Err(response.unexpected_status_error()),
+    }
+}
+
+/// Whether a process takes connections at `url`, although a request has failed with `error`.
+async fn is_listening(dialer: &Dialer, url: &str, error: &io::Error) -> bool {
+    // Without TLS, the host's kernel answers even for a paused process. A proxy would answer for a dead one.
+    let plain = url.replacen("s://", "://", 1);
+    let is_direct = |url| Url::parse(url).is_ok_and(|it| !is_proxied(&it));
+    match error.kind() {
+        // The kind of a rejected certificate or a TLS alert.
+        io::ErrorKind::InvalidData => true,
+        io::ErrorKind::TimedOut if is_direct(url) && is_direct(&plain) => {
+            dialer.dial(&plain, TIMEOUT).await.is_ok()
+        }
+        _ => false,
     }
 }

@@ -7,7 +7,7 @@ use kvorum_member::backend::import::KeyBucketReader;
 use kvorum_member::recovery::revision_after_recovery;
 use kvorum_member::restore::{
     Agreement, Proposal, RestoreAnswers, RestoreFiles, RestoreIdentity, RestoreRecord,
-    RestoreReport, RestoreSettings, RestoreStage, RestoreStep, RestoreTerms, Restorer,
+    RestoreReport, RestoreSettings, RestoreStage, RestoreStep, RestoreTerms, Restorer, Silence,
 };
 use kvorum_member::start::{Preparation, Start};
 use kvorum_storage::bolt::BoltReader;
@@ -275,7 +275,7 @@ impl Site {
         };
         let answer = |url: String| {
             let report = host_at(&url).and_then(report);
-            (url, report.ok_or_else(String::new))
+            (url, report.ok_or_else(Silence::default))
         };
         restorer.peer_urls().into_iter().map(answer).collect()
     }

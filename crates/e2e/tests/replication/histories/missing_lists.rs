@@ -1,5 +1,7 @@
 //! `--kvorum-restore` on members whose `--initial-cluster` leaves out the others. etcd needs that flag only once.
 
+use rustix::process::Signal;
+
 use super::steps::{
     expect_line_before_serving, expect_refusal, full_list, relaunch_with, save_snapshot, value_on,
 };
@@ -44,6 +46,21 @@ fn members_without_a_list_wait_instead_of_restoring_alone() {
     (0..3).for_each(|member| cluster.wait_ready(member));
     wait_for_one_history(&cluster);
     assert_eq!(value_on(&cluster, 2), "v");
+}
+
+/// Guards against a second cluster beside members that are only slow.
+#[test]
+fn paused_members_hold_a_restore_without_them_back() {
+    let Some(mut cluster) = start_with_data(2, &[]) else {
+        return;
+    };
+    save_snapshot(&cluster, "s.db");
+    cluster.signal(1, Signal::STOP);
+    relaunch_with(&mut cluster, 0, &[RESTORE]);
+    expect_line_before_serving(&cluster, 0, "has not stopped, although it gives no answer");
+    cluster.kill(1);
+    cluster.wait_ready(0);
+    assert!(has_set_data_aside(&cluster, 0));
 }
 
 /// Guards against an empty cluster without users beside the restored one.

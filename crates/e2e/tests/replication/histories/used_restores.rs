@@ -67,6 +67,12 @@ fn snapshot_file_is_restored_once_under_any_name() {
         "later",
         "file overwritten"
     );
+    let respelled = format!("--kvorum-restore=file://{}/a/../a/s.db", folder.display());
+    assert_eq!(
+        value_after_restart(&mut cluster, &[&respelled, &until.replace('Z', "+00:00")]),
+        "later",
+        "file overwritten, and settings spelled otherwise"
+    );
 
     // Now only the receipts know.
     lose_disk(&mut cluster, 0);

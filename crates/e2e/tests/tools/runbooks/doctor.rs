@@ -114,10 +114,14 @@ fn doctor_finds_two_clusters(subject: ServerUnderTest) {
     let second = format!("--endpoints={}", cluster.endpoint(1));
     let alone = format!("={}", cluster.peer_url(0));
     cluster.replace_flags(0, &[&format!("--initial-cluster=n0{alone}")]);
-    cluster.restart(0);
     // etcd opens its client port only once it has a leader.
     if subject == Kvorum {
+        // First, because it would not found its cluster beside a member that runs alone.
         cluster.launch(1);
+        assert!(cluster.wait_for_log_line(1, "now serving", kvorum_e2e::grpc::LIMIT));
+    }
+    cluster.restart(0);
+    if subject == Kvorum {
         wait_for_findings(&cluster, &second, "endpoint", 2, "serves nothing");
         cluster.kill(1);
         cluster.wipe_data(1);
