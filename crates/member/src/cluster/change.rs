@@ -1,7 +1,8 @@
 //! Membership changes and their encoding in log entries.
 
 use kvorum_proto::ids::MemberId;
-use kvorum_proto::raftpb::{ConfChange, ConfChangeType};
+use kvorum_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
+use prost::Message as _;
 
 use super::ClusterMember;
 use super::member::ConfChangeContext;
@@ -41,6 +42,12 @@ pub enum InvalidConfChange {
 }
 
 impl MembershipChange {
+    /// Returns the change in `entry`, or `None` if it has none or a malformed one.
+    pub(crate) fn from_entry(entry: &Entry) -> Option<Self> {
+        let data = (entry.r#type() == EntryType::EntryConfChange).then(|| entry.data())?;
+        Self::from_wire(&ConfChange::decode(data).ok()?).ok()
+    }
+
     /// Decodes a membership change from a log entry.
     ///
     /// # Errors

@@ -1,13 +1,13 @@
 //! Establishes the history and the members of a stopped member's directories, whichever release wrote them.
 
 use kvorum_proto::ids::LogIndex;
-use kvorum_proto::raftpb::{ConfChange, Entry, EntryType};
+use kvorum_proto::raftpb::Entry;
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{self, RecoveredRaftState};
-use prost::Message as _;
 
 use super::database::EtcdDatabase;
+use super::membership::apply_conf_change;
 use super::{SNAP, STATE};
 use crate::cluster::{Membership, MembershipChange};
 use crate::consensus::FOUNDING_TERM;
@@ -62,29 +62,16 @@ pub fn is_unused_and_empty<V: Vfs>(files: &HistoryFiles<V>) -> bool {
             .is_ok_and(|log| !is_used(&log) && log.snapshot.index() == 0)
 }
 
-/// The membership at the commit index of `log`, given that at its start. Names may be outdated.
-pub fn committed_membership(membership: Membership, log: &RecoveredRaftState) -> Membership {
-    membership_after((LogIndex(0), membership), log)
-}
-
-/// Like [`committed_membership`], given the membership after the entry `applied`.
-pub(crate) fn membership_after(
+/// The membership at the commit index of `log`, given that after the entry `applied`. Names may be outdated.
+pub fn committed_membership(
     (applied, mut membership): (LogIndex, Membership),
     log: &RecoveredRaftState,
 ) -> Membership {
     let entries = log.entries.iter().skip_while(|it| it.index() <= applied.0);
-    let committed = entries.take_while(|entry| entry.index() <= log.hard_state.commit());
-    for change in committed.filter_map(membership_change) {
-        if membership.check_change(&change).is_ok() {
-            membership.apply(change);
-        }
+    for entry in entries.take_while(|it| it.index() <= log.hard_state.commit()) {
+        apply_conf_change(&mut membership, entry);
     }
     membership
-}
-
-fn membership_change(entry: &Entry) -> Option<MembershipChange> {
-    let data = (entry.r#type() == EntryType::EntryConfChange).then(|| entry.data())?;
-    MembershipChange::from_wire(&ConfChange::decode(data).ok()?).ok()
 }
 
 /// Whether the log has more than the founding entries.
@@ -95,7 +82,10 @@ pub(crate) fn is_used(log: &RecoveredRaftState) -> bool {
 /// A member that joins gets the founding entries too, but they do not name it.
 fn is_founder(unused: &RecoveredRaftState) -> bool {
     let is_restored = unused.snapshot.index() > 0;
-    let mut changes = unused.entries.iter().filter_map(membership_change);
+    let mut changes = unused
+        .entries
+        .iter()
+        .filter_map(MembershipChange::from_entry);
     is_restored || changes.any(|change| change.member_id() == unused.metadata.node)
 }
 

@@ -10,8 +10,7 @@
 
 use kvorum_mvcc::Store;
 use kvorum_proto::ids::MemberId;
-use kvorum_proto::raftpb::{ConfChange, Entry, EntryType, Snapshot};
-use prost::Message as _;
+use kvorum_proto::raftpb::{Entry, Snapshot};
 
 use super::OFFLINE_IDENTITY;
 use crate::apply::{Apply, ApplyEffect, ApplyInput};
@@ -21,16 +20,10 @@ use crate::cluster::{Membership, MembershipChange};
 use crate::legacy_v2::V2Effect;
 use crate::stop::FatalError;
 
-fn decode_conf_change(entry: &Entry) -> Option<MembershipChange> {
-    if entry.r#type() != EntryType::EntryConfChange {
-        return None;
-    }
-    MembershipChange::from_wire(&ConfChange::decode(entry.data()).ok()?).ok()
-}
-
 pub(super) fn apply_conf_change(store: &mut Membership, entry: &Entry) {
     // Every member rejects an invalid membership change.
-    if let Some(change) = decode_conf_change(entry).filter(|it| store.check_change(it).is_ok()) {
+    let change = MembershipChange::from_entry(entry);
+    if let Some(change) = change.filter(|it| store.check_change(it).is_ok()) {
         store.apply(change);
     }
 }
@@ -44,7 +37,7 @@ pub(super) fn find_rejected_learners(
 ) -> Vec<usize> {
     let (mut store, mut rejected) = (start.clone(), Vec::new());
     for (position, entry) in entries.iter().enumerate() {
-        if let Some(MembershipChange::Add(added)) = decode_conf_change(entry)
+        if let Some(MembershipChange::Add(added)) = MembershipChange::from_entry(entry)
             && added.is_learner
             && store.check_learner_limit(1).is_err()
             && database.member(added.id()).is_none()
@@ -133,7 +126,8 @@ pub fn correct_membership_from_snapshot(
 #[cfg(test)]
 mod tests {
     use kvorum_proto::etcdserverpb::Request;
-    use kvorum_proto::raftpb::{ConfState, SnapshotMetadata};
+    use kvorum_proto::raftpb::{ConfState, EntryType, SnapshotMetadata};
+    use prost::Message as _;
 
     use super::*;
     use crate::cluster::ClusterMember;

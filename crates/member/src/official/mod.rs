@@ -63,7 +63,7 @@ pub(crate) use database::{EtcdDatabase, term_at};
 pub use directory_history::{
     committed_membership, founding_stamp, is_unused_and_empty, read_history,
 };
-pub(crate) use directory_history::{is_state_just_restored, is_used, membership_after};
+pub(crate) use directory_history::{is_state_just_restored, is_used};
 pub use lineage::has_own_state;
 pub(crate) use lineage::is_swapped_in;
 pub use marker::{MARKER_FIRST_LINE, has_etcd_database, has_marker, set_marker};

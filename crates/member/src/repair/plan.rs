@@ -5,12 +5,10 @@ use std::io;
 use std::path::Path;
 
 use kvorum_proto::ids::{LogIndex, MemberId, Term};
-use kvorum_proto::raftpb::{ConfChange, EntryType};
 use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, Manifest, ManifestDamage};
 use kvorum_storage::segment::SegmentDamageKind;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::RecoveredRaftState;
-use prost::Message as _;
 
 use super::RepairError;
 use super::offer::{EntryFingerprint, StateOffer, StateRequest};
@@ -166,25 +164,16 @@ pub(crate) fn known_peers(
     let ids = states.flat_map(|state| state.voters.iter().chain(&state.learners));
     let mut peers: BTreeMap<_, _> = ids.map(|id| (MemberId(*id), Vec::new())).collect();
     if let Some(membership) = manifest.and_then(checkpoint::membership_in_manifest) {
-        peers.extend(
-            membership
-                .members()
-                .map(|member| (member.id(), member.peer_urls.clone())),
-        );
+        for member in membership.members() {
+            peers.insert(member.id(), member.peer_urls.clone());
+        }
     }
-    for entry in log
-        .entries
-        .iter()
-        .filter(|entry| entry.r#type() == EntryType::EntryConfChange)
-    {
-        let change = ConfChange::decode(entry.data()).ok();
-        match change.and_then(|change| MembershipChange::from_wire(&change).ok()) {
+    for entry in &log.entries {
+        match MembershipChange::from_entry(entry) {
             // The change may have been refused or never committed, so the old URLs stay.
             Some(MembershipChange::Add(member) | MembershipChange::Update(member)) => {
-                peers
-                    .entry(member.id())
-                    .or_default()
-                    .extend(member.peer_urls);
+                let urls = peers.entry(member.id()).or_default();
+                urls.extend(member.peer_urls);
             }
             Some(MembershipChange::Remove(id)) if entry.index() <= log.hard_state.commit() => {
                 peers.remove(&id);

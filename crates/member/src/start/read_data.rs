@@ -151,7 +151,7 @@ impl<'a, V: Vfs> DataReader<'a, V> {
         }
         match verified {
             Ok(verified) => {
-                let membership = official::membership_after(verified.membership(), log);
+                let membership = official::committed_membership(verified.membership(), log);
                 self.checkpoint = Some(verified);
                 Ok(self.member(log, history, membership, false))
             }

@@ -509,8 +509,11 @@ impl Site {
             let (state, mut log) =
                 checks::read_volume(host, &host.mounted).filter(|_| !is_waiting)?;
             log.hard_state.commit = Some(u64::MAX);
-            let membership =
-                official::committed_membership(state.cluster().membership.clone(), &log);
+            let start = (
+                kvorum_proto::ids::LogIndex(0),
+                state.cluster().membership.clone(),
+            );
+            let membership = official::committed_membership(start, &log);
             let is_own = host.mounted.truth == Some(truth) && host.is_enabled;
             is_own.then_some((host.index, log.metadata.node, membership))
         };
