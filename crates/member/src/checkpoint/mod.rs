@@ -34,15 +34,15 @@ pub use body::ManifestBodyError;
 pub use executor::{JobObserver, StateJob, StateJobDone, StateJobExecutor, StateLane};
 pub use machine::CheckpointPolicy;
 pub use offline::{OfflineState, ReplayError};
-pub use open::{OpenError, OpenedCheckpoint, PreloadedCheckpoint, open, preload_checkpoint};
+pub use open::{LoadedCheckpoint, OpenError, OpenedCheckpoint, open, preload_checkpoint};
 pub use receive::{ReceiveError, import_snapshot, persist_snapshot};
 
 pub(crate) use machine::Checkpointer;
 pub(crate) use offline::{ImportError, ImportOptions};
 #[cfg(test)]
-pub(crate) use open::state_from_checkpoint;
+pub(crate) use open::decode_checkpoint;
 pub(crate) use open::{
-    VerifiedCheckpoint, check_wal_continues, clean_up, current_manifest, load_state,
+    VerifiedCheckpoint, check_wal_continues, clean_up, current_manifest, load_checkpoint,
     membership_in_manifest, open_read_only, revision_in_manifest, verify,
 };
 pub(crate) use receive::first_snapshot_segment_id;

@@ -94,29 +94,26 @@ pub struct OpenedCheckpoint {
     pub removed: Vec<String>,
 }
 
-/// A checkpoint loaded speculatively, in parallel with reading the WAL.
+/// A checkpoint in memory. A start loads one speculatively, in parallel with reading the WAL.
 #[derive(Debug)]
-pub struct PreloadedCheckpoint {
+pub struct LoadedCheckpoint {
     manifest: Manifest,
-    loaded: CheckpointContents,
+    metadata: BackendMetadata,
+    store: Store,
 }
-
-type CheckpointContents = (BackendMetadata, Store);
 
 /// A checkpoint that is sound, and that the WAL continues. No file has been changed yet.
 #[derive(Debug)]
 pub(crate) struct VerifiedCheckpoint {
     /// `None` if the WAL has everything.
-    current: Option<PreloadedCheckpoint>,
+    current: Option<LoadedCheckpoint>,
     adopted: bool,
 }
 
 /// Loads the current manifest's checkpoint. Returns `None` if it is missing or unreadable; the start reports the error
 /// if it matters.
-pub fn preload_checkpoint<V: Vfs>(directory: &CheckpointDir<V>) -> Option<PreloadedCheckpoint> {
-    let manifest = directory.load_manifest().ok()??;
-    let loaded = load_checkpoint(directory, &manifest).ok()?;
-    Some(PreloadedCheckpoint { manifest, loaded })
+pub fn preload_checkpoint<V: Vfs>(directory: &CheckpointDir<V>) -> Option<LoadedCheckpoint> {
+    load_checkpoint(directory, directory.load_manifest().ok()??).ok()
 }
 
 /// Opens the checkpoint in `directory` and drops the recovered entries that it covers.
@@ -135,7 +132,7 @@ pub fn open<V: Vfs>(
 /// Loads the checkpoint, unless `preloaded` is still the current one.
 pub(crate) fn verify<V: Vfs>(
     directory: &CheckpointDir<V>,
-    preloaded: Option<PreloadedCheckpoint>,
+    preloaded: Option<LoadedCheckpoint>,
     recovered: &RecoveredRaftState,
 ) -> Result<VerifiedCheckpoint, OpenError> {
     let (manifest, adopted) = select_manifest(directory, recovered)?;
@@ -143,18 +140,23 @@ pub(crate) fn verify<V: Vfs>(
     check_wal_continues(directory, manifest.as_ref(), recovered)?;
     let load = |manifest| match preloaded {
         Some(preloaded) if preloaded.manifest == manifest => Ok(preloaded),
-        _ => load_checkpoint(directory, &manifest)
-            .map(|loaded| PreloadedCheckpoint { manifest, loaded }),
+        _ => load_checkpoint(directory, manifest),
     };
     let current = manifest.map(load).transpose()?;
     Ok(VerifiedCheckpoint { current, adopted })
+}
+
+impl LoadedCheckpoint {
+    pub(crate) fn into_state(self, local: LocalIdentity) -> Apply {
+        Apply::restore(local, self.metadata, self.store, self.manifest.segments)
+    }
 }
 
 impl VerifiedCheckpoint {
     /// The last entry that it covers, and the membership there.
     pub(crate) fn membership(&self) -> (LogIndex, Membership) {
         let current = self.current.as_ref();
-        let found = current.map(|it| (it.manifest.index, it.loaded.0.cluster.membership.clone()));
+        let found = current.map(|it| (it.manifest.index, it.metadata.cluster.membership.clone()));
         found.unwrap_or_default()
     }
 
@@ -180,21 +182,22 @@ impl VerifiedCheckpoint {
 
     /// Also drops the entries that the checkpoint covers.
     fn into_state(self, recovered: &mut RecoveredRaftState, local: LocalIdentity) -> Apply {
-        let Some(PreloadedCheckpoint { manifest, loaded }) = self.current else {
+        let Some(current) = self.current else {
             return Apply::new(local);
         };
-        let apply = Apply::restore(local, loaded.0, loaded.1, manifest.segments);
-        let covered = manifest.index.0 - recovered.snapshot.index();
+        let (index, term) = (current.manifest.index.0, current.manifest.term.0);
+        let apply = current.into_state(local);
+        let covered = index - recovered.snapshot.index();
         recovered.entries.drain(..covered as usize);
         recovered.entries.shrink_to_fit();
         recovered.snapshot = walpb::Snapshot {
-            index: Some(manifest.index.0),
-            term: Some(manifest.term.0),
+            index: Some(index),
+            term: Some(term),
             conf_state: Some(apply.conf_state()),
         };
         // Checkpointed entries are committed, even if the WAL's hard state lags behind.
         let commit = recovered.hard_state.commit();
-        recovered.hard_state.commit = Some(commit.max(manifest.index.0));
+        recovered.hard_state.commit = Some(commit.max(index));
         apply
     }
 }
@@ -242,21 +245,6 @@ pub(crate) fn current_manifest<V: Vfs>(
     Ok(select_manifest(directory, recovered)?.0)
 }
 
-/// Loads a checkpoint regardless of the WAL, without changing any file.
-pub(crate) fn load_state<V: Vfs>(
-    directory: &CheckpointDir<V>,
-    manifest: &Manifest,
-    local: LocalIdentity,
-) -> Result<Apply, OpenError> {
-    let (imported, store) = load_checkpoint(directory, manifest)?;
-    Ok(Apply::restore(
-        local,
-        imported,
-        store,
-        manifest.segments.clone(),
-    ))
-}
-
 /// Selects the manifest to open. Also returns whether it is a received snapshot's, which takes effect once
 /// the WAL records it.
 fn select_manifest<V: Vfs>(
@@ -275,15 +263,15 @@ fn select_manifest<V: Vfs>(
     }
 }
 
-fn load_checkpoint<V: Vfs>(
+/// Loads a checkpoint regardless of the WAL, without changing any file.
+pub(crate) fn load_checkpoint<V: Vfs>(
     directory: &CheckpointDir<V>,
-    manifest: &Manifest,
-) -> Result<CheckpointContents, OpenError> {
-    let segments = manifest
-        .segments
-        .iter()
-        .map(|listed| directory.open_segment(listed));
-    let segments = segments.collect::<Result<Vec<_>, _>>()?;
+    manifest: Manifest,
+) -> Result<LoadedCheckpoint, OpenError> {
+    let mut segments = Vec::new();
+    for listed in &manifest.segments {
+        segments.push(directory.open_segment(listed)?);
+    }
     decode_checkpoint(manifest, segments).map_err(|error| match error {
         CheckpointDecodeError::Body(error) => OpenError::Body {
             file: directory.manifest_path().display().to_string(),
@@ -305,23 +293,17 @@ pub(crate) enum CheckpointDecodeError {
     Store(StoreRestoreError),
 }
 
-fn decode_checkpoint(
-    manifest: &Manifest,
+pub(crate) fn decode_checkpoint(
+    manifest: Manifest,
     segments: Vec<Segment>,
-) -> Result<CheckpointContents, CheckpointDecodeError> {
-    let (image, imported) = body::decode_body(manifest).map_err(CheckpointDecodeError::Body)?;
+) -> Result<LoadedCheckpoint, CheckpointDecodeError> {
+    let (image, metadata) = body::decode_body(&manifest).map_err(CheckpointDecodeError::Body)?;
     let store = Store::restore(&image, segments).map_err(CheckpointDecodeError::Store)?;
-    Ok((imported, store))
-}
-
-pub(crate) fn state_from_checkpoint(
-    manifest: &Manifest,
-    segments: Vec<Segment>,
-    local: LocalIdentity,
-) -> Result<Apply, CheckpointDecodeError> {
-    let (imported, store) = decode_checkpoint(manifest, segments)?;
-    let files = manifest.segments.clone();
-    Ok(Apply::restore(local, imported, store, files))
+    Ok(LoadedCheckpoint {
+        manifest,
+        metadata,
+        store,
+    })
 }
 
 /// Checks that the WAL continues the checkpoint, or without one, that it begins with the first entry.
@@ -340,22 +322,20 @@ pub(crate) fn check_wal_continues<V: Vfs>(
     };
     let logged = match index.0.checked_sub(first) {
         None if index.0 < start => {
-            let state = index;
             return Err(OpenError::Gap {
                 directory,
                 first,
-                state,
+                state: index,
             });
         }
         None => recovered.snapshot.term(),
         Some(at) => (recovered.entries.get(at as usize)).map_or(0, raftpb::Entry::term),
     };
     if logged != term.0 {
-        let term = term.0;
         return Err(OpenError::WalMismatch {
             directory,
             index,
-            term,
+            term: term.0,
         });
     }
     Ok(())

@@ -77,8 +77,8 @@ pub(super) fn select_database<V: Vfs>(
     if is_continued && !has_v2_writes_after(recovered, index) {
         return Ok(None);
     }
-    let own = match &manifest {
-        Some(manifest) => checkpoint::load_state(&directory, manifest, OFFLINE_IDENTITY)?,
+    let own = match manifest {
+        Some(it) => checkpoint::load_checkpoint(&directory, it)?.into_state(OFFLINE_IDENTITY),
         None => Apply::new(OFFLINE_IDENTITY),
     };
     // Only a takeover creates the store that etcd's v2 writes are applied to.

@@ -9,7 +9,7 @@ use kvorum_storage::wal::{RecoveredRaftState, WalError};
 use super::facts::{Contents, Data, MemberData, StartSettings};
 use super::refusal::Refusal;
 use crate::admission::DataOrigin;
-use crate::checkpoint::{self, OpenError, PreloadedCheckpoint, VerifiedCheckpoint};
+use crate::checkpoint::{self, LoadedCheckpoint, OpenError, VerifiedCheckpoint};
 use crate::cluster::Membership;
 use crate::history::{HistoryFiles, HistoryRecord, HistoryStamp};
 use crate::official::{self, ConversionError, EtcdDatabase, SNAP, STATE, exists};
@@ -26,7 +26,7 @@ pub(super) struct DataReader<'a, V: Vfs> {
     database: Option<Database<V>>,
     /// Whether to read all of etcd's database. A takeover finds damage by itself, and changes nothing then.
     pub(super) scans_database: bool,
-    pub(super) preloaded: Option<PreloadedCheckpoint>,
+    pub(super) preloaded: Option<LoadedCheckpoint>,
     /// The checkpoint that the member will run with, unless it needs a takeover first.
     pub(super) checkpoint: Option<VerifiedCheckpoint>,
 }

@@ -16,7 +16,7 @@ use super::read_data::DataReader;
 use super::refusal::Refusal;
 use crate::admission::{ARCHIVE_PREFIX, AdmissionFiles, AdmissionRecord, Applicant, OldData};
 use crate::apply::LocalIdentity;
-use crate::checkpoint::{PreloadedCheckpoint, VerifiedCheckpoint};
+use crate::checkpoint::{LoadedCheckpoint, VerifiedCheckpoint};
 use crate::cluster::ClusterMember;
 use crate::history::{self, HistoryFiles, HistoryRecord};
 use crate::official::{self, ConversionError, STATE, TakeoverOutcome};
@@ -90,7 +90,7 @@ impl<V: Vfs> Start<V> {
     pub fn read_data(
         &mut self,
         wal: Result<OpenWal<V>, WalError>,
-        preloaded: Option<PreloadedCheckpoint>,
+        preloaded: Option<LoadedCheckpoint>,
         now: u64,
     ) -> Result<(), Refusal> {
         official::clean_up_interrupted_conversion(&self.files.vfs, &self.files.member)?;

@@ -10,7 +10,7 @@ use kvorum_storage::segment::{Segment, SegmentChunk};
 use proptest::prelude::*;
 
 use super::*;
-use crate::checkpoint::{capture_checkpoint, state_from_checkpoint};
+use crate::checkpoint::{capture_checkpoint, decode_checkpoint};
 use crate::cluster::{ClusterMember, Membership, MembershipChange};
 
 pub(super) fn arbitrary_key() -> impl Strategy<Value = String> {
@@ -181,7 +181,8 @@ fn checkpoint_and_restore(apply: &mut Apply, files: &mut Vec<Segment>) -> Apply 
         body: sealed.body,
     };
     let manifest = Manifest::decode(&manifest.encode().into()).unwrap();
-    state_from_checkpoint(&manifest, segments, apply.local_identity()).unwrap()
+    let loaded = decode_checkpoint(manifest, segments).unwrap();
+    loaded.into_state(apply.local_identity())
 }
 
 fn assert_same_state(one: &Apply, other: &Apply) {

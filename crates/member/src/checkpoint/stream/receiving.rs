@@ -7,7 +7,7 @@ use kvorum_storage::segment::{Segment, SegmentId};
 use kvorum_storage::vfs::Vfs;
 
 use super::super::executor::StateJobExecutor;
-use super::super::open::{CheckpointDecodeError, state_from_checkpoint};
+use super::super::open::{CheckpointDecodeError, decode_checkpoint};
 use super::super::receive::{
     ReceiveError, SEGMENT_IDS_PER_INDEX, first_snapshot_segment_id, is_snapshot_needed,
     snapshot_segment_ids,
@@ -297,11 +297,11 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         }
         let segments = std::mem::take(&mut self.segments);
         manifest.segments = segments.iter().map(ListedSegment::from_segment).collect();
-        let state =
-            state_from_checkpoint(&manifest, segments, local).map_err(|error| match error {
-                CheckpointDecodeError::Body(error) => SnapshotStreamError::Body(error),
-                CheckpointDecodeError::Store(error) => SnapshotStreamError::History(error),
-            })?;
+        let loaded = decode_checkpoint(manifest, segments).map_err(|error| match error {
+            CheckpointDecodeError::Body(error) => SnapshotStreamError::Body(error),
+            CheckpointDecodeError::Store(error) => SnapshotStreamError::History(error),
+        })?;
+        let state = loaded.into_state(local);
         // The manifest's body has its own copy of the index, and the state takes that one.
         let found = state.applied_index();
         if found != named {
