@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use kvorum_proto::ids::{ClusterId, MemberId};
+use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::WalMetadata;
 use tracing::warn;
@@ -140,6 +141,11 @@ impl<V: Vfs> HistoryFiles<V> {
         // The working directory is held anyway.
         held.retain(|path| !path.as_os_str().is_empty());
         held
+    }
+
+    /// The directory of the checkpoint.
+    pub fn state_directory(&self) -> CheckpointDir<V> {
+        CheckpointDir::new(self.vfs.clone(), self.member.join("state"))
     }
 
     /// Reads both files. A damaged one counts as missing: the member then learns its history from the cluster again.

@@ -56,7 +56,8 @@ impl<F: kvorum_storage::vfs::VfsFile> EtcdDatabase<F> {
     ) -> Result<Self, ConversionError> {
         let file = vfs.open(&path, OpenMode::Read);
         let file = file.map_err(ConversionError::wrap_io_error(&path, "open"))?;
-        let reader = BoltReader::open(file).map_err(ConversionError::wrap_read_error(&path))?;
+        let reader = BoltReader::open(file).map_err(BackendImportError::from);
+        let reader = reader.map_err(ConversionError::wrap_import_error(&path))?;
         Self::from_reader(path, reader)
     }
 

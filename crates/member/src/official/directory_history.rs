@@ -2,13 +2,12 @@
 
 use kvorum_proto::ids::LogIndex;
 use kvorum_proto::raftpb::Entry;
-use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{self, RecoveredRaftState};
 
+use super::SNAP;
 use super::database::EtcdDatabase;
 use super::membership::apply_conf_change;
-use super::{SNAP, STATE};
 use crate::cluster::{Membership, MembershipChange};
 use crate::consensus::FOUNDING_TERM;
 use crate::history::{
@@ -56,8 +55,7 @@ pub fn founding_stamp() -> HistoryStamp {
 
 /// Whether the member has founded a cluster without data, and never heard from a leader.
 pub fn is_unused_and_empty<V: Vfs>(files: &HistoryFiles<V>) -> bool {
-    let state = CheckpointDir::new(files.vfs.clone(), files.member.join(STATE));
-    matches!(state.load_manifest(), Ok(None))
+    matches!(files.state_directory().load_manifest(), Ok(None))
         && wal::read(&files.vfs, &files.wal)
             .is_ok_and(|log| !is_used(&log) && log.snapshot.index() == 0)
 }
@@ -127,8 +125,7 @@ fn is_foreign_wal<V: Vfs>(
 
 /// Whether the checkpoint, or else etcd's database, ends with the founding entries.
 pub(crate) fn is_state_just_restored<V: Vfs>(files: &HistoryFiles<V>) -> bool {
-    let state = CheckpointDir::new(files.vfs.clone(), files.member.join(STATE));
-    if let Ok(Some(manifest)) = state.load_manifest() {
+    if let Ok(Some(manifest)) = files.state_directory().load_manifest() {
         return manifest.term.0 == FOUNDING_TERM;
     }
     EtcdDatabase::open(&files.vfs, &files.member.join(SNAP)).is_ok_and(|database| {

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use kvorum_storage::vfs::{OpenMode, Vfs, VfsFile as _};
 
-use super::{ConversionError, DATABASE, SNAP, exists, snap_directory, sync_directory};
+use super::{ConversionError, DATABASE, SNAP, exists, remove_file, snap_directory, sync_directory};
 
 /// The marker's first line, which identifies it. The rest may change.
 pub const MARKER_FIRST_LINE: &str =
@@ -65,7 +65,7 @@ pub fn set_marker<V: Vfs>(vfs: &V, member: &Path, is_wanted: bool) -> Result<(),
         return Ok(());
     }
     if !is_wanted {
-        snap_directory::remove_file(vfs, &path)?;
+        remove_file(vfs, &path)?;
         tracing::warn!("removed member/snap/db, because --kvorum-db-marker is not set");
     }
     sync_directory(vfs, &directory)

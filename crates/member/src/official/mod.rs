@@ -48,7 +48,6 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use kvorum_proto::ids::{LogIndex, MemberId, RequestId};
-use kvorum_storage::bolt::BoltReadError;
 use kvorum_storage::checkpoint::{CheckpointFileError, FORMAT_NAME, format_file_contents};
 use kvorum_storage::vfs::{OpenMode, Vfs, VfsFile as _};
 use kvorum_storage::wal::{self, WalError};
@@ -88,10 +87,15 @@ const DATABASE: &str = "db";
 /// The directory below `member` that holds Kvorum's checkpoint.
 pub(crate) const STATE: &str = "state";
 /// The identity for a state that is only inspected.
-pub(crate) const OFFLINE_IDENTITY: LocalIdentity = LocalIdentity {
-    member: MemberId(0),
-    first_request: RequestId(u64::MAX),
-};
+pub(crate) const OFFLINE_IDENTITY: LocalIdentity = offline_identity(MemberId(0));
+
+/// The identity for a state of `member` that answers no requests.
+pub(crate) const fn offline_identity(member: MemberId) -> LocalIdentity {
+    LocalIdentity {
+        member,
+        first_request: RequestId(u64::MAX),
+    }
+}
 
 /// Reasons a data directory cannot be converted. Nothing is changed unless the disk itself failed.
 #[derive(Debug, thiserror::Error)]
@@ -262,11 +266,6 @@ impl ConversionError {
             },
         }
     }
-
-    fn wrap_read_error(file: &Path) -> impl Fn(BoltReadError) -> Self {
-        let failed = Self::wrap_import_error(file);
-        move |error| failed(error.into())
-    }
 }
 
 /// Creates and syncs a small file, but not its directory entry.
@@ -306,6 +305,20 @@ pub(crate) fn write_format_file<V: Vfs>(vfs: &V, state: &Path) -> Result<(), Con
 pub(crate) fn exists<V: Vfs>(vfs: &V, path: &Path) -> Result<bool, ConversionError> {
     vfs.exists(path)
         .map_err(ConversionError::wrap_io_error(path, "look for"))
+}
+
+/// Returns no names if the directory does not exist.
+pub(crate) fn list_if_present(vfs: &impl Vfs, path: &Path) -> Result<Vec<String>, ConversionError> {
+    if !exists(vfs, path)? {
+        return Ok(Vec::new());
+    }
+    vfs.list(path)
+        .map_err(ConversionError::wrap_io_error(path, "list"))
+}
+
+pub(crate) fn remove_file<V: Vfs>(vfs: &V, path: &Path) -> Result<(), ConversionError> {
+    vfs.remove(path)
+        .map_err(ConversionError::wrap_io_error(path, "remove"))
 }
 
 pub(crate) fn rename<V: Vfs>(vfs: &V, from: &Path, to: &Path) -> Result<(), ConversionError> {

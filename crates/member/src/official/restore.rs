@@ -9,7 +9,7 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use kvorum_proto::ids::{LogIndex, MemberId, RequestId, Term};
+use kvorum_proto::ids::{LogIndex, MemberId, Term};
 use kvorum_proto::raftpb::HardState;
 use kvorum_proto::walpb;
 use kvorum_storage::bolt::BoltReader;
@@ -20,10 +20,10 @@ use kvorum_storage::wal::{self, AppendTicket, WalMetadata};
 use super::database::EtcdDatabase;
 use super::directory_history::founding_stamp;
 use super::{
-    ConversionError, OFFLINE_IDENTITY, STATE, exists, recreate_directory, remove_directory, rename,
-    snap_directory, space, sync_directory, sync_wal, write_format_file,
+    ConversionError, OFFLINE_IDENTITY, STATE, exists, list_if_present, offline_identity,
+    recreate_directory, remove_directory, rename, snap_directory, space, sync_directory, sync_wal,
+    write_format_file,
 };
-use crate::apply::LocalIdentity;
 use crate::cluster::identity::cluster_id;
 use crate::cluster::{ClusterMember, Membership, MembershipChange};
 use crate::history::{HistoryFiles, HistoryRecord};
@@ -72,14 +72,8 @@ impl RestorePaths<'_> {
 ///
 /// [`ConversionError::Disk`].
 pub fn is_empty_for_restore<V: Vfs>(vfs: &V, data: &Path) -> Result<bool, ConversionError> {
-    if !exists(vfs, data)? {
-        return Ok(true);
-    }
-    let names = vfs.list(data);
-    let names = names.map_err(ConversionError::wrap_io_error(data, "list"))?;
-    Ok(names
-        .iter()
-        .all(|name| *name == format!("member{STAGING_SUFFIX}")))
+    let leftover = format!("member{STAGING_SUFFIX}");
+    Ok(list_if_present(vfs, data)?.iter().all(|it| *it == leftover))
 }
 
 /// Atomically creates a member's directory from a database file.
@@ -208,10 +202,7 @@ fn write_restored_checkpoint<V: Vfs>(
     database.imported.cluster.membership = membership;
     database.imported.applied = LogIndex(last);
     database.imported.term = TERM;
-    let local = LocalIdentity {
-        member: config.local_id,
-        first_request: RequestId(u64::MAX),
-    };
+    let local = offline_identity(config.local_id);
     let directory = CheckpointDir::new(vfs.clone(), state.to_owned());
     let (mut restored, _) = database.import(directory, local, config.bump_revision)?;
     restored

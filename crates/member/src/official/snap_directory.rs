@@ -17,8 +17,8 @@ use kvorum_proto::raftpb::{ConfState, Snapshot, SnapshotMetadata};
 use kvorum_storage::vfs::Vfs;
 
 use super::{
-    ConversionError, DATABASE, SNAP, create_directory, exists, marker, read_file, rename, snap,
-    sync_directory, write_file,
+    ConversionError, DATABASE, SNAP, create_directory, exists, marker, read_file, remove_file,
+    rename, snap, sync_directory, write_file,
 };
 
 /// etcd 3.5 and 3.6 quote an invalid time in their error message, so the operator gets to read this one.
@@ -161,9 +161,4 @@ fn move_files_to_backup<V: Vfs>(
     sync_directory(vfs, &kept)?;
     sync_directory(vfs, directory)?;
     Ok(kept)
-}
-
-pub(super) fn remove_file<V: Vfs>(vfs: &V, path: &Path) -> Result<(), ConversionError> {
-    vfs.remove(path)
-        .map_err(ConversionError::wrap_io_error(path, "remove"))
 }

@@ -12,10 +12,9 @@ use kvorum_storage::wal::{self, AppendTicket};
 
 use super::take_over::clean_up_interrupted_conversion;
 use super::{
-    ConversionError, DATABASE, SNAP, STATE, rename, snap, snap_directory, space, sync_directory,
-    sync_wal, unused_numbered_name,
+    ConversionError, DATABASE, SNAP, STATE, offline_identity, rename, snap, snap_directory, space,
+    sync_directory, sync_wal, unused_numbered_name,
 };
-use crate::apply::LocalIdentity;
 use crate::backend::{BackendEncoder, BackendExport, BackendSizer};
 use crate::checkpoint::{self, OfflineState, ReplayError};
 use crate::cluster::Version;
@@ -60,10 +59,7 @@ pub fn migrate_to_etcd<V: Vfs>(
 ) -> Result<MigrationReport, ConversionError> {
     clean_up_interrupted_conversion(vfs, member)?;
     let mut opened = wal::open(vfs, log, wal::WalOptions::default())?;
-    let local = LocalIdentity {
-        member: opened.recovered.metadata.node,
-        first_request: kvorum_proto::ids::RequestId(u64::MAX),
-    };
+    let local = offline_identity(opened.recovered.metadata.node);
     let state = member.join(STATE);
     let directory = CheckpointDir::new(vfs.clone(), state.clone());
     let recovered = wal::RecoveredRaftState {

@@ -21,7 +21,8 @@ use crate::checkpoint::{
 use crate::cluster::{ClusterMember, Membership, PeerMemberList};
 use crate::history::{HistoryError, HistoryFiles, HistoryRecord, HistoryStamp, Relation};
 use crate::official::{
-    ConversionError, OFFLINE_IDENTITY, STATE, exists, is_unused_and_empty, read_history, sync_wal,
+    ConversionError, OFFLINE_IDENTITY, exists, is_unused_and_empty, read_history, remove_file,
+    sync_wal,
 };
 use crate::repair::{Defect, RepairRecords};
 use crate::rescue::{ForceNewClusterError, Learners, plan_single_member};
@@ -151,9 +152,10 @@ impl Survivor {
         mut log: RecoveredRaftState,
         purpose: Purpose<V>,
     ) -> Result<Self, RecoveryError> {
-        let (vfs, state) = (&files.vfs, &files.member.join(STATE));
+        let (vfs, directory) = (&files.vfs, files.state_directory());
         let history = read_history(files, &log)?;
-        if let Some(Defect::Divergence(index)) = RepairRecords::read(vfs, state)?.defect {
+        if let Some(Defect::Divergence(index)) = RepairRecords::read(vfs, directory.path())?.defect
+        {
             return Err(RecoveryError::Diverged(index));
         }
         if is_unused_and_empty(files) {
@@ -164,7 +166,6 @@ impl Survivor {
             LogPosition::end_of(&log),
             log.metadata.node,
         );
-        let directory = CheckpointDir::new(vfs.clone(), state.to_owned());
         let is_recovery = matches!(purpose, Purpose::Recover);
         let whole_log = is_recovery.then(|| log.clone());
         let mut state = checkpoint::open_read_only(&directory, &mut log, OFFLINE_IDENTITY)?;
@@ -313,13 +314,11 @@ impl Survivor {
         }
         self.history.is_forking = true;
         files.save(&self.history)?;
-        let (vfs, state) = (&files.vfs, &files.member.join(STATE));
-        let directory = CheckpointDir::new(vfs.clone(), state.to_owned());
+        let directory = files.state_directory();
         // Backups replay the log, which does not have the revision bump.
-        let backup = state.join(BACKUP_POSITION);
-        if exists(vfs, &backup)? {
-            vfs.remove(&backup)
-                .map_err(ConversionError::wrap_io_error(&backup, "remove"))?;
+        let backup = directory.path().join(BACKUP_POSITION);
+        if exists(&files.vfs, &backup)? {
+            remove_file(&files.vfs, &backup)?;
         }
 
         let mut replay = OfflineState::new(self.state, directory.clone());

@@ -9,7 +9,7 @@ use kvorum_proto::ids::LogIndex;
 use kvorum_storage::vfs::Vfs;
 
 use super::RepairError;
-use crate::official::{ConversionError, exists, sync_directory, write_file};
+use crate::official::{ConversionError, exists, list_if_present, sync_directory, write_file};
 
 /// The file that records [`Defect::Damage`].
 pub const DAMAGE_MARKER: &str = "damaged";
@@ -91,13 +91,7 @@ impl RepairRecords {
     /// # Errors
     /// The directory cannot be listed.
     pub fn read<V: Vfs>(vfs: &V, state: &Path) -> Result<Self, ConversionError> {
-        if !exists(vfs, state)? {
-            return Ok(Self::default());
-        }
-        let names = vfs.list(state);
-        Ok(Self::from_names(
-            &names.map_err(ConversionError::wrap_io_error(state, "list"))?,
-        ))
+        Ok(Self::from_names(&list_if_present(vfs, state)?))
     }
 
     /// Checks that `defect` may be repaired at the Unix time `now`.

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use kvorum_proto::ids::MemberId;
 use kvorum_storage::bolt::BoltReader;
-use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal;
 use tracing::warn;
@@ -76,7 +75,7 @@ impl<V: Vfs> RestoreFiles<V> {
     /// Describes the data that a restore would set aside. Damage is a reason for a restore, so it is no error here.
     pub fn inspect(&self) -> FormerData {
         let HistoryFiles { vfs, member, wal } = &self.0;
-        let manifest = CheckpointDir::new(vfs.clone(), member.join(STATE)).load_manifest();
+        let manifest = self.0.state_directory().load_manifest();
         let has_files =
             !matches!(wal::exists(vfs, wal), Ok(false)) || !matches!(manifest, Ok(None));
         let has_database = !matches!(has_etcd_database(vfs, member), Ok(false));

@@ -15,7 +15,9 @@ use crate::admission::{
 };
 use crate::cluster::{ConfiguredMember, Membership};
 use crate::history::{self, HistoryFiles, HistoryRecord};
-use crate::official::{BACKUP_PREFIX, ConversionError, STATE, V2DataPolicy, exists};
+use crate::official::{
+    BACKUP_PREFIX, ConversionError, STATE, V2DataPolicy, exists, list_if_present,
+};
 use crate::recovery::RecoveryToken;
 use crate::repair::{COPY_MARKER, Defect, KEPT_STATE, RepairError, RepairRecords, STAGED_STATE};
 use crate::rescue::ForceNewClusterError;
@@ -181,12 +183,9 @@ fn find_earlier_data<V: Vfs>(files: &HistoryFiles<V>) -> Result<Option<PathBuf>,
             || (!has_wal && (is_kept || (name == history::FILE_NAME && has_served())))
     };
     for directory in [&files.member, &files.wal] {
-        if exists(&files.vfs, directory)? {
-            let names = files.vfs.list(directory);
-            let names = names.map_err(ConversionError::wrap_io_error(directory, "list"))?;
-            if let Some(name) = names.into_iter().filter(is_trace).max() {
-                return Ok(Some(directory.join(name)));
-            }
+        let names = list_if_present(&files.vfs, directory)?;
+        if let Some(name) = names.into_iter().filter(is_trace).max() {
+            return Ok(Some(directory.join(name)));
         }
     }
     Ok(None)

@@ -21,7 +21,7 @@ use crate::apply::{Apply, LocalIdentity};
 use crate::cluster::ClusterMember;
 use crate::consensus::{InitialMember, RaftConfig};
 use crate::core::Core;
-use crate::history::{HistoryRecord, HistoryStamp};
+use crate::history::{HistoryFiles, HistoryRecord, HistoryStamp};
 use crate::lease::LeaseDeadlines;
 use crate::official::{self, SNAP, STATE, TakeoverOutcome};
 use crate::repair::DAMAGE_MARKER;
@@ -146,8 +146,8 @@ impl<V: Vfs> Start<V> {
             entries: mem::take(&mut wal.recovered.entries),
             ..wal.recovered.clone()
         };
-        let (files, directory) = (&self.files, self.state_directory());
-        let (vfs, member, state) = (&files.vfs, &files.member, files.member.join(STATE));
+        let HistoryFiles { vfs, member, .. } = &self.files;
+        let (directory, state) = (self.files.state_directory(), member.join(STATE));
         let opened = match self.checkpoint.take() {
             Some(verified) => verified.open(&directory, log, local)?,
             None => checkpoint::open(&directory, log, local)?,

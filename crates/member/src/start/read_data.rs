@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{RecoveredRaftState, WalError};
 
@@ -12,7 +11,7 @@ use crate::admission::DataOrigin;
 use crate::checkpoint::{self, LoadedCheckpoint, OpenError, VerifiedCheckpoint};
 use crate::cluster::Membership;
 use crate::history::{HistoryFiles, HistoryRecord, HistoryStamp};
-use crate::official::{self, ConversionError, EtcdDatabase, SNAP, STATE, exists};
+use crate::official::{self, ConversionError, EtcdDatabase, SNAP, exists};
 use crate::recovery::RecoveryToken;
 use crate::repair::{self, RepairPlan};
 use crate::rescue;
@@ -140,7 +139,7 @@ impl<'a, V: Vfs> DataReader<'a, V> {
         } else {
             contents.recovery_token = Some(RecoveryToken::of(log, &history));
         }
-        let directory = CheckpointDir::new(vfs.clone(), member.join(STATE));
+        let directory = self.files.state_directory();
         let verified = checkpoint::verify(&directory, self.preloaded.take(), log);
         if self.is_restored_log_beside_other_state(log, verified.as_ref().err())? {
             return Err(Refusal::RestoredLogWithoutState);

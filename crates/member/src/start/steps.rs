@@ -3,8 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use kvorum_proto::ids::{MemberId, RequestId};
-use kvorum_storage::checkpoint::CheckpointDir;
+use kvorum_proto::ids::MemberId;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{self, OpenWal, WalError};
 use tracing::{info, warn};
@@ -15,7 +14,6 @@ use super::plan::{Launch, Planner, Preparation, Step, next_step};
 use super::read_data::DataReader;
 use super::refusal::Refusal;
 use crate::admission::{ARCHIVE_PREFIX, AdmissionFiles, AdmissionRecord, Applicant, OldData};
-use crate::apply::LocalIdentity;
 use crate::checkpoint::{LoadedCheckpoint, VerifiedCheckpoint};
 use crate::cluster::ClusterMember;
 use crate::history::{self, HistoryFiles, HistoryRecord};
@@ -78,11 +76,6 @@ impl<V: Vfs> Start<V> {
             Data::Member(member) => Some(member),
             _ => None,
         }
-    }
-
-    /// The directory of the checkpoint.
-    pub fn state_directory(&self) -> CheckpointDir<V> {
-        CheckpointDir::new(self.files.vfs.clone(), self.files.member.join(STATE))
     }
 
     /// Carries out [`Step::ReadData`] at the Unix time `now`, with the WAL that the caller has opened. `preloaded` saves
@@ -268,10 +261,7 @@ impl<V: Vfs> Start<V> {
             "found an etcd database (member/snap/db) in the data directory"
         );
         let log = &self.wal.as_ref().expect("a takeover needs a WAL").recovered;
-        let local = LocalIdentity {
-            member: log.metadata.node,
-            first_request: RequestId(u64::MAX),
-        };
+        let local = official::offline_identity(log.metadata.node);
         let outcome = official::take_over(vfs, member, log, local, self.settings.v2);
         self.takeover = Some(outcome.map_err(Refusal::takeover)?);
         self.assume(Preparation::TakeOver);

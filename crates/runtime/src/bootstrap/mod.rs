@@ -159,7 +159,7 @@ pub fn launch(
 ) -> Result<BootstrappedMember, Refusal> {
     let (mut request_ids, recovered_from) = (None, start.recovered_from);
     let files = start.files.clone();
-    let state = StateJobExecutor::new(start.state_directory()).with_history(files.clone());
+    let state = StateJobExecutor::new(files.state_directory()).with_history(files.clone());
     let started = start.launch(launch, settings::wal_options(config), |member| CoreParts {
         raft: settings::consensus_config(config, member),
         local: LocalIdentity {

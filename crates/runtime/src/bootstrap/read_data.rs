@@ -25,7 +25,7 @@ const LOCK_RETRIES_PER_WARNING: u32 = 100;
 /// Leftover files cannot be removed.
 pub fn read_data(config: &Config, start: &mut Start<OsVfs>) -> Result<(), Refusal> {
     // With many keys, the two take about equally long.
-    let (files, directory) = (&start.files, start.state_directory());
+    let (files, directory) = (&start.files, start.files.state_directory());
     let (wal, preloaded) = std::thread::scope(|scope| {
         let wal = scope.spawn(|| open_wal_waiting_for_lock(config, files));
         let preloaded = checkpoint::preload_checkpoint(&directory);

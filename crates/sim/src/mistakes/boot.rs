@@ -157,7 +157,8 @@ impl Site {
     fn launch(&mut self, index: HostIndex, start: Start<Disk>, launch: Launch) -> Outcome {
         self.check_launch(index, &launch);
         let (files, origin) = (start.files.clone(), start.origin(&launch));
-        let state = StateJobExecutor::new(start.state_directory()).with_history(files.clone());
+        let state =
+            StateJobExecutor::new(start.files.state_directory()).with_history(files.clone());
         let is_forced = launch == Launch::Force;
         let started = start.launch(launch, wal_options(), |id| self.core_parts(index, id))?;
         let (host, mut core, history) = (&mut self.hosts[index], started.core, started.history);
