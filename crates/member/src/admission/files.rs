@@ -144,19 +144,17 @@ impl<V: Vfs> AdmissionFiles<V> {
         Ok(())
     }
 
-    /// Moves the old data aside and advances `record` to [`AdmissionStage::Entered`]. Returns the directories that
-    /// received data.
+    /// Moves the old data aside and advances `record` to [`AdmissionStage::Entered`].
     ///
     /// # Panics
     /// Unless the record's stage is [`AdmissionStage::Accepted`].
-    pub fn enter(&self, record: &mut AdmissionRecord) -> io::Result<Vec<PathBuf>> {
+    pub fn enter(&self, record: &mut AdmissionRecord) -> io::Result<()> {
         let AdmissionStage::Accepted { votes, archive } = record.stage else {
             panic!("an applicant must accept an offer before it enters");
         };
-        let used = self.set_aside(&format!("{archive:x}"))?;
+        self.set_aside(&format!("{archive:x}"))?;
         record.stage = AdmissionStage::Entered { votes };
-        self.save(record)?;
-        Ok(used)
+        self.save(record)
     }
 
     /// Like [`Self::set_aside`], and leaves a directory that the next start takes for empty.
@@ -172,9 +170,8 @@ impl<V: Vfs> AdmissionFiles<V> {
         Ok(())
     }
 
-    /// Moves the old data into the archive with this `label`, and returns the directories that received data. After a
-    /// crash, the same call completes the move.
-    fn set_aside(&self, label: &str) -> io::Result<Vec<PathBuf>> {
+    /// Moves the old data into the archive with this `label`. After a crash, the same call completes the move.
+    fn set_aside(&self, label: &str) -> io::Result<()> {
         let name = format!("{ARCHIVE_PREFIX}{label}");
         let archive = self.member.join(&name);
         // A separate WAL directory may be a mount point, which can be neither renamed nor left.
@@ -196,7 +193,7 @@ impl<V: Vfs> AdmissionFiles<V> {
         if !used.is_empty() {
             warn!(directories = ?used, "moved the old data aside; delete it once the cluster is healthy");
         }
-        Ok(used)
+        Ok(())
     }
 
     /// Returns whether `to` exists afterwards.

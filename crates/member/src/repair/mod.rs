@@ -31,8 +31,8 @@ pub use plan::{RepairPlan, is_repairable};
 pub use records::{
     COPY_MARKER, DAMAGE_MARKER, Defect, REPAIRS_PER_DAY_MAX, RepairRecords, create_marker,
 };
-pub use staging::{IncomingState, has_staged_state, install_staged_state};
-pub(crate) use staging::{KEPT_STATE, STAGED_STATE};
+pub(crate) use staging::KEPT_STATE;
+pub use staging::{IncomingState, STAGED_STATE, install_staged_state};
 
 /// Reasons a checkpoint is not repaired, or not from a certain peer.
 #[derive(Debug, thiserror::Error)]

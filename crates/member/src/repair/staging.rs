@@ -22,7 +22,7 @@ use crate::official::{
 };
 
 /// In `state` itself, the IDs of received segments could collide with those of a checkpoint that is further ahead.
-pub(crate) const STAGED_STATE: &str = "state.repair";
+pub const STAGED_STATE: &str = "state.repair";
 pub(crate) const KEPT_STATE: &str = "state.damaged";
 
 /// A peer's state that is being received. [`install_staged_state`] installs it, or removes it if it is incomplete.
@@ -73,14 +73,6 @@ impl<V: Vfs> IncomingState<V> {
         checkpoint::persist_snapshot(&StateJobExecutor::new(self.directory.clone()), &mut state)?;
         Ok(self.directory.install_received_manifest()?)
     }
-}
-
-/// Whether [`install_staged_state`] has anything to do.
-///
-/// # Errors
-/// The directory `member` cannot be read.
-pub fn has_staged_state<V: Vfs>(vfs: &V, member: &Path) -> Result<bool, RepairError> {
-    Ok(exists(vfs, &member.join(STAGED_STATE))?)
 }
 
 /// Makes a completely received state the checkpoint, and removes any other. Returns the log index of an installed

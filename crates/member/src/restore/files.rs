@@ -11,8 +11,8 @@ use kvorum_storage::wal;
 use tracing::warn;
 
 use super::record::{
-    Agreement, FORMAT, FinishedRestore, PendingRestore, Proposal, RestoreIdentity, RestoreRecord,
-    RestoreStage,
+    Agreement, FORMAT, FinishedRestore, PendingRestore, Proposal, RestoreId, RestoreIdentity,
+    RestoreRecord, RestoreStage,
 };
 use crate::admission::{AdmissionFiles, RESTORE_RECORD, RESTORE_SCRATCH};
 use crate::cluster::ClusterMember;
@@ -142,20 +142,22 @@ impl<V: Vfs> RestoreFiles<V> {
         identity: &RestoreIdentity,
         agreement: Option<Agreement>,
     ) -> io::Result<()> {
-        let (id, aliases) = (identity.id(), identity.all());
-        self.finish(
-            record,
-            FinishedRestore {
-                id,
-                aliases,
-                agreement,
-            },
-        )
+        self.finish(record, identity.id(), identity.all(), agreement)
     }
 
-    fn finish(&self, record: &mut RestoreRecord, finished: FinishedRestore) -> io::Result<()> {
+    fn finish(
+        &self,
+        record: &mut RestoreRecord,
+        id: RestoreId,
+        aliases: BTreeSet<RestoreId>,
+        agreement: Option<Agreement>,
+    ) -> io::Result<()> {
         record.pending = None;
-        record.finished.push(finished);
+        record.finished.push(FinishedRestore {
+            id,
+            aliases,
+            agreement,
+        });
         self.save(record)?;
         self.remove_scratch()
     }
@@ -253,15 +255,7 @@ impl<V: Vfs> RestoreFiles<V> {
         self.move_contents(&self.staged_wal(), &self.0.wal)?;
         self.move_contents(&staged.join(STATE), &member.join(STATE))?;
         self.move_contents(&staged, member)?;
-        let agreement = Some(agreement);
-        self.finish(
-            record,
-            FinishedRestore {
-                id,
-                aliases,
-                agreement,
-            },
-        )?;
+        self.finish(record, id, aliases, Some(agreement))?;
         if proposal != Proposal::default() {
             warn!(
                 "restored this member's data; remove --kvorum-restore once the cluster is healthy"

@@ -89,10 +89,8 @@ impl<V: Vfs> Start<V> {
         } = parts(owner.node);
         let (apply, mut log) = self.open_state(&mut wal, local)?;
         let admitted = self.disk.admission().map(|it| it.members.clone());
-        let (mut peers, mut history) = (
-            admitted.unwrap_or_default(),
-            HistoryRecord::new(owner, HistoryStamp::Unnamed),
-        );
+        let mut peers = admitted.unwrap_or_default();
+        let mut history = HistoryRecord::new(owner, HistoryStamp::Unnamed);
         if let Launch::Found(_) | Launch::Join(_) = launch {
             info!(cluster_id = %owner.cluster, local_member_id = %owner.node, "starting local member");
         } else {

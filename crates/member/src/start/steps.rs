@@ -155,13 +155,8 @@ impl<V: Vfs> Start<V> {
             true => OldData::Empty,
             false => OldData::Present(self.files.load()?.best()),
         };
-        Ok(Applicant::new(
-            self.settings.join,
-            member,
-            token,
-            self.disk.admission(),
-            data,
-        ))
+        let (flags, record) = (self.settings.join, self.disk.admission());
+        Ok(Applicant::new(flags, member, token, record, data))
     }
 
     /// Ends [`Step::Apply`] once the leader has added the member `node`: sets the old data aside.

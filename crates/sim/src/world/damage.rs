@@ -252,7 +252,9 @@ impl Simulation {
     /// Returns whether the checkpoint is sound now.
     fn try_repair(&mut self, node_index: NodeIndex, disk: &Disk) -> Outcome<bool> {
         let member = Path::new(MEMBER_DIRECTORY);
-        if repair::has_staged_state(disk, member)? && self.install_and_check(node_index, disk)? {
+        if disk.exists(&member.join(repair::STAGED_STATE))?
+            && self.install_and_check(node_index, disk)?
+        {
             self.count_event("repairs resumed");
             return Ok(true);
         }
