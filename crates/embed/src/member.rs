@@ -115,11 +115,7 @@ pub(crate) fn bootstrap_and_start_member(
         authenticator,
         insight,
         peers: PeerSettings {
-            urls: config
-                .initial_advertise_peer_urls
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
+            urls: bootstrap::advertised_peer_urls(config),
             dialer: networking.dialer,
             read_timeout: config.raft_read_timeout.to_duration(),
             outbox_bytes_max: kvorum_runtime::peer::OUTBOX_BYTES_MAX.min(memory.queue_bytes_max()),

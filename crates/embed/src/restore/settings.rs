@@ -98,10 +98,8 @@ impl RestoreRequest {
             it.map(|it| it.timestamp_millis().to_string())
                 .unwrap_or_default()
         };
-        let urls = config
-            .initial_advertise_peer_urls
-            .iter()
-            .map(ToString::to_string);
+        let mut member = bootstrap::advertised_peer_urls(config);
+        member.push(config.initial_cluster_token.clone());
         let url = config
             .kvorum_restore
             .to_str()
@@ -117,7 +115,7 @@ impl RestoreRequest {
         Ok(Some(Self {
             identity,
             terms,
-            member: urls.chain([config.initial_cluster_token.clone()]).collect(),
+            member,
             url: url.map(str::to_owned),
             time,
             deadline,

@@ -47,6 +47,13 @@ impl ClusterMember {
         }
     }
 
+    /// The same member with this name.
+    #[must_use]
+    pub fn with_name(mut self, name: &str) -> Self {
+        name.clone_into(&mut self.name);
+        self
+    }
+
     /// The member ID.
     pub fn id(&self) -> MemberId {
         MemberId(self.id)

@@ -38,17 +38,12 @@ pub fn apply(
     is_empty: bool,
 ) -> Result<Launch, MemberStartError> {
     let config = &context.wait_for(bootstrap::with_srv_members(context.config))??;
-    let own_urls = context.wait_for(bootstrap::own_peer_urls(config))?;
-    let own_urls = own_urls.iter().map(ToString::to_string).collect();
-    let mut own = ClusterMember::new(random_member_id(), own_urls, true);
-    own.name.clone_from(&config.name);
+    let own_urls = bootstrap::url_texts(&context.wait_for(bootstrap::own_peer_urls(config))?);
+    let own = ClusterMember::new(random_member_id(), own_urls, true).with_name(&config.name);
     let mut urls = bootstrap::configured_peer_urls(config);
-    let recorded = start
-        .disk
-        .admission()
-        .into_iter()
-        .flat_map(|it| &it.members);
-    urls.extend(recorded.flat_map(|it| it.peer_urls.clone()));
+    if let Some(record) = start.disk.admission() {
+        urls.extend(record.members.iter().flat_map(|it| it.peer_urls.clone()));
+    }
     urls.retain(|url| !own.peer_urls.contains(url));
     info!(
         reason = format_error_chain(&reason),

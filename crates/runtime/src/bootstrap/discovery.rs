@@ -136,39 +136,52 @@ pub(super) async fn discover_via_srv(config: &Config) -> Result<String, Discover
     if !parts.iter().any(|(name, _)| *name == config.name) {
         return Err(DiscoveryError::NotInRecords(config.name.clone()));
     }
-    let parts: Vec<String> = parts
-        .into_iter()
-        .map(|(name, url)| format!("{name}={url}"))
-        .collect();
-    let list = parts.join(",");
+    let parts = parts.iter().map(|(name, url)| format!("{name}={url}"));
+    let list = Vec::from_iter(parts).join(",");
     info!(list, "got bootstrap from DNS for etcd-server");
     Ok(list)
 }
 
-/// Builds the `--initial-cluster` value using a discovery service.
+/// Builds the `--initial-cluster` value using a discovery service. `entry` is this member's part of it.
 ///
 /// # Errors
 /// See [`DiscoveryError`].
 pub(super) async fn discover_via_service(
-    config: &Config,
+    settings: &DiscoveryConfig,
     own: MemberId,
+    entry: &str,
 ) -> Result<String, DiscoveryError> {
-    let registry = DiscoveryRegistry::new(&config.discovery, own)?;
-    let urls = config.initial_advertise_peer_urls.iter();
-    let parts: Vec<String> = urls.map(|url| format!("{}={url}", config.name)).collect();
+    let registry = DiscoveryRegistry::new(settings, own)?;
     // Detect a full cluster before writing anything.
-    registry
-        .retry_with_backoff(|| registry.read_registered_members())
-        .await?;
-    let value = parts.join(",");
-    registry
-        .retry_with_backoff(|| registry.register_local_member(&value))
-        .await?;
-    let list = registry
-        .retry_with_backoff(|| registry.wait_for_all_members())
-        .await?;
+    retry_with_backoff(|| registry.read_registered_members()).await?;
+    retry_with_backoff(|| registry.register_local_member(entry)).await?;
+    let list = retry_with_backoff(|| registry.wait_for_all_members()).await?;
     info!(list, "discovered cluster members");
     Ok(list)
+}
+
+/// Retries until the discovery service responds. A wrong password, a full cluster or an invalid
+/// registration or size key is not retried.
+async fn retry_with_backoff<T, F: Future<Output = Result<T, DiscoveryServiceError>>>(
+    call: impl Fn() -> F,
+) -> Result<T, DiscoveryServiceError> {
+    let mut pause = Duration::from_secs(1);
+    loop {
+        match call().await {
+            Err(DiscoveryServiceError::Client(error))
+                if !error.has_status_message(WRONG_PASSWORD) =>
+            {
+                let reason = match &error {
+                    kvorum_client::Error::DeadlineExceeded { reason, .. } => reason.as_deref(),
+                    _ => None,
+                };
+                warn!(%error, reason, pause = %format_args!("{pause:?}"), "cannot reach the discovery service; trying again");
+                sleep(pause).await;
+                pause = (2 * pause).min(BACKOFF_MAX);
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 /// Returns the TLS settings for the discovery service, or `None` if no flag asks for TLS.
@@ -245,31 +258,6 @@ impl DiscoveryRegistry {
             own_key: format!("{prefix}/members/{own}"),
             prefix,
         })
-    }
-
-    /// Retries until the discovery service responds. A wrong password, a full cluster or an invalid
-    /// registration or size key is not retried.
-    async fn retry_with_backoff<T, F: Future<Output = Result<T, DiscoveryServiceError>>>(
-        &self,
-        call: impl Fn() -> F,
-    ) -> Result<T, DiscoveryServiceError> {
-        let mut pause = Duration::from_secs(1);
-        loop {
-            match call().await {
-                Err(DiscoveryServiceError::Client(error))
-                    if !error.has_status_message(WRONG_PASSWORD) =>
-                {
-                    let reason = match &error {
-                        kvorum_client::Error::DeadlineExceeded { reason, .. } => reason.as_deref(),
-                        _ => None,
-                    };
-                    warn!(%error, reason, pause = %format_args!("{pause:?}"), "cannot reach the discovery service; trying again");
-                    sleep(pause).await;
-                    pause = (2 * pause).min(BACKOFF_MAX);
-                }
-                outcome => return outcome,
-            }
-        }
     }
 
     async fn read_registered_members(&self) -> Result<RegisteredMembers, DiscoveryServiceError> {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use kvorum_config::{Config, Url};
+use kvorum_config::{DiscoveryConfig, Url};
 use kvorum_proto::address::Authority;
 use kvorum_proto::ids::MemberId;
 use kvorum_transport::{OutgoingHttpBody, OutgoingRequest};
@@ -27,18 +27,14 @@ const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Pause between watches on the discovery directory, which avoids a busy loop if they fail at once.
 const WATCH_PAUSE: Duration = Duration::from_millis(250);
 
-/// Returns the discovered members as `--initial-cluster` would list them.
+/// Returns the discovered members as `--initial-cluster` would list them. `entry` is this member's part of that list.
 pub(super) async fn register_and_wait_for_members(
-    config: &Config,
+    settings: &DiscoveryConfig,
     own: MemberId,
+    entry: &str,
 ) -> Result<String, DiscoveryError> {
-    let directory = V2DiscoveryClient::new(&config.discovery.url, &config.discovery.proxy)?;
+    let directory = V2DiscoveryClient::new(&settings.url, &settings.proxy)?;
     let size = directory.fetch_cluster_size().await?;
-    let urls = config.initial_advertise_peer_urls.iter();
-    let entry = urls
-        .map(|url| format!("{}={url}", config.name))
-        .collect::<Vec<_>>()
-        .join(",");
     loop {
         let listing = directory
             .request_with_retry("GET", "?quorum=true", "")
@@ -54,10 +50,10 @@ pub(super) async fn register_and_wait_for_members(
             .filter_map(|node| node["value"].as_str())
             .take(size)
             .collect();
-        match (entries.contains(&entry.as_str()), entries.len() == size) {
+        match (entries.contains(&entry), entries.len() == size) {
             (true, true) => return Ok(format_initial_cluster(&entries)?),
             (false, true) => return Err(DiscoveryServiceError::Full.into()),
-            (false, false) => directory.register_local_member(own, &entry).await?,
+            (false, false) => directory.register_local_member(own, entry).await?,
             (true, false) => {
                 info!(
                     found = entries.len(),

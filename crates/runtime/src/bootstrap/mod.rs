@@ -35,8 +35,8 @@ pub use failure::{describe_directory_failure, is_about_files, is_access_error};
 pub use member_lists::{ask_peers, consult_peers};
 pub(crate) use member_lists::{fetch_member_lists, find_by_id_or_url};
 pub use new_member::{check_version_compatibility, founding_members};
-pub(crate) use peer_urls::own_peer_urls;
-pub use peer_urls::{configured_peer_urls, founder_urls, with_srv_members};
+pub use peer_urls::{advertised_peer_urls, configured_peer_urls, founder_urls, with_srv_members};
+pub(crate) use peer_urls::{own_peer_urls, url_texts};
 pub use proxied_peers::proxied_peers_warning;
 pub use read_data::read_data;
 pub use recovery::{
@@ -173,17 +173,9 @@ pub fn launch(
     let (mut core, owner) = (started.core, started.history.owner);
     files.save_if_changed(&started.history)?;
     core.set_history(started.history);
-    let urls = Vec::from_iter(
-        config
-            .initial_advertise_peer_urls
-            .iter()
-            .map(ToString::to_string),
-    );
-    let first_start = core.require_peer_records(&config.name, &urls).then(|| {
-        let mut member = ClusterMember::new(owner.node, urls, false);
-        member.name.clone_from(&config.name);
-        member
-    });
+    let urls = advertised_peer_urls(config);
+    let needs_records = core.require_peer_records(&config.name, &urls);
+    let own = ClusterMember::new(owner.node, urls, false).with_name(&config.name);
     let peers = started.peers.into_iter();
     Ok(BootstrappedMember {
         core,
@@ -194,7 +186,7 @@ pub fn launch(
         request_ids: request_ids.expect("a launch asks for them"),
         recovered_from,
         initial_peers: peers.map(|it| (it.id(), it.peer_urls)).collect(),
-        first_start,
+        first_start: needs_records.then_some(own),
         requires_all_founders: settings::requires_all_founders(config),
         executor: started.executor,
         background: started.background,

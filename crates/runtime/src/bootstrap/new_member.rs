@@ -9,7 +9,7 @@ use kvorum_member::start::NewMember;
 use tracing::warn;
 
 use super::member_lists::peer_timeout;
-use super::peer_urls::own_peer_urls;
+use super::peer_urls::{own_peer_urls, url_texts};
 use super::{MemberStartError, discovery, discovery_v2};
 use crate::peer::{Dialer, MIN_CLUSTER_VERSION, rpc};
 
@@ -24,9 +24,11 @@ pub(super) async fn with_discovered_members(config: &Config) -> Result<Config, M
         config.initial_cluster_token = if is_v2 { url } else { token }.clone();
         let urls = &config.initial_advertise_peer_urls;
         let own = new_founding_member(&config.name, urls, &config.initial_cluster_token).id();
+        let parts = urls.iter().map(|url| format!("{}={url}", config.name));
+        let (settings, entry) = (&config.discovery, Vec::from_iter(parts).join(","));
         config.initial_cluster = match is_v2 {
-            true => discovery_v2::register_and_wait_for_members(&config, own).await?,
-            false => discovery::discover_via_service(&config, own).await?,
+            true => discovery_v2::register_and_wait_for_members(settings, own, &entry).await?,
+            false => discovery::discover_via_service(settings, own, &entry).await?,
         };
     }
     Ok(config)
@@ -44,22 +46,15 @@ pub async fn founding_members(
     if config.initial_cluster_state != "existing" {
         config.initial_advertise_peer_urls = own_peer_urls(&config).await;
     }
-    let (configured, token) = (
-        config.validated_founding_members()?,
-        &config.initial_cluster_token,
-    );
-    let members = configured
-        .iter()
-        .map(|(name, urls)| new_founding_member(name, urls, token));
+    let token = &config.initial_cluster_token;
+    let configured = config.validated_founding_members()?.into_iter();
+    let members = configured.map(|(name, urls)| new_founding_member(&name, &urls, token));
     Ok(members.collect())
 }
 
 fn new_founding_member(name: &str, urls: &[Url], token: &str) -> ClusterMember {
-    let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
-    let id = initial_member_id(&urls, token);
-    let mut member = ClusterMember::new(id, urls, false);
-    name.clone_into(&mut member.name);
-    member
+    let urls = url_texts(urls);
+    ClusterMember::new(initial_member_id(&urls, token), urls, false).with_name(name)
 }
 
 /// Checks that this release is compatible with the cluster version and with every reachable member.

@@ -7,6 +7,16 @@ use kvorum_net::dns::resolve_url_hosts;
 
 use super::discovery::{self, DiscoveryError};
 
+/// The URLs in `--initial-advertise-peer-urls`.
+#[must_use]
+pub fn advertised_peer_urls(config: &Config) -> Vec<String> {
+    url_texts(&config.initial_advertise_peer_urls)
+}
+
+pub(crate) fn url_texts(urls: &[Url]) -> Vec<String> {
+    urls.iter().map(Url::to_string).collect()
+}
+
 /// The URLs of other members in `--kvorum-join` and `--initial-cluster`.
 #[must_use]
 pub fn configured_peer_urls(config: &Config) -> BTreeSet<String> {
@@ -31,15 +41,12 @@ fn without_own<'a>(config: &Config, urls: impl IntoIterator<Item = &'a Url>) -> 
 
 /// This member's URLs as the membership has them. `--initial-cluster` may give a host name for an advertised address.
 pub(crate) async fn own_peer_urls(config: &Config) -> Vec<Url> {
-    async fn resolve(urls: &[Url]) -> BTreeSet<String> {
-        let texts = Vec::from_iter(urls.iter().map(Url::to_string));
-        resolve_url_hosts(&texts).await
-    }
     let advertised = &config.initial_advertise_peer_urls;
     let cluster = parse_initial_cluster(&config.initial_cluster).unwrap_or_default();
     if let Some(listed) = cluster.get(&config.name)
         && listed != advertised
-        && resolve(listed).await == resolve(advertised).await
+        && resolve_url_hosts(&url_texts(listed)).await
+            == resolve_url_hosts(&url_texts(advertised)).await
     {
         return listed.clone();
     }
