@@ -109,8 +109,8 @@ impl StartPreview {
                 }
                 Step::Recover => {
                     let scratch = tempfile::tempdir()?;
-                    let found = bootstrap::find_recovery_obstacle(start, scratch.path(), dialer);
-                    let Some(obstacle) = runtime.block_on(found)? else {
+                    let plan = bootstrap::plan_recovery(&start.files, Some(scratch.path()), dialer);
+                    let Some(obstacle) = runtime.block_on(plan)?.obstacle else {
                         break text;
                     };
                     start.settings.recovery_token = None;

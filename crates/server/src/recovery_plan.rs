@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use kvorum_config::{Config, EarlyExit, STATUS_FAILED, STATUS_OK};
+use kvorum_config::{Config, EarlyExit, STATUS_FAILED};
 use kvorum_embed::binary::PeerTlsAndDialer;
 use kvorum_logging::format_error_chain;
 use kvorum_runtime::bootstrap::{self, RecoveryReport};
@@ -12,15 +12,12 @@ use kvorum_runtime::disk::data_directory::DataDirectory;
 /// Succeeds if the plan has a token.
 pub(crate) fn print_plan(config: &Config) -> ExitCode {
     match make_plan(config) {
-        Ok(RecoveryReport { text, has_token }) => {
-            let status = if has_token { STATUS_OK } else { STATUS_FAILED };
-            ExitCode::from(
-                EarlyExit {
-                    status,
-                    ..EarlyExit::success(text)
-                }
-                .write_output(),
-            )
+        Ok(report) => {
+            let mut exit = EarlyExit::success(report.text);
+            if !report.has_token {
+                exit.status = STATUS_FAILED;
+            }
+            ExitCode::from(exit.write_output())
         }
         Err(error) => {
             eprintln!("Error: {}", format_error_chain(&*error));
@@ -37,5 +34,5 @@ fn make_plan(config: &Config) -> anyhow::Result<RecoveryReport> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    Ok(runtime.block_on(bootstrap::plan_recovery(&directory, &dialer))?)
+    Ok(runtime.block_on(bootstrap::plan_recovery(directory.files(), None, &dialer))?)
 }

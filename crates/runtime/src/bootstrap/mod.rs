@@ -39,9 +39,7 @@ pub use peer_urls::{advertised_peer_urls, configured_peer_urls, founder_urls, wi
 pub(crate) use peer_urls::{own_peer_urls, url_texts};
 pub use proxied_peers::proxied_peers_warning;
 pub use read_data::read_data;
-pub use recovery::{
-    RecoveryReport, check_data_for_plan, find_recovery_obstacle, plan_recovery, recover,
-};
+pub use recovery::{RecoveryReport, check_data_for_plan, plan_recovery, recover};
 pub use repair::{can_repair, repair};
 pub use settings::{begin, checkpoint_policy, election_timeout, request_timeout};
 

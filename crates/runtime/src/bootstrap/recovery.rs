@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use kvorum_config::Config;
+use kvorum_member::history::HistoryFiles;
 use kvorum_member::official::has_etcd_database;
 use kvorum_member::recovery::{PeerAnswer, RecoveryError, RecoveryObstacle, Survivor};
 use kvorum_member::start::{Refusal, Start};
@@ -18,7 +19,7 @@ use tracing::{info, warn};
 
 use super::StartContext;
 use super::member_lists::fetch_member_lists;
-use crate::disk::data_directory::{DataDirectory, unlocked_files};
+use crate::disk::data_directory::unlocked_files;
 use crate::disk::defects::DefectRecorder;
 use crate::peer::{Dialer, position};
 
@@ -31,6 +32,8 @@ pub struct RecoveryReport {
     pub text: String,
     /// Whether the plan ends with a token.
     pub has_token: bool,
+    /// Why [`recover`] would refuse, given the same answers of the peers.
+    pub obstacle: Option<RecoveryObstacle>,
 }
 
 /// Checks that there is something to make a plan for, before a wrong path is created.
@@ -53,40 +56,25 @@ fn refusal(error: RecoveryError) -> Refusal {
 }
 
 /// Works out what a recovery from this member would keep. A long log needs temporary files; no other file changes.
+/// They go into the empty directory `scratch`. Without one, the caller must have locked the data directory.
 ///
 /// # Errors
 /// The member's data cannot be read, or is unfit for a recovery.
 pub async fn plan_recovery(
-    directory: &DataDirectory,
+    files: &HistoryFiles<OsVfs>,
+    scratch: Option<&Path>,
     dialer: &Dialer,
 ) -> Result<RecoveryReport, Refusal> {
-    let files = directory.files();
     let log = wal::read(&files.vfs, &files.wal)?;
-    let mut survivor = Survivor::inspect(files, log, None).map_err(refusal)?;
+    let scratch = scratch.map(|it| CheckpointDir::new(files.vfs.clone(), it.to_owned()));
+    let mut survivor = Survivor::inspect(files, log, scratch).map_err(refusal)?;
     let answers = ask_peers(&mut survivor, dialer).await;
     let plan = survivor.plan(&answers);
     Ok(RecoveryReport {
         text: plan.to_string(),
         has_token: plan.token().is_ok(),
+        obstacle: plan.check_ready().err(),
     })
-}
-
-/// Finds out whether the peers' answers would make [`recover`] refuse. A long log needs files in the empty directory
-/// `scratch`.
-///
-/// # Errors
-/// The member's data cannot be read, or is unfit for a recovery.
-pub async fn find_recovery_obstacle(
-    start: &Start<OsVfs>,
-    scratch: &Path,
-    dialer: &Dialer,
-) -> Result<Option<RecoveryObstacle>, Refusal> {
-    let files = &start.files;
-    let log = wal::read(&files.vfs, &files.wal)?;
-    let scratch = CheckpointDir::new(files.vfs.clone(), scratch.to_owned());
-    let mut survivor = Survivor::inspect(files, log, Some(scratch)).map_err(refusal)?;
-    let answers = ask_peers(&mut survivor, dialer).await;
-    Ok(survivor.plan(&answers).check_ready().err())
 }
 
 /// Carries out [`Step::Recover`](kvorum_member::start::Step::Recover).
@@ -96,11 +84,8 @@ pub async fn find_recovery_obstacle(
 pub fn recover(start: &mut Start<OsVfs>, context: &StartContext<'_>) -> Result<(), Refusal> {
     info!("recovering the cluster from this member");
     start.settings.recovery_token = None;
-    let (former, wal, files) = (
-        start.member().map(|it| it.history),
-        start.take_wal(),
-        &start.files,
-    );
+    let former = start.member().map(|it| it.history);
+    let (wal, files) = (start.take_wal(), &start.files);
     let mut survivor = Survivor::load(files, wal.recovered.clone()).map_err(refusal)?;
     let answers = context
         .runtime
@@ -138,11 +123,8 @@ async fn ask_peers(survivor: &mut Survivor, dialer: &Dialer) -> BTreeMap<MemberI
     let mut answers = BTreeMap::new();
     while answers.len() < survivor.peers().len() {
         let mut requests = JoinSet::new();
-        for peer in survivor
-            .peers()
-            .iter()
-            .filter(|it| !answers.contains_key(&it.id()))
-        {
+        let peers = survivor.peers().iter();
+        for peer in peers.filter(|it| !answers.contains_key(&it.id())) {
             let (peer, dialer) = (peer.clone(), dialer.clone());
             requests.spawn(async move {
                 let answer = position::fetch_position(&dialer, &peer.peer_urls).await;
