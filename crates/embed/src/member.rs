@@ -1,6 +1,5 @@
 //! Passes the flags on to the runtime, and starts the member's threads.
 
-use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,25 +15,15 @@ use kvorum_runtime::admission::Admission;
 use kvorum_runtime::bootstrap::StartContext;
 use kvorum_runtime::disk::data_directory::DataDirectory;
 use kvorum_runtime::memory::MemoryPlan;
-use kvorum_runtime::peer::Dialer;
 use kvorum_runtime::{
     CoreSettings, MemberSettings, MemberStartOptions, PeerSettings, RunningMember, bootstrap,
 };
-use kvorum_transport::{HttpHandler, TransportServer};
 use tokio::runtime::Handle;
 
 use crate::backup::{Backup, BackupSettings};
 use crate::error::unusable;
 use crate::ports;
-use crate::start::take_steps;
-
-/// The two runtimes, and the way to the peers.
-pub(crate) struct Networking<'a> {
-    pub(crate) clients: Handle,
-    pub(crate) peers: Handle,
-    pub(crate) dialer: Dialer,
-    pub(crate) serve_peer_ports: &'a dyn Fn(Arc<dyn HttpHandler>) -> TransportServer,
-}
+use crate::start::bootstrap_member;
 
 /// Finds bad settings before anything is written, and before the member waits for its peers.
 fn check_settings(config: &Config) -> anyhow::Result<Option<BackupSettings>> {
@@ -44,36 +33,22 @@ fn check_settings(config: &Config) -> anyhow::Result<Option<BackupSettings>> {
     BackupSettings::from_config(config)
 }
 
+/// `clients` is the runtime that serves them.
 pub(crate) fn bootstrap_and_start_member(
-    config: &Config,
     directory: &DataDirectory,
-    metrics: &Arc<Metrics>,
-    networking: Networking<'_>,
+    context: &StartContext<'_>,
+    clients: &Handle,
 ) -> anyhow::Result<(RunningMember, Admission, Option<Backup>)> {
-    let (backup, memory) = (
-        check_settings(config).map_err(unusable)?,
-        MemoryPlan::new(config),
-    );
+    let (config, metrics) = (context.config, context.metrics);
+    let backup = check_settings(config).map_err(unusable)?;
+    let memory = MemoryPlan::new(config);
     let authenticator = Arc::new(Authenticator::open(config, Arc::clone(metrics))?);
-    networking
-        .clients
-        .spawn(Arc::clone(&authenticator).reload_jwt_keys_periodically());
+    clients.spawn(Arc::clone(&authenticator).reload_jwt_keys_periodically());
     let insight = Arc::new(Insight {
         audit: open_audit_log(config, metrics)?,
         ..Insight::default()
     });
-    let context = StartContext {
-        config,
-        runtime: &networking.peers,
-        dialer: &networking.dialer,
-        metrics,
-        serve_peer_ports: networking.serve_peer_ports,
-        peer_server: Cell::default(),
-    };
-    let started = take_steps(directory.files(), &context).and_then(|(start, launch)| {
-        let admission = Admission::new(&start, &launch, &context);
-        Ok((bootstrap::launch(config, start, launch)?, admission))
-    });
+    let started = bootstrap_member(directory.files(), context);
     context.answer_peers(None);
     let (bootstrapped, admission) = started?;
     let election_timeout = bootstrap::election_timeout(config);
@@ -116,13 +91,13 @@ pub(crate) fn bootstrap_and_start_member(
         insight,
         peers: PeerSettings {
             urls: bootstrap::advertised_peer_urls(config),
-            dialer: networking.dialer,
+            dialer: context.dialer.clone(),
             read_timeout: config.raft_read_timeout.to_duration(),
             outbox_bytes_max: kvorum_runtime::peer::OUTBOX_BYTES_MAX.min(memory.queue_bytes_max()),
-            runtime: networking.peers,
+            runtime: context.runtime.clone(),
         },
         entry_sink: backup.as_ref().map(Backup::entry_sink),
-        workers: networking.clients.metrics().num_workers(),
+        workers: clients.metrics().num_workers(),
         scrub_pause: config.kvorum_scrub_pause.to_duration(),
         metrics: Arc::clone(metrics),
     };

@@ -3,6 +3,7 @@
 //! A member has two tokio runtimes. One serves clients. The other has a single thread for the peer links, the peer
 //! port and the metrics port, so that heartbeats and health checks never wait behind clients' work.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::{Arc, mpsc};
 
@@ -12,6 +13,7 @@ use kvorum_logging::format_error_chain;
 use kvorum_member::cluster::Version;
 use kvorum_metrics::Metrics;
 use kvorum_runtime::admission::Admission;
+use kvorum_runtime::bootstrap::StartContext;
 use kvorum_runtime::cluster::{leader_transfer, versions};
 use kvorum_runtime::disk::data_directory::{self, DataDirectory, SwappedDirectory};
 use kvorum_runtime::disk::defects::DefectRecorder;
@@ -20,12 +22,11 @@ use kvorum_runtime::memory::MemoryPlan;
 use kvorum_runtime::{RunningMember, StopReason, bootstrap};
 use kvorum_threads::ThreadGroup;
 use kvorum_traces::Tracer;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tracing::info;
 
 use crate::error::unusable;
-use crate::member::{Networking, bootstrap_and_start_member};
+use crate::member::bootstrap_and_start_member;
 use crate::ports::{self, BoundListeners};
 use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, expiry};
 use crate::{free_ports, limits, publish, upkeep};
@@ -66,7 +67,7 @@ pub(crate) struct OpenedMember {
     #[cfg(test)]
     pub(crate) member: kvorum_runtime::MemberHandle,
     #[cfg(test)]
-    pub(crate) clients: Handle,
+    pub(crate) clients: tokio::runtime::Handle,
 }
 
 /// The member's side of the channels to its handle.
@@ -176,15 +177,18 @@ fn open_and_serve(
         Arc::clone(&metrics),
     ));
     let disk = DiskSpaceMonitor::open(directory, MemoryPlan::new(&config))?;
-    let networking = Networking {
-        clients: Handle::current(),
-        peers: peers.handle().clone(),
-        dialer: security.dialer,
+    let dialer = security.dialer;
+    let context = StartContext {
+        config: &config,
+        runtime: peers.handle(),
+        dialer: &dialer,
+        metrics: &metrics,
         serve_peer_ports: &|handler| bound.serve_peer_ports_during_start(handler, &metrics),
+        peer_server: Cell::default(),
     };
     let probes = bound.serve_metrics_ports_during_start(&metrics);
     let (mut running, mut admission, backup) =
-        bootstrap_and_start_member(&config, directory, &metrics, networking)?;
+        bootstrap_and_start_member(directory, &context, clients.handle())?;
     peers.block_on(probes.shutdown());
     defects.apply_records(&running.member)?;
     disk_space::spawn_monitor_thread(running.member.clone(), disk);
@@ -195,7 +199,7 @@ fn open_and_serve(
         #[cfg(test)]
         member: running.member.clone(),
         #[cfg(test)]
-        clients: Handle::current(),
+        clients: clients.handle().clone(),
     }));
     let served = clients.block_on(async {
         let serving = serve(

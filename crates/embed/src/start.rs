@@ -1,20 +1,22 @@
 //! The server's loop over the planner of [`kvorum_member::start`].
 
 use kvorum_member::history::HistoryFiles;
-use kvorum_member::start::{Launch, Start, Step};
-use kvorum_runtime::admission;
-use kvorum_runtime::bootstrap::{self, StartContext, check_version_compatibility};
+use kvorum_member::start::{Launch, Step};
+use kvorum_runtime::admission::{self, Admission};
+use kvorum_runtime::bootstrap::{
+    self, BootstrappedMember, StartContext, check_version_compatibility,
+};
 use kvorum_storage::vfs::OsVfs;
 use tracing::{info, warn};
 
 use crate::error::unusable;
 use crate::restore::{Restore, RestoreRequest, find_unused_restore_flags};
 
-/// Carries out the planner's steps up to the launch, and blocks while they wait for peers.
-pub(crate) fn take_steps(
+/// Carries out the planner's steps, including the launch, and blocks while they wait for peers.
+pub(crate) fn bootstrap_member(
     files: &HistoryFiles<OsVfs>,
     context: &StartContext<'_>,
-) -> anyhow::Result<(Start<OsVfs>, Launch)> {
+) -> anyhow::Result<(BootstrappedMember, Admission)> {
     let &StartContext { config, dialer, .. } = context;
     find_unused_restore_flags(config).inspect(|it| it.write());
     let request = RestoreRequest::from_config(config).map_err(unusable)?;
@@ -52,5 +54,6 @@ pub(crate) fn take_steps(
             Step::Refuse(refusal) => return Err(refusal.into()),
         }
     };
-    Ok((start, launch))
+    let admission = Admission::new(&start, &launch, context);
+    Ok((bootstrap::launch(config, start, launch)?, admission))
 }

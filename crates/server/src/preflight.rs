@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use kvorum_auth::Authenticator;
 use kvorum_config::{
-    self as config, CheckedConfig, Config, EarlyExit, Problem, STATUS_FAILED, STATUS_OK, Url,
+    self as config, CheckedConfig, Config, EarlyExit, Problem, STATUS_FAILED, Url,
 };
 use kvorum_embed::binary::{
     BackupSettings, certificate_problems, client_connections_max, preview_start,
@@ -42,14 +42,11 @@ pub(crate) fn check_if_requested(
     let exit = match config::check_if_requested(arguments, variables)? {
         Ok(checked) => {
             let report = check_member(checked);
-            EarlyExit {
-                status: if report.has_problems() {
-                    STATUS_FAILED
-                } else {
-                    STATUS_OK
-                },
-                ..EarlyExit::success(report.to_string())
+            let mut exit = EarlyExit::success(report.to_string());
+            if report.has_problems() {
+                exit.status = STATUS_FAILED;
             }
+            exit
         }
         Err(help_or_version) => help_or_version,
     };
@@ -57,17 +54,16 @@ pub(crate) fn check_if_requested(
 }
 
 fn check_member(checked: CheckedConfig) -> Report {
-    let mut warnings = checked.warnings;
-    warnings.extend(
-        checked
-            .config
-            .as_ref()
-            .and_then(bootstrap::proxied_peers_warning),
-    );
+    let mut report = Report::default();
+    report.warnings.extend(checked.warnings);
+    if let Some(config) = &checked.config {
+        report
+            .warnings
+            .extend(bootstrap::proxied_peers_warning(config));
+    }
     let (mistakes, unused) = environment_file::find_ineffective(&packaged::adopted_lines());
     let no_effect = |line| LogLine::warn("a line has no effect").field("reason", line);
-    warnings.extend(unused.into_iter().map(no_effect));
-    let mut report = Report::new(warnings);
+    report.warnings.extend(unused.into_iter().map(no_effect));
     let mistakes = mistakes
         .into_iter()
         .map(|it| Problem::new(it, "write each setting as NAME=VALUE, on a line of its own"));
@@ -87,7 +83,7 @@ fn check_member(checked: CheckedConfig) -> Report {
         problems.extend(audit_log_problem(&config));
         problems.extend(quota_file_problem(&config));
         problems.extend(tracing_problem(&config));
-        problems.extend(backup_problem(&config, &mut report));
+        problems.extend(backup_problem(&config, &mut report.warnings));
         problems.extend(v2_emulation_problem(&config));
         problems.extend(open_file_limit_problem());
     }
@@ -102,7 +98,7 @@ fn check_member(checked: CheckedConfig) -> Report {
     match has_member_directory.then(|| preview_start(&config, asks_peers)) {
         None => report.add("data", None),
         Some(preview) => {
-            report.add_warnings(preview.warnings);
+            report.warnings.extend(preview.warnings);
             report.add("settings", Some(preview.setting_problems));
             report.add("data", Some(preview.data_problems));
             report.steps = preview.steps;
@@ -220,7 +216,7 @@ fn auth_token_problem(config: &Config) -> Option<Problem> {
     ))
 }
 
-fn backup_problem(config: &Config, report: &mut Report) -> Option<Problem> {
+fn backup_problem(config: &Config, warnings: &mut Vec<LogLine>) -> Option<Problem> {
     let settings = match BackupSettings::from_config(config) {
         Ok(settings) => settings?,
         Err(error) => {
@@ -231,7 +227,7 @@ fn backup_problem(config: &Config, report: &mut Report) -> Option<Problem> {
     let warn = |it: &String| {
         LogLine::warn("a setting of the backup may be wrong").field("problem", it.clone())
     };
-    report.add_warnings(settings.warnings().iter().map(warn));
+    warnings.extend(settings.warnings().iter().map(warn));
     Some(Problem::new(
         format!(
             "--kvorum-backup-url cannot be used: {}",

@@ -1,5 +1,6 @@
 //! Tests against an in-process single-member cluster.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 
@@ -43,14 +44,15 @@ impl SingleMemberFixture {
         let directory = DataDirectory::open(&config).expect("open data directory");
         let security =
             PeerTlsAndDialer::from_config(&config, false).expect("load peer TLS settings");
-        let networking = Networking {
-            clients: runtime.handle().clone(),
-            peers: runtime.handle().clone(),
-            dialer: security.dialer,
+        let context = StartContext {
+            config: &config,
+            runtime: runtime.handle(),
+            dialer: &security.dialer,
+            metrics: &Arc::new(Metrics::new(false)),
             serve_peer_ports: &|_| unreachable!("a founder does not apply for admission"),
+            peer_server: Cell::default(),
         };
-        let metrics = Arc::new(Metrics::new(false));
-        let running = bootstrap_and_start_member(&config, &directory, &metrics, networking);
+        let running = bootstrap_and_start_member(&directory, &context, runtime.handle());
         Self {
             running: running.expect("start member").0,
             runtime,

@@ -87,7 +87,7 @@ pub struct StartContext<'a> {
     /// Opens connections to peers.
     pub dialer: &'a Dialer,
     /// The member's metrics.
-    pub metrics: &'a Metrics,
+    pub metrics: &'a Arc<Metrics>,
     /// Serves the peer ports with this handler, until the returned server is shut down.
     pub serve_peer_ports: &'a dyn Fn(Arc<dyn HttpHandler>) -> TransportServer,
     /// The server that has the peer ports now.

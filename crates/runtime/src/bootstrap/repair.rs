@@ -31,7 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub fn repair(start: &mut Start<OsVfs>, context: &StartContext<'_>) -> Result<(), Refusal> {
     let files = &start.files.clone();
     start.repair(unix_seconds(), |plan| {
-        Repairer { files, context }.receive_from_any_peer(plan)
+        receive_from_any_peer(plan, files, context)
     })
 }
 
@@ -44,85 +44,73 @@ pub async fn can_repair(config: &Config, start: &Start<OsVfs>, dialer: &Dialer) 
         .is_empty()
 }
 
-struct Repairer<'a> {
-    files: &'a HistoryFiles<OsVfs>,
-    context: &'a StartContext<'a>,
+fn receive_from_any_peer(
+    plan: &RepairPlan<'_>,
+    files: &HistoryFiles<OsVfs>,
+    context: &StartContext<'_>,
+) -> Result<(), RepairError> {
+    let (started, mut reasons) = (Instant::now(), Vec::new());
+    let mut urls: BTreeSet<String> = plan.peers.values().flatten().cloned().collect();
+    if plan.peers.values().any(Vec::is_empty) {
+        urls.extend(configured_peer_urls(context.config));
+    }
+    if urls.is_empty() {
+        reasons.push("their URLs were in the manifest; list them in --initial-cluster".to_owned());
+    }
+    while !urls.is_empty() {
+        for url in std::mem::take(&mut urls) {
+            match receive_from(&url, plan, files, context)? {
+                Ok(()) => return Ok(()),
+                Err(error) if started.elapsed() < error.patience => _ = urls.insert(url),
+                Err(error) => reasons.push(format!("{url}: {}", error.reason)),
+            }
+        }
+        std::thread::sleep(RETRY_INTERVAL);
+    }
+    Err(RepairError::NoSender(reasons.join("; ")))
 }
 
-impl Repairer<'_> {
-    fn receive_from_any_peer(&self, plan: &RepairPlan<'_>) -> Result<(), RepairError> {
-        let started = Instant::now();
-        let (mut urls, mut reasons) = (self.peer_urls(plan), Vec::new());
-        if urls.is_empty() {
-            reasons
-                .push("their URLs were in the manifest; list them in --initial-cluster".to_owned());
-        }
-        while !urls.is_empty() {
-            for url in std::mem::take(&mut urls) {
-                match self.receive_from(&url, plan)? {
-                    Ok(()) => return Ok(()),
-                    Err(error) if started.elapsed() < error.patience => _ = urls.insert(url),
-                    Err(error) => reasons.push(format!("{url}: {}", error.reason)),
-                }
-            }
-            std::thread::sleep(RETRY_INTERVAL);
-        }
-        Err(RepairError::NoSender(reasons.join("; ")))
-    }
-
-    /// The inner error concerns only this peer.
-    fn receive_from(
-        &self,
-        url: &str,
-        plan: &RepairPlan<'_>,
-    ) -> Result<Result<(), FetchError>, RepairError> {
-        let mut download = match self.context.runtime.block_on(StateDownload::open(
-            self.context.dialer,
+/// The inner error concerns only this peer.
+fn receive_from(
+    url: &str,
+    plan: &RepairPlan<'_>,
+    HistoryFiles { vfs, member, .. }: &HistoryFiles<OsVfs>,
+    context: &StartContext<'_>,
+) -> Result<Result<(), FetchError>, RepairError> {
+    let (runtime, request) = (context.runtime, plan.request());
+    let mut download = match runtime.block_on(StateDownload::open(context.dialer, url, &request)) {
+        Ok(download) => download,
+        Err(error) => return Ok(Err(error)),
+    };
+    let offer = download.offer;
+    let received = IncomingState::begin(vfs, member, plan, &offer).and_then(|mut incoming| {
+        info!(
             url,
-            &plan.request(),
-        )) {
-            Ok(download) => download,
-            Err(error) => return Ok(Err(error)),
-        };
-        let offer = download.offer;
-        let HistoryFiles { vfs, member, .. } = self.files;
-        let received = IncomingState::begin(vfs, member, plan, &offer).and_then(|mut incoming| {
-            info!(
-                url,
-                index = offer.index,
-                bytes = offer.bytes,
-                "receiving a peer's state"
-            );
-            while let Some(chunk) = self.context.runtime.block_on(download.next_chunk()) {
-                incoming.push_bytes(&chunk)?;
-            }
-            incoming.finish()
-        });
-        match received {
-            Ok(()) => {
-                info!(url, "received a peer's state");
-                Ok(Ok(()))
-            }
-            Err(error) if is_out_of_space(&error) => Err(RepairError::NoSpace(offer.bytes)),
-            Err(
-                error @ (RepairError::Disk(_)
-                | RepairError::Receive(
-                    ReceiveError::State(_) | ReceiveError::Stream(SnapshotStreamError::Write(_)),
-                )),
-            ) => Err(error),
-            Err(error) => Ok(Err(FetchError {
-                reason: format_error_chain(&error),
-                patience: Duration::ZERO,
-            })),
+            index = offer.index,
+            bytes = offer.bytes,
+            "receiving a peer's state"
+        );
+        while let Some(chunk) = runtime.block_on(download.next_chunk()) {
+            incoming.push_bytes(&chunk)?;
         }
-    }
-
-    fn peer_urls(&self, plan: &RepairPlan<'_>) -> BTreeSet<String> {
-        let mut urls: BTreeSet<String> = plan.peers.values().flatten().cloned().collect();
-        if plan.peers.values().any(Vec::is_empty) {
-            urls.extend(configured_peer_urls(self.context.config));
+        incoming.finish()
+    });
+    match received {
+        Ok(()) => {
+            info!(url, "received a peer's state");
+            Ok(Ok(()))
         }
-        urls
+        Err(error) if is_out_of_space(&error) => Err(RepairError::NoSpace(offer.bytes)),
+        Err(
+            error @ (RepairError::Disk(_)
+            | RepairError::Receive(
+                ReceiveError::State(_) | ReceiveError::Stream(SnapshotStreamError::Write(_)),
+            )),
+        ) => Err(error),
+        Err(error) => Ok(Err(FetchError {
+            reason: format_error_chain(&error),
+            patience: Duration::ZERO,
+        })),
     }
 }
 

@@ -20,8 +20,9 @@ const WARNING_FIELDS: [&str; 11] = [
     "error",
 ];
 
+#[derive(Default)]
 pub(super) struct Report {
-    warnings: Vec<LogLine>,
+    pub(super) warnings: Vec<LogLine>,
     /// What the next start does, if there is no problem.
     pub(super) steps: Vec<String>,
     /// The problems of each area; `None` if it could not be checked.
@@ -29,18 +30,6 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub(super) fn new(warnings: Vec<LogLine>) -> Self {
-        Self {
-            warnings,
-            steps: Vec::new(),
-            areas: Vec::new(),
-        }
-    }
-
-    pub(super) fn add_warnings(&mut self, warnings: impl IntoIterator<Item = LogLine>) {
-        self.warnings.extend(warnings);
-    }
-
     /// Adds problems to an area. `None` marks it as not checked.
     pub(super) fn add(&mut self, area: &'static str, problems: Option<Vec<Problem>>) {
         match self.areas.iter_mut().find(|(name, _)| *name == area) {
