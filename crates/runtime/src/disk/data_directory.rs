@@ -159,7 +159,7 @@ fn detect_directory_kind(directory: &Path) -> Result<Vec<LogLine>, DirectoryErro
 
 /// Returns an empty list if the directory does not exist.
 fn sorted_entry_names(directory: &Path) -> Result<Vec<String>, DirectoryError> {
-    let failed = |source| io_error("list", directory, source);
+    let failed = io_error("list", directory);
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -167,13 +167,8 @@ fn sorted_entry_names(directory: &Path) -> Result<Vec<String>, DirectoryError> {
     };
     let mut names = Vec::new();
     for entry in entries {
-        names.push(
-            entry
-                .map_err(failed)?
-                .file_name()
-                .to_string_lossy()
-                .into_owned(),
-        );
+        let name = entry.map_err(failed)?.file_name();
+        names.push(name.to_string_lossy().into_owned());
     }
     names.sort();
     Ok(names)
@@ -206,7 +201,9 @@ impl DataDirectory {
     pub fn open_unless_locked(config: &Config) -> Result<Self, DirectoryError> {
         Self::open_with(config, |files| {
             let in_use = io::Error::new(io::ErrorKind::WouldBlock, "another member is using it");
-            try_lock(files)?.ok_or_else(|| io_error("lock", &files.member, in_use))
+            try_lock(files)?
+                .ok_or(in_use)
+                .map_err(io_error("lock", &files.member))
         })
     }
 
@@ -221,13 +218,13 @@ impl DataDirectory {
             .recursive(true)
             .mode(DIRECTORY_MODE)
             .create(data);
-        created.map_err(|source| io_error("create", data, source))?;
+        created.map_err(io_error("create", data))?;
         let sync = match config.unsafe_no_fsync {
             true => SyncMode::Never,
             false => SyncMode::Dsync,
         };
         let held = OsVfs::holding(sync, files.directories_to_hold());
-        files.vfs = held.map_err(|source| io_error("open the directories of", data, source))?;
+        files.vfs = held.map_err(io_error("open the directories of", data))?;
         ensure_writable_directory(&files.vfs, data)?;
         ensure_writable_directory(&files.vfs, &files.member)?;
         let lock = lock(&files)?;
@@ -257,11 +254,8 @@ impl DataDirectory {
 /// Creates the directory if it is missing, warns of a wrong mode, and checks that it is writable.
 fn ensure_writable_directory(vfs: &OsVfs, directory: &Path) -> Result<(), DirectoryError> {
     create_if_missing(vfs, directory)?;
-    let found = vfs.stat(directory);
-    let mode = found
-        .map_err(|source| io_error("stat", directory, source))?
-        .st_mode
-        & 0o777;
+    let found = vfs.stat(directory).map_err(io_error("stat", directory))?;
+    let mode = found.st_mode & 0o777;
     if mode != DIRECTORY_MODE {
         let shown = format!("d{}", format_permission_bits(mode));
         let error = format!(
@@ -274,13 +268,13 @@ fn ensure_writable_directory(vfs: &OsVfs, directory: &Path) -> Result<(), Direct
     }
     let probe = directory.join(".touch");
     let touched = vfs.create_file(&probe).and_then(|_| vfs.remove(&probe));
-    touched.map_err(|source| io_error("write to", directory, source))
+    touched.map_err(io_error("write to", directory))
 }
 
 fn create_if_missing(vfs: &OsVfs, directory: &Path) -> Result<(), DirectoryError> {
     match vfs.create_directory(directory, DIRECTORY_MODE) {
         Err(_) if matches!(vfs.exists(directory), Ok(true)) => Ok(()),
-        created => created.map_err(|source| io_error("create", directory, source)),
+        created => created.map_err(io_error("create", directory)),
     }
 }
 
@@ -312,11 +306,9 @@ fn lock_directory_blocking(files: &HistoryFiles<OsVfs>) -> Result<File, Director
 
 /// Locks a directory unless another process, or another handle of this one, holds the lock.
 fn try_lock(files: &HistoryFiles<OsVfs>) -> Result<Option<File>, DirectoryError> {
-    let failed = |source| io_error("lock", &files.member, source);
-    let file = files
-        .vfs
-        .open_file(&files.member, OpenMode::Read)
-        .map_err(failed)?;
+    let failed = io_error("lock", &files.member);
+    let file = files.vfs.open_file(&files.member, OpenMode::Read);
+    let file = file.map_err(failed)?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
@@ -326,37 +318,27 @@ fn try_lock(files: &HistoryFiles<OsVfs>) -> Result<Option<File>, DirectoryError>
 
 /// A directory that no member has run on has no format file.
 fn check_format_version(files: &HistoryFiles<OsVfs>) -> Result<(), DirectoryError> {
-    let path = &files.member.join("state").join(FORMAT_NAME);
-    let text = match files
-        .vfs
-        .open_file(path, OpenMode::Read)
-        .and_then(io::read_to_string)
-    {
-        Ok(text) => text,
+    let path = files.member.join("state").join(FORMAT_NAME);
+    let file = files.vfs.open_file(&path, OpenMode::Read);
+    let text = match file.and_then(io::read_to_string) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(io_error("read", path, error)),
+        text => text.map_err(io_error("read", &path))?,
     };
-    let found: u32 = text
+    let version = text
         .strip_suffix('\n')
         .and_then(|text| text.split_once(' '))
         .filter(|(word, _)| *word == FORMAT_WORD)
-        .and_then(|(_, number)| number.parse().ok())
+        .and_then(|(_, number)| number.parse().ok());
+    match version {
         // Format versions start at 1.
-        .filter(|found| *found > 0)
-        .ok_or_else(|| DirectoryError::UnreadableFormat {
-            path: path.to_owned(),
-        })?;
-    if found > FORMAT {
-        return Err(DirectoryError::NewerFormat {
-            path: path.to_owned(),
-            found,
-        });
+        None | Some(0) => Err(DirectoryError::UnreadableFormat { path }),
+        Some(found) if found > FORMAT => Err(DirectoryError::NewerFormat { path, found }),
+        Some(_) => Ok(()),
     }
-    Ok(())
 }
 
-fn io_error(action: &'static str, path: &Path, source: io::Error) -> DirectoryError {
-    DirectoryError::Io {
+fn io_error(action: &'static str, path: &Path) -> impl Fn(io::Error) -> DirectoryError + Copy {
+    move |source| DirectoryError::Io {
         action,
         path: path.to_owned(),
         source,

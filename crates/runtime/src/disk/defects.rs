@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use kvorum_config::Config;
 use kvorum_logging::format_error_chain;
@@ -87,23 +87,18 @@ impl DefectRecorder {
     /// The state directory cannot be listed.
     pub fn apply_records(&self, member: &MemberHandle) -> Result<(), ConversionError> {
         let records = RepairRecords::read(&self.vfs, &self.state)?;
+        let metrics = member.metrics();
         for (at, defect) in records.repairs {
-            member
-                .metrics()
-                .repair_last
-                .with_labels(&[defect.cause()])
-                .set(at as f64);
+            let gauge = metrics.repair_last.with_labels(&[defect.cause()]);
+            gauge.set(at as f64);
         }
         if let Ok(file) = self.vfs.stat(&self.state.join(RECOVERY_RECORD)) {
-            member.metrics().recovery_last.set(file.st_mtime as f64);
+            metrics.recovery_last.set(file.st_mtime as f64);
         }
         for kind in [JOIN_RECORD, REPLACEMENT_RECORD] {
             if let Ok(file) = self.vfs.stat(&self.state.join(kind)) {
-                member
-                    .metrics()
-                    .admission_time
-                    .with_labels(&[kind])
-                    .set(file.st_mtime as f64);
+                let gauge = metrics.admission_time.with_labels(&[kind]);
+                gauge.set(file.st_mtime as f64);
             }
         }
         if let Some(Defect::Divergence(index)) = records.defect {
@@ -153,10 +148,7 @@ impl DefectRecorder {
 /// The Unix time.
 #[must_use]
 pub fn unix_seconds() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs()
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
 #[cfg(test)]
