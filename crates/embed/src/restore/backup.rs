@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, anyhow, ensure};
-use kvorum_backup::{Chain, Restored, Target, WallTime, find_time_doubts, restore, select_chains};
+use kvorum_backup::{
+    Catalog, Chain, Restored, Target, WallTime, find_time_doubts, restore, select_chains,
+};
 use kvorum_backup_store::predecessors::note_for_source;
 use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, describe_key_path};
 use kvorum_config::Config;
@@ -57,6 +59,11 @@ impl ContinuousBackup {
         Ok(reader.with_download_bytes_max(self.download_bytes_max))
     }
 
+    /// For the names of objects and for receipts, which are not encrypted.
+    fn open_without_key(&self) -> anyhow::Result<BackupReader<'static>> {
+        self.open(Identities::default())
+    }
+
     /// Replays the backup into the empty directory `scratch`. Also returns the note for the backup's next history, and the
     /// doubts about the result.
     fn replay(
@@ -65,18 +72,15 @@ impl ContinuousBackup {
         scratch: &Path,
     ) -> anyhow::Result<(Restored, String, Vec<String>)> {
         let reader = self.open(self.read_identities()?)?;
-        let mut catalog = reader.list().context("cannot list the backup")?;
+        let mut catalog = list(&reader)?;
         let note = note_for_source(&catalog, &self.chain);
         select_chains(&mut catalog, &self.chain, self.target, &reader).map_err(|problem| {
             anyhow!("{problem}; find one with `etcdutl backup list`, and name it in --kvorum-restore-chain")
         })?;
         let directory = CheckpointDir::new(vfs.with_sync(SyncMode::Never), scratch.to_owned());
         let restored = restore(&catalog, self.target, &reader, &directory).map_err(|error| {
-            anyhow!(
-                error
-                    .to_string()
-                    .replace("--identity", "--kvorum-restore-identity")
-            )
+            let text = error.to_string();
+            anyhow!(text.replace("--identity", "--kvorum-restore-identity"))
         })?;
         let mut doubts = Vec::new();
         if let Target::Time(time) = self.target {
@@ -111,10 +115,7 @@ impl Source for ContinuousBackup {
 
     fn list_contents(&self) -> anyhow::Result<Vec<String>> {
         // The export comes only after all members have stopped, which is too late for a typing error to show.
-        let catalog = self
-            .open(self.read_identities()?)?
-            .list()
-            .context("cannot list the backup")?;
+        let catalog = list(&self.open(self.read_identities()?)?)?;
         ensure!(
             !catalog.is_empty(),
             "there is no backup; use the URL of the members' --kvorum-backup-url"
@@ -145,10 +146,7 @@ impl Source for ContinuousBackup {
     }
 
     fn newest_revision(&self) -> anyhow::Result<i64> {
-        let catalog = self
-            .open(Identities::default())?
-            .list()
-            .context("cannot list the backup")?;
+        let catalog = list(&self.open_without_key()?)?;
         let positions = catalog.values().flat_map(Chain::positions);
         Ok(positions.map(|it| it.revision).max().unwrap_or_default())
     }
@@ -182,9 +180,7 @@ impl Source for ContinuousBackup {
     }
 
     fn has_receipt(&self, receipt: RestoreId) -> anyhow::Result<bool> {
-        let found = self
-            .open(Identities::default())?
-            .has_receipt(&receipt.to_string());
+        let found = self.open_without_key()?.has_receipt(&receipt.to_string());
         found.context("cannot read the backup")
     }
 
@@ -194,16 +190,19 @@ impl Source for ContinuousBackup {
             Location::Folder(root) => {
                 access(root, Access::WRITE_OK).with_context(|| root.display().to_string())
             }
-            Location::S3 { .. } => Ok(self
-                .open(Identities::default())?
-                .leave_receipt("access.begun")?),
+            Location::S3 { .. } => Ok(self.open_without_key()?.leave_receipt("access.begun")?),
         }
     }
 
     fn leave_receipts(&self, receipts: &[RestoreId]) -> anyhow::Result<()> {
-        let reader = self.open(Identities::default())?;
-        Ok(receipts
-            .iter()
-            .try_for_each(|it| reader.leave_receipt(&it.to_string()))?)
+        let reader = self.open_without_key()?;
+        for receipt in receipts {
+            reader.leave_receipt(&receipt.to_string())?;
+        }
+        Ok(())
     }
+}
+
+fn list(reader: &BackupReader<'_>) -> anyhow::Result<Catalog> {
+    reader.list().context("cannot list the backup")
 }

@@ -87,13 +87,8 @@ impl Source for SnapshotFile {
         // The record of a raised revision has no key.
         keys.remove(&[][..]);
         let directory = self.member.ancestors().find(|it| it.exists());
-        check_space_for_import(
-            &vfs,
-            directory.unwrap_or(Path::new(".")),
-            path,
-            &snapshot,
-            0,
-        )?;
+        let directory = directory.unwrap_or(Path::new("."));
+        check_space_for_import(&vfs, directory, path, &snapshot, 0)?;
         let time = DateTime::<Utc>::from(path.metadata()?.modified()?);
         let time = time.to_rfc3339_opts(SecondsFormat::Secs, true);
         Ok(format!(

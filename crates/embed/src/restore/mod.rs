@@ -67,10 +67,8 @@ impl<'a> Restore<'a> {
         runtime: &Handle,
     ) -> anyhow::Result<Self> {
         let config = &runtime.block_on(bootstrap::with_srv_members(config))?;
-        let (files, record) = (
-            RestoreFiles(start.files.clone()),
-            start.disk.restores.clone()?,
-        );
+        let files = RestoreFiles(start.files.clone());
+        let record = start.disk.restores.clone()?;
         let source = request.source(config, &files)?;
         let settings = RestoreSettings {
             identity: request.identity.clone(),
@@ -135,10 +133,8 @@ impl<'a> Restore<'a> {
     }
 
     fn take_steps(&mut self, context: &StartContext<'_>) -> anyhow::Result<()> {
-        let (mut log, started) = (
-            WaitLog::new("waiting to restore the cluster"),
-            Instant::now(),
-        );
+        let mut log = WaitLog::new("waiting to restore the cluster");
+        let started = Instant::now();
         let agreement = loop {
             let answers =
                 context.wait_for(fetch_reports(context.dialer, self.restorer.peer_urls()))?;
@@ -221,8 +217,8 @@ impl<'a> Restore<'a> {
     }
 
     fn has_receipt(&self) -> anyhow::Result<bool> {
-        let any = |source: &dyn Source, mut ids: Vec<RestoreId>| {
-            while let Some(id) = ids.pop() {
+        let any = |source: &dyn Source, ids: Vec<RestoreId>| {
+            for id in ids.into_iter().rev() {
                 if source.has_receipt(self.request.receipt(id))? {
                     return Ok(true);
                 }
@@ -230,27 +226,21 @@ impl<'a> Restore<'a> {
             Ok(false)
         };
         let [in_source, in_backup] = self.receipt_identities(self.checksum.as_deref());
-        // Release 0.3 has left only the receipt of its exact settings, which may have had a deadline.
-        let old = self
-            .record
-            .finished
-            .iter()
-            .filter(|it| it.aliases.is_empty() && !self.request.expires());
-        Ok(any(
-            &*self.source,
-            in_source.wanted().chain(old.map(|it| it.id)).collect(),
-        )? || self.ask_own_backup(|it| any(it, in_backup.wanted().collect())) == Some(true))
+        let mut wanted = Vec::from_iter(in_source.wanted());
+        if !self.request.expires() {
+            // Release 0.3 has left only the receipt of its exact settings, which may have had a deadline.
+            let finished = self.record.finished.iter();
+            wanted.extend(finished.filter(|it| it.aliases.is_empty()).map(|it| it.id));
+        }
+        Ok(any(&*self.source, wanted)?
+            || self.ask_own_backup(|it| any(it, in_backup.wanted().collect())) == Some(true))
     }
 
     fn leave_receipts(&self, checksum: &str) -> anyhow::Result<()> {
         let [in_source, in_backup] = self.receipt_identities(Some(checksum)).map(|it| {
             let others = it.all().into_iter().filter(|id| *id != it.id());
-            Vec::from_iter(
-                [it.id()]
-                    .into_iter()
-                    .chain(others)
-                    .map(|id| self.request.receipt(id)),
-            )
+            let ids = std::iter::once(it.id()).chain(others);
+            Vec::from_iter(ids.map(|id| self.request.receipt(id)))
         });
         self.ask_own_backup(|it| it.leave_receipts(&in_backup));
         match self.source.leave_receipts(&in_source) {
