@@ -63,10 +63,10 @@ pub enum SettingsRefusal {
     /// The settings name a member that runs in another cluster.
     #[error(
         "starting would make a second cluster: --initial-cluster names {url}, where a member runs, but the data \
-         directory does not have that member; if this host has run with other settings before, empty the \
-         directory; after a restore, restore every member with its own --name and --initial-advertise-peer-urls \
-         and the whole --initial-cluster; to go on with this directory instead, stop the other members, empty \
-         theirs and add them"
+         directory does not have that member; to go on with this directory, stop the other members, empty theirs \
+         and add them; after a restore, restore every member with its own --name and \
+         --initial-advertise-peer-urls and the whole --initial-cluster; only if this host has run with other \
+         settings and its data is of no use, empty its directory"
     )]
     SecondCluster {
         /// The peer URL at which the other cluster answers.
@@ -142,6 +142,13 @@ impl SettingsConflict {
                 configured_urls: self.configured.peer_urls.join(","),
             });
         }
+        // A founder that was started too early is no second cluster, and further ones will find this member running.
+        let can_serve = |list: &PeerMemberList| {
+            let running = lists.iter().filter(|it| it.cluster == list.cluster);
+            let running = BTreeSet::from_iter(running.map(|it| &it.url)).len();
+            list.members.iter().any(ClusterMember::has_published)
+                || running > list.members.len() / 2
+        };
         // Later on, a founder's address may have passed to an unrelated cluster, which must not keep this one down.
         let is_second = |list: &&PeerMemberList| {
             // The same members may be listed under other names of their hosts.
@@ -151,7 +158,8 @@ impl SettingsConflict {
                 && !list.members.is_empty()
                 && (self.is_just_restored
                     || (self.is_from_other_settings && list.members.len() == 1)
-                    || at_configured_url(list).is_some_and(|it| it.cluster != self.owner.cluster))
+                    || (at_configured_url(list).is_some_and(|it| it.cluster != self.owner.cluster)
+                        && (self.has_other_urls || can_serve(list))))
         };
         match lists.iter().find(is_second).filter(|_| self.lacks_founders) {
             Some(list) => Err(SettingsRefusal::SecondCluster {

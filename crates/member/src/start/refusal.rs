@@ -133,7 +133,8 @@ pub enum Refusal {
     FounderRunsAlone(String),
     /// A running peer lists this member as started.
     #[error(
-        "member {} has already been bootstrapped; its data directory was lost or replaced; {}",
+        "member {} has already been bootstrapped; its data directory was lost or replaced; if you are restoring \
+         the cluster, stop all old members first; {}",
         .0.member.id(), .0.for_lost_data()
     )]
     AlreadyBootstrapped(Box<ReplacementInstructions>),

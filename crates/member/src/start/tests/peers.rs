@@ -1,6 +1,9 @@
 use kvorum_proto::ids::{ClusterId, MemberId};
+use kvorum_storage::wal::WalMetadata;
 
 use super::{added, answers, founder, founders, list, list_with, own_cluster, published, url};
+use crate::cluster::{ConfiguredMember, Membership, MembershipChange, SettingsConflict};
+use crate::history::{HistoryId, HistoryStamp};
 use crate::start::Refusal;
 
 #[test]
@@ -102,4 +105,30 @@ fn founder_waits_for_all_lists_only_if_its_cluster_is_in_use() {
     assert!(answers(&[list(own_cluster(), &founders())]).are_enough("b", false));
     assert!(!answers(&[list_with(founder("b"))]).are_enough("b", false));
     assert!(!answers(&[list(ClusterId(7), &[added(1, "a")])]).are_enough("b", false));
+}
+
+/// Guards against an outage of a cluster of one that is about to grow.
+#[test]
+fn only_member_restarts_unless_the_other_founders_can_serve_without_it() {
+    let mut membership = Membership::new();
+    membership.apply(MembershipChange::Add(published(added(9, "b"))));
+    let configured = ConfiguredMember {
+        name: "b".to_owned(),
+        peer_urls: vec![url("b")],
+        founder_urls: [url("a"), url("c")].into(),
+        joins: false,
+    };
+    let (node, cluster) = (MemberId(9), ClusterId(9));
+    let data = (
+        &membership,
+        HistoryStamp::Known(HistoryId::before_first_request(0)),
+    );
+    let conflict = SettingsConflict::find(configured, WalMetadata { node, cluster }, data, false);
+    let restarts = |lists: &[_]| conflict.as_ref().unwrap().check_against(lists).is_ok();
+    let a = list(own_cluster(), &founders());
+    let mut c = a.clone();
+    c.url = url("c");
+    assert!(restarts(&[a.clone(), a.clone()]));
+    assert!(!restarts(&[a, c]));
+    assert!(!restarts(&[list_with(founder("b"))]));
 }
