@@ -37,7 +37,7 @@ fn no_mistake_gives_up_the_real_data() {
     let counts = run_seeds(FaultDrill::Mistakes, 300);
     for (event, minimum) in [
         ("applications after a missing WAL", 10),
-        ("clones", 15),
+        ("clones", 25),
         ("founder lists missing", 5),
         ("founder lists partial", 5),
         ("founder lists stale", 5),
@@ -51,7 +51,7 @@ fn no_mistake_gives_up_the_real_data() {
         ("preferred leaders in a crash loop", 2),
         ("receipts found", 50),
         ("recoveries", 50),
-        ("recoveries from a replica", 5),
+        ("recoveries from a replica", 10),
         ("recoveries refused", 1),
         ("restore deadlines removed", 5),
         ("restore sources overwritten", 2),
@@ -66,7 +66,7 @@ fn no_mistake_gives_up_the_real_data() {
         ("starts refused for earlier data", 100),
         ("starts refused on a copy", 3),
         ("upgrades", 40),
-        ("volumes not mounted", 35),
+        ("volumes not mounted", 50),
         ("WALs deleted", 8),
     ] {
         assert!(counts.get(event) >= Some(&minimum), "{event}: {counts:?}");
