@@ -17,8 +17,6 @@ pub const INVALID_INPUT: u8 = 3;
 pub const BAD_FEATURE: u8 = 4;
 /// Exit code if the server canceled a watch, or a snapshot could not be saved.
 pub const INTERRUPTED: u8 = 5;
-/// Exit code if a file could not be read or written.
-pub const IO: u8 = 6;
 /// Exit code for invalid arguments.
 pub const BAD_ARGS: u8 = 128;
 

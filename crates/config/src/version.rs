@@ -5,8 +5,6 @@
 
 /// The etcd release that this server is compatible with.
 pub const ETCD: &str = "3.7.1";
-/// Major and minor number of [`ETCD`], the version of a cluster of such members.
-pub const ETCD_MINOR: &str = "3.7";
 /// The version of this software.
 pub const KVORUM: &str = env!("CARGO_PKG_VERSION");
 /// The commit that this binary was built from, if known.

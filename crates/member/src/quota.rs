@@ -22,8 +22,6 @@ use crate::request_error::RequestError;
 
 /// The quota when none is configured, in bytes.
 pub const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
-/// A larger quota causes a warning at startup.
-pub const QUOTA_BYTES_SUGGESTED_MAX: u64 = 8 * 1024 * 1024 * 1024;
 /// Bytes that a put counts against the quota, in addition to its key and value.
 pub const PUT_OVERHEAD_BYTES: u64 = 256;
 /// Bytes that a lease counts against the quota.

@@ -69,12 +69,6 @@ pub enum RequestError {
     /// The requested TTL is above the maximum.
     #[error("lease TTL is too large")]
     LeaseTtlTooLarge,
-    /// This member is not the leader, which tracks lease expiry.
-    #[error("lease request reached a member that is not the leader")]
-    NotPrimary,
-    /// The watch was canceled.
-    #[error("watch canceled")]
-    WatchCanceled,
     /// A member with this id already exists.
     #[error("member already exists")]
     MemberExist,
@@ -185,9 +179,6 @@ pub enum RequestError {
     /// The leader changed during a linearizable read.
     #[error("leader changed")]
     LeaderChanged,
-    /// The cluster's version does not support this call.
-    #[error("the cluster version does not support this request")]
-    NotCapable,
     /// The member is stopping.
     #[error("server stopped")]
     Stopped,
@@ -202,9 +193,6 @@ pub enum RequestError {
         "request timed out, possibly because the connection to the leader or a quorum was lost"
     )]
     TimeoutDueToConnectionLost,
-    /// The read index was not applied in time.
-    #[error("waiting for the applied index took too long")]
-    TimeoutWaitAppliedIndex,
     /// Leadership was not transferred before the deadline.
     #[error("leader transfer took too long")]
     TimeoutLeaderTransfer,
@@ -238,12 +226,6 @@ pub enum RequestError {
     /// Applying a membership change returned something other than a member list, which is a bug.
     #[error("internal error: membership change did not return a member list")]
     UnexpectedResponse,
-    /// The client canceled the request.
-    #[error("request canceled")]
-    Canceled,
-    /// The client's deadline has passed.
-    #[error("deadline exceeded")]
-    DeadlineExceeded,
 }
 
 impl From<StoreReadError> for RequestError {

@@ -315,11 +315,6 @@ impl KvRecord {
         }
     }
 
-    /// [`KvRecord::storage_encoding`] as a shared slice of the record's buffer.
-    pub fn stored_bytes(&self) -> Bytes {
-        self.encoded.slice(..self.storage_encoding().len())
-    }
-
     pub(crate) fn summary(&self) -> RecordSummary<'_> {
         RecordSummary {
             key: self.key(),

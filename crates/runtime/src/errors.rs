@@ -82,8 +82,6 @@ fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {
         E::LeaseNotFound => (NotFound, "etcdserver: requested lease not found"),
         E::LeaseExist => (FailedPrecondition, "etcdserver: lease already exists"),
         E::LeaseTtlTooLarge => (OutOfRange, "etcdserver: too large lease TTL"),
-        E::NotPrimary => (Unknown, "not a primary lessor"),
-        E::WatchCanceled => (Canceled, "etcdserver: watch canceled"),
         E::MemberExist => (FailedPrecondition, "etcdserver: member ID already exist"),
         E::PeerUrlExist => (FailedPrecondition, "etcdserver: Peer URLs already exists"),
         // etcd maps these two errors to plain Go errors, so clients see them as Unknown.
@@ -155,7 +153,6 @@ fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {
         // Source: etcd v3.7.1 `client/v3/retry.go`, `isSafeRetryMutableRPC`.
         E::DiskStalled => (Unavailable, "there is no connection available"),
         E::LeaderChanged => (Unavailable, "etcdserver: leader changed"),
-        E::NotCapable => (FailedPrecondition, "etcdserver: not capable"),
         E::Stopped => (Unavailable, "etcdserver: server stopped"),
         E::Timeout => (Unavailable, "etcdserver: request timed out"),
         E::TimeoutDueToLeaderFail => (
@@ -165,10 +162,6 @@ fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {
         E::TimeoutDueToConnectionLost => (
             Unavailable,
             "etcdserver: request timed out, possibly due to connection lost",
-        ),
-        E::TimeoutWaitAppliedIndex => (
-            Unavailable,
-            "etcdserver: request timed out, waiting for the applied index took too long",
         ),
         E::TimeoutLeaderTransfer => (
             Unknown,
@@ -199,7 +192,5 @@ fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {
         E::UnknownMethod | E::MalformedMembershipChange | E::UnexpectedResponse => {
             (Unknown, "etcdserver: unknown method")
         }
-        E::Canceled => (Canceled, "etcdserver: request canceled"),
-        E::DeadlineExceeded => (DeadlineExceeded, "etcdserver: context deadline exceeded"),
     }
 }

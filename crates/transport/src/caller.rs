@@ -143,7 +143,7 @@ impl InProcessCaller {
         let (index, call) =
             self.look_up_method_and_build_call(path, context, |kind| kind != MethodKind::Unary)?;
         let (kind, deadline) = (call.method.kind, call.deadline);
-        let output = StreamReplyReceiver::new(deadline, self.0.budget.unsent());
+        let output = StreamReplyReceiver::new(self.0.budget.unsent());
         let call_metrics = CallMetricsGuard::new(&self.0.metrics, index);
         let replies = StreamSink::new(Arc::clone(&output.state));
         Ok(StreamingCall {
@@ -182,12 +182,6 @@ impl InProcessCaller {
             peer: context.peer,
         };
         Ok((index, call))
-    }
-}
-
-impl std::fmt::Debug for InProcessCaller {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Caller").finish_non_exhaustive()
     }
 }
 
@@ -409,13 +403,5 @@ impl Drop for StreamingCall {
         self.output.close();
         self.handler.on_final_status(self.call_metrics.code);
         self.handler.on_close();
-    }
-}
-
-impl std::fmt::Debug for StreamingCall {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter
-            .debug_struct("StreamingCall")
-            .finish_non_exhaustive()
     }
 }

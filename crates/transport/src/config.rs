@@ -92,10 +92,6 @@ impl PortRole {
 /// Source: v3.7.1 `server/etcdserver/api/v3rpc/grpc.go`, `grpcOverheadBytes`.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 
-/// File descriptors kept for files and peers when connections are limited. Source: v3.7.1
-/// `server/embed/serve.go` and `server/embed/etcd.go`, `reservedInternalFDNum`.
-pub const RESERVED_DESCRIPTORS: usize = 150;
-
 impl TransportSettings {
     /// Creates transport settings with the default values of etcd's flags.
     #[must_use]

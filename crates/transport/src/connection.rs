@@ -351,7 +351,6 @@ impl Http2ServerConnection {
         let state = StreamState::new(
             stream,
             Arc::clone(&self.completions),
-            deadline,
             &self.unsent_charge.meter,
         );
         let sink = StreamSink::new(Arc::clone(&state));

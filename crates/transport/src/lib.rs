@@ -86,10 +86,7 @@ pub use budget::{
     BudgetLimits, ClientBudget, HTTP_RESPONSE_BUFFER_BYTES, HeavyRead, MemoryMeter, ReadOutcome,
 };
 pub use caller::{CallContext, InProcessCaller, StreamEvent, StreamingCall};
-pub use config::{
-    GRPC_OVERHEAD_BYTES, ListenerConfig, PortRole, RESERVED_DESCRIPTORS, SocketAddress,
-    TransportSettings,
-};
+pub use config::{GRPC_OVERHEAD_BYTES, ListenerConfig, PortRole, SocketAddress, TransportSettings};
 pub use dial::{HttpConnection, HttpDialer, IncomingResponse, OutgoingRequest, is_proxied};
 pub use fair_pool::{ClientKey, Reservation};
 pub use flusher::ConnectionFlusher;

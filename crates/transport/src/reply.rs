@@ -174,12 +174,6 @@ impl Drop for ReplySink {
     }
 }
 
-impl std::fmt::Debug for ReplySink {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("ReplySink").finish_non_exhaustive()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Context;
-use std::time::Instant;
 
 use super::budget::{Charge, MemoryMeter};
 use super::completion::{Completion, CompletionQueue};
@@ -50,7 +49,6 @@ impl SendCapacity {
 pub(super) struct StreamState {
     stream: u32,
     completions: Arc<CompletionQueue>,
-    deadline: Option<Instant>,
     closed: AtomicBool,
     requests: AtomicUsize,
     outbox: Mutex<ReplyQueue>,
@@ -125,13 +123,11 @@ impl StreamState {
     pub(super) fn new(
         stream: u32,
         completions: Arc<CompletionQueue>,
-        deadline: Option<Instant>,
         meter: &Arc<MemoryMeter>,
     ) -> Arc<Self> {
         Arc::new(Self {
             stream,
             completions,
-            deadline,
             closed: AtomicBool::new(false),
             requests: AtomicUsize::new(0),
             outbox: Mutex::new(ReplyQueue::new(meter)),
@@ -231,14 +227,6 @@ impl Drop for RequestPermit {
     }
 }
 
-impl std::fmt::Debug for RequestPermit {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter
-            .debug_struct("RequestPermit")
-            .finish_non_exhaustive()
-    }
-}
-
 /// Fails an unfinished stream with `Internal` when its last sink is dropped.
 struct FailStreamOnDrop {
     state: Arc<StreamState>,
@@ -271,7 +259,7 @@ impl StreamSink {
     /// A sink and the [`StreamReplyReceiver`] that receives its replies.
     #[must_use]
     pub fn channel() -> (Self, StreamReplyReceiver) {
-        let output = StreamReplyReceiver::new(None, &MemoryMeter::new(usize::MAX));
+        let output = StreamReplyReceiver::new(&MemoryMeter::new(usize::MAX));
         (Self::new(Arc::clone(&output.state)), output)
     }
 
@@ -324,18 +312,6 @@ impl StreamSink {
     pub fn is_closed(&self) -> bool {
         self.inner.state.is_closed()
     }
-
-    /// The call's deadline, if any. The transport enforces it.
-    #[must_use]
-    pub fn deadline(&self) -> Option<Instant> {
-        self.inner.state.deadline
-    }
-}
-
-impl std::fmt::Debug for StreamSink {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("StreamSink").finish_non_exhaustive()
-    }
 }
 
 /// Receives the replies of a streaming call that does not belong to a connection.
@@ -345,9 +321,9 @@ pub struct StreamReplyReceiver {
 }
 
 impl StreamReplyReceiver {
-    pub(super) fn new(deadline: Option<Instant>, meter: &Arc<MemoryMeter>) -> Self {
+    pub(super) fn new(meter: &Arc<MemoryMeter>) -> Self {
         Self {
-            state: StreamState::new(0, Arc::default(), deadline, meter),
+            state: StreamState::new(0, Arc::default(), meter),
             batch: VecDeque::new(),
         }
     }
@@ -375,13 +351,5 @@ impl StreamReplyReceiver {
     pub fn close(&self) {
         self.state.close();
         self.state.completions.close();
-    }
-}
-
-impl std::fmt::Debug for StreamReplyReceiver {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter
-            .debug_struct("StreamReplyReceiver")
-            .finish_non_exhaustive()
     }
 }

@@ -27,9 +27,3 @@ impl Turn {
         self.data.iter_mut().find_map(|data| data.downcast_mut())
     }
 }
-
-impl std::fmt::Debug for Turn {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Turn").finish_non_exhaustive()
-    }
-}

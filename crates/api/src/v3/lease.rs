@@ -313,7 +313,7 @@ mod tests {
         let mut state = KeepAliveQueue::default();
         state.in_flight.extend([None, None, None]);
         state.store_result(2, Err(RequestError::Timeout));
-        state.store_result(1, Err(RequestError::NotPrimary));
+        state.store_result(1, Err(RequestError::NoLeader));
         assert_eq!(state.pop_result_in_order(), None);
         state.store_result(0, Err(RequestError::Stopped));
         let sent: Vec<_> = std::iter::from_fn(|| state.pop_result_in_order()).collect();
@@ -321,7 +321,7 @@ mod tests {
             sent,
             [
                 Err(RequestError::Stopped),
-                Err(RequestError::NotPrimary),
+                Err(RequestError::NoLeader),
                 Err(RequestError::Timeout)
             ]
         );

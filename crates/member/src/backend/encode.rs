@@ -1,7 +1,5 @@
 //! Encodes a bolt database file in two incremental passes.
 
-use std::fmt;
-
 use bytes::Bytes;
 use kvorum_storage::bolt::{BoltWriteError, BoltWriter, FileLayout, LayoutPlanner};
 use kvorum_storage::segment::SegmentDamage;
@@ -65,12 +63,6 @@ impl<'a> BackendSizer<'a> {
     /// As in [`LayoutPlanner::finish`].
     pub fn finish(self) -> Result<FileLayout, BoltWriteError> {
         self.sizer.finish()
-    }
-}
-
-impl fmt::Debug for BackendSizer<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BackendSizer").finish_non_exhaustive()
     }
 }
 
@@ -159,11 +151,5 @@ impl<'a> BackendEncoder<'a> {
         let remaining = self.tail.split_off(bytes.min(self.tail.len()));
         let last = std::mem::replace(&mut self.tail, remaining);
         Ok((!last.is_empty()).then_some(last))
-    }
-}
-
-impl fmt::Debug for BackendEncoder<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BackendEncoder").finish_non_exhaustive()
     }
 }

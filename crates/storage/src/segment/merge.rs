@@ -74,12 +74,6 @@ impl SegmentMerger {
         }
     }
 
-    /// The new segment's ID.
-    #[must_use]
-    pub fn id(&self) -> SegmentId {
-        self.id
-    }
-
     /// The segments being merged.
     #[must_use]
     pub fn sources(&self) -> &[Segment] {

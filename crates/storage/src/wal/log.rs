@@ -361,15 +361,6 @@ impl WriteAheadLog {
         self.group.buffered_bytes()
     }
 
-    /// Whether no WAL write or rotation is in flight or pending.
-    #[must_use]
-    pub fn is_idle(&self) -> bool {
-        self.foreground.is_none()
-            && self.sealed.is_none()
-            && self.pending_rotation.is_none()
-            && !self.group_must_sync
-    }
-
     /// The last entry's index, or the snapshot's if there are no entries.
     #[must_use]
     pub fn last_index(&self) -> LogIndex {

@@ -98,12 +98,6 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         Ok(())
     }
 
-    /// Whether the last chunk of the snapshot has arrived.
-    #[must_use]
-    pub fn is_complete(&self) -> bool {
-        self.has_ended
-    }
-
     /// Returns the received state, which must then be passed to `persist_snapshot`.
     ///
     /// # Errors
