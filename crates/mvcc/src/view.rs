@@ -168,27 +168,6 @@ impl View {
         }
     }
 
-    /// Validates the revision of a range in a transaction. Unlike in a standalone range, a negative revision
-    /// is rejected once the store has been compacted.
-    ///
-    /// Source: etcd v3.7.1, `server/etcdserver/txn/range.go` (`checkRange`).
-    ///
-    /// # Errors
-    ///
-    /// [`StoreReadError`] when the revision is below the compacted or above the current one.
-    pub fn check_txn_range_revision(&self, asked: i64) -> Result<(), StoreReadError> {
-        if asked == 0 {
-            return Ok(());
-        }
-        if asked > self.current {
-            return Err(StoreReadError::Future {
-                requested: asked,
-                current: self.current,
-            });
-        }
-        self.check_not_compacted(asked)
-    }
-
     fn check_not_compacted(&self, asked: i64) -> Result<(), StoreReadError> {
         if asked < self.compacted {
             return Err(StoreReadError::Compacted {

@@ -184,7 +184,7 @@ impl WriteTxn<'_> {
     /// # Errors
     ///
     /// [`StoreReadError`] when the requested revision cannot be read. To fail a whole transaction before it
-    /// writes, check with [`View::check_txn_range_revision`] first.
+    /// writes, check the revision first.
     pub fn range(&mut self, request: &RangeRequest) -> Result<RangeReply, StoreReadError> {
         self.operations += 1;
         self.store.counts.ranges += 1;

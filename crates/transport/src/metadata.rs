@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::base64;
 
-/// Metadata of one call. Keys are lower case; a key that ends in `-bin` carries base64 on the wire and bytes here.
+/// Metadata of one call. Keys are lower case; a key that ends in `-bin` carries base64, which is not decoded here.
 /// Clones share the pairs.
 #[derive(Clone, Debug, Default)]
 pub struct Metadata {
@@ -52,13 +52,6 @@ impl Metadata {
     pub fn get_str(&self, key: &str) -> Option<&str> {
         self.get_bytes(key)
             .and_then(|value| std::str::from_utf8(value).ok())
-    }
-
-    /// The first value of a `-bin` key, decoded. `None` if the key is absent.
-    #[must_use]
-    pub fn get_base64_decoded(&self, key: &str) -> Option<Bytes> {
-        let value = self.get_bytes(key)?;
-        base64::decode(value).ok().map(Bytes::from)
     }
 
     /// All metadata pairs, in the order in which they were sent.

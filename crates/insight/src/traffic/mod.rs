@@ -121,12 +121,8 @@ impl Traffic {
         }
     }
 
-    /// Starts a recording. Returns `None` if [`RECORDINGS_MAX`] are open.
-    pub fn record(&self, request: &TopRequest) -> Option<Recording<'_>> {
-        self.record_only(request, Bytes::new(), Bytes::new())
-    }
-
-    /// Like [`Traffic::record`], for the keys with a prefix and the clients with `client_part` in their name.
+    /// Starts a recording of the keys with a prefix and the clients with `client_part` in their name. Returns `None` if
+    /// [`RECORDINGS_MAX`] are open.
     pub fn record_only(
         &self,
         request: &TopRequest,
@@ -236,7 +232,9 @@ mod tests {
     #[test]
     fn recordings_are_limited_and_free_their_slots() {
         let (traffic, request) = (Traffic::default(), TopRequest::default());
-        let open: Vec<_> = (0..9).filter_map(|_| traffic.record(&request)).collect();
+        let open: Vec<_> = (0..9)
+            .filter_map(|_| traffic.record_only(&request, Bytes::new(), Bytes::new()))
+            .collect();
         assert_eq!(open.len(), RECORDINGS_MAX);
         drop(open);
         assert!(!traffic.is_recording());
@@ -256,7 +254,9 @@ mod tests {
                 limit: 1,
                 ..TopRequest::default()
             };
-            traffic.record(&request).expect("a free slot")
+            traffic
+                .record_only(&request, Bytes::new(), Bytes::new())
+                .expect("a free slot")
         });
         std::thread::scope(|scope| {
             for (key, bytes) in [(b"/a/1", 1), (b"/b/1", 1), (b"/b/2", 1), (b"/c/1", 9)] {

@@ -237,6 +237,8 @@ pub(super) fn validate_operation(
 
 /// Validates the revision of a range in a transaction. Unlike in a standalone range, negative revisions are
 /// checked too.
+///
+/// Source: etcd v3.7.1, `server/etcdserver/txn/range.go` (`checkRange`).
 fn check_range_revision(view: &View, range: &RangeRequest) -> Result<(), RequestError> {
     let (asked, current, compacted) = (
         range.revision,

@@ -57,15 +57,6 @@ pub fn range(request: &RangeRequest) -> Result<(), RequestError> {
     }
 }
 
-/// Decides whether a range request is served as a serializable or a linearizable read.
-pub fn range_route(request: &RangeRequest) -> RequestRoute {
-    if request.serializable {
-        RequestRoute::Serializable
-    } else {
-        RequestRoute::Linearizable
-    }
-}
-
 /// Validates a put request.
 ///
 /// # Errors

@@ -301,13 +301,4 @@ fn only_read_only_txns_bypass_the_log() {
         vec![],
         RequestRoute::Propose,
     );
-    let serializable = RangeRequest {
-        serializable: true,
-        ..RangeRequest::default()
-    };
-    assert_eq!(range_route(&serializable), RequestRoute::Serializable);
-    assert_eq!(
-        range_route(&RangeRequest::default()),
-        RequestRoute::Linearizable
-    );
 }

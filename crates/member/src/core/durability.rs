@@ -37,11 +37,6 @@ impl Core {
         self.consensus.last_entry_term()
     }
 
-    /// Requests a checkpoint regardless of the policy.
-    pub fn request_checkpoint(&mut self) {
-        self.checkpoints.request_checkpoint();
-    }
-
     /// Whether a checkpoint should start now. None is taken during log replay.
     pub(super) fn checkpoint_is_due(&self, now: Moment) -> bool {
         self.may_checkpoint() && self.checkpoints.is_due(self.apply.applied_index(), now)

@@ -222,29 +222,6 @@ fn deleting_missing_key_keeps_revision_but_identical_put_bumps_it() {
     assert_eq!(version, Some(2));
 }
 
-#[test]
-fn txn_range_at_compacted_or_future_revision_is_rejected() {
-    let mut store = example_store();
-    assert_eq!(store.view().check_txn_range_revision(-1), Ok(()));
-    let below = StoreReadError::Compacted {
-        requested: -2,
-        compacted: -1,
-    };
-    assert_eq!(store.view().check_txn_range_revision(-2), Err(below));
-    store.compact(3).expect("revision exists");
-    let below = StoreReadError::Compacted {
-        requested: -1,
-        compacted: 3,
-    };
-    assert_eq!(store.view().check_txn_range_revision(-1), Err(below));
-    assert_eq!(store.view().check_txn_range_revision(0), Ok(()));
-    let future = StoreReadError::Future {
-        requested: 7,
-        current: 6,
-    };
-    assert_eq!(store.view().check_txn_range_revision(7), Err(future));
-}
-
 /// As in etcd, only the first limit + 1 pairs in key order are sorted.
 #[test]
 fn sort_target_without_order_applies_limit_before_sorting() {

@@ -14,7 +14,7 @@ impl CoreFixture {
     }
 
     fn take_checkpoint(&mut self) {
-        self.core.request_checkpoint();
+        self.core.input(CoreInput::Checkpoint);
         self.run_until_idle();
         assert_eq!(
             self.core.last_checkpoint(),
@@ -105,7 +105,7 @@ fn checkpoint_writes_only_new_data() {
     let before = segments(&fixture);
     fixture.put_numbered_keys(0..3);
     fixture.trace.clear();
-    fixture.core.request_checkpoint();
+    fixture.core.input(CoreInput::Checkpoint);
     fixture.run_until_idle();
     let written: Vec<&String> = fixture
         .trace

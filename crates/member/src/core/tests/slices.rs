@@ -68,7 +68,7 @@ fn keep_alive_waits_only_for_its_own_lease() {
 #[test]
 fn checkpoint_waits_for_the_last_slice() {
     let mut fixture = leader_amid_revoke();
-    fixture.core.request_checkpoint();
+    fixture.core.input(CoreInput::Checkpoint);
     run_all_but_apply(&mut fixture);
     assert_eq!(fixture.core.last_checkpoint(), LogIndex(0));
     assert_eq!(fixture.value("0").as_deref(), Some("v"));

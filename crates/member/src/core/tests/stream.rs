@@ -17,7 +17,7 @@ fn populated_sender(puts: u32, compact_at: Option<i64>) -> CoreFixture {
         fixture.put(&format!("key{}", number % 7), &"v".repeat(100));
         fixture.run_until_idle();
         if number == puts / 2 {
-            fixture.core.request_checkpoint();
+            fixture.core.input(CoreInput::Checkpoint);
             fixture.run_until_idle();
         }
     }
