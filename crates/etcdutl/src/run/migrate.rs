@@ -24,19 +24,10 @@ use crate::log::{self, LogFieldValue};
 
 const LOG_CALLER: &str = "migrate.rs";
 /// The oldest storage version that can be detected from a database file.
-const OLDEST: Version = v3_version(5);
+const OLDEST: Version = Version::v3(5);
 /// The first etcd version that records its storage version in the database.
-const FIRST_WITH_FIELD: Version = v3_version(6);
-const NEWEST: Version = v3_version(7);
-
-const fn v3_version(minor: u64) -> Version {
-    let (major, patch) = (3, 0);
-    Version {
-        major,
-        minor,
-        patch,
-    }
-}
+const FIRST_WITH_FIELD: Version = Version::v3(6);
+const NEWEST: Version = Version::v3(7);
 
 pub(super) fn run_migrate(line: &ParsedArgs) -> Result<(), CommandError> {
     let target = parse_target_version(&line.string_flag("target-version"))?;
@@ -171,7 +162,7 @@ fn plan_migration(
     if let Some(unknown) = unknown {
         // The error names an upgrade's first unsupported version, or a downgrade's starting version.
         let named = if current < target {
-            v3_version(NEWEST.minor.max(current.minor) + 1)
+            Version::v3(NEWEST.minor.max(current.minor) + 1)
         } else {
             unknown
         };
@@ -184,11 +175,13 @@ fn plan_migration(
         ));
     }
     Ok(if current < target {
-        (current.minor + 1..=target.minor).map(v3_version).collect()
+        (current.minor + 1..=target.minor)
+            .map(Version::v3)
+            .collect()
     } else {
         (target.minor..current.minor)
             .rev()
-            .map(v3_version)
+            .map(Version::v3)
             .collect()
     })
 }
@@ -240,7 +233,7 @@ mod tests {
             let expected = expected.map_err(|text| format!("Error: {text}"));
             assert_eq!(found, expected);
         };
-        check("3.6", Ok(v3_version(6)));
+        check("3.6", Ok(Version::v3(6)));
         let format = "wrong target version format, expected \"X.Y\", got \"3.6.0\"";
         check("3.6.0", Err(format));
         let number =
@@ -255,9 +248,11 @@ mod tests {
     #[test]
     fn migration_plan_steps_through_each_minor_version() {
         let check = |from, to, entry: Option<u64>, expected: Result<&[u64], &str>| {
-            let found = plan_migration(v3_version(from), v3_version(to), entry.map(v3_version));
+            let found = plan_migration(Version::v3(from), Version::v3(to), entry.map(Version::v3));
             match expected {
-                Ok(steps) => assert_eq!(found, Ok(steps.iter().copied().map(v3_version).collect())),
+                Ok(steps) => {
+                    assert_eq!(found, Ok(steps.iter().copied().map(Version::v3).collect()))
+                }
                 Err(text) => assert!(found.clone().unwrap_err().contains(text), "{found:?}"),
             }
         };

@@ -9,11 +9,7 @@ use crate::log::{self, LogFieldValue};
 use crate::progress::show_growth;
 
 /// The oldest etcd release whose data format we can write.
-const OLDEST: Version = Version {
-    major: 3,
-    minor: 4,
-    patch: 0,
-};
+const OLDEST: Version = Version::v3(4);
 
 pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError> {
     let text = line.string_flag("to-etcd");

@@ -66,9 +66,9 @@ pub struct BackendExport {
 }
 
 /// The first etcd version whose database stores the term and the voters.
-const WITH_TERM: Version = etcd_3_version(5);
+const WITH_TERM: Version = Version::v3(5);
 /// The first etcd version whose database stores `storageVersion`.
-const WITH_VERSION: Version = etcd_3_version(6);
+const WITH_VERSION: Version = Version::v3(6);
 
 /// The storage version for a cluster version. The minimum is 3.5, which also applies while the cluster
 /// version is undecided.
@@ -79,15 +79,6 @@ const WITH_VERSION: Version = etcd_3_version(6);
 pub fn storage_version(cluster: Option<Version>) -> Version {
     let cluster = cluster.map_or(WITH_TERM, Version::without_patch);
     cluster.clamp(WITH_TERM, STORAGE_VERSION)
-}
-
-const fn etcd_3_version(minor: u64) -> Version {
-    let (major, patch) = (3, 0);
-    Version {
-        major,
-        minor,
-        patch,
-    }
 }
 
 /// An element of a database file, in file order.

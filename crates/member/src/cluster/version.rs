@@ -17,17 +17,9 @@ pub const SERVER_VERSION: Version = Version {
     patch: 1,
 };
 /// The cluster version once all members run this release.
-pub const CLUSTER_VERSION: Version = Version {
-    major: 3,
-    minor: 7,
-    patch: 0,
-};
+pub const CLUSTER_VERSION: Version = Version::v3(7);
 /// The storage version once all members run this release.
-pub const STORAGE_VERSION: Version = Version {
-    major: 3,
-    minor: 7,
-    patch: 0,
-};
+pub const STORAGE_VERSION: Version = Version::v3(7);
 
 /// A `major.minor.patch` version. Cluster versions have patch 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +33,15 @@ pub struct Version {
 }
 
 impl Version {
+    /// The version `3.minor.0`.
+    pub const fn v3(minor: u64) -> Self {
+        Self {
+            major: 3,
+            minor,
+            patch: 0,
+        }
+    }
+
     /// Sets the patch to 0, as in cluster versions.
     pub fn without_patch(self) -> Self {
         Self { patch: 0, ..self }

@@ -206,7 +206,7 @@ fn export_for_older_etcd_omits_newer_fields() {
     let ver = "3.7.0".to_owned();
     fixture.apply_request(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
     let check = |minor, fields: &[&str], missing: &[&str], expected: &str| {
-        let backend = BackendExport::new(&fixture.0).with_format_version(etcd_3_version(minor));
+        let backend = BackendExport::new(&fixture.0).with_format_version(Version::v3(minor));
         let shown = dump_buckets(&backend);
         for field in fields {
             assert!(shown.contains(field), "{field} in {shown}");
