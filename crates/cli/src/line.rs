@@ -456,6 +456,11 @@ impl ParsedArgs {
         input::bytes_to_path(&self.bytes_flag(name)).to_owned()
     }
 
+    /// The value of a flag that takes a path, or `None` if it is empty.
+    pub fn optional_path_flag(&self, name: &str) -> Option<PathBuf> {
+        Some(self.path_flag(name)).filter(|path| !path.as_os_str().is_empty())
+    }
+
     /// The values of a flag that takes a path each time.
     pub fn path_flags(&self, name: &str) -> Vec<PathBuf> {
         let FlagValue::RepeatedBytes(values) = self.flag_value(name) else {

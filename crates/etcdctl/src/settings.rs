@@ -4,7 +4,6 @@
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/global.go`; `pkg/flags/flag.go`.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use kvorum_client::{Client, Config, Credentials, Error, Tls, TlsOptions, discover};
@@ -441,9 +440,9 @@ impl ClientTlsFlags {
         let by_domain = !domain.is_empty() && !line.bool_flag("insecure-discovery");
         Ok(Self {
             options: TlsOptions {
-                ca_file: optional_path_flag(line, "cacert"),
-                cert_file: optional_path_flag(line, "cert"),
-                key_file: optional_path_flag(line, "key"),
+                ca_file: line.optional_path_flag("cacert"),
+                cert_file: line.optional_path_flag("cert"),
+                key_file: line.optional_path_flag("key"),
                 server_name: by_domain.then_some(domain),
                 skip_verify: line.bool_flag("insecure-skip-tls-verify"),
             },
@@ -461,10 +460,6 @@ impl ClientTlsFlags {
         tls.map(Some)
             .map_err(|error| failure::client_error_with_code(BAD_ARGS, &error))
     }
-}
-
-pub(crate) fn optional_path_flag(line: &ParsedArgs, name: &str) -> Option<PathBuf> {
-    Some(line.path_flag(name)).filter(|file| !file.as_os_str().is_empty())
 }
 
 async fn credentials_from_flags(line: &ParsedArgs) -> Result<Option<Credentials>, CommandError> {

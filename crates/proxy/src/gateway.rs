@@ -16,7 +16,6 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::endpoints;
-use crate::tls::optional_path_flag;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, so that a lack of file descriptors does not turn into a busy loop.
@@ -47,7 +46,7 @@ pub async fn start(line: &ParsedArgs) -> Result<()> {
     let own = listener.local_addr()?;
     let mut targets = Vec::new();
     let tls = TlsOptions {
-        ca_file: optional_path_flag(line, "trusted-ca-file"),
+        ca_file: line.optional_path_flag("trusted-ca-file"),
         ..TlsOptions::default()
     };
     for (endpoint, preference) in endpoints::find_endpoints(line, &tls, own).await? {

@@ -1,6 +1,5 @@
 //! TLS settings of the gRPC proxy, from its flags.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
@@ -12,10 +11,6 @@ use kvorum_transport::{
     CertKeyFiles, TlsServer, TlsVersions, TransportTlsOptions, ensure_self_signed,
 };
 use tracing::warn;
-
-pub(crate) fn optional_path_flag(args: &ParsedArgs, flag: &str) -> Option<PathBuf> {
-    Some(args.path_flag(flag)).filter(|path| !path.as_os_str().is_empty())
-}
 
 /// Builds the TLS configuration of the proxy's listener from the flags. Returns `None` if it listens in
 /// plaintext.
@@ -29,7 +24,7 @@ pub(crate) fn listener_tls(
         "trusted-ca-file",
         "client-crl-file",
     ]
-    .map(|flag| optional_path_flag(args, flag));
+    .map(|flag| args.optional_path_flag(flag));
     let suites = args.list_flag("listen-cipher-suites");
     let cipher_suites = supported_cipher_suite_ids(&suites).map_err(anyhow::Error::msg)?;
     let versions = parse_tls_versions(args, !suites.is_empty())?;
@@ -84,9 +79,9 @@ fn parse_tls_versions(args: &ParsedArgs, has_cipher_suites: bool) -> Result<TlsV
 
 pub(crate) fn cluster_tls_options(args: &ParsedArgs) -> TlsOptions {
     let options = TlsOptions {
-        ca_file: optional_path_flag(args, "cacert"),
-        cert_file: optional_path_flag(args, "cert"),
-        key_file: optional_path_flag(args, "key"),
+        ca_file: args.optional_path_flag("cacert"),
+        cert_file: args.optional_path_flag("cert"),
+        key_file: args.optional_path_flag("key"),
         skip_verify: args.bool_flag("insecure-skip-tls-verify"),
         server_name: None,
     };

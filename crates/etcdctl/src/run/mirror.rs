@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 
 use super::load_settings;
 use crate::failure::from_client_error;
-use crate::settings::{ClientTlsFlags, optional_path_flag, password_credentials};
+use crate::settings::{ClientTlsFlags, password_credentials};
 
 /// How often `make-mirror` prints the number of mirrored keys.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
@@ -48,9 +48,9 @@ pub(super) async fn make_mirror(mut line: ParsedArgs) -> Result<(), CommandError
     );
     let credentials = password_credentials(&name, &password, "Destination Password: ").await?;
     let mut tls_flags = ClientTlsFlags::default();
-    tls_flags.options.ca_file = optional_path_flag(&line, "dest-cacert");
-    tls_flags.options.cert_file = optional_path_flag(&line, "dest-cert");
-    tls_flags.options.key_file = optional_path_flag(&line, "dest-key");
+    tls_flags.options.ca_file = line.optional_path_flag("dest-cacert");
+    tls_flags.options.cert_file = line.optional_path_flag("dest-cert");
+    tls_flags.options.key_file = line.optional_path_flag("dest-key");
     tls_flags.insecure = line.bool_flag("dest-insecure-transport");
     let settings = load_settings(&mut line).await?;
     if no_dest_prefix && !dest_prefix.is_empty() {

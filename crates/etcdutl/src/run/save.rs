@@ -28,7 +28,7 @@ pub(super) fn run_save(output: &Path, line: &ParsedArgs) -> Result<(), CommandEr
             &"no data directory: it has no folder named member",
         ));
     }
-    let wal = Some(line.path_flag("wal-dir")).filter(|it| !it.as_os_str().is_empty());
+    let wal = line.optional_path_flag("wal-dir");
     let wal = wal.unwrap_or_else(|| member.join("wal"));
     let (directories, _lock) = files::lock_member_directory(&member, &wal)?;
     if !wal::exists(&directories.vfs, &directories.wal)
