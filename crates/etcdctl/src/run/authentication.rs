@@ -5,13 +5,12 @@
 use std::io::BufRead as _;
 
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
-use kvorum_client::{Client, KeyRange, PermissionType, prefix_end};
+use kvorum_client::{KeyRange, PermissionType, prefix_end};
 
-use super::load_settings;
+use super::{load_settings_and_connect, load_settings_and_connect_with_timeout};
 use crate::failure::from_client_error;
 use crate::output::PrintableReply;
 use crate::password::prompt_password;
-use crate::settings::GlobalSettings;
 
 /// The user and role that must exist before authentication can be enabled.
 const ROOT: &str = "root";
@@ -41,20 +40,9 @@ fn password_from_utf8(bytes: &[u8]) -> Result<String, CommandError> {
     text.map_err(|_| CommandError::bad_arguments("the password is not valid UTF-8"))
 }
 
-async fn load_settings_and_connect(
-    line: &mut ParsedArgs,
-) -> Result<(GlobalSettings, Client), CommandError> {
-    let settings = load_settings(line).await?;
-    let client = settings.connect_with_response_timeout().await?;
-    Ok((settings, client))
-}
-
 pub(super) async fn auth_enable(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [] = exact_user_or_role_names(&line, "auth enable command does not accept any arguments")?;
-    let client = load_settings(&mut line)
-        .await?
-        .connect_with_timeout()
-        .await?;
+    let (_, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     if let Err(error) = client.auth_enable().await {
         if !error.has_status_message(NO_ROOT_ROLE) {
             return Err(from_client_error(error));
@@ -72,10 +60,7 @@ pub(super) async fn auth_enable(mut line: ParsedArgs) -> Result<(), CommandError
 
 pub(super) async fn auth_disable(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [] = exact_user_or_role_names(&line, "auth disable command does not accept any arguments")?;
-    let client = load_settings(&mut line)
-        .await?
-        .connect_with_timeout()
-        .await?;
+    let (_, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     client.auth_disable().await.map_err(from_client_error)?;
     print_text("Authentication Disabled\n");
     Ok(())
@@ -83,8 +68,8 @@ pub(super) async fn auth_disable(mut line: ParsedArgs) -> Result<(), CommandErro
 
 pub(super) async fn auth_status(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [] = exact_user_or_role_names(&line, "auth status command does not accept any arguments")?;
-    let settings = load_settings(&mut line).await?;
-    let response = settings.connect_with_timeout().await?.auth_status().await;
+    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let response = client.auth_status().await;
     let response = response.map_err(from_client_error)?;
     settings
         .printer

@@ -5,7 +5,7 @@
 use kvorum_cli::{CommandError, ParsedArgs, input};
 use kvorum_client::DowngradeAction;
 
-use super::load_settings;
+use super::load_settings_and_connect_with_timeout;
 use crate::failure::from_client_error;
 use crate::output::PrintableReply;
 
@@ -18,8 +18,7 @@ pub(super) async fn run_downgrade(
         DowngradeAction::Enable => (target_version_argument(&line)?, "enable"),
         DowngradeAction::Cancel => (String::new(), "cancel"),
     };
-    let settings = load_settings(&mut line).await?;
-    let client = settings.connect_with_timeout().await?;
+    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = client
         .downgrade(action, &version)
         .await

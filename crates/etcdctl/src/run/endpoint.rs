@@ -10,8 +10,8 @@ use kvorum_proto::etcdserverpb::{AlarmMember, AlarmType};
 use kvorum_proto::ids::MemberId;
 use tokio::task::JoinSet;
 
-use super::load_settings;
 use super::member_name::resolve_member;
+use super::{load_settings, load_settings_and_connect_with_timeout};
 use crate::failure::{
     client_error_with_code, connection_failure, from_client_error, log_timeout_details,
 };
@@ -253,13 +253,8 @@ pub(super) async fn alarm_list(mut line: ParsedArgs) -> Result<(), CommandError>
             "alarm list command accepts no arguments",
         ));
     }
-    let settings = load_settings(&mut line).await?;
-    let response = settings
-        .connect_with_timeout()
-        .await?
-        .alarm_list()
-        .await
-        .map_err(from_client_error)?;
+    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let response = client.alarm_list().await.map_err(from_client_error)?;
     settings.printer.print(&PrintableReply::Alarms(response))
 }
 
@@ -270,8 +265,7 @@ pub(super) async fn alarm_disarm(mut line: ParsedArgs) -> Result<(), CommandErro
             "alarm disarm command accepts no arguments",
         ));
     }
-    let settings = load_settings(&mut line).await?;
-    let client = settings.connect_with_timeout().await?;
+    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let mut disarmed = client.alarm_list().await.map_err(from_client_error)?;
     let active = std::mem::take(&mut disarmed.alarms);
     disarmed.header = None;

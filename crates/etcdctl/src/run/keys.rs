@@ -12,7 +12,7 @@ use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
 use super::if_lock::{fence_from_flag, from_fence_error};
-use super::{is_serializable, load_settings};
+use super::{is_serializable, load_settings_and_connect_with_timeout};
 use crate::failure::from_client_error;
 use crate::output::{OutputFormat, PrintableReply};
 use kvorum_cli::CommandError;
@@ -26,8 +26,7 @@ const DELETE_PAUSE: Duration = Duration::from_secs(2);
 
 pub(super) async fn put(mut line: ParsedArgs) -> Result<(), CommandError> {
     let request = put_request(&line, read_stdin)?;
-    let settings = load_settings(&mut line).await?;
-    let client = settings.connect_with_timeout().await?;
+    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = match fence_from_flag(&line, &client).await? {
         Some(fence) => fence.put(&client, request).await.map_err(from_fence_error),
         None => client.put(&request).await.map_err(from_client_error),
@@ -79,8 +78,7 @@ fn read_stdin() -> Option<Vec<u8>> {
 
 pub(super) async fn get(mut line: ParsedArgs) -> Result<(), CommandError> {
     let request = range_request_from_args(&line)?;
-    let mut settings = load_settings(&mut line).await?;
-    let client = settings.connect_with_timeout().await?;
+    let (mut settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = if line.bool_flag("stream") {
         client
             .range_stream(&request)
@@ -212,8 +210,7 @@ fn revision_bounds_from_flags(
 
 pub(super) async fn delete(mut line: ParsedArgs) -> Result<(), CommandError> {
     let request = delete_request_with_range_warning(&line).await?;
-    let settings = load_settings(&mut line).await?;
-    let client = settings.connect_with_timeout().await?;
+    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = match fence_from_flag(&line, &client).await? {
         Some(fence) => fence
             .delete(&client, request)
@@ -257,10 +254,8 @@ pub(super) async fn compact(mut line: ParsedArgs) -> Result<(), CommandError> {
         ));
     };
     let revision = go::parse_int(revision, 10).map_err(|error| CommandError::new(ERROR, error))?;
-    let settings = load_settings(&mut line).await?;
-    settings
-        .connect_with_timeout()
-        .await?
+    let (_, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    client
         .compact(revision, line.bool_flag("physical"))
         .await
         .map_err(from_client_error)?;

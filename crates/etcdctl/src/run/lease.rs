@@ -5,7 +5,7 @@
 use kvorum_client::{Client, Code, Error};
 use kvorum_proto::ids::LeaseId;
 
-use super::load_settings;
+use super::{load_settings, load_settings_and_connect, load_settings_and_connect_with_timeout};
 use crate::failure::{connection_failure, log_timeout_details};
 use crate::output::{OutputFormat, PrintableReply};
 use crate::settings::GlobalSettings;
@@ -38,12 +38,8 @@ pub(super) async fn grant(mut line: ParsedArgs) -> Result<(), CommandError> {
     };
     let ttl = go::parse_int(ttl, 10)
         .map_err(|error| CommandError::bad_arguments(format!("bad TTL ({error})")))?;
-    let settings = load_settings(&mut line).await?;
-    let response = settings
-        .connect_with_timeout()
-        .await?
-        .lease_grant(ttl)
-        .await;
+    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let response = client.lease_grant(ttl).await;
     let response = response.map_err(|error| lease_error("grant", &error))?;
     settings
         .printer
@@ -52,12 +48,8 @@ pub(super) async fn grant(mut line: ParsedArgs) -> Result<(), CommandError> {
 
 pub(super) async fn revoke(mut line: ParsedArgs) -> Result<(), CommandError> {
     let lease = lease_id_argument(&line, "lease revoke command needs 1 argument")?;
-    let settings = load_settings(&mut line).await?;
-    let response = settings
-        .connect_with_timeout()
-        .await?
-        .lease_revoke(lease)
-        .await;
+    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let response = client.lease_revoke(lease).await;
     let response = response.map_err(|error| lease_error("revoke", &error))?;
     settings
         .printer
@@ -68,12 +60,8 @@ pub(super) async fn time_to_live(mut line: ParsedArgs) -> Result<(), CommandErro
     // Validate the arguments before connecting.
     let lease = lease_id_argument(&line, "lease timetolive command needs lease ID as argument")?;
     let keys = line.bool_flag("keys");
-    let settings = load_settings(&mut line).await?;
-    let response = settings
-        .connect_with_response_timeout()
-        .await?
-        .lease_time_to_live(lease, keys)
-        .await;
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let response = client.lease_time_to_live(lease, keys).await;
     let response = response.map_err(connection_failure)?;
     settings
         .printer
@@ -81,12 +69,8 @@ pub(super) async fn time_to_live(mut line: ParsedArgs) -> Result<(), CommandErro
 }
 
 pub(super) async fn list(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let settings = load_settings(&mut line).await?;
-    let response = settings
-        .connect_with_response_timeout()
-        .await?
-        .leases()
-        .await;
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let response = client.leases().await;
     let response = response.map_err(connection_failure)?;
     settings.printer.print(&PrintableReply::Leases(response))
 }

@@ -7,7 +7,7 @@ use kvorum_proto::list;
 
 use super::endpoint::connect_to_leader;
 use super::member_name::resolve_member;
-use super::{is_serializable, load_settings};
+use super::{is_serializable, load_settings_and_connect_with_timeout};
 use crate::failure::from_client_error;
 use crate::output::{OutputFormat, PrintableReply};
 use kvorum_cli::CommandError;
@@ -32,10 +32,8 @@ fn peer_urls_flag(line: &ParsedArgs) -> Result<Vec<String>, CommandError> {
 
 pub(super) async fn list(mut line: ParsedArgs) -> Result<(), CommandError> {
     let linearizable = !is_serializable(&line)?;
-    let settings = load_settings(&mut line).await?;
-    let response = settings
-        .connect_with_timeout()
-        .await?
+    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let response = client
         .member_list(linearizable)
         .await
         .map_err(from_client_error)?;
@@ -60,10 +58,8 @@ pub(super) async fn add(mut line: ParsedArgs) -> Result<(), CommandError> {
         }
     };
     let urls = peer_urls_flag(&line)?;
-    let settings = load_settings(&mut line).await?;
-    let response = settings
-        .connect_with_timeout()
-        .await?
+    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let response = client
         .member_add(urls, line.bool_flag("learner"))
         .await
         .map_err(from_client_error)?;
@@ -99,8 +95,7 @@ pub(super) async fn add(mut line: ParsedArgs) -> Result<(), CommandError> {
 
 pub(super) async fn remove(mut line: ParsedArgs) -> Result<(), CommandError> {
     let argument = member_argument(&line)?;
-    let settings = load_settings(&mut line).await?;
-    let client = settings.connect_with_timeout().await?;
+    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let member = resolve_member(&client, &argument).await?;
     let response = client
         .member_remove(member)
@@ -114,8 +109,7 @@ pub(super) async fn remove(mut line: ParsedArgs) -> Result<(), CommandError> {
 pub(super) async fn update(mut line: ParsedArgs) -> Result<(), CommandError> {
     let argument = member_argument(&line)?;
     let urls = peer_urls_flag(&line)?;
-    let settings = load_settings(&mut line).await?;
-    let client = settings.connect_with_timeout().await?;
+    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let member = resolve_member(&client, &argument).await?;
     let response = client
         .member_update(member, urls)
@@ -128,8 +122,7 @@ pub(super) async fn update(mut line: ParsedArgs) -> Result<(), CommandError> {
 
 pub(super) async fn promote(mut line: ParsedArgs) -> Result<(), CommandError> {
     let argument = member_argument(&line)?;
-    let settings = load_settings(&mut line).await?;
-    let client = settings.connect_with_timeout().await?;
+    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let member = resolve_member(&client, &argument).await?;
     let response = match client.member_promote(member).await {
         // A follower can forward a token to the leader, but not a client certificate.

@@ -36,7 +36,7 @@ use crate::commands::{EtcdctlAction, TOOL};
 use crate::settings::GlobalSettings;
 use kvorum_cli::line::{self, ParsedArgs};
 use kvorum_cli::{CommandError, completion, go, input, print_stderr, print_text, usage};
-use kvorum_client::DowngradeAction;
+use kvorum_client::{Client, DowngradeAction};
 
 pub(crate) use doctor::as_doctor_error;
 pub(crate) use insight::with_author_flag;
@@ -178,6 +178,24 @@ fn print_help(line: &ParsedArgs) {
 
 async fn load_settings(line: &mut ParsedArgs) -> Result<GlobalSettings, CommandError> {
     GlobalSettings::from_flags_and_env(line, false).await
+}
+
+/// See [`GlobalSettings::connect_with_response_timeout`].
+async fn load_settings_and_connect(
+    line: &mut ParsedArgs,
+) -> Result<(GlobalSettings, Client), CommandError> {
+    let settings = load_settings(line).await?;
+    let client = settings.connect_with_response_timeout().await?;
+    Ok((settings, client))
+}
+
+/// See [`GlobalSettings::connect_with_timeout`].
+async fn load_settings_and_connect_with_timeout(
+    line: &mut ParsedArgs,
+) -> Result<(GlobalSettings, Client), CommandError> {
+    let settings = load_settings(line).await?;
+    let client = settings.connect_with_timeout().await?;
+    Ok((settings, client))
 }
 
 /// Whether `--consistency` selects serializable rather than linearizable reads.
