@@ -108,13 +108,7 @@ pub(super) fn admit_message(
 ) -> Result<(), HttpResponse> {
     let local = links.local_context();
     let from = MemberId(message.from());
-    if local
-        .published
-        .read_view()
-        .cluster
-        .membership
-        .is_removed(from)
-    {
+    if is_removed_member(&local.published, from) {
         check_may_announce_removal(&local.published, request)?;
         warn!("removed-member-id" = %from, "rejected Raft message from removed member");
         let body = "{\"message\":\"cannot process message from removed member\"}";
@@ -191,6 +185,10 @@ async fn handle_posted_message(
     with_cluster_id_header(links.local_context().identity, empty_response(204))
 }
 
+fn is_removed_member(state: &PublishedState, id: MemberId) -> bool {
+    state.read_view().cluster.membership.is_removed(id)
+}
+
 /// Fails with the answer for a caller whose ID is removed here, but who must not be told so.
 pub(crate) fn check_may_announce_removal(
     state: &PublishedState,
@@ -251,13 +249,7 @@ fn handle_stream_request(links: &PeerLinks, request: &HttpRequest) -> StreamingH
         return refuse(http_responses::error(404, "invalid from"));
     };
     let local = links.local_context();
-    if local
-        .published
-        .read_view()
-        .cluster
-        .membership
-        .is_removed(from)
-    {
+    if is_removed_member(&local.published, from) {
         if let Err(refused) = check_may_announce_removal(&local.published, request) {
             return refused.into();
         }
