@@ -59,7 +59,10 @@ pub(crate) fn adopt_packaged_settings(
     }
     let (found, lines) = match read_files() {
         Ok(read) => read,
-        Err((file, error)) => return Some(fail(&format!("cannot read {file}"), &error)),
+        Err(error) => {
+            eprintln!("Error: cannot read {error}");
+            return Some(ExitCode::from(STATUS_FAILED));
+        }
     };
     let mut settings = BTreeMap::from([(DATA_DIR.0.into(), DATA_DIR.1.into())]);
     settings.extend(environment_file::variables(&lines));
@@ -109,7 +112,7 @@ fn fail(what: &str, error: &io::Error) -> ExitCode {
 }
 
 /// Reads the files that exist. The error names the one that cannot be read.
-fn read_files() -> Result<(Vec<&'static str>, Vec<Line>), (&'static str, io::Error)> {
+fn read_files() -> io::Result<(Vec<&'static str>, Vec<Line>)> {
     let (mut found, mut lines) = (Vec::new(), Vec::new());
     for file in FILES {
         match std::fs::read(file) {
@@ -118,7 +121,7 @@ fn read_files() -> Result<(Vec<&'static str>, Vec<Line>), (&'static str, io::Err
                 found.push(file);
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err((file, error)),
+            Err(error) => return Err(io::Error::other(format!("{file}: {error}"))),
         }
     }
     Ok((found, lines))

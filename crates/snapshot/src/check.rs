@@ -143,13 +143,14 @@ pub fn newest_revision<S: ReadAt>(
     Ok(newest)
 }
 
+/// The keys that exist at a snapshot's newest revision.
+type Keys = BTreeSet<Box<[u8]>>;
+
 /// The revision of the last change, or 0 without one, and the keys that exist then.
 ///
 /// # Errors
 /// The database is damaged.
-pub fn read_keys<S: ReadAt>(
-    file: &BoltReader<S>,
-) -> Result<(i64, BTreeSet<Box<[u8]>>), BackendImportError> {
+pub fn read_keys<S: ReadAt>(file: &BoltReader<S>) -> Result<(i64, Keys), BackendImportError> {
     // Each key is a copy. A slice of its record would keep the value in memory.
     let (mut revision, mut keys) = (0, BTreeSet::new());
     let mut changes = KeyBucketReader::new(file)?;

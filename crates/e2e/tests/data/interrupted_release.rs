@@ -80,6 +80,23 @@ fn restore_of_release_0_3_continues_from_each_stage_and_only_once() {
 }
 
 #[test]
+fn snapshot_that_release_0_3_has_restored_is_recognized_after_a_rename() {
+    warnings::allow(causes::RESTORE);
+    let state = "restore-finished-with-deadline";
+    let Some(mut cluster) = unpack(state, 1, &["--kvorum-restore=renamed.db"]) else {
+        return;
+    };
+    let path = |name: &str| cluster.folder().join(name);
+    std::fs::rename(
+        path(RESTORE.split_once('=').expect("a flag").1),
+        path("renamed.db"),
+    )
+    .expect("a snapshot");
+    cluster.launch_all();
+    assert_value(&cluster, 0, "later", state);
+}
+
+#[test]
 fn join_of_release_0_3_continues_from_each_stage() {
     let states = [
         "join-stopped",

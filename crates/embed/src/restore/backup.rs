@@ -126,7 +126,7 @@ impl Source for ContinuousBackup {
     fn describe(&self) -> anyhow::Result<String> {
         let scratch =
             tempfile::tempdir().context("cannot create a temporary directory; set TMPDIR")?;
-        let (restored, _, doubts) = self.replay(&OsVfs::default(), scratch.path())?;
+        let (restored, _, doubts) = self.replay(&self.files.0.vfs, scratch.path())?;
         let keys = restored
             .state
             .read_view()

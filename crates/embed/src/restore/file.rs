@@ -54,6 +54,23 @@ impl SnapshotFile {
         Self { path, member }
     }
 
+    /// Whether this may be the snapshot that the `receipt` of release 0.3 was left for. That has only the old name to go
+    /// by, but a renamed file is older than the receipt, and a new snapshot is not.
+    fn was_renamed(&self, receipt: RestoreId) -> std::io::Result<bool> {
+        let suffix = format!(".restored-{receipt}");
+        for entry in self.folder().read_dir()? {
+            let (entry, written) = (entry?, self.path.metadata()?.modified()?);
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let former = name
+                .strip_suffix(&suffix)
+                .and_then(|it| it.strip_prefix('.'));
+            if former.is_some_and(|it| !self.folder().join(it).exists()) {
+                return Ok(written <= entry.metadata()?.modified()?);
+            }
+        }
+        Ok(false)
+    }
+
     fn folder(&self) -> &Path {
         self.path.parent().unwrap_or(Path::new("."))
     }
@@ -110,9 +127,8 @@ impl Source for SnapshotFile {
     }
 
     fn has_receipt(&self, receipt: RestoreId) -> anyhow::Result<bool> {
-        Ok([true, false]
-            .iter()
-            .any(|it| self.receipt_path(receipt, *it).exists()))
+        let is_beside = |is_named| self.receipt_path(receipt, is_named).exists();
+        Ok(is_beside(true) || is_beside(false) || self.was_renamed(receipt).unwrap_or(false))
     }
 
     fn check_receipt_access(&self) -> anyhow::Result<()> {

@@ -180,13 +180,9 @@ impl<'a> Restore<'a> {
         let found = if !needs_source {
             None
         } else if request.has_expired() {
-            Some(format!("--kvorum-restore-until has passed; {AGAIN}"))
+            Some("--kvorum-restore-until has passed")
         } else if self.has_receipt()? {
-            Some(format!(
-                "--kvorum-restore has been used before, and would now bring back an old state; mount the \
-                 volumes, run --kvorum-recover=plan on any member that still has its data, restore a newer \
-                 backup, or set --kvorum-restore-until to a new time in the near future, on all members"
-            ))
+            Some("--kvorum-restore has been used before, and would now bring back an old state")
         } else {
             contents?;
             if let Err(error) = self.source.check_receipt_access()
@@ -200,7 +196,7 @@ impl<'a> Restore<'a> {
             }
             None
         };
-        self.restorer.on_source(identity, found);
+        self.restorer.on_source(identity, found.map(str::to_owned));
         Ok(())
     }
 
@@ -255,7 +251,7 @@ impl<'a> Restore<'a> {
             warn!(
                 error = format!("{error:#}"),
                 "restoring without --kvorum-backup-url"
-            )
+            );
         };
         answer.inspect_err(warn).ok()
     }

@@ -251,7 +251,7 @@ mod tests {
             let found = plan_migration(Version::v3(from), Version::v3(to), entry.map(Version::v3));
             match expected {
                 Ok(steps) => {
-                    assert_eq!(found, Ok(steps.iter().copied().map(Version::v3).collect()))
+                    assert_eq!(found, Ok(steps.iter().copied().map(Version::v3).collect()));
                 }
                 Err(text) => assert!(found.clone().unwrap_err().contains(text), "{found:?}"),
             }

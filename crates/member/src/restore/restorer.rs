@@ -167,7 +167,9 @@ impl Restorer {
             // Without a peer, an empty member would found an empty cluster in place of the lost one.
             Receipt::Found(reason) if self.former.is_empty && running().next().is_none() => {
                 RestoreStep::Blocked(format!(
-                    "this member has no data, and none of the members in its settings runs; {reason}"
+                    "this member has no data, and none of the members in its settings runs; {reason}; mount the \
+                     volumes, run --kvorum-recover=plan on any member that still has its data, restore a newer \
+                     backup, or set --kvorum-restore-until to a new time in the near future, on all members"
                 ))
             }
             Receipt::Found(_) => RestoreStep::Skip(None),

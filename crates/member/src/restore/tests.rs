@@ -213,7 +213,7 @@ fn receipt_keeps_the_old_state_from_returning_after_all_disks_are_lost() {
     assert_eq!(step(true, None), RestoreStep::Propose);
     assert_eq!(step(false, Some("used")), RestoreStep::Skip(None));
     assert!(
-        matches!(step(true, Some("used")), RestoreStep::Blocked(it) if it.ends_with("runs; used"))
+        matches!(step(true, Some("used")), RestoreStep::Blocked(it) if it.contains("runs; used; mount"))
     );
 }
 

@@ -41,6 +41,8 @@ pub struct PeerAnswers {
     pub token: String,
     /// The lists that have arrived.
     pub lists: Vec<PeerMemberList>,
+    /// A peer that has answered that it waits to restore the cluster.
+    pub restoring: Option<String>,
     /// The [`Self::urls_to_resolve`], each with an address in place of its host name.
     pub addresses: BTreeMap<String, String>,
 }
@@ -118,8 +120,11 @@ impl PeerAnswers {
         })
     }
 
-    /// Checks that no other founder would go on as a second cluster.
-    pub(super) fn check_none_runs_alone(&self) -> Result<(), Refusal> {
+    /// Checks that no other founder has, or is about to have, the data that the cluster is meant to start with.
+    pub(super) fn check_none_has_data(&self) -> Result<(), Refusal> {
+        if let Some(url) = &self.restoring {
+            return Err(Refusal::FounderRestores(url.clone()));
+        }
         let mut strangers = self.lists.iter().filter(|it| it.cluster != self.cluster());
         let alone = strangers.find(|it| it.members.len() == 1);
         alone.map_or(Ok(()), |it| Err(Refusal::FounderRunsAlone(it.url.clone())))
@@ -154,7 +159,7 @@ impl PeerAnswers {
             let mut started = matching.iter().filter(|(_, it)| it.has_published());
             match started.find(|(_, it)| it.id() == own.id()) {
                 Some((list, _)) => {
-                    refusal = Some(already_bootstrapped(own.id(), list, self.founder(name)))
+                    refusal = Some(already_bootstrapped(own.id(), list, self.founder(name)));
                 }
                 None => return Ok(NewMember::of(list, own.id())),
             }

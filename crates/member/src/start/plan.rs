@@ -212,7 +212,7 @@ impl<'a> Planner<'a> {
             (true, _) => Launch::Join(peers.join(name)?),
             (false, None) => {
                 let founder = peers.found(name)?;
-                peers.check_none_runs_alone()?;
+                peers.check_none_has_data()?;
                 Launch::Found(founder)
             }
             (false, Some(path)) => {

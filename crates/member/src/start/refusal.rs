@@ -131,6 +131,12 @@ pub enum Refusal {
          directory"
     )]
     FounderRunsAlone(String),
+    /// An empty cluster would take the place of the one that a founder waits to restore.
+    #[error(
+        "this member does not found an empty cluster, because the member at {0} waits to restore the cluster; give \
+         all members the same --kvorum-restore settings, or none"
+    )]
+    FounderRestores(String),
     /// A running peer lists this member as started.
     #[error(
         "member {} has already been bootstrapped; its data directory was lost or replaced; if you are restoring \
@@ -183,6 +189,7 @@ impl Refusal {
                 | Self::Settings(_)
                 | Self::MustJoin
                 | Self::FounderRunsAlone(_)
+                | Self::FounderRestores(_)
                 | Self::AlreadyBootstrapped(_)
                 | Self::AddedToExistingCluster(_)
                 | Self::NoResponse

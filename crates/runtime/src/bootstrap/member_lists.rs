@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use super::new_member::{founding_members, with_discovered_members};
 use super::{MemberStartError, StartContext, election_timeout};
-use crate::peer::{Dialer, rpc};
+use crate::peer::{Dialer, restore, rpc};
 
 /// How long to wait for the remaining peers' member lists after a conclusive response.
 const GRACE_PERIOD: Duration = Duration::from_millis(100);
@@ -89,6 +89,9 @@ pub async fn ask_peers(
     while let Ok(Some((url, response))) = timeout_at(deadline, pending.next()).await {
         let address = format!("{url}/members");
         let warn = |error: &_| warn!(address, %error, "failed to get cluster response");
+        if matches!(&response, Err(error) if error.to_string().ends_with(restore::WAITING)) {
+            answers.restoring = Some(url.to_owned());
+        }
         if let Ok(list) = response.inspect_err(warn) {
             let names = Vec::from_iter(answers.urls_to_resolve(&list));
             let resolved = join_all(names.chunks(1).map(resolve_url_hosts)).await;

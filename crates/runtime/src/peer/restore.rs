@@ -16,6 +16,8 @@ use tokio::task::JoinSet;
 use super::{Dialer, PeerRequest};
 
 pub(crate) const PATH: &str = "/kvorum/restore";
+/// The answer to all other requests, while a member has stopped for a restore.
+pub(crate) const WAITING: &str = "this member is waiting to restore the cluster";
 /// Generous, because a former member whose host misses it is taken for stopped.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -26,7 +28,7 @@ impl HttpHandler for RestoringPort {
     fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
         let response = match request.path.as_str() {
             PATH => respond(&request, &self.0.borrow()),
-            _ => http_responses::error(503, "this member is waiting to restore the cluster"),
+            _ => http_responses::error(503, WAITING),
         };
         Box::pin(async { response })
     }

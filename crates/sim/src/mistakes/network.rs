@@ -56,8 +56,13 @@ impl Site {
             Question::Members(urls) | Question::Watch(urls) => (Vec::new(), urls),
         };
         let peers = urls.iter().filter_map(|it| host_at(it));
+        let is_restoring = |peer: &HostIndex| {
+            matches!(self.hosts[*peer].starting, Some((_, Wait::Restore(_))))
+                && self.is_connected(index, *peer)
+        };
         PeerAnswers {
             founders,
+            restoring: peers.clone().find(is_restoring).map(url),
             lists: peers.filter_map(|it| self.member_list(index, it)).collect(),
             ..PeerAnswers::default()
         }

@@ -158,9 +158,11 @@ impl Site {
             return self.violate(CARRIED_OUT, format!("without hosts {absent:?}"));
         }
         self.count("restores without some hosts");
-        let kind = self.random.below(4);
+        let (kind, stranger) = (self.random.below(4), self.stranger());
         for &index in absent {
             let settings = &mut self.hosts[index].settings;
+            // An empty member must believe the only cluster that answers, and the right one is about to be down for long.
+            settings.join.retain(|it| *it != stranger);
             match kind {
                 0 => settings.founders = vec![index],
                 1 => settings.founders = absent.to_vec(),

@@ -3,7 +3,8 @@
 use rustix::process::Signal;
 
 use super::steps::{
-    expect_line_before_serving, expect_refusal, full_list, relaunch_with, save_snapshot, value_on,
+    expect_line_before_serving, expect_refusal, full_list, lose_disk, relaunch_with, save_snapshot,
+    value_on,
 };
 use super::{KEY, has_set_data_aside, start_with_data, wait_for_one_history};
 use crate::joining::{expect_voters, supervise_until_joined};
@@ -98,4 +99,22 @@ fn members_that_missed_a_restore_join_instead_of_founding_an_empty_cluster() {
         assert_eq!(value_on(&cluster, member), "v");
     }
     expect_voters(&cluster, 3);
+}
+
+/// Guards against an empty cluster under the ID of the real one.
+#[test]
+fn wiped_members_found_no_cluster_while_one_waits_to_restore() {
+    let Some(mut cluster) = start_with_data(3, &[]) else {
+        return;
+    };
+    save_snapshot(&cluster, "s.db");
+    (1..3).for_each(|member| lose_disk(&mut cluster, member));
+    let list = full_list(&cluster);
+    relaunch_with(&mut cluster, 0, &[RESTORE, &list]);
+    expect_line_before_serving(&cluster, 0, "n1 does not answer");
+    relaunch_with(&mut cluster, 1, &[&list]);
+    expect_refusal(&mut cluster, 1, "waits to restore the cluster; give all");
+    (1..3).for_each(|member| relaunch_with(&mut cluster, member, &[RESTORE, &list]));
+    (0..3).for_each(|member| cluster.wait_ready(member));
+    assert_eq!(value_on(&cluster, 1), "v");
 }

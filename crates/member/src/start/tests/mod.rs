@@ -4,8 +4,6 @@ mod files;
 mod peers;
 mod table;
 
-use std::collections::BTreeMap;
-
 use kvorum_proto::ids::{ClusterId, MemberId};
 
 use super::PeerAnswers;
@@ -68,6 +66,6 @@ fn answers(lists: &[PeerMemberList]) -> PeerAnswers {
         founders: founders(),
         token: TOKEN.to_owned(),
         lists: lists.to_vec(),
-        addresses: BTreeMap::new(),
+        ..PeerAnswers::default()
     }
 }

@@ -38,7 +38,7 @@ const DISKS: &[Named<ChangeDisk>] = &[
         disk.earlier_data = Some("replaced-1".into());
     }),
     ("unfinished", |_, contents| {
-        contents.data = Data::Unfinished(owner())
+        contents.data = Data::Unfinished(owner());
     }),
     ("unfinished, other IDs", |_, contents| {
         contents.data = Data::Unfinished(WalMetadata {
@@ -47,24 +47,24 @@ const DISKS: &[Named<ChangeDisk>] = &[
         });
     }),
     ("founding", |_, contents| {
-        make_unused(contents, DataOrigin::Founding)
+        make_unused(contents, DataOrigin::Founding);
     }),
     ("founding, data set aside", |disk, contents| {
         make_unused(contents, DataOrigin::Founding);
         disk.earlier_data = Some("replaced-1".into());
     }),
     ("restored", |_, contents| {
-        make_unused(contents, DataOrigin::Restored)
+        make_unused(contents, DataOrigin::Restored);
     }),
     ("used", |_, _| {}),
     ("used, alone", |_, contents| {
-        member(contents).membership = membership(&[founder("b")])
+        member(contents).membership = membership(&[founder("b")]);
     }),
     ("used, learner", |_, contents| {
         member(contents).force_obstacle = Some(ForceNewClusterError::Learner(owner().node));
     }),
     ("etcd's", |_, contents| {
-        (contents.has_etcd_database, contents.recovery_token) = (true, None)
+        (contents.has_etcd_database, contents.recovery_token) = (true, None);
     }),
     ("etcd's, swapped in", |disk, contents| {
         make_unused(contents, DataOrigin::Restored);
@@ -73,7 +73,7 @@ const DISKS: &[Named<ChangeDisk>] = &[
     }),
     ("copy", |disk, _| disk.is_copy = true),
     ("damage recorded", |disk, _| {
-        disk.defect = Some(Defect::Damage)
+        disk.defect = Some(Defect::Damage);
     }),
     ("damage recorded too often", |disk, contents| {
         disk.defect = Some(Defect::Damage);
@@ -93,10 +93,10 @@ const DISKS: &[Named<ChangeDisk>] = &[
         disk.staged_repair = Some(true);
     }),
     ("WAL lost", |_, contents| {
-        lose_wal(contents, Data::WalLost(no_wal()))
+        lose_wal(contents, Data::WalLost(no_wal()));
     }),
     ("only state left", |_, contents| {
-        lose_wal(contents, Data::StateOnly(no_wal()))
+        lose_wal(contents, Data::StateOnly(no_wal()));
     }),
     ("unusable", |_, contents| {
         (contents.data, contents.recovery_token) =
@@ -108,7 +108,7 @@ const DISKS: &[Named<ChangeDisk>] = &[
             AdmissionStage::Stopped {
                 reason: String::new(),
             },
-        )
+        );
     }),
     ("admission stopped, restored", |disk, contents| {
         admit(
@@ -120,7 +120,7 @@ const DISKS: &[Named<ChangeDisk>] = &[
         make_unused(contents, DataOrigin::Restored);
     }),
     ("admission entered", |disk, _| {
-        admit(disk, AdmissionStage::Entered { votes: true })
+        admit(disk, AdmissionStage::Entered { votes: true });
     }),
     ("admission entered, no WAL", |disk, contents| {
         admit(disk, AdmissionStage::Entered { votes: true });
@@ -135,10 +135,10 @@ const DISKS: &[Named<ChangeDisk>] = &[
     }),
     ("restore proposed", |disk, _| propose(disk, None)),
     ("restore agreed", |disk, _| {
-        propose(disk, Some(RestoreStage::Agreed))
+        propose(disk, Some(RestoreStage::Agreed));
     }),
     ("restore staged", |disk, _| {
-        propose(disk, Some(RestoreStage::Staged))
+        propose(disk, Some(RestoreStage::Staged));
     }),
     ("restore finished", |disk, _| {
         let (id, aliases) = (restore("soon").id(), restore("soon").all());
@@ -166,7 +166,7 @@ const SETTINGS: &[Named<ChangeSettings>] = &[
         (it.join.joins, it.join.replaces_lost) = (false, false);
     }),
     ("token", |it| {
-        it.recovery_token = Some(token().to_string().to_uppercase())
+        it.recovery_token = Some(token().to_string().to_uppercase());
     }),
     ("old token", |it| it.recovery_token = Some("r0".to_owned())),
     ("restore", |it| it.restore = Some(restore("soon"))),
@@ -362,7 +362,7 @@ fn plan(
         );
         match start.next_step() {
             Step::ReadData => {
-                start.disk.contents = Some(contents.take().expect("the data is read once"))
+                start.disk.contents = Some(contents.take().expect("the data is read once"));
             }
             Step::AskPeers(_) => {
                 assert!(
