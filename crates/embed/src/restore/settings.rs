@@ -248,3 +248,34 @@ pub(super) async fn founders(config: &Config) -> anyhow::Result<Vec<ClusterMembe
     }
     Ok(bootstrap::founding_members(config).await?)
 }
+
+#[cfg(test)]
+mod tests {
+    use kvorum_config::Config;
+
+    use super::RestoreRequest;
+
+    /// Data directories and receipts hold these. They were computed from `docs/formats/restores.md` with Python's `hashlib`.
+    #[test]
+    fn ids_of_a_restore_never_change() {
+        let config = Config {
+            kvorum_restore: "/a/./../b//s.db".into(),
+            kvorum_restore_until: "2020-01-01T00:00:00Z".to_owned(),
+            ..Config::defaults()
+        };
+        let mut request = RestoreRequest::from_config(&config).unwrap().unwrap();
+        request.identity.add_content("ab", &request.terms);
+        let ids = Vec::from_iter(request.identity.all().iter().map(ToString::to_string));
+        assert_eq!(
+            ids,
+            [
+                "14fe4fc4f105aa54",
+                "73c2982d7bdf0512",
+                "9a5b87a6993b935a",
+                "b687fab07fbbb4b1",
+                "fa7260238d1198d8",
+                "ffbd151b1cd8f7b8"
+            ]
+        );
+    }
+}
