@@ -78,9 +78,10 @@ fn member_logs_the_cluster_id_mismatch_that_bitnami_scripts_match(subject: Serve
         return;
     };
     cluster.replace_flags(0, &[]);
-    cluster.launch(0);
-    cluster.wait_ready(0);
+    // First, because Kvorum founds no cluster beside a member that runs alone.
     cluster.launch(1);
+    assert_logs(&cluster, 1, "starting local member");
+    cluster.launch(0);
     assert_logs(&cluster, 1, r#""error":"cluster ID mismatch""#);
 }
 
