@@ -39,6 +39,8 @@ pub struct SettingsConflict {
     is_just_restored: bool,
     /// The directory is a cluster of one that was never meant for these settings, as after a run with the defaults.
     is_from_other_settings: bool,
+    /// It has never had another member, so the founders in the settings cannot be left over from its past.
+    was_always_alone: bool,
 }
 
 /// Reasons a member does not start despite its data.
@@ -91,7 +93,8 @@ impl SettingsConflict {
         // A cluster that has replaced all its founders is nothing to warn of.
         let lacks_founders = lacks_founders && (is_alone || has_other_urls || is_just_restored);
         // The survivor of a recovery, and a member that was restored alone, are meant to do without the others.
-        let was_always_alone = membership.removed_ids().next().is_none()
+        let was_always_alone = is_alone
+            && membership.removed_ids().next().is_none()
             && history.id().is_some_and(HistoryId::was_founded_empty);
         (has_other_urls || lacks_founders).then_some(Self {
             is_from_other_settings: is_alone && (has_other_urls || was_always_alone),
@@ -102,6 +105,7 @@ impl SettingsConflict {
             lacks_founders,
             is_alone,
             is_just_restored,
+            was_always_alone,
         })
     }
 
@@ -158,6 +162,9 @@ impl SettingsConflict {
                 && !list.members.is_empty()
                 && (self.is_just_restored
                     || (self.is_from_other_settings && list.members.len() == 1)
+                    || (self.was_always_alone
+                        && at_configured_url(list).is_none()
+                        && can_serve(list))
                     || (at_configured_url(list).is_some_and(|it| it.cluster != self.owner.cluster)
                         && (self.has_other_urls || can_serve(list))))
         };

@@ -131,4 +131,9 @@ fn only_member_restarts_unless_the_other_founders_can_serve_without_it() {
     assert!(restarts(&[a.clone(), a.clone()]));
     assert!(!restarts(&[a, c]));
     assert!(!restarts(&[list_with(founder("b"))]));
+    // Another used host, which has grown without this one.
+    assert!(!restarts(&[list(
+        cluster,
+        &[published(added(9, "x")), added(5, "c")]
+    )]));
 }
