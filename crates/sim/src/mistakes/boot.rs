@@ -22,6 +22,9 @@ use crate::disk::Disk;
 /// The server's length of a [`Question::Watch`].
 pub(super) const WATCH_TICKS: u64 = 30;
 
+/// A server holds a request for its members until it has replayed its log, which takes no longer here.
+const REPLAY_TICKS: u64 = 3;
+
 pub(super) type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
 /// A step of a start that takes time.
@@ -125,8 +128,13 @@ impl Site {
             }
             Step::AskPeers(question) => {
                 let answers = self.ask_peers(index, &question);
-                if matches!(question, Question::Watch(_)) {
-                    let end = self.ticks + WATCH_TICKS;
+                let ticks = match question {
+                    Question::Watch(_) => WATCH_TICKS,
+                    Question::Founders if self.is_a_peer_replaying(index) => REPLAY_TICKS,
+                    _ => 0,
+                };
+                if ticks > 0 {
+                    let end = self.ticks + ticks;
                     return Ok(Progress::Waiting(Wait::Watch(question, end, answers)));
                 }
                 start.answers.peers = Some(answers);

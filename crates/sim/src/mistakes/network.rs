@@ -68,6 +68,11 @@ impl Site {
         }
     }
 
+    pub(super) fn is_a_peer_replaying(&self, index: HostIndex) -> bool {
+        let mut peers = (0..self.founders).filter_map(|it| self.reach(index, it));
+        peers.any(|it| it.core.replay_progress().is_some())
+    }
+
     pub(super) fn member_lists(
         &self,
         from: HostIndex,
