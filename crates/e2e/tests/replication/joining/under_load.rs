@@ -37,7 +37,7 @@ fn run_under_load(other: ServerUnderTest, faults: impl FnOnce(&mut TestCluster))
     cluster.add_flags(3, &[REPLACE_LOST, "--kvorum-join", &cluster.peer_url(1)]);
     for member in 0..3 {
         cluster.add_flags(member, &["--initial-cluster", founders]);
-        if cluster.server_under_test(member) == Kvorum {
+        if cluster.server_under_test(member) != ServerUnderTest::Official371 {
             cluster.add_flags(member, &[REPLACE_LOST]);
         }
         cluster.launch(member);
