@@ -17,6 +17,8 @@ impl Site {
             let host = &mut self.hosts[index];
             (host.restore, host.settings.recovery_token) = (None, None);
             host.cut_off_until = 0;
+            // Founders do not refuse beside a larger cluster, which they may be meant to replace host by host.
+            host.settings.join.clear();
         }
         let used = *self.random.pick(&[1, 1, 2, self.founders, self.founders]);
         self.run_each_alone(&hosts[..used]);
