@@ -34,7 +34,7 @@ fn leader_priorities_do_no_harm() {
 
 #[test]
 fn no_mistake_gives_up_the_real_data() {
-    let counts = run_seeds(FaultDrill::Mistakes, 300);
+    let counts = run_seeds(FaultDrill::Mistakes, 320);
     for (event, minimum) in [
         ("applications after a missing WAL", 10),
         ("clones", 25),
