@@ -130,7 +130,7 @@ pub struct Answers {
 }
 
 impl Data {
-    /// What is wrong with it.
+    /// The problems found in the data.
     pub fn problems(&self) -> Vec<Refusal> {
         match self {
             Self::Empty | Self::Unfinished(_) | Self::Member(_) => Vec::new(),

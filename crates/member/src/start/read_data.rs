@@ -23,7 +23,7 @@ pub(super) struct DataReader<'a, V: Vfs> {
     files: &'a HistoryFiles<V>,
     settings: &'a StartSettings,
     database: Option<Database<V>>,
-    /// Whether to read all of etcd's database. A takeover finds damage by itself, and changes nothing then.
+    /// Whether to scan etcd's whole database for damage. Only the check needs this: a takeover fails safely on damage.
     pub(super) scans_database: bool,
     pub(super) preloaded: Option<LoadedCheckpoint>,
     /// The checkpoint that the member will run with, unless it needs a takeover first.

@@ -112,6 +112,7 @@ async fn ask_until_added(
         match applicant.on_answer(answer) {
             ApplicantAction::Wait(reason) => {
                 log.report(reason);
+                // The leader cannot notify an applicant, so the applicant polls.
                 sleep(RETRY_DELAY).await;
             }
             ApplicantAction::Accept(record) => {

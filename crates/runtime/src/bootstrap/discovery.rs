@@ -176,6 +176,7 @@ async fn retry_with_backoff<T, F: Future<Output = Result<T, DiscoveryServiceErro
                     _ => None,
                 };
                 warn!(%error, reason, pause = %format_args!("{pause:?}"), "cannot reach the discovery service; trying again");
+                // Back off, so that waiting members do not flood a service that is starting.
                 sleep(pause).await;
                 pause = (2 * pause).min(BACKOFF_MAX);
             }

@@ -53,6 +53,7 @@ pub fn consult_peers(
         let end = Instant::now() + WATCH_TIME;
         while Instant::now() < end {
             earlier.extend(context.wait_for(fetch_member_lists(dialer, urls, WATCH_TIMEOUT))?);
+            // A peer that starts later does not announce itself, so poll.
             std::thread::sleep(WATCH_INTERVAL);
         }
     }

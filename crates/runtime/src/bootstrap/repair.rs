@@ -65,6 +65,7 @@ fn receive_from_any_peer(
                 Err(error) => reasons.push(format!("{url}: {}", error.reason)),
             }
         }
+        // The remaining peers may still be starting or catching up.
         std::thread::sleep(RETRY_INTERVAL);
     }
     Err(RepairError::NoSender(reasons.join("; ")))

@@ -35,7 +35,7 @@ pub(super) enum Wait {
     Admission(Box<Applicant>),
 }
 
-/// What has come of a step.
+/// The result of a step.
 pub(super) enum Progress {
     Waiting(Wait),
     /// The planner is to be asked again.

@@ -94,7 +94,7 @@ impl Site {
         self.run_for_random(20, 40);
     }
 
-    /// Restores with an `--initial-cluster` that nobody has looked at since the first start, and then corrects it.
+    /// Restores with an outdated `--initial-cluster`, and then corrects it.
     pub(super) fn restore_with_wrong_lists(&mut self) {
         let Some([snapshot]) = self.take_snapshots() else {
             return;

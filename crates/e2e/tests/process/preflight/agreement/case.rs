@@ -1,4 +1,4 @@
-//! A data directory, what has happened to it, and the settings of the next start.
+//! One test case: a data directory, its mutations and the start flags.
 
 use std::fs;
 use std::path::{Path, PathBuf};
