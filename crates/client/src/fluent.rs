@@ -72,29 +72,19 @@ impl FluentClient {
 
     /// Writes a key.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> PutBuilder {
-        let request = PutRequest {
-            key: to_bytes(key),
-            value: to_bytes(value),
-            ..PutRequest::default()
-        };
+        let request = PutRequest::for_key(to_bytes(key), to_bytes(value));
         PutBuilder::new(self, request)
     }
 
     /// Reads a key, or a range that starts with it.
     pub fn get(&self, key: impl AsRef<[u8]>) -> GetBuilder {
-        let request = RangeRequest {
-            key: to_bytes(key),
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest::for_key(to_bytes(key));
         GetBuilder::new(self, request)
     }
 
     /// Deletes a key, or a range that starts with it.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> DeleteBuilder {
-        let request = DeleteRangeRequest {
-            key: to_bytes(key),
-            ..DeleteRangeRequest::default()
-        };
+        let request = DeleteRangeRequest::for_key(to_bytes(key));
         DeleteBuilder::new(self, request)
     }
 

@@ -375,10 +375,8 @@ impl Election {
     /// [`Error::NotLeader`], or a server error.
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<(), Error> {
         let put = PutRequest {
-            key: self.key.clone(),
-            value: value.into(),
             lease: self.lease.0,
-            ..PutRequest::default()
+            ..PutRequest::for_key(self.key.clone(), value.into())
         };
         let response = self
             .client
@@ -535,10 +533,8 @@ async fn create_contender_key_if_absent(
     extra_read: Option<RangeRequest>,
 ) -> Result<(TxnResponse, i64), Error> {
     let put = PutRequest {
-        key: key.clone(),
-        value,
         lease: session.lease.0,
-        ..PutRequest::default()
+        ..PutRequest::for_key(key.clone(), value)
     };
     let absent = compare_create_revision(key.clone(), CompareResult::Equal, 0);
     let mut txn = Txn::new()
@@ -658,17 +654,11 @@ fn contender_key_prefix(name: &[u8]) -> Bytes {
 }
 
 fn get_request(key: &Bytes) -> RangeRequest {
-    RangeRequest {
-        key: key.clone(),
-        ..RangeRequest::default()
-    }
+    RangeRequest::for_key(key.clone())
 }
 
 fn delete_request(key: &Bytes) -> DeleteRangeRequest {
-    DeleteRangeRequest {
-        key: key.clone(),
-        ..DeleteRangeRequest::default()
-    }
+    DeleteRangeRequest::for_key(key.clone())
 }
 
 fn oldest_key_request(prefix: &Bytes) -> RangeRequest {

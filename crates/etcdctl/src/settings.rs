@@ -179,10 +179,7 @@ impl GlobalSettings {
 
     /// Waits until the cluster answers a read, for commands whose own calls have no timeout.
     pub(crate) async fn wait_for_service(&self, client: &Client) -> Result<(), CommandError> {
-        let request = RangeRequest {
-            key: "health".into(),
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest::for_key("health".into());
         let read = async {
             // A refusal, such as "permission denied", is an answer too.
             let _ = client.range(&request).await;

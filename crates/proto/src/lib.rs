@@ -12,6 +12,7 @@ pub mod grpc;
 pub mod ids;
 pub mod list;
 mod prefix;
+mod requests;
 mod retention;
 
 pub use field_buffer::FieldBuffer;

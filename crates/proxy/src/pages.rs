@@ -116,10 +116,7 @@ async fn fetch_member_metrics(config: &kvorum_client::Config) -> HttpResponse {
 }
 
 async fn check_cluster_health(cluster: &UpstreamCluster) -> HttpResponse {
-    let range = RangeRequest {
-        key: "a".into(),
-        ..Default::default()
-    };
+    let range = RangeRequest::for_key("a".into());
     let read = tokio::time::timeout(
         HEALTH_TIMEOUT,
         cluster.check_read_permission_and_get_header(&ForwardedHeaders::default(), range),

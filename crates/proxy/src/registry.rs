@@ -63,10 +63,8 @@ impl ProxyRegistry {
         let key = [prefix, self.advertised_url.as_bytes()].concat();
         bounded
             .put(&PutRequest {
-                key: key.into(),
-                value: value.to_string().into(),
                 lease,
-                ..Default::default()
+                ..PutRequest::for_key(key.into(), value.to_string().into())
             })
             .await?;
         info!(

@@ -33,15 +33,8 @@ pub(crate) fn if_unchanged_since(revision: i64, changes: Vec<KeyChange>) -> TxnR
 
 pub(crate) fn to_txn_op(change: KeyChange) -> RequestOp {
     let request = match change {
-        KeyChange::Put(key, value) => Request::RequestPut(PutRequest {
-            key,
-            value,
-            ..PutRequest::default()
-        }),
-        KeyChange::Delete(key) => Request::RequestDeleteRange(DeleteRangeRequest {
-            key,
-            ..DeleteRangeRequest::default()
-        }),
+        KeyChange::Put(key, value) => Request::RequestPut(PutRequest::for_key(key, value)),
+        KeyChange::Delete(key) => Request::RequestDeleteRange(DeleteRangeRequest::for_key(key)),
         KeyChange::DeletePrefix(key) => Request::RequestDeleteRange(DeleteRangeRequest {
             range_end: layout::prefix_end(&key),
             key,

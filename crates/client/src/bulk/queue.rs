@@ -35,25 +35,15 @@ pub struct KeyWrite {
 impl KeyWrite {
     /// A read of the key.
     pub fn to_get(&self) -> RangeRequest {
-        RangeRequest {
-            key: self.key.clone(),
-            ..RangeRequest::default()
-        }
+        RangeRequest::for_key(self.key.clone())
     }
 
     pub(super) fn to_put(&self) -> Option<PutRequest> {
-        Some(PutRequest {
-            key: self.key.clone(),
-            value: self.value.clone()?,
-            ..PutRequest::default()
-        })
+        Some(PutRequest::for_key(self.key.clone(), self.value.clone()?))
     }
 
     pub(super) fn to_delete(&self) -> DeleteRangeRequest {
-        DeleteRangeRequest {
-            key: self.key.clone(),
-            ..DeleteRangeRequest::default()
-        }
+        DeleteRangeRequest::for_key(self.key.clone())
     }
 
     pub(super) fn add_to(&self, mut txn: Txn) -> Txn {

@@ -84,10 +84,7 @@ async fn check_endpoint_read_and_alarms(
         }
     };
     let started = Instant::now();
-    let request = kvorum_proto::etcdserverpb::RangeRequest {
-        key: "health".into(),
-        ..Default::default()
-    };
+    let request = kvorum_proto::etcdserverpb::RangeRequest::for_key("health".into());
     let answer = client.range(&request).await;
     let took = go::format_duration(started.elapsed());
     let error = match answer {

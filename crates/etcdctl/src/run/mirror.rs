@@ -190,20 +190,12 @@ impl MirrorWriter {
         let kv = event.kv.clone().unwrap_or_default();
         match event.r#type() {
             EventType::Put => self.put_request(&kv).into(),
-            EventType::Delete => DeleteRangeRequest {
-                key: self.destination_key(&kv.key),
-                ..DeleteRangeRequest::default()
-            }
-            .into(),
+            EventType::Delete => DeleteRangeRequest::for_key(self.destination_key(&kv.key)).into(),
         }
     }
 
     fn put_request(&self, kv: &KeyValue) -> PutRequest {
-        PutRequest {
-            key: self.destination_key(&kv.key),
-            value: kv.value.clone(),
-            ..PutRequest::default()
-        }
+        PutRequest::for_key(self.destination_key(&kv.key), kv.value.clone())
     }
 
     fn destination_key(&self, key: &Bytes) -> Bytes {

@@ -77,10 +77,7 @@ impl Cluster {
     }
 
     async fn get_key(&self, key: &Bytes) -> Result<RangeResponse, CommandError> {
-        let request = RangeRequest {
-            key: key.clone(),
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest::for_key(key.clone());
         self.step("/etcdserverpb.KV/Range", self.client.range(&request))
             .await
     }

@@ -80,10 +80,8 @@ async fn write_value_if_leader(
     value: Bytes,
 ) -> Result<ResponseHeader, Status> {
     let put = PutRequest {
-        key: leader.key.clone(),
-        value,
         lease: LeaseId(leader.lease).0,
-        ..PutRequest::default()
+        ..PutRequest::for_key(leader.key.clone(), value)
     };
     let response = txn_if_still_leader(session, leader, Request::RequestPut(put)).await?;
     if response.succeeded {
@@ -139,10 +137,7 @@ pub(in crate::v3) fn resign(session: RecipeCallContext, message: Bytes, reply: R
         return reply.send(Err(missing_leader_field_error()));
     };
     Arc::clone(&session.api).respond_from_task(reply, async move {
-        let delete = DeleteRangeRequest {
-            key: leader.key.clone(),
-            ..DeleteRangeRequest::default()
-        };
+        let delete = DeleteRangeRequest::for_key(leader.key.clone());
         let response =
             txn_if_still_leader(&session, &leader, Request::RequestDeleteRange(delete)).await?;
         ok_response(&ResignResponse {

@@ -48,10 +48,7 @@ async fn acquire_lock(
 
 pub(in crate::v3) fn unlock(session: RecipeCallContext, message: Bytes, reply: ReplySink) {
     let request: UnlockRequest = decode_or_reject!(message, reply);
-    let delete = DeleteRangeRequest {
-        key: request.key,
-        ..DeleteRangeRequest::default()
-    };
+    let delete = DeleteRangeRequest::for_key(request.key);
     if let Err(error) = kvorum_member::check::delete_range(&delete) {
         return reply.send(Err(session::recipe_error_status(error)));
     }

@@ -75,15 +75,10 @@ impl LockQueueEntry {
     ) -> Result<Self, Status> {
         let key: Bytes = [&prefix[..], format!("{lease}").as_bytes()].concat().into();
         let put = PutRequest {
-            key: key.clone(),
-            value,
             lease: lease.0,
-            ..PutRequest::default()
+            ..PutRequest::for_key(key.clone(), value)
         };
-        let get = RangeRequest {
-            key: key.clone(),
-            ..RangeRequest::default()
-        };
+        let get = RangeRequest::for_key(key.clone());
         // This read makes the transaction fail before it writes if the caller may not read the queue.
         let owner = session::oldest_key_request(&prefix);
         let response = session
@@ -162,10 +157,7 @@ impl LockQueueEntry {
 
     /// False if the caller's lock queue key was deleted, even if it has since been recreated.
     async fn key_still_exists(&self) -> Result<bool, Status> {
-        let request = RangeRequest {
-            key: self.key.clone(),
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest::for_key(self.key.clone());
         let response = self.session.range(&request).await?;
         Ok(response
             .kvs
@@ -181,10 +173,7 @@ impl LockQueueEntry {
 impl Drop for LockQueueEntry {
     fn drop(&mut self) {
         if self.delete_on_drop {
-            let delete = DeleteRangeRequest {
-                key: self.key.clone(),
-                ..DeleteRangeRequest::default()
-            };
+            let delete = DeleteRangeRequest::for_key(self.key.clone());
             // A later call with the same lease may have recreated the key, and may hold the lock with it.
             let txn = TxnRequest {
                 compare: vec![session::compare_create_revision(&self.key, self.revision)],

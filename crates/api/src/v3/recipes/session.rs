@@ -135,10 +135,7 @@ impl RecipeCallContext {
         let id = self.api.member.next_lease_id();
         // A caller that is going to be denied must not leave a lease behind.
         let key = Bytes::from([name, format!("/{id}").as_bytes()].concat());
-        let put = Payload::Put(PutRequest {
-            key: key.clone(),
-            ..PutRequest::default()
-        });
+        let put = Payload::Put(PutRequest::for_key(key.clone(), Bytes::new()));
         let (member, user) = (&self.api.member, self.principal()?);
         let check = || {
             member.with_read_view(|view| {

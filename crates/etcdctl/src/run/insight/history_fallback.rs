@@ -127,9 +127,8 @@ impl Search<'_> {
 
     fn range_at(&self, revision: i64) -> RangeRequest {
         RangeRequest {
-            key: self.request.key.clone(),
             revision,
-            ..RangeRequest::default()
+            ..RangeRequest::for_key(self.request.key.clone())
         }
     }
 
