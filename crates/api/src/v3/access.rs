@@ -95,9 +95,10 @@ pub(super) fn authorize_and_propose(
 fn propose_from_task(api: &GrpcApi, call: Call, payload: Payload, reply: ReplySink) {
     let (member, canceled) = (api.member.clone(), reply.closed());
     api.tasks.spawn(async move {
+        let key = audit::first_key(&payload).map_or(&[][..], |key| key);
         let authorize = || {
             authorize_proposal(&member, &call, &payload)
-                .map_err(|error| audit::deny_proposal(&member, &call, &payload, error))
+                .map_err(|error| audit::deny(&member, &call, key, error))
         };
         let checked = async {
             if authorize_proposal(&member, &call, &payload).is_err() {

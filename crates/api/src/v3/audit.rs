@@ -45,21 +45,6 @@ pub(super) fn deny(member: &MemberHandle, call: &Call, key: &[u8], error: Reques
     to_grpc_status(error)
 }
 
-/// Like [`deny`], with the first key of a proposal.
-pub(super) fn deny_proposal(
-    member: &MemberHandle,
-    call: &Call,
-    payload: &Payload,
-    error: RequestError,
-) -> Status {
-    deny(
-        member,
-        call,
-        first_key(payload).map_or(&[], |key| key),
-        error,
-    )
-}
-
 pub(super) fn first_key(payload: &Payload) -> Option<&bytes::Bytes> {
     match payload {
         Payload::Put(put) => Some(&put.key),

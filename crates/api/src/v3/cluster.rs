@@ -27,11 +27,9 @@ pub(super) fn member_list(api: &Arc<GrpcApi>, turn: &mut Turn, message: Bytes, r
     if !request.linearizable {
         return reply.send(respond());
     }
-    api.member
-        .read_index(turn, move |confirmed| match confirmed {
-            Ok(()) => reply.send(respond()),
-            Err(error) => reply.send(Err(to_grpc_status(error))),
-        });
+    api.member.read_index(turn, move |confirmed| {
+        reply.send(confirmed.map_err(to_grpc_status).and_then(|()| respond()));
+    });
 }
 
 pub(super) fn member_add(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {

@@ -205,12 +205,8 @@ pub(super) fn downgrade(api: &Arc<GrpcApi>, turn: &mut Turn, message: Bytes, rep
             enabled: action == DowngradeAction::Enable,
             ver: target.unwrap_or_default(),
         };
-        member.propose_internal(
-            Payload::DowngradeInfoSet(set),
-            move |outcome| match outcome {
-                Ok(_) => reply.send(respond()),
-                Err(error) => reply.send(Err(to_grpc_status(error))),
-            },
-        );
+        member.propose_internal(Payload::DowngradeInfoSet(set), move |outcome| {
+            reply.send(outcome.map_err(to_grpc_status).and_then(|_| respond()));
+        });
     });
 }

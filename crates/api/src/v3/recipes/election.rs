@@ -7,22 +7,17 @@ use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, ResponseHeader, TxnRequest, TxnResponse,
 };
-use kvorum_proto::ids::LeaseId;
 use kvorum_proto::mvccpb::KeyValue;
 use kvorum_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 
-use super::queue::{LEASE_TTL_SECONDS, LockQueueEntry, lock_queue_key_prefix, to_request_op};
+use super::queue::{LockQueueEntry, lock_queue_key_prefix, to_request_op};
 use super::session::{self, RecipeCallContext};
 use crate::v3::task_stream::PacedReplies;
 use crate::v3::{decode, decode_or_reject, ok_response};
 use kvorum_transport::{Code, ReplyBody, ReplySink, Status};
-
-fn not_leader_error() -> Status {
-    Status::new(Code::Unknown, "election: not leader")
-}
 
 fn missing_leader_field_error() -> Status {
     Status::new(Code::Unknown, "\"leader\" field must be provided")
@@ -49,7 +44,7 @@ async fn campaign_until_elected(
     request: CampaignRequest,
 ) -> Result<(LockQueueEntry, LeaderKey), Status> {
     let lease = session
-        .use_or_grant_lease((&request.name, request.lease), LEASE_TTL_SECONDS)
+        .use_or_grant_lease(&request.name, request.lease)
         .await?;
     let entry =
         LockQueueEntry::enqueue(session, &request.name, lease, request.value.clone()).await?;
@@ -80,14 +75,14 @@ async fn write_value_if_leader(
     value: Bytes,
 ) -> Result<ResponseHeader, Status> {
     let put = PutRequest {
-        lease: LeaseId(leader.lease).0,
+        lease: leader.lease,
         ..PutRequest::for_key(leader.key.clone(), value)
     };
     let response = txn_if_still_leader(session, leader, Request::RequestPut(put)).await?;
     if response.succeeded {
         Ok(txn_response_header(session, &response))
     } else {
-        Err(not_leader_error())
+        Err(Status::new(Code::Unknown, "election: not leader"))
     }
 }
 
@@ -121,7 +116,7 @@ pub(in crate::v3) fn proclaim(session: RecipeCallContext, message: Bytes, reply:
     Arc::clone(&session.api).respond_from_task(reply, async move {
         // An election leader key without a lease gets a new lease, as in Campaign.
         leader.lease = session
-            .use_or_grant_lease((&leader.name, leader.lease), LEASE_TTL_SECONDS)
+            .use_or_grant_lease(&leader.name, leader.lease)
             .await?
             .0;
         let header = write_value_if_leader(&session, &leader, request.value).await?;

@@ -7,7 +7,7 @@ use kvorum_proto::etcdserverpb::DeleteRangeRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-use super::queue::{LEASE_TTL_SECONDS, LockQueueEntry};
+use super::queue::LockQueueEntry;
 use super::session::{self, RecipeCallContext};
 use crate::v3::{decode_or_reject, ok_response};
 use kvorum_transport::{Code, ReplySink, Status};
@@ -15,35 +15,22 @@ use kvorum_transport::{Code, ReplySink, Status};
 pub(in crate::v3) fn lock(session: RecipeCallContext, message: Bytes, reply: ReplySink) {
     let request: LockRequest = decode_or_reject!(message, reply);
     Arc::clone(&session.api).respond_from_task_unless_canceled(reply, async move {
-        let entry = acquire_lock(&session, request).await?;
+        let LockRequest { name, lease } = request;
+        let lease = session.use_or_grant_lease(&name, lease).await?;
+        let entry = LockQueueEntry::enqueue(&session, &name, lease, Bytes::new()).await?;
+        if !entry.wait_for_turn().await? {
+            return Err(Status::new(Code::Unknown, "mutex: session is expired"));
+        }
         Ok(move || {
+            let member = &session.api.member;
             let response = ok_response(&LockResponse {
-                header: Some(
-                    session
-                        .api
-                        .member
-                        .response_header(session.api.member.keys_view().current_revision()),
-                ),
+                header: Some(member.response_header(member.keys_view().current_revision())),
                 key: entry.key.clone(),
             });
             entry.disable_key_deletion_on_drop();
             response
         })
     });
-}
-
-async fn acquire_lock(
-    session: &RecipeCallContext,
-    request: LockRequest,
-) -> Result<LockQueueEntry, Status> {
-    let lease = session
-        .use_or_grant_lease((&request.name, request.lease), LEASE_TTL_SECONDS)
-        .await?;
-    let entry = LockQueueEntry::enqueue(session, &request.name, lease, Bytes::new()).await?;
-    if !entry.wait_for_turn().await? {
-        return Err(Status::new(Code::Unknown, "mutex: session is expired"));
-    }
-    Ok(entry)
 }
 
 pub(in crate::v3) fn unlock(session: RecipeCallContext, message: Bytes, reply: ReplySink) {

@@ -18,10 +18,6 @@ use tokio::sync::oneshot;
 use super::session::{self, RecipeCallContext};
 use kvorum_transport::Status;
 
-/// TTL of the lease granted to a lock or election caller that supplies none. It is never renewed.
-/// Source: etcd v3.7.1 `client/v3/concurrency/session.go`, `defaultSessionTTL`.
-pub(super) const LEASE_TTL_SECONDS: i64 = 60;
-
 /// One caller's key in the queue of a lock or election.
 pub(super) struct LockQueueEntry {
     session: RecipeCallContext,

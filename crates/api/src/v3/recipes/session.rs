@@ -33,6 +33,10 @@ pub(super) fn recipe_error_status(error: RequestError) -> Status {
     }
 }
 
+/// TTL of the lease granted to a lock or election caller that supplies none. It is never renewed.
+/// Source: etcd v3.7.1 `client/v3/concurrency/session.go`, `defaultSessionTTL`.
+const LEASE_TTL_SECONDS: i64 = 60;
+
 /// One lock or election call. The caller is identified once, so a waiter outlives its token but not its
 /// permissions.
 #[derive(Clone)]
@@ -126,8 +130,8 @@ impl RecipeCallContext {
     /// Returns the given lease, or for 0 a new one of `ttl_seconds` that is not kept alive. `name` is the lock or election.
     pub(super) async fn use_or_grant_lease(
         &self,
-        (name, lease): (&[u8], i64),
-        ttl_seconds: i64,
+        name: &[u8],
+        lease: i64,
     ) -> Result<LeaseId, Status> {
         if lease != 0 {
             return Ok(LeaseId(lease));
@@ -155,7 +159,7 @@ impl RecipeCallContext {
         }
         let grant = LeaseGrantRequest {
             id: id.0,
-            ttl: ttl_seconds,
+            ttl: LEASE_TTL_SECONDS,
         };
         self.propose(Payload::LeaseGrant(grant)).await?;
         Ok(id)
