@@ -5,7 +5,10 @@
 use kvorum_transport::{HttpRequest, HttpResponse, http_responses};
 
 /// Checks the `Host` header against `--host-whitelist`.
-pub(crate) fn check_host(whitelist: &[String], request: &HttpRequest) -> Result<(), HttpResponse> {
+///
+/// # Errors
+/// The response that refuses the request.
+pub fn check_host(whitelist: &[String], request: &HttpRequest) -> Result<(), HttpResponse> {
     let host = request.host_name();
     // The host whitelist protects against DNS rebinding. TLS requests skip it, because certificate
     // verification already prevents that.
@@ -41,10 +44,7 @@ pub(crate) fn check_websocket_origin(
 }
 
 /// The CORS headers for the response to `request`.
-pub(crate) fn cors_headers(
-    origins: &[String],
-    request: &HttpRequest,
-) -> Vec<(&'static str, String)> {
+pub fn cors_headers(origins: &[String], request: &HttpRequest) -> Vec<(&'static str, String)> {
     let mut headers = Vec::new();
     let allowed = if allowlist_matches(origins, "*") {
         Some("*")

@@ -13,9 +13,11 @@ mod query;
 mod tests;
 mod v2;
 
+pub use access::{check_host, cors_headers};
 pub use gateway::GatewayHttpHandler;
 pub use handler::{HttpOptions, HttpPortKind, StatusPagesHandler};
 pub use health_source::{ActiveAlarm, HealthSource, ProbeConsistency, ProbeResultSender};
 pub use kvorum_gateway::JsonGateway;
 pub use member_health::MemberHealthSource;
+pub use profiles::handle_pprof_request;
 pub use v2::V2HttpHandler;

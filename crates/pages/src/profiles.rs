@@ -36,7 +36,7 @@ pub(crate) fn command_line() -> Vec<String> {
 }
 
 /// Handles requests under `/debug/`.
-pub(crate) async fn handle_pprof_request(request: &HttpRequest) -> HttpResponse {
+pub async fn handle_pprof_request(request: &HttpRequest) -> HttpResponse {
     match request.path.trim_start_matches("/debug/") {
         "pprof" | "pprof/" => http_responses::ok_text(INDEX),
         "pprof/profile" => {

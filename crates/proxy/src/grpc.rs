@@ -61,11 +61,11 @@ pub async fn start(args: &ParsedArgs, methods: &'static [GrpcMethod]) -> Result<
     };
     let watches = Arc::clone(&service.watches);
     let pages = |serves_profiles| {
-        Arc::new(ProxyHttpHandler::new(
-            Arc::clone(&cluster),
-            Arc::clone(&watches),
+        Arc::new(ProxyHttpHandler {
+            cluster: Arc::clone(&cluster),
+            watches: Arc::clone(&watches),
             serves_profiles,
-        ))
+        })
     };
     listener.set_handlers(
         Some(Arc::new(service)),

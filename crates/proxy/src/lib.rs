@@ -12,7 +12,6 @@ mod namespace;
 mod ordering;
 mod pages;
 mod pipeline;
-mod process_pages;
 mod registry;
 mod service;
 mod streams;

@@ -3,16 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_config::Config;
 use kvorum_metrics::CONTENT_TYPE;
-use kvorum_pages::StatusPagesHandler;
+use kvorum_pages::{cors_headers, handle_pprof_request};
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_transport::{
     HttpRequest, HttpResponse, HttpResponseFuture, PageHandler, Status, http_responses,
 };
 use tokio::task::JoinSet;
 
-use crate::process_pages::new_metrics_and_pprof_handler;
 use crate::upstream::{ForwardedHeaders, UpstreamCluster};
 use crate::watch::SharedWatches;
 
@@ -30,28 +28,12 @@ pub const ROUTES: &[&str] = &[
 ];
 
 pub(crate) struct ProxyHttpHandler {
-    cluster: Arc<UpstreamCluster>,
-    watches: Arc<SharedWatches>,
-    process_pages: StatusPagesHandler,
+    pub(crate) cluster: Arc<UpstreamCluster>,
+    pub(crate) watches: Arc<SharedWatches>,
+    pub(crate) serves_profiles: bool,
 }
 
 impl ProxyHttpHandler {
-    pub(crate) fn new(
-        cluster: Arc<UpstreamCluster>,
-        watches: Arc<SharedWatches>,
-        enable_pprof: bool,
-    ) -> Self {
-        let config = Config {
-            enable_pprof,
-            ..Config::defaults()
-        };
-        Self {
-            process_pages: new_metrics_and_pprof_handler(&config, Arc::clone(&cluster.metrics)),
-            cluster,
-            watches,
-        }
-    }
-
     /// Updates the gauge of coalesced watchers. Keeps the previous value while a shared watch is being
     /// opened.
     fn update_coalesced_watchers_gauge(&self) {
@@ -74,7 +56,7 @@ impl PageHandler for ProxyHttpHandler {
             return Box::pin(async { redirect.unwrap_or_else(http_responses::not_found) });
         }
         if request.path.starts_with("/debug/pprof") {
-            return self.process_pages.handle(request);
+            return Box::pin(serve_profile(request, self.serves_profiles));
         }
         self.update_coalesced_watchers_gauge();
         let cluster = Arc::clone(&self.cluster);
@@ -134,4 +116,15 @@ async fn check_cluster_health(cluster: &UpstreamCluster) -> HttpResponse {
         }
         _ => http_responses::ok_text(r#"{"health":"true","reason":""}"#),
     }
+}
+
+async fn serve_profile(request: HttpRequest, is_enabled: bool) -> HttpResponse {
+    let mut response = match request.method.as_str() {
+        "OPTIONS" => http_responses::empty(200),
+        _ if is_enabled => handle_pprof_request(&request).await,
+        _ => http_responses::not_found(),
+    };
+    // The gRPC proxy has no `--cors`, so it allows every origin.
+    response.headers.extend(cors_headers(&[], &request));
+    response
 }

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvorum_config::V2ProxyConfig;
 use kvorum_metrics::{CONTENT_TYPE, Metrics};
-use kvorum_pages::{JsonGateway, StatusPagesHandler};
+use kvorum_pages::{JsonGateway, check_host, cors_headers};
 use kvorum_runtime::peer::Dialer;
 use kvorum_transport::{
     HttpBody, HttpHandler, HttpRequest, HttpResponse, OutgoingHttpBody, OutgoingRequest,
-    PageHandler, StreamingHttpResponse, StreamingResponseFuture, http_responses,
+    StreamingHttpResponse, StreamingResponseFuture, http_responses,
 };
 use serde_json::json;
 use tokio::sync::watch;
@@ -44,7 +44,8 @@ pub(super) struct V2Proxy {
     pub(super) endpoints: watch::Receiver<Vec<Arc<MemberEndpoint>>>,
     pub(super) dialer: Dialer,
     pub(super) flags: V2ProxyConfig,
-    pub(super) pages: StatusPagesHandler,
+    pub(super) cors: Vec<String>,
+    pub(super) host_whitelist: Vec<String>,
     pub(super) process_metrics: Arc<Metrics>,
     pub(super) metrics: RequestMetrics,
 }
@@ -58,23 +59,17 @@ impl HttpHandler for V2ProxyHandler {
             if proxy.flags.is_read_only() && request.method != "GET" {
                 return http_responses::empty(501).into();
             }
-            // Handle the request as a CORS preflight first, which applies the host whitelist and yields the
-            // CORS headers.
-            let preflight = proxy
-                .pages
-                .handle(HttpRequest {
-                    method: "OPTIONS".to_owned(),
-                    ..request.clone()
-                })
-                .await;
-            if preflight.status != 200 || request.method == "OPTIONS" {
-                return preflight.into();
+            if let Err(refusal) = check_host(&proxy.host_whitelist, &request) {
+                return refusal.into();
             }
-            let mut response = match proxy.serve_metrics_or_endpoints_page(&request) {
-                Some(page) => page.into(),
-                None => proxy.forward(&request, body).await,
+            let mut response = if request.method == "OPTIONS" {
+                http_responses::empty(200).into()
+            } else if let Some(page) = proxy.serve_metrics_or_endpoints_page(&request) {
+                page.into()
+            } else {
+                proxy.forward(&request, body).await
             };
-            response.headers.extend(preflight.headers);
+            response.headers.extend(cors_headers(&proxy.cors, &request));
             response
         })
     }

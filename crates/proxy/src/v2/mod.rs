@@ -20,7 +20,6 @@ use kvorum_transport::{TlsServer, TransportServer, TransportSettings};
 use tracing::info;
 
 use crate::listeners;
-use crate::process_pages::new_metrics_and_pprof_handler;
 
 pub use handler::ROUTES;
 
@@ -61,7 +60,8 @@ pub async fn start(config: &Config, security: V2ProxySecurity) -> Result<Transpo
         endpoints: members::track_members(config, security.peer_dialer, own).await?,
         dialer: security.client_dialer,
         flags: config.v2_proxy.clone(),
-        pages: new_metrics_and_pprof_handler(config, Arc::clone(&metrics)),
+        cors: config.cors.iter().cloned().collect(),
+        host_whitelist: config.host_whitelist.iter().cloned().collect(),
         process_metrics: Arc::clone(&metrics),
         metrics: metrics::RequestMetrics::default(),
     };
