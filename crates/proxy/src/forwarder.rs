@@ -65,35 +65,25 @@ impl Forwarder {
         path: &'static str,
         request: &Bytes,
     ) -> Result<Bytes, Status> {
-        let forward = self.answer_from_cache_registry_or_cluster(caller, path, request);
+        let cluster = &self.cluster;
+        let forward = async {
+            match path {
+                RANGE => {
+                    self.cache
+                        .get_or_fetch_range(cluster, caller, request.clone())
+                        .await
+                }
+                MEMBER_LIST => self.registry.list_proxies(cluster, caller, request).await,
+                _ => cluster.call_unary(caller, path, request).await,
+            }
+        };
         match (&self.ordering, path) {
             (Some(floor), RANGE | TXN) => {
                 floor
-                    .retry_stale_reads(&self.cluster, caller, path, request, forward)
+                    .retry_stale_reads(cluster, caller, path, request, forward)
                     .await
             }
             _ => forward.await,
-        }
-    }
-
-    async fn answer_from_cache_registry_or_cluster(
-        &self,
-        caller: &ForwardedHeaders,
-        path: &'static str,
-        request: &Bytes,
-    ) -> Result<Bytes, Status> {
-        match path {
-            RANGE => {
-                self.cache
-                    .get_or_fetch_range(&self.cluster, caller, request.clone())
-                    .await
-            }
-            MEMBER_LIST => {
-                self.registry
-                    .list_proxies(&self.cluster, caller, request)
-                    .await
-            }
-            _ => self.cluster.call_unary(caller, path, request).await,
         }
     }
 }
