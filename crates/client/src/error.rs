@@ -162,7 +162,7 @@ impl fmt::Display for Code {
 pub enum Error {
     /// The server rejected the request, or the connection broke after it was sent.
     #[error(transparent)]
-    Status(Status),
+    Status(#[from] Status),
     /// The call timed out.
     #[error("context deadline exceeded")]
     DeadlineExceeded {
@@ -233,12 +233,6 @@ impl Error {
             || self.status().is_some_and(|it| {
                 it.code == Code::RESOURCE_EXHAUSTED && it.message.contains("larger than max")
             })
-    }
-}
-
-impl From<Status> for Error {
-    fn from(status: Status) -> Self {
-        Error::Status(status)
     }
 }
 

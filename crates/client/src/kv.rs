@@ -29,10 +29,7 @@ pub(crate) const UNBOUNDED: &[u8] = &[0];
 impl KeyRange {
     /// A range that contains only `key`.
     pub fn single(key: impl Into<Bytes>) -> Self {
-        Self {
-            key: key.into(),
-            range_end: Bytes::new(),
-        }
+        Self::between(key, Bytes::new())
     }
 
     /// The range `[key, end)`.
@@ -49,22 +46,16 @@ impl KeyRange {
         if prefix.is_empty() {
             return Self::from_key(prefix);
         }
-        Self {
-            range_end: prefix_end(&prefix),
-            key: prefix,
-        }
+        let end = prefix_end(&prefix);
+        Self::between(prefix, end)
     }
 
     /// `key` and all keys after it; all keys if it is empty.
     pub fn from_key(key: impl Into<Bytes>) -> Self {
         let key = key.into();
-        Self {
-            key: if key.is_empty() {
-                Bytes::from_static(UNBOUNDED)
-            } else {
-                key
-            },
-            range_end: Bytes::from_static(UNBOUNDED),
+        match key.is_empty() {
+            true => Self::between(UNBOUNDED, UNBOUNDED),
+            false => Self::between(key, UNBOUNDED),
         }
     }
 }
