@@ -16,6 +16,8 @@ use kvorum_proto::ids::MemberId;
 use crate::client::Client;
 use crate::error::Error;
 
+const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
+
 impl Client {
     /// Lists the members. Without `linearizable`, the list may be stale.
     ///
@@ -92,8 +94,8 @@ impl Client {
     /// # Errors
     /// The server rejects the request.
     pub async fn alarm_list(&self) -> Result<AlarmResponse, Error> {
-        self.send_alarm_request(AlarmAction::Get, AlarmMember::default())
-            .await
+        // The default action is to list.
+        self.call_repeatable(ALARM, &AlarmRequest::default()).await
     }
 
     /// Disarms an alarm. The response includes it if it was active.
@@ -101,22 +103,12 @@ impl Client {
     /// # Errors
     /// The server rejects the request.
     pub async fn alarm_disarm(&self, alarm: AlarmMember) -> Result<AlarmResponse, Error> {
-        self.send_alarm_request(AlarmAction::Deactivate, alarm)
-            .await
-    }
-
-    async fn send_alarm_request(
-        &self,
-        action: AlarmAction,
-        alarm: AlarmMember,
-    ) -> Result<AlarmResponse, Error> {
         let request = AlarmRequest {
-            action: action.into(),
+            action: AlarmAction::Deactivate.into(),
             member_id: alarm.member_id,
             alarm: alarm.alarm,
         };
-        self.call_repeatable("/etcdserverpb.Maintenance/Alarm", &request)
-            .await
+        self.call_repeatable(ALARM, &request).await
     }
 
     /// Version, sizes and raft state of a member.
