@@ -18,7 +18,6 @@ use kvorum_proto::address::Url;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::http_body::HyperBodyAdapter;
 use super::{HttpBody, OutgoingHttpBody, TlsClient};
 
 /// A request to send. `Host` and `Content-Length` (or chunked encoding) are added automatically.
@@ -156,7 +155,7 @@ fn tls_server_name(destination: &Destination) -> &str {
 pub struct HttpConnection {
     host: String,
     proxy: Option<ForwardProxy>,
-    sender: SendRequest<HyperBodyAdapter>,
+    sender: SendRequest<OutgoingHttpBody>,
     driver: AbortHandle,
     tls_failure: ReadFailure,
 }
@@ -210,9 +209,7 @@ impl HttpConnection {
         for (name, value) in request.headers {
             builder = builder.header(name, value);
         }
-        let mut request = builder
-            .body(HyperBodyAdapter::new(request.body))
-            .map_err(io::Error::other)?;
+        let mut request = builder.body(request.body).map_err(io::Error::other)?;
         if let Some(proxy) = &self.proxy {
             proxy.address_request(&mut request)?;
         }

@@ -22,7 +22,6 @@ use tokio::sync::watch;
 
 use super::connection_slots::ConnectionSlot;
 use super::flusher::ConnectionFlusher;
-use super::http_body::HyperBodyAdapter;
 use super::socket::RewoundSocket;
 use super::stopping::wait_for_stop_signal;
 use super::target::RequestTarget;
@@ -211,8 +210,8 @@ fn header_lines<B>(request: &http::Request<B>, authority: Option<String>) -> Vec
     host.into_iter().chain(lines).collect()
 }
 
-fn into_response(reply: StreamingHttpResponse) -> http::Response<HyperBodyAdapter> {
-    let mut response = http::Response::new(HyperBodyAdapter::new(reply.body));
+fn into_response(reply: StreamingHttpResponse) -> http::Response<OutgoingHttpBody> {
+    let mut response = http::Response::new(reply.body);
     *response.status_mut() =
         http::StatusCode::from_u16(reply.status).unwrap_or(http::StatusCode::INTERNAL_SERVER_ERROR);
     for (name, value) in reply.headers {

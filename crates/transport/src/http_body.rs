@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
@@ -115,26 +115,8 @@ impl BodyChunkSource for mpsc::Receiver<Bytes> {
     }
 }
 
-/// Adapts an outgoing body to hyper.
-pub(super) struct HyperBodyAdapter(Option<OutgoingBodySource>);
-
-enum OutgoingBodySource {
-    Whole(Bytes),
-    Chunked(Box<dyn BodyChunkSource>),
-}
-
-impl HyperBodyAdapter {
-    pub(super) fn new(body: OutgoingHttpBody) -> Self {
-        Self(match body {
-            OutgoingHttpBody::Whole(bytes) if bytes.is_empty() => None,
-            OutgoingHttpBody::Whole(bytes) => Some(OutgoingBodySource::Whole(bytes)),
-            OutgoingHttpBody::Chunked(chunks) => Some(OutgoingBodySource::Chunked(chunks)),
-            OutgoingHttpBody::WebSocket(_) => None,
-        })
-    }
-}
-
-impl Body for HyperBodyAdapter {
+/// A body that has been sent becomes an empty `Whole`. A WebSocket has no HTTP body.
+impl Body for OutgoingHttpBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -143,31 +125,26 @@ impl Body for HyperBodyAdapter {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let this = self.get_mut();
-        if let Some(OutgoingBodySource::Chunked(chunks)) = &mut this.0 {
-            return match chunks.poll_chunk(cx) {
-                Poll::Ready(None) => {
-                    this.0 = None;
-                    Poll::Ready(None)
-                }
-                Poll::Ready(Some(chunk)) => Poll::Ready(Some(Ok(Frame::data(chunk)))),
-                Poll::Pending => Poll::Pending,
-            };
-        }
-        let Some(OutgoingBodySource::Whole(bytes)) = this.0.take() else {
-            return Poll::Ready(None);
+        let chunk = match this {
+            Self::Chunked(chunks) => ready!(chunks.poll_chunk(cx)),
+            Self::Whole(bytes) if !bytes.is_empty() => Some(std::mem::take(bytes)),
+            Self::Whole(_) | Self::WebSocket(_) => None,
         };
-        Poll::Ready(Some(Ok(Frame::data(bytes))))
+        if chunk.is_none() {
+            *this = Self::Whole(Bytes::new());
+        }
+        Poll::Ready(chunk.map(|chunk| Ok(Frame::data(chunk))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.is_none()
+        self.size_hint().exact() == Some(0)
     }
 
     fn size_hint(&self) -> SizeHint {
-        match &self.0 {
-            None => SizeHint::with_exact(0),
-            Some(OutgoingBodySource::Whole(bytes)) => SizeHint::with_exact(bytes.len() as u64),
-            Some(OutgoingBodySource::Chunked(_)) => SizeHint::default(),
+        match self {
+            Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Chunked(_) => SizeHint::default(),
+            Self::WebSocket(_) => SizeHint::with_exact(0),
         }
     }
 }
