@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 pub(super) use kvorum_proto::grpc::encode_status_message as percent_encode;
 
 use super::hpack::HeaderList;
-use super::metadata::{self, MalformedBinaryHeader};
+use super::metadata;
 use super::routes::GrpcRouteTable;
 use super::target::RequestTarget;
 use super::{
@@ -255,19 +255,8 @@ fn validate_grpc_headers(parts: &RequestHeaders) -> Result<Option<Duration>, Hea
             status: Status::new(Code::InvalidArgument, text),
         });
     }
-    if let Some(malformed) = parts.metadata.find_malformed_binary() {
-        let MalformedBinaryHeader {
-            name,
-            value,
-            position,
-        } = malformed;
-        let (name, value) = (
-            String::from_utf8_lossy(name),
-            String::from_utf8_lossy(value),
-        );
-        return Err(HeaderRejection::bad_header(format!(
-            "malformed binary metadata {value:?} in header {name:?}: illegal base64 data at input byte {position}"
-        )));
+    if let Some(text) = parts.metadata.find_malformed_binary() {
+        return Err(HeaderRejection::bad_header(text));
     }
     let timeout = parts.metadata.get_bytes("grpc-timeout");
     let timeout = timeout
@@ -326,28 +315,26 @@ fn is_grpc(content_type: &[u8]) -> bool {
 
 /// Parses a `grpc-timeout` value: up to eight digits and a unit.
 fn parse_timeout(value: &[u8]) -> Result<Duration, String> {
-    let shown = || String::from_utf8_lossy(value).into_owned();
+    let invalid = |problem| {
+        let shown = String::from_utf8_lossy(value);
+        Err(format!("transport: timeout {problem}: {shown:?}"))
+    };
     let (unit, digits) = match value {
         [digits @ .., unit] if !digits.is_empty() => (*unit, digits),
-        _ => {
-            return Err(format!(
-                "transport: timeout string is too short: {:?}",
-                shown()
-            ));
-        }
+        _ => return invalid("string is too short"),
     };
     if digits.len() > TIMEOUT_DIGITS_MAX {
-        return Err(format!(
-            "transport: timeout string is too long: {:?}",
-            shown()
-        ));
+        return invalid("string is too long");
     }
-    if !matches!(unit, b'H' | b'M' | b'S' | b'm' | b'u' | b'n') {
-        return Err(format!(
-            "transport: timeout unit is not recognized: {:?}",
-            shown()
-        ));
-    }
+    let to_duration = match unit {
+        b'H' => Duration::from_hours,
+        b'M' => Duration::from_mins,
+        b'S' => Duration::from_secs,
+        b'm' => Duration::from_millis,
+        b'u' => Duration::from_micros,
+        b'n' => Duration::from_nanos,
+        _ => return invalid("unit is not recognized"),
+    };
     if !digits.iter().all(u8::is_ascii_digit) {
         let digits = String::from_utf8_lossy(digits);
         return Err(format!(
@@ -357,14 +344,7 @@ fn parse_timeout(value: &[u8]) -> Result<Duration, String> {
     let number = digits
         .iter()
         .fold(0, |number, digit| number * 10 + u64::from(digit - b'0'));
-    Ok(match unit {
-        b'H' => Duration::from_secs(number * 3600),
-        b'M' => Duration::from_secs(number * 60),
-        b'S' => Duration::from_secs(number),
-        b'm' => Duration::from_millis(number),
-        b'u' => Duration::from_micros(number),
-        _ => Duration::from_nanos(number),
-    })
+    Ok(to_duration(number))
 }
 
 /// Like [`percent_encode`], truncated to `bytes_max`.

@@ -13,15 +13,6 @@ pub struct Metadata {
     fields: Arc<[(Bytes, Bytes)]>,
 }
 
-/// A `-bin` header whose value is not base64.
-#[derive(Debug)]
-pub(super) struct MalformedBinaryHeader<'a> {
-    pub(super) name: &'a [u8],
-    pub(super) value: &'a [u8],
-    /// Offset of the first invalid byte in the base64 header value.
-    pub(super) position: usize,
-}
-
 impl Metadata {
     /// Wraps the headers of a request, whose names and values were checked.
     pub(super) fn new(fields: impl Iterator<Item = (Bytes, Bytes)>) -> Self {
@@ -63,21 +54,19 @@ impl Metadata {
             .collect()
     }
 
-    /// The first `-bin` header whose value is not base64.
-    pub(super) fn find_malformed_binary(&self) -> Option<MalformedBinaryHeader<'_>> {
-        let binary = self
+    /// Describes the first `-bin` header whose value is not base64.
+    pub(super) fn find_malformed_binary(&self) -> Option<String> {
+        let mut binary = self
             .fields
             .iter()
             .filter(|(name, _)| name.ends_with(b"-bin"));
-        binary
-            .map(|(name, value)| (name, value, base64::decode(value)))
-            .find_map(|(name, value, decoded)| {
-                Some(MalformedBinaryHeader {
-                    name,
-                    value,
-                    position: decoded.err()?,
-                })
-            })
+        binary.find_map(|(name, value)| {
+            let position = base64::decode(value).err()?;
+            let [name, value] = [name, value].map(|it| String::from_utf8_lossy(it));
+            Some(format!(
+                "malformed binary metadata {value:?} in header {name:?}: illegal base64 data at input byte {position}"
+            ))
+        })
     }
 }
 
