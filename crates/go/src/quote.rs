@@ -69,10 +69,10 @@ pub fn scan_quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut rest = text.strip_prefix(b"\"")?;
     let mut bytes = Vec::new();
     loop {
-        match take_byte(&mut rest)? {
+        match *rest.split_off_first()? {
             b'"' => return Some((bytes, rest)),
             b'\n' => return None,
-            b'\\' => match take_byte(&mut rest)? {
+            b'\\' => match *rest.split_off_first()? {
                 b'a' => bytes.push(7),
                 b'b' => bytes.push(8),
                 b'f' => bytes.push(12),
@@ -98,12 +98,6 @@ pub fn scan_quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     }
 }
 
-fn take_byte(rest: &mut &[u8]) -> Option<u8> {
-    let (first, after) = rest.split_first()?;
-    *rest = after;
-    Some(*first)
-}
-
 fn push_code_point(bytes: &mut Vec<u8>, number: u32) -> Option<()> {
     let character = char::from_u32(number)?;
     bytes.extend(character.encode_utf8(&mut [0; 4]).bytes());
@@ -112,14 +106,24 @@ fn push_code_point(bytes: &mut Vec<u8>, number: u32) -> Option<()> {
 
 fn take_fixed_width_number(rest: &mut &[u8], count: u32, base: u32) -> Option<u32> {
     (0..count).try_fold(0, |value: u32, _| {
-        let digit = char::from(take_byte(rest)?).to_digit(base)?;
+        let digit = char::from(*rest.split_off_first()?).to_digit(base)?;
         value.checked_mul(base)?.checked_add(digit)
     })
 }
 
 /// Quotes a string like `encoding/json`, which also escapes HTML special characters.
 pub fn json_string(text: &str) -> String {
-    let mut json = String::from('"');
+    escape_json(text, true)
+}
+
+/// Like [`json_string`], but writes backspace and form feed as `\u0008` and `\u000c`.
+pub fn json_string_with_long_escapes(text: &str) -> String {
+    escape_json(text, false)
+}
+
+fn escape_json(text: &str, has_short_escapes: bool) -> String {
+    let mut json = String::with_capacity(text.len() + 2);
+    json.push('"');
     for character in text.chars() {
         match character {
             '"' => json.push_str("\\\""),
@@ -127,8 +131,8 @@ pub fn json_string(text: &str) -> String {
             '\n' => json.push_str("\\n"),
             '\r' => json.push_str("\\r"),
             '\t' => json.push_str("\\t"),
-            '\u{8}' => json.push_str("\\b"),
-            '\u{c}' => json.push_str("\\f"),
+            '\u{8}' if has_short_escapes => json.push_str("\\b"),
+            '\u{c}' if has_short_escapes => json.push_str("\\f"),
             '<' | '>' | '&' | '\0'..='\u{1f}' | '\u{2028}' | '\u{2029}' => {
                 json += &format!("\\u{:04x}", u32::from(character));
             }

@@ -1,6 +1,7 @@
 //! HTTP responses in the same format as Go's HTTP server.
 
 use bytes::Bytes;
+pub use kvorum_go::json_string_with_long_escapes as json_string;
 
 use crate::{HttpRequest, HttpResponse};
 
@@ -96,26 +97,4 @@ pub fn temporary_redirect(request: &HttpRequest, path: &str) -> HttpResponse {
     }
     response.headers.push(("Location", location));
     response
-}
-
-/// Quotes and escapes `text` as a JSON string.
-pub fn json_string(text: &str) -> String {
-    let mut json = String::with_capacity(text.len() + 2);
-    json.push('"');
-    for character in text.chars() {
-        match character {
-            '"' => json.push_str("\\\""),
-            '\\' => json.push_str("\\\\"),
-            '\n' => json.push_str("\\n"),
-            '\r' => json.push_str("\\r"),
-            '\t' => json.push_str("\\t"),
-            // Go also escapes characters that are special in HTML.
-            '\0'..='\u{1f}' | '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                json.push_str(&format!("\\u{:04x}", u32::from(character)));
-            }
-            other => json.push(other),
-        }
-    }
-    json.push('"');
-    json
 }
