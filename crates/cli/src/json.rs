@@ -1,11 +1,13 @@
 //! JSON output like Go's `encoding/json`: a single line, with zero values omitted.
 
+use std::fmt::{self, Display};
+
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
 use crate::go::json_string;
 
 /// Formats an array, or `null` if it is empty, like a nil slice in Go.
-pub fn array_or_null(items: impl ExactSizeIterator<Item = String>) -> String {
+pub fn array_or_null(items: impl ExactSizeIterator<Item: Display>) -> String {
     if items.len() == 0 {
         "null".to_owned()
     } else {
@@ -14,8 +16,9 @@ pub fn array_or_null(items: impl ExactSizeIterator<Item = String>) -> String {
 }
 
 /// Joins encoded JSON values into an array.
-pub fn array(items: impl Iterator<Item = String>) -> String {
-    format!("[{}]", items.collect::<Vec<_>>().join(","))
+pub fn array(items: impl Iterator<Item: Display>) -> String {
+    let items = Vec::from_iter(items.map(|item| item.to_string()));
+    format!("[{}]", items.join(","))
 }
 
 /// Builds a JSON object.
@@ -33,7 +36,7 @@ impl ObjectBuilder {
 
     /// Adds a field. The value must be encoded JSON.
     #[must_use]
-    pub fn raw_field(mut self, name: &str, json: impl std::fmt::Display) -> Self {
+    pub fn raw_field(mut self, name: &str, json: impl Display) -> Self {
         if !self.text.is_empty() {
             self.text.push(',');
         }
@@ -43,17 +46,13 @@ impl ObjectBuilder {
 
     /// Adds a field with encoded JSON, unless `empty` is true.
     #[must_use]
-    pub fn raw_field_unless(self, empty: bool, name: &str, json: impl std::fmt::Display) -> Self {
-        if empty {
-            self
-        } else {
-            self.raw_field(name, json)
-        }
+    pub fn raw_field_unless(self, empty: bool, name: &str, json: impl Display) -> Self {
+        self.optional_field(name, (!empty).then_some(json))
     }
 
     /// Adds a field with encoded JSON, if there is a value.
     #[must_use]
-    pub fn optional_field(self, name: &str, json: Option<impl std::fmt::Display>) -> Self {
+    pub fn optional_field(self, name: &str, json: Option<impl Display>) -> Self {
         match json {
             Some(json) => self.raw_field(name, json),
             None => self,
@@ -62,11 +61,7 @@ impl ObjectBuilder {
 
     /// Adds a number unless it is zero.
     #[must_use]
-    pub fn number_field<N: Default + PartialEq + std::fmt::Display>(
-        self,
-        name: &str,
-        number: N,
-    ) -> Self {
+    pub fn number_field<N: Default + PartialEq + Display>(self, name: &str, number: N) -> Self {
         self.raw_field_unless(number == N::default(), name, number)
     }
 
@@ -90,19 +85,25 @@ impl ObjectBuilder {
 
     /// Adds an array of encoded JSON values unless it is empty.
     #[must_use]
-    pub fn array_field(self, name: &str, items: Vec<String>) -> Self {
-        self.raw_field_unless(items.is_empty(), name, array(items.into_iter()))
+    pub fn array_field(self, name: &str, items: impl ExactSizeIterator<Item: Display>) -> Self {
+        self.raw_field_unless(items.len() == 0, name, array(items))
     }
 
     /// Adds an array of strings unless it is empty.
     #[must_use]
     pub fn string_array_field(self, name: &str, texts: &[String]) -> Self {
-        self.array_field(name, texts.iter().map(|text| json_string(text)).collect())
+        self.array_field(name, texts.iter().map(|text| json_string(text)))
     }
 
     /// Returns the encoded object.
     pub fn finish(self) -> String {
-        format!("{{{}}}", self.text)
+        self.to_string()
+    }
+}
+
+impl Display for ObjectBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{{{}}}", self.text)
     }
 }
 

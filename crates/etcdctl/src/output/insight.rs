@@ -76,18 +76,13 @@ impl InsightPrinter {
                         "history_bytes",
                         row.history_bytes,
                     )
-                    .finish()
             };
             let list = json::array(rows.iter().map(to_json));
             return print_json(
                 ObjectBuilder::new()
                     .raw_field("rows", list)
                     .raw_field("total", to_json(total))
-                    .raw_field_unless(
-                        quotas.is_empty(),
-                        "quotas",
-                        json::array(quotas.iter().map(quota_to_json)),
-                    ),
+                    .array_field("quotas", quotas.iter().map(quota_to_json)),
             );
         }
         let cells = |row: &UsageRow, name: String| {
@@ -300,14 +295,13 @@ fn headings<const N: usize>(names: [&str; N]) -> Vec<String> {
     names.map(str::to_owned).into()
 }
 
-fn quota_to_json(row: &PrefixQuota) -> String {
+fn quota_to_json(row: &PrefixQuota) -> ObjectBuilder {
     ObjectBuilder::new()
         .bytes_field("prefix", &row.prefix)
         .raw_field("bytes", row.bytes)
         .optional_field("bytes_max", row.bytes_max)
         .raw_field("keys", row.keys)
         .optional_field("keys_max", row.keys_max)
-        .finish()
 }
 
 fn print_json(object: ObjectBuilder) {
@@ -344,7 +338,7 @@ fn format_rate(rate: f64) -> String {
     }
 }
 
-fn change_to_json(change: &Change) -> String {
+fn change_to_json(change: &Change) -> ObjectBuilder {
     let author = |author: &Author| {
         ObjectBuilder::new()
             .number_field("time", author.time)
@@ -352,7 +346,6 @@ fn change_to_json(change: &Change) -> String {
             .string_field("address", &author.address)
             .string_field("member", &author.member)
             .number_field("lease", author.lease)
-            .finish()
     };
     ObjectBuilder::new()
         .raw_field("revision", change.revision)
@@ -360,7 +353,6 @@ fn change_to_json(change: &Change) -> String {
         .raw_field("deletes", change.deletes)
         .optional_field("kv", change.kv.as_ref().map(key_value_json))
         .optional_field("author", change.author.as_ref().map(author))
-        .finish()
 }
 
 fn load_to_json(load: &Load, by: Grouping) -> ObjectBuilder {
@@ -377,13 +369,11 @@ fn load_to_json(load: &Load, by: Grouping) -> ObjectBuilder {
             .raw_field("writes_per_second", format!("{:.2}", rates.writes))
             .raw_field("received_bytes_per_second", rates.received_bytes.ceil())
             .raw_field("sent_bytes_per_second", rates.sent_bytes.ceil())
-            .finish()
     };
     let not_seen = load.not_seen.iter().map(|(name, reason)| {
         ObjectBuilder::new()
             .string_field("member", name)
             .string_field("reason", reason)
-            .finish()
     });
     ObjectBuilder::new()
         .string_array_field("seen", &Vec::from_iter(load.seen.clone()))

@@ -28,12 +28,10 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> String 
         PrintableReply::LeaseGrant(response) => header_fields(response.header)
             .raw_field("ID", response.id)
             .raw_field("TTL", response.ttl)
-            .raw_field("Error", json_string(&response.error))
-            .finish(),
+            .raw_field("Error", json_string(&response.error)),
         PrintableReply::LeaseKeepAlive(response) => header_fields(response.header)
             .raw_field("ID", response.id)
-            .raw_field("TTL", response.ttl)
-            .finish(),
+            .raw_field("TTL", response.ttl),
         PrintableReply::LeaseTimeToLive(response, _) => {
             let keys = response.keys.iter().map(|key| base64(key));
             header_fields(response.header)
@@ -41,60 +39,50 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> String 
                 .raw_field("ttl", response.ttl)
                 .raw_field("granted-ttl", response.granted_ttl)
                 .raw_field("keys", array_or_null(keys))
-                .finish()
         }
         PrintableReply::Leases(response) => {
             let leases = response
                 .leases
                 .iter()
-                .map(|lease| ObjectBuilder::new().raw_field("id", lease.id).finish());
-            header_fields(response.header)
-                .raw_field("leases", array(leases))
-                .finish()
+                .map(|lease| ObjectBuilder::new().raw_field("id", lease.id));
+            header_fields(response.header).raw_field("leases", array(leases))
         }
-        PrintableReply::LeaseRevoke(_, response) => with_header(response.header).finish(),
-        PrintableReply::LeaderMoved(_, _, response) => with_header(response.header).finish(),
-        PrintableReply::Confirmation(_, header) => with_header(*header).finish(),
+        PrintableReply::LeaseRevoke(_, response) => with_header(response.header),
+        PrintableReply::LeaderMoved(_, _, response) => with_header(response.header),
+        PrintableReply::Confirmation(_, header) => with_header(*header),
         PrintableReply::Role(_, response) => {
             let permission = |permission: &Permission| {
                 ObjectBuilder::new()
                     .number_field("permType", permission.perm_type)
                     .bytes_field("key", &permission.key)
                     .bytes_field("range_end", &permission.range_end)
-                    .finish()
             };
-            let permissions = response.perm.iter().map(permission).collect();
-            with_header(response.header)
-                .array_field("perm", permissions)
-                .finish()
+            let permissions = response.perm.iter().map(permission);
+            with_header(response.header).array_field("perm", permissions)
         }
-        PrintableReply::Roles(response) => with_header(response.header)
-            .string_array_field("roles", &response.roles)
-            .finish(),
-        PrintableReply::User(_, response) => with_header(response.header)
-            .string_array_field("roles", &response.roles)
-            .finish(),
-        PrintableReply::Users(response) => with_header(response.header)
-            .string_array_field("users", &response.users)
-            .finish(),
+        PrintableReply::Roles(response) => {
+            with_header(response.header).string_array_field("roles", &response.roles)
+        }
+        PrintableReply::User(_, response) => {
+            with_header(response.header).string_array_field("roles", &response.roles)
+        }
+        PrintableReply::Users(response) => {
+            with_header(response.header).string_array_field("users", &response.users)
+        }
         PrintableReply::AuthStatus(response) => with_header(response.header)
             .bool_field("enabled", response.enabled)
-            .number_field("authRevision", response.auth_revision)
-            .finish(),
-        PrintableReply::Downgrade(_, response) => with_header(response.header)
-            .string_field("version", &response.version)
-            .finish(),
+            .number_field("authRevision", response.auth_revision),
+        PrintableReply::Downgrade(_, response) => {
+            with_header(response.header).string_field("version", &response.version)
+        }
         PrintableReply::Alarms(response) => {
             let alarm = |alarm: &kvorum_proto::etcdserverpb::AlarmMember| {
                 ObjectBuilder::new()
                     .number_field("memberID", alarm.member_id)
                     .number_field("alarm", alarm.alarm)
-                    .finish()
             };
-            let alarms = response.alarms.iter().map(alarm).collect();
-            with_header(response.header)
-                .array_field("alarms", alarms)
-                .finish()
+            let alarms = response.alarms.iter().map(alarm);
+            with_header(response.header).array_field("alarms", alarms)
         }
         PrintableReply::Members(response) | PrintableReply::MemberChanged(.., response) => {
             membership_json(hex, response.header, None, &response.members)
@@ -105,16 +93,16 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> String 
             response.member.as_ref(),
             &response.members,
         ),
-        PrintableReply::Health(endpoints) => array_or_null(endpoints.iter().map(health_json)),
-        PrintableReply::Status(endpoints) => endpoints_json(endpoints, "Status", status_json),
-        PrintableReply::Hashes(endpoints) => endpoints_json(endpoints, "HashKV", hash_json),
+        PrintableReply::Health(all) => return array_or_null(all.iter().map(health_json)) + "\n",
+        PrintableReply::Status(all) => return endpoints_json(all, "Status", status_json),
+        PrintableReply::Hashes(all) => return endpoints_json(all, "HashKV", hash_json),
     };
-    json + "\n"
+    json.finish() + "\n"
 }
 
 /// Begins a response with its field `header`, if it has one.
 fn with_header(header: Option<ResponseHeader>) -> ObjectBuilder {
-    ObjectBuilder::new().optional_field("header", header.map(|_| header_fields(header).finish()))
+    ObjectBuilder::new().optional_field("header", header.map(|_| header_fields(header)))
 }
 
 /// Begins an object with the fields of the header itself.
@@ -127,7 +115,7 @@ fn header_fields(header: Option<ResponseHeader>) -> ObjectBuilder {
         .number_field("raft_term", header.raft_term)
 }
 
-pub(super) fn key_value_json(kv: &KeyValue) -> String {
+pub(super) fn key_value_json(kv: &KeyValue) -> ObjectBuilder {
     ObjectBuilder::new()
         .bytes_field("key", &kv.key)
         .number_field("create_revision", kv.create_revision)
@@ -135,34 +123,27 @@ pub(super) fn key_value_json(kv: &KeyValue) -> String {
         .number_field("version", kv.version)
         .bytes_field("value", &kv.value)
         .number_field("lease", kv.lease)
-        .finish()
 }
 
-fn put_json(response: &PutResponse) -> String {
+fn put_json(response: &PutResponse) -> ObjectBuilder {
     with_header(response.header)
         .optional_field("prev_kv", response.prev_kv.as_ref().map(key_value_json))
-        .finish()
 }
 
-fn range_json(response: &RangeResponse) -> String {
+fn range_json(response: &RangeResponse) -> ObjectBuilder {
     with_header(response.header)
-        .array_field("kvs", response.kvs.iter().map(key_value_json).collect())
+        .array_field("kvs", response.kvs.iter().map(key_value_json))
         .bool_field("more", response.more)
         .number_field("count", response.count)
-        .finish()
 }
 
-fn delete_json(response: &DeleteRangeResponse) -> String {
+fn delete_json(response: &DeleteRangeResponse) -> ObjectBuilder {
     with_header(response.header)
         .number_field("deleted", response.deleted)
-        .array_field(
-            "prev_kvs",
-            response.prev_kvs.iter().map(key_value_json).collect(),
-        )
-        .finish()
+        .array_field("prev_kvs", response.prev_kvs.iter().map(key_value_json))
 }
 
-fn txn_json(response: &TxnResponse) -> String {
+fn txn_json(response: &TxnResponse) -> ObjectBuilder {
     let operation = |operation: &kvorum_proto::etcdserverpb::ResponseOp| {
         let (name, json) = match &operation.response {
             Some(Response::ResponseRange(response)) => ("response_range", range_json(response)),
@@ -171,31 +152,24 @@ fn txn_json(response: &TxnResponse) -> String {
                 ("response_delete_range", delete_json(response))
             }
             Some(Response::ResponseTxn(response)) => ("response_txn", txn_json(response)),
-            None => return ObjectBuilder::new().raw_field("Response", "{}").finish(),
+            None => return ObjectBuilder::new().raw_field("Response", "{}"),
         };
-        let response = ObjectBuilder::new().raw_field(name, json).finish();
-        ObjectBuilder::new()
-            .raw_field("Response", response)
-            .finish()
+        let response = ObjectBuilder::new().raw_field(name, json);
+        ObjectBuilder::new().raw_field("Response", response)
     };
     with_header(response.header)
         .bool_field("succeeded", response.succeeded)
-        .array_field(
-            "responses",
-            response.responses.iter().map(operation).collect(),
-        )
-        .finish()
+        .array_field("responses", response.responses.iter().map(operation))
 }
 
-fn watch_json(response: &WatchResponse) -> String {
+fn watch_json(response: &WatchResponse) -> ObjectBuilder {
     let event = |event: &Event| {
         ObjectBuilder::new()
             .number_field("type", event.r#type)
             .optional_field("kv", event.kv.as_ref().map(key_value_json))
             .optional_field("prev_kv", event.prev_kv.as_ref().map(key_value_json))
-            .finish()
     };
-    let header = header_fields(response.header).finish();
+    let header = header_fields(response.header);
     let events = array_or_null(response.events.iter().map(event));
     ObjectBuilder::new()
         .raw_field("Header", header)
@@ -204,7 +178,6 @@ fn watch_json(response: &WatchResponse) -> String {
         .raw_field("Canceled", response.canceled)
         .raw_field("Created", response.created)
         .raw_field("CancelReason", json_string(&response.cancel_reason))
-        .finish()
 }
 
 fn membership_json(
@@ -212,7 +185,7 @@ fn membership_json(
     header: Option<ResponseHeader>,
     added: Option<&Member>,
     members: &[Member],
-) -> String {
+) -> ObjectBuilder {
     let object = if hex {
         let header = header.unwrap_or_default();
         let object = ObjectBuilder::new()
@@ -221,7 +194,7 @@ fn membership_json(
         let object = object
             .number_field("revision", header.revision)
             .number_field("raft_term", header.raft_term);
-        ObjectBuilder::new().raw_field("header", object.finish())
+        ObjectBuilder::new().raw_field("header", object)
     } else {
         with_header(header)
     };
@@ -229,10 +202,9 @@ fn membership_json(
     object
         .optional_field("member", added.map(|added| member_json(hex, added)))
         .raw_field_unless(!hex && members.is_empty(), "members", listed)
-        .finish()
 }
 
-fn member_json(hex: bool, member: &Member) -> String {
+fn member_json(hex: bool, member: &Member) -> ObjectBuilder {
     let object = if hex {
         ObjectBuilder::new().raw_field("ID", format_args!("\"{:x}\"", member.id))
     } else {
@@ -244,32 +216,28 @@ fn member_json(hex: bool, member: &Member) -> String {
     object
         .string_array_field("clientURLs", &member.client_ur_ls)
         .bool_field("isLearner", member.is_learner)
-        .finish()
 }
 
-fn endpoints_json<T>(endpoints: &[(String, T)], name: &str, to_json: fn(&T) -> String) -> String {
-    array_or_null(endpoints.iter().map(|(endpoint, response)| {
+fn endpoints_json<T>(all: &[(String, T)], name: &str, to_json: fn(&T) -> ObjectBuilder) -> String {
+    array_or_null(all.iter().map(|(endpoint, response)| {
         ObjectBuilder::new()
             .raw_field("Endpoint", json_string(endpoint))
             .raw_field(name, to_json(response))
-            .finish()
-    }))
+    })) + "\n"
 }
 
-fn health_json(health: &EndpointHealth) -> String {
+fn health_json(health: &EndpointHealth) -> ObjectBuilder {
     ObjectBuilder::new()
         .raw_field("endpoint", json_string(&health.endpoint))
         .raw_field("health", health.healthy)
         .raw_field("took", json_string(&health.took))
         .string_field("error", &health.error)
-        .finish()
 }
 
-fn status_json(response: &StatusResponse) -> String {
+fn status_json(response: &StatusResponse) -> ObjectBuilder {
     let downgrade = response.downgrade_info.as_ref().map(|downgrade| {
         let info = ObjectBuilder::new().bool_field("enabled", downgrade.enabled);
         info.string_field("targetVersion", &downgrade.target_version)
-            .finish()
     });
     with_header(response.header)
         .string_field("version", &response.version)
@@ -284,13 +252,11 @@ fn status_json(response: &StatusResponse) -> String {
         .string_field("storageVersion", &response.storage_version)
         .number_field("dbSizeQuota", response.db_size_quota)
         .optional_field("downgradeInfo", downgrade)
-        .finish()
 }
 
-fn hash_json(response: &HashKvResponse) -> String {
+fn hash_json(response: &HashKvResponse) -> ObjectBuilder {
     with_header(response.header)
         .number_field("hash", response.hash)
         .number_field("compact_revision", response.compact_revision)
         .number_field("hash_revision", response.hash_revision)
-        .finish()
 }

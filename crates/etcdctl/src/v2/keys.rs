@@ -254,8 +254,7 @@ fn print_response(response: &V2JsonResponse, line: &ParsedArgs) {
             ObjectBuilder::new()
                 .raw_field("action", action)
                 .raw_field("node", render_node_json(node))
-                .raw_field("prevNode", render_node_json(previous))
-                .finish(),
+                .raw_field("prevNode", render_node_json(previous)),
         ),
         other => print_stderr(&format!("Unsupported output format: {other}")),
     }
