@@ -182,6 +182,21 @@ impl FlagSpec {
         Self::new(name, FlagType::Duration, default, usage)
     }
 
+    /// Creates a flag for an unsigned integer.
+    pub const fn uint(name: &'static str, default: &'static str, usage: &'static str) -> Self {
+        Self::new(name, FlagType::Uint, default, usage)
+    }
+
+    /// Creates a flag for a comma-separated list.
+    pub const fn list(name: &'static str, default: &'static str, usage: &'static str) -> Self {
+        Self::new(name, FlagType::List, default, usage)
+    }
+
+    /// Creates a boolean flag that is true by default.
+    pub const fn switch_on(name: &'static str, usage: &'static str) -> Self {
+        Self::new(name, FlagType::Bool, "true", usage)
+    }
+
     pub(crate) fn has_shorthand(&self, letter: u8) -> bool {
         self.short == Some(char::from(letter))
     }

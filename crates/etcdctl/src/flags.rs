@@ -1,6 +1,6 @@
 //! The flags that are also looked up outside the table of commands.
 
-use kvorum_cli::{FlagSpec, FlagType};
+use kvorum_cli::FlagSpec;
 
 /// Global flags, which only the `options` command lists.
 pub(crate) const GLOBAL_FLAGS: &[FlagSpec] = &[
@@ -42,22 +42,18 @@ pub(crate) const GLOBAL_FLAGS: &[FlagSpec] = &[
         "",
         "service name to query when using DNS discovery",
     ),
-    FlagSpec::new("endpoints", FlagType::List, "127.0.0.1:2379", "gRPC endpoints"),
+    FlagSpec::list("endpoints", "127.0.0.1:2379", "gRPC endpoints"),
     FlagSpec::switch("hex", "print byte strings as hex encoded strings"),
-    FlagSpec::new(
+    FlagSpec::switch_on(
         "insecure-discovery",
-        FlagType::Bool,
-        "true",
         "accept insecure SRV records describing cluster endpoints",
     ),
     FlagSpec::switch(
         "insecure-skip-tls-verify",
         "skip server certificate verification (CAUTION: this option should be enabled only for testing purposes)",
     ),
-    FlagSpec::new(
+    FlagSpec::switch_on(
         "insecure-transport",
-        FlagType::Bool,
-        "true",
         "disable transport security for client connections",
     ),
     FlagSpec::duration(

@@ -1,6 +1,6 @@
 //! The subcommands `etcd gateway` and `etcd grpc-proxy`, and their flags.
 
-use kvorum_cli::{CommandSpec, FlagSpec, FlagType, ToolSpec};
+use kvorum_cli::{CommandSpec, FlagSpec, ToolSpec};
 
 /// Which proxy to start.
 #[derive(Clone, Copy)]
@@ -41,22 +41,14 @@ pub static TOOL: ToolSpec<ProxyMode> = ToolSpec {
 
 const fn start_subcommand(mode: ProxyMode, flags: &'static [FlagSpec]) -> CommandSpec<ProxyMode> {
     CommandSpec {
-        usage: "start",
-        short: "Start the proxy",
         flags,
-        action: Some(mode),
-        ..CommandSpec::NONE
+        ..CommandSpec::leaf("start", "Start the proxy", mode)
     }
 }
 
 const COMMON: &[FlagSpec] = &[
     FlagSpec::text("listen-addr", "127.0.0.1:23790", "Address to listen on"),
-    FlagSpec::new(
-        "endpoints",
-        FlagType::List,
-        "127.0.0.1:2379",
-        "Cluster endpoints",
-    ),
+    FlagSpec::list("endpoints", "127.0.0.1:2379", "Cluster endpoints"),
     FlagSpec::text(
         "discovery-srv",
         "",
@@ -119,15 +111,13 @@ const GRPC: &[FlagSpec] = &[
         "default.proxy",
         "Directory for the self-signed certificate",
     ),
-    FlagSpec::new(
+    FlagSpec::uint(
         "self-signed-cert-validity",
-        FlagType::Uint,
         "1",
         "Validity of the self-signed certificate in years",
     ),
-    FlagSpec::new(
+    FlagSpec::list(
         "listen-cipher-suites",
-        FlagType::List,
         "",
         "TLS 1.2 cipher suites for client connections",
     ),
@@ -183,9 +173,8 @@ const GRPC: &[FlagSpec] = &[
         "20s",
         "Time to wait for a client to answer a ping (0 to disable)",
     ),
-    FlagSpec::new(
+    FlagSpec::uint(
         "max-concurrent-streams",
-        FlagType::Uint,
         "4294967295",
         "Maximum open calls per client connection",
     ),

@@ -1,6 +1,6 @@
 //! Command definitions for users, roles and permissions.
 
-use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
+use kvorum_cli::{CommandSpec, FlagSpec};
 
 use super::{AUTHENTICATION, EtcdctlAction};
 use crate::run::authentication;
@@ -84,10 +84,8 @@ pub(super) const USER: CommandSpec<EtcdctlAction> = CommandSpec {
             usage: "add <user name or user:password> [options]",
             short: "Adds a new user",
             flags: &[
-                FlagSpec::new(
+                FlagSpec::switch_on(
                     "interactive",
-                    FlagType::Bool,
-                    "true",
                     "Read password from stdin instead of interactive terminal",
                 ),
                 FlagSpec::text(
@@ -128,10 +126,8 @@ pub(super) const USER: CommandSpec<EtcdctlAction> = CommandSpec {
         CommandSpec {
             usage: "passwd <user name> [options]",
             short: "Changes password of user",
-            flags: &[FlagSpec::new(
+            flags: &[FlagSpec::switch_on(
                 "interactive",
-                FlagType::Bool,
-                "true",
                 "If true, read password from stdin instead of interactive terminal",
             )],
             action: Some(|line| Box::pin(authentication::user_passwd(line))),

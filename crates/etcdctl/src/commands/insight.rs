@@ -1,18 +1,13 @@
 //! Command definitions for `du`, `history` and `top`, which etcd's tool does not have.
 
-use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
+use kvorum_cli::{CommandSpec, FlagSpec};
 
 use super::{EtcdctlAction, KEYS, MAINTENANCE};
 use crate::run::insight;
 
 const CLUSTER: FlagSpec = FlagSpec::switch("cluster", "ask all members, not only --endpoints");
-const DEPTH: FlagSpec = FlagSpec::new("depth", FlagType::Uint, "1", "levels of folders");
-const LIMIT: FlagSpec = FlagSpec::new(
-    "limit",
-    FlagType::Uint,
-    "20",
-    "maximum number of rows; 0 for all",
-);
+const DEPTH: FlagSpec = FlagSpec::uint("depth", "1", "levels of folders");
+const LIMIT: FlagSpec = FlagSpec::uint("limit", "20", "maximum number of rows; 0 for all");
 const SEPARATOR: FlagSpec = FlagSpec::bytes("separator", "/", "ends the name of a folder");
 
 pub(super) const DU: CommandSpec<EtcdctlAction> = CommandSpec {

@@ -26,10 +26,7 @@ pub(super) const DEFRAG: CommandSpec<EtcdctlAction> = CommandSpec {
     usage: "defrag",
     short: "Defragments the storage of the etcd members with given endpoints",
     group: MAINTENANCE,
-    persistent: &[FlagSpec::switch(
-        "cluster",
-        "use all endpoints from the cluster member list",
-    )],
+    persistent: &[CLUSTER],
     flags: &[FlagSpec::bytes(
         "data-dir",
         "",
@@ -70,10 +67,7 @@ pub(super) const ENDPOINT: CommandSpec<EtcdctlAction> = CommandSpec {
     short: "Endpoint related commands. Use `etcdctl endpoint --help` to see subcommands",
     long: "Endpoint related commands",
     group: MAINTENANCE,
-    persistent: &[FlagSpec::switch(
-        "cluster",
-        "use all endpoints from the cluster member list",
-    )],
+    persistent: &[CLUSTER],
     children: &[
         CommandSpec {
             usage: "hashkv",
@@ -247,3 +241,6 @@ pub(super) const SNAPSHOT: CommandSpec<EtcdctlAction> = CommandSpec {
     ],
     ..CommandSpec::NONE
 };
+
+const CLUSTER: FlagSpec =
+    FlagSpec::switch("cluster", "use all endpoints from the cluster member list");

@@ -1,6 +1,6 @@
 //! Command definitions for `diff` and `undo`, which etcd's tool does not have.
 
-use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
+use kvorum_cli::{CommandSpec, FlagSpec};
 use kvorum_etcdutl::{CHAIN, IDENTITY};
 
 use super::{EtcdctlAction, KEYS};
@@ -11,15 +11,10 @@ const ONLY: FlagSpec = FlagSpec::bytes("only", "", "select just this key").place
 pub(super) const FROM: FlagSpec =
     FlagSpec::bytes("from", "", "read the old keys from a snapshot or backup")
         .placeholder(" file|url");
-pub(super) const MAX_TXN_OPS: FlagSpec = FlagSpec::new(
-    "max-txn-ops",
-    FlagType::Uint,
-    "128",
-    "maximum keys per transaction",
-);
-pub(super) const FROM_ENDPOINTS: FlagSpec = FlagSpec::new(
+pub(super) const MAX_TXN_OPS: FlagSpec =
+    FlagSpec::uint("max-txn-ops", "128", "maximum keys per transaction");
+pub(super) const FROM_ENDPOINTS: FlagSpec = FlagSpec::list(
     "from-endpoints",
-    FlagType::List,
     "",
     "read the old keys from another cluster",
 )

@@ -1,6 +1,6 @@
 //! Command definitions for `check`, `completion`, `help`, `make-mirror`, `options` and `version`.
 
-use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
+use kvorum_cli::{CommandSpec, FlagSpec};
 
 use super::{EtcdctlAction, TOOL, UTILITY};
 use crate::run::{check, mirror, utility};
@@ -138,10 +138,8 @@ pub(super) const MAKE_MIRROR: CommandSpec<EtcdctlAction> = CommandSpec {
             "",
             "Identify secure client using this TLS certificate file for the destination cluster",
         ),
-        FlagSpec::new(
+        FlagSpec::switch_on(
             "dest-insecure-transport",
-            FlagType::Bool,
-            "true",
             "Disable transport security for client connections",
         ),
         FlagSpec::bytes(
@@ -166,9 +164,8 @@ pub(super) const MAKE_MIRROR: CommandSpec<EtcdctlAction> = CommandSpec {
             "Destination username[:password] for authentication (prompt if password is not supplied)",
         )
         .secret(),
-        FlagSpec::new(
+        FlagSpec::uint(
             "max-txn-ops",
-            FlagType::Uint,
             "128",
             "Maximum number of operations permitted in a transaction during syncing updates.",
         ),

@@ -1,6 +1,6 @@
 //! Commands and flags of v2 mode.
 
-use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
+use kvorum_cli::{CommandSpec, FlagSpec};
 
 pub(super) static ROOT: CommandSpec<()> = CommandSpec {
     flags: GLOBAL,
@@ -74,7 +74,7 @@ const FOREVER: FlagSpec = FlagSpec::switch("forever", "Repeat until interrupted"
 const RECURSIVE: FlagSpec = FlagSpec::switch("recursive", "Include all descendants").short('r');
 const SORT: FlagSpec = FlagSpec::switch("sort", "Sort by key");
 const QUORUM: FlagSpec = FlagSpec::switch("quorum", "Read linearizably").short('q');
-const ROLES: FlagSpec = FlagSpec::new("roles", FlagType::List, "", "Role names");
+const ROLES: FlagSpec = FlagSpec::list("roles", "", "Role names");
 const PATH: FlagSpec = FlagSpec::text("path", "", "Key, or prefix followed by *");
 const READ: FlagSpec = FlagSpec::switch("read", "Read access");
 const WRITE: FlagSpec = FlagSpec::switch("write", "Write access");
