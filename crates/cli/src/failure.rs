@@ -32,10 +32,7 @@ pub struct CommandError {
 impl CommandError {
     /// Creates an error with the text `Error: MESSAGE` and the exit code `code`.
     pub fn new(code: u8, message: impl Into<String>) -> Self {
-        Self {
-            code,
-            text: format!("Error: {}", message.into()),
-        }
+        Self::verbatim(code, format!("Error: {}", message.into()))
     }
 
     /// Creates an error with the text `Error: MESSAGE` and the exit code [`ERROR`].
@@ -50,10 +47,7 @@ impl CommandError {
 
     /// Creates an error with only an exit code, for failures that were already printed.
     pub fn silent(code: u8) -> Self {
-        Self {
-            code,
-            text: String::new(),
-        }
+        Self::verbatim(code, String::new())
     }
 
     /// An error that prints `text` without the `Error: ` prefix.

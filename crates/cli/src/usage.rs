@@ -58,16 +58,9 @@ fn render_leaf_usage<A>(
     parents: &[&'static CommandSpec<A>],
 ) -> String {
     let flags_word = if command.hides_flags { "" } else { " [flags]" };
-    let mut text = format!(
-        "Usage:\n  {parent_path}{}{flags_word}\n{}\nFlags:\n",
-        command.usage,
-        render_examples(command)
-    );
-    text += &render_flags(
-        command.flags.iter().chain(command.persistent),
-        Some(command.name()),
-    );
-    text + &render_inherited_flags(parents)
+    let (usage, examples) = (command.usage, render_examples(command));
+    let flags = render_flag_sections(command, parents);
+    format!("Usage:\n  {parent_path}{usage}{flags_word}\n{examples}\n{flags}")
 }
 
 fn render_usage_with_subcommands<A>(
@@ -97,12 +90,7 @@ fn render_usage_with_subcommands<A>(
         .all(|child| child.group.is_empty())
     {
         list("Available Commands:", "");
-        text += "\n\nFlags:\n";
-        text += &render_flags(
-            command.flags.iter().chain(command.persistent),
-            Some(command.name()),
-        );
-        text += &render_inherited_flags(parents);
+        text += &format!("\n\n{}", render_flag_sections(command, parents));
     } else {
         for heading in tool.groups {
             list(heading, heading);
@@ -119,15 +107,15 @@ fn render_examples<A>(command: &CommandSpec<A>) -> String {
     }
 }
 
-fn render_inherited_flags<A>(parents: &[&'static CommandSpec<A>]) -> String {
-    let mut above = parents
-        .iter()
-        .flat_map(|parent| parent.persistent)
-        .peekable();
-    if above.peek().is_none() {
-        return String::new();
+/// Renders a command's own flags, and those that it inherits from `parents`.
+fn render_flag_sections<A>(command: &CommandSpec<A>, parents: &[&CommandSpec<A>]) -> String {
+    let own = command.flags.iter().chain(command.persistent);
+    let mut text = format!("Flags:\n{}", render_flags(own, Some(command.name())));
+    let inherited = parents.iter().flat_map(|parent| parent.persistent);
+    if inherited.clone().next().is_some() {
+        text += &format!("\nGlobal Flags:\n{}", render_flags(inherited, None));
     }
-    format!("\nGlobal Flags:\n{}", render_flags(above, None))
+    text
 }
 
 /// The output of the `options` command.
