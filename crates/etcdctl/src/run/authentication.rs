@@ -64,12 +64,10 @@ pub(crate) async fn auth_disable(mut line: ParsedArgs) -> Result<(), CommandErro
 
 pub(crate) async fn auth_status(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [] = exact_user_or_role_names(&line, "auth status command does not accept any arguments")?;
-    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = client.auth_status().await;
     let response = response.map_err(from_client_error)?;
-    settings
-        .printer
-        .print(&PrintableReply::AuthStatus(response))
+    printer.print(&PrintableReply::AuthStatus(response))
 }
 
 pub(crate) async fn user_add(mut line: ParsedArgs) -> Result<(), CommandError> {
@@ -95,11 +93,11 @@ pub(crate) async fn user_add(mut line: ParsedArgs) -> Result<(), CommandError> {
             (name, Some(password))
         }
     };
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.user_add(&name, password.as_deref()).await;
     let response = response.map_err(from_client_error)?;
     let text = format!("User {name} created");
-    settings.printer.confirm(text, response.header)
+    printer.confirm(text, response.header)
 }
 
 pub(crate) async fn user_delete(mut line: ParsedArgs) -> Result<(), CommandError> {
@@ -107,38 +105,34 @@ pub(crate) async fn user_delete(mut line: ParsedArgs) -> Result<(), CommandError
         &line,
         "user delete command requires user name as its argument",
     )?;
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.user_delete(&name).await.map_err(from_client_error)?;
     let text = format!("User {name} deleted");
-    settings.printer.confirm(text, response.header)
+    printer.confirm(text, response.header)
 }
 
 pub(crate) async fn user_get(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [name] =
         exact_user_or_role_names(&line, "user get command requires user name as its argument")?;
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.user_get(&name).await.map_err(from_client_error)?;
     if !line.bool_flag("detail") {
-        return settings
-            .printer
-            .print(&PrintableReply::User(name, response));
+        return printer.print(&PrintableReply::User(name, response));
     }
     print_text(&format!("User: {name}\n"));
     for role in response.roles {
         print_text("\n");
         let response = client.role_get(&role).await.map_err(from_client_error)?;
-        settings
-            .printer
-            .print(&PrintableReply::Role(role, response))?;
+        printer.print(&PrintableReply::Role(role, response))?;
     }
     Ok(())
 }
 
 pub(crate) async fn user_list(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [] = exact_user_or_role_names(&line, "user list command requires no arguments")?;
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.user_list().await.map_err(from_client_error)?;
-    settings.printer.print(&PrintableReply::Users(response))
+    printer.print(&PrintableReply::Users(response))
 }
 
 pub(crate) async fn user_passwd(mut line: ParsedArgs) -> Result<(), CommandError> {
@@ -147,34 +141,32 @@ pub(crate) async fn user_passwd(mut line: ParsedArgs) -> Result<(), CommandError
         "user passwd command requires user name as its argument",
     )?;
     let password = read_new_password(&line, &name).await?;
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.user_change_password(&name, &password).await;
     let response = response.map_err(from_client_error)?;
-    settings
-        .printer
-        .confirm("Password updated", response.header)
+    printer.confirm("Password updated", response.header)
 }
 
 pub(crate) async fn user_grant_role(mut line: ParsedArgs) -> Result<(), CommandError> {
     let usage = "user grant command requires user name and role name as its argument";
     let [user, role] = exact_user_or_role_names(&line, usage)?;
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client
         .user_grant_role(&user, &role)
         .await
         .map_err(from_client_error)?;
     let text = format!("Role {role} is granted to user {user}");
-    settings.printer.confirm(text, response.header)
+    printer.confirm(text, response.header)
 }
 
 pub(crate) async fn user_revoke_role(mut line: ParsedArgs) -> Result<(), CommandError> {
     let usage = "user revoke-role requires user name and role name as its argument";
     let [user, role] = exact_user_or_role_names(&line, usage)?;
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.user_revoke_role(&user, &role).await;
     let response = response.map_err(from_client_error)?;
     let text = format!("Role {role} is revoked from user {user}");
-    settings.printer.confirm(text, response.header)
+    printer.confirm(text, response.header)
 }
 
 /// Prompts for a new password twice or, with `--interactive=false`, takes the first word on stdin.
@@ -205,10 +197,10 @@ async fn read_new_password(line: &ParsedArgs, user: &str) -> Result<String, Comm
 pub(crate) async fn role_add(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [name] =
         exact_user_or_role_names(&line, "role add command requires role name as its argument")?;
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.role_add(&name).await.map_err(from_client_error)?;
     let text = format!("Role {name} created");
-    settings.printer.confirm(text, response.header)
+    printer.confirm(text, response.header)
 }
 
 pub(crate) async fn role_delete(mut line: ParsedArgs) -> Result<(), CommandError> {
@@ -216,27 +208,25 @@ pub(crate) async fn role_delete(mut line: ParsedArgs) -> Result<(), CommandError
         &line,
         "role delete command requires role name as its argument",
     )?;
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.role_delete(&name).await.map_err(from_client_error)?;
     let text = format!("Role {name} deleted");
-    settings.printer.confirm(text, response.header)
+    printer.confirm(text, response.header)
 }
 
 pub(crate) async fn role_get(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [name] =
         exact_user_or_role_names(&line, "role get command requires role name as its argument")?;
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.role_get(&name).await.map_err(from_client_error)?;
-    settings
-        .printer
-        .print(&PrintableReply::Role(name, response))
+    printer.print(&PrintableReply::Role(name, response))
 }
 
 pub(crate) async fn role_list(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [] = exact_user_or_role_names(&line, "role list command requires no arguments")?;
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.role_list().await.map_err(from_client_error)?;
-    settings.printer.print(&PrintableReply::Roles(response))
+    printer.print(&PrintableReply::Roles(response))
 }
 
 pub(crate) async fn role_grant_permission(mut line: ParsedArgs) -> Result<(), CommandError> {
@@ -254,11 +244,11 @@ pub(crate) async fn role_grant_permission(mut line: ParsedArgs) -> Result<(), Co
     };
     let range = permission_range_from_args(&line, key, line.arguments.get(3))?;
     let role = input::require_utf8("name", role)?;
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.role_grant_permission(&role, kind, range).await;
     let response = response.map_err(from_client_error)?;
     let text = format!("Role {role} updated");
-    settings.printer.confirm(text, response.header)
+    printer.confirm(text, response.header)
 }
 
 const GRANT_USAGE: &str =
@@ -277,10 +267,10 @@ pub(crate) async fn role_revoke_permission(mut line: ParsedArgs) -> Result<(), C
     let role = input::require_utf8("name", role)?;
     let from = format!(" is revoked from role {role}");
     let text = [b"Permission of ", what.as_slice(), from.as_bytes()].concat();
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.role_revoke_permission(&role, range).await;
     let response = response.map_err(from_client_error)?;
-    settings.printer.confirm(text, response.header)
+    printer.confirm(text, response.header)
 }
 
 const REVOKE_USAGE: &str =

@@ -18,14 +18,12 @@ pub(crate) async fn run_downgrade(
         DowngradeAction::Enable => (target_version_argument(&line)?, "enable"),
         DowngradeAction::Cancel => (String::new(), "cancel"),
     };
-    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = client
         .downgrade(action, &version)
         .await
         .map_err(from_client_error)?;
-    settings
-        .printer
-        .print(&PrintableReply::Downgrade(name, response))
+    printer.print(&PrintableReply::Downgrade(name, response))
 }
 
 fn target_version_argument(line: &ParsedArgs) -> Result<String, CommandError> {

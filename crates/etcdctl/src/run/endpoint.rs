@@ -226,15 +226,15 @@ pub(crate) async fn defragment(mut line: ParsedArgs) -> Result<(), CommandError>
 
 pub(crate) async fn alarm_list(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [] = line.exact_arguments("alarm list command accepts no arguments")?;
-    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = client.alarm_list().await.map_err(from_client_error)?;
-    settings.printer.print(&PrintableReply::Alarms(response))
+    printer.print(&PrintableReply::Alarms(response))
 }
 
 /// Disarms all active alarms and prints them.
 pub(crate) async fn alarm_disarm(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [] = line.exact_arguments("alarm disarm command accepts no arguments")?;
-    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let mut disarmed = client.alarm_list().await.map_err(from_client_error)?;
     let active = std::mem::take(&mut disarmed.alarms);
     disarmed.header = None;
@@ -245,7 +245,7 @@ pub(crate) async fn alarm_disarm(mut line: ParsedArgs) -> Result<(), CommandErro
             .map_err(from_client_error)?;
         disarmed.alarms.extend(response.alarms);
     }
-    settings.printer.print(&PrintableReply::Alarms(disarmed))
+    printer.print(&PrintableReply::Alarms(disarmed))
 }
 
 pub(crate) async fn move_leader(mut line: ParsedArgs) -> Result<(), CommandError> {

@@ -26,12 +26,12 @@ const DELETE_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) async fn put(mut line: ParsedArgs) -> Result<(), CommandError> {
     let request = put_request(&line, read_stdin)?;
-    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = match fence_from_flag(&line, &client).await? {
         Some(fence) => fence.put(&client, request).await.map_err(from_fence_error),
         None => client.put(&request).await.map_err(from_client_error),
     }?;
-    settings.printer.print(&PrintableReply::Put(response))
+    printer.print(&PrintableReply::Put(response))
 }
 
 /// Builds the put request. `input` supplies the value if it is not an argument.
@@ -78,7 +78,7 @@ fn read_stdin() -> Option<Vec<u8>> {
 
 pub(crate) async fn get(mut line: ParsedArgs) -> Result<(), CommandError> {
     let request = range_request_from_args(&line)?;
-    let (mut settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let (mut printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = if line.bool_flag("stream") {
         client
             .range_stream(&request)
@@ -87,20 +87,20 @@ pub(crate) async fn get(mut line: ParsedArgs) -> Result<(), CommandError> {
     } else {
         client.range(&request).await.map_err(from_client_error)?
     };
-    if line.bool_flag("count-only") && settings.printer.format != OutputFormat::Fields {
+    if line.bool_flag("count-only") && printer.format != OutputFormat::Fields {
         return Err(CommandError::bad_arguments(
             "--count-only is only for `--write-out=fields`",
         ));
     }
     if line.bool_flag("print-value-only") {
-        if settings.printer.format != OutputFormat::Simple {
+        if printer.format != OutputFormat::Simple {
             return Err(CommandError::bad_arguments(
                 "print-value-only is only for `--write-out=simple`",
             ));
         }
-        settings.printer.values_only = true;
+        printer.values_only = true;
     }
-    settings.printer.print(&PrintableReply::Range(response))
+    printer.print(&PrintableReply::Range(response))
 }
 
 pub(super) fn range_request_from_args(line: &ParsedArgs) -> Result<RangeRequest, CommandError> {
@@ -210,7 +210,7 @@ fn revision_bounds_from_flags(
 
 pub(crate) async fn delete(mut line: ParsedArgs) -> Result<(), CommandError> {
     let request = delete_request_with_range_warning(&line).await?;
-    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = match fence_from_flag(&line, &client).await? {
         Some(fence) => fence
             .delete(&client, request)
@@ -218,7 +218,7 @@ pub(crate) async fn delete(mut line: ParsedArgs) -> Result<(), CommandError> {
             .map_err(from_fence_error),
         None => client.delete(&request).await.map_err(from_client_error),
     }?;
-    settings.printer.print(&PrintableReply::Delete(response))
+    printer.print(&PrintableReply::Delete(response))
 }
 
 pub(super) async fn delete_request_with_range_warning(

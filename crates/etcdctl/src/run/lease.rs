@@ -32,41 +32,35 @@ pub(crate) async fn grant(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [ttl] = &line.exact_arguments("lease grant command needs TTL argument")?;
     let ttl = go::parse_int(ttl, 10)
         .map_err(|error| CommandError::bad_arguments(format!("bad TTL ({error})")))?;
-    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = client.lease_grant(ttl).await;
     let response = response.map_err(|error| lease_error("grant", &error))?;
-    settings
-        .printer
-        .print(&PrintableReply::LeaseGrant(response))
+    printer.print(&PrintableReply::LeaseGrant(response))
 }
 
 pub(crate) async fn revoke(mut line: ParsedArgs) -> Result<(), CommandError> {
     let lease = lease_id_argument(&line, "lease revoke command needs 1 argument")?;
-    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = client.lease_revoke(lease).await;
     let response = response.map_err(|error| lease_error("revoke", &error))?;
-    settings
-        .printer
-        .print(&PrintableReply::LeaseRevoke(lease.0, response))
+    printer.print(&PrintableReply::LeaseRevoke(lease.0, response))
 }
 
 pub(crate) async fn time_to_live(mut line: ParsedArgs) -> Result<(), CommandError> {
     // Validate the arguments before connecting.
     let lease = lease_id_argument(&line, "lease timetolive command needs lease ID as argument")?;
     let keys = line.bool_flag("keys");
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.lease_time_to_live(lease, keys).await;
     let response = response.map_err(connection_failure)?;
-    settings
-        .printer
-        .print(&PrintableReply::LeaseTimeToLive(response, keys))
+    printer.print(&PrintableReply::LeaseTimeToLive(response, keys))
 }
 
 pub(crate) async fn list(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let (printer, client) = load_settings_and_connect(&mut line).await?;
     let response = client.leases().await;
     let response = response.map_err(connection_failure)?;
-    settings.printer.print(&PrintableReply::Leases(response))
+    printer.print(&PrintableReply::Leases(response))
 }
 
 pub(crate) async fn keep_alive(mut line: ParsedArgs) -> Result<(), CommandError> {

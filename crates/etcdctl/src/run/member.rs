@@ -8,7 +8,7 @@ use kvorum_proto::list;
 
 use super::endpoint::connect_to_leader;
 use super::member_name::resolve_member;
-use super::{is_serializable, load_settings_and_connect_with_timeout};
+use super::{is_serializable, load_settings, load_settings_and_connect_with_timeout};
 use crate::failure::from_client_error;
 use crate::output::{OutputFormat, PrintableReply};
 use kvorum_cli::CommandError;
@@ -28,12 +28,12 @@ fn peer_urls_flag(line: &ParsedArgs) -> Result<Vec<String>, CommandError> {
 
 pub(crate) async fn list(mut line: ParsedArgs) -> Result<(), CommandError> {
     let linearizable = !is_serializable(&line)?;
-    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = client
         .member_list(linearizable)
         .await
         .map_err(from_client_error)?;
-    settings.printer.print(&PrintableReply::Members(response))
+    printer.print(&PrintableReply::Members(response))
 }
 
 pub(crate) async fn add(mut line: ParsedArgs) -> Result<(), CommandError> {
@@ -54,7 +54,7 @@ pub(crate) async fn add(mut line: ParsedArgs) -> Result<(), CommandError> {
         }
     };
     let urls = peer_urls_flag(&line)?;
-    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let response = client
         .member_add(urls, line.bool_flag("learner"))
         .await
@@ -73,10 +73,8 @@ pub(crate) async fn add(mut line: ParsedArgs) -> Result<(), CommandError> {
             .map(move |url| format!("{shown}={url}"))
     });
     let cluster = listed.collect::<Vec<_>>().join(",");
-    settings
-        .printer
-        .print(&PrintableReply::MemberAdded(response))?;
-    if settings.printer.format == OutputFormat::Simple {
+    printer.print(&PrintableReply::MemberAdded(response))?;
+    if printer.format == OutputFormat::Simple {
         let quote = |text: &str| go::quote(text.as_bytes());
         print_text(&format!(
             "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
@@ -91,7 +89,7 @@ pub(crate) async fn add(mut line: ParsedArgs) -> Result<(), CommandError> {
 
 pub(crate) async fn remove(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [argument] = line.exact_arguments(NO_MEMBER)?;
-    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let member = resolve_member(&client, &argument).await?;
     let response = client
         .member_remove(member)
@@ -100,13 +98,13 @@ pub(crate) async fn remove(mut line: ParsedArgs) -> Result<(), CommandError> {
     let (header, members) = (response.header, response.members);
     let list = MemberListResponse { header, members };
     let reply = PrintableReply::MemberChanged("removed from", member, list);
-    settings.printer.print(&reply)
+    printer.print(&reply)
 }
 
 pub(crate) async fn update(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [argument] = line.exact_arguments(NO_MEMBER)?;
     let urls = peer_urls_flag(&line)?;
-    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
     let member = resolve_member(&client, &argument).await?;
     let response = client
         .member_update(member, urls)
@@ -115,12 +113,13 @@ pub(crate) async fn update(mut line: ParsedArgs) -> Result<(), CommandError> {
     let (header, members) = (response.header, response.members);
     let list = MemberListResponse { header, members };
     let reply = PrintableReply::MemberChanged("updated in", member, list);
-    settings.printer.print(&reply)
+    printer.print(&reply)
 }
 
 pub(crate) async fn promote(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [argument] = line.exact_arguments(NO_MEMBER)?;
-    let (settings, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let settings = load_settings(&mut line).await?;
+    let client = settings.connect_with_timeout().await?;
     let member = resolve_member(&client, &argument).await?;
     let response = match client.member_promote(member).await {
         // A follower can forward a token to the leader, but not a client certificate.

@@ -33,6 +33,7 @@ use std::process::{ExitStatus, Stdio};
 
 use tokio::process::{Child, Command};
 
+use crate::output::Printer;
 use crate::settings::GlobalSettings;
 use kvorum_cli::{CommandError, ParsedArgs, go, input};
 use kvorum_client::Client;
@@ -51,19 +52,19 @@ async fn load_settings(line: &mut ParsedArgs) -> Result<GlobalSettings, CommandE
 /// See [`GlobalSettings::connect_with_response_timeout`].
 async fn load_settings_and_connect(
     line: &mut ParsedArgs,
-) -> Result<(GlobalSettings, Client), CommandError> {
+) -> Result<(Printer, Client), CommandError> {
     let settings = load_settings(line).await?;
     let client = settings.connect_with_response_timeout().await?;
-    Ok((settings, client))
+    Ok((settings.printer, client))
 }
 
 /// See [`GlobalSettings::connect_with_timeout`].
 async fn load_settings_and_connect_with_timeout(
     line: &mut ParsedArgs,
-) -> Result<(GlobalSettings, Client), CommandError> {
+) -> Result<(Printer, Client), CommandError> {
     let settings = load_settings(line).await?;
     let client = settings.connect_with_timeout().await?;
-    Ok((settings, client))
+    Ok((settings.printer, client))
 }
 
 /// Whether `--consistency` selects serializable rather than linearizable reads.
