@@ -237,7 +237,7 @@ impl FieldsWriter {
 
     fn write_health(&mut self, health: &EndpointHealth) {
         self.write_quoted_field("Endpoint", &health.endpoint);
-        self.write_field("Health", health.healthy);
+        self.write_field("Health", health.error.is_empty());
         self.write_field("Took", &health.took);
         self.write_field("Error", &health.error);
         self.write_blank_line();

@@ -229,7 +229,7 @@ fn endpoints_json<T>(all: &[(String, T)], name: &str, to_json: fn(&T) -> ObjectB
 fn health_json(health: &EndpointHealth) -> ObjectBuilder {
     ObjectBuilder::new()
         .raw_field("endpoint", json_string(&health.endpoint))
-        .raw_field("health", health.healthy)
+        .raw_field("health", health.error.is_empty())
         .raw_field("took", json_string(&health.took))
         .string_field("error", &health.error)
 }

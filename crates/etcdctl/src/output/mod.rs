@@ -80,7 +80,6 @@ pub(crate) enum PrintableReply {
 
 pub(crate) struct EndpointHealth {
     pub(crate) endpoint: String,
-    pub(crate) healthy: bool,
     /// The formatted duration of the endpoint's health check.
     pub(crate) took: String,
     /// Why the endpoint is unhealthy; empty if it is healthy.

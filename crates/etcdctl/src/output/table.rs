@@ -46,7 +46,7 @@ pub(super) fn render_reply(reply: &PrintableReply) -> Option<String> {
         PrintableReply::Hashes(endpoints) => (HASH_COLUMNS, hash_rows(endpoints)),
         PrintableReply::Health(endpoints) => {
             let row = |health: &super::EndpointHealth| {
-                let healthy = health.healthy.to_string();
+                let healthy = health.error.is_empty().to_string();
                 vec![
                     health.endpoint.clone(),
                     healthy,

@@ -77,7 +77,6 @@ async fn check_endpoint_read_and_alarms(
         Err(failure) => {
             return EndpointHealth {
                 endpoint,
-                healthy: false,
                 took: String::new(),
                 error: failure.to_string(),
             };
@@ -88,17 +87,12 @@ async fn check_endpoint_read_and_alarms(
     let answer = client.range(&request).await;
     let took = go::format_duration(started.elapsed());
     let error = match answer {
-        Ok(_) => None,
         // "Permission denied" still proves that a quorum responded.
-        Err(Error::Status(status)) if status.code == Code::PERMISSION_DENIED => None,
-        Err(error) => {
+        Err(error) if error.status().map(|it| it.code) != Some(Code::PERMISSION_DENIED) => {
             log_timeout_details(&error);
-            Some(error.to_string())
+            error.to_string()
         }
-    };
-    let error = match error {
-        Some(error) => error,
-        None => match client.alarm_list().await {
+        _ => match client.alarm_list().await {
             Err(error) => {
                 log_timeout_details(&error);
                 "Unable to fetch the alarm list".to_owned()
@@ -116,7 +110,6 @@ async fn check_endpoint_read_and_alarms(
     };
     EndpointHealth {
         endpoint,
-        healthy: error.is_empty(),
         took,
         error,
     }
