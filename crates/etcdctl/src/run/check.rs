@@ -198,37 +198,18 @@ async fn run_put_worker(
     }
 }
 
-/// Generates puts with random keys.
-struct PutGenerator {
+/// Returns an endless series of puts with random keys below `prefix`.
+fn random_puts(
     prefix: Vec<u8>,
-    key_bytes: usize,
-    value: Bytes,
-    seed: RandomState,
-    number: u64,
-}
-
-impl PutGenerator {
-    fn new(prefix: &[u8], (key_bytes, value_bytes): (usize, usize)) -> Self {
-        Self {
-            prefix: prefix.to_owned(),
-            key_bytes,
-            value: vec![0; value_bytes].into(),
-            seed: RandomState::new(),
-            number: 0,
-        }
-    }
-
-    fn next_put(&mut self) -> PutRequest {
-        self.number += 1;
-        let mut key = self.prefix.clone();
-        key.extend(self.seed.hash_one(self.number).to_be_bytes());
-        key.resize(self.prefix.len() + self.key_bytes, 0);
-        PutRequest {
-            key: key.into(),
-            value: self.value.clone(),
-            ..PutRequest::default()
-        }
-    }
+    (key_bytes, value_bytes): (usize, usize),
+) -> impl Iterator<Item = PutRequest> {
+    let (value, seed) = (Bytes::from(vec![0; value_bytes]), RandomState::new());
+    (1_u64..).map(move |number| {
+        let mut key = prefix.clone();
+        key.extend(seed.hash_one(number).to_be_bytes());
+        key.resize(prefix.len() + key_bytes, 0);
+        PutRequest::for_key(key.into(), value.clone())
+    })
 }
 
 #[derive(Default)]
@@ -329,7 +310,7 @@ pub(crate) async fn check_perf(mut line: ParsedArgs) -> Result<(), CommandError>
 async fn run_perf_load(check: &LoadTestContext) -> Result<PutStats, CommandError> {
     let mut stop = ShutdownSignal::new()?;
     let (requests, mut results) = check.spawn_put_workers();
-    let source = PutGenerator::new(&check.prefix, PERFORMANCE_BYTES);
+    let source = random_puts(check.prefix.clone(), PERFORMANCE_BYTES);
     let offer = queue_puts_at_rate(source, requests, check.load.per_second);
     let mut offering = Box::pin(async {
         tokio::select! {
@@ -355,16 +336,16 @@ async fn run_perf_load(check: &LoadTestContext) -> Result<PutStats, CommandError
 
 /// Queues puts at the target rate. Returning drops the sender, which stops the writers.
 async fn queue_puts_at_rate(
-    mut source: PutGenerator,
+    source: impl Iterator<Item = PutRequest>,
     requests: mpsc::Sender<PutRequest>,
     per_second: u32,
 ) {
     let mut pace = interval(Duration::from_secs(1) / per_second);
     pace.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let offering = async {
-        loop {
+        for put in source {
             pace.tick().await;
-            if requests.send(source.next_put()).await.is_err() {
+            if requests.send(put).await.is_err() {
                 break;
             }
         }
@@ -382,10 +363,10 @@ pub(crate) async fn check_datascale(mut line: ParsedArgs) -> Result<(), CommandE
         "Start data scale check for work load [{pairs} key-value pairs, {PAIR_BYTES} bytes per key-value, {clients} concurrent clients].\n"
     ));
     let (requests, mut results) = check.spawn_put_workers();
-    let mut source = PutGenerator::new(&check.prefix, DATASCALE_BYTES);
+    let source = random_puts(check.prefix.clone(), DATASCALE_BYTES);
     tokio::spawn(async move {
-        for _ in 0..pairs {
-            if requests.send(source.next_put()).await.is_err() {
+        for put in source.take(pairs as usize) {
+            if requests.send(put).await.is_err() {
                 break;
             }
         }
@@ -414,22 +395,13 @@ pub(crate) async fn check_datascale(mut line: ParsedArgs) -> Result<(), CommandE
 /// Resident memory of the first endpoint, in bytes.
 async fn fetch_resident_memory(settings: &GlobalSettings, when: &str) -> Result<f64, CommandError> {
     let page = fetch_page(settings.config(), "/metrics").await;
-    let bytes = match page {
-        Ok(page) => parse_resident_memory(&page),
-        Err(error) => {
-            print_text(&format!("fetch error: {error}\n"));
-            None
-        }
-    };
-    match bytes {
-        Some(bytes) => Ok(bytes),
-        None => {
-            print_text(&format!(
-                "FAIL: Could not read {MEMORY_METRIC} {when} the put operations.\n"
-            ));
-            Err(CommandError::silent(ERROR))
-        }
-    }
+    let page = page.inspect_err(|error| print_text(&format!("fetch error: {error}\n")));
+    parse_resident_memory(&page.unwrap_or_default()).ok_or_else(|| {
+        print_text(&format!(
+            "FAIL: Could not read {MEMORY_METRIC} {when} the put operations.\n"
+        ));
+        CommandError::silent(ERROR)
+    })
 }
 
 fn parse_resident_memory(page: &str) -> Option<f64> {
@@ -486,8 +458,8 @@ mod tests {
 
     #[test]
     fn load_test_keys_are_distinct_and_correctly_sized() {
-        let mut source = PutGenerator::new(b"/p/", PERFORMANCE_BYTES);
-        let (one, two) = (source.next_put(), source.next_put());
+        let mut source = random_puts(b"/p/".to_vec(), PERFORMANCE_BYTES);
+        let (one, two) = (source.next().unwrap(), source.next().unwrap());
         assert_eq!((one.key.len(), one.value.len()), (259, 1024));
         assert!(one.key != two.key && one.key.starts_with(b"/p/"));
     }

@@ -116,49 +116,30 @@ impl MirrorWriter {
         }
         drop(bar);
         let mut changes = mirror.changes().await?;
-        loop {
-            match changes.next().await? {
-                Some(response) => self.apply_events_to_destination(response).await?,
-                None => {
-                    return Err(Error::Protocol(
-                        "make-mirror's watch on the source cluster ended without a reason",
-                    ));
-                }
-            }
+        while let Some(response) = changes.next().await? {
+            self.apply_events_to_destination(response).await?;
         }
+        Err(Error::Protocol(
+            "make-mirror's watch on the source cluster ended without a reason",
+        ))
     }
 
     /// Writes a page of keys to the destination cluster. Order does not matter, so the puts run concurrently.
     async fn put_page_to_destination(&self, page: Vec<KeyValue>) -> Result<(), Error> {
-        let mut puts: JoinSet<Result<(), Error>> = JoinSet::new();
-        for kv in page {
-            while puts.len() >= PUTS_MAX {
-                self.count_finished_put(puts.join_next().await)?;
+        const CRASHED: &str =
+            "make-mirror's task that writes to the destination panicked or was canceled";
+        let (mut page, mut puts) = (page.into_iter(), JoinSet::new());
+        loop {
+            for kv in page.by_ref().take(PUTS_MAX - puts.len()) {
+                let (destination, put) = (self.destination.clone(), self.put_request(&kv));
+                puts.spawn(async move { destination.put(&put).await.map(drop) });
             }
-            let (destination, put) = (self.destination.clone(), self.put_request(&kv));
-            puts.spawn(async move { destination.put(&put).await.map(drop) });
+            let Some(put) = puts.join_next().await else {
+                return Ok(());
+            };
+            put.map_err(|_| Error::Protocol(CRASHED))??;
+            self.total.fetch_add(1, Ordering::Relaxed);
         }
-        while let Some(put) = puts.join_next().await {
-            self.count_finished_put(Some(put))?;
-        }
-        Ok(())
-    }
-
-    fn count_finished_put(
-        &self,
-        put: Option<Result<Result<(), Error>, tokio::task::JoinError>>,
-    ) -> Result<(), Error> {
-        match put {
-            Some(Ok(put)) => put?,
-            Some(Err(_)) => {
-                return Err(Error::Protocol(
-                    "make-mirror's task that writes to the destination panicked or was canceled",
-                ));
-            }
-            None => {}
-        }
-        self.total.fetch_add(1, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Applies each revision's events in one transaction, split at `max_operations`.

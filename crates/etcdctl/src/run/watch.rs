@@ -3,7 +3,6 @@
 //! Source: v3.7.1 `etcdctl/ctlv3/command/watch_command.go`.
 
 use std::io::{self, BufRead as _};
-use std::sync::Arc;
 
 use kvorum_client::{Client, Error, KeyRange, Watcher};
 use kvorum_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
@@ -147,12 +146,7 @@ async fn print_events_until_canceled(
         Err(error) => return print_watch_cancellation(&error, printer),
     };
     loop {
-        let progress_requested = async {
-            match &mut progress {
-                Some(progress) => progress.recv().await,
-                None => None,
-            }
-        };
+        let progress_requested = async { progress.as_mut()?.recv().await };
         tokio::select! {
             Some(()) = progress_requested => {
                 if let Err(error) = watcher.request_progress().await {
@@ -237,7 +231,6 @@ async fn run_interactive_watch(
 ) -> Result<(), CommandError> {
     let settings = GlobalSettings::from_flags_and_env(&mut line, true).await?;
     let client = connect_for_watches(&settings).await?;
-    let printer = Arc::new(settings.printer);
     let mut watches: Vec<UnboundedSender<()>> = Vec::new();
     let (failed, mut failures) = unbounded_channel();
     let mut lines = spawn_stdin_line_reader();
@@ -270,34 +263,21 @@ async fn run_interactive_watch(
                 };
                 let (progress_sender, progress_receiver) = unbounded_channel();
                 watches.push(progress_sender);
-                spawn_watch_task(
-                    create_watcher(&settings, &client, wanted.request).await?,
-                    wanted.command,
-                    Arc::clone(&printer),
-                    progress_receiver,
-                    failed.clone(),
-                );
+                let watcher = create_watcher(&settings, &client, wanted.request).await?;
+                let (printer, failed) = (settings.printer, failed.clone());
+                tokio::spawn(async move {
+                    let (command, progress) = (wanted.command, Some(progress_receiver));
+                    let printed =
+                        print_events_until_canceled(watcher, &printer, &command, progress);
+                    if let Err(failure) = printed.await {
+                        // If the receiver is gone, the interactive watch session has already ended.
+                        let _ = failed.send(failure);
+                    }
+                });
             }
             Some(_) => print_stderr(&format!("Invalid command {shown} (only support watch)")),
         }
     }
-}
-
-fn spawn_watch_task(
-    watcher: Result<Watcher, Error>,
-    command: Vec<Vec<u8>>,
-    printer: Arc<Printer>,
-    progress: UnboundedReceiver<()>,
-    failures: UnboundedSender<CommandError>,
-) {
-    tokio::spawn(async move {
-        if let Err(failure) =
-            print_events_until_canceled(watcher, &printer, &command, Some(progress)).await
-        {
-            // If the receiver is gone, the interactive watch session has already ended.
-            let _ = failures.send(failure);
-        }
-    });
 }
 
 /// Parses an interactive `watch` command. Returns `None` after printing a non-fatal error.
