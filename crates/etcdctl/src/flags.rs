@@ -2,7 +2,7 @@
 
 use kvorum_cli::FlagSpec;
 
-/// Global flags, which only the `options` command lists.
+/// Global flags, which only the `options` command lists. Sorted by name, as `--debug` prints them.
 pub(crate) const GLOBAL_FLAGS: &[FlagSpec] = &[
     FlagSpec::text(
         "auth-jwt-token",

@@ -327,13 +327,7 @@ fn set_flags_from_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), 
 
 /// Prints every global flag with its value for `--debug`, with secrets redacted.
 fn print_global_flags(line: &ParsedArgs) {
-    let mut flags = line.known_flags().to_vec();
-    flags.sort_by_key(|flag| flag.name);
-    for flag in flags.iter().filter(|flag| {
-        crate::flags::GLOBAL_FLAGS
-            .iter()
-            .any(|global| global.name == flag.name)
-    }) {
+    for flag in crate::flags::GLOBAL_FLAGS {
         let value = match line.flag_value(flag.name) {
             FlagValue::Bool(value) => value.to_string(),
             FlagValue::Text(value) => value,

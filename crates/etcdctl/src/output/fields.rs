@@ -6,8 +6,8 @@ use std::fmt::Display;
 
 use kvorum_proto::etcdserverpb::response_op::Response;
 use kvorum_proto::etcdserverpb::{
-    AlarmType, DeleteRangeResponse, HashKvResponse, Member, PutResponse, RangeResponse,
-    ResponseHeader, StatusResponse, TxnResponse, WatchResponse,
+    DeleteRangeResponse, HashKvResponse, Member, PutResponse, RangeResponse, ResponseHeader,
+    StatusResponse, TxnResponse, WatchResponse,
 };
 use kvorum_proto::mvccpb::KeyValue;
 
@@ -56,12 +56,7 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Option<
             fields.write_header(response.header.as_ref());
             for alarm in &response.alarms {
                 fields.write_cluster_or_member_id("MemberID", alarm.member_id);
-                let name =
-                    AlarmType::try_from(alarm.alarm).map(|alarm| alarm.as_str_name().to_owned());
-                fields.write_field(
-                    "AlarmType",
-                    name.unwrap_or_else(|_| alarm.alarm.to_string()),
-                );
+                fields.write_field("AlarmType", super::simple::alarm_name(alarm.alarm));
                 fields.write_blank_line();
             }
         }
@@ -99,12 +94,11 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Option<
         }
         PrintableReply::Roles(response) => {
             fields.write_header(response.header.as_ref());
-            let roles: Vec<String> = response
-                .roles
-                .iter()
-                .map(|role| format!(" {}", go::quote(role.as_bytes())))
-                .collect();
-            fields.text += &format!("\"Roles\" :{}\n", roles.concat());
+            fields.text += "\"Roles\" :";
+            for role in &response.roles {
+                fields.text += &format!(" {}", go::quote(role.as_bytes()));
+            }
+            fields.text.push('\n');
         }
         PrintableReply::User(..)
         | PrintableReply::Users(_)

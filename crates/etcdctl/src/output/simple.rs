@@ -70,12 +70,7 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Vec<u8>
                     fields.push(format!("memberID:{}", alarm.member_id));
                 }
                 if alarm.alarm != 0 {
-                    let name = AlarmType::try_from(alarm.alarm)
-                        .map(|alarm| alarm.as_str_name().to_owned());
-                    fields.push(format!(
-                        "alarm:{}",
-                        name.unwrap_or_else(|_| alarm.alarm.to_string())
-                    ));
+                    fields.push(format!("alarm:{}", alarm_name(alarm.alarm)));
                 }
                 line!(out, "{}", fields.join(" "));
             }
@@ -191,23 +186,12 @@ fn write_permission_range(out: &mut Vec<u8>, permission: &Permission) {
     if range_end.is_empty() {
         return out.extend_from_slice(key);
     }
-    let open = range_end.as_ref() == [0];
-    let end = if open {
-        &b"<open ended>"[..]
-    } else {
-        range_end
-    };
-    out.push(b'[');
-    out.extend_from_slice(key);
-    out.extend_from_slice(b", ");
-    out.extend_from_slice(end);
-    if !open {
-        out.push(b')');
-    }
+    out.extend(match &range_end[..] {
+        [0] => [b"[", &key[..], b", <open ended>"].concat(),
+        end => [b"[", &key[..], b", ", end, b")"].concat(),
+    });
     if !key.is_empty() && kvorum_client::prefix_end(key) == range_end {
-        out.extend_from_slice(b" (prefix ");
-        out.extend_from_slice(key);
-        out.push(b')');
+        out.extend([b" (prefix ", &key[..], b")"].concat());
     }
 }
 
@@ -279,10 +263,7 @@ fn write_time_to_live(out: &mut Vec<u8>, response: &LeaseTimeToLiveResponse, key
     );
     if keys {
         let _ = write!(out, ", attached keys([");
-        for (number, key) in response.keys.iter().enumerate() {
-            out.extend((number > 0).then_some(b' '));
-            out.extend_from_slice(key);
-        }
+        out.extend(response.keys.join(&b' '));
         let _ = write!(out, "])");
     }
     line!(out, "");
@@ -303,4 +284,9 @@ fn write_key_value(printer: &Printer, out: &mut Vec<u8>, kv: &KeyValue) {
         text(&kv.key);
     }
     text(&kv.value);
+}
+
+/// Returns the name of an alarm, or its number if it has none.
+pub(super) fn alarm_name(alarm: i32) -> String {
+    AlarmType::try_from(alarm).map_or(alarm.to_string(), |it| it.as_str_name().to_owned())
 }

@@ -25,11 +25,7 @@ use super::load_settings;
 use super::report::{cause_paragraph, error_code, error_text, fetch_report};
 
 pub(crate) async fn serve_dashboard(mut line: ParsedArgs) -> Result<(), CommandError> {
-    if !line.arguments.is_empty() {
-        return Err(CommandError::bad_arguments(
-            "dashboard takes no arguments; name members with --endpoints",
-        ));
-    }
+    let [] = line.exact_arguments("dashboard takes no arguments; name members with --endpoints")?;
     let settings = load_settings(&mut line).await?;
     let port: u16 = match line.string_flag("port").trim() {
         "" => 0,

@@ -70,7 +70,7 @@ pub(super) fn put_request(
 }
 
 /// Reads all of stdin. Returns `None` if it is empty or unreadable.
-fn read_stdin() -> Option<Vec<u8>> {
+pub(crate) fn read_stdin() -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     std::io::stdin().lock().read_to_end(&mut bytes).ok()?;
     (!bytes.is_empty()).then_some(bytes)

@@ -1,7 +1,6 @@
 //! HTTP requests to the v2 API, with failover.
 
 use std::fmt;
-use std::task::Poll;
 use std::time::Duration;
 
 use kvorum_cli::failure::BAD_CONNECTION;
@@ -148,33 +147,13 @@ impl V2HttpClient {
     /// Asks the endpoints for their version, each with a head start over the next, and returns the index of the
     /// first that responds.
     async fn find_responding_endpoint(&self) -> Result<usize, SendError> {
-        let probe = |(position, endpoint): (u32, _)| {
-            Box::pin(async move {
-                sleep(PROBE_HEAD_START * position).await;
-                self.send_to_endpoint(endpoint, "GET", "/version", "").await
-            })
-        };
-        let endpoints = self.endpoints.iter().map(String::as_str);
-        let mut probes: Vec<_> = (0..).zip(endpoints).map(probe).collect();
-        let mut errors: Vec<_> = probes.iter().map(|_| None).collect();
-        std::future::poll_fn(|context| {
-            for (index, (probe, error)) in probes.iter_mut().zip(&mut errors).enumerate() {
-                if error.is_none()
-                    && let Poll::Ready(result) = probe.as_mut().poll(context)
-                {
-                    match result {
-                        Ok(_) => return Poll::Ready(Ok(index)),
-                        Err(failed) => *error = Some(failed),
-                    }
-                }
-            }
-            if errors.iter().any(Option::is_none) {
-                return Poll::Pending;
-            }
-            let errors = errors.drain(..).flatten().collect();
-            Poll::Ready(Err(SendError::Unavailable(errors)))
-        })
-        .await
+        let probes = (0..self.endpoints.len()).map(|index| async move {
+            sleep(PROBE_HEAD_START * index as u32).await;
+            let probe = self.send_to_endpoint(&self.endpoints[index], "GET", "/version", "");
+            probe.await.map(|_| index)
+        });
+        let first = kvorum_net::first_success(probes.collect(), Duration::ZERO).await;
+        first.map_err(SendError::Unavailable)
     }
 
     /// Sends a v2 request about members, users or roles and returns the JSON body. Fails on an HTTP error

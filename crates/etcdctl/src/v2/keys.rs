@@ -1,7 +1,6 @@
 //! The v2 commands that read, write, delete and watch keys and directories.
 
 use std::collections::BTreeMap;
-use std::io::Read as _;
 
 use kvorum_cli::failure::ERROR;
 use kvorum_cli::json::{self, ObjectBuilder};
@@ -14,6 +13,7 @@ use super::text::{
     canonical_path, encode_form_value, json_array_items, json_str, percent_encode_url_path,
     plain_error, prefixed_error, print_line,
 };
+use crate::run::keys::read_stdin;
 
 const NOT_A_V2_SERVER: &str =
     "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint";
@@ -61,10 +61,9 @@ pub(super) async fn run_key_command(
         form.push(format!("ttl={}", line.int_flag("ttl")));
     }
     if matches!(verb, "mk" | "set" | "update") {
-        form.push(format!(
-            "value={}",
-            encode_form_value(&value_from_args_or_stdin(line)?)
-        ));
+        let value = line.arguments.get(1).cloned().or_else(read_stdin);
+        let value = value.ok_or_else(|| prefixed_error(ERROR, "value required"))?;
+        form.push(format!("value={}", encode_form_value(&value)));
     }
     let response = send_key_request(api, line, method, query, &form.join("&")).await?;
     let node = &response.body["node"];
@@ -85,17 +84,6 @@ pub(super) async fn run_key_command(
         _ => print_response(&response, line),
     }
     Ok(())
-}
-
-fn value_from_args_or_stdin(line: &ParsedArgs) -> Result<Vec<u8>, CommandError> {
-    if let Some(value) = line.arguments.get(1) {
-        return Ok(value.clone());
-    }
-    let mut value = Vec::new();
-    match std::io::stdin().read_to_end(&mut value) {
-        Ok(1..) => Ok(value),
-        _ => Err(prefixed_error(ERROR, "value required")),
-    }
 }
 
 async fn send_key_request(

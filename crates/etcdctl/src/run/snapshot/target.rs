@@ -56,9 +56,7 @@ impl SnapshotDestination {
             }
             return Ok(Self::Stream(path, metadata));
         }
-        Err(failed(&io::Error::from_raw_os_error(
-            rustix::io::Errno::LOOP.raw_os_error(),
-        )))
+        Err(failed(&rustix::io::Errno::LOOP.into()))
     }
 
     pub(super) fn display_path(&self) -> String {
