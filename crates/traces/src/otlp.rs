@@ -18,40 +18,21 @@ pub(crate) fn string_attribute(key: &str, bytes: impl AsRef<[u8]>) -> Attribute 
     let bytes = bytes.as_ref();
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(TEXT_BYTES_MAX)]);
     let text = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
-    attribute(
-        key,
-        AttributeValue {
-            text: Some(text.to_owned()),
-            ..AttributeValue::default()
-        },
-    )
+    attribute(key, Scalar::Text(text.to_owned()))
 }
 
 pub(crate) fn int_attribute(key: &str, number: i64) -> Attribute {
-    attribute(
-        key,
-        AttributeValue {
-            number: Some(number),
-            ..AttributeValue::default()
-        },
-    )
+    attribute(key, Scalar::Number(number))
 }
 
 pub(crate) fn bool_attribute(key: &str, flag: bool) -> Attribute {
-    attribute(
-        key,
-        AttributeValue {
-            flag: Some(flag),
-            ..AttributeValue::default()
-        },
-    )
+    attribute(key, Scalar::Flag(flag))
 }
 
-fn attribute(key: &str, value: AttributeValue) -> Attribute {
-    Attribute {
-        key: key.to_owned(),
-        value,
-    }
+fn attribute(key: &str, value: Scalar) -> Attribute {
+    let (key, scalar) = (key.to_owned(), Some(value));
+    let value = AttributeValue { scalar };
+    Attribute { key, value }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -138,10 +119,16 @@ pub(crate) struct Attribute {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct AttributeValue {
-    #[prost(string, optional, tag = "1")]
-    pub(crate) text: Option<String>,
-    #[prost(bool, optional, tag = "2")]
-    pub(crate) flag: Option<bool>,
-    #[prost(int64, optional, tag = "3")]
-    pub(crate) number: Option<i64>,
+    #[prost(oneof = "Scalar", tags = "1, 2, 3")]
+    scalar: Option<Scalar>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+enum Scalar {
+    #[prost(string, tag = "1")]
+    Text(String),
+    #[prost(bool, tag = "2")]
+    Flag(bool),
+    #[prost(int64, tag = "3")]
+    Number(i64),
 }
