@@ -5,7 +5,7 @@
 //!
 //! The core thread returns the empty list afterwards ([`CommandListPool`]), and a later turn reuses it.
 
-use std::sync::{Mutex, TryLockError};
+use std::sync::Mutex;
 
 use kvorum_transport::Turn;
 
@@ -42,30 +42,22 @@ struct PooledLists {
 
 impl CommandListPool {
     fn take(&self) -> Vec<CoreCommand> {
-        let list = self.try_with_lock(|pool| {
-            let list = pool.lists.pop()?;
-            pool.total_capacity -= list.capacity();
-            Some(list)
-        });
-        list.flatten().unwrap_or_default()
+        let Ok(mut pool) = self.0.try_lock() else {
+            return Vec::new();
+        };
+        let list = pool.lists.pop().unwrap_or_default();
+        pool.total_capacity -= list.capacity();
+        list
     }
 
     pub(crate) fn put_back(&self, mut list: Vec<CoreCommand>) {
         list.clear();
-        self.try_with_lock(|pool| {
+        if let Ok(mut pool) = self.0.try_lock() {
             let capacity = pool.total_capacity + list.capacity();
             if capacity <= POOL_CAPACITY_MAX {
                 pool.total_capacity = capacity;
                 pool.lists.push(list);
             }
-        });
-    }
-
-    fn try_with_lock<R>(&self, access: impl FnOnce(&mut PooledLists) -> R) -> Option<R> {
-        match self.0.try_lock() {
-            Ok(mut pool) => Some(access(&mut pool)),
-            // A poisoned lock means a panic, which stops the member.
-            Err(TryLockError::WouldBlock | TryLockError::Poisoned(_)) => None,
         }
     }
 }

@@ -22,14 +22,6 @@ impl MemberHandle {
         pending_commands_mut(turn).push(CoreCommand::Read(Box::new(callback)));
     }
 
-    /// Like [`read_index`](Self::read_index), outside of a connection's turn.
-    pub fn read_index_outside_turn(
-        &self,
-        callback: impl FnOnce(Result<(), RequestError>) + Send + 'static,
-    ) {
-        self.run_in_new_turn(|turn| self.read_index(turn, callback));
-    }
-
     /// Checks that linearizable reads work, without waiting for a client's large write. The view may still be stale.
     pub fn probe_read_index(
         &self,
@@ -50,7 +42,8 @@ impl MemberHandle {
     /// The read index request failed or timed out.
     pub async fn wait_for_read_index(&self) -> Result<(), RequestError> {
         let (sender, receiver) = oneshot::channel();
-        self.read_index_outside_turn(move |confirmed| _ = sender.send(confirmed));
+        let callback = move |confirmed| _ = sender.send(confirmed);
+        self.run_in_new_turn(|turn| self.read_index(turn, callback));
         receiver.await.unwrap_or(Err(RequestError::Stopped))
     }
 }

@@ -54,22 +54,18 @@ fn moving_average(average: Duration, sample: Duration, window: u32) -> Duration 
 }
 
 impl WalLatency {
-    fn with_stats<T>(&self, access: impl FnOnce(&mut WalLatencyStats) -> T) -> T {
-        access(&mut self.0.lock())
-    }
-
     pub(crate) fn record_write(&self, took: Duration) {
-        self.with_stats(|stats| stats.record_write(took));
+        self.0.lock().record_write(took);
     }
 
     /// Returns the recent average WAL write latency, or zero before the first write.
     pub(crate) fn recent_average(&self) -> Duration {
-        self.with_stats(|stats| stats.recent)
+        self.0.lock().recent
     }
 
     /// Freezes the WAL latency baseline until the guard is dropped.
     pub(crate) fn begin_background_io(&self) -> BackgroundIoGuard {
-        self.with_stats(|stats| stats.active_background_tasks += 1);
+        self.0.lock().active_background_tasks += 1;
         BackgroundIoGuard(self.clone())
     }
 }
@@ -79,9 +75,8 @@ pub(crate) struct BackgroundIoGuard(WalLatency);
 
 impl Drop for BackgroundIoGuard {
     fn drop(&mut self) {
-        self.0.with_stats(|stats| {
-            stats.active_background_tasks = stats.active_background_tasks.saturating_sub(1);
-        });
+        let mut stats = self.0.0.lock();
+        stats.active_background_tasks = stats.active_background_tasks.saturating_sub(1);
     }
 }
 
@@ -132,7 +127,7 @@ impl IoThrottle {
     /// Halves the I/O rate limit if WAL writes since the last call were slowed; otherwise raises it by one
     /// step.
     pub(crate) fn adjust_rate(&mut self) {
-        let stats = self.latency.with_stats(|stats| *stats);
+        let stats = *self.latency.0.lock();
         let is_slowed = stats.sample_count != self.last_sample_count && stats.exceeds_baseline();
         self.last_sample_count = stats.sample_count;
         let step = self.bytes_per_second_max / RATE_STEPS;

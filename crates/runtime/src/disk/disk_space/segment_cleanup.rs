@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use kvorum_member::core;
 use kvorum_proto::etcdserverpb::AlarmRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
-use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -39,16 +38,11 @@ impl RetiredSegmentCleaner {
 }
 
 async fn release_retired_segments(member: MemberHandle) {
-    let (sender, retired_count) = oneshot::channel();
-    member.inspect_core(move |core, _| {
-        _ = sender.send(core.applied_state().segment_counts().retired);
-    });
+    let retired_count = member.query_core(|core| core.applied_state().segment_counts().retired);
     if retired_count.await.unwrap_or(0) > 0 {
         // A checkpoint needs at least one new entry. Listing alarms adds one without changing anything.
-        let (done, is_done) = oneshot::channel();
         let no_op = Payload::Alarm(AlarmRequest::default());
-        member.propose_internal(no_op, move |_| _ = done.send(()));
-        let _ = timeout(PROPOSAL_TIMEOUT, is_done).await;
+        let _ = timeout(PROPOSAL_TIMEOUT, member.propose_and_wait(no_op)).await;
         member.send_core_input(core::CoreInput::Checkpoint);
     }
 }

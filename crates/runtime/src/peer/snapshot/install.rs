@@ -79,19 +79,16 @@ impl SnapshotInstaller {
             while chunks.blocking_recv().flatten().is_some() {}
             return Ok(false);
         };
-        let result = loop {
-            match chunks.blocking_recv() {
-                Some(Some(bytes)) => match receiving.push_bytes(&bytes) {
-                    Ok(()) => {}
-                    Err(error) => break Err(reject(error)),
-                },
-                Some(None) => break Ok(()),
-                None => break Err("incoming snapshot transfer aborted".to_owned().into()),
+        loop {
+            let pushed = match chunks.blocking_recv() {
+                Some(Some(bytes)) => receiving.push_bytes(&bytes).map_err(reject),
+                Some(None) => break,
+                None => Err("incoming snapshot transfer aborted".to_owned().into()),
+            };
+            if let Err(rejection) = pushed {
+                receiving.abort().map_err(reject)?;
+                return Err(rejection);
             }
-        };
-        if let Err(rejection) = result {
-            receiving.abort().map_err(reject)?;
-            return Err(rejection);
         }
         let state = receiving.finish(self.local).map_err(reject)?;
         self.persist_and_send_to_core(state, message)
