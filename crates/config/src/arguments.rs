@@ -66,7 +66,9 @@ pub(super) fn parse_command_line(arguments: &[&OsStr], config: &mut Config) -> P
             }
             continue;
         };
-        match value.or_else(|| implicit_true_or_next_argument(&flag, &mut rest)) {
+        // A boolean flag never takes the next argument.
+        let implied = flag.kind.is_boolean().then_some(OsStr::new("true"));
+        match value.or(implied).or_else(|| rest.next()) {
             Some(value) => parsed.set_flag(&flag, value, config),
             None => {
                 let text = format!("flag needs an argument: -{name}");
@@ -114,18 +116,6 @@ fn split_name_and_value(body: &[u8]) -> (String, Option<&OsStr>) {
         None => (body, None),
     };
     (String::from_utf8_lossy(name).into_owned(), value)
-}
-
-/// The value of a flag without `=`: `true` for a boolean flag, otherwise the next argument.
-fn implicit_true_or_next_argument<'a>(
-    flag: &SettingName,
-    rest: &mut impl Iterator<Item = &'a OsStr>,
-) -> Option<&'a OsStr> {
-    if flag.kind.is_boolean() {
-        Some(OsStr::new("true"))
-    } else {
-        rest.next()
-    }
 }
 
 fn positional_error(word: &OsStr) -> CommandLineError {

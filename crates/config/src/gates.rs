@@ -224,11 +224,8 @@ impl fmt::Display for FeatureGates {
     /// Formats the explicitly set gates for the startup log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let set: BTreeMap<_, _> = self.by_old_flag.iter().chain(&self.explicit).collect();
-        for (at, (name, switch)) in set.into_iter().enumerate() {
-            let comma = if at == 0 { "" } else { "," };
-            write!(f, "{comma}{name}={switch}")?;
-        }
-        Ok(())
+        let pairs = set.iter().map(|(name, switch)| format!("{name}={switch}"));
+        f.write_str(&Vec::from_iter(pairs).join(","))
     }
 }
 

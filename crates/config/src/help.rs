@@ -60,11 +60,8 @@ pub fn help_text() -> String {
                     out.push_str(&format!("      {gate}\n"));
                 }
             }
-            match flag.support {
-                flags::FlagSupport::Works => {}
-                flags::FlagSupport::NoEffect(reason) => {
-                    out.push_str(&format!("    Has no effect: {reason}.\n"));
-                }
+            if let flags::FlagSupport::NoEffect(reason) = flag.support {
+                out.push_str(&format!("    Has no effect: {reason}.\n"));
             }
         }
     }
