@@ -86,25 +86,19 @@ impl DialOptions {
 /// # Errors
 /// A step fails or times out. The error keeps the kind of its cause.
 pub async fn dial(destination: &Destination, options: &DialOptions) -> io::Result<Socket> {
-    match (destination, &options.proxy) {
-        // Connecting to a Unix socket never waits, not even if its backlog is full.
-        (Destination::Unix(path), _) => match UnixStream::connect(path).await {
-            Ok(stream) => Ok(Box::new(stream)),
-            Err(error) => Err(with_prefix(
-                &format!("dial unix {path}"),
-                &system_call_error("connect", &error),
-            )),
-        },
-        (Destination::Tcp(host, port), None) => {
-            Ok(Box::new(dial_host(host, *port, options).await?))
+    Ok(match (destination, &options.proxy) {
+        (Destination::Unix(path), _) => {
+            // Connecting to a Unix socket never waits, not even if its backlog is full.
+            let connected = UnixStream::connect(path).await;
+            let call = format!("dial unix {path}: connect");
+            Box::new(connected.map_err(|error| system_call_error(&call, &error))?)
         }
+        (Destination::Tcp(host, port), None) => Box::new(dial_host(host, *port, options).await?),
         (Destination::Tcp(..), Some(proxy)) => {
-            match dial_through_proxy(proxy, destination, options).await {
-                Ok(stream) => Ok(Box::new(stream)),
-                Err(error) => Err(with_prefix("proxyconnect tcp", &error)),
-            }
+            let tunnel = dial_through_proxy(proxy, destination, options).await;
+            Box::new(tunnel.map_err(|error| with_prefix("proxyconnect tcp", &error))?)
         }
-    }
+    })
 }
 
 /// Like [`dial`] without a proxy, for a caller that has looked up the host itself.

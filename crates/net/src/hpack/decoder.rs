@@ -90,8 +90,8 @@ impl HpackDecoder {
         mut visit: impl FnMut(Cow<'_, HeaderField>),
     ) -> Result<(), MalformedBlock> {
         let mut has_fields = false;
-        let mut reader = HeaderBlockReader { block, position: 0 };
-        while let Some(first) = block.get(reader.position) {
+        let mut reader = HeaderBlockReader(block);
+        while let Some(first) = reader.0.first() {
             match first.leading_zeros() {
                 // An HPACK indexed field: name and value both come from a table.
                 0 => {
@@ -176,16 +176,12 @@ fn entry_size((name, value): &HeaderField) -> usize {
     name.len() + value.len() + ENTRY_OVERHEAD_BYTES
 }
 
-struct HeaderBlockReader<'a> {
-    block: &'a [u8],
-    position: usize,
-}
+/// The unread rest of a header block.
+struct HeaderBlockReader<'a>(&'a [u8]);
 
 impl HeaderBlockReader<'_> {
     fn read_byte(&mut self) -> Result<u8, MalformedBlock> {
-        let byte = *self.block.get(self.position).ok_or(MalformedBlock)?;
-        self.position += 1;
-        Ok(byte)
+        self.0.split_off_first().copied().ok_or(MalformedBlock)
     }
 
     /// Reads an HPACK integer that begins in the last `prefix_bits` of the next byte.
@@ -206,12 +202,10 @@ impl HeaderBlockReader<'_> {
     }
 
     fn read_string(&mut self) -> Result<Bytes, MalformedBlock> {
-        let first = self.block.get(self.position).ok_or(MalformedBlock)?;
+        let first = self.0.first().ok_or(MalformedBlock)?;
         let is_huffman = first & 1 << STRING_PREFIX_BITS != 0;
         let length = self.read_integer(STRING_PREFIX_BITS)?;
-        let rest = self.block.get(self.position..).ok_or(MalformedBlock)?;
-        let bytes = rest.get(..length).ok_or(MalformedBlock)?;
-        self.position += length;
+        let bytes = self.0.split_off(..length).ok_or(MalformedBlock)?;
         if is_huffman {
             huffman::decode(bytes)
                 .map(Bytes::from)
@@ -366,11 +360,11 @@ mod tests {
             let mut block = Vec::new();
             write_string(&text, &mut block);
             write_huffman(&text, &mut block);
-            let mut reader = HeaderBlockReader { block: &block, position: 0 };
+            let mut reader = HeaderBlockReader(&block);
             for _ in 0..2 {
                 assert_eq!(reader.read_string().unwrap(), text);
             }
-            assert_eq!(reader.position, block.len());
+            assert!(reader.0.is_empty());
         }
 
         #[test]
