@@ -114,8 +114,12 @@ impl ListingEncoder {
     fn write_node(&mut self, node: V2Node, lists_children: bool) {
         self.out.write_node_start(&self.path, &node, self.now);
         if node.is_directory && lists_children {
-            self.stack
-                .push(DirectoryCursor::new(&self.view, &self.path, node));
+            self.stack.push(DirectoryCursor {
+                node,
+                path_length: self.path.len(),
+                children: Box::new(children_lazily(&self.view, &self.path)),
+                has_listed_any: false,
+            });
         } else {
             self.out.write_node_end(&node);
         }
@@ -127,17 +131,6 @@ struct DirectoryCursor {
     path_length: usize,
     children: Box<dyn Iterator<Item = (Bytes, V2Node)> + Send>,
     has_listed_any: bool,
-}
-
-impl DirectoryCursor {
-    fn new(view: &View, path: &[u8], node: V2Node) -> Self {
-        Self {
-            node,
-            path_length: path.len(),
-            children: Box::new(children_lazily(view, path)),
-            has_listed_any: false,
-        }
-    }
 }
 
 pub(crate) fn encode_error(error: &Error) -> Bytes {

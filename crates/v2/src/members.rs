@@ -1,5 +1,7 @@
 //! HTTP handlers that list, add, update and remove members (`/v2/members`, `/v2/machines`).
 
+use std::collections::BTreeMap;
+
 use kvorum_member::apply::RequestError;
 use kvorum_proto::etcdserverpb;
 use kvorum_proto::ids::MemberId;
@@ -94,13 +96,9 @@ fn list_members(member: &MemberHandle) -> Vec<MemberJson> {
 }
 
 fn get_members_or_leader(member: &MemberHandle, name: &str) -> HandlerResult {
-    #[derive(Serialize)]
-    struct MemberListJson {
-        members: Vec<MemberJson>,
-    }
     let members = list_members(member);
     match name {
-        "" => Ok(json_response(200, &MemberListJson { members })),
+        "" => Ok(json_response(200, &BTreeMap::from([("members", members)]))),
         "leader" => {
             let id = member.leader().to_string();
             let leader = members.iter().find(|member| member.id == id);

@@ -69,14 +69,8 @@ pub(crate) async fn handle_request(
 async fn set_v2_auth_enabled(state: &V2State, enabled: bool) -> HandlerResult {
     let view = state.member.keys_view();
     if records::is_enabled(&view) == enabled {
-        return Err(error_response(
-            409,
-            if enabled {
-                "auth: already enabled"
-            } else {
-                "auth: already disabled"
-            },
-        ));
+        let word = if enabled { "enabled" } else { "disabled" };
+        return Err(error_response(409, format!("auth: already {word}")));
     }
     if enabled && V2User::load(&view, ROOT).is_none() {
         return Err(error_response(
