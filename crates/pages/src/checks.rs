@@ -28,23 +28,14 @@ pub(crate) enum HealthCheckGroup {
 impl HealthCheckGroup {
     /// Returns the health check group, and the single check if a subpath names one.
     pub(crate) fn from_path(path: &str) -> Option<(Self, Option<HealthCheckKind>)> {
-        for group in [Self::Live, Self::Ready] {
-            let Some(rest) = path
-                .strip_prefix('/')
-                .and_then(|path| path.strip_prefix(group.name()))
-            else {
-                continue;
-            };
-            if rest.is_empty() {
-                return Some((group, None));
-            }
-            let name = rest.strip_prefix('/')?;
-            let mut checks = group.checks().iter();
-            return checks
-                .find(|check| check.name() == name)
-                .map(|check| (group, Some(*check)));
-        }
-        None
+        let mut names = path.strip_prefix('/')?.splitn(2, '/');
+        let (first, groups) = (names.next()?, [Self::Live, Self::Ready]);
+        let group = groups.into_iter().find(|it| it.name() == first)?;
+        let Some(name) = names.next() else {
+            return Some((group, None));
+        };
+        let check = group.checks().iter().find(|it| it.name() == name)?;
+        Some((group, Some(*check)))
     }
 
     fn name(self) -> &'static str {

@@ -39,13 +39,14 @@ async fn check_health(
     excluded: &[String],
     serializable: bool,
 ) -> Result<(), String> {
-    if let Some(alarm) = first_alarm_not_excluded(source, excluded) {
+    let is_excluded = |alarm: ActiveAlarm| excluded.iter().any(|it| it == alarm.name());
+    if let Some(alarm) = source.alarms().into_iter().find(|it| !is_excluded(*it)) {
         return Err(format!("ALARM {}", alarm.name()));
     }
     if !serializable && !source.has_leader() {
         return Err("RAFT NO LEADER".to_owned());
     }
-    let forgives_fullness = excluded.iter().any(|it| it == ActiveAlarm::NoSpace.name());
+    let forgives_fullness = is_excluded(ActiveAlarm::NoSpace);
     let read = match source.trouble() {
         _ if serializable => ProbeConsistency::Serializable,
         None => ProbeConsistency::Linearizable,
@@ -64,9 +65,4 @@ async fn check_health(
     };
     let outcome = run_probe_read(source, read).await;
     outcome.map_err(|error| format!("RANGE ERROR:{error}"))
-}
-
-fn first_alarm_not_excluded(source: &dyn HealthSource, excluded: &[String]) -> Option<ActiveAlarm> {
-    let mut alarms = source.alarms().into_iter();
-    alarms.find(|alarm| !excluded.iter().any(|name| name == alarm.name()))
 }
