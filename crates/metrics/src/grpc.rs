@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::text::{PrometheusTextWriter, write_histogram_samples, write_sample};
+use super::text::{Metric, PrometheusTextWriter, write_sample};
 use super::value::{Counter, Histogram};
 use crate::{Code, GrpcMethod};
 
@@ -167,7 +167,7 @@ impl GrpcMetrics {
             |text| {
                 self.for_each_exported_method(|method, labels| {
                     if let Some(histogram) = &method.handling {
-                        write_histogram_samples(text, name, &labels, histogram);
+                        histogram.write_samples(text, name, &labels);
                     }
                 });
             },

@@ -18,13 +18,15 @@ pub(super) trait Metric {
     const TYPE: &'static str;
 
     /// Writes the metric's samples, without HELP and TYPE.
-    fn write_samples(&self, name: &str, text: &mut String);
+    fn write_samples(&self, text: &mut String, name: &str, labels: &[(&str, &str)]);
 }
 
 impl PrometheusTextWriter {
     /// Adds a metric to the output, unless it has no samples.
     pub(super) fn add_metric<M: Metric>(&mut self, name: &'static str, help: &str, metric: &M) {
-        self.add_metric_with(name, help, M::TYPE, |text| metric.write_samples(name, text));
+        self.add_metric_with(name, help, M::TYPE, |text| {
+            metric.write_samples(text, name, &[]);
+        });
     }
 
     /// Adds a metric whose samples are produced by `write`.
@@ -97,68 +99,45 @@ pub(super) fn format_go_float(value: f64) -> String {
 const SMALLEST_PLAIN_EXPONENT: i32 = -4;
 const LARGEST_PLAIN_EXPONENT: i32 = 6;
 
-/// Writes the buckets, sum and count of a histogram.
-pub(super) fn write_histogram_samples(
-    text: &mut String,
-    name: &str,
-    labels: &[(&str, &str)],
-    histogram: &Histogram,
-) {
-    let bucket = format!("{name}_bucket");
-    let cumulative = histogram.cumulative_counts();
-    for (bound, count) in &cumulative {
-        let bound = format_go_float(*bound);
-        let labels: Vec<_> = labels
-            .iter()
-            .copied()
-            .chain([("le", bound.as_str())])
-            .collect();
-        write_sample(text, &bucket, &labels, *count as f64);
+impl Metric for Histogram {
+    const TYPE: &'static str = "histogram";
+
+    fn write_samples(&self, text: &mut String, name: &str, labels: &[(&str, &str)]) {
+        let bucket = format!("{name}_bucket");
+        let cumulative = self.cumulative_counts();
+        for (bound, count) in &cumulative {
+            let bound = format_go_float(*bound);
+            let labels: Vec<_> = labels
+                .iter()
+                .copied()
+                .chain([("le", bound.as_str())])
+                .collect();
+            write_sample(text, &bucket, &labels, *count as f64);
+        }
+        let count = cumulative.last().map_or(0, |(_, count)| *count);
+        write_sample(text, &format!("{name}_sum"), labels, self.sum());
+        write_sample(text, &format!("{name}_count"), labels, count as f64);
     }
-    let count = cumulative.last().map_or(0, |(_, count)| *count);
-    write_sample(text, &format!("{name}_sum"), labels, histogram.sum());
-    write_sample(text, &format!("{name}_count"), labels, count as f64);
 }
 
-/// A metric that can write its samples with or without labels.
-pub(super) trait LabelledSamples {
-    const TYPE: &'static str;
-    fn write_with_labels(&self, text: &mut String, name: &str, labels: &[(&str, &str)]);
-}
-
-impl LabelledSamples for Counter {
+impl Metric for Counter {
     const TYPE: &'static str = "counter";
-    fn write_with_labels(&self, text: &mut String, name: &str, labels: &[(&str, &str)]) {
+    fn write_samples(&self, text: &mut String, name: &str, labels: &[(&str, &str)]) {
         write_sample(text, name, labels, self.value() as f64);
     }
 }
 
-impl LabelledSamples for Gauge {
+impl Metric for Gauge {
     const TYPE: &'static str = "gauge";
-    fn write_with_labels(&self, text: &mut String, name: &str, labels: &[(&str, &str)]) {
+    fn write_samples(&self, text: &mut String, name: &str, labels: &[(&str, &str)]) {
         write_sample(text, name, labels, self.value());
     }
 }
 
-impl LabelledSamples for Histogram {
-    const TYPE: &'static str = "histogram";
-    fn write_with_labels(&self, text: &mut String, name: &str, labels: &[(&str, &str)]) {
-        write_histogram_samples(text, name, labels, self);
-    }
-}
-
-impl<T: LabelledSamples> Metric for T {
-    const TYPE: &'static str = <T as LabelledSamples>::TYPE;
-
-    fn write_samples(&self, name: &str, text: &mut String) {
-        self.write_with_labels(text, name, &[]);
-    }
-}
-
-impl<T: LabelledSamples + FamilyValue> Metric for MetricFamily<T> {
+impl<T: Metric + FamilyValue> Metric for MetricFamily<T> {
     const TYPE: &'static str = T::TYPE;
 
-    fn write_samples(&self, name: &str, text: &mut String) {
-        self.for_each_series(|labels, value| value.write_with_labels(text, name, labels));
+    fn write_samples(&self, text: &mut String, name: &str, _: &[(&str, &str)]) {
+        self.for_each_series(|labels, value| value.write_samples(text, name, labels));
     }
 }

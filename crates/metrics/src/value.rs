@@ -69,7 +69,11 @@ impl Gauge {
 
     /// Adds `delta` to the gauge, which may be negative.
     pub fn add(&self, delta: f64) {
-        add_float(&self.0, delta);
+        let add = |bits| Some((f64::from_bits(bits) + delta).to_bits());
+        // The atomic update cannot fail: the closure always returns `Some`.
+        let _ = self
+            .0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
     /// The gauge's current value.
@@ -109,7 +113,7 @@ pub struct Histogram {
 struct HistogramShard {
     /// One count per bound, plus the `+Inf` bucket.
     counts: Vec<AtomicU64>,
-    sum: AtomicU64,
+    sum: Gauge,
 }
 
 impl Histogram {
@@ -133,7 +137,7 @@ impl Histogram {
             let counts = std::iter::repeat_with(AtomicU64::default);
             Box::new(HistogramShard {
                 counts: counts.take(self.bounds.len() + 1).collect(),
-                sum: AtomicU64::default(),
+                sum: Gauge::default(),
             })
         })
     }
@@ -154,7 +158,7 @@ impl Histogram {
         let bucket = self.bounds.partition_point(|bound| *bound < value);
         let shard = self.thread_shard();
         shard.counts[bucket].fetch_add(times.into(), Ordering::Relaxed);
-        add_float(&shard.sum, value * f64::from(times));
+        shard.sum.add(value * f64::from(times));
     }
 
     /// Records a duration in the histogram, in seconds.
@@ -180,17 +184,8 @@ impl Histogram {
     /// The sum of all observed values.
     #[must_use]
     pub fn sum(&self) -> f64 {
-        let sums = self
-            .initialized_shards()
-            .map(|shard| shard.sum.load(Ordering::Relaxed));
-        sums.map(f64::from_bits).sum()
+        self.initialized_shards().map(|it| it.sum.value()).sum()
     }
-}
-
-fn add_float(cell: &AtomicU64, delta: f64) {
-    let add = |bits| Some((f64::from_bits(bits) + delta).to_bits());
-    // The atomic update cannot fail: the closure always returns `Some`.
-    let _ = cell.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
 }
 
 #[cfg(test)]
