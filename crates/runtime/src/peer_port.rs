@@ -30,7 +30,8 @@ use kvorum_config::Config;
 use kvorum_member::restore::{RestoreRecord, RestoreReport};
 use kvorum_transport::http_responses;
 use kvorum_transport::{
-    HttpBody, HttpHandler, HttpRequest, HttpResponse, PageHandler, StreamingResponseFuture,
+    HttpBody, HttpHandler, HttpRequest, HttpResponse, PageHandler, StreamingHttpResponse,
+    StreamingResponseFuture,
 };
 
 pub use access::PeerPortGuard;
@@ -82,12 +83,13 @@ const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 type Answer = Result<HttpResponse, HttpResponse>;
 
 /// The HTTP handler of the peer port.
+#[derive(Clone)]
 pub struct PeerPortHandler {
     member: MemberHandle,
     links: PeerLinks,
     guard: PeerPortGuard,
     joins: Arc<JoinHandler>,
-    restores: RestoreRecord,
+    restores: Arc<RestoreRecord>,
     /// Handles the HTTP paths shared with the client port.
     common: Arc<dyn PageHandler>,
 }
@@ -105,7 +107,7 @@ impl PeerPortHandler {
             links,
             guard: PeerPortGuard::new(config),
             joins: Arc::new(JoinHandler::new(config)),
-            restores,
+            restores: Arc::new(restores),
             common,
         }
     }
@@ -113,82 +115,58 @@ impl PeerPortHandler {
 
 impl HttpHandler for PeerPortHandler {
     fn handle_with_body(&self, request: HttpRequest, body: HttpBody) -> StreamingResponseFuture {
-        let (response, member) = (self.route(request, body), self.member.clone());
+        let port = self.clone();
         Box::pin(async move {
-            let mut response = response.await;
-            response.headers.push(history::header(member.history()));
+            let mut response = port.route(request, body).await.unwrap_or_else(Into::into);
+            response
+                .headers
+                .push(history::header(port.member.history()));
             response
         })
     }
 }
 
 impl PeerPortHandler {
-    fn route(&self, request: HttpRequest, body: HttpBody) -> StreamingResponseFuture {
+    async fn route(
+        &self,
+        request: HttpRequest,
+        body: HttpBody,
+    ) -> Result<StreamingHttpResponse, HttpResponse> {
+        let (member, links, guard) = (&self.member, &self.links, self.guard);
         let redirect = http_responses::redirect_to_clean_path(&request);
         if redirect.is_some() || !request.matches_route(ROUTES) {
-            let response = redirect.unwrap_or_else(http_responses::not_found);
-            return Box::pin(async { response.into() });
+            return Err(redirect.unwrap_or_else(http_responses::not_found));
         }
-        if let Err(refused) = check_caller_history(&self.member, &request) {
-            return Box::pin(async { refused.into() });
-        }
-        match request.path.as_str() {
-            peer::admission::PATH => {
-                let (member, guard, joins) =
-                    (self.member.clone(), self.guard, Arc::clone(&self.joins));
-                Box::pin(async move {
-                    let response = joins.handle(&member, guard, &request, body).await;
-                    response.unwrap_or_else(identity).into()
-                })
-            }
+        check_caller_history(member, &request)?;
+        let response = match request.path.as_str() {
+            peer::admission::PATH => self.joins.handle(member, guard, &request, body).await?,
             peer::restore::PATH => {
                 let report = RestoreReport {
                     restoring: None,
                     only_joins: false,
-                    cluster: Some(self.member.identity().cluster.0),
-                    history: self.member.history(),
-                    record: self.restores.clone(),
+                    cluster: Some(member.identity().cluster.0),
+                    history: member.history(),
+                    record: RestoreRecord::clone(&self.restores),
                 };
-                let response = peer::restore::respond(&request, &report);
-                Box::pin(async { response.into() })
+                peer::restore::respond(&request, &report)
             }
-            "/version" => {
-                let reply = self.common.handle(request);
-                Box::pin(async move { reply.await.into() })
-            }
+            "/version" => self.common.handle(request).await,
             shortage_notices::PATH | shortage_notices::MEMORY_FULL_PATH => {
-                let links = self.links.clone();
-                Box::pin(async move {
-                    let response = shortage_notices::handle_notice(&links, &request, body);
-                    response.await.unwrap_or_else(identity).into()
-                })
+                shortage_notices::handle_notice(links, &request, body).await?
             }
             peer::state::PATH => {
-                let (member, guard) = (self.member.clone(), self.guard);
-                let latency = self.links.local_context().latency.clone();
-                Box::pin(async move {
-                    let response =
-                        state::handle_state_request(&member, guard, latency, &request).await;
-                    response.unwrap_or_else(Into::into)
-                })
+                let latency = links.local_context().latency.clone();
+                return state::handle_state_request(member, guard, latency, &request).await;
             }
             path if raft_requests::is_raft_path(path) => {
                 if path.starts_with("/raft/stream/") {
                     request.half_close.cancel_at_end_of_input();
                 }
-                let links = self.links.clone();
-                Box::pin(
-                    async move { raft_requests::handle_raft_request(&links, &request, body).await },
-                )
+                return Ok(raft_requests::handle_raft_request(links, &request, body).await);
             }
-            _ => {
-                let (member, guard) = (self.member.clone(), self.guard);
-                Box::pin(async move {
-                    let response = handle_non_raft_request(&member, guard, &request, body);
-                    response.await.unwrap_or_else(identity).into()
-                })
-            }
-        }
+            _ => handle_non_raft_request(member, guard, &request, body).await?,
+        };
+        Ok(response.into())
     }
 }
 
