@@ -79,14 +79,11 @@ pub(crate) fn read_stdin() -> Option<Vec<u8>> {
 pub(crate) async fn get(mut line: ParsedArgs) -> Result<(), CommandError> {
     let request = range_request_from_args(&line)?;
     let (mut printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
-    let response = if line.bool_flag("stream") {
-        client
-            .range_stream(&request)
-            .await
-            .map_err(from_client_error)?
-    } else {
-        client.range(&request).await.map_err(from_client_error)?
-    };
+    let response = match line.bool_flag("stream") {
+        true => client.range_stream(&request).await,
+        false => client.range(&request).await,
+    }
+    .map_err(from_client_error)?;
     if line.bool_flag("count-only") && printer.format != OutputFormat::Fields {
         return Err(CommandError::bad_arguments(
             "--count-only is only for `--write-out=fields`",

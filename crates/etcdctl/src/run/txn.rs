@@ -69,16 +69,15 @@ fn read_section_line() -> Result<Option<Vec<u8>>, CommandError> {
 
 /// Parses a comparison such as `mod("key") > "0"`.
 fn parse_comparison(line: &[u8]) -> Result<Compare, String> {
-    let malformed = || format!("malformed comparison: {}", input::display_bytes(line));
+    let malformed = format!("malformed comparison: {}", input::display_bytes(line));
     let open = line.iter().position(|&byte| byte == b'(');
-    let open = open.ok_or_else(malformed)?;
+    let open = open.ok_or(&malformed)?;
     let (target, rest) = (&line[..open], &line[open + 1..]);
     let (key, operator, value) = split_comparison(rest);
     let (Some(key), Some(value)) = (&key, &value) else {
         let text = |bytes: &Option<Vec<u8>>| go::quote(bytes.as_deref().unwrap_or_default());
         let (key, value) = (text(&key), text(&value));
         let (target, operator) = (input::display_bytes(target), input::display_bytes(operator));
-        let malformed = malformed();
         return Err(format!(
             "{malformed}; got {target}({key}) {operator} {value}"
         ));
@@ -91,20 +90,14 @@ fn parse_comparison(line: &[u8]) -> Result<Compare, String> {
         _ => {
             let operator = input::display_bytes(operator);
             return Err(format!(
-                "{} (unknown result op {operator}; expected =, !=, < or >)",
-                malformed()
+                "{malformed} (unknown result op {operator}; expected =, !=, < or >)"
             ));
         }
     };
     let key = key.clone();
     let number = |base| {
-        let invalid = || {
-            format!(
-                "invalid txn compare request: {}",
-                input::display_bytes(line)
-            )
-        };
-        go::parse_int(value, base).map_err(|_| invalid())
+        let line = input::display_bytes(line);
+        go::parse_int(value, base).map_err(|_| format!("invalid txn compare request: {line}"))
     };
     Ok(match target {
         b"ver" | b"version" => compare_version(key, result, number(10)?),
@@ -115,10 +108,8 @@ fn parse_comparison(line: &[u8]) -> Result<Compare, String> {
         b"lease" => compare_lease(key, result, number(16)?),
         _ => {
             // The text is etcdctl's.
-            let (line, target) = (input::display_bytes(line), input::display_bytes(target));
-            return Err(format!(
-                "malformed comparison: {line} (unknown target {target})"
-            ));
+            let target = input::display_bytes(target);
+            return Err(format!("{malformed} (unknown target {target})"));
         }
     })
 }
@@ -129,17 +120,12 @@ async fn parse_operation<A: 'static>(
     text: &[u8],
 ) -> Result<Operation, CommandError> {
     let words = split_quoted_words(text).map_err(invalid_input_error)?;
-    let refused = || {
-        invalid_input_error(format!(
-            "invalid txn request: {}",
-            input::display_bytes(text)
-        ))
-    };
+    let text = input::display_bytes(text);
+    let refused = || invalid_input_error(format!("invalid txn request: {text}"));
     let [name, rest @ ..] = words.as_slice() else {
         return Err(refused());
     };
     if rest.is_empty() {
-        let text = input::display_bytes(text);
         return Err(invalid_input_error(format!(
             "invalid txn compare request: {text}"
         )));
