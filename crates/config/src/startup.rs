@@ -56,24 +56,14 @@ pub(super) fn raise_raft_timeouts_to_minimum(config: &mut Config, lines: &mut Ve
 /// whose value is enforced.
 pub(super) fn replace_zeros_with_defaults(config: &mut Config) {
     let defaults = Config::defaults();
-    let durations = [
-        (
-            &mut config.compaction_sleep_interval,
-            defaults.compaction_sleep_interval,
-        ),
-        (
-            &mut config.watch_progress_notify_interval,
-            defaults.watch_progress_notify_interval,
-        ),
-        (
-            &mut config.warning_unary_request_duration,
-            defaults.warning_unary_request_duration,
-        ),
-    ];
-    for (duration, default) in durations {
-        if *duration == GoDuration::default() {
-            *duration = default;
-        }
+    if config.compaction_sleep_interval.nanos() == 0 {
+        config.compaction_sleep_interval = defaults.compaction_sleep_interval;
+    }
+    if config.watch_progress_notify_interval.nanos() == 0 {
+        config.watch_progress_notify_interval = defaults.watch_progress_notify_interval;
+    }
+    if config.warning_unary_request_duration.nanos() == 0 {
+        config.warning_unary_request_duration = defaults.warning_unary_request_duration;
     }
     if config.compaction_batch_limit == 0 {
         config.compaction_batch_limit = defaults.compaction_batch_limit;
