@@ -118,7 +118,7 @@ impl Session {
     }
 
     async fn leave_queue(&self, key: &Bytes) {
-        let delete = delete_request(key);
+        let delete = DeleteRangeRequest::for_key(key.clone());
         // If deleting the key fails, it expires with the lease.
         let _ = self.unless_expired(self.client.delete(&delete)).await;
     }
@@ -137,9 +137,8 @@ impl Drop for Session {
 /// ```
 pub struct Mutex {
     client: Client,
-    key: Bytes,
+    fence: Fence,
     header: ResponseHeader,
-    create_revision: i64,
 }
 
 impl Mutex {
@@ -149,10 +148,9 @@ impl Mutex {
     /// # Errors
     /// [`Error::SessionExpired`], or a server error.
     pub async fn lock(session: &Session, name: &str) -> Result<Self, Error> {
-        match Self::lock_or_cancel(session, name, std::future::pending::<Infallible>()).await? {
-            Ok(mutex) => Ok(mutex),
-            Err(never) => match never {},
-        }
+        let never = std::future::pending::<Infallible>();
+        let Ok(mutex) = Self::lock_or_cancel(session, name, never).await?;
+        Ok(mutex)
     }
 
     /// Like [`Mutex::lock`], but if `stop` completes first, leaves the queue and returns its output.
@@ -178,60 +176,46 @@ impl Mutex {
     ) -> Result<Result<Self, S>, Error> {
         let key = session.contender_key(name);
         let wait = Self::enqueue_and_wait_for_lock(session, name, &key);
-        let (header, create_revision) = tokio::select! {
-            queued = session.wait_or_leave_queue(&key, wait) => queued?,
+        tokio::select! {
+            locked = session.wait_or_leave_queue(&key, wait) => locked.map(Ok),
             stopped = stop => {
                 session.leave_queue(&key).await;
-                return Ok(Err(stopped));
+                Ok(Err(stopped))
             }
-        };
-        Ok(Ok(Self {
-            client: session.client.clone(),
-            key,
-            header,
-            create_revision,
-        }))
+        }
     }
 
-    /// Queues for the lock and waits until it is acquired. Returns the confirming response's header and the
-    /// lock key's create revision.
+    /// Queues for the lock and waits until it is acquired.
     async fn enqueue_and_wait_for_lock(
         session: &Session,
         name: &[u8],
         key: &Bytes,
-    ) -> Result<(ResponseHeader, i64), Error> {
-        let client = &session.client;
+    ) -> Result<Self, Error> {
         let prefix = contender_key_prefix(name);
-        let (response, own_revision) = create_contender_key_if_absent(
-            session,
-            key,
-            Bytes::new(),
-            Some(oldest_key_request(&prefix)),
-        )
-        .await?;
-        let owner = response
-            .responses
-            .get(1)
-            .and_then(|operation| match &operation.response {
-                Some(Response::ResponseRange(range)) => range.kvs.first(),
-                _ => None,
-            });
-        let header = response.header.unwrap_or_default();
-        if owner.is_none_or(|owner| owner.create_revision == own_revision) {
-            return Ok((header, own_revision));
-        }
-        let header = wait_for_turn(client, &prefix, key, own_revision).await?;
-        Ok((header, own_revision))
+        let read_owner = Some(oldest_key_request(&prefix));
+        let (response, fence) =
+            create_contender_key_if_absent(session, key, Bytes::new(), read_owner).await?;
+        let header = match first_kv(&response, 1) {
+            Some(owner) if owner.create_revision != fence.create_revision => {
+                wait_for_turn(&session.client, &prefix, &fence).await?
+            }
+            _ => response.header.unwrap_or_default(),
+        };
+        Ok(Self {
+            client: session.client.clone(),
+            fence,
+            header,
+        })
     }
 
     /// The key that exists while the lock is held. Empty if it is not UTF-8; see [`Mutex::key_bytes`].
     pub fn key(&self) -> &str {
-        str::from_utf8(&self.key).unwrap_or_default()
+        str::from_utf8(&self.fence.key).unwrap_or_default()
     }
 
     /// The lock's key as bytes.
     pub fn key_bytes(&self) -> &Bytes {
-        &self.key
+        &self.fence.key
     }
 
     /// The header of the response that confirmed that the lock was acquired.
@@ -242,15 +226,12 @@ impl Mutex {
     /// A number that is greater for each later holder of this lock. A resource that remembers the greatest token
     /// can reject a former holder that has not noticed the loss of its lease.
     pub fn fencing_token(&self) -> i64 {
-        self.create_revision
+        self.fence.create_revision
     }
 
     /// Guards writes, so that they fail once the lock is lost.
     pub fn fence(&self) -> Fence {
-        Fence {
-            key: self.key.clone(),
-            create_revision: self.create_revision,
-        }
+        self.fence.clone()
     }
 
     /// Returns the fence of the current holder of the lock `name`, for a process that works on its behalf. Check
@@ -272,8 +253,7 @@ impl Mutex {
     /// # Errors
     /// The server rejects the request.
     pub async fn is_held(&self) -> Result<bool, Error> {
-        let found = read_own_key(&self.client, &self.key, self.create_revision).await?;
-        Ok(found.is_some())
+        Ok(read_own_key(&self.client, &self.fence).await?.is_some())
     }
 
     /// Waits until the lock's key is deleted. Without a connection that goes unnoticed, so also wait for
@@ -282,7 +262,7 @@ impl Mutex {
     /// # Errors
     /// The server rejects the request.
     pub async fn lost(&self) -> Result<(), Error> {
-        wait_until_own_key_is_gone(&self.client, &self.key, self.create_revision).await
+        wait_until_own_key_is_gone(&self.client, &self.fence).await
     }
 
     /// Releases the lock.
@@ -290,10 +270,8 @@ impl Mutex {
     /// # Errors
     /// The server rejects the request. The lock is then released when the session ends.
     pub async fn unlock(self) -> Result<(), Error> {
-        self.client
-            .delete(&delete_request(&self.key))
-            .await
-            .map(drop)
+        let delete = DeleteRangeRequest::for_key(self.fence.key);
+        self.client.delete(&delete).await.map(drop)
     }
 }
 
@@ -305,9 +283,8 @@ impl Mutex {
 pub struct Election {
     client: Client,
     lease: LeaseId,
-    key: Bytes,
-    /// Create revision of the leader's key. Leadership lasts while the key has this create revision.
-    create_revision: i64,
+    /// Leadership lasts while the leader's key has the fence's create revision.
+    fence: Fence,
 }
 
 impl Election {
@@ -345,18 +322,18 @@ impl Election {
         key: &Bytes,
         value: Bytes,
     ) -> Result<Self, Error> {
-        let (response, revision) =
+        let (response, fence) =
             create_contender_key_if_absent(session, key, value.clone(), None).await?;
         let election = Self {
             client: session.client.clone(),
             lease: session.lease,
-            key: key.clone(),
-            create_revision: revision,
+            fence,
         };
-        if !response.succeeded && first_kv(&response).is_some_and(|own| own.value != value) {
+        if !response.succeeded && first_kv(&response, 0).is_some_and(|own| own.value != value) {
             election.proclaim(value).await?;
         }
-        wait_for_turn(&session.client, &contender_key_prefix(name), key, revision).await?;
+        let prefix = contender_key_prefix(name);
+        wait_for_turn(&session.client, &prefix, &election.fence).await?;
         Ok(election)
     }
 
@@ -366,7 +343,7 @@ impl Election {
     /// # Errors
     /// The server rejects the request.
     pub async fn lost(&self) -> Result<(), Error> {
-        wait_until_own_key_is_gone(&self.client, &self.key, self.create_revision).await
+        wait_until_own_key_is_gone(&self.client, &self.fence).await
     }
 
     /// Updates the leader's value without a new election.
@@ -376,7 +353,7 @@ impl Election {
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<(), Error> {
         let put = PutRequest {
             lease: self.lease.0,
-            ..PutRequest::for_key(self.key.clone(), value.into())
+            ..PutRequest::for_key(self.fence.key.clone(), value.into())
         };
         let response = self
             .client
@@ -391,20 +368,17 @@ impl Election {
 
     /// The leader's key. Empty if it is not UTF-8; see [`Election::key_bytes`].
     pub fn key(&self) -> &str {
-        str::from_utf8(&self.key).unwrap_or_default()
+        str::from_utf8(&self.fence.key).unwrap_or_default()
     }
 
     /// The leader's key as bytes.
     pub fn key_bytes(&self) -> &Bytes {
-        &self.key
+        &self.fence.key
     }
 
     /// Guards writes, so that they fail once the leadership ends.
     pub fn fence(&self) -> Fence {
-        Fence {
-            key: self.key.clone(),
-            create_revision: self.create_revision,
-        }
+        self.fence.clone()
     }
 
     /// Gives up leadership.
@@ -412,15 +386,13 @@ impl Election {
     /// # Errors
     /// The server rejects the request. Leadership then ends with the session.
     pub async fn resign(self) -> Result<(), Error> {
-        let resign = self
-            .txn_if_still_leader()
-            .and_then(delete_request(&self.key))
-            .build();
+        let delete = DeleteRangeRequest::for_key(self.fence.key.clone());
+        let resign = self.txn_if_still_leader().and_then(delete).build();
         self.client.txn(&resign).await.map(drop)
     }
 
     fn txn_if_still_leader(&self) -> Txn {
-        Txn::new().when(self.fence().condition())
+        Txn::new().when(self.fence.condition())
     }
 }
 
@@ -525,13 +497,13 @@ fn leader_observation(header: ResponseHeader, leader: KeyValue) -> (RangeRespons
 }
 
 /// Creates the session's key if it is absent, and runs `extra_read` in the same transaction. Also returns the
-/// key's create revision.
+/// key's fence.
 async fn create_contender_key_if_absent(
     session: &Session,
     key: &Bytes,
     value: Bytes,
     extra_read: Option<RangeRequest>,
-) -> Result<(TxnResponse, i64), Error> {
+) -> Result<(TxnResponse, Fence), Error> {
     let put = PutRequest {
         lease: session.lease.0,
         ..PutRequest::for_key(key.clone(), value)
@@ -540,85 +512,71 @@ async fn create_contender_key_if_absent(
     let mut txn = Txn::new()
         .when(absent)
         .and_then(put)
-        .or_else(get_request(key));
+        .or_else(RangeRequest::for_key(key.clone()));
     if let Some(extra_read) = extra_read {
         txn = txn.and_then(extra_read.clone()).or_else(extra_read);
     }
     let response = session.client.txn(&txn.build()).await?;
-    let revision = if response.succeeded {
+    let create_revision = if response.succeeded {
         response.header.as_ref().map_or(0, |header| header.revision)
     } else {
-        let own = first_kv(&response).ok_or(Error::Protocol(
+        let own = first_kv(&response, 0).ok_or(Error::Protocol(
             "the txn response lacks this session's existing lock or election key",
         ))?;
         own.create_revision
     };
-    Ok((response, revision))
+    let fence = Fence {
+        key: key.clone(),
+        create_revision,
+    };
+    Ok((response, fence))
 }
 
-fn first_kv(response: &TxnResponse) -> Option<&KeyValue> {
-    match response.responses.first()?.response.as_ref()? {
+fn first_kv(response: &TxnResponse, operation: usize) -> Option<&KeyValue> {
+    match response.responses.get(operation)?.response.as_ref()? {
         Response::ResponseRange(range) => range.kvs.first(),
         _ => None,
     }
 }
 
-/// Waits until `key`, created at `revision`, is the oldest under `prefix`. Returns the header of the read
-/// that confirms it.
+/// Waits until the own key is the oldest under `prefix`, always watching the newest of its predecessors. Returns
+/// the header of the read that confirms it.
 async fn wait_for_turn(
     client: &Client,
     prefix: &Bytes,
-    key: &Bytes,
-    revision: i64,
+    own: &Fence,
 ) -> Result<ResponseHeader, Error> {
-    wait_for_predecessors(client, prefix, revision).await?;
-    let header = read_own_key(client, key, revision).await?;
-    header.ok_or(Error::SessionExpired)
-}
-
-/// Returns the read's header if `key` exists and was created at `revision`. A recreated key has lost its place
-/// in the queue.
-async fn read_own_key(
-    client: &Client,
-    key: &Bytes,
-    revision: i64,
-) -> Result<Option<ResponseHeader>, Error> {
-    let response = client.range(&get_request(key)).await?;
-    let exists = response.kvs.iter().any(|kv| kv.create_revision == revision);
-    Ok(exists.then(|| response.header.unwrap_or_default()))
-}
-
-async fn wait_until_own_key_is_gone(
-    client: &Client,
-    key: &Bytes,
-    revision: i64,
-) -> Result<(), Error> {
-    while let Some(header) = read_own_key(client, key, revision).await? {
-        wait_for_deletion(client, key.clone(), header.revision).await?;
-    }
-    Ok(())
-}
-
-/// Waits until all keys under `prefix` created before `revision` are deleted, always watching the newest of
-/// them.
-async fn wait_for_predecessors(
-    client: &Client,
-    prefix: &Bytes,
-    revision: i64,
-) -> Result<(), Error> {
     let request = RangeRequest {
         sort_order: SortOrder::Descend.into(),
-        max_create_revision: revision - 1,
+        max_create_revision: own.create_revision - 1,
         ..oldest_key_request(prefix)
     };
     loop {
         let answer = client.range(&request).await?;
         let Some(older) = answer.kvs.into_iter().next() else {
-            return Ok(());
+            let header = read_own_key(client, own).await?;
+            return header.ok_or(Error::SessionExpired);
         };
         let seen_at = answer.header.unwrap_or_default().revision;
         wait_for_deletion(client, older.key, seen_at).await?;
     }
+}
+
+/// Returns the read's header if the own key exists with its create revision. A recreated key has lost its place
+/// in the queue.
+async fn read_own_key(client: &Client, own: &Fence) -> Result<Option<ResponseHeader>, Error> {
+    let request = RangeRequest::for_key(own.key.clone());
+    let response = client.range(&request).await?;
+    let is_own = |kv: &KeyValue| kv.create_revision == own.create_revision;
+    let exists = response.kvs.iter().any(is_own);
+    Ok(exists.then(|| response.header.unwrap_or_default()))
+}
+
+async fn wait_until_own_key_is_gone(client: &Client, own: &Fence) -> Result<(), Error> {
+    while let Some(header) = read_own_key(client, own).await? {
+        wait_for_deletion(client, own.key.clone(), header.revision).await?;
+    }
+    Ok(())
 }
 
 /// Waits until `key`, which exists at `revision`, may have been deleted. The caller reads it again.
@@ -651,14 +609,6 @@ fn watch_request(range: KeyRange, start_revision: i64) -> WatchCreateRequest {
 
 fn contender_key_prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
-}
-
-fn get_request(key: &Bytes) -> RangeRequest {
-    RangeRequest::for_key(key.clone())
-}
-
-fn delete_request(key: &Bytes) -> DeleteRangeRequest {
-    DeleteRangeRequest::for_key(key.clone())
 }
 
 fn oldest_key_request(prefix: &Bytes) -> RangeRequest {
