@@ -78,12 +78,14 @@ operation!(PutRequest, RequestPut);
 operation!(DeleteRangeRequest, RequestDeleteRange);
 operation!(TxnRequest, RequestTxn);
 
-fn new_compare(
-    key: Bytes,
-    result: CompareResult,
-    target: CompareTarget,
-    union: TargetUnion,
-) -> Compare {
+fn new_compare(key: Bytes, result: CompareResult, union: TargetUnion) -> Compare {
+    let target = match union {
+        TargetUnion::Version(_) => CompareTarget::Version,
+        TargetUnion::CreateRevision(_) => CompareTarget::Create,
+        TargetUnion::ModRevision(_) => CompareTarget::Mod,
+        TargetUnion::Value(_) => CompareTarget::Value,
+        TargetUnion::Lease(_) => CompareTarget::Lease,
+    };
     Compare {
         result: result.into(),
         target: target.into(),
@@ -95,12 +97,7 @@ fn new_compare(
 
 /// Compares the version of `key`: the number of writes since its creation, or 0 if it does not exist.
 pub fn compare_version(key: impl Into<Bytes>, result: CompareResult, version: i64) -> Compare {
-    new_compare(
-        key.into(),
-        result,
-        CompareTarget::Version,
-        TargetUnion::Version(version),
-    )
+    new_compare(key.into(), result, TargetUnion::Version(version))
 }
 
 /// Compares the revision that created `key`, 0 if it does not exist.
@@ -109,8 +106,7 @@ pub fn compare_create_revision(
     result: CompareResult,
     revision: i64,
 ) -> Compare {
-    let union = TargetUnion::CreateRevision(revision);
-    new_compare(key.into(), result, CompareTarget::Create, union)
+    new_compare(key.into(), result, TargetUnion::CreateRevision(revision))
 }
 
 /// Compares the revision that last modified `key`, 0 if it does not exist.
@@ -119,8 +115,7 @@ pub fn compare_mod_revision(
     result: CompareResult,
     revision: i64,
 ) -> Compare {
-    let union = TargetUnion::ModRevision(revision);
-    new_compare(key.into(), result, CompareTarget::Mod, union)
+    new_compare(key.into(), result, TargetUnion::ModRevision(revision))
 }
 
 /// Compares the value of `key`. Always fails if the key does not exist.
@@ -129,20 +124,10 @@ pub fn compare_value(
     result: CompareResult,
     value: impl Into<Bytes>,
 ) -> Compare {
-    new_compare(
-        key.into(),
-        result,
-        CompareTarget::Value,
-        TargetUnion::Value(value.into()),
-    )
+    new_compare(key.into(), result, TargetUnion::Value(value.into()))
 }
 
 /// Compares the lease of `key`, 0 if there is none.
 pub fn compare_lease(key: impl Into<Bytes>, result: CompareResult, lease: i64) -> Compare {
-    new_compare(
-        key.into(),
-        result,
-        CompareTarget::Lease,
-        TargetUnion::Lease(lease),
-    )
+    new_compare(key.into(), result, TargetUnion::Lease(lease))
 }
