@@ -69,14 +69,11 @@ impl EncodedLogLine {
 
 fn encode_json(line: &LogLine, time: &str) -> String {
     let mut out = String::with_capacity(128 + 32 * line.fields.len());
-    out.push_str("{\"level\":\"");
-    out.push_str(line.level.name());
-    out.push_str("\",\"ts\":\"");
-    out.push_str(time);
-    out.push_str("\",\"caller\":");
-    push_json_string(&mut out, &line.caller);
-    out.push_str(",\"msg\":");
-    push_json_string(&mut out, &line.message);
+    let level = line.level.name();
+    let [caller, message] = [&*line.caller, &*line.message].map(Value::from);
+    // Writing to a string does not fail.
+    let _ = write!(out, r#"{{"level":"{level}","ts":"{time}","#);
+    let _ = write!(out, r#""caller":{caller},"msg":{message}"#);
     push_fields(&mut out, line, ",");
     out.push_str("}\n");
     out
@@ -98,17 +95,10 @@ fn encode_console(line: &LogLine, time: &str) -> String {
 fn push_fields(out: &mut String, line: &LogLine, first_separator: &str) {
     let mut separator = first_separator;
     for (name, value) in &line.fields {
-        out.push_str(separator);
-        push_json_string(out, name);
         // Writing to a string does not fail.
-        let _ = write!(out, ":{value}");
+        let _ = write!(out, "{separator}{}:{value}", Value::from(&**name));
         separator = ",";
     }
-}
-
-fn push_json_string(out: &mut String, text: &str) {
-    // Writing to a string does not fail.
-    let _ = write!(out, "{}", Value::from(text));
 }
 
 /// Formats a log timestamp in UTC, such as `2006-01-02T15:04:05.000000Z`.

@@ -121,10 +121,6 @@ impl Visit for LogLine {
         self.add_event_field(field, value.into());
     }
 
-    fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        self.add_event_field(field, value.to_string().into());
-    }
-
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         self.add_event_field(field, format!("{value:?}").into());
     }

@@ -130,11 +130,8 @@ impl LogLine {
         name: impl Into<Cow<'static, str>>,
         values: impl IntoIterator<Item = T>,
     ) -> Self {
-        let values: Vec<Value> = values
-            .into_iter()
-            .map(|value| Value::String(value.to_string()))
-            .collect();
-        self.field(name, values)
+        let texts = values.into_iter().map(|value| value.to_string());
+        self.field(name, Value::from_iter(texts))
     }
 
     /// The log line's severity.
