@@ -81,9 +81,7 @@ impl ReplyBody {
     /// Lets `write` encode the reply directly into a buffer with capacity for `size_hint` bytes.
     #[must_use]
     pub fn encode(size_hint: usize, write: impl FnOnce(&mut BytesMut)) -> Self {
-        let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + size_hint);
-        write_with_prefix(&mut buffer, write, 0);
-        Self::without_prefix(buffer.freeze())
+        Self::encode_with_tail(size_hint, write, Bytes::new())
     }
 
     /// Like [`ReplyBody::encode`], but allocates small replies in the arena. Meant for unary calls. `write` must

@@ -92,10 +92,10 @@ impl InProcessCaller {
         context: CallContext,
         message: Bytes,
     ) -> Result<ReplyBody, Status> {
-        let (index, call) =
+        let call =
             self.look_up_method_and_build_call(path, context, |kind| kind == MethodKind::Unary)?;
         let (deadline, peer) = (call.deadline, Arc::clone(&call.peer));
-        let mut call_metrics = CallMetricsGuard::new(&self.0.metrics, index);
+        let mut call_metrics = CallMetricsGuard::new(&self.0.metrics, call.index);
         call_metrics.record_received(&message);
         let mut reply = PendingReply {
             completions: Arc::new(CompletionQueue::new(peer.ip(), None)),
@@ -140,11 +140,11 @@ impl InProcessCaller {
     /// # Errors
     /// There is no such method.
     pub fn open_stream(&self, path: &str, context: CallContext) -> Result<StreamingCall, Status> {
-        let (index, call) =
+        let call =
             self.look_up_method_and_build_call(path, context, |kind| kind != MethodKind::Unary)?;
         let (kind, deadline) = (call.method.kind, call.deadline);
         let output = StreamReplyReceiver::new(self.0.budget.unsent());
-        let call_metrics = CallMetricsGuard::new(&self.0.metrics, index);
+        let call_metrics = CallMetricsGuard::new(&self.0.metrics, call.index);
         let replies = StreamSink::new(Arc::clone(&output.state));
         Ok(StreamingCall {
             client: ClientKey::new(None, &call.peer),
@@ -165,7 +165,7 @@ impl InProcessCaller {
         path: &str,
         context: CallContext,
         is_expected: impl FnOnce(MethodKind) -> bool,
-    ) -> Result<(usize, Call), Status> {
+    ) -> Result<Call, Status> {
         let (index, method) = self.0.routes.find(path)?;
         if !is_expected(method.kind) {
             let text = format!(
@@ -174,14 +174,13 @@ impl InProcessCaller {
             );
             return Err(Status::new(Code::Internal, text));
         }
-        let call = Call {
+        Ok(Call {
             method,
             index,
             metadata: context.metadata,
             deadline: context.deadline,
             peer: context.peer,
-        };
-        Ok((index, call))
+        })
     }
 }
 
