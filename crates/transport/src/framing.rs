@@ -45,9 +45,7 @@ impl MessageDecoder {
             } else {
                 &self.buffer
             };
-            let length = start.first_chunk().and_then(|prefix| {
-                parse_message_length(*prefix, self.message_bytes_max, self.uses_gzip).ok()
-            });
+            let length = start.first_chunk().and_then(|it| self.length_in(*it).ok());
             let whole = PREFIX_BYTES + length.unwrap_or(0);
             let wanted = whole.clamp(needed, needed.saturating_mul(GROWTH_FACTOR));
             self.buffer.reserve(wanted - self.buffer.len());
@@ -62,12 +60,11 @@ impl MessageDecoder {
 
     /// The length of the next message, if its prefix has arrived and is valid.
     pub(super) fn announced_length(&self) -> Option<usize> {
-        parse_message_length(
-            *self.buffer.first_chunk()?,
-            self.message_bytes_max,
-            self.uses_gzip,
-        )
-        .ok()
+        self.length_in(*self.buffer.first_chunk()?).ok()
+    }
+
+    fn length_in(&self, prefix: [u8; PREFIX_BYTES]) -> Result<usize, Status> {
+        parse_message_length(prefix, self.message_bytes_max, self.uses_gzip)
     }
 
     /// Whether the next message has arrived completely.
@@ -85,7 +82,7 @@ impl MessageDecoder {
         let Some((prefix, _)) = data.split_first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
         };
-        let length = parse_message_length(*prefix, self.message_bytes_max, self.uses_gzip)?;
+        let length = self.length_in(*prefix)?;
         let is_compressed = prefix[0] != 0;
         if data.len() - PREFIX_BYTES < length {
             return Ok(None);
