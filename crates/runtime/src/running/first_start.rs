@@ -152,22 +152,14 @@ async fn fetch_own_start_status_from_peer(
     }
     let successor = listed.filter(|it| it.id() != own.id());
     if let Some(successor) = successor.filter(|_| status == StartStatusAtPeer::Started) {
-        stop_as_replaced_member(member, own, successor.id(), &response.members);
+        // Our peer URL now belongs to the successor, so the id derived from our flags is permanently invalid.
+        let (id, members) = (successor.id(), &response.members);
+        let steps = ReplacementInstructions::for_member(id, members, &own.name, &own.peer_urls);
+        member.stop_on_disk_failure(FatalError {
+            cause: Some(StopCause::Mismatch(DataDirMismatch::Lost)),
+            reason: format!("{}; {steps}", DataDirMismatch::Lost),
+        });
         return None;
     }
     Some(status)
-}
-
-/// Our peer URL now belongs to member `id`, so the id derived from our flags is permanently invalid.
-fn stop_as_replaced_member(
-    member: &MemberHandle,
-    own: &ClusterMember,
-    id: MemberId,
-    members: &[ClusterMember],
-) {
-    let steps = ReplacementInstructions::for_member(id, members, &own.name, &own.peer_urls);
-    member.stop_on_disk_failure(FatalError {
-        cause: Some(StopCause::Mismatch(DataDirMismatch::Lost)),
-        reason: format!("{}; {steps}", DataDirMismatch::Lost),
-    });
 }

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kvorum_member::alarm::Alarms;
-use kvorum_member::apply::{ApplyEffect, ApplyResponse, ClusterState, RequestError};
+use kvorum_member::apply::{ApplyResponse, ClusterState, RequestError};
 use kvorum_member::cluster::Membership;
 use kvorum_member::consensus::ReplicaState;
 use kvorum_member::core::Core;
@@ -308,15 +308,6 @@ pub(crate) fn update_leader_gauges(metrics: &Metrics, is_leader: bool, leader: M
     metrics
         .has_leader
         .set(f64::from(u8::from(leader != MemberId(0))));
-}
-
-pub(crate) fn record_time_if_compaction_finished(metrics: &Metrics, effect: &ApplyEffect) {
-    if let ApplyEffect::CompactionFinished { .. } = effect {
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        metrics
-            .compaction_last
-            .set(now.unwrap_or_default().as_secs() as f64);
-    }
 }
 
 /// Records how long a compaction step blocked other work.

@@ -15,6 +15,7 @@ use tracing::{info, warn};
 
 use super::{CoreThread, cluster_log};
 use crate::commands::waiters::{PendingProposal, ProposalWaiter};
+use crate::disk::defects::unix_seconds;
 use crate::errors::to_grpc_status;
 use crate::telemetry::{elections, measure};
 
@@ -234,7 +235,6 @@ impl CoreThread {
     }
 
     fn handle_apply_effect(&mut self, effect: &ApplyEffect) {
-        measure::record_time_if_compaction_finished(self.published.metrics(), effect);
         match effect {
             ApplyEffect::Tokens(change) => self.published.authenticator().update_tokens(change),
             ApplyEffect::Entries(entries) => {
@@ -244,8 +244,10 @@ impl CoreThread {
             }
             ApplyEffect::MembershipChanged => self.membership_changed = true,
             ApplyEffect::CompactionFinished { revision, hash, .. } => {
+                let metrics = self.published.metrics();
+                metrics.compaction_last.set(unix_seconds() as f64);
                 if let Some(since) = self.compacting_since.take() {
-                    measure::record_compaction_duration(self.published.metrics(), since.elapsed());
+                    measure::record_compaction_duration(metrics, since.elapsed());
                 }
                 info!(
                     compact_revision = revision,
