@@ -4,7 +4,7 @@
 //! have a copy. A damaged manifest is rewritten from memory.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use kvorum_member::core;
 use kvorum_member::stop::{FatalError, StopCause};
@@ -14,6 +14,7 @@ use kvorum_storage::vfs::OsVfs;
 use tracing::{debug, error};
 
 use crate::MemberHandle;
+use crate::disk::defects::unix_seconds;
 use crate::pacing::io_throttle::{IoThrottle, WalLatency};
 use crate::pacing::priority::lower_priority;
 use kvorum_logging::format_error_chain;
@@ -55,11 +56,8 @@ impl Scrubber {
             match step {
                 Ok(step) if step.pass_complete => {
                     self.request_checkpoint_if_manifest_damaged(directory);
-                    let now = SystemTime::now().duration_since(UNIX_EPOCH);
                     metrics.scrub_rounds.increment();
-                    metrics
-                        .scrub_last
-                        .set(now.unwrap_or_default().as_secs() as f64);
+                    metrics.scrub_last.set(unix_seconds() as f64);
                     debug!("finished scanning the checkpoint files for corruption");
                     kvorum_threads::sleep(self.interval);
                 }

@@ -5,7 +5,7 @@
 //! Source: etcd v3.7.1 `pkg/idutil/id.go`, `Generator`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use kvorum_proto::ids::{LeaseId, MemberId, RequestId};
 
@@ -20,9 +20,7 @@ const TIME_SHIFT: u32 = 8;
 
 impl RequestIdGenerator {
     pub(crate) fn new(member: MemberId) -> Self {
-        let started = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
+        let started = UNIX_EPOCH.elapsed().unwrap_or_default();
         let milliseconds = started.as_millis() as u64;
         Self {
             member_part: member.0 << MEMBER_SHIFT,
