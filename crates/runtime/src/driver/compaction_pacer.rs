@@ -46,7 +46,7 @@ pub(crate) struct SliceReport {
     pub(crate) is_memory_tight: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CompactionPacer {
     records: usize,
     /// The pause after a compaction step that removed records.
@@ -69,11 +69,7 @@ impl CompactionPacer {
         Self {
             records: step_records.clamp(1, SLICE_RECORDS),
             pause: pause / slices,
-            next: Moment::default(),
-            last: None,
-            earned: 0,
-            overruns: 0,
-            share_used_until: Moment::default(),
+            ..Self::default()
         }
     }
 
