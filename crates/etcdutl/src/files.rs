@@ -120,7 +120,12 @@ pub(crate) fn replace_with_patched_copy(
         vfs.remove(&unfinished).map_err(failed)?;
     }
     let directory = path.parent().unwrap_or(Path::new("."));
-    let write = || write_patched_copy(&unfinished, path, file, patch);
+    let write = || {
+        let new = OpenMode::CreateNew { mode: FILE_MODE };
+        let output = BufferedFileWriter::new(vfs.open(&unfinished, new).map_err(failed)?);
+        let output = rewrite(file, patch, output).map_err(|error| file_error(path, &error))?;
+        output.finish().map(drop).map_err(failed)
+    };
     show_growth("Writing the database", directory, write)
         .and_then(|()| {
             vfs.rename(&unfinished, path)
@@ -132,20 +137,6 @@ pub(crate) fn replace_with_patched_copy(
             // original error.
             let _ = vfs.remove(&unfinished);
         })
-}
-
-fn write_patched_copy(
-    copy: &Path,
-    path: &Path,
-    file: &BoltReader<OsFile>,
-    patch: &Patch,
-) -> Result<(), CommandError> {
-    let failed = |error: io::Error| io_error("write", copy, &error);
-    let new = OpenMode::CreateNew { mode: FILE_MODE };
-    let output = BufferedFileWriter::new(OsVfs::default().open(copy, new).map_err(failed)?);
-    let output = rewrite(file, patch, output).map_err(|error| file_error(path, &error))?;
-    output.finish().map_err(failed)?;
-    Ok(())
 }
 
 pub(crate) fn error_with_causes(error: impl std::error::Error) -> CommandError {

@@ -40,35 +40,20 @@ pub(super) fn run_hashkv(path: &Path, line: &ParsedArgs) -> Result<(), CommandEr
     output::print_hash(format, &hash)
 }
 
-/// Maps each key to the revision of its last change, and whether that was a delete. The keys are copies, because
-/// a slice of a record would keep its value in memory.
-type LastChangeByKey = BTreeMap<Box<[u8]>, (Revision, bool)>;
-
-fn last_change_per_key_up_to<S: ReadAt>(
-    file: &BoltReader<S>,
-    revision: i64,
-) -> Result<LastChangeByKey, BackendImportError> {
-    let mut newest = LastChangeByKey::new();
-    let mut changes = KeyBucketReader::new(file)?;
-    while let Some(change) = changes.next()? {
-        if change.revision.main > revision {
-            break;
-        }
-        newest.insert(
-            change.pair.key[..].into(),
-            (change.revision, change.is_tombstone),
-        );
-    }
-    Ok(newest)
-}
-
 /// Computes the same key-value history hash as `kvorum_mvcc`, by streaming the database file.
 fn hash_at_revision<S: ReadAt>(
     file: &BoltReader<S>,
     revision: i64,
     compacted: i64,
 ) -> Result<HashKv, BackendImportError> {
-    let newest = last_change_per_key_up_to(file, revision)?;
+    // The last change of each key up to `revision`, and whether it is a deletion. The keys are copies, because
+    // a slice of a record would keep its value in memory.
+    let mut newest = BTreeMap::<Box<[u8]>, _>::new();
+    let mut changes = KeyBucketReader::new(file)?;
+    while let Some(change) = changes.next()?.filter(|it| it.revision.main <= revision) {
+        let last = (change.revision, change.is_tombstone);
+        newest.insert(change.pair.key[..].into(), last);
+    }
     let is_visible = |change: &ImportedRecord| {
         let last = newest.get(&change.pair.key[..]);
         last == Some(&(change.revision, false))
@@ -76,11 +61,8 @@ fn hash_at_revision<S: ReadAt>(
     let has_live_keys = newest.values().any(|(_, is_tombstone)| !is_tombstone);
     let mut hash = crc32c::crc32c(schema::KEY);
     let mut changes = KeyBucketReader::new(file)?;
-    while let Some(change) = changes.next()? {
+    while let Some(change) = changes.next()?.filter(|it| it.revision.main <= revision) {
         let Revision { main, sub } = change.revision;
-        if main > revision {
-            break;
-        }
         let is_compacted = main <= compacted && has_live_keys && !is_visible(&change);
         if is_compacted || (main == compacted && change.is_tombstone) {
             continue;

@@ -34,7 +34,14 @@ pub(super) fn run_migrate(line: &ParsedArgs) -> Result<(), CommandError> {
     let directory = &line.path_flag("data-dir");
     let database = etcd_database_path(directory);
     if !files::has_etcd_database(directory) && files::is_kvorum_data_dir(directory) {
-        return require_newest_target_for_kvorum_dir(directory, target);
+        // Kvorum's format has no storage version, so only the newest target is accepted, as a no-op.
+        if target == NEWEST {
+            log_up_to_date(target);
+            return Ok(());
+        }
+        let text = "cannot set a storage version: this is a Kvorum data directory, which has none; `etcdutl \
+            migrate --to-etcd VERSION` converts it to etcd's format";
+        return Err(files::file_error(directory, &text));
     }
     files::require_exists(&database)?;
     let (file, _lock) = files::open_locked_database(&database, line)?;
@@ -77,20 +84,6 @@ pub(super) fn run_migrate(line: &ParsedArgs) -> Result<(), CommandError> {
         Err(text) => return Err(CommandError::error(text)),
     }
     Ok(())
-}
-
-/// Kvorum's format has no storage version, so only the newest target is accepted, as a no-op.
-fn require_newest_target_for_kvorum_dir(
-    directory: &Path,
-    target: Version,
-) -> Result<(), CommandError> {
-    if target == NEWEST {
-        log_up_to_date(target);
-        return Ok(());
-    }
-    let text = "cannot set a storage version: this is a Kvorum data directory, which has none; `etcdutl \
-         migrate --to-etcd VERSION` converts it to etcd's format";
-    Err(files::file_error(directory, &text))
 }
 
 fn log_up_to_date(version: Version) {
