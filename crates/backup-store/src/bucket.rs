@@ -175,17 +175,6 @@ impl Bucket {
         relative.unwrap_or_default().trim_start_matches('/')
     }
 
-    /// Runs `work` on the backup's folder. Returns `None` for S3, which has none.
-    pub(crate) async fn in_folder<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Folder) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<Option<T>> {
-        match &self.kind {
-            BucketKind::Folder(folder) => run_blocking(folder, work).await.map(Some),
-            BucketKind::S3(_) => Ok(None),
-        }
-    }
-
     async fn put_small(&self, chain: ChainId, relative: &str, stored: Bytes) -> io::Result<()> {
         match &self.kind {
             BucketKind::S3(s3) => learn_from(s3, s3.put(&self.path(relative), stored)).await,

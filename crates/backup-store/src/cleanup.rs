@@ -44,9 +44,8 @@ impl Bucket {
                 self.delete_log(chain, log_before).await?;
                 let markers = markers.into_iter().map(|it| it.path(chain));
                 self.delete(chain, markers.collect()).await?;
-                if is_whole {
-                    self.in_folder(move |folder| folder.remove_chain(chain))
-                        .await?;
+                if is_whole && let BucketKind::Folder(folder) = &self.kind {
+                    run_blocking(folder, move |it| it.remove_chain(chain)).await?;
                 }
                 Ok(())
             }

@@ -30,9 +30,9 @@ impl Bucket {
     /// # Errors
     /// The bucket cannot be listed, or the folder cannot be written to.
     pub async fn check_access(&self) -> io::Result<()> {
-        match self.in_folder(Folder::check_access).await? {
-            Some(()) => Ok(()),
-            None => self.list_folders("").await.map(drop),
+        match &self.kind {
+            BucketKind::Folder(folder) => run_blocking(folder, Folder::check_access).await,
+            BucketKind::S3(_) => self.list_folders("").await.map(drop),
         }
     }
 
@@ -200,17 +200,17 @@ impl Bucket {
     }
 
     async fn list_folders(&self, parent: &str) -> io::Result<Vec<String>> {
-        let relative = parent.to_owned();
-        let names = self.in_folder(move |folder| {
-            let mut names = Vec::new();
-            folder.list(&relative, |name| {
-                names.push(name);
-                true
-            })?;
-            Ok(names)
-        });
-        if let Some(names) = names.await? {
-            return Ok(names);
+        if let BucketKind::Folder(folder) = &self.kind {
+            let relative = parent.to_owned();
+            let names = run_blocking(folder, move |folder| {
+                let mut names = Vec::new();
+                folder.list(&relative, |name| {
+                    names.push(name);
+                    true
+                })?;
+                Ok(names)
+            });
+            return names.await;
         }
         let listed = self
             .store
@@ -241,15 +241,15 @@ impl Bucket {
         add: impl Fn(&mut Chain, &str) -> bool + Send + 'static,
     ) -> io::Result<Chain> {
         let mut chain = Chain::default();
-        if let BucketKind::Folder(_) = self.kind {
-            let listed = self.in_folder(move |folder| {
+        if let BucketKind::Folder(folder) = &self.kind {
+            let listed = run_blocking(folder, move |folder| {
                 folder.list(&relative, |path| add(&mut chain, &path))?;
                 match show {
                     Show::All => Ok(chain),
                     Show::Intact => folder.keep_intact(id, chain),
                 }
             });
-            return Ok(listed.await?.unwrap_or_default());
+            return listed.await;
         }
         let folder = self.path(&relative);
         let mut listing = match offset {
