@@ -39,9 +39,10 @@ impl<'r, S: ReadAt> TreeCursor<'r, S> {
         root: PageId,
     ) -> Result<Self, BoltReadError> {
         let page = reader.read_page(parent, root, |_| false)?;
-        let cursor = Self::from_parsed_page(reader, root, page);
-        cursor.check_not_empty_branch(root)?;
-        Ok(cursor)
+        if page.kind() == PageKind::Branch && page.element_count() == 0 {
+            return Err(reader.damaged_page_error(root, PageDamage::Count(0)));
+        }
+        Ok(Self::from_parsed_page(reader, root, page))
     }
 
     /// Starts at an already parsed page: page `id` itself, or an inline bucket in it.
@@ -104,7 +105,8 @@ impl<'r, S: ReadAt> TreeCursor<'r, S> {
                 .any(|step| self.overlaps_page_range(step, run))
         };
         let page = self.reader.read_page(parent.id, id, overlaps_ancestor)?;
-        self.check_child_key_bounds(id, &page, parent.page.key(index))?;
+        self.check_child_key_bounds(&page, parent.page.key(index))
+            .map_err(|damage| self.reader.damaged_page_error(id, damage))?;
         self.path.push(PathEntry { id, page, next: 0 });
         Ok(())
     }
@@ -118,12 +120,11 @@ impl<'r, S: ReadAt> TreeCursor<'r, S> {
     /// Checks that a child page is not empty and that its keys are within its ancestors' bounds.
     fn check_child_key_bounds(
         &self,
-        id: PageId,
         page: &ValidatedPage,
         lowest: &[u8],
-    ) -> Result<(), BoltReadError> {
+    ) -> Result<(), PageDamage> {
         let Some(last) = page.element_count().checked_sub(1) else {
-            return Err(self.reader.damaged_page_error(id, PageDamage::Count(0)));
+            return Err(PageDamage::Count(0));
         };
         // Each ancestor page has already advanced past this child, so its next key is the child's upper
         // bound.
@@ -134,22 +135,10 @@ impl<'r, S: ReadAt> TreeCursor<'r, S> {
             .find(|step| step.next < step.page.element_count())
             .map(|step| step.page.key(step.next));
         if page.key(0) < lowest {
-            return Err(self.reader.damaged_page_error(id, PageDamage::KeyOrder(0)));
+            return Err(PageDamage::KeyOrder(0));
         }
         if upper_bound.is_some_and(|upper_bound| page.key(last) >= upper_bound) {
-            return Err(self
-                .reader
-                .damaged_page_error(id, PageDamage::KeyOrder(last)));
-        }
-        Ok(())
-    }
-
-    fn check_not_empty_branch(&self, root: PageId) -> Result<(), BoltReadError> {
-        let empty = |step: &PathEntry| {
-            step.page.kind() == PageKind::Branch && step.page.element_count() == 0
-        };
-        if self.path.iter().any(empty) {
-            return Err(self.reader.damaged_page_error(root, PageDamage::Count(0)));
+            return Err(PageDamage::KeyOrder(last));
         }
         Ok(())
     }
