@@ -2,6 +2,8 @@
 //!
 //! Source: bbolt v1.5.0, `internal/common/meta.go` and `db.go` (`getPageSize`, `meta`).
 
+use bytes::Buf;
+
 use super::error::MetaDamage;
 use super::page::{HEADER_BYTES, PageHeader, PageId};
 
@@ -37,12 +39,8 @@ pub(super) struct MetaPage {
 
 impl MetaPage {
     pub(super) fn decode(page: &[u8; META_PAGE_BYTES]) -> Result<Self, MetaDamage> {
-        let u32_at = |at: usize| -> u32 {
-            let mut number = [0; 4];
-            number.copy_from_slice(&page[HEADER_BYTES + at..HEADER_BYTES + at + 4]);
-            u32::from_le_bytes(number)
-        };
-        let u64_at = |at: usize| u64::from(u32_at(at + 4)) << 32 | u64::from(u32_at(at));
+        let u32_at = |at: usize| (&page[HEADER_BYTES + at..]).get_u32_le();
+        let u64_at = |at: usize| (&page[HEADER_BYTES + at..]).get_u64_le();
         if u32_at(0) != MAGIC {
             return Err(MetaDamage::Magic(u32_at(0)));
         }

@@ -4,6 +4,8 @@
 
 use std::fmt;
 
+use bytes::Buf;
+
 use super::KEY_BYTES_MAX;
 use super::error::PageDamage;
 
@@ -169,9 +171,7 @@ impl ValidatedPage {
     /// The child page of a branch element.
     pub(super) fn child(&self, index: usize) -> PageId {
         let at = HEADER_BYTES + index * ELEMENT_BYTES;
-        let low = u64::from(self.read_u32(at + 8));
-        let high = u64::from(self.read_u32(at + 12));
-        PageId(high << 32 | low)
+        PageId((&self.bytes[at + 8..]).get_u64_le())
     }
 
     fn element_offsets(&self, index: usize) -> ElementOffsets {
@@ -205,8 +205,6 @@ impl ValidatedPage {
     /// Reads a `u32` at offset `at`, which must be within the page's element table, whose size `parse` has
     /// checked.
     fn read_u32(&self, at: usize) -> u32 {
-        let mut number = [0; 4];
-        number.copy_from_slice(&self.bytes[at..at + 4]);
-        u32::from_le_bytes(number)
+        (&self.bytes[at..]).get_u32_le()
     }
 }
