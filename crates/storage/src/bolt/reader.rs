@@ -93,7 +93,7 @@ impl<S: ReadAt> BoltReader<S> {
     ///
     /// [`BoltReadError::NoMeta`], [`BoltReadError::Truncated`], [`BoltReadError::Disk`].
     pub fn open(source: S) -> Result<Self, BoltReadError> {
-        let file_bytes = source_length(&source)?;
+        let file_bytes = source.length().map_err(disk_error(0, 0))?;
         let first = read_meta(&source, 0)?;
         let second = match first {
             Ok(meta) => read_second_meta(&source, meta.page_bytes)?,
@@ -239,19 +239,11 @@ impl<S: ReadAt> BoltReader<S> {
     }
 
     fn read_exact_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), BoltReadError> {
-        let read = self.source.read_at(offset, buffer);
-        let complete = read.and_then(|count| {
-            if count == buffer.len() {
-                Ok(())
-            } else {
-                Err(io::ErrorKind::UnexpectedEof.into())
-            }
-        });
-        complete.map_err(|source| BoltReadError::Disk {
-            offset,
-            length: buffer.len(),
-            source,
-        })
+        let failed = disk_error(offset, buffer.len());
+        if self.source.read_at(offset, buffer).map_err(&failed)? != buffer.len() {
+            return Err(failed(io::ErrorKind::UnexpectedEof.into()));
+        }
+        Ok(())
     }
 
     fn parse_bucket(
@@ -308,12 +300,12 @@ impl<S: ReadAt> BucketCursor<'_, S> {
     }
 }
 
-fn source_length(source: &impl ReadAt) -> Result<u64, BoltReadError> {
-    source.length().map_err(|source| BoltReadError::Disk {
-        offset: 0,
-        length: 0,
+fn disk_error(offset: u64, length: usize) -> impl Fn(io::Error) -> BoltReadError {
+    move |source| BoltReadError::Disk {
+        offset,
+        length,
         source,
-    })
+    }
 }
 
 /// Reads a bbolt meta page. The outer error is an I/O error, the inner one an invalid page.
@@ -324,11 +316,7 @@ fn read_meta(
     let mut page = [0; META_PAGE_BYTES];
     let count = source
         .read_at(offset, &mut page)
-        .map_err(|source| BoltReadError::Disk {
-            offset,
-            length: META_PAGE_BYTES,
-            source,
-        })?;
+        .map_err(disk_error(offset, META_PAGE_BYTES))?;
     Ok(if count == META_PAGE_BYTES {
         MetaPage::decode(&page)
     } else {
@@ -341,14 +329,10 @@ fn read_second_meta(
     source: &impl ReadAt,
     page_bytes: u32,
 ) -> Result<Result<MetaPage, MetaDamage>, BoltReadError> {
-    let meta = read_meta(source, u64::from(page_bytes))?;
-    Ok(meta.and_then(|meta| {
-        if meta.page_bytes == page_bytes {
-            Ok(meta)
-        } else {
-            Err(MetaDamage::PageSize(meta.page_bytes))
-        }
-    }))
+    Ok(match read_meta(source, u64::from(page_bytes))? {
+        Ok(meta) if meta.page_bytes != page_bytes => Err(MetaDamage::PageSize(meta.page_bytes)),
+        meta => meta,
+    })
 }
 
 /// Searches for the second meta page by trying all page sizes, for when the first is invalid.

@@ -202,10 +202,7 @@ impl<V: Vfs> CheckpointDir<V> {
     /// [`CheckpointFileError`] on an I/O error.
     pub fn create_segment(&self, id: SegmentId) -> Result<V::File, CheckpointFileError> {
         let name = self.segment_path(id);
-        let file = self
-            .vfs
-            .open(&name, OpenMode::CreateNew { mode: FILE_MODE });
-        file.map_err(|error| disk_error(&name, "opening", error))
+        self.open(&name, OpenMode::CreateNew { mode: FILE_MODE })
     }
 
     /// Writes a chunk of a new segment, with direct I/O if possible. It is durable only after
@@ -243,10 +240,7 @@ impl<V: Vfs> CheckpointDir<V> {
     /// [`CheckpointFileError`] on an I/O error.
     pub fn sync_segment(&self, id: SegmentId) -> Result<(), CheckpointFileError> {
         let name = self.segment_path(id);
-        let mut file = self
-            .vfs
-            .open(&name, OpenMode::ReadWrite)
-            .map_err(|error| disk_error(&name, "opening", error))?;
+        let mut file = self.open(&name, OpenMode::ReadWrite)?;
         file.sync()
             .map_err(|error| disk_error(&name, "syncing", error))
     }
@@ -321,10 +315,7 @@ impl<V: Vfs> CheckpointDir<V> {
 
     fn map_segment(&self, id: SegmentId) -> Result<Segment, CheckpointFileError> {
         let name = self.segment_path(id);
-        let file = self
-            .vfs
-            .open(&name, OpenMode::Read)
-            .map_err(|error| disk_error(&name, "opening", error))?;
+        let file = self.open(&name, OpenMode::Read)?;
         let map = file
             .map()
             .map_err(|error| disk_error(&name, "mapping", error))?;
@@ -371,6 +362,11 @@ impl<V: Vfs> CheckpointDir<V> {
 
     fn segment_path(&self, id: SegmentId) -> PathBuf {
         self.path.join(id.file_name())
+    }
+
+    fn open(&self, name: &Path, mode: OpenMode) -> Result<V::File, CheckpointFileError> {
+        let file = self.vfs.open(name, mode);
+        file.map_err(|error| disk_error(name, "opening", error))
     }
 }
 
