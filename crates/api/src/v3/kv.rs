@@ -9,7 +9,7 @@ use kvorum_insight::Counts;
 use kvorum_member::check::{self, RequestRoute};
 use kvorum_member::spare::ReusableTxn;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
-use kvorum_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
+use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use prost::Message;
 
 use super::gets::{self, PendingGet};
@@ -179,16 +179,4 @@ pub(super) fn txn(
     } else {
         read.start_after_read_index(&api.member, turn, reply);
     }
-}
-
-pub(super) fn compact(
-    api: &Arc<GrpcApi>,
-    turn: &mut Turn,
-    call: Call,
-    message: Bytes,
-    reply: ReplySink,
-) {
-    let request: CompactionRequest = decode_or_reject!(message, reply);
-    let payload = Payload::Compaction(request);
-    access::authorize_and_propose(api, turn, call, (&payload, None), reply);
 }

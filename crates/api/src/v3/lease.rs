@@ -11,8 +11,8 @@ use kvorum_member::core::CoreInput;
 use kvorum_member::{check, lease};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
 };
 use kvorum_proto::ids::LeaseId;
 use kvorum_threads::Mutex;
@@ -26,34 +26,13 @@ use kvorum_transport::{
     Call, ReplyBody, ReplySink, RequestPermit, RequestStream, Status, StreamSink, Turn,
 };
 
-pub(super) fn grant(
-    api: &Arc<GrpcApi>,
-    turn: &mut Turn,
-    call: Call,
-    message: Bytes,
-    reply: ReplySink,
-) {
-    let mut request: LeaseGrantRequest = decode_or_reject!(message, reply);
-    if let Err(error) = check::lease_grant(&mut request, api.limits.election_timeout) {
-        return reply.send(Err(to_grpc_status(error)));
-    }
+pub(super) fn decode_grant(api: &GrpcApi, message: Bytes) -> Result<Payload, Status> {
+    let mut request: LeaseGrantRequest = decode(message)?;
+    check::lease_grant(&mut request, api.limits.election_timeout).map_err(to_grpc_status)?;
     if request.id == 0 {
         request.id = api.member.next_lease_id().0;
     }
-    let payload = Payload::LeaseGrant(request);
-    access::authorize_and_propose(api, turn, call, (&payload, None), reply);
-}
-
-pub(super) fn revoke(
-    api: &Arc<GrpcApi>,
-    turn: &mut Turn,
-    call: Call,
-    message: Bytes,
-    reply: ReplySink,
-) {
-    let request: LeaseRevokeRequest = decode_or_reject!(message, reply);
-    let payload = Payload::LeaseRevoke(request);
-    access::authorize_and_propose(api, turn, call, (&payload, None), reply);
+    Ok(Payload::LeaseGrant(request))
 }
 
 pub(super) fn time_to_live(

@@ -19,30 +19,18 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::membershippb::DowngradeInfoSetRequest;
 
-use super::{GrpcApi, access, decode_or_reject, ok_response, to_grpc_status};
+use super::{GrpcApi, access, decode, decode_or_reject, ok_response, to_grpc_status};
 use kvorum_config::version;
 use kvorum_runtime::cluster::leader_transfer;
-use kvorum_transport::{Call, ReplySink, Turn};
+use kvorum_transport::{Call, ReplySink, Status, Turn};
 
-pub(super) fn alarm(
-    api: &Arc<GrpcApi>,
-    turn: &mut Turn,
-    call: Call,
-    message: Bytes,
-    reply: ReplySink,
-) {
-    let request: AlarmRequest = decode_or_reject!(message, reply);
-    if request.action != AlarmAction::Get as i32
-        && let Err(denied) = access::authorize(&api.member, &call, |it| it.check_root())
-    {
-        return reply.send(Err(to_grpc_status(denied)));
+pub(super) fn decode_alarm(api: &GrpcApi, call: &Call, message: Bytes) -> Result<Payload, Status> {
+    let request: AlarmRequest = decode(message)?;
+    if request.action != AlarmAction::Get as i32 {
+        access::authorize(&api.member, call, |it| it.check_root()).map_err(to_grpc_status)?;
     }
-    match check::alarm(&request) {
-        Ok(()) => {
-            access::authorize_and_propose(api, turn, call, (&Payload::Alarm(request), None), reply);
-        }
-        Err(error) => reply.send(Err(to_grpc_status(error))),
-    }
+    check::alarm(&request).map_err(to_grpc_status)?;
+    Ok(Payload::Alarm(request))
 }
 
 pub(super) fn status(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {

@@ -30,6 +30,7 @@ mod watch;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use prost::Message;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -163,14 +164,18 @@ impl GrpcApi {
         }
         let api = self;
         let session = || recipes::RecipeCallContext::new(api, &call);
+        let mut propose = |payload: Result<Payload, Status>, call, reply: ReplySink| match payload {
+            Ok(payload) => access::authorize_and_propose(api, turn, call, (&payload, None), reply),
+            Err(refusal) => reply.send(Err(refusal)),
+        };
         match RULES[call.index].rpc {
             Rpc::Range => kv::range(api, turn, call, message, reply),
             Rpc::Put => kv::put(api, turn, call, message, reply),
             Rpc::DeleteRange => kv::delete_range(api, turn, call, message, reply),
             Rpc::Txn => kv::txn(api, turn, call, message, reply),
-            Rpc::Compact => kv::compact(api, turn, call, message, reply),
-            Rpc::LeaseGrant => lease::grant(api, turn, call, message, reply),
-            Rpc::LeaseRevoke => lease::revoke(api, turn, call, message, reply),
+            Rpc::Compact => propose(decode(message).map(Payload::Compaction), call, reply),
+            Rpc::LeaseGrant => propose(lease::decode_grant(api, message), call, reply),
+            Rpc::LeaseRevoke => propose(decode(message).map(Payload::LeaseRevoke), call, reply),
             Rpc::LeaseTimeToLive => lease::time_to_live(api, turn, call, message, reply),
             Rpc::LeaseLeases => lease_lists::list_leases(api, call, message, reply),
             Rpc::MemberAdd => cluster::member_add(api, message, reply),
@@ -178,7 +183,7 @@ impl GrpcApi {
             Rpc::MemberUpdate => cluster::member_update(api, message, reply),
             Rpc::MemberPromote => cluster::member_promote(api, call, message, reply),
             Rpc::MemberList => cluster::member_list(api, turn, message, reply),
-            Rpc::Alarm => maintenance::alarm(api, turn, call, message, reply),
+            Rpc::Alarm => propose(maintenance::decode_alarm(api, &call, message), call, reply),
             Rpc::Status => maintenance::status(api, message, reply),
             Rpc::Defragment => maintenance::defragment(api, message, reply),
             Rpc::Hash => maintenance::hash(api, message, reply),
