@@ -100,6 +100,12 @@ impl Code {
             Self::Unauthenticated => "Unauthenticated",
         }
     }
+
+    /// Returns the code with this number, or `Unknown` if there is none.
+    #[must_use]
+    pub fn from_number(number: usize) -> Self {
+        Self::ALL.get(number).copied().unwrap_or(Self::Unknown)
+    }
 }
 
 /// Encodes a `grpc-message` header: escapes `%` and everything except printable ASCII.

@@ -133,12 +133,7 @@ pub(crate) async fn receive_response(call: &mut RelayedCall) -> Result<Bytes, St
 }
 
 pub(crate) fn to_server_status(status: kvorum_client::Status) -> Status {
-    Status::new(
-        *Code::ALL
-            .get(status.code.0 as usize)
-            .unwrap_or(&Code::Unknown),
-        status.message,
-    )
+    Status::new(Code::from_number(status.code.0 as usize), status.message)
 }
 
 pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {

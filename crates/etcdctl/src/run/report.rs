@@ -25,10 +25,7 @@ pub(super) async fn fetch_report(
 /// The code of the server's answer, or `Unavailable` without one.
 pub(super) fn error_code(error: &Error) -> Code {
     match error {
-        Error::Status(status) => Code::ALL
-            .get(status.code.0 as usize)
-            .copied()
-            .unwrap_or(Code::Unknown),
+        Error::Status(status) => Code::from_number(status.code.0 as usize),
         _ => Code::Unavailable,
     }
 }

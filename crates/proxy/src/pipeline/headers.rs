@@ -46,7 +46,7 @@ pub(super) fn parse_trailers(block: &[u8]) -> Option<Result<(), Status>> {
     Some(match code? {
         0 => Ok(()),
         code => Err(Status::new(
-            *Code::ALL.get(code).unwrap_or(&Code::Unknown),
+            Code::from_number(code),
             decode_status_message(&message),
         )),
     })
