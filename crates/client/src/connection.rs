@@ -24,7 +24,7 @@ use crate::config::Config;
 use crate::dial::within_dial_timeout;
 use crate::endpoint::Endpoint;
 use crate::error::{Code, Error, Status};
-use crate::liveness::{Liveness, ObservedSocket, WaitStart, wait_for_server_settings};
+use crate::liveness::{Liveness, ObservedSocket, ReadCounter, WaitStart, wait_for_server_settings};
 
 /// Size of a gRPC frame header: compression flag and message length.
 const FRAME_HEADER_BYTES: usize = 5;
@@ -72,8 +72,8 @@ impl EndpointConnection {
     ) -> io::Result<Self> {
         let liveness = Arc::<Liveness>::default();
         let socket = ObservedSocket {
-            socket,
-            liveness: Arc::clone(&liveness),
+            stream: socket,
+            filter: ReadCounter(Arc::clone(&liveness)),
         };
         let (sender, mut connection) = h2::client::Builder::new()
             .initial_max_send_streams(0)

@@ -12,7 +12,8 @@ use std::time::Duration;
 use h2::client::Connection as H2Connection;
 use h2::{Ping, PingPong};
 use kvorum_net::dial::Socket;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use kvorum_net::handshake::{Filtered, ReadFilter};
+use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{Instant, sleep, timeout};
 
 /// Minimum interval between HTTP/2 pings. Servers disconnect clients that ping more often than every five
@@ -115,51 +116,21 @@ pub(crate) async fn wait_for_server_settings(
 }
 
 /// A socket that counts its reads in a [`Liveness`].
-pub(crate) struct ObservedSocket {
-    pub(crate) socket: Socket,
-    pub(crate) liveness: Arc<Liveness>,
-}
+pub(crate) type ObservedSocket = Filtered<Socket, ReadCounter>;
 
-impl AsyncRead for ObservedSocket {
+pub(crate) struct ReadCounter(pub(crate) Arc<Liveness>);
+
+impl ReadFilter for ReadCounter {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        &mut self,
+        socket: Pin<&mut impl AsyncRead>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read = Pin::new(&mut self.socket).poll_read(context, buffer);
+        let read = socket.poll_read(context, buffer);
         if read.is_ready() {
-            self.liveness.reads.fetch_add(1, Ordering::Relaxed);
+            self.0.reads.fetch_add(1, Ordering::Relaxed);
         }
         read
-    }
-}
-
-impl AsyncWrite for ObservedSocket {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(context)
     }
 }
