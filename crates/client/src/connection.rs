@@ -291,16 +291,14 @@ impl GrpcCall {
                 self.wait = None;
                 return Ok(Some(message));
             }
+            let classify = |error| self.connection.classify_h2_error(&error);
             match &mut self.response_state {
                 ResponseState::Finished(None) => return Ok(None),
                 ResponseState::Finished(Some(status)) => {
                     return Err(CallError::MaybeExecuted(status.clone()));
                 }
                 ResponseState::AwaitingHeaders(response) => {
-                    let result = response.await;
-                    let (head, body) = result
-                        .map_err(|error| self.connection.classify_h2_error(&error))?
-                        .into_parts();
+                    let (head, body) = response.await.map_err(classify)?.into_parts();
                     self.response_state = match parse_grpc_status(&head.headers) {
                         Some(end) => ResponseState::Finished(end),
                         None if head.status == http::StatusCode::OK => ResponseState::Body(body),
@@ -312,17 +310,14 @@ impl GrpcCall {
                 }
                 ResponseState::Body(body) => match body.data().await {
                     Some(chunk) => {
-                        let chunk =
-                            chunk.map_err(|error| self.connection.classify_h2_error(&error))?;
+                        let chunk = chunk.map_err(classify)?;
                         // Releasing flow control capacity fails only if the stream has ended, which the next
                         // iteration detects.
                         let _ = body.flow_control().release_capacity(chunk.len());
                         self.buffer.extend_from_slice(&chunk);
                     }
                     None => {
-                        let trailers = body.trailers().await;
-                        let trailers =
-                            trailers.map_err(|error| self.connection.classify_h2_error(&error))?;
+                        let trailers = body.trailers().await.map_err(classify)?;
                         let end = trailers.as_ref().and_then(parse_grpc_status);
                         let missing = || {
                             Some(self.connection.unavailable_status(
