@@ -2,15 +2,13 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-use super::value::{Counter, ExponentialBuckets, Gauge, Histogram};
-
 /// A metric with one value per combination of labels. A combination appears with its first use.
 ///
 /// Looking a value up takes a shared lock and a binary search, and allocates nothing after the first time.
 #[derive(Debug)]
 pub struct MetricFamily<T> {
     labels: &'static [&'static str],
-    buckets: Option<ExponentialBuckets>,
+    new_series: fn() -> T,
     /// The family's series, sorted by label values.
     values: RwLock<Vec<LabeledSeries<T>>>,
 }
@@ -18,44 +16,13 @@ pub struct MetricFamily<T> {
 /// Label values and their metric.
 type LabeledSeries<T> = (Box<[String]>, Arc<T>);
 
-/// A metric type that can be used in a family.
-pub trait FamilyValue {
-    /// A zeroed metric; `buckets` is given for histograms only.
-    fn empty(buckets: Option<ExponentialBuckets>) -> Self;
-}
-
-impl FamilyValue for Counter {
-    fn empty(_: Option<ExponentialBuckets>) -> Self {
-        Self::default()
-    }
-}
-
-impl FamilyValue for Gauge {
-    fn empty(_: Option<ExponentialBuckets>) -> Self {
-        Self::default()
-    }
-}
-
-impl FamilyValue for Histogram {
-    fn empty(buckets: Option<ExponentialBuckets>) -> Self {
-        Self::new(buckets.unwrap_or(ExponentialBuckets {
-            first: 1.0,
-            factor: 2.0,
-            count: 0,
-        }))
-    }
-}
-
-impl<T: FamilyValue> MetricFamily<T> {
+impl<T> MetricFamily<T> {
     /// A metric family without series yet. Label names are in alphabetical order, as they are printed.
-    pub(super) fn new(
-        labels: &'static [&'static str],
-        buckets: Option<ExponentialBuckets>,
-    ) -> Self {
+    pub(super) fn new(labels: &'static [&'static str], new_series: fn() -> T) -> Self {
         debug_assert!(labels.is_sorted(), "metric label names must be sorted");
         Self {
             labels,
-            buckets,
+            new_series,
             values: RwLock::default(),
         }
     }
@@ -88,7 +55,7 @@ impl<T: FamilyValue> MetricFamily<T> {
                 .iter()
                 .map(|value| (*value).to_owned())
                 .collect();
-            values.insert(index, (key, Arc::new(T::empty(self.buckets))));
+            values.insert(index, (key, Arc::new((self.new_series)())));
             index
         });
         Arc::clone(&values[index].1)

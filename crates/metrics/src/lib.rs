@@ -21,7 +21,7 @@ mod value;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-pub use family::{FamilyValue, MetricFamily};
+pub use family::MetricFamily;
 pub use grpc::{CallStartTime, GrpcMetrics};
 pub use kvorum_proto::grpc::Code;
 pub use method::{GrpcMethod, MethodKind};

@@ -48,8 +48,8 @@ macro_rules! metrics {
     (@type $kind:ident [$($label:literal),+]) => { MetricFamily<$kind> };
     (@new Histogram in $buckets:expr) => { Histogram::new($buckets) };
     (@new $kind:ident) => { $kind::default() };
-    (@new $kind:ident [$($label:literal),+]) => { MetricFamily::new(&[$($label),+], None) };
-    (@new $kind:ident [$($label:literal),+] in $buckets:expr) => { MetricFamily::new(&[$($label),+], Some($buckets)) };
+    (@new $kind:ident [$($label:literal),+]) => { MetricFamily::new(&[$($label),+], $kind::default) };
+    (@new $kind:ident [$($label:literal),+] in $buckets:expr) => { MetricFamily::new(&[$($label),+], || Histogram::new($buckets)) };
 }
 
 #[rustfmt::skip]

@@ -49,10 +49,10 @@ fn metrics_are_sorted_with_help_and_type_lines() {
     for value in [0.0005, 0.001, 0.0011, 0.5] {
         histogram.observe(value);
     }
-    let family: MetricFamily<Counter> = MetricFamily::new(&["code", "method"], None);
+    let family: MetricFamily<Counter> = MetricFamily::new(&["code", "method"], Counter::default);
     family.with_labels(&["b", "x\"\\\n"]).increment();
     family.with_labels(&["a", "y"]).add(3);
-    let empty: MetricFamily<Gauge> = MetricFamily::new(&["id"], None);
+    let empty: MetricFamily<Gauge> = MetricFamily::new(&["id"], Gauge::default);
     let mut writer = PrometheusTextWriter::default();
     writer.add_metric("z_total", "line one\nand \\ two", &counter);
     writer.add_metric("m_family", "help", &family);

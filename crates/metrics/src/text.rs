@@ -1,6 +1,6 @@
 //! Prometheus' text format 0.0.4, byte for byte as Go's client library writes it.
 
-use super::family::{FamilyValue, MetricFamily};
+use super::family::MetricFamily;
 use super::value::{Counter, Gauge, Histogram};
 
 /// Value of the Content-Type header for the Prometheus text format.
@@ -134,7 +134,7 @@ impl Metric for Gauge {
     }
 }
 
-impl<T: Metric + FamilyValue> Metric for MetricFamily<T> {
+impl<T: Metric> Metric for MetricFamily<T> {
     const TYPE: &'static str = T::TYPE;
 
     fn write_samples(&self, text: &mut String, name: &str, _: &[(&str, &str)]) {
