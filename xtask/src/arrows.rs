@@ -215,6 +215,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-server",
         &[
+            "kvorum-backup-store",
             "kvorum-api",
             "kvorum-auth",
             "kvorum-cli",

@@ -5,7 +5,7 @@
 
 mod directory;
 mod identity;
-mod mounts;
+pub(crate) mod mounts;
 
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};

@@ -7,6 +7,7 @@
 //! - [`usage`]: help texts.
 //! - [`input`]: arguments, environment variables and paths as bytes.
 //! - [`words`], [`time`]: commands on stdin, and times in arguments.
+//! - [`environment_file`]: the settings files of systemd.
 //! - [`completion`]: shell completion.
 //! - [`failure`]: exit codes and error output.
 //! - [`process`]: SIGPIPE and SIGXFSZ handling.
@@ -18,6 +19,7 @@
 
 pub mod command;
 pub mod completion;
+pub mod environment_file;
 pub mod failure;
 mod format;
 pub mod frame;

@@ -13,7 +13,9 @@ impl Config {
         let (mut config, mut defaults) = (self.clone(), Self::defaults());
         let changed = flags::all().filter_map(|flag| {
             let value = format_flag_value(&flag.kind, &mut config);
-            if value == format_flag_value(&flag.kind, &mut defaults) {
+            // `doctor` would ask to remove a setting that is gone.
+            let is_used_up = self.one_use_variables.contains(&flag.env_var_name().into());
+            if is_used_up || value == format_flag_value(&flag.kind, &mut defaults) {
                 return None;
             }
             // `--discovery` is masked like a password, because its URL ends in a token.

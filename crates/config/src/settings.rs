@@ -27,6 +27,8 @@ pub const QUOTA_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;
 pub struct Config {
     /// Name of the member; must be a key of [`initial_cluster`](Self::initial_cluster).
     pub name: String,
+    /// The variables that the service takes for this start only. No flag sets this.
+    pub one_use_variables: Vec<OsString>,
     /// Data directory; never empty after [`parse`](super::parse).
     pub data_dir: OsString,
     /// Directory of the write-ahead log; empty means `member/wal` in the data directory.

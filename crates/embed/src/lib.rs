@@ -45,6 +45,6 @@ pub mod binary {
     pub use crate::limits::{OpenFileLimitTooLow, client_connections_max};
     pub use crate::preview::{StartPreview, preview_start};
     pub use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, certificate_problems};
-    pub use crate::server::{Opened, downgrade_target};
+    pub use crate::server::{Opened, downgrade_target, wait_until_admitted};
     pub use crate::serving::Host;
 }

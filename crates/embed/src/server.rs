@@ -77,7 +77,7 @@ impl Server {
     fn stop_reason(&self) -> Option<StopReason> {
         match &*self.stage.borrow() {
             Stage::Stopped { reason, .. } => Some(reason.clone()),
-            Stage::Joining | Stage::Ready => None,
+            Stage::Joining | Stage::Ready | Stage::Admitted => None,
         }
     }
 
@@ -149,12 +149,19 @@ impl Opened {
     }
 }
 
+/// Waits until the member is ready and has any vote that it has applied for. Returns false if it stops first.
+pub async fn wait_until_admitted(server: &Server) -> bool {
+    let is_over = |stage: &Stage| !matches!(stage, Stage::Joining | Stage::Ready);
+    server.wait_for(is_over).await;
+    server.stop_reason().is_none()
+}
+
 /// The older version that is to run next, if the server was shut down during a downgrade.
 #[must_use]
 pub fn downgrade_target(server: &Server) -> Option<Version> {
     match *server.stage.borrow() {
         Stage::Stopped { downgrade, .. } => downgrade,
-        Stage::Joining | Stage::Ready => None,
+        Stage::Joining | Stage::Ready | Stage::Admitted => None,
     }
 }
 

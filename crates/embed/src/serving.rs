@@ -54,6 +54,8 @@ pub(crate) enum Order {
 pub(crate) enum Stage {
     Joining,
     Ready,
+    /// Ready, and any admission is finished.
+    Admitted,
     /// The ports are closed and the core thread has ended. Other threads may still be finishing a job.
     Stopped {
         reason: StopReason,
@@ -273,6 +275,7 @@ async fn serve(
         owner.stages.send_replace(Stage::Ready);
         admission.finish(&member).await;
         member.set_joining(false);
+        owner.stages.send_replace(Stage::Admitted);
         anyhow::Ok(())
     };
     tokio::select! {

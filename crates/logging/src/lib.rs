@@ -54,6 +54,8 @@ static EARLY: LazyLock<Logger> = LazyLock::new(|| Logger {
     outputs: vec![BackgroundLogWriter::stderr()],
 });
 
+static OBSERVER: OnceLock<fn(&LogLine)> = OnceLock::new();
+
 static IS_EMBEDDED: AtomicBool = AtomicBool::new(false);
 
 /// Why logging could not be set up.
@@ -140,6 +142,11 @@ pub fn send_lines_to_tracing() {
     IS_EMBEDDED.store(true, Ordering::Relaxed);
 }
 
+/// Shows each later line to `observer` too. Only the first call counts.
+pub fn observe(observer: fn(&LogLine)) {
+    let _ = OBSERVER.set(observer);
+}
+
 impl LogLine {
     /// Writes the line to the log of the process, or to standard error before [`init`].
     pub fn write(&self) {
@@ -185,6 +192,7 @@ impl Logger {
     }
 
     fn write(&self, line: &LogLine) {
+        OBSERVER.get().inspect(|observer| observer(line));
         if line.level < self.min_level || self.outputs.is_empty() {
             return;
         }

@@ -3,7 +3,6 @@
 mod allocator;
 mod damage;
 mod downgrade;
-mod environment_file;
 mod huge_pages;
 mod limits;
 mod member;
@@ -12,6 +11,7 @@ mod preflight;
 mod proxies;
 mod recovery_plan;
 mod run;
+mod service;
 mod signals;
 mod systemd;
 
@@ -22,5 +22,5 @@ fn main() -> ExitCode {
     let _ = allocator::purge_in_background();
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     let variables: Vec<_> = std::env::vars_os().collect();
-    run::run(&arguments, &variables)
+    run::run(&arguments, variables)
 }

@@ -4,7 +4,7 @@ use std::mem::ManuallyDrop;
 use std::sync::atomic::Ordering;
 
 use kvorum_config::Config;
-use kvorum_embed::binary::{Host, Opened, downgrade_target};
+use kvorum_embed::binary::{Host, Opened, downgrade_target, wait_until_admitted};
 use kvorum_embed::{Server, StopReason};
 use kvorum_member::cluster::Version;
 use kvorum_runtime::bootstrap::MemberStartError;
@@ -12,7 +12,7 @@ use kvorum_runtime::memory::current_limit_bytes;
 
 use crate::huge_pages::DeferredHugePages;
 use crate::signals::{StopSignal, StopSignalListener, exit_on_stop_signal_if_init};
-use crate::{damage, systemd};
+use crate::{damage, service, systemd};
 
 pub(crate) enum ExitReason {
     /// A stop signal was received.
@@ -50,13 +50,17 @@ pub(crate) fn run_member_and_flush_logs(
         }
         opened => opened?,
     };
+    systemd::show_wait(match config.kvorum_require_all_founders {
+        true => "waiting for a quorum and its log, or in a new cluster for all members",
+        false => "waiting for a quorum and its log",
+    });
     let exit = runtime.block_on(async {
         // Until here a signal kills the process, which may be waiting for a lock or for discovery.
         let signals = StopSignalListener::install_handlers()?;
         is_starting.store(false, Ordering::SeqCst);
         // The exit of the process must not wait for a merge or a hash.
         let server = ManuallyDrop::new(opened.serve());
-        Ok(serve_until_signal(&server, signals).await)
+        Ok(serve_until_signal(config, &server, signals).await)
     });
     kvorum_logging::flush();
     exit
@@ -66,10 +70,18 @@ fn is_removal(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(MemberStartError::Removed))
 }
 
-async fn serve_until_signal(server: &Server, mut signals: StopSignalListener) -> ExitReason {
+async fn serve_until_signal(
+    config: &Config,
+    server: &Server,
+    mut signals: StopSignalListener,
+) -> ExitReason {
     let running = async {
         if server.ready().await.is_ok() {
             systemd::notify_ready();
+        }
+        if wait_until_admitted(server).await {
+            service::remove_one_use_settings(config);
+            systemd::finish_start();
         }
         server.stopped().await
     };

@@ -1,6 +1,7 @@
 //! Gives `--kvorum-check` and `--kvorum-recover=plan` the settings of the packaged service, if they get no others.
 //!
-//! Both are typed in a shell, which lacks the variables that systemd gives the member.
+//! Both are typed in a shell, which lacks the variables that systemd gives the member. For root, systemd runs them as
+//! it runs the member. Other users get the variables from the files.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -10,9 +11,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
+use kvorum_cli::environment_file::{self, Line};
 use kvorum_config::STATUS_FAILED;
-
-use crate::environment_file::{self, Line};
 
 /// As in `deploy/linux/kvorum.service`. Later files override earlier ones.
 const FILES: [&str; 3] = [
@@ -64,6 +64,12 @@ pub(crate) fn adopt_packaged_settings(
             return Some(ExitCode::from(STATUS_FAILED));
         }
     };
+    let is_check = words[0].starts_with("kvorum-check");
+    let is_root = rustix::process::geteuid().is_root();
+    // The service's user may be unable to read the files, and would then miss the lines that systemd drops.
+    if is_root && environment_file::find_ineffective(&lines).0.is_empty() && is_program_of_unit() {
+        return Some(run_as_service(is_check));
+    }
     let mut settings = BTreeMap::from([(DATA_DIR.0.into(), DATA_DIR.1.into())]);
     settings.extend(environment_file::variables(&lines));
     if found.is_empty() {
@@ -81,10 +87,11 @@ pub(crate) fn adopt_packaged_settings(
         };
         say(&format!("The data directory is {}{state}.", data.display()));
     }
-    if rustix::process::geteuid().is_root() && words[0].starts_with("kvorum-check") {
-        say("Root may read any file. To check permissions too, use `sudo -u kvorum`.");
-    }
-    if !words[0].starts_with("kvorum-check") {
+    if is_check && is_root {
+        say("This examines neither permissions, nor the service's sandbox and drop-ins.");
+    } else if is_check {
+        say("To examine the service's sandbox and drop-ins too, run this as root.");
+    } else {
         say(&format!(
             "The service takes a token as ETCD_KVORUM_RECOVER=TOKEN in {}.",
             found[found.len() - 1]
@@ -97,9 +104,39 @@ pub(crate) fn adopt_packaged_settings(
         .args(arguments)
         .envs(settings)
         .env(ADOPTED, "1")
+        .envs(is_check.then_some(("KVORUM_SERVICE", "1")))
         .exec();
     eprintln!("Error: cannot run with these settings: {error}");
     Some(ExitCode::from(STATUS_FAILED))
+}
+
+fn is_program_of_unit() -> bool {
+    let unit = Command::new("systemctl")
+        .args(["show", "--property=ExecStart", "kvorum.service"])
+        .output();
+    let own = format!(
+        "path={} ",
+        std::env::current_exe().unwrap_or_default().display()
+    );
+    unit.is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains(&own))
+}
+
+fn run_as_service(is_check: bool) -> ExitCode {
+    say("Running with the settings, user and sandbox of kvorum.service.");
+    let call = match is_check {
+        true => format!("--kvorum-check Environment={ADOPTED}=1"),
+        // A token of an earlier recovery would conflict with the flag.
+        false => {
+            "--kvorum-recover=plan 'UnsetEnvironment=ETCD_KVORUM_RECOVER KVORUM_SERVICE'".to_owned()
+        }
+    };
+    let function = include_str!("../../../deploy/linux/as-service.sh");
+    let script = format!("{function}systemctl cat kvorum.service | as_service {call}");
+    eprintln!(
+        "Error: cannot run sh: {}",
+        Command::new("/bin/sh").args(["-c", &script]).exec()
+    );
+    ExitCode::from(STATUS_FAILED)
 }
 
 /// A reader that has closed the output does not change the result.

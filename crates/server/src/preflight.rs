@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use kvorum_auth::Authenticator;
+use kvorum_cli::environment_file;
 use kvorum_config::{self as config, CheckedConfig, Config, EarlyExit, STATUS_FAILED, Url};
 use kvorum_embed::binary::{
     BackupSettings, certificate_problems, client_connections_max, preview_start,
@@ -23,7 +24,7 @@ use kvorum_runtime::bootstrap;
 use kvorum_traces::Tracer;
 use rustix::fs::{Access, access};
 
-use crate::{environment_file, packaged};
+use crate::{packaged, service};
 use report::Report;
 
 /// Where `--log-outputs=systemd/journal` sends its lines.
@@ -75,6 +76,17 @@ fn check_member(checked: CheckedConfig) -> Report {
         return report;
     };
 
+    if let Some(missing) = service::is_service()
+        .then(service::find_missing_volume_of_settings)
+        .flatten()
+    {
+        report.add(
+            missing.to_string(),
+            "mount the volume, or remove that entry if it is gone for good",
+        );
+        // The bare mount point would look like lost data.
+        return report;
+    }
     let invalid = &checked.invalid_flags;
     check_shared_addresses(config, invalid, &mut report);
     check_log_outputs(config, &mut report);

@@ -127,6 +127,7 @@ fn serve_until_signal(
             signal = signals.wait_for_signal() => return Ok(signal),
         };
         systemd::notify_ready();
+        systemd::finish_start();
         let signal = signals.wait_for_signal().await;
         if let Some(server) = server {
             server.shutdown().await;

@@ -6,7 +6,9 @@ use std::process::ExitCode;
 
 use crate::huge_pages::DeferredHugePages;
 use crate::member::{ExitReason, run_member_and_flush_logs};
-use crate::{downgrade, limits, packaged, preflight, proxies, recovery_plan, signals};
+use crate::{
+    downgrade, limits, packaged, preflight, proxies, recovery_plan, service, signals, systemd,
+};
 use kvorum_config::{self as config, STATUS_FAILED};
 use kvorum_embed::binary::UnusableSetting;
 use kvorum_logging::format_error_chain;
@@ -16,7 +18,7 @@ use kvorum_runtime::bootstrap::describe_directory_failure;
 
 /// Runs the server until it stops.
 #[must_use]
-pub(crate) fn run(arguments: &[OsString], variables: &[(OsString, OsString)]) -> ExitCode {
+pub(crate) fn run(arguments: &[OsString], mut variables: Vec<(OsString, OsString)>) -> ExitCode {
     // Disable huge pages first, because memory already backed by huge pages keeps them.
     let deferred_huge_pages = DeferredHugePages::disable_for_now();
     log::install_panic_hook();
@@ -28,36 +30,56 @@ pub(crate) fn run(arguments: &[OsString], variables: &[(OsString, OsString)]) ->
     if let Some(code) = proxies::run_proxy_if_requested(arguments) {
         return code;
     }
-    if let Some(code) = packaged::adopt_packaged_settings(arguments, variables) {
+    if let Some(code) = packaged::adopt_packaged_settings(arguments, &variables) {
         return code;
     }
-    if let Some(code) = preflight::check_if_requested(arguments, variables) {
+    // A check or a plan runs in a copy of the unit that takes no notifications, and must not wait.
+    if service::is_service() && std::env::var_os("NOTIFY_SOCKET").is_some() {
+        systemd::report_start();
+        service::wait_for_volumes(&[service::ONE_USE_DIRECTORY]);
+    }
+    let one_use_variables = service::add_one_use_settings(&mut variables);
+    if let Some(code) = preflight::check_if_requested(arguments, &variables) {
         return code;
     }
-    let parsed = match config::parse(arguments, variables) {
+    let mut parsed = match config::parse(arguments, &variables) {
         Ok(parsed) => parsed,
-        Err(exit) => return ExitCode::from(exit.write_output()),
+        Err(exit) => return service::status_for_wrong_setting(exit.write_output()).into(),
     };
+    parsed.config.one_use_variables = one_use_variables;
     if parsed.config.plans_recovery() {
         return recovery_plan::print_plan(&parsed.config);
     }
     for line in &parsed.early_lines {
         line.write();
     }
+    service::wait_for_volumes(&[&parsed.config.data_dir, &parsed.config.wal_dir]);
+    systemd::show_wait("reading the data");
     if let Err(error) = log::init(&parsed.config.log) {
         LogLine::warn("failed to verify flags")
             .display_field("error", error)
             .write();
-        return ExitCode::from(STATUS_FAILED);
+        return service::status_for_wrong_setting(STATUS_FAILED).into();
     }
     for line in &parsed.notices {
         line.write();
     }
-    let (message, error) = match run_member_or_v2_proxy(&parsed.config, deferred_huge_pages) {
+    let outcome = run_member_or_v2_proxy(&parsed.config, deferred_huge_pages);
+    report_exit(&parsed.config, outcome)
+}
+
+fn report_exit(config: &config::Config, outcome: anyhow::Result<ExitReason>) -> ExitCode {
+    let status = match &outcome {
+        Err(error) if service::is_wrong_setting(config, error) => {
+            service::status_for_wrong_setting(STATUS_FAILED)
+        }
+        _ => STATUS_FAILED,
+    };
+    let (message, error) = match outcome {
         // Re-raise the signal, as the parent process expects.
         Ok(ExitReason::Signal(signal)) => signal.reraise_and_exit(),
         Ok(ExitReason::Downgrade(target)) => {
-            return downgrade::exec_data_directory_conversion(&parsed.config, target);
+            return downgrade::exec_data_directory_conversion(config, target);
         }
         Ok(ExitReason::Stopped(StopReason::Requested | StopReason::Removed)) => {
             return ExitCode::SUCCESS;
@@ -65,7 +87,7 @@ pub(crate) fn run(arguments: &[OsString], variables: &[(OsString, OsString)]) ->
         Ok(ExitReason::Stopped(StopReason::Fatal(reason))) => {
             ("the member stopped after a fatal error", reason)
         }
-        Err(error) => match describe_directory_failure(&parsed.config, &*error) {
+        Err(error) => match describe_directory_failure(config, &*error) {
             Some(text) => ("cannot use the data directory", text),
             None if error.is::<UnusableSetting>() => (
                 "cannot start with these settings",
@@ -77,7 +99,7 @@ pub(crate) fn run(arguments: &[OsString], variables: &[(OsString, OsString)]) ->
     };
     let error = limits::add_file_size_limit_hint(error);
     LogLine::fatal(message).field("error", error).write();
-    ExitCode::from(STATUS_FAILED)
+    ExitCode::from(status)
 }
 
 fn run_member_or_v2_proxy(

@@ -1,6 +1,6 @@
-//! Notifies systemd when the member is ready.
+//! Notifies systemd when the member is ready. Our own unit also learns what it waits for, or why it has failed.
 //!
-//! The server spawns no child processes, so `NOTIFY_SOCKET` does not need to be unset.
+//! A member spawns no child processes, so `NOTIFY_SOCKET` does not need to be unset.
 //!
 //! Source: v3.7.1 `server/etcdmain/main.go` (`notifySystemd`); sd_notify(3).
 
@@ -9,8 +9,68 @@ use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use kvorum_logging::{LogLevel, LogLine};
+
+/// Where the unit notes the answer of `systemctl is-system-running` before each start.
+const BOOT_STATE: &str = "/run/kvorum-boot";
+/// How long a boot, and the units that are ordered after ours, wait for the member.
+const BOOT_WAIT: Duration = Duration::from_secs(15);
+
+static SHOWS_WAITS: AtomicBool = AtomicBool::new(false);
+
+/// Lets `systemctl status` follow the start, and a boot go on without it.
+pub(crate) fn report_start() {
+    SHOWS_WAITS.store(true, Ordering::SeqCst);
+    show_wait("starting");
+    kvorum_logging::observe(show_line);
+    if std::fs::read(BOOT_STATE).is_ok_and(|it| it.starts_with(b"starting")) {
+        // Without this thread, the boot merely waits for the quorum.
+        let _ = std::thread::Builder::new().spawn(|| {
+            std::thread::sleep(BOOT_WAIT);
+            notify("READY=1");
+        });
+    }
+}
+
+/// Sets the status line, unless the start is over.
+pub(crate) fn show_wait(text: &str) {
+    if SHOWS_WAITS.load(Ordering::SeqCst) {
+        notify(&format!("STATUS={text}"));
+    }
+}
+
+/// Clears the status line, which `etcdutl deploy` waits for. A word such as "serving" would outlast a lost quorum.
+pub(crate) fn finish_start() {
+    if SHOWS_WAITS.swap(false, Ordering::SeqCst) {
+        notify("STATUS=");
+    }
+}
+
+fn show_line(line: &LogLine) {
+    let message = line.message();
+    let text = || {
+        let fields = ["reason", "error", "environment-variable"];
+        let detail = fields.iter().find_map(|it| line.field_value(it)?.as_str());
+        detail.map_or_else(|| message.to_owned(), |it| format!("{message}: {it}"))
+    };
+    if line.level() >= LogLevel::Panic || message == "failed to verify flags" {
+        notify(&format!("STATUS={}", text()));
+    } else if message.contains("waiting ") {
+        show_wait(&text());
+    }
+}
+
+/// A line break in a path or a peer's answer would begin another assignment.
+fn notify(assignment: &str) {
+    let socket = std::env::var_os("NOTIFY_SOCKET").unwrap_or_default();
+    let _ = send_notification(
+        &socket,
+        assignment.replace(char::is_control, " ").as_bytes(),
+    );
+}
 
 /// Sends `READY=1` to `NOTIFY_SOCKET`, if it is set.
 pub(crate) fn notify_ready() {

@@ -14,18 +14,34 @@ const USED: &str = "the backup was on a disk there; if that is gone for good, st
 
 /// The paths at which a disk should be mounted, each with the reason.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ExpectedMounts(Vec<(PathBuf, &'static str)>);
+pub struct ExpectedMounts(Vec<(PathBuf, &'static str)>);
 
 impl ExpectedMounts {
     pub(super) fn new(fstab: &str, used: Option<PathBuf>) -> Self {
-        let lines = fstab.lines().filter(|it| !it.trim_start().starts_with('#'));
-        let listed = lines.filter_map(|line| line.split_whitespace().nth(1));
-        let listed = listed.map(|path| (path.replace(r"\040", " ").into(), LISTED));
-        Self(listed.chain(used.map(|path| (path, USED))).collect())
+        let mut mounts = Self::default();
+        mounts.add_table(fstab, LISTED);
+        mounts.0.extend(used.map(|path| (path, USED)));
+        mounts
+    }
+
+    /// Adds the mount points of a `table` in the format of `/etc/fstab`.
+    pub fn add_table(&mut self, table: &str, reason: &'static str) {
+        let lines = table.lines().filter(|it| !it.trim_start().starts_with('#'));
+        for path in lines.filter_map(|line| line.split_whitespace().nth(1)) {
+            self.add(path.replace(r"\040", " ").into(), reason);
+        }
+    }
+
+    /// Adds one mount point.
+    pub fn add(&mut self, path: PathBuf, reason: &'static str) {
+        self.0.push((path, reason));
     }
 
     /// Fails if `root` is at or below one of the paths, but on a disk that is mounted above it.
-    pub(super) fn check(&self, root: &Path) -> io::Result<()> {
+    ///
+    /// # Errors
+    /// The text names the path and the reason.
+    pub fn check(&self, root: &Path) -> io::Result<()> {
         let (real, actual) = (resolve(root), mount_point_of(root));
         // Only paths above the folder are resolved: another one may be a share that hangs.
         let is_above = |path: &Path| real.starts_with(path) || root.starts_with(path);

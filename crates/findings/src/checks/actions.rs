@@ -18,8 +18,8 @@ pub(super) fn recovered(_: &ClusterFacts, member: &MemberFacts) -> Option<Findin
         "{member} 于 {age:#}前恢复了失去法定人数的集群。"
     );
     let remedy = text!(
-        "Remove --kvorum-recover, keep the lost members from starting, and add new ones.",
-        "请移除 --kvorum-recover，确保丢失的成员不再启动，并添加新成员。"
+        "Keep the lost members from starting, and add new ones. Remove --kvorum-recover if it is still set.",
+        "请确保丢失的成员不再启动，并添加新成员。如仍设置了 --kvorum-recover，请将其移除。"
     );
     let severity = if member.has_flag("kvorum-recover") {
         Warn

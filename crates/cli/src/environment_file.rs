@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
 /// A line that is neither empty nor a comment, with those that continue it.
-pub(crate) struct Line {
+pub struct Line {
     /// The file and the line's number.
     place: String,
     /// Its first word. The rest may be a secret, and is never shown.
@@ -18,7 +18,7 @@ pub(crate) struct Line {
 }
 
 /// The lines of the file `path`, which has this `text`.
-pub(crate) fn parse(path: &str, text: &[u8]) -> Vec<Line> {
+pub fn parse(path: &str, text: &[u8]) -> Vec<Line> {
     let (mut rest, mut lines, mut number) = (text, Vec::new(), 1);
     while !rest.is_empty() {
         let before = rest;
@@ -86,7 +86,7 @@ fn find_mistake(line: &[u8], value: Option<&[u8]>) -> Option<&'static str> {
 }
 
 /// The variables that `lines` set. Later ones override earlier ones.
-pub(crate) fn variables(lines: &[Line]) -> impl Iterator<Item = (OsString, OsString)> {
+pub fn variables(lines: &[Line]) -> impl Iterator<Item = (OsString, OsString)> {
     let set = lines
         .iter()
         .filter_map(|it| Some((&it.name, it.value.clone()?)));
@@ -94,7 +94,7 @@ pub(crate) fn variables(lines: &[Line]) -> impl Iterator<Item = (OsString, OsStr
 }
 
 /// Describes the lines that are mistakes, and those that are sound but have no effect.
-pub(crate) fn find_ineffective(lines: &[Line]) -> (Vec<String>, Vec<String>) {
+pub fn find_ineffective(lines: &[Line]) -> (Vec<String>, Vec<String>) {
     let (mut mistakes, mut unused) = (Vec::new(), Vec::new());
     for (at, line) in lines.iter().enumerate() {
         let (place, upper) = (&line.place, line.name.to_uppercase());
