@@ -15,6 +15,7 @@ pub(crate) enum EtcdutlAction {
     CheckV2store,
     Completion,
     Defrag,
+    Deploy,
     Hashkv,
     Help,
     Init,
@@ -63,6 +64,7 @@ pub(crate) static TOOL: ToolSpec<EtcdutlAction> = ToolSpec {
                 action: Some(EtcdutlAction::Defrag),
                 ..CommandSpec::NONE
             },
+            DEPLOY,
             CommandSpec {
                 usage: "hashkv <filename>",
                 short: "Prints the KV history hash of a given file",
@@ -201,12 +203,53 @@ const TO_TIME: FlagSpec = FlagSpec::text(
     "stop at this time: '2027-01-10 11:58' (local), '11:58:30Z' or '10m ago'",
 );
 
+const DEPLOY: CommandSpec<EtcdutlAction> = CommandSpec {
+    usage: "deploy [NAME...]",
+    short: "Installs a cluster's certificates and settings on its hosts",
+    long: "\
+Brings the hosts of the named members, or of all, in line with the directory
+that `etcdutl init` wrote, and can be repeated. Each host needs the package, and
+SSH as root or as a user who needs no password for sudo.
+
+It first checks the new settings on every host. Then it installs them, enables
+and starts the service, and restarts changed members one at a time while the
+others keep the quorum. It waits 5m for each, unless --timeout is given.",
+    example: "  etcdutl deploy
+  etcdutl deploy --set ETCD_QUOTA_BACKEND_BYTES=8589934592
+  etcdutl deploy --replace m3
+  etcdutl deploy --restore s3://backups/prod --to-time '10m ago'",
+    flags: &[
+        FlagSpec::switch("cancel", "give up a restore or replacement that waits"),
+        CHAIN,
+        FlagSpec::bytes("dir", "kvorum-tls", "directory to read").placeholder(" path"),
+        FlagSpec::bytes("identity", "", "file of age private keys").placeholder(" path"),
+        FlagSpec::switch("recover", "continue from the named member alone"),
+        FlagSpec::switch("replace", "let the named members rejoin without their data"),
+        FlagSpec::switch("restart", "restart unchanged members too"),
+        FlagSpec::bytes("restore", "", "restore this snapshot file or backup URL"),
+        FlagSpec::new(
+            "set",
+            FlagType::RepeatedBytes,
+            "",
+            "save a setting; an empty value removes it",
+        )
+        .placeholder(" NAME=VALUE"),
+        FlagSpec::text("ssh", "ssh -l root", "command that reaches a host"),
+        TO_REVISION,
+        TO_TIME,
+        FlagSpec::switch("yes", "carry out --restore or --recover, not only show it"),
+    ],
+    is_extension: true,
+    action: Some(EtcdutlAction::Deploy),
+    ..CommandSpec::NONE
+};
+
 const INIT: CommandSpec<EtcdutlAction> = CommandSpec {
     usage: "init NAME=HOST...",
     short: "Writes certificates and settings for a cluster with TLS",
     long: "\
 Writes CAs, certificates, each member's settings and a client's environment
-file for a cluster with TLS, and prints what to copy where. It contacts no
+file for a cluster with TLS, for `etcdutl deploy` to install. It contacts no
 server and never overwrites a key.
 
 A member is NAME=HOST[:CLIENT_PORT[:PEER_PORT[:METRICS_PORT]]][,OTHER_HOST...].
@@ -220,7 +263,8 @@ certificates, such as a load balancer or the address that it connects from.
   etcdutl init --add --replica standby=10.1.0.1
   etcdutl init --remove m2
   etcdutl init --client alice
-  etcdutl init --renew",
+  etcdutl init --renew
+  etcdutl init --renew m3=10.0.0.13   # for a new address",
     flags: &[
         FlagSpec::switch("add", "add a member to an existing cluster"),
         FlagSpec::text(

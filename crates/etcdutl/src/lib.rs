@@ -1,5 +1,5 @@
 //! `etcdutl`: offline administration, compatible with etcd 3.7.1. Also converts Kvorum data directories to
-//! etcd's format, and writes the certificates and settings of a new cluster.
+//! etcd's format, writes the certificates and settings of a cluster, and installs them on its hosts.
 //!
 //! It operates on a database file (from `snapshot save`, or `member/snap/db`) or on a stopped member's data
 //! directory. Commands, flags, help, output and exit codes match etcd. This is a library because `etcdctl` has
@@ -22,6 +22,7 @@ mod progress;
 mod run;
 mod saved_keys;
 mod scratch;
+mod settings_file;
 
 use kvorum_cli::{CommandError, completion, line, print_text, process};
 

@@ -4,6 +4,7 @@ mod backup;
 mod completion;
 mod continuous_backup;
 mod defrag;
+mod deploy;
 mod hash;
 mod init;
 mod migrate;
@@ -63,6 +64,7 @@ pub(crate) fn dispatch_command(
             require_flags(line, resolved, &["data-dir"])?;
             defrag::run_defrag(&line.path_flag("data-dir"), line)
         }
+        EtcdutlAction::Deploy => deploy::run_deploy(line),
         EtcdutlAction::Hashkv => {
             hash::run_hashkv(input::bytes_to_path(single_argument(line, resolved)?), line)
         }

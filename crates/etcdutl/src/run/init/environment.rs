@@ -1,84 +1,91 @@
 //! The environment files of members and clients. A member's file is valid both in a shell and for systemd.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt as _;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::hosts::Member;
+use crate::settings_file::{self, Settings, assignment, is_for_one_use};
 
-const ACCEPT_JOINS: &str = "ETCD_KVORUM_ACCEPT_JOINS=";
-const REPLACE_LOST: &str = "ETCD_KVORUM_REPLACE_LOST=";
+const ACCEPT_JOINS: &str = "ETCD_KVORUM_ACCEPT_JOINS";
+const REPLACE_LOST: &str = "ETCD_KVORUM_REPLACE_LOST";
 const INITIAL_CLUSTER: &str = "ETCD_INITIAL_CLUSTER=";
 const SERVE_AS_LEARNER: &str = "ETCD_KVORUM_SERVE_AS_LEARNER=";
 const JOIN: &str = "ETCD_KVORUM_JOIN=";
 const ENDPOINTS: &str = "export ETCDCTL_ENDPOINTS=";
-/// A new member copies the lines that begin like this from an old one, because they concern the whole cluster.
-const SHARED: [&str; 6] = [
-    "ETCD_INITIAL_CLUSTER_TOKEN=",
-    "ETCD_KVORUM_COMPACT_WHEN_FULL=",
-    ACCEPT_JOINS,
-    REPLACE_LOST,
-    "ETCD_KVORUM_BACKUP_",
-    "AWS_",
+const CERTIFICATE_FILES: [(&str, &str); 6] = [
+    ("ETCD_CERT_FILE=", "server.pem"),
+    ("ETCD_KEY_FILE=", "server.key"),
+    ("ETCD_TRUSTED_CA_FILE=", "ca.pem"),
+    ("ETCD_PEER_CERT_FILE=", "peer.pem"),
+    ("ETCD_PEER_KEY_FILE=", "peer.key"),
+    ("ETCD_PEER_TRUSTED_CA_FILE=", "peer-ca.pem"),
 ];
 
-/// The lines that all members of a cluster have.
-pub(super) struct SharedSettings(Vec<u8>);
-
-impl SharedSettings {
-    pub(super) fn for_new_cluster(token: &str, backup_url: &str, replaces_lost: bool) -> Self {
-        let settings = [
-            (SHARED[0], token),
-            (SHARED[1], "5m"),
-            (ACCEPT_JOINS, "true"),
-            (REPLACE_LOST, if replaces_lost { "true" } else { "" }),
-            ("ETCD_KVORUM_BACKUP_URL=", backup_url),
-        ];
-        let wanted = settings.into_iter().filter(|(_, value)| !value.is_empty());
-        Self(
-            wanted
-                .flat_map(|(name, value)| assignment(name, value))
-                .collect(),
-        )
-    }
-
-    pub(super) fn from_member(settings: &[u8]) -> Self {
-        let lines = settings
-            .split(|byte| *byte == b'\n')
-            .map(<[u8]>::trim_ascii);
-        let shared = lines.filter(|line| SHARED.iter().any(|it| line.starts_with(it.as_bytes())));
-        Self(shared.flat_map(|line| [line, b"\n"].concat()).collect())
-    }
-
-    /// Whether a new member can add itself.
-    pub(super) fn accepts_joins(&self) -> bool {
-        let text = String::from_utf8_lossy(&self.0).replace(['"', '\''], "");
-        text.lines().any(|line| {
-            [ACCEPT_JOINS, REPLACE_LOST]
-                .iter()
-                .any(|it| line.strip_prefix(it) == Some("true"))
-        })
-    }
-
-    pub(super) fn has_credentials(&self) -> bool {
-        self.0
-            .split(|byte| *byte == b'\n')
-            .any(|line| line.starts_with(b"AWS_"))
-    }
+pub(super) fn settings_of_new_cluster(
+    token: &str,
+    backup_url: &str,
+    replaces_lost: bool,
+) -> Settings {
+    let settings = [
+        ("ETCD_INITIAL_CLUSTER_TOKEN", token),
+        ("ETCD_KVORUM_COMPACT_WHEN_FULL", "5m"),
+        (ACCEPT_JOINS, "true"),
+        (REPLACE_LOST, if replaces_lost { "true" } else { "" }),
+        ("ETCD_KVORUM_BACKUP_URL", backup_url),
+    ];
+    let wanted = settings.into_iter().filter(|(_, value)| !value.is_empty());
+    wanted
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect()
 }
 
-/// `directory` is where the member finds its files.
-pub(super) fn member_settings(
-    member: &Member,
-    (cluster, shared): (&[Member], &SharedSettings),
-    directory: &Path,
-    is_founder: bool,
-) -> Vec<u8> {
-    let mut file = b"# Every flag of etcd has a variable: --data-dir is ETCD_DATA_DIR.\n".to_vec();
-    let joins = !is_founder && shared.accepts_joins();
-    let only_if = |is_wanted: bool, value: String| if is_wanted { value } else { String::new() };
-    let settings = [
-        ("ETCD_NAME=", member.name.clone()),
+/// Whether this setting says which member a file is for.
+pub(crate) fn is_identity(name: &str) -> bool {
+    let own = [
+        "ETCD_NAME=",
+        "ETCD_INITIAL_CLUSTER_STATE=",
+        INITIAL_CLUSTER,
+        JOIN,
+        SERVE_AS_LEARNER,
+    ];
+    name.contains("ADVERTISE_") || own.contains(&&*format!("{name}="))
+}
+
+/// Returns the settings that a new member takes from the `others`, and the names of those that it leaves out.
+pub(super) fn inherit(others: &[Settings], shares_host: bool) -> (Settings, BTreeSet<String>) {
+    let (mut inherited, mut left_out) = (Settings::new(), BTreeSet::new());
+    for (name, value) in others.iter().flatten() {
+        let is_certificate = CERTIFICATE_FILES
+            .iter()
+            .any(|it| it.0.trim_end_matches('=') == name);
+        if is_identity(name) || is_certificate || name.starts_with("ETCD_LISTEN_") {
+            continue;
+        }
+        let has = |parts: &[&str]| parts.iter().any(|it| name.contains(it));
+        let is_personal = is_for_one_use(name)
+            || has(&["_PRIORITY"])
+            || shares_host && has(&["_DIR", "_AUDIT_LOG", "_OUTPUTS"]);
+        // Only some members need to upload a backup, and only the leader needs to accept joins.
+        let is_common = has(&["_BACKUP_", "AWS_", "_TOKEN", ACCEPT_JOINS])
+            && others[0].contains_key(name)
+            || others.iter().all(|it| it.get(name) == Some(value));
+        match is_common && !is_personal {
+            true => _ = inherited.entry(name.clone()).or_insert(value.clone()),
+            false => _ = left_out.insert(name.clone()),
+        }
+    }
+    (inherited, left_out)
+}
+
+/// Whether a new member can add itself.
+pub(super) fn accepts_joins(settings: &Settings) -> bool {
+    let is_on = |name| settings.get(name).is_some_and(|it| it == "true");
+    is_on(ACCEPT_JOINS) || is_on(REPLACE_LOST)
+}
+
+/// The settings that follow from a member's address.
+pub(super) fn address_settings(member: &Member) -> [(&'static str, String); 5] {
+    [
         ("ETCD_LISTEN_CLIENT_URLS=", member.client_listen_urls()),
         (
             "ETCD_ADVERTISE_CLIENT_URLS=",
@@ -93,6 +100,20 @@ pub(super) fn member_settings(
             member.url(member.peer_port),
         ),
         ("ETCD_LISTEN_METRICS_URLS=", member.metrics_listen_url()),
+    ]
+}
+
+/// `directory` is where the member finds its files.
+pub(super) fn member_settings(
+    member: &Member,
+    (cluster, shared): (&[Member], &Settings),
+    directory: &Path,
+    is_founder: bool,
+    joins: bool,
+) -> Vec<u8> {
+    let mut file = b"# Every flag of etcd has a variable: --data-dir is ETCD_DATA_DIR.\n".to_vec();
+    let only_if = |is_wanted: bool, value: String| if is_wanted { value } else { String::new() };
+    let settings = [
         (
             INITIAL_CLUSTER,
             only_if(!member.is_replica, initial_cluster(cluster)),
@@ -113,20 +134,16 @@ pub(super) fn member_settings(
         ("ETCD_CLIENT_CERT_AUTH=", "true".to_owned()),
         ("ETCD_PEER_CLIENT_CERT_AUTH=", "true".to_owned()),
     ];
-    for (name, value) in settings.into_iter().filter(|(_, value)| !value.is_empty()) {
-        file.extend(assignment(name, value));
+    file.extend(assignment("ETCD_NAME=", &member.name));
+    for (name, value) in address_settings(member).into_iter().chain(settings) {
+        if !value.is_empty() && !shared.contains_key(name.trim_end_matches('=')) {
+            file.extend(assignment(name, value));
+        }
     }
-    for (name, path) in [
-        ("ETCD_CERT_FILE=", "server.pem"),
-        ("ETCD_KEY_FILE=", "server.key"),
-        ("ETCD_TRUSTED_CA_FILE=", "ca.pem"),
-        ("ETCD_PEER_CERT_FILE=", "peer.pem"),
-        ("ETCD_PEER_KEY_FILE=", "peer.key"),
-        ("ETCD_PEER_TRUSTED_CA_FILE=", "peer-ca.pem"),
-    ] {
+    for (name, path) in CERTIFICATE_FILES {
         file.extend(assignment(name, directory.join(path)));
     }
-    file.extend(&shared.0);
+    file.extend(settings_file::format(shared));
     file
 }
 
@@ -183,7 +200,7 @@ fn initial_cluster(cluster: &[Member]) -> String {
 }
 
 /// Includes replicas, because one of them is the only voter after a failover.
-fn join_urls(member: &Member, cluster: &[Member]) -> String {
+pub(crate) fn join_urls(member: &Member, cluster: &[Member]) -> String {
     let others = cluster.iter().filter(|it| it.name != member.name);
     Vec::from_iter(others.map(|it| it.url(it.peer_port))).join(",")
 }
@@ -196,35 +213,25 @@ fn endpoints(owner: Option<&Member>, cluster: &[Member]) -> String {
     Vec::from_iter(listed.map(|it| it.url(it.client_port))).join(",")
 }
 
-/// Quotes only if necessary, because `docker run --env-file` takes quotes literally.
-pub(super) fn shell_word(text: impl AsRef<OsStr>) -> Vec<u8> {
-    let bytes = text.as_ref().as_bytes();
-    if bytes
-        .iter()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"/.,:=@_-".contains(byte))
-    {
-        return bytes.to_vec();
-    }
-    let parts: Vec<_> = bytes.split(|&byte| byte == b'\'').collect();
-    [b"'", &parts.join(&br#"'"'"'"#[..])[..], b"'"].concat()
-}
-
-/// `name` ends with the equals sign.
-fn assignment(name: &str, value: impl AsRef<OsStr>) -> Vec<u8> {
-    [name.as_bytes(), &shell_word(value), b"\n"].concat()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn added_member_copies_only_the_settings_of_the_cluster() {
-        let edited =
-            b"ETCD_NAME=a\r\nETCD_KVORUM_COMPACT_WHEN_FULL=1h\r\n#ETCD_KVORUM_ACCEPT_JOINS=true\n";
-        let shared = SharedSettings::from_member(edited);
-        assert_eq!(shared.0, b"ETCD_KVORUM_COMPACT_WHEN_FULL=1h\n");
-        assert!(!shared.accepts_joins());
-        assert!(SharedSettings::from_member(b"ETCD_KVORUM_REPLACE_LOST=\"true\"").accepts_joins());
+    fn added_member_inherits_common_settings_and_names_the_others() {
+        let common =
+            "ETCD_NAME=a\nETCD_QUOTA_BACKEND_BYTES=9\nETCD_DATA_DIR=/d\nETCD_KVORUM_RECOVER=t\n";
+        let others = ["AWS_REGION=r\nETCD_LOG_LEVEL=warn", "ETCD_LOG_LEVEL=debug"]
+            .map(|own| settings_file::parse("f".as_ref(), format!("{common}{own}").as_bytes()).0);
+        let (inherited, left_out) = inherit(&others, false);
+        assert_eq!(
+            settings_file::format(&inherited),
+            b"AWS_REGION=r\nETCD_DATA_DIR=/d\nETCD_QUOTA_BACKEND_BYTES=9\n"
+        );
+        assert_eq!(
+            Vec::from_iter(left_out),
+            ["ETCD_KVORUM_RECOVER", "ETCD_LOG_LEVEL"]
+        );
+        assert!(inherit(&others, true).1.contains("ETCD_DATA_DIR"));
     }
 }

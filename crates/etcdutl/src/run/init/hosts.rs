@@ -20,14 +20,14 @@ enum Host {
 
 /// A member's name and addresses.
 #[derive(Clone, Debug)]
-pub(super) struct Member {
-    pub(super) name: String,
+pub(crate) struct Member {
+    pub(crate) name: String,
     host: Host,
-    pub(super) client_port: u16,
+    pub(crate) client_port: u16,
     pub(super) peer_port: u16,
     /// `None` until one is chosen, and for a member that has none.
     metrics_port: Option<u16>,
-    pub(super) is_replica: bool,
+    pub(crate) is_replica: bool,
     /// Further names and addresses for its certificates.
     other_hosts: Vec<Host>,
 }
@@ -63,18 +63,18 @@ impl Member {
         })
     }
 
-    pub(super) fn host(&self) -> impl fmt::Display {
+    pub(crate) fn host(&self) -> impl fmt::Display {
         &self.host
     }
 
-    pub(super) fn is_on_loopback(&self) -> bool {
+    pub(crate) fn is_on_loopback(&self) -> bool {
         match &self.host {
             Host::Address(address) => address.is_loopback(),
             Host::Name(name) => name == "localhost",
         }
     }
 
-    pub(super) fn url(&self, port: u16) -> String {
+    pub(crate) fn url(&self, port: u16) -> String {
         format!("https://{}:{port}", self.host)
     }
 

@@ -5,14 +5,21 @@ use std::path::{Path, PathBuf};
 
 use kvorum_cli::input;
 
-use super::environment::shell_word;
 use super::hosts::Member;
+use crate::settings_file::shell_word;
 
-pub(super) const MEMBER_SETTINGS: &str = "kvorum.env";
+/// Has the settings and files that all members get.
+pub(crate) const CLUSTER: &str = "cluster";
+pub(crate) const MEMBER_SETTINGS: &str = "kvorum.env";
 pub(super) const CLIENT_SETTINGS: &str = "etcdctl.env";
 
 /// Each member comes with its directory. Without `installed`, the members run where their files are.
-pub(super) fn start(members: &[(&Member, PathBuf)], installed: Option<&Path>) -> String {
+pub(super) fn start(
+    members: &[(&Member, PathBuf)],
+    installed: Option<&Path>,
+    directory: &Path,
+) -> String {
+    let cluster = shown(directory.join(CLUSTER).join(MEMBER_SETTINGS));
     let lines = |line: &dyn Fn(&Member, &Path) -> String| -> String {
         members
             .iter()
@@ -22,7 +29,10 @@ pub(super) fn start(members: &[(&Member, PathBuf)], installed: Option<&Path>) ->
     let Some(installed) = installed.map(shown) else {
         let starts = lines(&|member, directory| {
             let settings = shown(directory.join(MEMBER_SETTINGS));
-            format!("(set -a; . {settings}; exec etcd) 2> {}.log &", member.name)
+            format!(
+                "(set -a; . {settings}; . {cluster}; exec etcd) 2> {}.log &",
+                member.name
+            )
         });
         return format!("Start on this machine:\n{starts}");
     };
@@ -30,12 +40,11 @@ pub(super) fn start(members: &[(&Member, PathBuf)], installed: Option<&Path>) ->
         format!("{} -> {}:{installed}", shown(directory), member.host())
     });
     format!(
-        "Copy each directory to its host:\n{copies}\nRun there, as root:\n  \
-         chown -R kvorum: {installed} &&\n    \
-         cp -b {installed}/{MEMBER_SETTINGS} /etc/default/kvorum &&\n    \
-         systemctl enable --now --no-block kvorum\n\
-         Or, without the package:\n  (set -a; . {installed}/{MEMBER_SETTINGS}; exec etcd)\n\
-         For etcdctl on that host:\n  . {installed}/{CLIENT_SETTINGS}\n"
+        "Install the package on each host. Then, from this machine:\n  etcdutl deploy --dir {}\n\n\
+         Without systemd or SSH, copy each directory to its host:\n{copies}\
+         Append {cluster} to its {MEMBER_SETTINGS}, and run there:\n  \
+         (set -a; . {installed}/{MEMBER_SETTINGS}; exec etcd)\n",
+        shown(directory)
     )
 }
 
@@ -79,7 +88,7 @@ pub(super) fn remove(name: &str, archive: &Path) -> String {
 
 pub(super) const UPDATED: &str = "\
 The lists of members in all kvorum.env and etcdctl.env are up to date. No member
-needs a restart. Copy them to the hosts at your leisure, but before a restore.
+needs a restart. `etcdutl deploy` brings them to the hosts.
 ";
 
 pub(super) fn connect(name: &str, settings: &Path) -> String {
@@ -97,6 +106,6 @@ pub(super) fn connect(name: &str, settings: &Path) -> String {
 }
 
 /// Formats a word for a command that the user will paste.
-pub(super) fn shown(word: impl AsRef<OsStr>) -> String {
+pub(crate) fn shown(word: impl AsRef<OsStr>) -> String {
     input::display_bytes(&shell_word(word))
 }

@@ -4,10 +4,10 @@
 //! certificates and the lists of members: keys and the other settings, which users may have edited, stay as they are.
 
 mod authority;
-mod environment;
-mod hosts;
-mod instructions;
-mod output_files;
+pub(super) mod environment;
+pub(super) mod hosts;
+pub(super) mod instructions;
+pub(super) mod output_files;
 
 use std::fs;
 use std::io::ErrorKind;
@@ -17,16 +17,20 @@ use kvorum_backup_store::Location;
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 
 use crate::files::{file_error, io_error};
+use crate::settings_file::{self, Settings};
 use authority::{Authority, CA_DAYS, Subject, random_bytes};
-use environment::SharedSettings;
 use hosts::Member;
-use instructions::{CLIENT_SETTINGS, MEMBER_SETTINGS, shown};
+use instructions::{CLIENT_SETTINGS, CLUSTER, MEMBER_SETTINGS, shown};
 use output_files::{FileKind, OutputFiles};
 
 const MEMBER_FILE: &str = "members.txt";
 const MEMBER_FILE_HEADER: &str = "\
 # [replica ]NAME=HOST:CLIENT_PORT:PEER_PORT:METRICS_PORT[,OTHER_HOST...]
 # `etcdutl init --add` and `--remove` keep this file current.
+";
+const CLUSTER_SETTINGS_HEADER: &str = "\
+# Settings of all members, such as ETCD_QUOTA_BACKEND_BYTES. They override the members' own.
+# `etcdutl deploy` installs them, and every other file in this directory.
 ";
 
 pub(super) fn run_init(line: &ParsedArgs) -> Result<(), CommandError> {
@@ -99,11 +103,11 @@ impl Setup {
         let (member_file, members) = if is_new {
             require_empty(
                 &directory,
-                "Choose another --dir, or use --add, --remove, --client or --renew.\nTo change a setting such as the backup, edit each kvorum.env.",
+                "Choose another --dir, or use --add, --remove, --client or --renew.\nTo change a setting such as the backup, use `etcdutl deploy --set`.",
             )?;
             (MEMBER_FILE_HEADER.to_owned(), Vec::new())
         } else {
-            read_member_file(&directory.join(MEMBER_FILE))?
+            read_member_file(&directory)?
         };
         let mut files = OutputFiles::default();
         let mut authority = |stem, holders| match is_new {
@@ -136,17 +140,15 @@ impl Setup {
         })?;
         // Without its own token, a cluster would have the ID of an earlier one at the same addresses.
         let token = format!("kvorum-{:016x}", u64::from_be_bytes(random_bytes()?));
-        let shared = SharedSettings::for_new_cluster(
+        let shared = environment::settings_of_new_cluster(
             &token,
             backup_url.trim(),
             line.bool_flag("replace-lost"),
         );
-        let start = self.create_members(parse_arguments(words)?, &shared)?;
+        let start = self.create_members(parse_arguments(words)?, &shared, false)?;
         let backup = match backup {
-            Some(Location::Folder(_)) => {
-                "The backup's folder must exist on each host. Use another machine's disk.\n\n"
-            }
-            Some(_) => "First add the AWS_* variables of the backup to each kvorum.env.\n\n",
+            Some(Location::Folder(_)) => "Put the backup's folder on another machine's disk.\n\n",
+            Some(_) => "First add the AWS_* variables of the backup to cluster/kvorum.env.\n\n",
             None => "",
         };
         Ok(format!(
@@ -167,18 +169,38 @@ impl Setup {
             &self.member_directory(&member),
             "To replace a member, use --remove first.",
         )?;
-        // Some directories may have been moved to their hosts.
-        let mut settings = self
+        let read = |directory: PathBuf| {
+            let path = directory.join(MEMBER_SETTINGS);
+            settings_file::read(&path).map(|text| settings_file::parse(&path, &text).0)
+        };
+        let others = self
             .members
             .iter()
-            .map(|it| fs::read(self.member_directory(it).join(MEMBER_SETTINGS)));
-        let shared =
-            SharedSettings::from_member(&settings.find_map(Result::ok).unwrap_or_default());
-        let start = self.create_members(vec![member.clone()], &shared)?;
-        self.update_member_lists()?;
+            .map(|it| read(self.member_directory(it)));
+        let mut others = others.collect::<Result<Vec<_>, _>>()?;
+        // Some directories may have been moved to their hosts.
+        others.retain(|it| !it.is_empty());
+        let (shared, left_out) = environment::inherit(&others, self.runs_in_place());
+        let mut wanted = shared.clone();
+        wanted.extend(read(self.directory.join(CLUSTER))?);
+        let joins = environment::accepts_joins(&wanted);
+        let start = self.create_members(vec![member.clone()], &shared, joins)?;
+        self.update_member_lists(None)?;
         let root = self.client_directory("root").join(CLIENT_SETTINGS);
-        let added = instructions::add(&member, &start, shared.accepts_joins(), &root);
-        Ok(format!("{added}\n{}", instructions::UPDATED))
+        let added = instructions::add(&member, &start, joins, &root);
+        let note = |name| {
+            format!(
+                "{} does not get {name} from the other members. Set it if it needs it.\n",
+                member.name
+            )
+        };
+        let notes = String::from_iter(
+            left_out
+                .iter()
+                .filter(|it| !wanted.contains_key(*it))
+                .map(note),
+        );
+        Ok(format!("{notes}{added}\n{}", instructions::UPDATED))
     }
 
     fn remove_member(&mut self, words: &[String], _: &ParsedArgs) -> Result<String, CommandError> {
@@ -208,7 +230,7 @@ impl Setup {
             .map(|number| removed.join(format!("{name}-{number}")))
             .find(|it| !it.exists());
         let archive = archive.expect("one of so many names is free");
-        self.update_member_lists()?;
+        self.update_member_lists(None)?;
         let member_file = hosts::without_member(&self.member_file, name);
         self.files.add(
             self.directory.join(MEMBER_FILE),
@@ -227,8 +249,8 @@ impl Setup {
         ))
     }
 
-    /// Brings the settings that are already on disk in line with `members`.
-    fn update_member_lists(&mut self) -> Result<(), CommandError> {
+    /// Brings the settings that are already on disk in line with `members`, of which `moved` has a new address.
+    fn update_member_lists(&mut self, moved: Option<&str>) -> Result<(), CommandError> {
         let mut paths = Vec::new();
         for member in &self.members {
             let directory = self.member_directory(member);
@@ -242,7 +264,12 @@ impl Setup {
         for (path, owner) in paths {
             match fs::read(&path) {
                 Ok(old) => {
-                    let new = environment::with_members(&old, owner, &self.members);
+                    let mut new = environment::with_members(&old, owner, &self.members);
+                    let moved = owner
+                        .filter(|it| moved == Some(&it.name) && path.ends_with(MEMBER_SETTINGS));
+                    for (name, value) in moved.into_iter().flat_map(environment::address_settings) {
+                        settings_file::set(&mut new, name.trim_end_matches('='), value.as_ref());
+                    }
                     self.files.add(path, FileKind::Private, new);
                 }
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -262,6 +289,9 @@ impl Setup {
 
     /// Renews the certificates of the members and clients in `names`, or of all.
     fn renew(&mut self, names: &[String], _: &ParsedArgs) -> Result<String, CommandError> {
+        if names.iter().any(|it| it.contains('=')) {
+            return self.move_member(names);
+        }
         let (members, clients) = (self.members.clone(), self.client_names()?);
         let is_known =
             |name| clients.contains(name) || members.iter().any(|member| member.name == *name);
@@ -288,41 +318,77 @@ impl Setup {
             .map(|path| format!("  {}\n", shown(path)))
             .collect();
         Ok(format!(
-            "Replace all copies of these files. Members need no restart.\n{paths}"
+            "Replace all copies of these files, on the hosts with `etcdutl deploy`.\nMembers need no restart.\n{paths}"
         ))
+    }
+
+    fn move_member(&mut self, words: &[String]) -> Result<String, CommandError> {
+        let moved = parse_arguments(words)?;
+        let found = self
+            .members
+            .iter()
+            .position(|it| matches!(&moved[..], [new] if new.name == it.name));
+        let usage = "a new address needs NAME=HOST for one existing member";
+        let old = self
+            .members
+            .remove(found.ok_or_else(|| CommandError::bad_arguments(usage))?);
+        let last = self.members.len();
+        self.members.extend(moved);
+        self.members[last].is_replica = old.is_replica;
+        self.member_file = hosts::without_member(&self.member_file, &old.name);
+        let member = self.list_members_from(last)?.remove(0);
+        self.issue_member_certificates(&member)?;
+        self.update_member_lists(Some(&member.name))?;
+        let (name, url) = (&member.name, shown(member.url(member.peer_port)));
+        Ok(format!(
+            "Stop {name}, and tell the cluster:\n  etcdctl member update {name} --peer-urls {url}\nThen run `etcdutl deploy`.\n"
+        ))
+    }
+
+    /// Appends the members from `first` on to `members.txt`, and returns them with all their ports.
+    fn list_members_from(&mut self, first: usize) -> Result<Vec<Member>, CommandError> {
+        hosts::choose_metrics_ports(&mut self.members, first);
+        hosts::check_cluster(&self.members).map_err(CommandError::bad_arguments)?;
+        let mut text = self.member_file.trim_end().to_owned() + "\n";
+        text.extend(self.members[first..].iter().map(|it| format!("{it}\n")));
+        self.files
+            .add(self.directory.join(MEMBER_FILE), FileKind::Public, text);
+        Ok(self.members[first..].to_vec())
     }
 
     /// Returns the instructions for starting them. The first members of a directory are the founders.
     fn create_members(
         &mut self,
         added: Vec<Member>,
-        shared: &SharedSettings,
+        shared: &Settings,
+        joins: bool,
     ) -> Result<String, CommandError> {
         let first = self.members.len();
         self.members.extend(added);
-        hosts::choose_metrics_ports(&mut self.members, first);
-        hosts::check_cluster(&self.members).map_err(CommandError::bad_arguments)?;
-        let mut member_file = self.member_file.trim_end().to_owned() + "\n";
-        let added = self.members[first..].to_vec();
+        let added = self.list_members_from(first)?;
         for member in &added {
-            self.create_member(member, shared, first == 0)?;
-            member_file += &format!("{member}\n");
+            self.create_member(member, shared, first == 0, joins)?;
         }
-        self.files.add(
-            self.directory.join(MEMBER_FILE),
-            FileKind::Public,
-            member_file,
-        );
         let directories = Vec::from_iter(added.iter().map(|it| (it, self.member_directory(it))));
         let installed = (!self.runs_in_place()).then_some(&*self.install_directory);
-        Ok(instructions::start(&directories, installed))
+        let cluster = self.directory.join(CLUSTER).join(MEMBER_SETTINGS);
+        if !cluster.exists() {
+            self.files
+                .add(cluster, FileKind::Private, CLUSTER_SETTINGS_HEADER);
+        }
+        Ok(instructions::start(
+            &directories,
+            installed,
+            &self.directory,
+        ))
     }
 
     fn create_member(
         &mut self,
         member: &Member,
-        shared: &SharedSettings,
+        shared: &Settings,
         is_founder: bool,
+        joins: bool,
     ) -> Result<(), CommandError> {
         self.issue_member_certificates(member)?;
         let directory = self.member_directory(member);
@@ -346,15 +412,15 @@ impl Setup {
                 authority.certificate_pem.clone(),
             );
         }
-        let settings =
-            environment::member_settings(member, (&self.members, shared), &installed, is_founder);
-        let kind = if shared.has_credentials() {
-            FileKind::Private
-        } else {
-            FileKind::Public
-        };
+        let settings = environment::member_settings(
+            member,
+            (&self.members, shared),
+            &installed,
+            is_founder,
+            joins,
+        );
         self.files
-            .add(directory.join(MEMBER_SETTINGS), kind, settings);
+            .add(directory.join(MEMBER_SETTINGS), FileKind::Private, settings);
         Ok(())
     }
 
@@ -424,7 +490,8 @@ fn parse_arguments(words: &[String]) -> Result<Vec<Member>, CommandError> {
     Ok(parsed.map_err(CommandError::bad_arguments)?.concat())
 }
 
-fn read_member_file(path: &Path) -> Result<(String, Vec<Member>), CommandError> {
+pub(super) fn read_member_file(directory: &Path) -> Result<(String, Vec<Member>), CommandError> {
+    let path = &directory.join(MEMBER_FILE);
     let text = fs::read_to_string(path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => file_error(
             path,
@@ -438,7 +505,7 @@ fn read_member_file(path: &Path) -> Result<(String, Vec<Member>), CommandError> 
 }
 
 /// A missing directory counts as empty.
-fn list_directory(directory: &Path) -> Result<Vec<String>, CommandError> {
+pub(super) fn list_directory(directory: &Path) -> Result<Vec<String>, CommandError> {
     let names = fs::read_dir(directory).and_then(|entries| {
         entries
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))

@@ -11,7 +11,7 @@ use tempfile::NamedTempFile;
 use crate::files::io_error;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FileKind {
+pub(crate) enum FileKind {
     /// Only its owner can read it, and it never replaces a file.
     Key,
     /// Replaces an earlier version.
@@ -21,19 +21,19 @@ pub(super) enum FileKind {
 }
 
 #[derive(Default)]
-pub(super) struct OutputFiles(Vec<(PathBuf, FileKind, Vec<u8>)>);
+pub(crate) struct OutputFiles(Vec<(PathBuf, FileKind, Vec<u8>)>);
 
 impl OutputFiles {
-    pub(super) fn add(&mut self, path: PathBuf, kind: FileKind, content: impl Into<Vec<u8>>) {
+    pub(crate) fn add(&mut self, path: PathBuf, kind: FileKind, content: impl Into<Vec<u8>>) {
         self.0.push((path, kind, content.into()));
     }
 
-    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &Path> {
         self.0.iter().map(|(path, ..)| path.as_path())
     }
 
     /// Writes the files in order. Each appears at once, because a running member may be reading it.
-    pub(super) fn write(&self) -> Result<(), CommandError> {
+    pub(crate) fn write(&self) -> Result<(), CommandError> {
         for (path, kind, content) in &self.0 {
             write_file(path, *kind, content).map_err(|error| io_error("write", path, &error))?;
         }

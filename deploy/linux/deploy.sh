@@ -1,0 +1,363 @@
+# shellcheck shell=bash
+# The part of `etcdutl deploy` that runs on each host, as root, after as-service.sh. It is compiled into that tool, whose
+# module `run::deploy` sends the names of the steps below. A step may set `answer`. One that fails ends the session.
+#
+# New files wait in $stage until `apply`. Whatever lies in the service's own folders is handled as its user, so that a
+# link there cannot lead root elsewhere.
+set -euo pipefail
+exec 2>&1
+umask 027
+export LC_ALL=C PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin
+cd /
+
+stage=/run/kvorum-deploy
+once=/var/lib/kvorum/once
+mounts=/etc/kvorum-mounts
+drop_in=/etc/systemd/system/kvorum.service.d/deploy.conf
+settings=/etc/default/kvorum
+[ ! -e /etc/sysconfig/kvorum ] || settings=/etc/sysconfig/kvorum
+has_once=false is_paused=false is_replaced=false outcome=unchanged
+
+fail() { printf '%s\n' "$@" && exit 1; }
+property() { systemctl show --value --property="$1" kvorum.service; }
+as_member() { setpriv --reuid="$user" --regid="$group" --init-groups "$@"; }
+is_running() { [ "$(property MainPID)" != 0 ]; }
+# Both in one call, because the member may exit in between. It clears its status when its start is over.
+is_ready() { [ "$(property ActiveState,StatusText | tr -d '\n')" = active ]; }
+has_data() { compgen -G "${1:-/nonexistent}/member/*" >/dev/null; }
+text_of() { [ ! -e "$1" ] || cat "$1"; }
+
+# Usage: value old|new VARIABLE
+value() { sed -n "s/^$2=//p" "$stage/$1.variables"; }
+
+# The last assignment of each variable in a file, sorted and without quotes.
+assignments() { text_of "$1" | tr -d "\"'\r" | awk -F = '{ sub(/^[ \t]+/, "") } /^[A-Za-z_0-9]+ *=/ { last[$1] = $0 } END { for (it in last) print last[it] }' | sort; }
+
+# Runs etcdctl with the new certificates.
+client() (
+  # shellcheck source=/dev/null
+  . "$stage/files/etcdctl.env"
+  ETCDCTL_CACERT=$stage/files/ca.pem ETCDCTL_CERT=$stage/files/client.pem ETCDCTL_KEY=$stage/files/client.key etcdctl "$@"
+)
+
+# Whether one of these endpoints finishes a linearizable read, which takes a quorum.
+has_quorum() {
+  local url
+  for url in ${1//,/ }; do
+    ! client --endpoints "$url" member list --consistency l &>/dev/null || return 0
+  done
+  return 1
+}
+
+serves() { is_ready && has_quorum "$(assignments "$stage/files/kvorum.env" | sed -n 's/^ETCD_ADVERTISE_CLIENT_URLS=//p')"; }
+
+clean_up() {
+  rm -rf "$stage"
+  as_member rm -rf "$once.new" || true
+  # systemd has created it as the mount point of the check.
+  as_member rmdir "$once" 2>/dev/null || true
+  ! "$is_paused" || systemctl start --no-block kvorum.service
+}
+
+# Usage: begin NAME TASK SECONDS
+begin() {
+  name=$1 task=$2 patience=$3
+  exec 9>"$stage.lock"
+  flock --wait 10 9 || fail "another deploy is running here, or two members have this host"
+  systemctl daemon-reload
+  [ "$(property LoadState)" = loaded ] || fail "kvorum.service is $(property LoadState); install the package, or unmask the service"
+  [[ $task = update || $task = restart || $(property Environment) = *KVORUM_SERVICE=* ]] ||
+    fail "kvorum.service is too old for --$task; install the package of this release"
+  user=$(property User) && user=${user:-root} && group=$(id -g "$user")
+  trap clean_up EXIT
+  clean_up
+  install -d -m 700 "$stage" "$stage/files"
+}
+
+# Usage: receive PATH BYTES TIME
+receive() {
+  local path=$stage/$1 writer=()
+  # A snapshot may not fit into /run.
+  [[ $1 != once/* ]] || path=$once.new/${1#*/} writer=(as_member) has_once=true
+  head -c "$2" <&3 | "${writer[@]}" tee "$path" >/dev/null
+  [ "$(stat -c %s "$path")" = "$2" ] || fail "the copy of ${1#*/} is incomplete"
+  "${writer[@]}" touch -d "$3" "$path"
+}
+
+# The unit as it will be.
+new_unit() {
+  local file
+  # shellcheck disable=SC2046
+  for file in "$(property FragmentPath)" $(printf '%s\n' $(property DropInPaths) "$drop_in" | awk -F / '{ print $NF, $0 }' | sort -u | cut -d ' ' -f 2); do
+    [ "$file" != "$drop_in" ] || file=$stage/drop-in
+    text_of "$file" | sed "s|^EnvironmentFile=-$settings\$|EnvironmentFile=$stage/files/kvorum.env|"
+    echo
+  done
+}
+
+# Usage: in_new_unit FLAG [LINE...]
+in_new_unit() { new_unit | as_service "$@" "BindReadOnlyPaths=$stage/view:${directory//%/%%}"; }
+
+# Saves the variables that systemd gives the unit on stdin, wherever they come from.
+save_variables() {
+  as_service '' ExecStart= ExecStart=/usr/bin/env >"$stage/$1.variables" || fail "$(cat "$stage/$1.variables")"
+}
+
+# Prints the mount point above a path that has no volume now, if there is one.
+missing_volume() {
+  local point
+  while read -r point; do
+    [[ $point != /?* || $1/ != "${point%/}"/* ]] || timeout -s KILL 10 mountpoint -q "$point" || { echo "$point" && return; }
+  done < <(
+    { text_of /etc/fstab && text_of "$mounts"; } | awk '$1 !~ /^#/ { gsub(/\\040/, " ", $2); print $2 }'
+    grep -hsoP '^Where=\K.*' /etc/systemd/system/*.mount
+  )
+}
+
+# Lets the member write to a folder, and notes its volume. One that has someone else's files is left to the check.
+provide() {
+  local folder=$1 point
+  [[ $folder = /?* && $folder != /dev* ]] || return 0
+  point=$(missing_volume "$folder")
+  [ -z "$point" ] || fail "$point is not mounted. If that volume is gone for good, take it out of /etc/fstab and $mounts."
+  if ! as_member mkdir -p "$folder" 2>/dev/null || ! as_member test -w "$folder"; then
+    (umask 022 && mkdir -p "$folder") || exit
+    [ -n "$(find "$folder/" -mindepth 1 -maxdepth 1 ! -name lost+found -print -quit)" ] ||
+      { chown -h "$user:$group" "$folder" && as_member chmod 700 "$folder"; } || exit
+  fi
+  point=$(findmnt --noheadings --output TARGET --target "$folder" | tail -n 1)
+  [ "$point" = / ] || echo "volume ${point// /\\040}" >>"$stage/mounts"
+  # Only where the sandbox needs it: with this line, a share that hangs would block the start.
+  case $(realpath "$folder") in
+  /usr/* | /etc/* | /boot/* | /efi/*) printf '[Service]\nReadWritePaths="-%s"\n' "$(sed 's/["\]/\\&/g; s/%/%%/g' <<<"$folder")" >>"$stage/drop-in" ;;
+  esac
+}
+
+provide_folders() {
+  local backup file files folder
+  backup=$(value new ETCD_KVORUM_BACKUP_URL) && backup=${backup#file://}
+  for folder in "$data" "$wal" "$backup"; do
+    [[ $folder/ != /tmp/* && $folder/ != /var/tmp/* ]] || fail "$folder is in a folder for temporary files, which the system cleans; choose another"
+  done
+  IFS=, read -ra files <<<"$(value new ETCD_LOG_OUTPUTS)"
+  for folder in "${once%/*}" "$data" "$wal"; do provide "$folder"; done
+  for file in "${files[@]}" "$(value new ETCD_KVORUM_AUDIT_LOG)"; do provide "${file%/*}"; done
+  (provide "$backup") || { may_lack_backup && text_of "$mounts" >>"$stage/mounts"; }
+}
+
+# A backup that is down must hold up nothing but a change of the backup itself.
+may_lack_backup() { [ ! -e "$directory/kvorum.env" ] && [ "$task" != update ] || [[ $changes != *_BACKUP_* && $changes != *AWS_* ]]; }
+
+# Refuses what would lose a setting or the way to the data.
+guard_host() {
+  local edits variable old_data
+  old_data=$(value old ETCD_DATA_DIR)
+  # A restore or a replacement by hand leaves its settings behind.
+  edits=$(assignments "$settings" | comm -23 - <(assignments "$directory/kvorum.env") | comm -23 - <(assignments "$stage/files/kvorum.env") |
+    sed -E '/^ETCD_KVORUM_(RESTORE|RECOVER|JOIN=)/d; s/=.*//' | xargs)
+  [ -z "$edits" ] || fail "$settings has been edited on this host: $edits" "To keep a setting, add it with --set NAME=VALUE. To drop it, delete its line there."
+  [ -z "$(value new ETCD_CONFIG_FILE)" ] || fail "the service has ETCD_CONFIG_FILE, which turns off all other settings"
+  has_data "$old_data" || return 0
+  for variable in ETCD_NAME ETCD_INITIAL_CLUSTER_TOKEN; do
+    [ "$(value old "$variable")" = "$(value new "$variable")" ] || ! has_data "$data" ||
+      fail "$data has the data of a member with another $variable." "Check --dir. If you do not need that member, stop it and move its data away."
+  done
+  # A copy of a running member's data lacks votes and writes that it has acknowledged since.
+  [[ $old_data -ef $data || $task = replace ]] || fail "the data is still in $old_data. Stop the member, and move its data to $data first."
+}
+
+# Works out the changes, and creates missing folders.
+prepare() {
+  # shellcheck source=/dev/null
+  directory=$(. "$stage/files/etcdctl.env" && dirname "$ETCDCTL_CERT")
+  [ ! -e "$stage/files/service.conf" ] || { echo '[Service]' && sed '1s/^\xef\xbb\xbf//' "$stage/files/service.conf" && echo; } >"$stage/drop-in"
+  # The old unit may be too broken to run, and this is how to mend it.
+  systemctl cat kvorum.service | grep -E '^(\[|Environment)' | save_variables old
+  new_unit | save_variables new
+  data=$(value new ETCD_DATA_DIR) wal=$(value new ETCD_WAL_DIR)
+  # The lists of members count only while a member has no data.
+  changes=$(comm -3 <(assignments "$settings") <(assignments "$stage/files/kvorum.env") | sed -E 's/^\t//; s/=.*//; /^ETCD_(INITIAL_CLUSTER|KVORUM_JOIN)$/d' | uniq | xargs)
+  guard_host
+  provide_folders
+  [ "$(text_of "$drop_in")" = "$(text_of "$stage/drop-in")" ] || changes+="${changes:+ }service.conf"
+  as_member mkdir -m 700 "$once.new"
+  [ -d "$directory" ] || install -d -m 750 -g "$group" "$directory"
+  chgrp -R "$group" "$stage/files"
+  cp -aT "$directory/" "$stage/view" && cp -a --remove-destination "$stage"/files/* "$stage/view/"
+  chgrp "$group" "$stage/view" && chmod g+rx "$stage/view"
+}
+
+# Runs `etcd --kvorum-check` as the service will run.
+check() {
+  local lines=() report first=
+  if "$has_once" || [ "$task" = cancel ]; then lines+=("BindPaths=$once.new:$once"); fi
+  if "$is_replaced"; then lines+=("TemporaryFileSystem=\"${data//%/%%}\":mode=777" UnsetEnvironment=ETCD_WAL_DIR); fi
+  if ! report=$(in_new_unit --kvorum-check "${lines[@]}"); then
+    first=$report
+    [[ $report != *"already been bootstrapped"* ]] || fail "has no data in $data, but the cluster knows it." "Mount its volume. If the data is lost, run \`etcdutl deploy --replace $name\`."
+    { [[ $report = *--kvorum-backup-url* ]] && may_lack_backup; } || fail "$report"
+    report=$(in_new_unit --kvorum-check "${lines[@]}" UnsetEnvironment=ETCD_KVORUM_BACKUP_{URL,INTERVAL,KEEP,RECIPIENTS}) || fail "$report"
+  fi
+  [[ $report != *"refuses to recover"* ]] || fail "$report"
+  sed -n 's/^  problem:/warning:/p' <<<"$first"
+  grep '^warning:' <<<"$report" || true
+  [ "$task" != restore ] || grep '^next start:' <<<"$report"
+}
+
+needs_restart() {
+  "$has_once" || [[ -n $changes || $task = restart ]] || [[ $task = cancel && -e $once/kvorum.env ]] ||
+    # A member that is still starting may be waiting for members that its old list names.
+    { ! is_ready && ! cmp -s "$settings" "$stage/files/kvorum.env"; }
+}
+
+# Whether the member serves and has to restart, so that the others must be able to spare it.
+needs_turn() { if is_ready && needs_restart; then answer=yes; fi; }
+
+wait_until_spared() {
+  client status --wait --timeout "${patience}s" --can-stop "$name" >"$stage/status" ||
+    fail "$(cat "$stage/status")" "Mend the cluster and run this again. To accept an outage instead, first run \`systemctl stop kvorum\` on $name."
+}
+
+# Usage: put FILE TARGET MODE
+# Replaces a file at once, because a member may be reading it. A missing FILE removes the TARGET.
+put() {
+  [ -e "$1" ] || { rm -f "$2" && return; }
+  if cmp -s "$1" "$2" && [ "$(stat -c %u:%g:%a "$2")" = "0:$group:$3" ]; then return; fi
+  install -D -m "$3" -g "$group" "$1" "$2.new"
+  sync "$2.new"
+  mv -T "$2.new" "$2"
+  sync "${2%/*}"
+  outcome=updated
+}
+
+install_files() {
+  local file
+  # The service must not be able to change its own settings and CAs.
+  [ "$(stat -Lc %U "$directory")" != "$user" ] || { chown "0:$group" "$directory" && chmod 750 "$directory"; }
+  for file in "$stage"/files/*; do
+    [[ $file = */kvorum.env ]] || put "$file" "$directory/${file##*/}" 640
+  done
+  [ ! -e "$stage/mounts" ] || sort -uo "$stage/mounts" "$stage/mounts"
+  put "$stage/mounts" "$mounts" 644
+  put "$stage/drop-in" "$drop_in" 644
+  # In this order, so that an interrupted run does not look like an edit.
+  put "$stage/files/kvorum.env" "$settings" 640
+  put "$stage/files/kvorum.env" "$directory/kvorum.env" 640
+  # `cp -b` and editors leave this copy, with the same secrets.
+  [ ! -e "$settings~" ] || chmod 600 "$settings~"
+  if "$has_once" || [ "$task" = cancel ]; then as_member rm -rf "$once"; fi
+  if "$has_once"; then
+    as_member sync "$once.new"/* "$once.new"
+    as_member mv -T "$once.new" "$once"
+    sync "${once%/*}"
+  fi
+}
+
+# Uses the place and the prefix that the member uses itself, which keeps it from ever founding an empty cluster.
+set_data_aside() {
+  local folder archive
+  archive=replaced-by-deploy-$(date -u +%Y%m%dT%H%M%SZ)
+  for folder in "$wal" "$data/member"; do
+    [[ -d $folder && -n $(find "$folder/" -mindepth 1 -maxdepth 1 ! -name 'replaced-*' ! -name lost+found) ]] || continue
+    as_member mkdir -m 700 "$folder/$archive"
+    as_member find "$folder/" -mindepth 1 -maxdepth 1 ! -name 'replaced-*' ! -name lost+found -exec mv -t "$folder/$archive" {} +
+    sync "$folder/$archive" "$folder"
+    echo "moved the old data to $folder/$archive"
+  done
+}
+
+# Stops first, so that no interruption leaves a member running with settings that look installed.
+apply() {
+  local action=
+  if ! is_running; then action=started; elif needs_restart; then action="restarted${changes:+ for $changes}"; fi
+  [ -z "$action" ] || pause
+  install_files
+  ! "$is_replaced" || set_data_aside
+  systemctl is-enabled --quiet kvorum.service || outcome=updated
+  systemctl enable --quiet kvorum.service
+  sync /etc/systemd/system/multi-user.target.wants
+  systemctl reset-failed kvorum.service
+  systemctl start --no-block kvorum.service
+  is_paused=false outcome=${action:-$outcome}
+}
+
+wait_until_ready() {
+  local start=$SECONDS status reported='' state
+  until is_ready; do
+    status=$(property StatusText) state=$(property ActiveState,Job | tr -d '\n')
+    # A member exits once in order to be replaced or repaired.
+    if [[ $state = failed || $state = inactive || $(property NRestarts) -gt 2 ]]; then
+      fail "does not stay up: $(journalctl --quiet --output=cat --unit=kvorum.service --lines=200 | grep -E '"(fatal|panic|warn)"' | tail -n 1)" "See \`journalctl -u kvorum\` there."
+    elif ((patience > 0 && SECONDS - start > patience)); then
+      fail "is not ready after $patience s, and keeps trying: $status"
+    elif ((SECONDS - start > 15)) && [ "$status" != "$reported" ]; then
+      echo "$status" && reported=$status
+    fi
+    # Input can only mean that the operator has left.
+    read -rt 0.5 -u 3 || (($? > 128)) || exit
+  done
+  echo "$outcome"
+}
+
+# Stops the member. If the session ends before `apply`, one that ran is started again.
+pause() {
+  [[ $(property ActiveState) != activ* ]] || is_paused=true
+  systemctl stop kvorum.service
+}
+
+# After a recovery, old members would form a second cluster, also at their next boot.
+stay_stopped() {
+  is_paused=false
+  systemctl disable --quiet kvorum.service
+}
+
+needs_replacement() {
+  if serves; then
+    echo "serves, so it is not replaced. To replace it all the same, stop its service first."
+  else
+    answer=yes is_replaced=true
+  fi
+}
+
+require_quorum() {
+  # If this member has just led, the others need an election.
+  has_quorum "$1" || has_quorum "$1" ||
+    fail "is not replaced, because the other members have no quorum without it." "Start them. If they are gone for good, use --recover or --restore."
+}
+
+refuse_with_quorum() { ! serves || fail "has a quorum, so there is nothing to recover. For members that are lost, use --replace."; }
+
+refuse_unseen_data() {
+  systemctl cat kvorum.service | grep -E '^(\[|Environment)' | save_variables old
+  [ "$(property ActiveState)" != inactive ] || [ ! -d "$(value old ETCD_DATA_DIR)/member/state" ] ||
+    fail "is stopped, but has data. Start it: the quorum may return, or it may be the better survivor." "If you do not want its data, move that away."
+}
+
+plan_recovery() {
+  local plan
+  pause
+  plan=$(in_new_unit --kvorum-recover=plan 'UnsetEnvironment=ETCD_KVORUM_RECOVER KVORUM_SERVICE') || fail "$plan"
+  # These are the steps of a recovery by hand.
+  grep -vE '^(Stop |Then start )' <<<"$plan"
+  answer=$(sed -n 's/^Then start .*--kvorum-recover=//p' <<<"$plan")
+  [ -n "$answer" ] || fail "the plan has no token"
+}
+
+copy_data() {
+  local folder copy
+  for folder in "$data" ${wal:+"$wal"}; do
+    copy=${folder%/}-before-recovery-$(date -u +%Y%m%dT%H%M%SZ)
+    mkdir -m 700 "$copy" && chown -h "$user:$group" "$copy"
+    as_member find "$folder/" -mindepth 1 -maxdepth 1 ! -name lost+found -exec cp -at "$copy" {} + || { rm -rf "$copy" && fail "cannot keep a copy of $folder; make room beside it"; }
+    sync --file-system "$copy"
+    echo "kept a copy of the data in $copy"
+  done
+}
+
+# The steps' programs must not read the operator's input.
+exec 3<&0 </dev/null
+answer=
+while echo "kvorum-answer:$answer" && IFS= read -rd '' -u 3 step; do
+  answer=
+  eval "$step"
+done
