@@ -268,24 +268,31 @@ fn lock_directory(
     files: &HistoryFiles<OsVfs>,
     if_locked: IfLocked,
 ) -> Result<File, DirectoryError> {
-    let (mut wait, failed) = (LockWait::default(), io_error("lock", &files.member));
+    let mut wait = LockWait::default();
     loop {
-        let file = files.vfs.open_file(&files.member, OpenMode::Read);
-        let file = file.map_err(failed)?;
-        match file.try_lock() {
-            Ok(()) => return Ok(file),
-            Err(TryLockError::WouldBlock) => drop(file),
-            Err(TryLockError::Error(error)) => return Err(failed(error)),
-        }
-        if if_locked == IfLocked::Fail {
+        if let Some(lock) = try_lock(files)? {
+            return Ok(lock);
+        } else if if_locked == IfLocked::Fail {
             let in_use = io::Error::new(io::ErrorKind::WouldBlock, "another member is using it");
-            return Err(failed(in_use));
+            return Err(io_error("lock", &files.member)(in_use));
         }
         wait.pause(|| {
             LogLine::warn("data directory is locked by another process; waiting for it to exit")
                 .display_field("path", files.member.display())
                 .write();
         });
+    }
+}
+
+/// Locks a directory unless another process, or another handle of this one, holds the lock.
+fn try_lock(files: &HistoryFiles<OsVfs>) -> Result<Option<File>, DirectoryError> {
+    let failed = io_error("lock", &files.member);
+    let file = files.vfs.open_file(&files.member, OpenMode::Read);
+    let file = file.map_err(failed)?;
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(error)) => Err(failed(error)),
     }
 }
 
