@@ -1,5 +1,5 @@
 #!/bin/sh
-# Never starts or restarts the service. A start before configuration would create
+# Starts the service only if a removal has stopped it. A start before configuration would create
 # a single-member cluster, and unattended upgrades could restart a quorum at once.
 set -e
 
@@ -7,7 +7,7 @@ set -e
 case "$1:${2:-}" in
 configure:) upgrade=false settings=/etc/default/kvorum ;;
 1:) upgrade=false settings=/etc/sysconfig/kvorum ;;
-configure:* | [2-9]:) upgrade=true ;;
+configure:* | abort-remove:* | [2-9]:) upgrade=true ;;
 *) exit 0 ;;
 esac
 
@@ -19,6 +19,15 @@ if [ -d /run/systemd/system ]; then
   systemctl daemon-reload || true
 fi
 
+if [ -e /var/lib/kvorum.was-enabled ] && systemctl enable kvorum.service; then
+  echo "Kvorum is enabled, as it was before its removal."
+fi
+rm -f /var/lib/kvorum.was-enabled
+# A member may wait for its quorum, and the installation must not.
+if rm /var/lib/kvorum.was-running 2>/dev/null && [ -d /run/systemd/system ] && systemctl start --no-block kvorum.service; then
+  echo "Kvorum is starting, because it ran before its removal."
+  exit 0
+fi
 if "$upgrade"; then
   echo "Kvorum was not restarted. Run 'systemctl restart kvorum' on one member at a time."
   exit 0
