@@ -1,4 +1,4 @@
-//! `cargo xtask lint`: checks the Python and Go code and the hosted workflow. The settings are in `ruff.toml` and `mypy.ini`.
+//! `cargo xtask lint`: checks the shell, Python and Go code and the hosted workflow. The settings are in `ruff.toml` and `mypy.ini`.
 
 use std::process::Command;
 
@@ -7,8 +7,9 @@ use anyhow::{Result, ensure};
 use crate::process::{output, run_verbose};
 use crate::{developer_tools, peers, root, source};
 
-/// Runs ruff, mypy, gofmt, go vet and actionlint. Installs them if they are missing.
+/// Runs shellcheck, ruff, mypy, gofmt, go vet and actionlint. Installs them if they are missing.
 pub(crate) fn run() -> Result<()> {
+    crate::shellcheck::run()?;
     run_verbose(
         developer_tools::ACTIONLINT
             .command()?

@@ -18,6 +18,7 @@ mod peers;
 mod planted;
 mod previous_release;
 mod process;
+mod shellcheck;
 mod sim;
 mod source;
 mod test;
@@ -35,6 +36,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   dist [--target TRIPLE] [--output DIR] [--revision N] [--binaries DIR | --pgo FILE] [--fast]
                       build all packages into target/dist; --revision numbers the .deb and .rpm,
                       --binaries packages existing binaries, --pgo optimizes with a profile, --fast compresses less
+  dist --test-deb --binaries DIR [--output DIR]
+                      build only the .deb, without compression, for the hosts of crates/e2e/testbed
   dist --merge A.tar B.tar ... [--output DIR]
                       combine the container images of several architectures
   pgo                 profile the server under load; writes etcd.profdata and an optimized etcd to target/pgo

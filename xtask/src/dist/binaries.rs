@@ -75,18 +75,17 @@ pub(crate) fn build(target: &str, binaries: &[&str], rust_flags: &[String]) -> R
 pub(super) fn strip_and_save_debug_info(release: &Release, built: &Path) -> Result<()> {
     for name in BINARIES {
         let binary = built.join(name);
-        let debug = release.platform_artifact_path(&format!("-{name}.debug"));
-        run(Command::new("objcopy")
-            .arg("--only-keep-debug")
-            .args((!release.options.fast).then_some("--compress-debug-sections"))
-            .args([&binary, &debug]))?;
-        run(Command::new("objcopy")
-            .args([
-                "--strip-all",
-                "--remove-section=.comment",
-                "--add-gnu-debuglink",
-            ])
-            .args([&debug, &binary, &release.staged_path(name)]))?;
+        let mut strip = Command::new("objcopy");
+        strip.args(["--strip-all", "--remove-section=.comment"]);
+        if !release.options.test_deb {
+            let debug = release.platform_artifact_path(&format!("-{name}.debug"));
+            run(Command::new("objcopy")
+                .arg("--only-keep-debug")
+                .args((!release.options.fast).then_some("--compress-debug-sections"))
+                .args([&binary, &debug]))?;
+            strip.arg("--add-gnu-debuglink").arg(debug);
+        }
+        run(strip.args([&binary, &release.staged_path(name)]))?;
     }
     Ok(())
 }

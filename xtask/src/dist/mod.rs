@@ -38,7 +38,9 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     } else {
         oci::merge_into_multiarch_image(&options.merge, &options.output)?;
     }
-    print!("{}", checksums::write_sha256sums(&options.output)?);
+    if !options.test_deb {
+        print!("{}", checksums::write_sha256sums(&options.output)?);
+    }
     Ok(())
 }
 
@@ -52,8 +54,12 @@ fn write_artifacts(options: &Options) -> Result<()> {
     };
     let release = Release::new(options, &built)?;
     staging::generate_staged_files(&release, &built)?;
+    nfpm::write_package(&release, Format::Deb, "deb")?;
+    if options.test_deb {
+        return Ok(());
+    }
+    nfpm::write_package(&release, Format::Rpm, "rpm")?;
     write_tarball(&release)?;
-    nfpm::write_packages(&release)?;
     image::write_images(&release)?;
     write_helm_chart(&release)?;
     fs::copy(

@@ -19,6 +19,8 @@ pub(super) struct Options {
     pub(super) revision: u32,
     /// Compresses faster at the cost of larger artifacts.
     pub(super) fast: bool,
+    /// Writes only the .deb, without compression or debug files.
+    pub(super) test_deb: bool,
     /// Image archives to merge instead of building anything.
     pub(super) merge: Vec<PathBuf>,
 }
@@ -36,6 +38,7 @@ impl Options {
             output: root().join("target/dist"),
             revision: 1,
             fast: false,
+            test_deb: false,
             merge: Vec::new(),
         };
         let mut arguments = arguments.iter().copied().peekable();
@@ -55,6 +58,7 @@ impl Options {
                     )?;
                 }
                 "--fast" => options.fast = true,
+                "--test-deb" => options.test_deb = true,
                 "--merge" => {
                     while let Ok(path) = value() {
                         options.merge.push(path.into());

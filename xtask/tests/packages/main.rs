@@ -9,6 +9,8 @@ mod control_plane;
 mod sandbox;
 mod transcript;
 
+use std::fs;
+
 use anyhow::Result;
 
 use crate::sandbox::System;
@@ -35,8 +37,8 @@ fn run_with_tools(installers: &[&str], text: &str) -> Result<()> {
 
 #[test]
 fn install_guide_commands_work_on_fresh_debian() -> Result<()> {
-    let page = include_str!("../../../docs/manual/install.md");
-    run_and_verify_transcript(System::FreshDebian, &transcript::console_blocks(page))
+    let page = fs::read_to_string(format!("{}/docs/manual/install.md", artifacts::REPOSITORY))?;
+    run_and_verify_transcript(System::FreshDebian, &transcript::console_blocks(&page))
 }
 
 #[test]

@@ -14,7 +14,7 @@ const TIMEOUT: &str = "10m";
 pub(crate) enum System {
     /// This machine's file system, with the test tools on `PATH`.
     Host,
-    /// A throwaway copy of a minimal Debian 12.
+    /// A host of a testbed (`crates/e2e/testbed`): Debian 12 with systemd, and without Kvorum.
     FreshDebian,
 }
 
@@ -23,14 +23,15 @@ pub(crate) fn run_script(system: System, artifacts: &Path, script: &str) -> Resu
     let scratch = TempDir::new()?;
     fs::write(scratch.path().join("script"), script)?;
     let support = Path::new(REPOSITORY).join("xtask/tests/packages/support");
-    let output = Command::new("timeout")
-        .args(["--foreground", "--signal=KILL", TIMEOUT])
-        .args(["unshare", "--net", "--mount-proc", "--pid", "--kill-child"])
-        .arg(support.join("enter-sandbox"))
-        .arg(match system {
-            System::Host => "host",
-            System::FreshDebian => "debian",
-        })
+    let mut command = Command::new("timeout");
+    command.args(["--foreground", "--signal=KILL", TIMEOUT]);
+    match system {
+        System::Host => command
+            .args(["unshare", "--net", "--mount-proc", "--pid", "--kill-child"])
+            .arg(support.join("enter-sandbox")),
+        System::FreshDebian => command.arg(support.join("enter-testbed")),
+    };
+    let output = command
         .current_dir(&scratch)
         .envs(DIST_ENVIRONMENT)
         .env("REPOSITORY", REPOSITORY)

@@ -9,7 +9,7 @@ use super::repository_root;
 
 const UPDATE_COMMAND: &str = "KVORUM_UPDATE_DOCS=1 ./run e2e command_reference";
 
-const COMMANDS: [&str; 15] = [
+const COMMANDS: [&str; 16] = [
     "etcdctl status",
     "etcdctl doctor",
     "etcdctl dashboard",
@@ -21,6 +21,7 @@ const COMMANDS: [&str; 15] = [
     "etcdctl export",
     "etcdctl import",
     "etcdutl init",
+    "etcdutl deploy",
     "etcdutl snapshot save",
     "etcdutl backup list",
     "etcdutl backup verify",

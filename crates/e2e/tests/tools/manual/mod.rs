@@ -1,6 +1,7 @@
 //! Runs the `console` blocks of the manual and the READMEs.
 //!
-//! [`transcript`] describes the syntax of a block, and [`route`] how a test puts blocks together.
+//! [`transcript`] describes the syntax of a block, and [`route`] how a test puts blocks together. To add a route,
+//! write its file and give it a line in `routes!`.
 
 mod commands;
 mod route;
@@ -11,7 +12,6 @@ use std::fs;
 use std::path::Path;
 
 use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
-use kvorum_e2e::warnings::{self, causes};
 
 use shell::Shell;
 
@@ -19,56 +19,56 @@ use shell::Shell;
 /// causes of warnings that its commands and settings do not show.
 macro_rules! routes {
     ($($test:ident: $route:literal, $prepare:path $(, $cause:ident)*;)*) => {
-        const ROUTES: &[&str] = &[$($route),*];
+        pub(super) const ROUTES: &[&str] = &[$($route),*];
 
         $(#[test]
         fn $test() {
-            $(warnings::allow(causes::$cause);)*
+            $(kvorum_e2e::warnings::allow(kvorum_e2e::warnings::causes::$cause);)*
             if let Some(shell) = $prepare() {
-                shell.run(&route::steps($route));
+                route::run($route, shell);
             }
         })*
     };
 }
 
 routes! {
-    backup_page_works: "backup", Shell::new;
     chinese_quick_start_works: "readme-chinese", Shell::new;
-    continuous_backup_page_works: "continuous-backup", shell_with_age;
-    doctor_page_works: "doctor", Shell::new;
-    enable_tls_page_works: "enable-tls", Shell::new, PLAINTEXT_URL, BAD_HANDSHAKE, OTHER_SETTINGS;
     first_session_in_the_readme_works: "readme", Shell::new;
     inspect_page_works: "inspect", Shell::new;
-    members_page_works: "members", Shell::new, KILL, EXIT, PLAINTEXT_URL, TLS, EXPIRING_CERTIFICATE;
-    migrate_page_works: "migrate", shell_with_official_etcd, ETCD_PEER, SWITCH;
     monitor_page_works: "monitor", shell_with_promtool;
-    pages_about_keys_work: "keys", Shell::new, KILL;
-    runbook_repairs_a_cluster_with_tls_and_users: "emergencies", Shell::new, KILL;
-    runbook_changes_a_cluster_with_tls_and_users: "routine", Shell::new, BAD_HANDSHAKE;
-    sites_page_works: "sites", Shell::new, KILL;
-    tls_page_works: "tls", Shell::new, BAD_HANDSHAKE;
-    tune_page_works: "tune", Shell::new;
+    pages_about_keys_work: "keys", Shell::new;
+    runbook_repairs_a_cluster_with_tls_and_users: "emergencies", Shell::new;
+    // Its name puts it into the full tier's stage that has the previous release.
     upgrade_page_works_with_the_previous_release: "upgrade", shell_with_previous_release;
 }
 
-#[test]
-fn follower_cannot_forward_a_promotion_so_the_tool_asks_the_leader() {
-    let steps = transcript::parse_block(
-        "$ start_cluster m1 m2 m3 && etcdctl user add root:secret >/dev/null && etcdctl auth enable >/dev/null
-$ etcdutl init --add --replica m4=10.0.0.4 >/dev/null && install_member m4
-$ eventually sh -c \"etcdctl status | grep 'm4 *replica *ok'\" && etcdctl move-leader m2 >/dev/null
-$ eventually etcdctl member promote m4",
-    );
-    if let Some(shell) = Shell::new() {
-        shell.run(&steps);
+mod full_tier {
+    use super::{Shell, route, shell_with_age, shell_with_official_etcd};
+
+    routes! {
+        backup_page_works: "backup", Shell::new;
+        continuous_backup_page_works: "continuous-backup", shell_with_age;
+        deploy_brings_hosts_to_their_wanted_state: "deploy", Shell::new, EXIT;
+        doctor_page_works: "doctor", Shell::new;
+        enable_tls_page_works: "enable-tls", Shell::new, PLAINTEXT_URL, BAD_HANDSHAKE, OTHER_SETTINGS;
+        follower_cannot_forward_a_promotion_so_the_tool_asks_the_leader: "promote", Shell::new;
+        members_page_works: "members", Shell::new, EXIT, PLAINTEXT_URL, TLS, EXPIRING_CERTIFICATE;
+        migrate_page_works: "migrate", shell_with_official_etcd, ETCD_PEER, SWITCH;
+        reinstalling_leaves_the_service_as_it_was: "reinstall", Shell::new;
+        runbook_changes_a_cluster_with_tls_and_users: "routine", Shell::new, BAD_HANDSHAKE;
+        sites_page_works: "sites", Shell::new;
+        tls_page_works: "tls", Shell::new, BAD_HANDSHAKE;
+        tune_page_works: "tune", Shell::new;
+        unit_waits_retries_and_fails_as_operators_expect: "unit", Shell::new, EXIT;
     }
 }
 
 #[test]
 fn every_command_of_the_manual_is_on_a_route() {
+    let routes = [ROUTES, full_tier::ROUTES].concat();
     let files = fs::read_dir(repository_root().join(route::DIRECTORY));
-    assert_eq!(files.expect("routes exist").count(), ROUTES.len());
-    let tested = String::from_iter(ROUTES.iter().map(|name| route::expand(name)));
+    assert_eq!(files.expect("routes exist").count(), routes.len());
+    let tested = String::from_iter(routes.iter().map(|name| route::expand(name)));
     let manual = fs::read_dir(repository_root().join("docs/manual"));
     let manual = manual.expect("the manual exists").flatten();
     let readmes = ["README.md", "README.zh-CN.md"].map(Into::into);

@@ -3,28 +3,46 @@
 //!
 //! - `@ PAGE` stands for all `console` blocks of a page of the manual, `@ PAGE: HEADING` for those of one section, and
 //!   `@ PAGE: HEADING: 2` for its second one.
+//! - `? PATTERN` allows members to log a warning, anywhere on the route; see [`warnings`].
 //! - `# ` starts a comment.
-//! - Other lines are like those of a `console` block, and can use the functions of `hosts/setup.sh`.
+//! - Other lines are like those of a `console` block, and can use the testbed's `hosts` and the functions of `functions.sh`.
+//!
+//! Routes and pages are read when the test runs. `KVORUM_E2E_ROUTE=/PATH/NAME` makes a test run `NAME.txt` instead of its own.
+
+use std::env;
+use std::path::Path;
+
+use kvorum_e2e::warnings;
 
 use super::read_repository_file;
-use super::transcript::{Step, console_blocks, parse_block};
+use super::shell::Shell;
+use super::transcript::{console_blocks, parse_block};
 
 pub(super) const DIRECTORY: &str = "crates/e2e/tests/tools/manual/routes";
 
-pub(super) fn steps(name: &str) -> Vec<Step> {
-    parse_block(&expand(name))
+pub(super) fn run(name: &str, shell: Shell) {
+    let name = env::var("KVORUM_E2E_ROUTE").unwrap_or_else(|_| name.to_owned());
+    let route: &'static str = read_route(&name).leak();
+    let patterns = route.lines().filter_map(|line| line.strip_prefix("? "));
+    warnings::allow(&Vec::from_iter(patterns));
+    shell.run(&parse_block(&expand(&name)));
 }
 
 /// Returns the route with the pages' blocks in place of the references to them.
 pub(super) fn expand(name: &str) -> String {
-    let route = read_repository_file(format!("{DIRECTORY}/{name}.txt"));
+    let route = read_route(name);
     let lines = route.lines();
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("# "));
+    let lines =
+        lines.filter(|line| !line.is_empty() && !matches!(line.get(..2), Some("# " | "? ")));
     let expanded = lines.map(|line| match line.strip_prefix("@ ") {
         Some(reference) => referenced_blocks(reference),
         None => format!("{line}\n"),
     });
     expanded.collect()
+}
+
+fn read_route(name: &str) -> String {
+    read_repository_file(Path::new(DIRECTORY).join(format!("{name}.txt")))
 }
 
 fn referenced_blocks(reference: &str) -> String {
