@@ -43,10 +43,7 @@ client() (
 # Whether one of these endpoints finishes a linearizable read, which takes a quorum.
 has_quorum() {
   local url
-  for url in ${1//,/ }; do
-    ! client --endpoints "$url" member list --consistency l &>/dev/null || return 0
-  done
-  return 1
+  [ -n "$(for url in ${1//,/ }; do client --endpoints "$url" member list --consistency l 2>/dev/null & done)" ]
 }
 
 serves() { is_ready && has_quorum "$(assignments "$stage/files/kvorum.env" | sed -n 's/^ETCD_ADVERTISE_CLIENT_URLS=//p')"; }
@@ -64,7 +61,7 @@ begin() {
   name=$1 task=$2 patience=$3
   exec 9>"$stage.lock"
   flock --wait 10 9 || fail "another deploy is running here, or two members have this host"
-  systemctl daemon-reload
+  [ "$(property NeedDaemonReload)" = no ] || systemctl daemon-reload
   [ "$(property LoadState)" = loaded ] || fail "kvorum.service is $(property LoadState); install the package, or unmask the service"
   [[ $task = update || $task = restart || $(property Environment) = *KVORUM_SERVICE=* ]] ||
     fail "kvorum.service is too old for --$task; install the package of this release"
@@ -120,7 +117,7 @@ provide() {
   [[ $folder = /?* && $folder != /dev* ]] || return 0
   point=$(missing_volume "$folder")
   [ -z "$point" ] || fail "$point is not mounted. If that volume is gone for good, take it out of /etc/fstab and $mounts."
-  if ! as_member mkdir -p "$folder" 2>/dev/null || ! as_member test -w "$folder"; then
+  if ! as_member mkdir -p -m 700 "$folder" 2>/dev/null || ! as_member test -w "$folder"; then
     (umask 022 && mkdir -p "$folder") || exit
     [ -n "$(find "$folder/" -mindepth 1 -maxdepth 1 ! -name lost+found -print -quit)" ] ||
       { chown -h "$user:$group" "$folder" && as_member chmod 700 "$folder"; } || exit
@@ -274,9 +271,10 @@ apply() {
   install_files
   ! "$is_replaced" || set_data_aside
   systemctl is-enabled --quiet kvorum.service || outcome=updated
-  systemctl enable --quiet kvorum.service
-  sync /etc/systemd/system/multi-user.target.wants
-  systemctl reset-failed kvorum.service
+  # This also makes systemd read the drop-in.
+  [ "$outcome" = unchanged ] || systemctl enable --quiet kvorum.service
+  sync /etc/systemd/system{,/*.wants}
+  [ -z "$action" ] || systemctl reset-failed kvorum.service
   systemctl start --no-block kvorum.service
   is_paused=false outcome=${action:-$outcome}
 }
@@ -287,7 +285,7 @@ wait_until_ready() {
     status=$(property StatusText) state=$(property ActiveState,Job | tr -d '\n')
     # A member exits once in order to be replaced or repaired.
     if [[ $state = failed || $state = inactive || $(property NRestarts) -gt 2 ]]; then
-      fail "does not stay up: $(journalctl --quiet --output=cat --unit=kvorum.service --lines=200 | grep -E '"(fatal|panic|warn)"' | tail -n 1)" "See \`journalctl -u kvorum\` there."
+      fail "does not stay up: $(journalctl --quiet --output=cat --unit=kvorum.service --lines=200 | grep -E '"(fatal|panic|warn)"' | tail -n 1)" "See \`journalctl -u kvorum\` there. If a new setting is the cause, change it back with --set."
     elif ((patience > 0 && SECONDS - start > patience)); then
       fail "is not ready after $patience s, and keeps trying: $status"
     elif ((SECONDS - start > 15)) && [ "$status" != "$reported" ]; then

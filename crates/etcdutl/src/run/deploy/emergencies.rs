@@ -45,10 +45,10 @@ impl Restore {
                 ));
             }
         }
-        settings.extend(assignment(
-            "ETCD_KVORUM_RESTORE_CHAIN=",
-            line.string_flag("chain"),
-        ));
+        let chain = line.string_flag("chain");
+        if !chain.is_empty() {
+            settings.extend(assignment("ETCD_KVORUM_RESTORE_CHAIN=", chain));
+        }
         settings.extend(assignment(
             "ETCD_KVORUM_RESTORE_TO_REVISION=",
             line.int_flag("to-revision").to_string(),
