@@ -54,7 +54,7 @@ pub(crate) fn run(arguments: &[OsString], mut variables: Vec<(OsString, OsString
         line.write();
     }
     service::wait_for_volumes(&[&parsed.config.data_dir, &parsed.config.wal_dir]);
-    systemd::show_wait("reading the data");
+    systemd::show_wait("starting");
     if let Err(error) = log::init(&parsed.config.log) {
         LogLine::warn("failed to verify flags")
             .display_field("error", error)

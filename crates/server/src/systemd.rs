@@ -50,7 +50,11 @@ pub(crate) fn finish_start() {
 }
 
 fn show_line(line: &LogLine) {
-    let message = line.message();
+    let message = match line.message() {
+        // The log has etcd's words for any failed start.
+        "discovery failed" => "cannot start",
+        other => other,
+    };
     let text = || {
         let fields = ["reason", "error", "environment-variable"];
         let detail = fields.iter().find_map(|it| line.field_value(it)?.as_str());
