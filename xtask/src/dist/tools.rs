@@ -20,10 +20,23 @@ const TEST_COMMANDS: &[(&str, &str)] = &[
     ("jq", "jq"),
     ("lintian", "lintian"),
     ("mandoc", "mandoc"),
-    ("mmdebstrap", "mmdebstrap"),
     ("openssl", "openssl"),
     ("skopeo", "skopeo"),
     ("umoci", "umoci"),
+];
+
+/// Debian packages that a Kubernetes node lays over this machine's `/usr`.
+const NODE_PACKAGES: &[&str] = &[
+    "containerd",
+    "containernetworking-plugins",
+    "iptables",
+    "libip4tc2",
+    "libip6tc2",
+    "libnetfilter-conntrack3",
+    "libnfnetlink0",
+    "libseccomp2",
+    "libxtables12",
+    "runc",
 ];
 
 pub(super) fn ensure_nfpm() -> Result<PathBuf> {
@@ -65,19 +78,18 @@ pub(crate) fn install_for_tests() -> Result<()> {
         pip_install,
     )?;
     install_helm()?;
-    // Debian's etcd-server depends on adduser.
-    install_cached(
-        "debian",
-        &["systemd", "rpm", "socat", "adduser"],
-        bootstrap_debian,
-    )?;
     Ok(())
 }
 
-/// `cargo xtask package-tools --kubernetes`: installs the control plane that the full tier runs the chart on.
+/// `cargo xtask package-tools --kubernetes`: installs the programs of the full tier's Kubernetes nodes, and a gRPC client.
 pub(crate) fn install_kubernetes() -> Result<()> {
     let packages = ["kubernetes-server=1.34.3", "kubernetes-client=1.34.3"];
-    install_cached("kubernetes", &packages, conda_install_prefix).map(drop)
+    install_cached("kubernetes", &packages, conda_install_prefix)?;
+    install_cached("coredns", &["coredns=1.8.4"], conda_install_prefix)?;
+    install_cached("containerd", NODE_PACKAGES, |directory, packages| {
+        unpack_debian_packages(directory, packages).map(drop)
+    })?;
+    install_cached("grpc", &["grpcio==1.85.1"], pip_install).map(drop)
 }
 
 /// `cargo xtask package-tools --consumers`: installs programs that the full tier runs on a cluster.
@@ -105,27 +117,6 @@ fn install_helm() -> Result<PathBuf> {
                 .args(packages))
         },
     )
-}
-
-/// Creates a minimal Debian 12 in `root`, with the package files of Debian's etcd in its `/opt`.
-fn bootstrap_debian(directory: &Path, packages: &[&str]) -> Result<()> {
-    const DOWNLOAD_ETCD: &str = r#"cd "$1/opt" && APT_CONFIG="$MMDEBSTRAP_APT_CONFIG" apt-get download etcd-server etcd-client"#;
-    // The mount namespace ensures that an interrupted run leaves no mounts behind.
-    run(Command::new("unshare")
-        .args([
-            "--mount",
-            "mmdebstrap",
-            "--variant=apt",
-            "--dpkgopt=force-unsafe-io",
-        ])
-        .args([
-            "--include",
-            &packages.join(","),
-            "--customize-hook",
-            DOWNLOAD_ETCD,
-            "bookworm",
-        ])
-        .arg(directory.join("root")))
 }
 
 fn pip_install(directory: &Path, packages: &[&str]) -> Result<()> {

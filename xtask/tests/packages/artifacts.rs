@@ -27,7 +27,7 @@ pub(crate) fn build_or_skip() -> Result<Option<&'static Path>> {
 }
 
 /// Tells the test tier that this test did not run. Outside a tier, the test fails, because it would look like a pass.
-fn record_skip(reason: &str) -> Result<()> {
+pub(crate) fn record_skip(reason: &str) -> Result<()> {
     let path = env::var_os("KVORUM_SKIP_LOG");
     let path = path.with_context(|| format!("this test cannot run: {reason}"))?;
     let (program, test) = (
@@ -96,7 +96,7 @@ pub(crate) const DIST_ENVIRONMENT: [(&str, &str); 2] = [
     ("KVORUM_MAINTAINER", "Package tests <tests@example.org>"),
 ];
 
-fn run(command: &mut Command) -> Result<()> {
+pub(crate) fn run(command: &mut Command) -> Result<()> {
     let output = command.output()?;
     ensure!(
         output.status.success(),

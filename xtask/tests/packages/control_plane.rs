@@ -1,65 +1,97 @@
-//! The chart on a real `kube-apiserver` with its controllers. `support/kubelet.py` stands in for the nodes.
+//! The image and the chart on Kubernetes, with real kubelets, containerd, kube-proxy and cluster DNS.
+//!
+//! A *scenario* is a transcript in `transcripts/kubernetes`. Scenarios mostly wait, so several share a cluster, each in a
+//! namespace of its own. `KVORUM_SCENARIOS=drain,resize` runs only those.
 
-use anyhow::Result;
+mod cluster;
 
-use crate::{run_with_tools, transcript};
+use std::path::Path;
+use std::sync::Mutex;
+use std::time::Instant;
+use std::{env, fs, thread};
 
-const KUBERNETES: &str = "package-tools --kubernetes";
+use anyhow::{Result, ensure};
 
-fn run_on_kubernetes(transcript: &str) -> Result<()> {
-    run_with_tools(&[KUBERNETES], transcript)
+use self::cluster::Cluster;
+use crate::artifacts::{self, REPOSITORY};
+use crate::transcript;
+
+/// More would keep two cores so busy that writes are late.
+const CONCURRENT_SCENARIOS_MAX: usize = 3;
+
+#[test]
+fn rollouts_drains_and_swapping_kubeadms_etcd_lose_no_write() -> Result<()> {
+    let first = ["rollouts", "first-chart", "bitnami", "manifests"];
+    run_scenarios(3, &[&first, &["drain"], &["kubeadm"]])
 }
 
 #[test]
-fn resizing_and_a_lost_volume_lose_no_write() -> Result<()> {
-    run_on_kubernetes(include_str!("transcripts/kubernetes-resize.txt"))
+fn chart_resizes_restores_and_guards_data_and_quorum() -> Result<()> {
+    let scenarios = [
+        "founders",
+        "stuck-rollouts",
+        "resize",
+        "backup",
+        "leftovers",
+        "quorum",
+        "subchart",
+        "previous-chart",
+    ];
+    run_scenarios(1, &[&scenarios])
 }
 
-#[test]
-fn wiped_founders_never_create_a_second_cluster() -> Result<()> {
-    run_on_kubernetes(include_str!("transcripts/kubernetes-founders.txt"))
+/// Runs one group of scenarios after the other on a new cluster, and reports all that fail.
+fn run_scenarios(nodes: usize, groups: &[&[&str]]) -> Result<()> {
+    let selection = env::var("KVORUM_SCENARIOS").unwrap_or_default();
+    let selection = Vec::from_iter(selection.split_terminator(','));
+    for name in &selection {
+        ensure!(read_scenario(name).is_ok(), "unknown scenario {name}");
+    }
+    let is_selected = |name: &&&str| selection.is_empty() || selection.contains(*name);
+    if !groups.concat().iter().any(|name| is_selected(&name)) {
+        return Ok(());
+    }
+    let Some(artifacts) = cluster::prepare_or_skip()? else {
+        return Ok(());
+    };
+    artifacts::install_tools(artifacts, "peers")?;
+    let image = format!("dist/kvorum-{}-image.tar", env!("CARGO_PKG_VERSION"));
+    let cluster = Cluster::start(artifacts, nodes, &artifacts.join(image))?;
+    let mut failed = Vec::new();
+    for group in groups {
+        let queue = Mutex::new(group.iter().filter(is_selected).copied());
+        let next = || queue.lock().expect("taking a name cannot panic").next();
+        let work = || Vec::from_iter(std::iter::from_fn(next).filter(|it| !passes(&cluster, it)));
+        thread::scope(|scope| {
+            for worker in [work; CONCURRENT_SCENARIOS_MAX].map(|work| scope.spawn(work)) {
+                failed.extend(worker.join().expect("scenarios return their errors"));
+            }
+        });
+    }
+    ensure!(failed.is_empty(), "failed scenarios: {}", failed.join(","));
+    Ok(())
 }
 
-#[test]
-fn upgrade_from_previous_release_loses_no_write() -> Result<()> {
-    run_on_kubernetes(include_str!("transcripts/kubernetes-upgrade-0.2.txt"))
+/// Runs a scenario, and prints its outcome.
+fn passes(cluster: &Cluster, name: &str) -> bool {
+    let start = Instant::now();
+    let outcome = read_scenario(name).and_then(|text| cluster.run_transcript(name, &text));
+    let seconds = start.elapsed().as_secs();
+    match &outcome {
+        Ok(()) => eprintln!("{name} passed in {seconds} s"),
+        Err(error) => eprintln!("{name} failed after {seconds} s:\n{error:#}"),
+    }
+    outcome.is_ok()
 }
 
-#[test]
-fn upgrade_from_the_first_chart_and_previous_release_loses_no_write() -> Result<()> {
-    run_on_kubernetes(include_str!("transcripts/kubernetes-upgrade.txt"))
-}
-
-#[test]
-fn chart_installs_from_its_own_encrypted_backup() -> Result<()> {
-    run_on_kubernetes(include_str!("transcripts/kubernetes-backup.txt"))
-}
-
-#[test]
-fn upgrades_keep_the_quorum_while_a_pod_is_down() -> Result<()> {
-    run_on_kubernetes(include_str!("transcripts/kubernetes-quorum.txt"))
-}
-
-#[test]
-fn stuck_rollout_can_be_corrected_and_the_check_overridden() -> Result<()> {
-    run_on_kubernetes(include_str!("transcripts/kubernetes-rollouts.txt"))
-}
-
-#[test]
-fn smaller_release_creates_no_cluster_beside_old_data() -> Result<()> {
-    run_on_kubernetes(include_str!("transcripts/kubernetes-leftovers.txt"))
-}
-
-#[test]
-fn subchart_keeps_its_name_and_tls_with_and_without_helm() -> Result<()> {
-    run_on_kubernetes(include_str!("transcripts/kubernetes-subchart.txt"))
-}
-
-#[test]
-fn bitnami_page_keeps_data_users_and_names() -> Result<()> {
-    let page = transcript::console_blocks(include_str!("../../../docs/manual/bitnami.md"));
-    let (before, after) = include_str!("transcripts/kubernetes-bitnami.txt")
-        .split_once("# The page's commands run here.\n")
-        .expect("the transcript has a place for the page");
-    run_with_tools(&[KUBERNETES, "peers"], &[before, &page, after].concat())
+fn read_scenario(name: &str) -> Result<String> {
+    let read = |path: String| fs::read_to_string(Path::new(REPOSITORY).join(path));
+    let text = read(format!(
+        "xtask/tests/packages/transcripts/kubernetes/{name}.txt"
+    ))?;
+    let Some((before, after)) = text.split_once("# The page's commands run here.\n") else {
+        return Ok(text);
+    };
+    let page = transcript::console_blocks(&read(format!("docs/manual/{name}.md"))?);
+    Ok([before, &page, after].concat())
 }

@@ -120,7 +120,7 @@ fn image_merge_combines_architectures_and_rejects_mismatches() -> Result<()> {
 }
 
 #[test]
-fn kubernetes_manifests_match_helm_chart_and_start_tls_cluster() -> Result<()> {
+fn kubernetes_manifests_match_helm_chart() -> Result<()> {
     run_and_verify_transcript(System::Host, include_str!("transcripts/manifests.txt"))
 }
 

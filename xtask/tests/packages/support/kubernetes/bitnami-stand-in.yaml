@@ -1,5 +1,5 @@
 # The template of a chart that stands in for Bitnami's, which needs the scripts in its image. It has the same names,
-# peer URLs, user ID and data directory, and runs the server in ./images/official.
+# peer URLs, user ID and data directory, and runs etcd's own server.
 {{- $name := print .Release.Name "-etcd" }}
 {{- $domain := printf "%s-headless.%s.svc.cluster.local" $name .Release.Namespace }}
 {{- $labels := dict "app.kubernetes.io/name" "etcd" "app.kubernetes.io/instance" .Release.Name | toJson }}
@@ -33,7 +33,7 @@ spec:
       securityContext: { runAsNonRoot: true, runAsUser: 1001, fsGroup: 1001, seccompProfile: { type: RuntimeDefault } }
       containers:
         - name: etcd
-          image: etcd:official
+          image: localhost/official/etcd:3.6.14
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           env: [{ name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }]
           command: [/usr/local/bin/etcd]

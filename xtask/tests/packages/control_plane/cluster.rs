@@ -1,0 +1,86 @@
+//! A Kubernetes cluster that lasts as long as a test. `support/kubernetes/cluster` does the work.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Result, anyhow};
+use tempfile::TempDir;
+
+use crate::artifacts::{self, REPOSITORY};
+use crate::transcript;
+
+/// Only stops a hung transcript.
+const TIMEOUT: &str = "30m";
+
+/// Builds the artifacts and installs the programs of a node. Returns `None` if this machine cannot run one.
+pub(super) fn prepare_or_skip() -> Result<Option<&'static Path>> {
+    if !Path::new("/sys/fs/cgroup/memory/tasks").exists() {
+        artifacts::record_skip("packages: Kubernetes nodes require cgroup v1")?;
+        return Ok(None);
+    }
+    let artifacts = artifacts::build_or_skip()?;
+    if let Some(artifacts) = artifacts {
+        artifacts::install_tools(artifacts, "package-tools --kubernetes")?;
+    }
+    Ok(artifacts)
+}
+
+pub(super) struct Cluster {
+    artifacts: &'static Path,
+    directory: TempDir,
+}
+
+impl Cluster {
+    /// Sets up the nodes with kubeadm. Each one runs a member of Kubernetes' own store from the archive `image`.
+    pub(super) fn start(artifacts: &'static Path, nodes: usize, image: &Path) -> Result<Self> {
+        let cluster = Self {
+            artifacts,
+            directory: TempDir::new()?,
+        };
+        artifacts::run(cluster.command("up").arg(nodes.to_string()).arg(image))?;
+        Ok(cluster)
+    }
+
+    /// Runs a transcript on the first node's network, in a new directory with this name.
+    pub(super) fn run_transcript(&self, name: &str, text: &str) -> Result<()> {
+        let directory = self.directory.path().join(name);
+        let steps = transcript::parse(text)?;
+        fs::create_dir(&directory)?;
+        fs::write(directory.join("script"), transcript::to_script(&steps))?;
+        // A pipe would stay open as long as any background job.
+        let output = File::create(directory.join("transcript"))?;
+        self.command("connect")
+            .args(["timeout", "--foreground", TIMEOUT, "bash", "script"])
+            .current_dir(&directory)
+            .stdin(Stdio::null())
+            .stdout(output.try_clone()?)
+            .stderr(output)
+            .status()?;
+        let read = |name| {
+            let bytes = fs::read(directory.join(name)).unwrap_or_default();
+            String::from_utf8_lossy(&bytes).into_owned()
+        };
+        transcript::verify(&steps, &read("transcript"))
+            .map_err(|error| anyhow!("{error}{}", read("last-state")))
+    }
+
+    fn command(&self, verb: &str) -> Command {
+        let script = "xtask/tests/packages/support/kubernetes/cluster";
+        let mut command = Command::new(Path::new(REPOSITORY).join(script));
+        command
+            .arg(verb)
+            .arg(self.directory.path())
+            .env("REPOSITORY", REPOSITORY)
+            .env("ARTIFACTS", self.artifacts);
+        command
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if let Err(error) = artifacts::run(&mut self.command("down")) {
+            eprintln!("cannot stop the cluster: {error}");
+        }
+    }
+}
