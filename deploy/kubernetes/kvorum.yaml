@@ -24,7 +24,7 @@ metadata:
     app.kubernetes.io/name: kvorum-check
     app.kubernetes.io/instance: "kvorum"
 data:
-  restart-key: "79effee8d0c4b0e5"
+  restart-key: "b63a08b3f7fd83ff"
 ---
 # Source: kvorum/templates/bootstrap.yaml
 apiVersion: v1
@@ -88,7 +88,7 @@ metadata:
     app.kubernetes.io/instance: "kvorum"
   annotations:
     kvorum/chart: "kvorum"
-    kvorum/restart-key: "79effee8d0c4b0e5"
+    kvorum/restart-key: "b63a08b3f7fd83ff"
     kvorum/bootstrap: kvorum-bootstrap-36ce95c3
 spec:
   serviceName: kvorum-headless
@@ -228,6 +228,10 @@ spec:
             httpGet: { path: /livez, port: 2381 }
             timeoutSeconds: 10
             failureThreshold: 6
+          # The Service sends clients to a deleted pod until kube-proxy has caught up. Needs Kubernetes 1.30.
+          lifecycle:
+            preStop:
+              sleep: { seconds: 5 }
           resources:
             requests:
               cpu: 100m

@@ -119,6 +119,12 @@ spec:
         httpGet: { path: /livez, port: 2381 }
         timeoutSeconds: 10
         failureThreshold: 6
+      {{- if semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version }}
+      # The Service sends clients to a deleted pod until kube-proxy has caught up. Needs Kubernetes 1.30.
+      lifecycle:
+        preStop:
+          sleep: { seconds: 5 }
+      {{- end }}
       resources: {{- toYaml .Values.resources | nindent 8 }}
       volumeMounts:
         - { name: data, mountPath: /var/lib/etcd }

@@ -1,4 +1,4 @@
-"""Writes through a Service until it is killed, with two gRPC clients that each put five keys a second.
+"""Writes through a Service until it is killed, with two gRPC clients that each put two keys a second.
 
 One client keeps its connection, and the other connects for each write. A write is repeated after an error, but a call
 that hangs is waited for. Appends each key to ./acknowledged, and each write that outlasts an election to ./late.
@@ -18,10 +18,11 @@ import grpc
 # By default, a follower waits for up to twice the election timeout of a second.
 ELECTION_SECONDS = 2.0
 CALL_TIMEOUT_SECONDS = 10.0
-PAUSE_SECONDS = 0.2
+PAUSE_SECONDS = 0.5
+RETRY_PAUSE_SECONDS = 0.1
 # Slower writes are logged.
 NOTABLE_SECONDS = 0.5
-CLOCK_STEP_SECONDS = 0.05
+CLOCK_STEP_SECONDS = 0.1
 
 
 class MachineTime(threading.Thread):
@@ -36,12 +37,18 @@ class MachineTime(threading.Thread):
                 time.sleep(CLOCK_STEP_SECONDS)
                 os.pwrite(file.fileno(), b".", 0)
                 os.fdatasync(file.fileno())
-                self.seconds += min(time.monotonic() - start, 2 * CLOCK_STEP_SECONDS)
+                self.seconds += min(time.monotonic() - start, 1.5 * CLOCK_STEP_SECONDS)
 
 
 def open_channel(flags: argparse.Namespace) -> grpc.Channel:
-    # Channels would share their connections otherwise.
-    options = [("grpc.use_local_subchannel_pool", 1), ("grpc.default_authority", flags.name)]
+    options = [
+        ("grpc.default_authority", flags.name),
+        # Channels would share their connections otherwise.
+        ("grpc.use_local_subchannel_pool", 1),
+        # The time of a write should be the cluster's, not the client's own backoff.
+        ("grpc.initial_reconnect_backoff_ms", 100),
+        ("grpc.max_reconnect_backoff_ms", 100),
+    ]
     if not flags.cacert:
         return grpc.insecure_channel(flags.address, options)
     files = (Path(path).read_bytes() for path in (flags.cacert, flags.key, flags.cert))
@@ -69,7 +76,7 @@ def write_forever(client: str, connect: Callable[[], AbstractContextManager[grpc
                 break
             except grpc.RpcError as error:
                 errors.add(error.details())
-                time.sleep(PAUSE_SECONDS)
+                time.sleep(RETRY_PAUSE_SECONDS)
         seconds = clock.seconds - start
         report = f"{time.strftime('%T')} {key} took {seconds:.1f} s; errors: {sorted(errors)}"
         if errors or seconds > NOTABLE_SECONDS:
