@@ -3,7 +3,7 @@
 //! It runs before every upgrade, including the one that fixes a broken cluster. So it needs the cluster only if a
 //! surplus pod may be running a server, or a remaining pod counts more members than there will be pods.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kvorum_cli::{CommandError, ParsedArgs, print_stderr};
 use kvorum_client::{Client, Code, Error};
@@ -16,6 +16,10 @@ use crate::settings::GlobalSettings;
 
 /// The gRPC code for a missing user name or a wrong password.
 const INVALID_ARGUMENT: Code = Code(3);
+
+/// A removed member exits, but the Service sends clients to it until the kubelet and kube-proxy have caught up, which
+/// the Job cannot see. With this time between removals, a client that tries again soon finds a running member.
+const REMOVAL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Why the surplus pods cannot be deleted yet.
 enum Obstacle {
@@ -179,7 +183,10 @@ async fn hand_over_leadership(
 /// Continues after a refusal: the cluster may have to drop a dead member before it can spare a live one.
 async fn remove_members(client: &Client, surplus: &[Member]) -> Result<(), Error> {
     let mut outcome = Ok(());
-    for member in surplus {
+    for (index, member) in surplus.iter().enumerate() {
+        if index > 0 {
+            tokio::time::sleep(REMOVAL_INTERVAL).await;
+        }
         match client.member_remove(MemberId(member.id)).await {
             Ok(_) => print_stderr(&format!("Removed member {:x} {}.", member.id, member.name)),
             Err(error) => outcome = Err(error),
