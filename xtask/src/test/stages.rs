@@ -67,7 +67,15 @@ pub(super) const STAGES: &[Stage] = &[
         "clients",
         "test(/^(other_clients|gateway::(openapi|patroni|python)|v2::programs|client_tls::libraries)::/)",
     ),
-    full_tier_tests("packages", "binary_id(xtask::packages)"),
+    full_tier_tests("hosts", "test(/^manual::full_tier::/)"),
+    full_tier_tests(
+        "packages",
+        "binary_id(xtask::packages) and not test(/^control_plane::/)",
+    ),
+    full_tier_tests(
+        "kubernetes",
+        "binary_id(xtask::packages) and test(/^control_plane::/)",
+    ),
     full_tier_tests("upgrades", "package(kvorum-e2e) and test(previous_release)"),
     full_tier_tests(
         "soak",
@@ -79,7 +87,7 @@ pub(super) const STAGES: &[Stage] = &[
     ),
     full_tier_tests(
         "large",
-        "test(/::full_tier::/) and not test(/^faults::twin::/)",
+        "test(/::full_tier::/) and not test(/^(faults::twin|manual)::/)",
     ),
     full_tier_tests("twin-disks", "test(=faults::twin::full_tier::disks)"),
     full_tier_tests("twin-hosts", "test(=faults::twin::full_tier::hosts)"),
