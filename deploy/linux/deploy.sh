@@ -56,9 +56,9 @@ clean_up() {
   ! "$is_paused" || systemctl start --no-block kvorum.service
 }
 
-# Usage: begin NAME TASK SECONDS
+# Usage: begin NAME TASK SECONDS VARIABLES_OF_SET
 begin() {
-  name=$1 task=$2 patience=$3
+  name=$1 task=$2 patience=$3 set_names=$4
   exec 9>"$stage.lock"
   flock --wait 10 9 || fail "another deploy is running here, or two members have this host"
   [ "$(property NeedDaemonReload)" = no ] || systemctl daemon-reload
@@ -154,13 +154,25 @@ guard_host() {
     sed -E '/^ETCD_KVORUM_(RESTORE|RECOVER|JOIN=)/d; s/=.*//' | xargs)
   [ -z "$edits" ] || fail "$settings has been edited on this host: $edits" "To keep a setting, add it with --set NAME=VALUE. To drop it, delete its line there."
   [ -z "$(value new ETCD_CONFIG_FILE)" ] || fail "the service has ETCD_CONFIG_FILE, which turns off all other settings"
-  has_data "$old_data" || return 0
+  # A host that was installed anew may have its old data. The check tells that from the data of a single member.
+  [[ -n $(value old ETCD_NAME) ]] && has_data "$old_data" || return 0
   for variable in ETCD_NAME ETCD_INITIAL_CLUSTER_TOKEN; do
     [ "$(value old "$variable")" = "$(value new "$variable")" ] || ! has_data "$data" ||
       fail "$data has the data of a member with another $variable." "Check --dir. If you do not need that member, stop it and move its data away."
   done
   # A copy of a running member's data lacks votes and writes that it has acknowledged since.
   [[ $old_data -ef $data || $task = replace ]] || fail "the data is still in $old_data. Stop the member, and move its data to $data first."
+}
+
+# An old copy of the directory must not quietly turn off a backup or a quota. In an emergency, it may be all there is.
+guard_settings() {
+  local variable
+  for variable in $changes; do
+    [[ " $set_names " != *" $variable "* && ! $variable =~ ^ETCD_KVORUM_(RESTORE|RECOVER|SERVE_AS_LEARNER) ]] || continue
+    ! grep -q "^$variable=" "$stage/files/kvorum.env" || continue
+    [[ $task != update && $task != restart ]] || fail "has $variable, which the directory lacks. Is that an old copy?" "To remove the setting, add --set $variable="
+    echo "warning: loses $variable, which the directory lacks"
+  done
 }
 
 # Works out the changes, and creates missing folders.
@@ -175,6 +187,8 @@ prepare() {
   # The lists of members count only while a member has no data.
   changes=$(comm -3 <(assignments "$settings") <(assignments "$stage/files/kvorum.env") | sed -E 's/^\t//; s/=.*//; /^ETCD_(INITIAL_CLUSTER|KVORUM_JOIN)$/d' | uniq | xargs)
   guard_host
+  guard_settings
+  [[ $task != update || ! -e $once/kvorum.env ]] || echo "warning: has not finished a restore, recovery or replacement; to give that up, use --cancel"
   provide_folders
   [ "$(text_of "$drop_in")" = "$(text_of "$stage/drop-in")" ] || changes+="${changes:+ }service.conf"
   as_member mkdir -m 700 "$once.new"
@@ -184,9 +198,9 @@ prepare() {
   chgrp "$group" "$stage/view" && chmod g+rx "$stage/view"
 }
 
-# Runs `etcd --kvorum-check` as the service will run.
+# Runs `etcd --kvorum-check` as the service will run, and keeps its output in `report`.
 check() {
-  local lines=() report first=
+  local lines=() variable first=
   if "$has_once" || [ "$task" = cancel ]; then lines+=("BindPaths=$once.new:$once"); fi
   if "$is_replaced"; then lines+=("TemporaryFileSystem=\"${data//%/%%}\":mode=777" UnsetEnvironment=ETCD_WAL_DIR); fi
   if ! report=$(in_new_unit --kvorum-check "${lines[@]}"); then
@@ -196,9 +210,30 @@ check() {
     report=$(in_new_unit --kvorum-check "${lines[@]}" UnsetEnvironment=ETCD_KVORUM_BACKUP_{URL,INTERVAL,KEEP,RECIPIENTS}) || fail "$report"
   fi
   [[ $report != *"refuses to recover"* ]] || fail "$report"
+  [[ -n $(value old ETCD_NAME) || $report != *"settings contradict the data"* ]] ||
+    fail "$data has the data of another member, as after a start with the defaults." "If you do not need it, stop the service and move that directory away."
+  for variable in $changes; do
+    ! grep -q "unrecognized environment variable: $variable=." <<<"$report" || fail "$variable is not a setting of this release"
+  done
   sed -n 's/^  problem:/warning:/p' <<<"$first"
   grep '^warning:' <<<"$report" || true
   [ "$task" != restore ] || grep '^next start:' <<<"$report"
+}
+
+refuse_founding() {
+  [[ $report != *"next start: the member founds"* ]] ||
+    fail "has no data in $data, and would found an empty cluster. Mount its volume, or use --replace or --restore." \
+      "To start over without the data, delete the file \`founded\` in the cluster's directory."
+}
+
+# A restore stops all members, and then needs every link. A refused connection only means that a member is down.
+require_links() {
+  local url host error
+  for url in $(value new ETCD_INITIAL_CLUSTER | tr , '\n' | grep -v "^$name=" | tr -d '[]'); do
+    host=${url#*://}
+    error=$(timeout 10 bash -c ': <"/dev/tcp/$0/$1"' "${host%:*}" "${host##*:}" 2>&1) || [[ $error = *refused* ]] ||
+      fail "cannot reach $url, so the restore would not finish. Mend the network first."
+  done
 }
 
 needs_restart() {
@@ -212,7 +247,13 @@ needs_turn() { if is_ready && needs_restart; then answer=yes; fi; }
 
 wait_until_spared() {
   client status --wait --timeout "${patience}s" --can-stop "$name" >"$stage/status" ||
-    fail "$(cat "$stage/status")" "Mend the cluster and run this again. To accept an outage instead, first run \`systemctl stop kvorum\` on $name."
+    fail "$(cat "$stage/status")" "Mend the cluster, or take back the last change, and run this again." \
+      "To accept an outage instead, first run \`systemctl stop kvorum\` on $name."
+}
+
+# A member can start with a setting that keeps its peers from reaching it.
+warn_unless_healthy() {
+  client status --wait --timeout 20s &>"$stage/status" || { echo "warning: the cluster is not healthy after the restarts" && cat "$stage/status"; }
 }
 
 # Usage: put FILE TARGET MODE
@@ -268,6 +309,7 @@ apply() {
   local action=
   if ! is_running; then action=started; elif needs_restart; then action="restarted${changes:+ for $changes}"; fi
   [ -z "$action" ] || pause
+  [[ $task != cancel || ! -e $once/kvorum.env ]] || echo "canceled its task"
   install_files
   ! "$is_replaced" || set_data_aside
   systemctl is-enabled --quiet kvorum.service || outcome=updated
@@ -283,10 +325,13 @@ wait_until_ready() {
   local start=$SECONDS status reported='' state
   until is_ready; do
     status=$(property StatusText) state=$(property ActiveState,Job | tr -d '\n')
+    [[ $state != inactive || $(property ExecMainStatus) != 0 ]] ||
+      fail "has been removed from the cluster." "Take it out with \`etcdutl init --remove $name\`, or bring it back with \`etcdutl deploy --replace $name\`."
     # A member exits once in order to be replaced or repaired.
     if [[ $state = failed || $state = inactive || $(property NRestarts) -gt 2 ]]; then
       fail "does not stay up: $(journalctl --quiet --output=cat --unit=kvorum.service --lines=200 | grep -E '"(fatal|panic|warn)"' | tail -n 1)" "See \`journalctl -u kvorum\` there. If a new setting is the cause, change it back with --set."
     elif ((patience > 0 && SECONDS - start > patience)); then
+      [ ! -e "$once/kvorum.env" ] || status+=$'\n'"To give up what it waits for, run \`etcdutl deploy --cancel\`."
       fail "is not ready after $patience s, and keeps trying: $status"
     elif ((SECONDS - start > 15)) && [ "$status" != "$reported" ]; then
       echo "$status" && reported=$status
@@ -327,7 +372,7 @@ refuse_with_quorum() { ! serves || fail "has a quorum, so there is nothing to re
 
 refuse_unseen_data() {
   systemctl cat kvorum.service | grep -E '^(\[|Environment)' | save_variables old
-  [ "$(property ActiveState)" != inactive ] || [ ! -d "$(value old ETCD_DATA_DIR)/member/state" ] ||
+  is_running || [ ! -d "$(value old ETCD_DATA_DIR)/member/state" ] ||
     fail "is stopped, but has data. Start it: the quorum may return, or it may be the better survivor." "If you do not want its data, move that away."
 }
 

@@ -72,6 +72,7 @@ impl Restore {
         is_confirmed: bool,
     ) -> Result<(), CommandError> {
         Host::run_on_all(hosts, "prepare")?;
+        Host::run_on_all(hosts, "require_links")?;
         for host in &mut *hosts {
             host.send_text(SETTINGS, &self.settings)?;
             self.files

@@ -33,7 +33,7 @@ impl<'a> Host<'a> {
     /// Returns `None` if SSH does not get through, which has then said why.
     pub(super) fn connect(member: &'a Member, ssh: &str) -> Result<Option<Self>, CommandError> {
         let command =
-            format!("exec {ssh} -T -o ConnectTimeout=15 -o ServerAliveInterval=15 \"$@\"");
+            format!("exec {ssh} -T -o ConnectTimeout=10 -o ServerAliveInterval=15 \"$@\"");
         let address = member.host().to_string().replace(['[', ']'], "");
         let mut shell = Command::new("sh");
         shell.args(["-c", &command, "ssh", &address, BOOTSTRAP]);

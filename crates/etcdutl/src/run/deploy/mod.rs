@@ -39,7 +39,7 @@ pub(super) fn run_deploy(line: &ParsedArgs) -> Result<(), CommandError> {
         let name = &member.name;
         match Host::connect(member, &line.string_flag("ssh"))? {
             Some(mut host) => {
-                host.run(&["begin", name, task, &seconds.to_string()])?;
+                host.run(&["begin", name, task, &seconds.to_string(), &wanted.set_names])?;
                 wanted.send(&mut host)?;
                 hosts.push(host);
             }
@@ -61,6 +61,9 @@ pub(super) fn run_deploy(line: &ParsedArgs) -> Result<(), CommandError> {
     match (restore, task) {
         (Some(restore), _) => restore.run(&mut hosts, line.bool_flag("yes")),
         (_, "recover") => emergencies::recover(hosts, &members, line.bool_flag("yes")),
+        (_, "replace") if members.len() == 1 => Err(CommandError::error(
+            "a single member has no other to take its data from; use --restore",
+        )),
         (_, "replace") => emergencies::replace(hosts, &members),
         _ => update(hosts, &members, &wanted),
     }
@@ -119,6 +122,9 @@ fn update(
 ) -> Result<(), CommandError> {
     Host::run_on_all(&mut hosts, "prepare")?;
     Host::run_on_all(&mut hosts, "check")?;
+    if wanted.founded_marker.exists() {
+        Host::run_on_all(&mut hosts, "refuse_founding")?;
+    }
     wanted.edits.write()?;
     // Members that are down come first, so that the cluster can spare the others.
     let mut serving = Host::take_where(&mut hosts, "needs_turn")?;
@@ -131,5 +137,10 @@ fn update(
         }
         Host::start_all(std::slice::from_mut(host))?;
     }
+    if let Some(last) = serving.last_mut() {
+        last.run(&["warn_unless_healthy"])?;
+    }
+    // The hosts are done, so a read-only directory is no failure.
+    let _ = std::fs::write(&wanted.founded_marker, "");
     Ok(())
 }

@@ -19,6 +19,10 @@ pub(super) struct WantedState {
     directory: PathBuf,
     /// By the member's name.
     settings: BTreeMap<String, Settings>,
+    /// Exists once the cluster has run. Hosts that have all lost their data cannot know that.
+    pub(super) founded_marker: PathBuf,
+    /// The variables of `--set`, with blanks between them.
+    pub(super) set_names: String,
     /// The files that `--set` changes. They are written only once the hosts have accepted them.
     pub(super) edits: OutputFiles,
 }
@@ -77,8 +81,10 @@ impl WantedState {
             settings.insert(member.clone(), own);
         }
         Ok(Self {
+            founded_marker: directory.join("founded"),
             directory,
             settings,
+            set_names: Vec::from_iter(changes.into_keys()).join(" "),
             edits,
         })
     }

@@ -187,7 +187,12 @@ pub(super) fn with_members(file: &[u8], owner: Option<&Member>, cluster: &[Membe
         let found = values
             .iter()
             .find(|(name, _)| line.trim_ascii_start().starts_with(name.as_bytes()));
-        found.map_or_else(|| line.to_vec(), |(name, value)| assignment(name, value))
+        match found {
+            // The last member has no other to join, and would warn of the empty variable.
+            Some((_, value)) if value.is_empty() => Vec::new(),
+            Some((name, value)) => assignment(name, value),
+            None => line.to_vec(),
+        }
     };
     file.split_inclusive(|byte| *byte == b'\n')
         .flat_map(rewrite)
