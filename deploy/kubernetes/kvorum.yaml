@@ -89,7 +89,7 @@ metadata:
   annotations:
     kvorum/chart: "kvorum"
     kvorum/restart-key: "b63a08b3f7fd83ff"
-    kvorum/bootstrap: kvorum-bootstrap-36ce95c3
+    kvorum/bootstrap: kvorum-bootstrap-6c175bd6
 spec:
   serviceName: kvorum-headless
   replicas: 3
@@ -263,7 +263,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: kvorum-bootstrap-36ce95c3
+  name: kvorum-bootstrap-6c175bd6
   labels:
     app.kubernetes.io/name: kvorum-bootstrap
     app.kubernetes.io/instance: "kvorum"
@@ -308,5 +308,5 @@ spec:
               valueFrom:
                 fieldRef: { fieldPath: metadata.namespace }
           resources:
-            requests: { cpu: 10m, memory: 32Mi }
+            requests: { cpu: 100m, memory: 32Mi }
             limits: { cpu: 500m, memory: 128Mi }

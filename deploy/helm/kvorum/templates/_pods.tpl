@@ -43,9 +43,9 @@ securityContext:
     fieldRef: { fieldPath: metadata.namespace }
 {{- end }}
 
-{{/* Has limits too, because a ResourceQuota may require them. */}}
+{{/* With less CPU than the pods, a Job on a busy node answers them too late. Has limits too, because a ResourceQuota may require them. */}}
 {{- define "kvorum.internal.jobResources" -}}
-requests: { cpu: 10m, memory: 32Mi }
+requests: { cpu: 100m, memory: 32Mi }
 limits: { cpu: 500m, memory: 128Mi }
 {{- end }}
 
