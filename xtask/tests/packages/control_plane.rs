@@ -1,6 +1,6 @@
 //! The image and the chart on Kubernetes, with real kubelets, containerd, kube-proxy and cluster DNS.
 //!
-//! A *scenario* is a transcript in `transcripts/kubernetes`. Scenarios mostly wait, so several share a cluster, each in a
+//! A *scenario* is a transcript in `transcripts/kubernetes`. Scenarios mostly wait, so they share one cluster, each in a
 //! namespace of its own. `KVORUM_SCENARIOS=drain,resize` runs only those.
 
 mod cluster;
@@ -13,53 +13,46 @@ use std::{env, fs, thread};
 use anyhow::{Result, ensure};
 
 use self::cluster::Cluster;
-use crate::artifacts::{self, REPOSITORY};
+use crate::artifacts::REPOSITORY;
 use crate::transcript;
 
 /// More would keep two cores so busy that writes are late.
 const CONCURRENT_SCENARIOS_MAX: usize = 3;
 
-#[test]
-fn rollouts_drains_and_swapping_kubeadms_etcd_lose_no_write() -> Result<()> {
-    let first = ["rollouts", "first-chart", "bitnami", "manifests"];
-    run_scenarios(3, &[&first, &["drain"], &["kubeadm"]])
-}
-
-#[test]
-fn chart_resizes_restores_and_guards_data_and_quorum() -> Result<()> {
-    let scenarios = [
-        "founders",
+/// One group runs after the other. Long scenarios come first, and those that disturb the nodes run alone.
+const GROUPS: &[&[&str]] = &[
+    &[
+        "rollouts",
         "stuck-rollouts",
         "resize",
+        "founders",
         "backup",
         "leftovers",
+        "first-chart",
         "quorum",
-        "subchart",
         "previous-chart",
-    ];
-    run_scenarios(1, &[&scenarios])
-}
+        "bitnami",
+        "manifests",
+        "subchart",
+    ],
+    &["drain"],
+    &["kubeadm"],
+];
 
-/// Runs one group of scenarios after the other on a new cluster, and reports all that fail.
-fn run_scenarios(nodes: usize, groups: &[&[&str]]) -> Result<()> {
+#[test]
+fn chart_and_kubeadm_keep_data_and_quorum_on_three_nodes() -> Result<()> {
     let selection = env::var("KVORUM_SCENARIOS").unwrap_or_default();
     let selection = Vec::from_iter(selection.split_terminator(','));
     for name in &selection {
-        ensure!(read_scenario(name).is_ok(), "unknown scenario {name}");
+        ensure!(GROUPS.concat().contains(name), "unknown scenario {name}");
     }
-    let is_selected = |name: &&&str| selection.is_empty() || selection.contains(*name);
-    if !groups.concat().iter().any(|name| is_selected(&name)) {
-        return Ok(());
-    }
-    let Some(artifacts) = cluster::prepare_or_skip()? else {
+    let is_selected = |name: &&str| selection.is_empty() || selection.contains(name);
+    let Some(cluster) = Cluster::start_or_skip()? else {
         return Ok(());
     };
-    artifacts::install_tools(artifacts, "peers")?;
-    let image = format!("dist/kvorum-{}-image.tar", env!("CARGO_PKG_VERSION"));
-    let cluster = Cluster::start(artifacts, nodes, &artifacts.join(image))?;
     let mut failed = Vec::new();
-    for group in groups {
-        let queue = Mutex::new(group.iter().filter(is_selected).copied());
+    for group in GROUPS {
+        let queue = Mutex::new(group.iter().copied().filter(is_selected));
         let next = || queue.lock().expect("taking a name cannot panic").next();
         let work = || Vec::from_iter(std::iter::from_fn(next).filter(|it| !passes(&cluster, it)));
         thread::scope(|scope| {

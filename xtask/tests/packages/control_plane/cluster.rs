@@ -13,33 +13,30 @@ use crate::transcript;
 /// Only stops a hung transcript.
 const TIMEOUT: &str = "30m";
 
-/// Builds the artifacts and installs the programs of a node. Returns `None` if this machine cannot run one.
-pub(super) fn prepare_or_skip() -> Result<Option<&'static Path>> {
-    if !Path::new("/sys/fs/cgroup/memory/tasks").exists() {
-        artifacts::record_skip("packages: Kubernetes nodes require cgroup v1")?;
-        return Ok(None);
-    }
-    let artifacts = artifacts::build_or_skip()?;
-    if let Some(artifacts) = artifacts {
-        artifacts::install_tools(artifacts, "package-tools --kubernetes")?;
-    }
-    Ok(artifacts)
-}
-
 pub(super) struct Cluster {
     artifacts: &'static Path,
     directory: TempDir,
 }
 
 impl Cluster {
-    /// Sets up the nodes with kubeadm. Each one runs a member of Kubernetes' own store from the archive `image`.
-    pub(super) fn start(artifacts: &'static Path, nodes: usize, image: &Path) -> Result<Self> {
+    /// Sets up three nodes with kubeadm, and our image as their etcd. Returns `None` if this machine cannot run them.
+    pub(super) fn start_or_skip() -> Result<Option<Self>> {
+        if !Path::new("/sys/fs/cgroup/memory/tasks").exists() {
+            artifacts::record_skip("packages: Kubernetes nodes require cgroup v1")?;
+            return Ok(None);
+        }
+        let Some(artifacts) = artifacts::build_or_skip()? else {
+            return Ok(None);
+        };
+        artifacts::install_tools(artifacts, "package-tools --kubernetes")?;
+        artifacts::install_tools(artifacts, "peers")?;
+        let image = format!("dist/kvorum-{}-image.tar", env!("CARGO_PKG_VERSION"));
         let cluster = Self {
             artifacts,
             directory: TempDir::new()?,
         };
-        artifacts::run(cluster.command("up").arg(nodes.to_string()).arg(image))?;
-        Ok(cluster)
+        artifacts::run(cluster.command("up").arg("3").arg(artifacts.join(image)))?;
+        Ok(Some(cluster))
     }
 
     /// Runs a transcript on the first node's network, in a new directory with this name.
