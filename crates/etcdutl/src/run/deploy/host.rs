@@ -81,7 +81,8 @@ impl<'a> Host<'a> {
     }
 
     fn begin(&mut self, step: &[impl AsRef<OsStr>]) {
-        let words = Vec::from_iter(step.iter().map(shell_word)).join(&b' ');
+        // The empty quotes keep an empty word from vanishing.
+        let words = Vec::from_iter(step.iter().map(shell_word)).join(&b" ''"[..]);
         self.write(words.chain(&b"\0"[..]));
     }
 
