@@ -10,6 +10,8 @@ kind: ClusterConfiguration
 kubernetesVersion: "@VERSION@"
 imageRepository: localhost
 dns: { imageTag: test }
+# The default includes the nodes' addresses.
+networking: { serviceSubnet: 10.96.0.0/16 }
 etcd:
   local: { imageRepository: "@REPOSITORY@", imageTag: "@TAG@" }
 # Only the first node has an API server.
