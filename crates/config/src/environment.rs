@@ -19,7 +19,6 @@ use super::flags::{self, ServerFlag};
 use super::names::{self, SettingName};
 use super::problem::Problem;
 use super::settings::Config;
-use super::sources::SettingsReadOutcome;
 use super::value::FlagValueType;
 use super::{retired, secrets, spelling};
 use kvorum_logging::LogLine;
@@ -31,6 +30,20 @@ const VERSION: &str = "ETCD_VERSION";
 /// Environment variables that are not flags. etcd reads them but still warns that they are unrecognized; we
 /// do not warn.
 const NON_FLAG_VARIABLES: [&str; 1] = ["ETCD_UNSUPPORTED_ARCH"];
+
+#[derive(Debug, Default)]
+pub(super) struct ParsedEnvironment {
+    /// Names of the flags that were set, on the command line or by their environment variable.
+    pub(super) set: BTreeSet<&'static str>,
+    /// Names of the flags whose variable has an invalid value.
+    pub(super) invalid: BTreeSet<&'static str>,
+    /// Log lines about used and unrecognized environment variables.
+    pub(super) lines: Vec<LogLine>,
+    /// Misspelled environment variables and invalid values.
+    pub(super) problems: Vec<Problem>,
+    /// Environment variables whose flag is set too.
+    pub(super) conflicts: Vec<String>,
+}
 
 /// etcd's message for a variable whose flag is set too. The unbalanced parenthesis is etcd's, and tests match the
 /// whole message.
@@ -52,14 +65,14 @@ pub(super) fn set_flags_from_environment(
     variables: &[(OsString, OsString)],
     already_set: &BTreeSet<&'static str>,
     config: &mut Config,
-) -> SettingsReadOutcome {
-    let mut out = SettingsReadOutcome {
+) -> ParsedEnvironment {
+    let mut out = ParsedEnvironment {
         set: already_set.clone(),
-        ..SettingsReadOutcome::default()
+        ..ParsedEnvironment::default()
     };
     if let Some(value) = non_empty_variable(variables, VERSION) {
         let line = LogLine::warn("cannot set special environment variable");
-        out.early_lines.push(
+        out.lines.push(
             line.field("key", VERSION)
                 .display_field("value", value.display()),
         );
@@ -82,7 +95,7 @@ fn set_flag_from_variable(
     flag: &SettingName,
     value: &OsStr,
     config: &mut Config,
-    out: &mut SettingsReadOutcome,
+    out: &mut ParsedEnvironment,
 ) {
     let variable = flags::variable_name(flag.name);
     let redacted = secrets::redact(flag.name, value);
@@ -92,7 +105,7 @@ fn set_flag_from_variable(
         let line = line
             .field("variable-name", variable)
             .display_field("variable-value", redacted);
-        return out.early_lines.push(line);
+        return out.lines.push(line);
     };
     out.invalid.insert(flag.name);
     let is_secret = redacted != value.to_string_lossy();
@@ -103,10 +116,9 @@ fn set_flag_from_variable(
     };
     let text = format!("invalid value {value:?} for {variable}: {error}");
     if flag.is_unknown_to_etcd_3_7() {
-        out.early_lines.push(names::invalid_old_value_warning(text));
+        out.lines.push(names::invalid_old_value_warning(text));
     } else {
-        out.variable_problems
-            .push(Problem::new(text, flag.kind.remedy()));
+        out.problems.push(Problem::new(text, flag.kind.remedy()));
     }
 }
 
@@ -115,7 +127,7 @@ fn report_shadowed_and_unknown_variables(
     variables: &[(OsString, OsString)],
     already_set: &BTreeSet<&'static str>,
     flags_win: bool,
-    out: &mut SettingsReadOutcome,
+    out: &mut ParsedEnvironment,
 ) {
     let used: BTreeSet<String> = out
         .set
@@ -137,7 +149,7 @@ fn report_shadowed_and_unknown_variables(
             if flags_win {
                 let line =
                     LogLine::warn("environment variable is overridden by its command-line flag");
-                out.early_lines
+                out.lines
                     .push(line.display_field("environment-variable", variable));
                 continue;
             }
@@ -148,22 +160,21 @@ fn report_shadowed_and_unknown_variables(
             .filter(|flag| !value.is_empty() && !is_set(flag));
         if let Some(flag) = intended {
             let right = flag.env_var_name();
-            out.variable_problems.push(Problem::new(
+            out.problems.push(Problem::new(
                 format!(
                     "environment variable {variable:?} is not recognized; did you mean {right}?"
                 ),
                 format!("rename it to {right}, or unset it"),
             ));
         } else if is_unknown_backup_variable(&variable) && !value.is_empty() {
-            out.variable_problems.push(Problem::new(
+            out.problems.push(Problem::new(
                 format!("environment variable {variable:?} is not recognized"),
                 format!("use {BACKUP_PREFIX}_URL, _INTERVAL, _KEEP or _RECIPIENTS, or unset it"),
             ));
         } else if variable.starts_with(PREFIX) && !NON_FLAG_VARIABLES.contains(&&*variable) {
             let line = LogLine::warn("unrecognized environment variable");
             let setting = format!("{variable}={}", secrets::redact(&variable, value));
-            out.early_lines
-                .push(line.field("environment-variable", setting));
+            out.lines.push(line.field("environment-variable", setting));
         }
     }
 }

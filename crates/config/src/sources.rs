@@ -15,7 +15,7 @@ use super::{comments, environment, flags, go_runtime, names, startup};
 #[derive(Default)]
 pub(super) struct SettingsReadOutcome {
     /// Names of the flags that were set.
-    pub(super) set: BTreeSet<&'static str>,
+    set: BTreeSet<&'static str>,
     /// Names of the flags whose value is invalid.
     pub(super) invalid: BTreeSet<&'static str>,
     pub(super) early_lines: Vec<LogLine>,
@@ -24,7 +24,7 @@ pub(super) struct SettingsReadOutcome {
     pub(super) conflicts: Vec<String>,
     /// The variables, and flags by the names of their variables, that the configuration file overrules.
     pub(super) overruled: Vec<String>,
-    pub(super) variable_problems: Vec<Problem>,
+    variable_problems: Vec<Problem>,
     pub(super) file_errors: Vec<ConfigFileError>,
     /// The configuration file could not be read or parsed, so nothing is known about the member.
     pub(super) is_file_unusable: bool,
@@ -71,8 +71,8 @@ pub(super) fn read_variables_or_file(
                 .filter(|(name, _)| is_one_time(name))
                 .cloned(),
         );
-        let from_variables =
-            environment::set_flags_from_environment(&one_time, &command_line.set, config);
+        let problems =
+            environment::set_flags_from_environment(&one_time, &command_line.set, config).problems;
         let names = variables
             .iter()
             .map(|(name, _)| name.to_string_lossy().into_owned());
@@ -87,7 +87,7 @@ pub(super) fn read_variables_or_file(
             name.starts_with("ETCD_") && !counts && !is_one_time(&name.into())
         };
         SettingsReadOutcome {
-            variable_problems: from_variables.variable_problems,
+            variable_problems: problems,
             overruled: given.filter(is_overruled).collect(),
             ..replace_config_from_file(config)
         }
@@ -120,8 +120,15 @@ fn read_environment(
     variables: &[(OsString, OsString)],
     config: &mut Config,
 ) -> SettingsReadOutcome {
-    let mut sources = environment::set_flags_from_environment(variables, &command_line.set, config);
-    sources.invalid.extend(&command_line.invalid);
+    let read = environment::set_flags_from_environment(variables, &command_line.set, config);
+    let mut sources = SettingsReadOutcome {
+        set: read.set,
+        invalid: &read.invalid | &command_line.invalid,
+        early_lines: read.lines,
+        conflicts: read.conflicts,
+        variable_problems: read.problems,
+        ..SettingsReadOutcome::default()
+    };
     startup::raise_raft_timeouts_to_minimum(config, &mut sources.early_lines);
     // A flag with an invalid value must not also be reported as missing.
     let is_set = |name| sources.set.contains(name) || sources.invalid.contains(name);
