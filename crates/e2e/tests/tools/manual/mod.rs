@@ -18,7 +18,7 @@ use shell::Shell;
 /// Defines one test per route, and `ROUTES`. Each names the function that prepares its shell, and the
 /// causes of warnings that its commands and settings do not show.
 macro_rules! routes {
-    ($($test:ident: $route:literal, $prepare:path $(, $cause:ident)*;)*) => {
+    ($(fn $test:ident(): $route:literal, $prepare:path $(, $cause:ident)*;)*) => {
         pub(super) const ROUTES: &[&str] = &[$($route),*];
 
         $(#[test]
@@ -32,34 +32,34 @@ macro_rules! routes {
 }
 
 routes! {
-    chinese_quick_start_works: "readme-chinese", Shell::new;
-    first_session_in_the_readme_works: "readme", Shell::new;
-    inspect_page_works: "inspect", Shell::new;
-    monitor_page_works: "monitor", shell_with_promtool;
-    pages_about_keys_work: "keys", Shell::new;
-    runbook_repairs_a_cluster_with_tls_and_users: "emergencies", Shell::new;
+    fn chinese_quick_start_works(): "readme-chinese", Shell::new;
+    fn first_session_in_the_readme_works(): "readme", Shell::new;
+    fn inspect_page_works(): "inspect", Shell::new;
+    fn monitor_page_works(): "monitor", shell_with_promtool;
+    fn pages_about_keys_work(): "keys", Shell::new;
+    fn runbook_repairs_a_cluster_with_tls_and_users(): "emergencies", Shell::new;
     // Its name puts it into the full tier's stage that has the previous release.
-    upgrade_page_works_with_the_previous_release: "upgrade", shell_with_previous_release;
+    fn upgrade_page_works_with_the_previous_release(): "upgrade", shell_with_previous_release;
 }
 
 mod full_tier {
     use super::{Shell, route, shell_with_age, shell_with_official_etcd};
 
     routes! {
-        backup_page_works: "backup", Shell::new;
-        continuous_backup_page_works: "continuous-backup", shell_with_age;
-        deploy_brings_hosts_to_their_wanted_state: "deploy", Shell::new, EXIT;
-        doctor_page_works: "doctor", Shell::new;
-        enable_tls_page_works: "enable-tls", Shell::new, PLAINTEXT_URL, BAD_HANDSHAKE, OTHER_SETTINGS;
-        follower_cannot_forward_a_promotion_so_the_tool_asks_the_leader: "promote", Shell::new;
-        members_page_works: "members", Shell::new, EXIT, PLAINTEXT_URL, TLS, EXPIRING_CERTIFICATE;
-        migrate_page_works: "migrate", shell_with_official_etcd, ETCD_PEER, SWITCH;
-        reinstalling_leaves_the_service_as_it_was: "reinstall", Shell::new;
-        runbook_changes_a_cluster_with_tls_and_users: "routine", Shell::new, BAD_HANDSHAKE;
-        sites_page_works: "sites", Shell::new;
-        tls_page_works: "tls", Shell::new, BAD_HANDSHAKE;
-        tune_page_works: "tune", Shell::new;
-        unit_waits_retries_and_fails_as_operators_expect: "unit", Shell::new, EXIT;
+        fn backup_page_works(): "backup", Shell::new;
+        fn continuous_backup_page_works(): "continuous-backup", shell_with_age;
+        fn deploy_brings_hosts_to_their_wanted_state(): "deploy", Shell::new, EXIT;
+        fn doctor_page_works(): "doctor", Shell::new;
+        fn enable_tls_page_works(): "enable-tls", Shell::new, PLAINTEXT_URL, BAD_HANDSHAKE, OTHER_SETTINGS;
+        fn follower_cannot_forward_a_promotion_so_the_tool_asks_the_leader(): "promote", Shell::new;
+        fn members_page_works(): "members", Shell::new, EXIT, PLAINTEXT_URL, TLS, EXPIRING_CERTIFICATE;
+        fn migrate_page_works(): "migrate", shell_with_official_etcd, ETCD_PEER, SWITCH;
+        fn reinstalling_leaves_the_service_as_it_was(): "reinstall", Shell::new;
+        fn runbook_changes_a_cluster_with_tls_and_users(): "routine", Shell::new, BAD_HANDSHAKE;
+        fn sites_page_works(): "sites", Shell::new;
+        fn tls_page_works(): "tls", Shell::new, BAD_HANDSHAKE;
+        fn tune_page_works(): "tune", Shell::new;
+        fn unit_waits_retries_and_fails_as_operators_expect(): "unit", Shell::new, EXIT;
     }
 }
 
