@@ -325,10 +325,11 @@ wait_until_ready() {
   local start=$SECONDS status reported='' state
   until is_ready; do
     status=$(property StatusText) state=$(property ActiveState,Job | tr -d '\n')
-    [[ $state != inactive || $(property ExecMainStatus) != 0 ]] ||
-      fail "has been removed from the cluster." "Take it out with \`etcdutl init --remove $name\`, or bring it back with \`etcdutl deploy --replace $name\`."
     # A member exits once in order to be replaced or repaired.
     if [[ $state = failed || $state = inactive || $(property NRestarts) -gt 2 ]]; then
+      # Only a removed member exits (code 1) with the status 0.
+      [[ $(property ExecMainCode) != 1 || $(property ExecMainStatus) != 0 ]] ||
+        fail "has been removed from the cluster." "Take it out with \`etcdutl init --remove $name\`, or bring it back with \`etcdutl deploy --replace $name\`."
       fail "does not stay up: $(journalctl --quiet --output=cat --unit=kvorum.service --lines=200 | grep -E '"(fatal|panic|warn)"' | tail -n 1)" "See \`journalctl -u kvorum\` there. If a new setting is the cause, change it back with --set."
     elif ((patience > 0 && SECONDS - start > patience)); then
       [ ! -e "$once/kvorum.env" ] || status+=$'\n'"To give up what it waits for, run \`etcdutl deploy --cancel\`."
