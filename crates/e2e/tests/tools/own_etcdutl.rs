@@ -108,6 +108,7 @@ fn normalize_line(line: &str) -> Option<String> {
         }
         // Our extra flags in the help for `migrate`, and our extra commands.
         _ if line.contains("Kvorum only")
+            || line.starts_with("  deploy ")
             || line.starts_with("  init ")
             || line.starts_with("  save ")
             || line.starts_with("  backup ") =>
