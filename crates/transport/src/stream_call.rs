@@ -120,9 +120,8 @@ impl Http2StreamingCall {
         turn: &mut Turn,
         http2: &mut Http2Session<C>,
     ) -> Result<(), Status> {
-        self.deliver_requests(turn)?;
         // Backpressure: keep the receive window closed until the service catches up.
-        if !self.state.can_accept_request() {
+        if !self.deliver_requests(turn)? {
             return Ok(());
         }
         self.release_window(http2);
@@ -141,8 +140,13 @@ impl Http2StreamingCall {
         }
     }
 
-    fn deliver_requests(&mut self, turn: &mut Turn) -> Result<(), Status> {
-        while self.state.can_accept_request() && !self.received_sole_request() {
+    /// Returns whether the service has all complete requests. Its capacity cannot tell that afterwards, because other
+    /// threads free it.
+    fn deliver_requests(&mut self, turn: &mut Turn) -> Result<bool, Status> {
+        while !self.received_sole_request() {
+            if !self.state.can_accept_request() {
+                return Ok(false);
+            }
             let Some(message) = self.decoder.next()? else {
                 break;
             };
@@ -154,7 +158,7 @@ impl Http2StreamingCall {
         if self.received_sole_request() {
             self.decoder = MessageDecoder::new(0, false);
         }
-        Ok(())
+        Ok(true)
     }
 
     fn received_sole_request(&self) -> bool {
