@@ -44,7 +44,8 @@ spec:
             {{- include "kvorum.internal.statefulSetFlags" . | nindent 12 }}
             - --replicas={{ .Values.replicas }}
             - --endpoints={{ include "kvorum.internal.podUrls" (list . 1 2379) }}
-            - --timeout=20s
+            # Outlasts the DNS cache, which can have the old address of a pod that has just restarted.
+            - --timeout=45s
             - --current-key=$(CURRENT_KEY)
             {{- if or (not $isPublished) (and $isApplied $isRolledOut) }}
             - --new-key={{ $key }}
