@@ -397,7 +397,13 @@ impl Core {
                 self.checkpoints.request_checkpoint();
                 return self.queues.apply.push_back(apply::ApplyInput::Defragment);
             }
-            CoreInput::Checkpoint => return self.checkpoints.request_checkpoint(),
+            CoreInput::Checkpoint => {
+                self.checkpoints.request_checkpoint();
+                if self.apply.applied_index() > self.last_checkpoint() {
+                    return;
+                }
+                consensus::ConsensusInput::AdvanceLog
+            }
             CoreInput::LowDiskSpace(merge_bytes) => {
                 self.tight_merge_bytes = merge_bytes;
                 self.log.set_disk_space_low(merge_bytes.is_some());

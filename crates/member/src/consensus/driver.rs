@@ -415,6 +415,7 @@ impl Consensus {
             }
             ConsensusInput::PeerDisconnected(peer) => self.on_peer_disconnected(peer),
             ConsensusInput::Removed(by, history) => self.on_removal_notice(by, history),
+            ConsensusInput::AdvanceLog => self.advance_log(),
             ConsensusInput::AdvanceElection => self.fast_forward_election_timer(),
             ConsensusInput::TransferLeader(to) => self.node.transfer_leader(to.0),
             ConsensusInput::Campaign => self.campaign(),

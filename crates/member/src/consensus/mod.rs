@@ -302,6 +302,8 @@ pub enum ConsensusInput {
     /// election timeout counts as elapsed (`--initial-election-tick-advance`).
     /// Source: etcd 3.7.1 `server/etcdserver/server.go`, `adjustTicks`.
     AdvanceElection,
+    /// Asks for an entry that changes nothing.
+    AdvanceLog,
     /// Transfers leadership to the given member.
     TransferLeader(MemberId),
     /// Starts an election now, without waiting for the election timeout.

@@ -85,7 +85,7 @@ pub enum CoreInput {
     TransferLeader(MemberId),
     /// Reduces the reported size of the store to the size in use.
     Defragment,
-    /// Requests a checkpoint regardless of the policy.
+    /// Requests a checkpoint regardless of the policy, and the new entry that it needs.
     Checkpoint,
     /// While the disk is nearly full, the live bytes that a merge may copy. Requests a checkpoint, so that old files can go.
     LowDiskSpace(Option<u64>),

@@ -1,8 +1,6 @@
 //! Monitors free disk space: feeds measurements to [`DiskSpaceTracker`], executes its decisions, and logs advice for
 //! the operator.
 
-mod segment_cleanup;
-
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -15,15 +13,16 @@ use kvorum_member::disk_space::{
 use kvorum_storage::reserve::DiskReserve;
 use kvorum_storage::vfs::{OsVfs, Vfs as _};
 use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
 use super::data_directory::DataDirectory;
 use crate::MemberHandle;
 use crate::memory::MemoryPlan;
-use segment_cleanup::RetiredSegmentCleaner;
 
 /// Retry delay after failing to read the free disk space.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the low disk space warning is repeated.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -166,7 +165,7 @@ pub fn spawn_monitor_thread(member: MemberHandle, monitor: DiskSpaceMonitor) {
 }
 
 fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMonitor) {
-    let mut cleaner = RetiredSegmentCleaner::default();
+    let mut cleanup: Option<JoinHandle<()>> = None;
     let mut reporter = LowSpaceReporter::default();
     while !member.is_stopping() {
         // The core cannot report a write that blocks it.
@@ -196,11 +195,20 @@ fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMo
             }
         };
         let are_files_short = monitor.memory.is_on_tmpfs && member.memory().pressure().is_tight();
-        if reporter.is_tight || are_files_short {
-            cleaner.start_cleanup_if_due(member);
+        if (reporter.is_tight || are_files_short) && cleanup.iter().all(JoinHandle::is_finished) {
+            cleanup = Some(tokio::spawn(release_retired_segments(member.clone())));
         }
         kvorum_threads::sleep(pause);
     }
+}
+
+/// A segment is deleted once no checkpoint lists it. Normally writes bring that about, but a full member accepts none.
+async fn release_retired_segments(member: MemberHandle) {
+    let retired = member.query_core(|core| core.applied_state().segment_counts().retired);
+    if retired.await.unwrap_or(0) > 0 {
+        member.send_core_input(core::CoreInput::Checkpoint);
+    }
+    tokio::time::sleep(CLEANUP_INTERVAL).await;
 }
 
 fn publish_disk_space_to_core_and_metrics(

@@ -156,6 +156,40 @@ fn member_that_the_store_has_outgrown_returns_once_it_has_shrunk() {
     cluster.wait_for_equal_hashes();
 }
 
+/// Each merge needs a checkpoint, and each checkpoint a new entry, which no client provides here.
+#[test]
+fn member_that_is_aside_frees_space_in_an_idle_cluster() {
+    let Some((cluster, disks)) = start(&[Kvorum; 3], 1) else {
+        return;
+    };
+    cluster.move_leader_to(1);
+    block_on(async {
+        let open = RawGrpcConnection::open(cluster.client_port(0)).await;
+        let connection = open.expect("the server accepts connections");
+        for number in 0..64 {
+            let key = format!("/{}/{number}", number % 2);
+            let put = connection.put_value_of_size(&key, 1 << 20).await;
+            put.expect("the disk has room");
+        }
+    });
+    let stored_bytes = || -> u64 {
+        let files = std::fs::read_dir(disks[0].data_directory().join("member/state"));
+        let files = files.expect("the member has a state").flatten();
+        files.flat_map(|it| it.metadata()).map(|it| it.len()).sum()
+    };
+    // The member's own cleanup makes some room, which must not bring it back.
+    let keep_low = || disks[0].add_ballast(disks[0].free_bytes().saturating_sub(LEFT_BYTES) + 1);
+    cluster.poll_until("the member to step aside", || {
+        keep_low();
+        cluster.log_lines(0).concat().contains(ASIDE).then_some(())
+    });
+    assert!(stored_bytes() > 48 << 20);
+    cluster.etcdctl_ok_on(1, &["del", "--prefix", "/0/"]);
+    let revision = cluster.endpoint_status(1).expect("a status").revision;
+    cluster.etcdctl_ok_on(1, &["compaction", &revision.to_string()]);
+    cluster.poll_until("the merges", || (stored_bytes() < 36 << 20).then_some(()));
+}
+
 #[test]
 fn full_learner_stops_nobody() {
     let Some(mut cluster) = TestCluster::start(&[Kvorum], &[]) else {

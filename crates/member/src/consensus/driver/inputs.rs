@@ -93,7 +93,9 @@ impl Consensus {
     /// Queues a proposal for the next poll, unless the member is overloaded.
     pub(super) fn queue_proposal(&mut self, id: RequestId, entry: eraftpb::Entry) {
         let proposer = Proposer::Local(id);
-        if self.trouble().is_some() {
+        // A full member's own witness lets it free space.
+        let is_exempt = id == RequestId(0) && !self.standing().has_left_log;
+        if self.trouble().is_some() && !is_exempt {
             return self.reject_proposal(proposer, RejectReason::SteppedAside);
         }
         self.queue_proposal_unless_overloaded(PENDING_APPLY_ENTRIES_MAX, proposer, entry, None);

@@ -157,6 +157,16 @@ impl Consensus {
         }
     }
 
+    /// An ordinary learner must cost the voters nothing, so it waits for their next write.
+    pub(super) fn advance_log(&mut self) {
+        let raft = &self.node.raft;
+        if raft.leader_id != raft::INVALID_ID
+            && (raft.promotable() || self.config.serves_as_learner)
+        {
+            self.propose_witness();
+        }
+    }
+
     /// Bypasses the queue and its limits, which a hung disk soon reaches.
     fn append_witness(&mut self) {
         let raft = &mut self.node.raft;
