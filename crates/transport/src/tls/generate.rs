@@ -71,7 +71,8 @@ fn generate_self_signed_pem(
     hosts: &[&str],
     validity: Duration,
 ) -> Result<(String, String), rcgen::Error> {
-    let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
+    let hosts = hosts.iter().filter(|host| !host.is_empty());
+    let hosts: Vec<String> = hosts.map(|&host| host.to_owned()).collect();
     let mut params = CertificateParams::new(hosts)?;
     let now = SystemTime::now();
     params.not_before = now.into();
@@ -107,4 +108,19 @@ fn write_atomically(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(&temporary, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject as _;
+
+    #[test]
+    fn url_without_a_host_adds_no_name_to_the_certificate() {
+        let (pem, _) =
+            super::generate_self_signed_pem(&["", "a"], super::Duration::from_secs(1)).unwrap();
+        let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        // A sequence with just that DNS name.
+        assert!(der.windows(5).any(|it| it == b"\x30\x03\x82\x01a"));
+    }
 }
