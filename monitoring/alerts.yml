@@ -164,6 +164,19 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.file }} on {{ $labels.instance }} has expired."
+      - alert: KvorumTrialMismatch
+        expr: kvorum_trial_mismatch_revision > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} is on trial, and differs from the voters at revision {{ printf "%.0f" $value }}.'
+      - alert: KvorumTrialUncompared
+        expr: (kvorum_trial_active unless kvorum_trial_mismatch_revision > 0) * (time() - kvorum_trial_last_match_timestamp_seconds) > 10800
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is on trial, but has no recent comparison with the voters."
       - alert: KvorumBackupStale
         expr: kvorum_backup_age_seconds > 300
         for: 1m

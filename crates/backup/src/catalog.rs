@@ -10,6 +10,17 @@ use crate::name::{ChainId, LogRange, Object, ObjectName, Position, Run};
 /// The chains of a backup.
 pub type Catalog = BTreeMap<ChainId, Chain>;
 
+/// A warning, if the member behind `id` had stopped matching the voters by `revision`. It marks only its current chain.
+pub fn describe_mismatch(catalog: &Catalog, id: ChainId, revision: i64) -> Option<String> {
+    let own = catalog.iter().filter(|(it, _)| it.member == id.member);
+    own.flat_map(|it| &it.1.markers).find_map(|it| match it {
+        Marker::Mismatch(last) if *last < revision => Some(format!(
+            "chain {id} may be wrong after revision {last}: its member has differed from the voters"
+        )),
+        _ => None,
+    })
+}
+
 /// The objects of one chain. Log objects overlap if a member has shipped entries again after a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chain {
@@ -66,7 +77,7 @@ impl Chain {
     pub(crate) fn claims(&self) -> impl Iterator<Item = Run> {
         self.markers.iter().filter_map(|marker| match marker {
             Marker::Claim(run) => Some(*run),
-            Marker::Keep | Marker::Followed(_) => None,
+            Marker::Keep | Marker::Followed(_) | Marker::Mismatch(_) => None,
         })
     }
 

@@ -31,7 +31,7 @@ mod time_doubts;
 
 pub use bookmark::Bookmark;
 pub use branches::split_branches;
-pub use catalog::{Catalog, Chain, Span};
+pub use catalog::{Catalog, Chain, Span, describe_mismatch};
 pub use forks::find_fork;
 pub use marker::{Marker, Succession};
 pub use name::{ChainId, LogRange, Object, ObjectName, Position, Run, WallTime};

@@ -15,6 +15,8 @@ pub enum Marker {
     Keep,
     /// A restore or a recovery has ended the chain.
     Followed(Succession),
+    /// The member was on trial, and has differed from the voters after this revision.
+    Mismatch(i64),
 }
 
 /// Says that another history has taken the place of a chain's.
@@ -36,6 +38,7 @@ impl Marker {
             Self::Claim(Run { id, parent, link }) => {
                 format!("{folder}/{:020}-0-{parent}-{id}", link.0 + 1)
             }
+            Self::Mismatch(revision) => format!("{folder}/mismatch-{revision}"),
             Self::Keep => format!("{folder}/{KEEP}"),
             Self::Followed(Succession { end, by }) => {
                 let by = by.folder().replace('/', "-");
@@ -48,6 +51,7 @@ impl Marker {
     pub fn parse(chain: ChainId, path: &str) -> Option<Self> {
         let marker = match path.rsplit_once('/')?.1.splitn(4, '-').collect::<Vec<_>>()[..] {
             [KEEP] => Self::Keep,
+            ["mismatch", revision] => Self::Mismatch(revision.parse().ok()?),
             ["followed", index, time, by] => Self::Followed(Succession {
                 end: (LogIndex(index.parse().ok()?), WallTime(time.parse().ok()?)),
                 by: ChainId::parse(&by.replacen('-', "/", 1))?,

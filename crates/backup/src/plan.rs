@@ -48,7 +48,7 @@ pub enum Unreachable {
 pub(crate) struct Route {
     pub(crate) chain: ChainId,
     pub(crate) base: Position,
-    end: Position,
+    pub(crate) end: Position,
 }
 
 /// Where a replay stops.

@@ -12,7 +12,7 @@ use kvorum_proto::ids::{MemberId, RequestId};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::Vfs;
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, describe_mismatch};
 use crate::format::{Record, decode_log, read_header};
 use crate::name::{ChainId, Object, ObjectName, Position};
 use crate::plan::{Route, Stop, Target, Unreachable, plan};
@@ -41,7 +41,7 @@ pub struct Restored {
     pub base: Position,
     /// The last entry applied.
     pub position: Position,
-    /// A message for each unusable object that another base or chain made up for.
+    /// A message for each unusable object that another base or chain made up for, and for a state after a mismatch.
     pub failures: Vec<String>,
 }
 
@@ -67,7 +67,8 @@ pub fn restore<V: Vfs>(
     source: &impl ObjectSource,
     scratch: &CheckpointDir<V>,
 ) -> Result<Restored, RestoreError> {
-    let (routes, stop) = plan(catalog, target)?;
+    let (mut routes, stop) = plan(catalog, target)?;
+    routes.sort_by_key(|it| describe_mismatch(catalog, it.chain, it.end.revision).is_some());
     let (mut unusable, mut failures) = (Vec::new(), Vec::new());
     for route @ Route { chain, base, .. } in routes {
         let logs = needed_logs(catalog, route, stop);
@@ -99,6 +100,7 @@ pub fn restore<V: Vfs>(
         let position = replay.position;
         let Err((name, cause)) = replayed else {
             let state = replay.state.into_state();
+            failures.extend(describe_mismatch(catalog, chain, position.revision));
             return Ok(Restored {
                 state,
                 chain,

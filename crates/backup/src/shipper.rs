@@ -201,6 +201,11 @@ impl Shipper {
         }
     }
 
+    /// The chain that new entries go to, if any.
+    pub fn current_chain(&self) -> Option<ChainId> {
+        (self.phase == Phase::Shipping).then_some(self.chain)
+    }
+
     /// Takes the entries that the member has just applied.
     pub fn push(&mut self, entries: &[AppliedEntry], now: Now) {
         let stamp = self.stamper.stamp(now, self.newest_read.map(|it| it.asked));

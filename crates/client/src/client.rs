@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
 use kvorum_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use kvorum_proto::grpc::SOLE_ENDPOINT_KEY;
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
@@ -33,6 +34,7 @@ const DIAL_TIMEOUT_FALLBACK: Duration = Duration::from_secs(20);
 pub(crate) const TOKEN_REFRESHES_MAX: u32 = 10;
 
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
 /// Whether a call is retried when the server is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -288,6 +290,9 @@ impl Client {
             let pooled = self.pool.get_connection().await;
             *last_error = None;
             let mut headers = Cow::Borrowed(headers);
+            if matches!(path, AUTHENTICATE | MEMBER_LIST) && self.pool.len() == 1 {
+                (headers.to_mut()).insert(SOLE_ENDPOINT_KEY, HeaderValue::from_static("true"));
+            }
             if searches > 0 {
                 headers
                     .to_mut()

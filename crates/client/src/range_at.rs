@@ -7,7 +7,7 @@ use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum_proto::mvccpb::KeyValue;
 
 use crate::client::Client;
-use crate::error::{Code, Error, Status};
+use crate::error::{Code, Error, NOT_FOR_LEARNER, Status};
 use crate::kv::KeyRange;
 use crate::page_cursor::{PageCursor, RESERVED_PREFIX};
 
@@ -137,7 +137,16 @@ impl RangeAt {
             Origin::Cluster(client) => {
                 let mut client = client.clone();
                 client.response_bytes_max = bytes_max;
-                client.range(&request).await
+                match client.range(&request).await {
+                    // A given revision is the same on every member that has it.
+                    Err(Error::Status(it))
+                        if it.message == NOT_FOR_LEARNER && self.revision > 0 =>
+                    {
+                        request.serializable = true;
+                        client.range(&request).await
+                    }
+                    result => result,
+                }
             }
             Origin::Saved(source) => source.range(&request).map_err(|message| {
                 Error::Status(Status {

@@ -561,7 +561,7 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
             "false", Works,
             "When this member is the leader, automatically promote learners that have caught up."),
         flag("kvorum-serve-as-learner", Bool(|c| &mut c.kvorum_serve_as_learner), "false", Works,
-            "As a learner, be a read replica: serve all clients, and never be promoted automatically."),
+            "As a learner, be a read replica: serve all clients, and never be promoted automatically. Beside etcd voters, be on trial: only compare, inspect and back up."),
         flag("kvorum-leader-priority", Uint(|c| &mut c.kvorum_leader_priority), "1", Works,
             "The healthy voter with the highest priority becomes the leader. With 0, this member leads only if no other can."),
         flag("kvorum-restore", Path(|c| &mut c.kvorum_restore), "", Works,

@@ -9,8 +9,9 @@ use kvorum_auth::{CallCredentials, CallUser};
 use kvorum_insight::{KeyInterval, KeySpanSet, key_spans_readable_by};
 use kvorum_member::apply::{ReadView, RequestError};
 use kvorum_member::auth::PermissionChecker;
+use kvorum_proto::grpc::SOLE_ENDPOINT_KEY;
 use kvorum_runtime::{MemberHandle, errors};
-use kvorum_transport::{CallContext, Code, InProcessCaller, ReadinessGate, Status};
+use kvorum_transport::{CallContext, Code, InProcessCaller, Metadata, ReadinessGate, Status};
 use prost::Message;
 use tokio::time::timeout;
 
@@ -76,7 +77,7 @@ impl DashboardUserContext {
 
     /// Applies the same access check as `MemberList` and `LeaseTimeToLive`.
     pub(crate) fn check_identified(&self) -> Result<(), Status> {
-        if self.member.refuses_as_learner() {
+        if self.member.refuses_as_learner() && !self.member.is_on_trial() {
             return Err(to_dashboard_status(RequestError::NotSupportedForLearner));
         }
         self.check_access(|it| it.check_identified())
@@ -104,9 +105,13 @@ impl DashboardUserContext {
         path: &str,
         request: impl Message,
     ) -> Result<R, Status> {
+        let mut context = self.context.clone();
+        let token = (self.context.metadata.get_str("token")).map(|it| ("token", it));
+        let pairs = Vec::from_iter(token.into_iter().chain([(SOLE_ENDPOINT_KEY, "true")]));
+        context.metadata = Metadata::from_pairs(&pairs);
         let reply = self
             .caller
-            .call(path, self.context.clone(), request.encode_to_vec().into())
+            .call(path, context, request.encode_to_vec().into())
             .await?;
         R::decode(reply).map_err(|error| Status::new(Code::Internal, error.to_string()))
     }

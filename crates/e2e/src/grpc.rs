@@ -117,7 +117,7 @@ impl RawGrpcConnection {
     /// The connection or the HTTP/2 handshake fails.
     pub async fn open_with_window(port: u16, bytes: u32) -> Result<Self, RawGrpcError> {
         let address = (Ipv4Addr::LOCALHOST, port).into();
-        Self::open_at_with_window(address, bytes).await
+        Self::open_at_with_window(address, None, bytes).await
     }
 
     /// Like [`Self::open_with_window`], for a server on any host.
@@ -126,9 +126,10 @@ impl RawGrpcConnection {
     /// The connection or the HTTP/2 handshake fails.
     pub async fn open_at_with_window(
         address: SocketAddr,
+        tls: Option<&TlsOptions>,
         bytes: u32,
     ) -> Result<Self, RawGrpcError> {
-        Self::connect(address, None, bytes, HEADER_LIST_BYTES).await
+        Self::connect(address, tls, bytes, HEADER_LIST_BYTES).await
     }
 
     /// Connects with TLS. It reads the files anew each time, so a test may replace them.

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 /// The server implementation and release to test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerUnderTest {
-    /// Official etcd 3.7.1, the reference for Kvorum's behavior.
+    /// Official etcd 3.7.1, the reference for Kvorum's behavior, or the later patch release in `KVORUM_ETCD_OFFICIAL`.
     Official371,
     /// Official etcd 3.6.14.
     Official3614,
@@ -29,7 +29,9 @@ pub enum ServerUnderTest {
 impl ServerUnderTest {
     /// Returns the server's binary. Records a skip and returns `None` if it is unavailable.
     pub fn etcd_binary(self) -> Option<PathBuf> {
+        let substitute = std::env::var_os("KVORUM_ETCD_OFFICIAL").map(PathBuf::from);
         match self.install_dir_name() {
+            Some(_) if self == Self::Official371 && substitute.is_some() => substitute,
             Some(folder) => third_party_file(folder, "etcd"),
             None if self == Self::PreviousRelease => previous_release_binary(),
             None => Some(kvorum_binary("etcd")),
@@ -87,7 +89,10 @@ pub fn third_party_file(name: &str, file: &str) -> Option<PathBuf> {
     let reason = known
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix('\t'))
-        .unwrap_or("not installed; run `./run test peers`");
+        .unwrap_or(match name {
+            "client-apiserver" => "not built; run `./run test apiserver-client`",
+            _ => "not installed; run `./run test peers`",
+        });
     record_skip(name, reason);
     None
 }

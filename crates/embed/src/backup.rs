@@ -16,7 +16,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_backup::{Position, Shipper, StartingMember};
+use kvorum_backup::{Marker, Position, Shipper, StartingMember};
 use kvorum_runtime::bootstrap::BootstrappedMember;
 use kvorum_runtime::{EntrySink, MemberHandle, lower_priority};
 use kvorum_threads::JoinHandle;
@@ -31,6 +31,7 @@ use shared::SharedBackup;
 /// How long a stopping member keeps uploading. The next start ships the rest.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
+const MARK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A member's continuous backup. Drop it after the core thread has stopped, to upload the last entries.
 pub(crate) struct Backup {
@@ -115,6 +116,7 @@ async fn ship_until_stopped(
     let mut tasks = JoinSet::new();
     tokio::select! {
         () = ship_until_flushed(shared, member, &mut tasks) => return,
+        () = mark_chains_after_mismatch(shared, member) => {}
         _ = stopped => shared.with_shipper(|shipper, _| shipper.stop()),
     }
     if timeout(
@@ -125,6 +127,23 @@ async fn ship_until_stopped(
     .is_err()
     {
         warn!("stopping with unfinished backup requests");
+    }
+}
+
+/// Never returns. A member on trial keeps uploading after a mismatch, because most of its keys are still right.
+async fn mark_chains_after_mismatch(shared: &SharedBackup, member: &MemberHandle) {
+    let mut marked = None;
+    loop {
+        if let Some(marker) = member.trial_mismatch().map(Marker::Mismatch)
+            && let Some(chain) = shared.with_shipper(|shipper, _| shipper.current_chain())
+            && marked != Some(chain)
+        {
+            match shared.settings.bucket.put_marker(chain, marker).await {
+                Ok(()) => marked = Some(chain),
+                Err(error) => warn!(action = "mark the mismatch", %error, "backup request failed"),
+            }
+        }
+        sleep(MARK_INTERVAL).await;
     }
 }
 

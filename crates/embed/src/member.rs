@@ -13,6 +13,7 @@ use kvorum_metrics::Metrics;
 use kvorum_mvcc::watch;
 use kvorum_runtime::admission::Admission;
 use kvorum_runtime::bootstrap::StartContext;
+use kvorum_runtime::cluster::corruption::run_trial;
 use kvorum_runtime::disk::data_directory::DataDirectory;
 use kvorum_runtime::memory::MemoryPlan;
 use kvorum_runtime::{
@@ -52,7 +53,7 @@ pub(crate) fn bootstrap_and_start_member(
     context.answer_peers(None);
     let (bootstrapped, admission) = started?;
     let election_timeout = bootstrap::election_timeout(config);
-    let identity = bootstrapped.identity;
+    let (identity, trial) = (bootstrapped.identity, bootstrapped.trial);
     let backup = backup.map(|settings| Backup::new(settings, &bootstrapped));
     let options = MemberStartOptions {
         settings: CoreSettings {
@@ -84,6 +85,7 @@ pub(crate) fn bootstrap_and_start_member(
             strict_reconfig_check: config.strict_reconfig_check,
             learners_max: usize::try_from(config.max_learners).unwrap_or(usize::MAX),
             compares_digests: config.kvorum_digest,
+            starts_on_trial: trial.is_some(),
             unhealthy_during_defrag: config
                 .feature_gates
                 .enabled(FeatureGate::StopGRPCServiceOnDefrag),
@@ -104,6 +106,10 @@ pub(crate) fn bootstrap_and_start_member(
     };
     ports::set_static_info_metrics(config, identity, metrics);
     let running = RunningMember::start(bootstrapped, options)?;
+    if let Some(record) = trial {
+        let (member, files) = (running.member.clone(), running.files.clone());
+        clients.spawn(run_trial(member, files, record));
+    }
     let backup = backup
         .map(|backup| backup.start(&running.member))
         .transpose()?;

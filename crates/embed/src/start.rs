@@ -6,6 +6,7 @@ use kvorum_runtime::admission::{self, Admission};
 use kvorum_runtime::bootstrap::{
     self, BootstrappedMember, StartContext, check_version_compatibility,
 };
+use kvorum_runtime::cluster::corruption::begin_trial;
 use kvorum_storage::vfs::OsVfs;
 use tracing::{info, warn};
 
@@ -55,5 +56,14 @@ pub(crate) fn bootstrap_member(
         }
     };
     let admission = Admission::new(&start, &launch, context);
-    Ok((bootstrap::launch(config, start, launch)?, admission))
+    let members = match (&launch, start.member()) {
+        (Launch::Join(new), _) => new.members.clone(),
+        (Launch::Restart, Some(data)) => data.membership.members().cloned().collect(),
+        _ => Vec::new(),
+    };
+    let mut started = bootstrap::launch(config, start, launch)?;
+    if config.kvorum_serve_as_learner {
+        context.wait_for(begin_trial(&mut started, &members, context))?;
+    }
+    Ok((started, admission))
 }

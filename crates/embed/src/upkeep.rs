@@ -93,6 +93,7 @@ pub(crate) async fn run_startup_defrag_and_corruption_check(
         defragment_if_above_threshold(member, threshold_megabytes.saturating_mul(1 << 20)).await;
     }
     if has_restarted
+        && !member.is_on_trial()
         && config
             .feature_gates
             .enabled(FeatureGate::InitialCorruptCheck)

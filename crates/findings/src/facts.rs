@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::report::{AsideCause, HexMemberId, MemberStatusReport, VersionReport};
+use crate::upkeep::TrialScore;
 use crate::{BackupState, Upkeep};
 
 /// A shorter silence may be a restart or a busy machine.
@@ -250,6 +251,10 @@ impl ClusterFacts {
 impl MemberFacts {
     pub(crate) fn upkeep(&self) -> Option<&Upkeep> {
         self.live.as_ref()?.upkeep.as_ref()
+    }
+
+    pub(crate) fn trial(&self) -> Option<TrialScore> {
+        self.upkeep()?.trial
     }
 
     pub(crate) fn has_leader(&self) -> bool {

@@ -6,7 +6,7 @@
 use kvorum_proto::ids::MemberId;
 use serde::Serialize;
 
-use crate::checks::ENDPOINT;
+use crate::checks::{ENDPOINT, TRIAL};
 use crate::report::HexMemberId;
 use crate::{
     ClusterFacts, EndpointFacts, FailureReason, Finding, Health, MemberFacts, Severity, examine,
@@ -63,6 +63,9 @@ pub struct Overview {
     pub can_lose: Option<usize>,
     /// What is wrong, in sentences. It includes all that makes `doctor` fail.
     pub problems: Vec<String>,
+    /// What each learner on trial has shown, unless that is a problem.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub trials: Vec<String>,
     /// The last entry that the leader has applied.
     #[serde(skip)]
     pub leader_applied: Option<u64>,
@@ -131,10 +134,12 @@ impl Overview {
             // The check waits for this to last, but after a restart, `--wait` must not end before the links are up.
             problems.push("Some voters do not reach each other.".to_owned());
         }
+        let trials = (findings.iter()).filter(|it| it.id == TRIAL && !is_problem(it));
         Self {
             quorum: cluster.quorum(),
             can_lose,
             problems,
+            trials: trials.map(|it| it.summary.english.clone()).collect(),
             leader_applied: leader.and_then(|it| it.applied),
             cluster: cluster.clone(),
             members,

@@ -42,6 +42,19 @@ pub struct Upkeep {
     /// `None` unless the member is a read replica.
     pub(crate) replica_serves: Option<bool>,
     pub(crate) known_replicas: usize,
+    pub(crate) trial: Option<TrialScore>,
+}
+
+/// What a learner on trial has shown.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct TrialScore {
+    pub(crate) first_match_age: Option<f64>,
+    pub(crate) last_match_age: Option<f64>,
+    pub(crate) comparisons: f64,
+    pub(crate) entries: f64,
+    pub(crate) revision: f64,
+    pub(crate) mismatch: Option<f64>,
 }
 
 /// The use of one limit of the quota file.
@@ -138,6 +151,7 @@ impl Upkeep {
     pub fn from_metrics(page: &MetricsPage, now: f64) -> Option<Self> {
         page.value("kvorum_disk_free_bytes")?;
         let positive = |name| page.value(name).filter(|value| *value > 0.0);
+        let since = |name| positive(name).map(|time| now - time);
         let age = |name, label, wanted: &str| {
             let mut times = page.series(name, [label]);
             let found = times.find(|([value], time)| *value == wanted && *time > 0.0);
@@ -165,22 +179,27 @@ impl Upkeep {
                 revision: positive("kvorum_backup_revision").unwrap_or(0.0) as i64,
             }),
             backup_failure: BackupFailure::from_metrics(page),
-            backup_loss_age: positive("kvorum_backup_loss_timestamp_seconds")
-                .map(|time| now - time),
+            backup_loss_age: since("kvorum_backup_loss_timestamp_seconds"),
             kept_backup_chains: positive("kvorum_backup_kept_chains").unwrap_or(0.0) as usize,
             damage_repair_age: repair("damage"),
             divergence_repair_age: repair("divergence"),
-            recovery_age: positive("kvorum_recovery_last_timestamp_seconds").map(|time| now - time),
+            recovery_age: since("kvorum_recovery_last_timestamp_seconds"),
             replacement_age: admission("replaced"),
             join_age: admission("joined"),
-            other_history_age: positive("kvorum_other_history_timestamp_seconds")
-                .map(|time| now - time),
-            priority_move_age: positive("kvorum_leader_priority_move_timestamp_seconds")
-                .map(|time| now - time),
+            other_history_age: since("kvorum_other_history_timestamp_seconds"),
+            priority_move_age: since("kvorum_leader_priority_move_timestamp_seconds"),
             is_joining: positive("kvorum_admission_pending").is_some(),
             replica_serves: positive("kvorum_is_replica")
                 .map(|_| positive("kvorum_replica_serving").is_some()),
             known_replicas: positive("kvorum_known_replicas").unwrap_or(0.0) as usize,
+            trial: positive("kvorum_trial_active").map(|_| TrialScore {
+                first_match_age: since("kvorum_trial_first_match_timestamp_seconds"),
+                last_match_age: since("kvorum_trial_last_match_timestamp_seconds"),
+                comparisons: positive("kvorum_trial_matched_comparisons").unwrap_or(0.0),
+                entries: positive("kvorum_trial_matched_entries").unwrap_or(0.0),
+                revision: positive("kvorum_trial_matched_revision").unwrap_or(0.0),
+                mismatch: positive("kvorum_trial_mismatch_revision"),
+            }),
         })
     }
 }
@@ -211,6 +230,13 @@ mod tests {
             (&metrics.is_replica, 1.0),
             (&metrics.replica_serving, 1.0),
             (&metrics.known_replicas, 12.0),
+            (&metrics.trial, 1.0),
+            (&metrics.trial_first_match, 23.0),
+            (&metrics.trial_last_match, 24.0),
+            (&metrics.trial_comparisons, 25.0),
+            (&metrics.trial_entries, 26.0),
+            (&metrics.trial_revision, 27.0),
+            (&metrics.trial_mismatch, 28.0),
         ] {
             gauge.set(value);
         }
@@ -270,6 +296,14 @@ mod tests {
             is_joining: true,
             replica_serves: Some(true),
             known_replicas: 12,
+            trial: Some(super::TrialScore {
+                first_match_age: Some(77.0),
+                last_match_age: Some(76.0),
+                comparisons: 25.0,
+                entries: 26.0,
+                revision: 27.0,
+                mismatch: Some(28.0),
+            }),
         };
         assert_eq!(format!("{upkeep:?}"), format!("{expected:?}"));
         assert_eq!(page.expiring_files().as_deref(), Some("ca.pem"));

@@ -578,6 +578,12 @@ impl Core {
         self.consensus.replication_progress()
     }
 
+    /// Makes this member a learner on [trial](crate::trial), instead of a read replica. Call it before the first input.
+    pub fn begin_trial(&mut self, learners_max: usize) {
+        self.consensus.act_as_ordinary_learner();
+        self.apply.trial_learners_max = Some(learners_max);
+    }
+
     /// The learners that this member knows to be read replicas.
     pub fn known_replicas(&self) -> BTreeSet<MemberId> {
         self.consensus.known_replicas()

@@ -36,3 +36,4 @@ pub mod spare;
 pub mod start;
 pub mod stop;
 pub mod times;
+pub mod trial;

@@ -169,6 +169,13 @@ metrics! {
     is_replica: Gauge => "kvorum_is_replica", "1 if this member is a read replica.";
     replica_serving: Gauge => "kvorum_replica_serving", "1 while this member accepts clients as a read replica.";
     known_replicas: Gauge => "kvorum_known_replicas", "Learners that this member knows to be read replicas.";
+    trial: Gauge => "kvorum_trial_active", "1 if this member is a learner on trial beside etcd.";
+    trial_first_match: Gauge => "kvorum_trial_first_match_timestamp_seconds", "Unix time at which the hash of this member on trial first matched the voters'.";
+    trial_last_match: Gauge => "kvorum_trial_last_match_timestamp_seconds", "Unix time of the trial's last match.";
+    trial_comparisons: Gauge => "kvorum_trial_matched_comparisons", "Comparisons that have matched during the trial, across restarts.";
+    trial_entries: Gauge => "kvorum_trial_matched_entries", "Log entries that this member has applied and a match covers, across restarts.";
+    trial_revision: Gauge => "kvorum_trial_matched_revision", "Newest revision that has matched during the trial.";
+    trial_mismatch: Gauge => "kvorum_trial_mismatch_revision", "Revision at which this member on trial has differed from the voters, or 0.";
     admission_pending: Gauge => "kvorum_admission_pending", "1 while this member waits to be added or promoted.";
     admission_time: Gauge["kind"] => "kvorum_admission_timestamp_seconds", "Unix time at which this member joined the cluster or replaced a member.";
     append_round_trip: Histogram["To"] in BUCKETS_FROM_100_US => "kvorum_append_round_trip_seconds", "Time from sending entries to a follower until it acknowledges them; sampled on the leader.";

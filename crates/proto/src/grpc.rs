@@ -9,6 +9,10 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 /// no permission.
 pub const INSISTING_HEADER_LIST_BYTES: u32 = (1 << 20) + 2379;
 
+/// Metadata of a call whose client has no other member to turn to. A learner on trial logs in only such a client, because
+/// the voters do not know its tokens. It grants no permission.
+pub const SOLE_ENDPOINT_KEY: &str = "kvorum-sole-endpoint";
+
 /// A gRPC status code. The discriminant is its number on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]

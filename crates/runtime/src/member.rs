@@ -58,6 +58,8 @@ pub struct MemberSettings {
     pub serves_v2: bool,
     /// Whether peers get the digests of applied entries (`--kvorum-digest`).
     pub compares_digests: bool,
+    /// Whether the member is on trial until it is promoted.
+    pub starts_on_trial: bool,
     /// Whether gRPC health says `NOT_SERVING` during a defragmentation (`StopGRPCServiceOnDefrag`).
     pub unhealthy_during_defrag: bool,
 }
@@ -88,6 +90,7 @@ struct MemberHandleInner {
     prefix_quotas: SharedPrefixQuotas,
     diverged: AtomicBool,
     has_dispute: AtomicBool,
+    trial_mismatch: OnceLock<i64>,
     is_joining: AtomicBool,
     state_sender: Arc<Semaphore>,
     memory: MemoryGate,
@@ -129,6 +132,7 @@ impl MemberHandle {
             prefix_quotas: SharedPrefixQuotas::default(),
             diverged: AtomicBool::new(false),
             has_dispute: AtomicBool::new(false),
+            trial_mismatch: OnceLock::new(),
             is_joining: AtomicBool::new(false),
             state_sender: Arc::new(Semaphore::new(1)),
             memory,

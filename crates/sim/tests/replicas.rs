@@ -22,6 +22,7 @@ fn clients_of_read_replicas_keep_all_guarantees() {
     }
     for (event, minimum) in [
         ("requests to replicas", 1_000),
+        ("comparisons of trials", 100),
         ("watch clients at replicas", 100),
         ("calls refused by unconfirmed replicas", 10),
         ("calls refused by suspended replicas", 1),

@@ -58,6 +58,11 @@ pub(super) const STAGES: &[Stage] = &[
         tiers: ALL_TIERS,
         action: Action::Tests,
     },
+    check(
+        "apiserver-client",
+        &[Tier::Full],
+        peers::build_apiserver_client,
+    ),
     // A run on official etcd alone validates the test. Those of our client, tools and proxies run our code against etcd.
     full_tier_tests(
         "official",
@@ -93,6 +98,12 @@ pub(super) const STAGES: &[Stage] = &[
     full_tier_tests("twin-hosts", "test(=faults::twin::full_tier::hosts)"),
     full_tier_tests("twin-network", "test(=faults::twin::full_tier::network)"),
     full_tier_tests("twin-clients", "test(=faults::twin::full_tier::clients)"),
+    full_tier_tests("twin-trial", "test(/^faults::twin::trial::/)"),
+    Stage {
+        name: "newest-etcd",
+        tiers: &[Tier::Full],
+        action: Action::TestsOnBuild(peers::build_newest_etcd),
+    },
     Stage {
         name: "arm64",
         tiers: &[Tier::Full],

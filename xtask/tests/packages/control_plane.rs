@@ -12,7 +12,7 @@ use std::{env, fs, thread};
 
 use anyhow::{Result, ensure};
 
-use self::cluster::Cluster;
+use self::cluster::{Cluster, Store};
 use crate::artifacts::REPOSITORY;
 use crate::transcript;
 
@@ -47,7 +47,7 @@ fn chart_and_kubeadm_keep_data_and_quorum_on_three_nodes() -> Result<()> {
         ensure!(GROUPS.concat().contains(name), "unknown scenario {name}");
     }
     let is_selected = |name: &&str| selection.is_empty() || selection.contains(name);
-    let Some(cluster) = Cluster::start_or_skip()? else {
+    let Some(cluster) = Cluster::start_or_skip(3, Store::Kvorum)? else {
         return Ok(());
     };
     let mut failed = Vec::new();
@@ -63,6 +63,14 @@ fn chart_and_kubeadm_keep_data_and_quorum_on_three_nodes() -> Result<()> {
     }
     ensure!(failed.is_empty(), "failed scenarios: {}", failed.join(","));
     Ok(())
+}
+
+#[test]
+fn trial_brings_back_config_maps_under_kubeadm_on_etcd() -> Result<()> {
+    match Cluster::start_or_skip(1, Store::Etcd)? {
+        Some(cluster) => cluster.run_transcript("trial", &read_scenario("trial")?),
+        None => Ok(()),
+    }
 }
 
 /// Runs a scenario, and prints its outcome.

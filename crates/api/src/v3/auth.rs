@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use kvorum_auth::{CallUser, SimpleTokens, TokenProvider};
 use kvorum_member::apply::{ApplyResponse, AuthResult, RequestError};
-use kvorum_member::auth::Principal;
+use kvorum_member::auth::{Principal, TokenChange, TokenSecret};
 use kvorum_member::check;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{
@@ -172,9 +172,24 @@ async fn log_in(
     }
 }
 
-/// Registers a new token on all members.
+/// Registers a new token on all members. A member on trial adds nothing to the log, so its tokens work only there.
 async fn issue_simple_token(member: &MemberHandle, user: &str) -> Result<String, RequestError> {
     let secret = SimpleTokens::new_secret();
+    if member.is_on_trial() {
+        let (own, user, secret) = (member.clone(), user.to_owned(), TokenSecret(secret));
+        // On the core thread, this cannot come between a revocation and the view with the new password.
+        let issued = member.query_core(move |_| {
+            let index = own.read_view().applied;
+            let token = SimpleTokens::format(&secret.0, index);
+            own.authenticator().update_tokens(&TokenChange::Issue {
+                secret,
+                index,
+                user,
+            });
+            token
+        });
+        return issued.await.ok_or(RequestError::Stopped);
+    }
     let login = Payload::Authenticate(InternalAuthenticateRequest {
         name: user.to_owned(),
         password: String::new(),

@@ -82,6 +82,18 @@ pub(super) enum AllowedCallers {
     ByRequest,
 }
 
+impl Rpc {
+    /// Whether a learner on trial serves this, although it is a learner. It turns away applications that can ask a voter.
+    pub(super) fn is_served_on_trial(self, is_sole_endpoint: bool) -> bool {
+        match self {
+            Self::HashKv | Self::Usage | Self::History | Self::Quotas | Self::RevisionAt => true,
+            Self::Authenticate | Self::MemberList => is_sole_endpoint,
+            Self::LeaseLeases | Self::LeaseTimeToLive => is_sole_endpoint,
+            _ => false,
+        }
+    }
+}
+
 impl AuthRpc {
     pub(super) fn is_read(self) -> bool {
         matches!(

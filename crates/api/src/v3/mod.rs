@@ -39,6 +39,7 @@ use deferred_stream::DeferredStream;
 use kvorum_config::Config;
 use kvorum_member::serving::{Refusal, Subject};
 use kvorum_metrics::{Counter, Metrics};
+use kvorum_proto::grpc::SOLE_ENDPOINT_KEY;
 use kvorum_runtime::errors::{error_message, to_grpc_status, txn_nesting_status};
 use kvorum_runtime::{MemberHandle, bootstrap};
 use kvorum_transport::{
@@ -290,8 +291,13 @@ impl GrpcApi {
         self.increment_client_request_counter(version, kind);
         let rules = &RULES[call.index];
         if let Err(refusal) = self.member.may_serve(rules.subject) {
-            let is_local =
-                rules.rpc == Rpc::Range && message.is_some_and(kv::is_serializable_range);
+            let is_sole_endpoint = call.metadata.get_bytes(SOLE_ENDPOINT_KEY).is_some();
+            let is_local = match rules.rpc {
+                // `undo` would write the wrong values to the voters.
+                Rpc::Range if self.member.trial_mismatch().is_some() => false,
+                Rpc::Range => message.is_some_and(kv::is_serializable_range),
+                rpc => self.member.is_on_trial() && rpc.is_served_on_trial(is_sole_endpoint),
+            };
             if !is_local || self.member.may_serve(Subject::OwnCopy).is_err() {
                 // `clientv3` logs in before each stream, and fails the stream with the login's error.
                 let is_for_stream = message.is_none() || rules.rpc == Rpc::Authenticate;

@@ -131,7 +131,10 @@ impl TestCluster {
     }
 
     /// The TLS settings that the test has given to etcdctl, if any.
-    fn tls_options(&self) -> Option<TlsOptions> {
+    ///
+    /// # Panics
+    /// If one of those flags is not about TLS.
+    pub fn tls_options(&self) -> Option<TlsOptions> {
         let mut options = TlsOptions::default();
         for flag in &self.client_tls {
             let (name, file) = flag.split_once('=').unwrap_or((flag, ""));

@@ -151,6 +151,7 @@ pub const FULL_DISK: Cause = &[
     "the disk is too full to prepare member/snap",
     // It is logged if the disk has space again and the alarm is not cleared yet.
     "the store has reached its quota",
+    "cannot write member/trial",
 ];
 
 /// A member's clock is wrong.
@@ -201,6 +202,7 @@ pub const DIVERGENCE: Cause = &[
     "the member stopped after a fatal error*diverged",
     "this member has diverged and was not repaired",
     "this member's state has diverged from the majority",
+    "this member's data differs from the voters'",
 ];
 
 /// Members of different clusters or histories reach each other, or one runs on an old copy of its data.
@@ -434,5 +436,8 @@ const PROXY: Cause = &[
     "the v2 proxy failed to get the member list from a peer",
 ];
 
-/// A read replica waits for a leader.
-const REPLICA: Cause = &["refusing clients: the leader has not confirmed"];
+/// A read replica waits for a leader, or a learner on trial sees etcd refuse a second one.
+const REPLICA: Cause = &[
+    "ignored a learner beyond --max-learners",
+    "refusing clients: the leader has not confirmed",
+];

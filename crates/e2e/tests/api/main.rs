@@ -1,5 +1,6 @@
 //! The gRPC, JSON and v2 APIs, with our own test client and third-party ones.
 
+mod apiserver;
 mod bad_input;
 mod gateway;
 mod go_clients;

@@ -7,4 +7,5 @@ mod joining;
 mod lag;
 mod lost_disks;
 mod replicas;
+mod trial;
 mod versions;

@@ -186,19 +186,6 @@ fn replica_serves_only_under_a_leader_that_confirms() {
 }
 
 #[test]
-fn replica_of_official_etcd_is_an_ordinary_learner() {
-    let Some(mut cluster) = TestCluster::start(&[Official371], &[]) else {
-        return;
-    };
-    let replica = start_replica(&mut cluster, &[]);
-    assert!(cluster.wait_for_log_line(replica, "the leader has not confirmed", TIMEOUT));
-    cluster.etcdctl_ok_on(0, &["put", "key", "value"]);
-    expect_output(&cluster, replica, "get key --consistency=s", "value");
-    expect_output(&cluster, replica, "get key", "not supported for learner");
-    expect_page(&cluster, replica, "/readyz", "[-]non_learner");
-}
-
-#[test]
 fn watch_that_requires_a_leader_ends_when_the_replica_hears_from_none() {
     let Some(mut cluster) = TestCluster::start(&[Kvorum], &[]) else {
         return;

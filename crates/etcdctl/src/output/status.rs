@@ -48,6 +48,7 @@ pub(crate) fn print_status(
     {
         text += "An unseen member gives this tool no answer, so it is not counted.\n";
     }
+    text.extend(overview.trials.iter().map(|it| wrap("Trial: ", it)));
     for problem in &overview.problems {
         text += &wrap("Problem: ", problem);
     }

@@ -45,7 +45,8 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
     }) {
         return Some(Finding::new(Fail, summary, restore_remedy()));
     }
-    let flag = match cluster.members.iter().any(|it| it.upkeep().is_some()) {
+    let can_recover = |it: &MemberFacts| it.upkeep().is_some() && it.trial().is_none();
+    let flag = match cluster.members.iter().any(can_recover) {
         true => "--kvorum-recover=plan",
         false => "--force-new-cluster",
     };

@@ -7,6 +7,7 @@ mod backup;
 mod limits;
 mod resources;
 mod setup;
+mod trial;
 
 use crate::{ClusterFacts, Finding, MemberFacts};
 use Rule::{Cluster, EachMember, Several};
@@ -60,6 +61,7 @@ const fn vital(id: &'static str, needs: Needs, rule: Rule) -> Check {
 
 const SPLIT: &str = "split";
 pub(crate) const ENDPOINT: &str = "endpoint";
+pub(crate) const TRIAL: &str = "trial";
 
 /// All checks. Findings of the same severity are listed in this order.
 #[rustfmt::skip]
@@ -79,6 +81,7 @@ pub const CHECKS: &[Check] = &[
     vital("behind", Needs::FullReport, EachMember(availability::behind)),
     vital(ENDPOINT, Needs::Nothing, Several(agreement::endpoints)),
     vital("certificate", Needs::Upkeep, EachMember(setup::certificate)),
+    vital(TRIAL, Needs::Nothing, EachMember(trial::score)),
     check("own-certificate", Needs::Nothing, Cluster(setup::client_certificate)),
     check("unstable", Needs::FullReport, Cluster(availability::unstable)),
     check("slow-writes", Needs::FullReport, Cluster(resources::slow_writes)),
@@ -151,6 +154,7 @@ impl Check {
         match self.id {
             SPLIT => cluster.endpoints.len() > 1,
             _ if cluster.is_split() => false,
+            TRIAL => cluster.members.iter().any(|it| it.trial().is_some()),
             "own-certificate" => cluster.client_certificate.is_some(),
             "versions" | "quotas" | "timeouts" => covered > 1,
             "stale-backup" | "failing-backup" | "kept-backup" => cluster.backup().is_some(),
@@ -183,6 +187,7 @@ mod tests {
     use super::backup::STALE_SECONDS;
     use super::limits::{LOW_MEMORY_SHARE, LOW_PREFIX_SHARE};
     use super::resources::{LOW_DISK_MIB, LOW_SPACE_SHARE};
+    use super::trial::UNCOMPARED_SECONDS;
     use crate::metrics_page::EXPIRY_WARNING_DAYS;
 
     /// An operator who gets an alert runs `doctor`, and must be told the same there.
@@ -195,6 +200,7 @@ mod tests {
             ("CertificateExpiring", format!(" < {EXPIRY_WARNING_DAYS}")),
             ("LowDisk", format!(" < {LOW_DISK_MIB} * 1024 * 1024")),
             ("LowMemory", format!(" > {LOW_MEMORY_SHARE}")),
+            ("TrialUncompared", format!(" > {UNCOMPARED_SECONDS}")),
             ("LowSpace", format!(" > {LOW_SPACE_SHARE}")),
             ("PrefixNearQuota", format!(" > {LOW_PREFIX_SHARE}")),
             (

@@ -156,7 +156,11 @@ pub(super) fn learner(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Fi
             .then(|| unconfirmed_replica(member));
     }
     let promotes_itself = member.upkeep().is_some_and(|it| it.is_joining);
-    (member.is_learner && !promotes_itself).then(|| {
+    // One that has run and now gives no answer cannot say that it is on trial.
+    let is_silent = member.live.is_none() && member.versions.is_none() && !member.name.is_empty();
+    let may_be_on_trial =
+        member.trial().is_some() || is_silent && cluster.may_have_official_member();
+    (member.is_learner && !promotes_itself && !may_be_on_trial).then(|| {
         let summary = text!(
             "{member} is a learner, so it has no vote.",
             "{member} 是学习者，没有投票权。"
@@ -232,7 +236,7 @@ fn list_if_different(
     value_of: fn(&MemberFacts) -> Option<String>,
 ) -> Option<String> {
     let mut groups = BTreeMap::<String, Vec<String>>::new();
-    for member in &cluster.members {
+    for member in cluster.members.iter().filter(|it| it.trial().is_none()) {
         if let Some(value) = value_of(member) {
             groups.entry(value).or_default().push(member.to_string());
         }

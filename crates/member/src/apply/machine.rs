@@ -119,6 +119,8 @@ pub struct Apply {
     reads: BTreeMap<LogIndex, Vec<ReadToken>>,
     pub(super) compactions: PendingCompactions,
     pub(crate) journal: Journal,
+    /// The `--max-learners` of a member on trial. It is the only setting that apply knows.
+    pub(crate) trial_learners_max: Option<usize>,
     /// Set after a log entry or snapshot could not be applied; further inputs are ignored.
     stopped: bool,
     pub(super) effects: VecDeque<ApplyEffect>,
@@ -143,6 +145,7 @@ impl Apply {
             reads: BTreeMap::new(),
             compactions: PendingCompactions::default(),
             journal: Journal::default(),
+            trial_learners_max: None,
             stopped: false,
             effects: VecDeque::new(),
             spare_effects: ReusableVec::default(),
@@ -380,11 +383,12 @@ impl Apply {
             if position == 0 {
                 paths = prefetch_keys(&self.state.store, self.batch.as_slice());
             }
-            let Some(entry) = self.batch.next() else {
+            let Some(mut entry) = self.batch.next() else {
                 break;
             };
             self.state.store.expect_key_at(paths[position]);
             let index = entry.index();
+            self.empty_if_etcd_refuses(&mut entry);
             self.recorder.begin_entry(&entry);
             self.apply_entry(entry, effects)
                 .map_err(|reason| (index, reason))?;

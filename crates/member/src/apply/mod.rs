@@ -54,6 +54,7 @@ mod response;
 mod sliced_txn;
 mod sliced_write;
 mod state;
+mod trial;
 mod txn;
 mod v2;
 mod wire;

@@ -20,6 +20,8 @@ pub(super) struct ReplicatedState {
     pub(super) term: Term,
     /// Digests of recent entries. Not replicated, but replaced together with the state that they describe.
     pub(super) digest_history: DigestHistory,
+    /// The index of the snapshot or checkpoint that this state began with. Not replicated either.
+    pub(super) restored: LogIndex,
 }
 
 impl ReplicatedState {
@@ -37,6 +39,7 @@ impl ReplicatedState {
             applied,
             term,
             digest_history: DigestHistory::new(applied),
+            restored: applied,
         }
     }
 

@@ -23,6 +23,7 @@ use kvorum_member::cluster::ClusterMember;
 use kvorum_member::core::Core;
 use kvorum_member::history::{HistoryFiles, HistoryRecord};
 use kvorum_member::start::{CoreParts, Launch, Refusal, Start};
+use kvorum_member::trial::TrialRecord;
 use kvorum_metrics::Metrics;
 use kvorum_proto::ids::MemberId;
 use kvorum_storage::vfs::OsVfs;
@@ -136,6 +137,8 @@ pub struct BootstrappedMember {
     pub(crate) request_ids: RequestIdGenerator,
     /// The history that a recovery has just left.
     pub recovered_from: Option<HistoryRecord>,
+    /// The record of a member on trial.
+    pub trial: Option<TrialRecord>,
     /// When joining, the peers to contact until the membership is known from the log.
     pub initial_peers: BTreeMap<MemberId, Vec<String>>,
     /// This member as configured by its flags, if peers must still confirm that it has not run before. See
@@ -190,6 +193,7 @@ pub fn launch(
         },
         request_ids: request_ids.expect("a launch asks for them"),
         recovered_from,
+        trial: None,
         initial_peers: peers.map(|it| (it.id(), it.peer_urls)).collect(),
         first_start: needs_records.then_some(own),
         requires_all_founders: settings::requires_all_founders(config),

@@ -41,6 +41,7 @@ pub async fn compact_when_full(member: MemberHandle, age_min: Duration) {
         let due = member.with_read_view(|view| machine.poll(clock.now(), &view.keys, fullness));
         if let Some(due) = due.unwrap_or_else(|damage| stop_on_damage(damage))
             && member.has_leader()
+            && !member.is_on_trial()
         {
             compact_and_report(&member, due, age_min).await;
         }

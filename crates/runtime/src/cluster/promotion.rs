@@ -4,11 +4,13 @@
 
 use kvorum_member::core::Core;
 use kvorum_member::reconfiguration::AutoPromotion;
+use kvorum_proto::ids::MemberId;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::MemberHandle;
 use crate::cluster::reconfigure;
+use crate::peer::hashes::{HashError, fetch_hash_kv};
 
 /// Promotes learners until the member stops.
 pub async fn promote_caught_up_learners_periodically(member: MemberHandle) {
@@ -20,6 +22,9 @@ pub async fn promote_caught_up_learners_periodically(member: MemberHandle) {
             return;
         };
         for learner in promotion.check(local, &progress, &replicas) {
+            if !shows_hashes(&member, learner).await {
+                continue;
+            }
             match reconfigure::promote_as_leader_with_metrics(&member, learner).await {
                 Ok(_) => {
                     info!(
@@ -36,4 +41,13 @@ pub async fn promote_caught_up_learners_periodically(member: MemberHandle) {
             }
         }
     }
+}
+
+/// A learner on trial shows none. The question is about a future revision, so it costs nothing.
+async fn shows_hashes(member: &MemberHandle, learner: MemberId) -> bool {
+    let (cluster, id) = (member.read_view().cluster, member.identity().cluster);
+    let urls = (cluster.membership.member(learner)).map_or(&[][..], |it| &it.peer_urls);
+    let timeout = member.settings().request_timeout;
+    let answer = fetch_hash_kv(&member.dialer(), urls, id, i64::MAX, timeout).await;
+    matches!(answer, Err(HashError::Behind))
 }

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use kvorum_member::cluster::ClusterMember;
 use kvorum_member::core::Core;
 use kvorum_proto::ids::MemberId;
-use tokio::task::JoinSet;
 
 use crate::MemberHandle;
-use crate::peer::rpc;
+use crate::peer::{Dialer, rpc};
 
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -23,21 +24,19 @@ pub(crate) async fn uncounted_replicas(member: &MemberHandle) -> BTreeSet<Member
 
 /// Skips the peers that are down, because they are the reason for a replacement.
 pub(super) async fn has_official_peer(member: &MemberHandle) -> bool {
-    let cluster = member.read_view().cluster;
-    let mut checks = JoinSet::new();
-    for peer in cluster.membership.members() {
-        if !member.is_peer_reachable(peer.id()) {
-            continue;
+    let (cluster, dialer) = (member.read_view().cluster, member.dialer());
+    let mut peers = Vec::from_iter(cluster.membership.members());
+    peers.retain(|it| member.is_peer_reachable(it.id()));
+    let answers = join_all(peers.iter().map(|it| runs_kvorum(&dialer, it))).await;
+    answers.contains(&Some(false))
+}
+
+/// Returns `None` if the peer does not answer.
+pub(super) async fn runs_kvorum(dialer: &Dialer, peer: &ClusterMember) -> Option<bool> {
+    for url in &peer.peer_urls {
+        if let Ok(versions) = rpc::fetch_versions(dialer, url, VERSION_TIMEOUT).await {
+            return Some(versions.is_kvorum);
         }
-        let (dialer, urls) = (member.dialer(), peer.peer_urls.clone());
-        checks.spawn(async move {
-            for url in urls {
-                if let Ok(versions) = rpc::fetch_versions(&dialer, &url, VERSION_TIMEOUT).await {
-                    return !versions.is_kvorum;
-                }
-            }
-            false
-        });
     }
-    checks.join_all().await.contains(&true)
+    None
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;
+use kvorum_member::cluster::ClusterMember;
 use kvorum_member::core::Core;
 use kvorum_member::serving::{MemberCondition, Refusal, Subject};
 use kvorum_mvcc::{HashKv, View};
@@ -129,9 +130,27 @@ impl MemberHandle {
         self.0.diverged.load(Ordering::Relaxed)
     }
 
+    /// Whether this member is on [trial](kvorum_member::trial). That includes the time before it is in its own member list.
+    #[must_use]
+    pub fn is_on_trial(&self) -> bool {
+        let is_own = |it: &ClusterMember| it.id() == self.identity().member;
+        self.0.settings.starts_on_trial
+            && !self.with_read_view(|view| view.cluster.membership.voters().any(is_own))
+    }
+
+    /// The last revision that has matched, once a trial has found a mismatch.
+    #[must_use]
+    pub fn trial_mismatch(&self) -> Option<i64> {
+        self.0.trial_mismatch.get().copied()
+    }
+
+    pub(crate) fn set_trial_mismatch(&self, matched_revision: i64) {
+        self.0.trial_mismatch.get_or_init(|| matched_revision);
+    }
+
     /// Whether this member has diverged, or may have.
     pub(crate) fn is_disputed(&self) -> bool {
-        self.0.has_dispute.load(Ordering::Relaxed) || self.has_diverged()
+        self.0.has_dispute.load(Ordering::Relaxed) || self.has_diverged() || self.is_on_trial()
     }
 
     pub(crate) fn set_dispute(&self, has_dispute: bool) {

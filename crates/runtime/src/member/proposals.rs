@@ -130,6 +130,9 @@ impl MemberHandle {
         candidate: Candidate<'_>,
     ) {
         let payload = candidate.request.payload();
+        if self.is_on_trial() && !matches!(payload, Payload::ClusterMemberAttrSet(_)) {
+            return (candidate.waiter).send_error(RequestError::NotSupportedForLearner);
+        }
         if self.fits_quota(payload) {
             // The requests of one turn arrived together, so one reading of the clock serves them all.
             let received_at = match commands.last() {

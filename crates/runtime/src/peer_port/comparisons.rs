@@ -85,7 +85,7 @@ pub(super) async fn handle_digest_request(member: &MemberHandle, request: &HttpR
     Ok(http_responses::ok("application/json", json))
 }
 
-/// Rejects methods other than GET, and requests meant for another cluster or member.
+/// Rejects methods other than GET, requests meant for another cluster or member, and all requests during a trial.
 fn check_method_and_recipient(
     member: &MemberHandle,
     request: &HttpRequest,
@@ -99,6 +99,9 @@ fn check_method_and_recipient(
         Err(http_responses::error(412, "cluster ID mismatch"))
     } else if differs("x-raft-to", member.identity().member.to_string()) {
         Err(http_responses::error(412, "to field mismatch"))
+    } else if member.is_on_trial() {
+        // All checks of etcd skip a peer that fails. Source: etcd v3.7.1 `server/etcdserver/corrupt.go`.
+        Err(http_responses::error(404, "this learner is on trial"))
     } else {
         Ok(())
     }

@@ -41,6 +41,7 @@ mod shortages;
 mod times;
 mod traffic;
 mod transfer;
+mod trials;
 mod upkeep;
 mod users;
 mod watcher;
@@ -108,6 +109,7 @@ pub struct Simulation {
     backups: Backups,
     agreed: AgreedState,
     digests: DigestChecker,
+    trials: trials::Trials,
     operator: OperatorState,
     joins: JoinState,
     users: AuthAdministrator,
@@ -361,6 +363,7 @@ impl Simulation {
             backups: Backups::new(root.derive_rng("bucket"), &config),
             agreed: AgreedState::default(),
             digests: DigestChecker::default(),
+            trials: trials::Trials::new(),
             operator: OperatorState::default(),
             joins: JoinState::new(root.derive_rng("joins")),
             users: AuthAdministrator::new(root.derive_rng("users")),

@@ -47,6 +47,9 @@ impl Simulation {
             self.observe_links(node_index);
         }
         self.measure_resources(node_index);
+        if self.config.drill == Some(super::FaultDrill::Replicas) {
+            self.run_trial(node_index);
+        }
         if self.is_recovering || !self.config.has_random_faults {
             return;
         }

@@ -1,10 +1,10 @@
 //! A Kubernetes cluster that lasts as long as a test. `support/kubernetes/cluster` does the work.
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use tempfile::TempDir;
 
 use crate::artifacts::{self, REPOSITORY};
@@ -13,14 +13,21 @@ use crate::transcript;
 /// Only stops a hung transcript.
 const TIMEOUT: &str = "30m";
 
+/// What the control plane runs as its etcd.
+#[derive(Clone, Copy)]
+pub(super) enum Store {
+    Kvorum,
+    Etcd,
+}
+
 pub(super) struct Cluster {
     artifacts: &'static Path,
     directory: TempDir,
 }
 
 impl Cluster {
-    /// Sets up three nodes with kubeadm, and our image as their etcd. Returns `None` if this machine cannot run them.
-    pub(super) fn start_or_skip() -> Result<Option<Self>> {
+    /// Sets up nodes with kubeadm. Returns `None` if this machine cannot run them.
+    pub(super) fn start_or_skip(nodes: usize, store: Store) -> Result<Option<Self>> {
         if !Path::new("/sys/fs/cgroup/memory/tasks").exists() {
             artifacts::record_skip("packages: Kubernetes nodes require cgroup v1")?;
             return Ok(None);
@@ -30,13 +37,34 @@ impl Cluster {
         };
         artifacts::install_tools(artifacts, "package-tools --kubernetes")?;
         artifacts::install_tools(artifacts, "peers")?;
-        let image = format!("dist/kvorum-{}-image.tar", env!("CARGO_PKG_VERSION"));
         let cluster = Self {
             artifacts,
             directory: TempDir::new()?,
         };
-        artifacts::run(cluster.command("up").arg("3").arg(artifacts.join(image)))?;
+        let image = match store {
+            Store::Kvorum => artifacts.join(format!(
+                "dist/kvorum-{}-image.tar",
+                env!("CARGO_PKG_VERSION")
+            )),
+            Store::Etcd => cluster.write_etcd_image()?,
+        };
+        artifacts::run(cluster.command("up").arg(nodes.to_string()).arg(image))?;
         Ok(Some(cluster))
+    }
+
+    /// Packs the release of etcd that this kubeadm would install.
+    fn write_etcd_image(&self) -> Result<PathBuf> {
+        let (root, image) = (
+            Path::new(REPOSITORY),
+            self.directory.path().join("etcd.tar"),
+        );
+        let status = Command::new(root.join("xtask/tests/packages/support/kubernetes/write-image"))
+            .args(["localhost/official/etcd:3.6.14", ""])
+            .arg(root.join("target/peers/etcd-3.6.14/etcd"))
+            .stdout(File::create(&image)?)
+            .status()?;
+        ensure!(status.success(), "cannot write the image of etcd");
+        Ok(image)
     }
 
     /// Runs a transcript on the first node's network, in a new directory with this name.

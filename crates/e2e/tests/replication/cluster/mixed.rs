@@ -95,3 +95,20 @@ fn official_members_and_ours_agree_under_load() {
     assert!(found.is_empty(), "{}", found.join("\n"));
     cluster.wait_for_equal_hashes();
 }
+
+mod full_tier {
+    use std::time::Duration;
+
+    use super::{Kvorum, Official371, TestCluster};
+
+    /// Unlike 3.7.1, etcd 3.7.5 drops a stream that is silent for 5 s. Two followers have no Raft messages for each other.
+    #[test]
+    fn official_follower_keeps_idle_streams_from_our_follower() {
+        let Some(cluster) = TestCluster::start(&[Official371, Kvorum, Kvorum], &[]) else {
+            return;
+        };
+        cluster.move_leader_to(1);
+        let timed_out = cluster.wait_for_log_line(0, "i/o timeout", Duration::from_secs(12));
+        assert!(!timed_out, "{:#?}", cluster.log_lines(0));
+    }
+}

@@ -58,6 +58,7 @@ mod full_tier {
         fn runbook_changes_a_cluster_with_tls_and_users(): "routine", Shell::new, BAD_HANDSHAKE;
         fn sites_page_works(): "sites", Shell::new;
         fn tls_page_works(): "tls", Shell::new, BAD_HANDSHAKE;
+        fn trial_page_works(): "trial", shell_with_official_etcd, ETCD_PEER;
         fn tune_page_works(): "tune", Shell::new;
         fn unit_waits_retries_and_fails_as_operators_expect(): "unit", Shell::new, EXIT;
     }

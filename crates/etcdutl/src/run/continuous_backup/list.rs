@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal as _;
 
-use kvorum_backup::{Catalog, ChainId, Marker, Span};
+use kvorum_backup::{Catalog, ChainId, Marker, Span, describe_mismatch};
 use kvorum_backup_store::Identities;
 use kvorum_cli::frame::render_table;
 use kvorum_cli::json::{self, ObjectBuilder};
@@ -28,6 +28,10 @@ pub(crate) fn run_list(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError
     print_text(&render(&catalog));
     warn_about_gaps(&catalog);
     warn_about_kept_chains(&catalog);
+    let describe = |(id, span): (_, Span)| describe_mismatch(&catalog, id, span.to.revision);
+    for mismatch in spans(&catalog).filter_map(describe) {
+        print_stderr(&format!("Warning: {mismatch}."));
+    }
     Ok(())
 }
 

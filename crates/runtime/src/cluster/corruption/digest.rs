@@ -63,7 +63,7 @@ impl DigestAuditor {
         while !self.member.is_stopping() {
             sleep(COMPARISON_INTERVAL).await;
             let cluster = self.member.read_view().cluster;
-            if cluster.membership.members().count() < 2 {
+            if cluster.membership.members().count() < 2 || self.member.is_on_trial() {
                 continue;
             }
             self.fetch_digests_from_peers().await?;

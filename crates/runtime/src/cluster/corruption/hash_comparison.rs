@@ -147,7 +147,7 @@ impl HashComparison {
 
 /// Converts a peer's hash into a vote, or explains why it is not comparable. `newest` is a view at least as
 /// recent as any healthy peer's.
-fn classify_peer_hash(
+pub(super) fn classify_peer_hash(
     ours: HashKv,
     keys: &View,
     newest: Option<&View>,
@@ -184,16 +184,14 @@ async fn fetch_peer_hashes(
     member: &MemberHandle,
     ours: HashKv,
 ) -> Vec<(MemberId, Result<PeerHash, HashError>)> {
-    // For the compact revision, peers return the hash from before the compaction. Revision 0 hashes the
-    // current data.
-    let is_compacted = ours.revision == ours.compact_revision;
-    let revision = if is_compacted { 0 } else { ours.revision };
+    let timeout = member.settings().request_timeout;
     let mut requests = JoinSet::new();
     let cluster = member.read_view().cluster;
     for peer in cluster.membership.members() {
         let (member, id, urls) = (member.clone(), peer.id(), peer.peer_urls.clone());
         if id != member.identity().member {
-            requests.spawn(async move { (id, fetch_peer_hash(&member, &urls, revision).await) });
+            requests
+                .spawn(async move { (id, fetch_peer_hash(&member, &urls, ours, timeout).await) });
         }
     }
     let mut responses = Vec::new();
@@ -204,13 +202,17 @@ async fn fetch_peer_hashes(
     responses
 }
 
-async fn fetch_peer_hash(
+pub(super) async fn fetch_peer_hash(
     member: &MemberHandle,
     urls: &[String],
-    revision: i64,
+    ours: HashKv,
+    timeout: Duration,
 ) -> Result<PeerHash, HashError> {
     let (dialer, cluster) = (member.dialer(), member.identity().cluster);
-    let timeout = member.settings().request_timeout;
+    // For the compact revision, peers return the hash from before the compaction. Revision 0 hashes the
+    // current data.
+    let is_compacted = ours.revision == ours.compact_revision;
+    let revision = if is_compacted { 0 } else { ours.revision };
     let mut retries = 0;
     loop {
         match hashes::fetch_hash_kv(&dialer, urls, cluster, revision, timeout).await {

@@ -1,7 +1,6 @@
 //! One client that misbehaves towards some members. Its own errors are not judged, only what the others suffer.
 
 use std::future::pending;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, frame};
@@ -12,6 +11,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
 
+use super::probe::ClientPort;
 use super::site::STOCK_PREFIX;
 
 pub(super) const WATCH: &str = "etcdserverpb.Watch/Watch";
@@ -39,7 +39,7 @@ pub(super) struct BadClient {
 }
 
 impl BadClient {
-    pub(super) fn start(habit: Habit, members: &[SocketAddr]) -> Self {
+    pub(super) fn start(habit: Habit, members: &[ClientPort]) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -49,14 +49,14 @@ impl BadClient {
             Habit::Greedy { connections } | Habit::Idle { connections } => connections,
             Habit::Slow { .. } | Habit::Leaky { .. } => 1,
         };
-        for &member in members
+        for member in members
             .iter()
-            .flat_map(|it| std::iter::repeat_n(it, copies))
+            .flat_map(|it| std::iter::repeat_n(it.clone(), copies))
         {
             runtime.spawn(async move {
                 // It starts over after any error, such as that of a member that has not started yet.
                 loop {
-                    let _ = misbehave(habit, member).await;
+                    let _ = misbehave(habit, &member).await;
                     // A refused connection must not become a busy loop.
                     sleep(5 * PACE).await;
                 }
@@ -66,8 +66,8 @@ impl BadClient {
     }
 }
 
-async fn misbehave(habit: Habit, member: SocketAddr) -> Result<(), RawGrpcError> {
-    let connection = RawGrpcConnection::open_at(member).await?;
+async fn misbehave(habit: Habit, member: &ClientPort) -> Result<(), RawGrpcError> {
+    let connection = member.connect().await?;
     match habit {
         Habit::Slow { bytes_per_second } => {
             upload_slowly(&connection, member, bytes_per_second).await
@@ -86,7 +86,7 @@ async fn misbehave(habit: Habit, member: SocketAddr) -> Result<(), RawGrpcError>
             let (mut pace, mut leaks) = (interval(PACE), JoinSet::new());
             loop {
                 pace.tick().await;
-                let connection = RawGrpcConnection::open_at(member).await?;
+                let connection = member.connect().await?;
                 leaks.spawn(hold_watchers(connection, leaks.len(), watchers));
             }
         }
@@ -96,10 +96,12 @@ async fn misbehave(habit: Habit, member: SocketAddr) -> Result<(), RawGrpcError>
 
 async fn upload_slowly(
     connection: &RawGrpcConnection,
-    member: SocketAddr,
+    member: &ClientPort,
     bytes_per_second: usize,
 ) -> Result<(), RawGrpcError> {
-    let reader = RawGrpcConnection::open_at_with_window(member, 64 << 10).await?;
+    let reader =
+        RawGrpcConnection::open_at_with_window(member.address, member.tls.as_ref(), 64 << 10)
+            .await?;
     let _unread = reader
         .open_stream(WATCH, &watch_request("\0", "\0"))
         .await?;

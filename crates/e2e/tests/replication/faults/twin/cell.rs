@@ -12,7 +12,7 @@ macro_rules! axis {
         pub(super) enum $axis { $($(#[$value_doc])* $value,)* }
 
         impl $axis {
-            const ALL: &[Self] = &[$(Self::$value,)*];
+            pub(super) const ALL: &[Self] = &[$(Self::$value,)*];
 
             fn name(self) -> &'static str {
                 match self { $(Self::$value => $name,)* }

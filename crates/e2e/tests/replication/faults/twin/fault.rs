@@ -58,7 +58,7 @@ impl Site {
             self.cell
                 .victim_hosts()
                 .iter()
-                .map(|&host| self.address(host)),
+                .map(|&host| self.client_port(host)),
         );
         self.bad_client = Some(BadClient::start(habit, &victims));
     }

@@ -1,7 +1,8 @@
 //! The twin test: the same fault, load and limits on etcd, on Kvorum, and on one Kvorum member among etcd's.
 //!
 //! etcd is the oracle, so no cell says what should happen. A [cell](cell) is [run](run) on three [sites](site) at once,
-//! and the [judge](judge) compares what the [clients](load) and [probes](probe) saw.
+//! and the [judge](judge) compares what the [clients](load) and [probes](probe) saw. The test of a [trial](trial) uses the
+//! same hosts and faults.
 //!
 //! | to add | see |
 //! |---|---|
@@ -18,6 +19,7 @@ mod probe;
 mod run;
 mod site;
 mod table;
+mod trial;
 
 use std::env;
 use std::fs;

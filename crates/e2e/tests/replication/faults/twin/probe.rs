@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_client::TlsOptions;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::http;
 use kvorum_proto::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, WatchResponse,
@@ -20,15 +21,31 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 /// As large as the load's large values.
 const VALUE_BYTES: usize = 32 << 10;
 
+/// A member's address for clients, and the TLS settings that it needs.
+#[derive(Clone)]
+pub(super) struct ClientPort {
+    pub(super) address: SocketAddr,
+    pub(super) tls: Option<TlsOptions>,
+}
+
+impl ClientPort {
+    pub(super) async fn connect(&self) -> Result<RawGrpcConnection, RawGrpcError> {
+        match &self.tls {
+            Some(tls) => RawGrpcConnection::open_with_tls(self.address, tls).await,
+            None => RawGrpcConnection::open_at(self.address).await,
+        }
+    }
+}
+
 /// Calls a method such as `KV/Range`. Returns `None` if that fails or takes longer than `limit`.
 pub(super) fn call<A: Message + Default>(
-    address: SocketAddr,
+    port: &ClientPort,
     method: &str,
     request: &impl Message,
     limit: Duration,
 ) -> Option<A> {
     let call = async {
-        let connection = RawGrpcConnection::open_at(address).await?;
+        let connection = port.connect().await?;
         connection
             .call(&format!("etcdserverpb.{method}"), request)
             .await
@@ -37,40 +54,40 @@ pub(super) fn call<A: Message + Default>(
 }
 
 /// Returns the revision of a write.
-pub(super) fn write(address: SocketAddr) -> Option<i64> {
-    write_value(address, 0)
+pub(super) fn write(port: &ClientPort) -> Option<i64> {
+    write_value(port, 0)
 }
 
-fn write_value(address: SocketAddr, bytes: usize) -> Option<i64> {
+fn write_value(port: &ClientPort, bytes: usize) -> Option<i64> {
     let request = PutRequest {
         value: vec![b'x'; bytes].into(),
         key: "probe".into(),
         ..PutRequest::default()
     };
     Some(
-        call::<PutResponse>(address, "KV/Put", &request, TIMEOUT)?
+        call::<PutResponse>(port, "KV/Put", &request, TIMEOUT)?
             .header?
             .revision,
     )
 }
 
 /// Returns the revision of a read.
-pub(super) fn read(address: SocketAddr, serializable: bool) -> Option<i64> {
+pub(super) fn read(port: &ClientPort, serializable: bool) -> Option<i64> {
     let request = RangeRequest {
         key: "probe".into(),
         serializable,
         ..RangeRequest::default()
     };
     Some(
-        call::<RangeResponse>(address, "KV/Range", &request, TIMEOUT)?
+        call::<RangeResponse>(port, "KV/Range", &request, TIMEOUT)?
             .header?
             .revision,
     )
 }
 
-fn opens_watch(address: SocketAddr) -> bool {
+fn opens_watch(port: &ClientPort) -> bool {
     let open = async {
-        let connection = RawGrpcConnection::open_at(address).await.ok()?;
+        let connection = port.connect().await.ok()?;
         let request = watch_request("probe", "");
         let mut stream = connection.open_stream(WATCH, &request).await.ok()?;
         stream.next::<WatchResponse>().await.ok()?
@@ -90,17 +107,22 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    pub(super) fn take_in_background(address: SocketAddr) -> JoinHandle<Self> {
-        let passes =
-            move |path| http::get_within(address, path, TIMEOUT).is_ok_and(|it| it.status == 200);
-        thread::spawn(move || {
+    pub(super) fn take_in_background(port: ClientPort) -> JoinHandle<Self> {
+        thread::spawn(move || Self::take(&port))
+    }
+
+    fn take(port: &ClientPort) -> Self {
+        let passes = move |path| {
+            http::get_within(port.address, path, TIMEOUT).is_ok_and(|it| it.status == 200)
+        };
+        thread::scope(|scope| {
             let others = [
-                thread::spawn(move || read(address, false).is_some()),
-                thread::spawn(move || opens_watch(address)),
-                thread::spawn(move || passes("/health")),
-                thread::spawn(move || passes("/readyz")),
+                scope.spawn(move || read(port, false).is_some()),
+                scope.spawn(move || opens_watch(port)),
+                scope.spawn(move || passes("/health")),
+                scope.spawn(move || passes("/readyz")),
             ];
-            let writes = write_value(address, VALUE_BYTES).is_some();
+            let writes = write_value(port, VALUE_BYTES).is_some();
             let [reads, watches, says_healthy, says_ready] =
                 others.map(|it| it.join().expect("a probe does not panic"));
             Self {

@@ -19,7 +19,7 @@ use super::probe::{self, Sample, lasting_seconds};
 use super::site::{FOUNDERS, LEADER, LEARNER, Lineup, OTHER_FOLLOWER, Site};
 
 const LINEUPS: [Lineup; 3] = [Lineup::Etcd, Lineup::Kvorum, Lineup::Mixed];
-const TICK: Duration = Duration::from_millis(100);
+pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Longer than the leases' TTL, the calls' timeout, and the time in which a member notices a hung disk.
 const FAULT_TIME: Duration = Duration::from_millis(11_500);
 /// A flapping fault lasts longer than an election timeout, and comes three times.
@@ -97,7 +97,7 @@ impl Site {
         }
     }
 
-    fn set_the_scene(&mut self) {
+    pub(super) fn set_the_scene(&mut self) {
         self.add_learner();
         if self.cell.when == When::CatchUp {
             self.kill_member(self.laggard());
@@ -133,10 +133,11 @@ impl Site {
         fs::remove_file(self.gate()).expect("the gate exists");
     }
 
-    fn suffer_and_recover(&mut self) -> Measurements {
+    /// Runs the cell's fault from its beginning to its end, and calls `tend` at every tick. Returns when it began.
+    pub(super) fn suffer(&mut self, mut tend: impl FnMut(&mut Self, Duration)) -> Instant {
         self.open_the_scene();
-        let (began, mut samples) = (Instant::now(), Samples::default());
-        let (mut is_faulty, mut promotion) = (true, None);
+        let began = Instant::now();
+        let mut is_faulty = true;
         for tick in 1.. {
             let now = began.elapsed();
             if now >= FAULT_TIME {
@@ -150,7 +151,7 @@ impl Site {
                 _ => {}
             }
             is_faulty = is_due;
-            self.tend(now, &mut samples, &mut promotion);
+            tend(self, now);
             if is_faulty {
                 self.sustain_fault(tick);
             }
@@ -160,6 +161,12 @@ impl Site {
         if is_faulty {
             self.end_fault();
         }
+        began
+    }
+
+    fn suffer_and_recover(&mut self) -> Measurements {
+        let (mut samples, mut promotion) = (Samples::default(), None);
+        let began = self.suffer(|site, now| site.tend(now, &mut samples, &mut promotion));
 
         let (ended, waited) = (Instant::now(), StallTolerantStopwatch::start());
         let mut check = self.check_wholeness_in_background();
@@ -210,36 +217,37 @@ impl Site {
         }
         samples.next_at += probe::INTERVAL;
         for host in FOUNDERS {
-            samples.by_host[host].push(Sample::take_in_background(self.address(host)));
+            samples.by_host[host].push(Sample::take_in_background(self.client_port(host)));
         }
         if let Some(id) = self
             .learner_id
             .filter(|_| self.cell.when == When::Membership && promotion.is_none())
         {
-            let (voter, learner) = (self.address(OTHER_FOLLOWER), self.address(LEARNER));
+            let (voter, learner) = (self.client_port(OTHER_FOLLOWER), self.client_port(LEARNER));
             *promotion = Some(thread::spawn(move || {
                 let request = MemberPromoteRequest { id };
                 let promoted = probe::call::<MemberPromoteResponse>(
-                    voter,
+                    &voter,
                     "Cluster/MemberPromote",
                     &request,
                     probe::TIMEOUT,
                 );
                 // An earlier call may have worked without a response. Only a voter takes writes.
-                promoted.is_some() || probe::write(learner).is_some()
+                promoted.is_some() || probe::write(&learner).is_some()
             }));
         }
     }
 
     /// A cluster is whole if each voter takes a write, and a learner has the first of them.
     fn check_wholeness_in_background(&self) -> JoinHandle<bool> {
-        let mut voters = Vec::from_iter(self.cell.member_hosts().map(|host| self.address(host)));
+        let mut voters =
+            Vec::from_iter(self.cell.member_hosts().map(|host| self.client_port(host)));
         let stays_learner = voters.len() > LEARNER && self.cell.when != When::Membership;
         let learner = voters.pop_if(|_| stays_learner);
         thread::spawn(move || {
-            let revisions: Option<Vec<_>> = voters.into_iter().map(probe::write).collect();
+            let revisions: Option<Vec<_>> = voters.iter().map(probe::write).collect();
             revisions.is_some_and(|it| {
-                learner.is_none_or(|learner| probe::read(learner, true) >= Some(it[0]))
+                learner.is_none_or(|learner| probe::read(&learner, true) >= Some(it[0]))
             })
         })
     }
@@ -301,7 +309,7 @@ impl Site {
         for host in self.cell.member_hosts() {
             // A voter that does not answer has been counted already, and a learner refuses the call.
             if let Some(list) = probe::call::<RangeResponse>(
-                self.address(host),
+                &self.client_port(host),
                 "KV/Range",
                 &request,
                 probe::TIMEOUT,
@@ -314,7 +322,7 @@ impl Site {
         into.insert(Measure::LostWrites, lost.len() as u64);
     }
 
-    fn write_logs(&self, records: &[Record], folder: &Path) {
+    pub(super) fn write_logs(&self, records: &[Record], folder: &Path) {
         let write = |name: &str, lines: &[String]| {
             let file = folder.join(format!("{:?}-{name}.log", self.lineup).to_lowercase());
             fs::create_dir_all(folder)

@@ -4,13 +4,12 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 use kvorum_e2e::cluster::TestCluster;
-use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::hosts::NamespaceHosts;
 use kvorum_e2e::hung_disk::HungDisk;
 use kvorum_e2e::memory_guard::MemoryCgroup;
@@ -22,7 +21,7 @@ use kvorum_proto::etcdserverpb::{MemberAddRequest, MemberAddResponse};
 use super::bad_client::BadClient;
 use super::cell::{Cell, Victims, What, When};
 use super::load::unix_millis;
-use super::probe;
+use super::probe::{self, ClientPort};
 use crate::faults::fake_clock;
 
 /// The hosts, by their role when the fault begins.
@@ -55,6 +54,8 @@ pub(super) enum Lineup {
     Kvorum,
     /// One Kvorum member among etcd's.
     Mixed,
+    /// Voters of this etcd release and a Kvorum learner, with https URLs.
+    Trial(ServerUnderTest),
 }
 
 pub(super) struct Host {
@@ -114,6 +115,12 @@ impl Cell {
 impl Site {
     /// Starts the cluster and writes its stock. Records a skip if the machine cannot run it.
     pub(super) fn start(cell: Cell, lineup: Lineup) -> Option<Self> {
+        let mut site = Self::new_unstarted(cell, lineup)?;
+        site.found_cluster();
+        Some(site)
+    }
+
+    pub(super) fn new_unstarted(cell: Cell, lineup: Lineup) -> Option<Self> {
         let servers: [_; HOSTS] = std::array::from_fn(|host| match lineup {
             Lineup::Kvorum => ServerUnderTest::Kvorum,
             // In the cells about a start, that start is the switch to Kvorum.
@@ -121,11 +128,16 @@ impl Site {
                 ServerUnderTest::Kvorum
             }
             Lineup::Etcd | Lineup::Mixed => ServerUnderTest::Official371,
+            Lineup::Trial(_) if host == LEARNER => ServerUnderTest::Kvorum,
+            Lineup::Trial(release) => release,
         });
         let network = NamespaceHosts::new(HOSTS)?;
         let mut cluster = TestCluster::new_unstarted(&servers, &[])?;
         cluster.assign_network_namespaces(&network);
         (0..HOSTS).for_each(|host| cluster.set_host_name(host, &format!("n{host}")));
+        if matches!(lineup, Lineup::Trial(_)) {
+            cluster.enable_peer_tls();
+        }
         let resolvers = [
             network.add_test_process_address(),
             network.test_process_address(),
@@ -153,7 +165,6 @@ impl Site {
                 &resolvers[usize::from(!cell.victim_hosts().contains(&host))],
             )?;
         }
-        site.found_cluster();
         Some(site)
     }
 
@@ -212,7 +223,7 @@ impl Site {
         Some(())
     }
 
-    fn found_cluster(&mut self) {
+    pub(super) fn found_cluster(&mut self) {
         FOUNDERS
             .into_iter()
             .for_each(|host| self.start_member(host));
@@ -223,9 +234,9 @@ impl Site {
         self.write_keys(STOCK_PREFIX, STOCK_KEYS, STOCK_VALUE_BYTES);
     }
 
-    /// Adds the learner, if the cell has one. It starts only now if its joining is not the subject of the cell.
+    /// Adds the learner, if the cell has one and the cluster does not. It starts only now if its joining is not the subject of the cell.
     pub(super) fn add_learner(&mut self) {
-        if !self.cell.member_hosts().contains(&LEARNER) {
+        if !self.cell.member_hosts().contains(&LEARNER) || self.learner_id.is_some() {
             return;
         }
         let request = MemberAddRequest {
@@ -235,7 +246,7 @@ impl Site {
         // This is refused until the members have been connected for five seconds.
         let added = self.cluster.poll_until("the learner to be added", || {
             probe::call::<MemberAddResponse>(
-                self.address(LEADER),
+                &self.client_port(LEADER),
                 "Cluster/MemberAdd",
                 &request,
                 Duration::from_secs(60),
@@ -254,9 +265,7 @@ impl Site {
         let missing = std::cell::RefCell::new(Vec::from_iter(0..count));
         self.cluster.poll_until("the keys to be written", || {
             block_on(async {
-                let connection = &RawGrpcConnection::open_at(self.address(LEADER))
-                    .await
-                    .ok()?;
+                let connection = &self.client_port(LEADER).connect().await.ok()?;
                 let puts = stream::iter(missing.take()).map(|number| async move {
                     let put = connection
                         .put_value_of_size(&format!("{prefix}{number}"), value_bytes)
@@ -270,8 +279,11 @@ impl Site {
         });
     }
 
-    pub(super) fn address(&self, host: usize) -> SocketAddr {
-        self.cluster.client_address(host)
+    pub(super) fn client_port(&self, host: usize) -> ClientPort {
+        ClientPort {
+            address: self.cluster.client_address(host),
+            tls: self.cluster.tls_options(),
+        }
     }
 
     pub(super) fn note(&mut self, event: &str) {

@@ -1,0 +1,41 @@
+//! Reports what a learner on trial beside etcd has shown.
+
+use crate::Severity::{Fail, Note, Warn};
+use crate::finding::text;
+use crate::{ClusterFacts, Finding, Health, MemberFacts, Seconds};
+
+/// A comparison is due every hour.
+pub(super) const UNCOMPARED_SECONDS: f64 = 3.0 * 3600.0;
+
+pub(super) fn score(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    let trial = member.trial()?;
+    let (revision, entries, count) = (trial.revision, trial.entries, trial.comparisons);
+    if let Some(mismatch) = trial.mismatch {
+        let summary = text!(
+            "{member} differs from the voters at revision {mismatch}. It matched up to revision {revision}.",
+            "{member} 在修订版本 {mismatch} 与投票成员不一致，在修订版本 {revision} 及之前一致。"
+        );
+        let remedy = text!(
+            "The cluster is not affected. Keep this member's data and log for a bug report, and trust its backup only up to revision {revision}.",
+            "集群不受影响。请保留该成员的数据和日志以便报告缺陷；其备份仅在修订版本 {revision} 及之前可信。"
+        );
+        return Some(Finding::new(Fail, summary, remedy).with_health(Health::Corrupt));
+    }
+    let summary = match [trial.first_match_age, trial.last_match_age].map(|it| it.map(Seconds)) {
+        [Some(first), Some(last)] => text!(
+            "{member} has matched the voters for {first} (entries: {entries}, comparisons: {count}, the last {last} ago).",
+            "{member} 已与投票成员保持一致 {first:#}（日志条目：{entries}，比较次数：{count}，最近一次在 {last:#}前）。"
+        ),
+        _ => text!(
+            "{member} has yet to be compared with the voters.",
+            "{member} 尚未与投票成员比较。"
+        ),
+    };
+    let remedy = text!(
+        "It is on trial, and compares hashes after each compaction, or else hourly. Its log has each attempt.",
+        "该成员正在试运行，每次压缩后或每小时比较一次哈希值。每次尝试都记录在其日志中。"
+    );
+    let is_late = trial.last_match_age > Some(UNCOMPARED_SECONDS);
+    let severity = if is_late { Warn } else { Note };
+    Some(Finding::new(severity, summary, remedy))
+}

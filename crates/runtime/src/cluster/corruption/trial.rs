@@ -1,0 +1,147 @@
+//! Begins a [`Trial`], and makes its comparisons.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures_util::future::join_all;
+use kvorum_member::cluster::ClusterMember;
+use kvorum_member::history::HistoryFiles;
+use kvorum_member::trial::{Comparison, Trial, TrialRecord, Verdict};
+use kvorum_storage::vfs::OsVfs;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tracing::{error, info, warn};
+
+use super::hash_comparison::{HashVote, classify_peer_hash, fetch_peer_hash};
+use crate::bootstrap::{BootstrappedMember, StartContext};
+use crate::cluster::replicas::runs_kvorum;
+use crate::{MemberHandle, MonotonicClock};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// etcd finishes a hash although its caller has given up.
+const HASH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Puts a starting learner on trial if the voters that answer run etcd. It stays so until a start finds that all run Kvorum.
+pub async fn begin_trial(
+    started: &mut BootstrappedMember,
+    members: &[ClusterMember],
+    &StartContext { config, dialer, .. }: &StartContext<'_>,
+) {
+    let local = started.identity.member;
+    let mut record = started.files.load_trial(local).unwrap_or_else(|error| {
+        warn!(%error, "cannot read member/trial, so the trial's counts start again");
+        Some(TrialRecord::new(local))
+    });
+    let voters = || members.iter().filter(|it| !it.is_learner);
+    if voters().all(|it| it.id() != local) {
+        let ask = || join_all(voters().map(|it| runs_kvorum(dialer, it)));
+        let mut answers = ask().await;
+        // A new learner must not become a replica of etcd for lack of an answer.
+        while !started.initial_peers.is_empty() && answers.iter().max() == Some(&None) {
+            sleep(POLL_INTERVAL).await;
+            answers = ask().await;
+        }
+        record = TrialRecord::at_start(record, local, &answers);
+        save(&started.files, record);
+    }
+    if record.is_some() {
+        let learners_max = usize::try_from(config.max_learners).unwrap_or(usize::MAX);
+        started.core.begin_trial(learners_max);
+    }
+    started.trial = record;
+}
+
+/// Reports the saved record at once. The future compares hashes until the member stops or is promoted.
+pub fn run_trial(
+    member: MemberHandle,
+    files: HistoryFiles<OsVfs>,
+    saved: TrialRecord,
+) -> impl Future<Output = ()> {
+    report(&member, saved);
+    async move {
+        let (mut trial, clock) = (Trial::new(saved), MonotonicClock::start());
+        while member.is_on_trial()
+            && let Some(facts) = (member.query_core(|it| it.applied_state().trial_facts())).await
+        {
+            let time = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+            if let Some(comparison) = trial.poll(clock.now(), time, facts)
+                && member.has_leader()
+                && member.wait_for_read_index().await.is_ok()
+            {
+                let verdict = compare(&member, comparison).await;
+                info!(?verdict, "compared this member's hash with the voters'");
+                trial.finish(clock.now(), time, verdict);
+                let (files, saved) = (files.clone(), trial.record);
+                let _ = spawn_blocking(move || save(&files, Some(saved))).await;
+                report(&member, saved);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        member.metrics().trial.set(0.0);
+    }
+}
+
+/// Asks one voter after another, the leader last, and stops at the first match.
+async fn compare(member: &MemberHandle, comparison: Comparison) -> Option<Verdict> {
+    let (view, dialer) = (member.read_view(), member.dialer());
+    let ours = match comparison.compaction {
+        Some(hash) => hash,
+        None => member.hash_kv(view.keys.clone(), 0).await.ok()?,
+    };
+    let mut voters = Vec::from_iter(view.cluster.membership.voters());
+    let answers = join_all(voters.iter().map(|it| runs_kvorum(&dialer, it))).await;
+    // A Kvorum voter would share this member's bugs.
+    if answers.contains(&Some(false)) {
+        let mut answers = answers.into_iter();
+        voters.retain(|_| answers.next() != Some(Some(true)));
+    }
+    let (quorum, mut differing) = (voters.len() / 2 + 1, 0);
+    voters.retain(|it| member.is_peer_reachable(it.id()));
+    voters.sort_by_key(|it| it.id() == member.leader());
+    let first = (comparison.attempts as usize).checked_rem(voters.len())?;
+    voters.rotate_left(first);
+    for voter in voters {
+        let Ok(theirs) = fetch_peer_hash(member, &voter.peer_urls, ours, HASH_TIMEOUT).await else {
+            continue;
+        };
+        member.wait_for_read_index().await.ok()?;
+        match classify_peer_hash(ours, &view.keys, Some(&member.keys_view()), theirs) {
+            Ok(HashVote::Hash(it)) if it == ours.hash => {
+                return Some(Verdict::Match(ours.revision));
+            }
+            Ok(_) => differing += 1,
+            // The voter has read all keys in vain, and so might the others.
+            Err(_) if differing == 0 => return None,
+            Err(_) => {}
+        }
+    }
+    (differing >= quorum).then_some(Verdict::Mismatch(ours.revision))
+}
+
+/// A member has to run on a full disk, and the next comparison saves again.
+fn save(files: &HistoryFiles<OsVfs>, record: Option<TrialRecord>) {
+    if let Err(error) = files.save_trial(record) {
+        warn!(%error, "cannot write member/trial");
+    }
+}
+
+fn report(member: &MemberHandle, record: TrialRecord) {
+    if let Some(revision) = record.mismatch {
+        member.set_trial_mismatch(record.revision);
+        error!(
+            matched_revision = record.revision,
+            revision, "this member's data differs from the voters'; keep it for a bug report"
+        );
+    }
+    let metrics = member.metrics();
+    for (gauge, value) in [
+        (&metrics.trial, 1),
+        (&metrics.trial_first_match, record.first_match.unwrap_or(0)),
+        (&metrics.trial_last_match, record.last_match),
+        (&metrics.trial_entries, record.entries),
+        (&metrics.trial_revision, record.revision as u64),
+        (&metrics.trial_comparisons, record.comparisons),
+        (&metrics.trial_mismatch, record.mismatch.unwrap_or(0) as u64),
+    ] {
+        gauge.set(value as f64);
+    }
+}
