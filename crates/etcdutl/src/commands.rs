@@ -322,10 +322,8 @@ const BACKUP_FLAGS: &[FlagSpec] = &[
     .hidden(),
     SOURCE_DATA_DIR.hidden(),
     SOURCE_WAL_DIR.hidden(),
-    FlagSpec::new(
+    FlagSpec::switch_on(
         "with-v3",
-        FlagType::Bool,
-        "true",
         "Include v3 data; waits until the server has stopped",
     )
     .hidden(),
@@ -356,9 +354,8 @@ const MIGRATE_FLAGS: &[FlagSpec] = &[
 
 /// The flags of `snapshot restore`.
 pub const RESTORE_FLAGS: &[FlagSpec] = &[
-    FlagSpec::new(
+    FlagSpec::uint(
         "bump-revision",
-        FlagType::Uint,
         "0",
         "How much to increase the latest revision after restore",
     ),
@@ -378,9 +375,8 @@ pub const RESTORE_FLAGS: &[FlagSpec] = &[
         "etcd-cluster",
         "Initial cluster token for the etcd cluster during restore bootstrap",
     ),
-    FlagSpec::new(
+    FlagSpec::uint(
         "initial-memory-map-size",
-        FlagType::Uint,
         "10737418240",
         "Initial memory map size of the database in bytes. It uses the default value if not defined or defined to 0",
     ),

@@ -1,7 +1,7 @@
 //! Creates certificate authorities and issues certificates. A *stem* is the path of a pair without `.pem` or `.key`.
 
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use kvorum_cli::CommandError;
 use kvorum_net::files::CertKeyFiles;
@@ -188,9 +188,7 @@ fn read_file(path: &Path) -> Result<Vec<u8>, CommandError> {
 }
 
 fn now() -> Duration {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
+    UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 fn from_rcgen_error(error: rcgen::Error) -> CommandError {
