@@ -68,6 +68,15 @@ impl CommandError {
     }
 }
 
+/// Refuses the command line.
+///
+/// # Errors
+///
+/// Always returns [`CommandError::bad_arguments`] with `message`.
+pub fn refuse<T>(message: impl Into<String>) -> Result<T, CommandError> {
+    Err(CommandError::bad_arguments(message))
+}
+
 /// Writes a line to stderr in a single write, so that stdout cannot interleave with it. Errors are ignored: a
 /// closed stderr must not stop the command.
 pub fn print_stderr(text: &str) {

@@ -12,7 +12,7 @@ use crate::failure::{self, connection_failure, from_client_error};
 use crate::output::{OutputFormat, Printer};
 use crate::password::prompt_password;
 use kvorum_cli::CommandError;
-use kvorum_cli::failure::{BAD_ARGS, BAD_CONNECTION, ERROR, log_json};
+use kvorum_cli::failure::{BAD_ARGS, BAD_CONNECTION, ERROR, log_json, refuse};
 use kvorum_cli::line::{FlagValue, ParsedArgs};
 use kvorum_cli::{go, input};
 use kvorum_proto::etcdserverpb::RangeRequest;
@@ -417,7 +417,7 @@ impl ClientTlsFlags {
         for name in TLS_FILE_FLAGS {
             if line.is_flag_set(name) && line.bytes_flag(name).is_empty() {
                 let text = format!("empty string is passed to --{name} option");
-                return Err(CommandError::bad_arguments(text));
+                return refuse(text);
             }
         }
         let domain = line.string_flag("discovery-srv");

@@ -4,6 +4,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use kvorum_cli::failure::refuse;
 use kvorum_cli::progress::{ProgressUnit, reporter};
 use kvorum_cli::{CommandError, process};
 use kvorum_member::apply::Apply;
@@ -38,9 +39,7 @@ impl ScratchDirectory {
             .filter(|_| !is_other && output.file_name().is_some())
         {
             Some(folder) => Self::create(folder),
-            None => Err(CommandError::bad_arguments(
-                "--output must name a regular file",
-            )),
+            None => refuse("--output must name a regular file"),
         }
     }
 

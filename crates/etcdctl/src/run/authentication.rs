@@ -4,6 +4,7 @@
 
 use std::io::BufRead as _;
 
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 use kvorum_client::{KeyRange, PermissionType, prefix_end};
 
@@ -78,11 +79,7 @@ pub(crate) async fn user_add(mut line: ParsedArgs) -> Result<(), CommandError> {
     let (name, password) = match argument.iter().position(|&byte| byte == b':') {
         _ if line.bool_flag("no-password") => (name(argument)?, None),
         _ if !given.is_empty() => (name(argument)?, Some(given)),
-        Some(0) => {
-            return Err(CommandError::bad_arguments(
-                "empty user name is not allowed",
-            ));
-        }
+        Some(0) => return refuse("empty user name is not allowed"),
         Some(colon) => {
             let password = password_from_utf8(&argument[colon + 1..])?;
             (name(&argument[..colon])?, Some(password))
@@ -184,12 +181,12 @@ async fn read_new_password(line: &ParsedArgs, user: &str) -> Result<String, Comm
         .await
         .map_err(failed)?;
     if first.is_empty() {
-        return Err(CommandError::bad_arguments("empty password"));
+        return refuse("empty password");
     }
     let prompt = format!("Type password of {user} again for confirmation: ");
     let second = prompt_password(&prompt).await.map_err(failed)?;
     if first != second {
-        return Err(CommandError::bad_arguments("given passwords are different"));
+        return refuse("given passwords are different");
     }
     Ok(first)
 }
@@ -231,7 +228,7 @@ pub(crate) async fn role_list(mut line: ParsedArgs) -> Result<(), CommandError> 
 
 pub(crate) async fn role_grant_permission(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [role, kind, key, ..] = line.arguments.as_slice() else {
-        return Err(CommandError::bad_arguments(GRANT_USAGE));
+        return refuse(GRANT_USAGE);
     };
     let kind = match kind.to_ascii_lowercase().as_slice() {
         b"read" => PermissionType::Read,
@@ -239,7 +236,7 @@ pub(crate) async fn role_grant_permission(mut line: ParsedArgs) -> Result<(), Co
         b"readwrite" => PermissionType::Readwrite,
         _ => {
             let text = format!("invalid permission type: {}", input::display_bytes(kind));
-            return Err(CommandError::bad_arguments(text));
+            return refuse(text);
         }
     };
     let range = permission_range_from_args(&line, key, line.arguments.get(3))?;
@@ -256,7 +253,7 @@ const GRANT_USAGE: &str =
 
 pub(crate) async fn role_revoke_permission(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [role, key, ..] = line.arguments.as_slice() else {
-        return Err(CommandError::bad_arguments(REVOKE_USAGE));
+        return refuse(REVOKE_USAGE);
     };
     let range = permission_range_from_args(&line, key, line.arguments.get(2))?;
     let what = match range.range_end.as_ref() {
@@ -285,7 +282,6 @@ fn permission_range_from_args(
 ) -> Result<KeyRange, CommandError> {
     let (prefix, from_key) = (line.bool_flag("prefix"), line.bool_flag("from-key"));
 
-    let refuse = |text| Err(CommandError::bad_arguments(text));
     let (key, range_end) = match end {
         _ if prefix && from_key && (key.is_empty() || end.is_none()) => {
             return refuse("--from-key and --prefix flags are mutually exclusive");

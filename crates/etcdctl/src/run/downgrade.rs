@@ -2,6 +2,7 @@
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/downgrade_command.go`.
 
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, input};
 use kvorum_client::DowngradeAction;
 
@@ -28,11 +29,9 @@ pub(crate) async fn run_downgrade(
 
 fn target_version_argument(line: &ParsedArgs) -> Result<String, CommandError> {
     match line.arguments.as_slice() {
-        [] => Err(CommandError::bad_arguments("TARGET_VERSION not provided")),
-        [version] if version.is_empty() => {
-            Err(CommandError::bad_arguments("target version not provided"))
-        }
+        [] => refuse("TARGET_VERSION not provided"),
+        [version] if version.is_empty() => refuse("target version not provided"),
         [version] => input::require_utf8("target version", version),
-        _ => Err(CommandError::bad_arguments("too many arguments")),
+        _ => refuse("too many arguments"),
     }
 }

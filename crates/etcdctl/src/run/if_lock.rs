@@ -1,5 +1,6 @@
 //! `--if-lock` of `put` and `del`.
 
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, go};
 use kvorum_client::{Client, Fence, FenceError, Mutex};
 
@@ -16,11 +17,11 @@ pub(super) async fn fence_from_flag(
     }
     let key = line.bytes_flag("if-lock");
     let Some(name) = lock_name(&key) else {
-        return Err(CommandError::bad_arguments(format!(
+        return refuse(format!(
             "--if-lock needs the holder's key (NAME/LEASE), not {}\n\
              `etcdctl lock` prints it, or passes it to its command as $ETCD_LOCK_KEY.",
             go::quote(&key)
-        )));
+        ));
     };
     // A waiter's key exists too, so existence proves nothing.
     match Mutex::holder(client, name)
@@ -35,9 +36,9 @@ pub(super) async fn fence_from_flag(
 /// Fails if the environment asks for a guard that `command` does not have, so that it does not write unguarded.
 pub(super) fn refuse_guard(command: &str) -> Result<(), CommandError> {
     match std::env::var_os("ETCDCTL_IF_LOCK") {
-        Some(_) => Err(CommandError::bad_arguments(format!(
+        Some(_) => refuse(format!(
             "ETCDCTL_IF_LOCK guards only put and del; unset it to run {command} without a guard"
-        ))),
+        )),
         None => Ok(()),
     }
 }

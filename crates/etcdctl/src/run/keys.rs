@@ -17,7 +17,7 @@ use crate::failure::from_client_error;
 use crate::output::{OutputFormat, PrintableReply};
 use kvorum_cli::CommandError;
 use kvorum_cli::ParsedArgs;
-use kvorum_cli::failure::{BAD_FEATURE, ERROR};
+use kvorum_cli::failure::{BAD_FEATURE, ERROR, refuse};
 use kvorum_cli::go;
 use kvorum_cli::{print_stderr, print_text};
 
@@ -48,9 +48,7 @@ pub(super) fn put_request(
     let (key, value) = match line.arguments.as_slice() {
         [] => return Err(usage()),
         [_, _, ..] if ignore_value => {
-            return Err(CommandError::bad_arguments(
-                "put command needs only 1 argument when 'ignore-value' is set",
-            ));
+            return refuse("put command needs only 1 argument when 'ignore-value' is set");
         }
         [key] if ignore_value => (key, Bytes::new()),
         [key] => (key, Bytes::from(input().ok_or_else(usage)?)),
@@ -85,15 +83,11 @@ pub(crate) async fn get(mut line: ParsedArgs) -> Result<(), CommandError> {
     }
     .map_err(from_client_error)?;
     if line.bool_flag("count-only") && printer.format != OutputFormat::Fields {
-        return Err(CommandError::bad_arguments(
-            "--count-only is only for `--write-out=fields`",
-        ));
+        return refuse("--count-only is only for `--write-out=fields`");
     }
     if line.bool_flag("print-value-only") {
         if printer.format != OutputFormat::Simple {
-            return Err(CommandError::bad_arguments(
-                "print-value-only is only for `--write-out=simple`",
-            ));
+            return refuse("print-value-only is only for `--write-out=simple`");
         }
         printer.values_only = true;
     }
@@ -103,7 +97,7 @@ pub(crate) async fn get(mut line: ParsedArgs) -> Result<(), CommandError> {
 pub(super) fn range_request_from_args(line: &ParsedArgs) -> Result<RangeRequest, CommandError> {
     if line.arguments.is_empty() {
         let text = "get command needs one argument as key and an optional argument as range_end";
-        return Err(CommandError::bad_arguments(text));
+        return refuse(text);
     }
     reject_conflicting_flags(line, "prefix", "from-key")?;
     reject_conflicting_flags(line, "keys-only", "count-only")?;
@@ -144,7 +138,7 @@ pub(super) fn range_request_from_args(line: &ParsedArgs) -> Result<RangeRequest,
 fn reject_conflicting_flags(line: &ParsedArgs, one: &str, other: &str) -> Result<(), CommandError> {
     if line.bool_flag(one) && line.bool_flag(other) {
         let text = format!("`--{one}` and `--{other}` cannot be set at the same time, choose one");
-        return Err(CommandError::bad_arguments(text));
+        return refuse(text);
     }
     Ok(())
 }
@@ -155,7 +149,7 @@ fn key_range_from_args(line: &ParsedArgs) -> Result<KeyRange, CommandError> {
     match line.arguments.get(1) {
         Some(_) if prefix || from_key => {
             let text = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set";
-            Err(CommandError::bad_arguments(text))
+            refuse(text)
         }
         Some(end) => Ok(KeyRange::between(key, end.clone())),
         None if prefix => Ok(KeyRange::prefix(key)),
@@ -223,7 +217,7 @@ pub(super) async fn delete_request_with_range_warning(
 ) -> Result<DeleteRangeRequest, CommandError> {
     if !(1..=2).contains(&line.arguments.len()) {
         let text = "del command needs one argument as key and an optional argument as range_end";
-        return Err(CommandError::bad_arguments(text));
+        return refuse(text);
     }
     reject_conflicting_flags(line, "prefix", "from-key")?;
     let range = key_range_from_args(line)?;

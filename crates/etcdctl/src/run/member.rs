@@ -2,6 +2,7 @@
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/member_command.go`.
 
+use kvorum_cli::failure::refuse;
 use kvorum_client::Error;
 use kvorum_proto::etcdserverpb::MemberListResponse;
 use kvorum_proto::list;
@@ -21,7 +22,7 @@ fn peer_urls_flag(line: &ParsedArgs) -> Result<Vec<String>, CommandError> {
     let urls = line.string_flag("peer-urls");
     let urls: Vec<String> = list::items(&urls).into_iter().map(str::to_owned).collect();
     if urls.is_empty() {
-        return Err(CommandError::bad_arguments("member peer urls not provided"));
+        return refuse("member peer urls not provided");
     }
     Ok(urls)
 }
@@ -38,7 +39,7 @@ pub(crate) async fn list(mut line: ParsedArgs) -> Result<(), CommandError> {
 
 pub(crate) async fn add(mut line: ParsedArgs) -> Result<(), CommandError> {
     let name = match line.arguments.as_slice() {
-        [] => return Err(CommandError::bad_arguments("member name not provided")),
+        [] => return refuse("member name not provided"),
         [name] => input::require_utf8("member name", name)?,
         arguments => {
             let urls = arguments
@@ -48,9 +49,7 @@ pub(crate) async fn add(mut line: ParsedArgs) -> Result<(), CommandError> {
             let hints: String = urls
                 .map(|url| format!(", did you mean --peer-urls={url}"))
                 .collect();
-            return Err(CommandError::bad_arguments(format!(
-                "too many arguments{hints}"
-            )));
+            return refuse(format!("too many arguments{hints}"));
         }
     };
     let urls = peer_urls_flag(&line)?;

@@ -1,5 +1,6 @@
 //! Resolves an argument that is a member's ID or name.
 
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, go};
 use kvorum_client::Client;
 use kvorum_proto::etcdserverpb::Member;
@@ -37,14 +38,14 @@ pub(super) async fn resolve_member(
             Ok(MemberId(id))
         }
         (_, [only]) => Ok(MemberId(only.id)),
-        (_, []) => Err(CommandError::bad_arguments(format!(
+        (_, []) => refuse(format!(
             "{quoted} is neither an ID in hex nor the name of a member: {}",
             describe_members(named)
-        ))),
-        (_, several) => Err(CommandError::bad_arguments(format!(
+        )),
+        (_, several) => refuse(format!(
             "several members are named {quoted}; use an ID: {}",
             describe_members(several.iter().copied())
-        ))),
+        )),
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_cli::failure::BAD_FEATURE;
+use kvorum_cli::failure::{BAD_FEATURE, refuse};
 use kvorum_cli::progress::{ProgressBar, ProgressUnit};
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 use kvorum_client::{Client, Error, Mirror, Operation, Txn};
@@ -52,7 +52,7 @@ pub(crate) async fn make_mirror(mut line: ParsedArgs) -> Result<(), CommandError
     if no_dest_prefix && !dest_prefix.is_empty() {
         let text =
             "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
-        return Err(CommandError::bad_arguments(text));
+        return refuse(text);
     }
     let dest_client = settings
         .connect_to_other_cluster(&destination, &tls_flags, credentials)

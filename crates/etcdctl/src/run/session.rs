@@ -19,7 +19,7 @@ use crate::output::PrintableReply;
 use crate::settings::GlobalSettings;
 use kvorum_cli::CommandError;
 use kvorum_cli::ParsedArgs;
-use kvorum_cli::failure::ERROR;
+use kvorum_cli::failure::{ERROR, refuse};
 use kvorum_cli::go;
 
 /// Session TTL in seconds for `elect`, and for `lock` if `--ttl` is not positive.
@@ -117,7 +117,7 @@ async fn until_lost(session: &mut Session, deleted: impl Future<Output = Result<
 pub(crate) async fn lock(mut line: ParsedArgs) -> Result<(), CommandError> {
     let Some((name, command)) = line.arguments.split_first() else {
         let text = "lock takes a lock name argument and an optional command to execute";
-        return Err(CommandError::bad_arguments(text));
+        return refuse(text);
     };
     let (name, command) = (name.clone(), command.to_vec());
     let settings = load_settings(&mut line).await?;
@@ -217,19 +217,13 @@ fn send_sigterm(child: &Child) {
 pub(crate) async fn elect(mut line: ParsedArgs) -> Result<(), CommandError> {
     let listen = line.bool_flag("listen");
     let (name, proposal) = match line.arguments.as_slice() {
-        [_] if !listen => {
-            return Err(CommandError::bad_arguments(
-                "no proposal argument but -l not set",
-            ));
-        }
+        [_] if !listen => return refuse("no proposal argument but -l not set"),
         [name] => (name.clone(), None),
-        [_, _] if listen => {
-            return Err(CommandError::bad_arguments("proposal given but -l is set"));
-        }
+        [_, _] if listen => return refuse("proposal given but -l is set"),
         [name, proposal] => (name.clone(), Some(proposal.clone())),
         _ => {
             let text = "elect takes one election name argument and an optional proposal argument";
-            return Err(CommandError::bad_arguments(text));
+            return refuse(text);
         }
     };
     let settings = load_settings(&mut line).await?;

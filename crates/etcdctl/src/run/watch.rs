@@ -16,7 +16,7 @@ use crate::output::{PrintableReply, Printer};
 use crate::settings::GlobalSettings;
 use kvorum_cli::CommandError;
 use kvorum_cli::ParsedArgs;
-use kvorum_cli::failure::{ERROR, INTERRUPTED, INVALID_INPUT};
+use kvorum_cli::failure::{ERROR, INTERRUPTED, INVALID_INPUT, refuse};
 use kvorum_cli::words::split_quoted_words;
 use kvorum_cli::{go, input, print_stderr, print_text};
 
@@ -45,7 +45,7 @@ pub(crate) async fn run_watch(mut line: ParsedArgs) -> Result<(), CommandError> 
     if environment.key.is_empty() && !environment.range_end.is_empty() {
         let end = go::quote(&environment.range_end);
         let text = format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={end}");
-        return Err(CommandError::bad_arguments(text));
+        return refuse(text);
     }
     if line.bool_flag("interactive") {
         return run_interactive_watch(line, &environment).await;
@@ -85,7 +85,7 @@ async fn create_watcher(
 fn command_after_dashes(arguments: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, CommandError> {
     match arguments.iter().position(|word| word == b"--") {
         None => Ok(Vec::new()),
-        Some(at) if at + 1 == arguments.len() => Err(CommandError::bad_arguments(NO_COMMAND)),
+        Some(at) if at + 1 == arguments.len() => refuse(NO_COMMAND),
         Some(at) => Ok(arguments[at + 1..].to_vec()),
     }
 }

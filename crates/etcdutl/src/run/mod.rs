@@ -14,6 +14,7 @@ mod status;
 mod to_etcd;
 mod v2_store;
 
+use kvorum_cli::failure::refuse;
 use kvorum_cli::line::{self, ResolvedCommand};
 use kvorum_cli::{CommandError, ParsedArgs, failure, go, input, print_stderr, print_text, usage};
 use kvorum_member::cluster::SERVER_VERSION;
@@ -82,9 +83,9 @@ pub(crate) fn dispatch_command(
         EtcdutlAction::SnapshotSave if line.is_flag_set("data-dir") => {
             save::run_save(input::bytes_to_path(single_argument(line, resolved)?), line)
         }
-        EtcdutlAction::SnapshotSave => Err(CommandError::bad_arguments(
-            "In order to download snapshot use: `etcdctl snapshot save ...`",
-        )),
+        EtcdutlAction::SnapshotSave => {
+            refuse("In order to download snapshot use: `etcdctl snapshot save ...`")
+        }
         EtcdutlAction::SnapshotStatus => status::run_snapshot_status(line),
         EtcdutlAction::Version => {
             let short = SERVER_VERSION.major_minor_string();
@@ -121,7 +122,7 @@ fn backup_url<'a>(
 ) -> Result<&'a [u8], CommandError> {
     if line.arguments.len() > 1 && line.is_flag_set("to-time") {
         let text = "too many arguments; a time with spaces needs quotes: --to-time '10m ago'";
-        return Err(CommandError::bad_arguments(text));
+        return refuse(text);
     }
     single_argument(line, resolved)
 }

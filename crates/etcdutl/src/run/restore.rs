@@ -7,6 +7,7 @@ use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
+use kvorum_cli::failure::refuse;
 use kvorum_cli::progress::{ProgressUnit, reporter};
 use kvorum_cli::{CommandError, ParsedArgs, go, input};
 use kvorum_member::cluster::ClusterMember;
@@ -33,7 +34,7 @@ pub fn run_snapshot_restore(line: &ParsedArgs) -> Result<(), CommandError> {
     let bump = line.uint_flag("bump-revision");
     if (bump > 0) != line.bool_flag("mark-compacted") {
         let text = "--mark-compacted required if --revision-bump > 0";
-        return Err(CommandError::bad_arguments(text));
+        return refuse(text);
     }
     let name = line.string_flag("name");
     let own_urls = members::parse_peer_urls(&line.string_flag("initial-advertise-peer-urls"))

@@ -1,5 +1,6 @@
 //! `migrate --to-etcd`: converts a Kvorum data directory to etcd's format.
 
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_member::cluster::{SERVER_VERSION, Version};
 use kvorum_member::official;
@@ -18,7 +19,7 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
         .map_err(|_| CommandError::bad_arguments(format!("invalid etcd version: \"{text}\"")))?;
     if !(OLDEST..=SERVER_VERSION.without_patch()).contains(&version.without_patch()) {
         let text = format!("--to-etcd version {text} not supported; use 3.4 to 3.7");
-        return Err(CommandError::bad_arguments(text));
+        return refuse(text);
     }
     let directory = &line.path_flag("data-dir");
     let member = directory.join("member");

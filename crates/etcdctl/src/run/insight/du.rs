@@ -1,6 +1,7 @@
 //! The `du` command.
 
 use bytes::Bytes;
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::{Client, Error, KeyRange};
 use kvorum_proto::etcdserverpb::RangeRequest;
@@ -25,11 +26,7 @@ pub(crate) async fn du(mut line: ParsedArgs) -> Result<(), CommandError> {
     let prefix = match line.arguments.as_slice() {
         [] => Bytes::new(),
         [prefix] => prefix.clone().into(),
-        _ => {
-            return Err(CommandError::bad_arguments(
-                "du takes one prefix, as in `du /app/`",
-            ));
-        }
+        _ => return refuse("du takes one prefix, as in `du /app/`"),
     };
     let settings = load_settings(&mut line).await?;
     let printer = InsightPrinter::new(settings.printer)?;

@@ -1,6 +1,7 @@
 //! The `history` command.
 
 use chrono::{DateTime, FixedOffset};
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
 use kvorum_client::{Client, Error, KeyRange};
 use kvorum_proto::kvorumpb::{Author, Change, HistoryRequest, HistoryResponse};
@@ -124,11 +125,7 @@ pub(crate) async fn history(mut line: ParsedArgs) -> Result<(), CommandError> {
     let KeyRange { key, range_end } = match line.arguments.as_slice() {
         [prefix] if is_prefix => KeyRange::prefix(prefix.clone()),
         [key] if !key.is_empty() => KeyRange::single(key.clone()),
-        _ => {
-            return Err(CommandError::bad_arguments(
-                "history needs one key or prefix, as in `history --prefix /app/`",
-            ));
-        }
+        _ => return refuse("history needs one key or prefix, as in `history --prefix /app/`"),
     };
     let revision = match line.is_flag_set("rev") {
         true => parse_revision(&line.bytes_flag("rev"))?,

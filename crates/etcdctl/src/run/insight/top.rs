@@ -5,6 +5,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, go, print_text};
 use kvorum_client::Error;
 use kvorum_proto::etcdserverpb::Member;
@@ -93,14 +94,10 @@ fn parse_request(line: &ParsedArgs) -> Result<TopRequest, CommandError> {
     let sort =
         Order::from_str_name(&word("sort")).ok_or_else(|| invalid("sort", "requests or bytes"))?;
     if by != Grouping::Prefix && (line.is_flag_set("depth") || line.is_flag_set("separator")) {
-        return Err(CommandError::bad_arguments(
-            "--depth and --separator need --by prefix",
-        ));
+        return refuse("--depth and --separator need --by prefix");
     }
     let milliseconds @ 1..=60_000 = line.duration_flag("interval").as_millis() else {
-        return Err(CommandError::bad_arguments(
-            "--interval must be between 1ms and 1m",
-        ));
+        return refuse("--interval must be between 1ms and 1m");
     };
     Ok(TopRequest {
         duration_ms: milliseconds as u32,

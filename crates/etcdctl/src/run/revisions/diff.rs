@@ -1,5 +1,6 @@
 //! The `diff` command.
 
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::{Diff, KeyRange};
 
@@ -34,7 +35,7 @@ async fn print_differences(mut line: ParsedArgs) -> Result<usize, CommandError> 
         [old, new] => (Moment::parse(old)?, Moment::parse(new)?),
         _ => {
             let text = "diff needs one or two revisions, as in `diff 9119 --prefix /app/`, or times in quotes";
-            return Err(CommandError::bad_arguments(text));
+            return refuse(text);
         }
     };
     let range = selected_keys(&line, None)?.unwrap_or_else(|| KeyRange::prefix(""));

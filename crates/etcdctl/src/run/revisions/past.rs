@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use chrono::{DateTime, FixedOffset};
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::{Client, Error, KeyRange, RangeAt, RangeSource};
 use kvorum_etcdutl::{SavedKeys, SavedMoment};
@@ -58,7 +59,6 @@ impl RangeSource for SavedRange {
 
 impl Past {
     pub(crate) fn from_flags(line: &ParsedArgs) -> Result<Self, CommandError> {
-        let refuse = |text| Err(CommandError::bad_arguments(text));
         match (line.is_flag_set("from"), line.is_flag_set("from-endpoints")) {
             (true, true) => refuse("give either --from or --from-endpoints"),
             (true, false) if line.bytes_flag("from").is_empty() => refuse("--from is empty"),

@@ -1,5 +1,6 @@
 //! Reads which keys `diff` and `undo` are about.
 
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::KeyRange;
 
@@ -8,7 +9,6 @@ pub(super) fn selected_keys(
     line: &ParsedArgs,
     argument: Option<&Vec<u8>>,
 ) -> Result<Option<KeyRange>, CommandError> {
-    let refuse = |text| Err(CommandError::bad_arguments(text));
     let prefix = line.bytes_flag("prefix");
     let only = line.is_flag_set("only").then(|| line.bytes_flag("only"));
     // `get --prefix` takes no value. Typed that way here, it would swallow the next flag and match nothing.

@@ -1,6 +1,6 @@
 //! The `undo` command.
 
-use kvorum_cli::failure::INTERRUPTED;
+use kvorum_cli::failure::{INTERRUPTED, refuse};
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::{Code, KeyRange, RangeAt, UndoError, UndoOptions, UndoPlan};
 use sha2::{Digest as _, Sha256};
@@ -262,8 +262,4 @@ fn advice_after(error: &UndoError) -> &'static str {
         },
         _ => "Run it without --confirm for a new plan.",
     }
-}
-
-fn refuse<T>(message: &str) -> Result<T, CommandError> {
-    Err(CommandError::bad_arguments(message))
 }

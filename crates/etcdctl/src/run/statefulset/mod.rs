@@ -11,6 +11,7 @@ mod prepare;
 mod progress;
 mod shrink;
 
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -52,8 +53,6 @@ pub(crate) async fn run_step(step: StatefulSetStep, line: ParsedArgs) -> Result<
 fn replicas_flag(line: &ParsedArgs) -> Result<usize, CommandError> {
     match u8::try_from(line.int_flag("replicas")) {
         Ok(replicas @ 1..) => Ok(replicas.into()),
-        _ => Err(CommandError::bad_arguments(
-            "--replicas must be between 1 and 255",
-        )),
+        _ => refuse("--replicas must be between 1 and 255"),
     }
 }

@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::process::Stdio;
 
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
 use kvorum_etcdutl::RestoreReceipt;
 use tokio::process::Command;
@@ -23,7 +24,7 @@ pub(super) async fn wait_for_data_or_cluster(
 ) -> Result<(), CommandError> {
     let data = line.path_flag("data-dir");
     if data.as_os_str().is_empty() {
-        return Err(CommandError::bad_arguments("--data-dir is required"));
+        return refuse("--data-dir is required");
     }
     // On the same volume, because a backup can be large. An interrupted attempt leaves it behind.
     let scratch = data.with_extension("bootstrap");

@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 
-use kvorum_cli::failure::INTERRUPTED;
+use kvorum_cli::failure::{INTERRUPTED, refuse};
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_text};
 use kvorum_client::bulk::{self, BulkError, KeyWrite, Oversized, WriteOutcome, WriteQueue};
 use kvorum_client::{Client, Error, Txn};
@@ -105,11 +105,7 @@ fn read_input(
             })?;
             (name, Box::new(file))
         }
-        _ => {
-            return Err(CommandError::bad_arguments(
-                "import takes one file, or reads standard input",
-            ));
-        }
+        _ => return refuse("import takes one file, or reads standard input"),
     };
     let invalid =
         |problem: String| CommandError::error(format!("{name}: {problem}\nNothing was written."));

@@ -10,6 +10,7 @@ use kvorum_backup::{
     Catalog, Chain, Restored, Target, TimeDoubt, WallTime, find_time_doubts, restore, select_chains,
 };
 use kvorum_backup_store::ReadProgress;
+use kvorum_cli::failure::refuse;
 use kvorum_cli::progress::{ProgressBar, ProgressUnit, reporter};
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr, print_text, time};
 use kvorum_member::recovery::revision_after_recovery;
@@ -175,9 +176,7 @@ fn parse_target(line: &ParsedArgs) -> Result<Target, CommandError> {
             ));
             Ok(Target::Time(time))
         }
-        (true, true) => Err(CommandError::bad_arguments(
-            "give either --to-time or --to-revision",
-        )),
+        (true, true) => refuse("give either --to-time or --to-revision"),
     }
 }
 

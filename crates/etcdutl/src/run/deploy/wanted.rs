@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, print_text};
 use kvorum_proto::comment;
 
@@ -40,9 +41,7 @@ impl WantedState {
             if is_for_all { &changes } else { &none },
         )?;
         if let Some(name) = cluster.keys().find(|it| is_identity(it)) {
-            return Err(CommandError::bad_arguments(format!(
-                "{name} cannot be set for all members"
-            )));
+            return refuse(format!("{name} cannot be set for all members"));
         }
         if let Some(name) = changes
             .keys()
@@ -51,7 +50,7 @@ impl WantedState {
             let text = format!(
                 "{name} is set for all members; first take it out of {CLUSTER}/{MEMBER_SETTINGS}"
             );
-            return Err(CommandError::bad_arguments(text));
+            return refuse(text);
         }
         // A setting of the cluster leaves the members' files, so that it stands once.
         let removals = Settings::from_iter(changes.keys().map(|it| (it.clone(), "".into())));
@@ -119,9 +118,9 @@ fn parse_changes(line: &ParsedArgs) -> Result<Settings, CommandError> {
     };
     let parse = |word: PathBuf| match word.to_str().and_then(|it| it.split_once('=')) {
         Some((name, value)) if is_name(name) => Ok((name.to_owned(), value.into())),
-        _ => Err(CommandError::bad_arguments(
-            "--set needs a variable and its value: --log-level=warn is ETCD_LOG_LEVEL=warn",
-        )),
+        _ => {
+            refuse("--set needs a variable and its value: --log-level=warn is ETCD_LOG_LEVEL=warn")
+        }
     };
     line.path_flags("set").into_iter().map(parse).collect()
 }
@@ -162,7 +161,7 @@ fn read_with_changes(
             }
             continue;
         };
-        return Err(CommandError::bad_arguments(format!("{name} {problem}")));
+        return refuse(format!("{name} {problem}"));
     }
     if text != old {
         edits.add(path, FileKind::Private, text);

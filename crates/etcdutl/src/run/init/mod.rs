@@ -14,6 +14,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use kvorum_backup_store::Location;
+use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 
 use crate::files::{file_error, io_error};
@@ -46,19 +47,15 @@ pub(super) fn run_init(line: &ParsedArgs) -> Result<(), CommandError> {
         [false, true, false, false] => Setup::add_client,
         [false, false, true, false] => Setup::remove_member,
         [false, false, false, true] => Setup::renew,
-        _ => {
-            return Err(CommandError::bad_arguments(
-                "choose one of --add, --client, --remove and --renew",
-            ));
-        }
+        _ => return refuse("choose one of --add, --client, --remove and --renew"),
     };
     let is_new = !modes.contains(&true);
     if line.bool_flag("replica") && !line.bool_flag("add") {
-        return Err(CommandError::bad_arguments("--replica needs --add"));
+        return refuse("--replica needs --add");
     }
     if !is_new && (line.is_flag_set("backup-url") || line.is_flag_set("replace-lost")) {
         let text = "--backup-url and --replace-lost are for a new cluster; a later member copies them from the others";
-        return Err(CommandError::bad_arguments(text));
+        return refuse(text);
     }
     let mut setup = Setup::open(line, is_new)?;
     let mut text = run(&mut setup, &words, line)?;
@@ -87,18 +84,14 @@ struct Setup {
 impl Setup {
     fn open(line: &ParsedArgs, is_new: bool) -> Result<Self, CommandError> {
         let Ok(days @ 1..=CA_DAYS) = u32::try_from(line.int_flag("days")) else {
-            return Err(CommandError::bad_arguments(format!(
-                "--days must be from 1 to {CA_DAYS}"
-            )));
+            return refuse(format!("--days must be from 1 to {CA_DAYS}"));
         };
         let (directory, install_directory) = (line.path_flag("dir"), line.path_flag("install-dir"));
         if directory.as_os_str().is_empty() {
-            return Err(CommandError::bad_arguments("--dir is empty"));
+            return refuse("--dir is empty");
         }
         if !install_directory.is_absolute() {
-            return Err(CommandError::bad_arguments(
-                "--install-dir must be an absolute path",
-            ));
+            return refuse("--install-dir must be an absolute path");
         }
         let (member_file, members) = if is_new {
             require_empty(
@@ -160,9 +153,7 @@ impl Setup {
 
     fn add_member(&mut self, words: &[String], line: &ParsedArgs) -> Result<String, CommandError> {
         let Ok([mut member]) = <[Member; 1]>::try_from(parse_arguments(words)?) else {
-            return Err(CommandError::bad_arguments(
-                "--add needs one NAME=HOST, because members join one at a time",
-            ));
+            return refuse("--add needs one NAME=HOST, because members join one at a time");
         };
         member.is_replica = line.bool_flag("replica");
         require_empty(
@@ -205,21 +196,19 @@ impl Setup {
 
     fn remove_member(&mut self, words: &[String], _: &ParsedArgs) -> Result<String, CommandError> {
         let [name] = words else {
-            return Err(CommandError::bad_arguments(
-                "--remove needs the name of one member",
-            ));
+            return refuse("--remove needs the name of one member");
         };
         let Some(index) = self.members.iter().position(|it| it.name == *name) else {
             let names = Vec::from_iter(self.members.iter().map(|it| &*it.name)).join(", ");
-            return Err(CommandError::bad_arguments(format!(
+            return refuse(format!(
                 "there is no member named {name:?}, only {names}\nIf the cluster still has it, use `etcdctl member remove`."
-            )));
+            ));
         };
         let member = self.members.remove(index);
         if self.members.iter().all(|it| it.is_replica) {
-            return Err(CommandError::bad_arguments(format!(
+            return refuse(format!(
                 "{name} is the last voter\nIf a replica has taken over, first delete the word `replica` from its line in {MEMBER_FILE}."
-            )));
+            ));
         }
         // The member may still run with these files, and no run deletes a key.
         let (directory, removed) = (
@@ -281,7 +270,7 @@ impl Setup {
 
     fn add_client(&mut self, words: &[String], _: &ParsedArgs) -> Result<String, CommandError> {
         let [name] = words else {
-            return Err(CommandError::bad_arguments("--client needs one user name"));
+            return refuse("--client needs one user name");
         };
         hosts::check_name(name).map_err(CommandError::bad_arguments)?;
         self.create_client(name)
@@ -296,9 +285,7 @@ impl Setup {
         let is_known =
             |name| clients.contains(name) || members.iter().any(|member| member.name == *name);
         if let Some(name) = names.iter().find(|name| !is_known(name)) {
-            return Err(CommandError::bad_arguments(format!(
-                "there is no member or client named {name:?}"
-            )));
+            return refuse(format!("there is no member or client named {name:?}"));
         }
         let is_selected = |name: &String| names.is_empty() || names.contains(name);
         for member in members.iter().filter(|member| is_selected(&member.name)) {
