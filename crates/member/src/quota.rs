@@ -83,7 +83,7 @@ pub fn raise_nospace_request(member: MemberId) -> AlarmRequest {
 pub fn request_cost(request: &Payload) -> u64 {
     match request {
         Payload::Put(put) => put_cost(put),
-        Payload::Txn(txn) => txn_cost(txn),
+        Payload::Txn(txn) => txn_cost(txn, &put_cost),
         Payload::LeaseGrant(_) => LEASE_GRANT_BYTES,
         _ => 0,
     }
@@ -94,31 +94,25 @@ pub fn put_cost(put: &PutRequest) -> u64 {
     PUT_OVERHEAD_BYTES + put.key.len() as u64 + put.value.len() as u64
 }
 
-/// The quota cost of a transaction's more expensive branch, including nested transactions.
-pub fn txn_cost(txn: &TxnRequest) -> u64 {
-    fn branch_cost(ops: &[RequestOp]) -> u64 {
-        ops.iter()
-            .map(|op| match &op.request {
-                Some(Request::RequestPut(put)) => put_cost(put),
-                Some(Request::RequestTxn(txn)) => txn_cost(txn),
-                _ => 0,
-            })
-            .sum()
-    }
+/// Sums `cost` over the puts of each branch, including nested ones, and returns the larger sum.
+pub fn txn_cost(txn: &TxnRequest, cost: &impl Fn(&PutRequest) -> u64) -> u64 {
+    let branch_cost = |ops: &[RequestOp]| -> u64 {
+        let costs = ops.iter().map(|op| match &op.request {
+            Some(Request::RequestPut(put)) => cost(put),
+            Some(Request::RequestTxn(nested)) => txn_cost(nested, cost),
+            _ => 0,
+        });
+        costs.sum()
+    };
     branch_cost(&txn.success).max(branch_cost(&txn.failure))
 }
 
 /// The most that a transaction writes beyond its own size, through puts that keep the value. `value_bytes` looks one up.
 pub fn copied_value_bytes(txn: &TxnRequest, value_bytes: &impl Fn(&[u8]) -> u64) -> u64 {
-    let branch_bytes = |ops: &[RequestOp]| -> u64 {
-        let bytes = ops.iter().map(|op| match &op.request {
-            Some(Request::RequestPut(put)) if put.ignore_value => value_bytes(&put.key),
-            Some(Request::RequestTxn(nested)) => copied_value_bytes(nested, value_bytes),
-            _ => 0,
-        });
-        bytes.sum()
-    };
-    branch_bytes(&txn.success).max(branch_bytes(&txn.failure))
+    txn_cost(txn, &|put| match put.ignore_value {
+        true => value_bytes(&put.key),
+        false => 0,
+    })
 }
 
 /// The request that clears a member's `NOSPACE` alarm.
@@ -205,29 +199,23 @@ impl NoSpaceRecovery {
     /// effect is repeated after the same delay.
     pub fn poll_action(&mut self, now: Moment, usage: &QuotaUsage) -> Option<RecoveryAction> {
         self.is_for_disk = usage.is_disk_short || (self.is_for_disk && usage.is_alarm_raised);
-        let remedy = self.needed_action(usage);
-        let since = match (self.since, remedy) {
-            (_, None) => {
-                self.since = None;
-                return None;
-            }
-            (Some((before, since)), Some(remedy)) if before == remedy => since,
-            (_, Some(remedy)) => {
-                self.since = Some((remedy, now));
-                now
-            }
+        let earlier = self.since.take();
+        let remedy = self.needed_action(usage)?;
+        let since = match earlier {
+            Some((before, since)) if before == remedy => since,
+            _ => now,
         };
-        let delay = match remedy? {
+        let delay = match remedy {
             RecoveryAction::Shrink => SHRINK_DELAY,
             // No script for etcd expects this alarm, and etcd's members write again as soon as they have restarted.
             _ if self.is_for_disk => Duration::ZERO,
             RecoveryAction::ShrinkAndDisarm | RecoveryAction::DisarmAbsent(_) => RECOVERY_DELAY,
         };
         if now.since(since) < delay {
+            self.since = Some((remedy, since));
             return None;
         }
-        self.since = None;
-        remedy
+        Some(remedy)
     }
 
     fn needed_action(&mut self, usage: &QuotaUsage) -> Option<RecoveryAction> {
@@ -275,7 +263,7 @@ mod tests {
             failure: vec![txn_op(Request::RequestPut(put_with_sizes(1, 10)))],
             ..TxnRequest::default()
         };
-        assert_eq!(txn_cost(&nested), 267);
+        assert_eq!(txn_cost(&nested, &put_cost), 267);
         let outer = TxnRequest {
             success: vec![
                 txn_op(Request::RequestTxn(nested)),
@@ -284,8 +272,8 @@ mod tests {
             failure: vec![txn_op(Request::RequestPut(put_with_sizes(1, 1)))],
             ..TxnRequest::default()
         };
-        assert_eq!(txn_cost(&outer), 267 + 259);
-        assert_eq!(txn_cost(&TxnRequest::default()), 0);
+        assert_eq!(txn_cost(&outer, &put_cost), 267 + 259);
+        assert_eq!(txn_cost(&TxnRequest::default(), &put_cost), 0);
     }
 
     #[test]

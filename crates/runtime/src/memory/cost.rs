@@ -1,9 +1,8 @@
 //! How much data a write adds, as the memory limit counts it.
 
-use kvorum_member::quota::{put_cost, request_cost};
+use kvorum_member::quota::{put_cost, request_cost, txn_cost};
+use kvorum_proto::etcdserverpb::PutRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
-use kvorum_proto::etcdserverpb::request_op::Request;
-use kvorum_proto::etcdserverpb::{PutRequest, RequestOp};
 
 /// Kubernetes' API server puts a revision into this key before each compaction, and skips the compaction if that fails.
 const COMPACTOR_KEY: &[u8] = b"compact_rev_key";
@@ -15,7 +14,10 @@ const EXEMPT_VALUE_BYTES_MAX: usize = 256;
 pub(crate) fn write_cost(write: &Payload) -> u64 {
     match write {
         Payload::Put(put) if announces_compaction(put) => 0,
-        Payload::Txn(txn) => branch_cost(&txn.success).max(branch_cost(&txn.failure)),
+        Payload::Txn(txn) => txn_cost(txn, &|put| match announces_compaction(put) {
+            true => 0,
+            false => put_cost(put),
+        }),
         // A leaked password must be replaceable.
         Payload::AuthUserChangePassword(change)
             if change.hashed_password.len() <= EXEMPT_VALUE_BYTES_MAX =>
@@ -31,22 +33,14 @@ pub(crate) fn write_cost(write: &Payload) -> u64 {
     }
 }
 
-fn branch_cost(ops: &[RequestOp]) -> u64 {
-    let costs = ops.iter().map(|op| match &op.request {
-        Some(Request::RequestPut(put)) if !announces_compaction(put) => put_cost(put),
-        Some(Request::RequestTxn(txn)) => branch_cost(&txn.success).max(branch_cost(&txn.failure)),
-        _ => 0,
-    });
-    costs.sum()
-}
-
 fn announces_compaction(put: &PutRequest) -> bool {
     put.key == COMPACTOR_KEY && put.value.len() <= EXEMPT_VALUE_BYTES_MAX && !put.ignore_value
 }
 
 #[cfg(test)]
 mod tests {
-    use kvorum_proto::etcdserverpb::{AuthUserChangePasswordRequest, TxnRequest};
+    use kvorum_proto::etcdserverpb::request_op::Request;
+    use kvorum_proto::etcdserverpb::{AuthUserChangePasswordRequest, RequestOp, TxnRequest};
 
     use super::*;
 
