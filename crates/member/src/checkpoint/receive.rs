@@ -130,14 +130,7 @@ pub(super) fn is_snapshot_needed<V: Vfs>(
         directory.remove_received_manifest()?;
         directory.remove_segments(snapshot_segment_ids(unwanted.index))?;
     }
-    Ok(current_checkpoint_index(executor)? < Some(index))
-}
-
-fn current_checkpoint_index<V: Vfs>(
-    executor: &StateJobExecutor<V>,
-) -> Result<Option<LogIndex>, CheckpointFileError> {
-    let own = executor.directory().load_manifest()?;
-    Ok(own.map(|manifest| manifest.index))
+    Ok(directory.load_manifest()?.is_none_or(|it| it.index < index))
 }
 
 pub(super) fn snapshot_segment_ids(index: LogIndex) -> Range<SegmentId> {
@@ -155,7 +148,8 @@ pub fn persist_snapshot<V: Vfs>(
     executor: &StateJobExecutor<V>,
     state: &mut Apply,
 ) -> Result<bool, ReceiveError> {
-    if current_checkpoint_index(executor)? >= Some(state.applied_index()) {
+    let own = executor.directory().load_manifest()?;
+    if own.is_some_and(|it| it.index >= state.applied_index()) {
         for file in state.segment_files() {
             executor.directory().remove_segment(file.id)?;
         }
