@@ -180,10 +180,10 @@ impl BackendMetadata {
             }
             schema::AUTH_USERS => Ok(self
                 .auth_store_mut()
-                .import_user(copy_to_bytes(key), value)?),
+                .import_user(Bytes::copy_from_slice(key), value)?),
             schema::AUTH_ROLES => Ok(self
                 .auth_store_mut()
-                .import_role(copy_to_bytes(key), value)?),
+                .import_role(Bytes::copy_from_slice(key), value)?),
             _ => Ok(()),
         }
     }
@@ -335,7 +335,7 @@ fn decode_record(
         tombstone,
     } = RevisionKey::decode(key)?;
     let revision = Revision { main, sub };
-    let stored = copy_to_bytes(value);
+    let stored = Bytes::copy_from_slice(value);
     let pair = KeyValue::decode(stored.clone())?;
     // Bucket order is already checked, but a put and a tombstone could still share a revision.
     if last.is_some_and(|last| last >= revision) {
@@ -402,8 +402,4 @@ fn display_name(bucket: &[u8]) -> String {
 fn decode_utf8(bytes: &[u8]) -> Result<String, InvalidPair> {
     let text = String::from_utf8(bytes.to_vec());
     text.map_err(|_| InvalidPair::NotUtf8(String::from_utf8_lossy(bytes).into_owned()))
-}
-
-fn copy_to_bytes(bytes: &[u8]) -> Bytes {
-    Bytes::copy_from_slice(bytes)
 }

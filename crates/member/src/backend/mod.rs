@@ -47,7 +47,7 @@ use prost::Message as _;
 use serde::Serialize;
 
 use crate::alarm::Alarms;
-use crate::cluster::{ClusterMember, STORAGE_VERSION, Version};
+use crate::cluster::{STORAGE_VERSION, Version};
 use crate::lease::LeaseTable;
 use crate::legacy_v2::has_v2_store;
 use crate::read_view::ReadView;
@@ -168,8 +168,8 @@ impl BackendExport {
         let membership = &self.view.cluster.membership;
         let learners = membership.members().filter(|member| member.is_learner);
         let conf_state = raftpb::ConfState {
-            voters: membership.voters().map(raw_member_id).collect(),
-            learners: learners.map(raw_member_id).collect(),
+            voters: membership.voters().map(|it| it.id().0).collect(),
+            learners: learners.map(|it| it.id().0).collect(),
             auto_leave: Some(false),
             ..Default::default()
         };
@@ -270,32 +270,27 @@ impl BackendExport {
 
     fn items_before_key_bucket(&self) -> impl Iterator<Item = BackendItem> + Send {
         let auth = &self.view.cluster.auth;
-        bucket_items(schema::ALARM, self.alarm_bucket())
-            .chain(bucket_items(schema::AUTH, self.auth_bucket()))
-            .chain(bucket_items(
-                schema::AUTH_ROLES,
-                sort_pairs_into_items(auth.export_roles()),
-            ))
-            .chain(bucket_items(
-                schema::AUTH_USERS,
-                sort_pairs_into_items(auth.export_users()),
-            ))
-            .chain(bucket_items(schema::CLUSTER, self.cluster_bucket()))
+        let raised = self.view.cluster.alarms.list(AlarmType::None as i32);
+        let alarms = raised.iter().map(|alarm| (alarm.encode_to_vec(), vec![]));
+        sorted_bucket(schema::ALARM, alarms)
+            .into_iter()
+            .chain(self.auth_bucket())
+            .chain(sorted_bucket(schema::AUTH_ROLES, auth.export_roles()))
+            .chain(sorted_bucket(schema::AUTH_USERS, auth.export_users()))
+            .chain(self.cluster_bucket())
     }
 
     fn items_after_key_bucket(&self) -> impl Iterator<Item = BackendItem> + Send {
+        let membership = &self.view.cluster.membership;
+        let key = |id| schema::member_key(id).into_bytes();
+        let members = membership.members().map(|it| (key(it.id()), it.to_json()));
+        let removed = membership
+            .removed_ids()
+            .map(|id| (key(id), schema::REMOVED.to_vec()));
         bucket_items(schema::LEASE, self.leases.iter().map(lease_item))
-            .chain(bucket_items(schema::MEMBERS, self.members_bucket()))
-            .chain(bucket_items(
-                schema::MEMBERS_REMOVED,
-                self.members_removed_bucket(),
-            ))
-            .chain(bucket_items(schema::META, self.meta_bucket()))
-    }
-
-    fn alarm_bucket(&self) -> Vec<BackendItem> {
-        let raised = self.view.cluster.alarms.list(AlarmType::None as i32);
-        sort_pairs_into_items(raised.iter().map(|alarm| (alarm.encode_to_vec(), vec![])))
+            .chain(sorted_bucket(schema::MEMBERS, members))
+            .chain(sorted_bucket(schema::MEMBERS_REMOVED, removed))
+            .chain(self.meta_bucket())
     }
 
     /// etcd stores only the auth revision in this bucket until authentication is enabled.
@@ -308,7 +303,7 @@ impl BackendExport {
             .then(|| (schema::auth::ENABLED.to_vec(), schema::auth::ON.to_vec()));
         let revision = schema::encode_number(status.revision).to_vec();
         let revision = (schema::auth::REVISION.to_vec(), revision);
-        sort_pairs_into_items(enabled.into_iter().chain([revision]))
+        sorted_bucket(schema::AUTH, enabled.into_iter().chain([revision]))
     }
 
     /// The cluster version to export. Capped, because a server rejects a cluster version newer than its own.
@@ -332,7 +327,7 @@ impl BackendExport {
             };
             (schema::cluster::DOWNGRADE.to_vec(), to_json(&running))
         });
-        sort_pairs_into_items(version.into_iter().chain(downgrade))
+        sorted_bucket(schema::CLUSTER, version.into_iter().chain(downgrade))
     }
 
     /// A server older than the target of a running downgrade refuses to start.
@@ -349,22 +344,6 @@ impl BackendExport {
                 pair: stored.pair,
             })
         })
-    }
-
-    fn members_bucket(&self) -> Vec<BackendItem> {
-        let members = self.view.cluster.membership.members();
-        sort_pairs_into_items(members.map(|member| {
-            let key = schema::member_key(member.id());
-            (key.into_bytes(), member.to_json())
-        }))
-    }
-
-    fn members_removed_bucket(&self) -> Vec<BackendItem> {
-        let removed = self.view.cluster.membership.removed_ids();
-        sort_pairs_into_items(removed.map(|id| {
-            let key = schema::member_key(id);
-            (key.into_bytes(), schema::REMOVED.to_vec())
-        }))
     }
 
     fn meta_bucket(&self) -> Vec<BackendItem> {
@@ -394,16 +373,16 @@ impl BackendExport {
             pairs.push((meta::SCHEDULED_COMPACT, compacted.encode()));
             pairs.push((meta::FINISHED_COMPACT, compacted.encode()));
         }
-        sort_pairs_into_items(pairs.into_iter().map(|(key, value)| (key.to_vec(), value)))
+        let pairs = pairs.into_iter().map(|(key, value)| (key.to_vec(), value));
+        sorted_bucket(schema::META, pairs)
     }
 
     /// The Raft configuration as JSON. Derived from the membership, which changes in the same log entry.
     fn conf_state_json(&self) -> Vec<u8> {
-        let membership = &self.view.cluster.membership;
-        let learners = membership.members().filter(|member| member.is_learner);
+        let state = self.snapshot_metadata().conf_state.unwrap_or_default();
         to_json(&ConfStateJson {
-            voters: membership.voters().map(raw_member_id).collect(),
-            learners: learners.map(raw_member_id).collect(),
+            voters: state.voters,
+            learners: state.learners,
             auto_leave: false,
         })
     }
@@ -440,10 +419,6 @@ fn revision_key(stored: &DbRecord<'_>) -> RevisionKey {
     }
 }
 
-fn raw_member_id(member: &ClusterMember) -> u64 {
-    member.id().0
-}
-
 fn leases_in_bucket_order(grants: &LeaseTable) -> Vec<leasepb::Lease> {
     let mut leases = Vec::with_capacity(grants.len());
     leases.extend(grants.iter().map(|(id, grant)| leasepb::Lease {
@@ -471,12 +446,15 @@ fn bucket_items(
     std::iter::once(BackendItem::Bucket(name)).chain(pairs)
 }
 
-fn sort_pairs_into_items(pairs: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Vec<BackendItem> {
-    let mut pairs: Vec<_> = pairs.collect();
+fn sorted_bucket(
+    name: &'static [u8],
+    pairs: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>,
+) -> Vec<BackendItem> {
+    let mut pairs = Vec::from_iter(pairs);
     pairs.sort_unstable();
     let item = |(key, value): (Vec<u8>, Vec<u8>)| BackendItem::Pair {
         key,
         value: value.into(),
     };
-    pairs.into_iter().map(item).collect()
+    bucket_items(name, pairs.into_iter().map(item)).collect()
 }

@@ -20,7 +20,7 @@ use kvorum_storage::bolt;
 
 use super::*;
 use crate::apply::{Apply, ApplyInput, LocalIdentity};
-use crate::cluster::{Membership, MembershipChange};
+use crate::cluster::{ClusterMember, Membership, MembershipChange};
 
 const TERM: u64 = 5;
 
