@@ -21,27 +21,18 @@ pub fn added_member_id(peer_urls: &[String], unix_seconds: i64) -> MemberId {
 pub fn cluster_id(members: impl IntoIterator<Item = MemberId>) -> ClusterId {
     let mut ids: Vec<u64> = members.into_iter().map(|id| id.0).collect();
     ids.sort_unstable();
-    let mut hash = Sha1::new();
-    for id in ids {
-        hash.update(id.to_be_bytes());
-    }
-    ClusterId(truncate_to_u64(hash))
+    let bytes = Vec::from_iter(ids.into_iter().flat_map(u64::to_be_bytes));
+    ClusterId(short_hash(bytes))
 }
 
 fn member_id(peer_urls: &[String], cluster_token: &str, time: &str) -> MemberId {
-    let mut urls: Vec<&String> = peer_urls.iter().collect();
+    let mut urls = peer_urls.to_vec();
     urls.sort_unstable();
-    let mut hash = Sha1::new();
-    for url in urls {
-        hash.update(url);
-    }
-    hash.update(cluster_token);
-    hash.update(time);
-    MemberId(truncate_to_u64(hash))
+    MemberId(short_hash(urls.concat() + cluster_token + time))
 }
 
-fn truncate_to_u64(hash: Sha1) -> u64 {
-    hash.finalize()
+fn short_hash(bytes: impl AsRef<[u8]>) -> u64 {
+    Sha1::digest(bytes)
         .iter()
         .take(8)
         .fold(0, |id, byte| id << 8 | u64::from(*byte))

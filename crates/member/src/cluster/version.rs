@@ -79,25 +79,14 @@ impl FromStr for Version {
     /// Parses a version, ignoring pre-release and build suffixes.
     fn from_str(text: &str) -> Result<Self, VersionError> {
         let numbers = text.split(['-', '+']).next().unwrap_or_default();
-        let mut parts = numbers.split('.').map(|part| {
-            let digits = !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-            if digits {
-                part.parse().map_err(|_| VersionError)
-            } else {
-                Err(VersionError)
-            }
-        });
-        let mut next = || parts.next().unwrap_or(Err(VersionError));
-        let version = Self {
+        // A fourth part stays in the third, which then is no number.
+        let mut parts = numbers.splitn(3, '.').map(|part| part.parse::<u64>().ok());
+        let mut next = || parts.next().flatten().ok_or(VersionError);
+        Ok(Self {
             major: next()?,
             minor: next()?,
             patch: next()?,
-        };
-        if parts.next().is_some() {
-            Err(VersionError)
-        } else {
-            Ok(version)
-        }
+        })
     }
 }
 
