@@ -8,7 +8,7 @@ use std::sync::Arc;
 use kvorum_proto::etcdserverpb::InternalRaftRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::MemberId;
-use kvorum_proto::raftpb::{ConfChange, Entry, EntryType};
+use kvorum_proto::raftpb::{Entry, EntryType};
 use kvorum_v2_store::{Action, LegacyStore, V2Tree as _, V2Write};
 use prost::Message as _;
 
@@ -33,8 +33,7 @@ impl V2Effect {
     /// Determines a log entry's effect on the v2 store. `membership` is the state before the entry.
     pub(crate) fn from_entry(entry: &Entry, membership: &Membership) -> Option<Self> {
         if entry.r#type() == EntryType::EntryConfChange {
-            let change =
-                MembershipChange::from_wire(&ConfChange::decode(entry.data()).ok()?).ok()?;
+            let change = MembershipChange::from_entry(entry)?;
             membership.check_change(&change).ok()?;
             // Removing a member deletes one v2 record and creates another.
             return Some(Self::Skip(

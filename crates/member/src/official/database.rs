@@ -116,11 +116,7 @@ impl<F: kvorum_storage::vfs::VfsFile> EtcdDatabase<F> {
 
     /// The store's revision. Reads all records, and so finds any damage in them.
     pub(crate) fn scan_revision(&self) -> Result<i64, ConversionError> {
-        let mut last = 0;
-        for_each_record(&self.path, &self.reader, |record| {
-            last = record.revision.main;
-            Ok(())
-        })?;
+        let last = self.last_record_revision()?.unwrap_or(0);
         Ok(self.imported.current_revision(last))
     }
 
@@ -147,14 +143,16 @@ impl<F: kvorum_storage::vfs::VfsFile> EtcdDatabase<F> {
 
     /// Whether the database records neither an applied entry nor a key.
     pub(super) fn is_blank(&self) -> Result<bool, ConversionError> {
-        let mut is_blank = self.imported.applied.0 == 0;
-        if is_blank {
-            for_each_record(&self.path, &self.reader, |_| {
-                is_blank = false;
-                Ok(())
-            })?;
-        }
-        Ok(is_blank)
+        Ok(self.imported.applied.0 == 0 && self.last_record_revision()?.is_none())
+    }
+
+    fn last_record_revision(&self) -> Result<Option<i64>, ConversionError> {
+        let mut last = None;
+        for_each_record(&self.path, &self.reader, |record| {
+            last = Some(record.revision.main);
+            Ok(())
+        })?;
+        Ok(last)
     }
 }
 
