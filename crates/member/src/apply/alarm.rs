@@ -46,26 +46,20 @@ pub(super) fn apply_alarm(
     effects: &mut Vec<ApplyEffect>,
 ) -> ApplyResponse {
     let (member, kind) = (MemberId(request.member_id), request.alarm);
-    let requested_alarm = || {
-        vec![AlarmMember {
-            member_id: member.0,
-            alarm: kind,
-        }]
+    let requested = AlarmMember {
+        member_id: member.0,
+        alarm: kind,
     };
     let mut changed = false;
     let alarms = match AlarmAction::try_from(request.action) {
         Ok(AlarmAction::Get) => state.cluster().alarms.list(kind),
         Ok(AlarmAction::Activate) if kind != AlarmType::None as i32 => {
             changed = state.cluster_mut().alarms.activate(member, kind);
-            requested_alarm()
+            vec![requested]
         }
         Ok(AlarmAction::Deactivate) => {
             changed = state.cluster_mut().alarms.deactivate(member, kind);
-            if changed {
-                requested_alarm()
-            } else {
-                Vec::new()
-            }
+            Vec::from_iter(changed.then_some(requested))
         }
         Ok(AlarmAction::Activate) | Err(_) => Vec::new(),
     };

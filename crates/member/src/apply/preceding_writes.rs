@@ -56,12 +56,8 @@ impl<'a> PrecedingWrites<'a> {
         match interval.end {
             IntervalEnd::Single | IntervalEnd::Before(_) => self.deletes.insert_delete(delete),
             IntervalEnd::Unbounded => {
-                let start = interval.start;
-                let least = self
-                    .deleted_from
-                    .take()
-                    .map_or(start.clone(), |old| old.min(start));
-                self.deleted_from = Some(least);
+                let earlier = self.deleted_from.take();
+                self.deleted_from = earlier.into_iter().chain([interval.start]).min();
             }
         }
     }

@@ -233,7 +233,7 @@ impl Router {
                 RoutedOutput::Consensus(consensus::ConsensusInput::Read(token))
             }
             lease::LeaseOutput::Revoke(id) => {
-                route_as_leader_only_proposal(lease_revoke_request(id))
+                route_as_leader_only_proposal(Payload::LeaseRevoke(LeaseRevokeRequest { id: id.0 }))
             }
             lease::LeaseOutput::ClearCheckpoint(id) => {
                 route_as_leader_only_proposal(lease_checkpoint_request(&[(id, 0)]))
@@ -265,10 +265,6 @@ fn route_as_leader_only_proposal(payload: Payload) -> RoutedOutput {
     RoutedOutput::Consensus(consensus::ConsensusInput::ProposeAsLeader(
         request.encode_to_vec().into(),
     ))
-}
-
-fn lease_revoke_request(id: LeaseId) -> Payload {
-    Payload::LeaseRevoke(LeaseRevokeRequest { id: id.0 })
 }
 
 fn lease_checkpoint_request(remaining_ttls: &[(LeaseId, i64)]) -> Payload {

@@ -596,12 +596,9 @@ impl LeaseDeadlines {
 
     fn collect_expired_leases(&mut self, now: Moment) {
         for _ in 0..EXPIRED_PER_CHECK_MAX {
-            let Some((end, id)) = self.expiries.first().copied() else {
+            let Some(&(_, id)) = self.expiries.first().filter(|(end, _)| *end <= now) else {
                 break;
             };
-            if end > now {
-                break;
-            }
             self.last_check = Some(now);
             self.expiries.pop_first();
             self.expired.push_back(id);
@@ -636,8 +633,7 @@ impl LeaseDeadlines {
 
     fn respond_to_waiting_keep_alives(&mut self, id: LeaseId, ttl_seconds: i64) {
         let all = (id, LeaseRequestToken(0))..=(id, LeaseRequestToken(u64::MAX));
-        while let Some((_, token)) = self.waiting.range(all.clone()).next().copied() {
-            self.waiting.remove(&(id, token));
+        for (_, token) in self.waiting.extract_if(all, |_| true) {
             self.outputs.push_back(LeaseOutput::KeptAlive {
                 token,
                 id,
