@@ -300,7 +300,7 @@ impl CoreThread {
             return Moment::default();
         }
         // Even without ticks, wake up to refresh time-based metrics such as the checkpoint age.
-        let mut next = match self.core.needs_ticks() {
+        let next = match self.core.needs_ticks() {
             true => self.next_tick,
             false => self.next_file_metrics_at,
         };
@@ -316,10 +316,7 @@ impl CoreThread {
             self.reads.next_deadline(),
             self.stop_after_removal_at,
         ];
-        for deadline in deadlines.into_iter().flatten() {
-            next = next.min(deadline);
-        }
-        next
+        deadlines.into_iter().flatten().fold(next, Moment::min)
     }
 
     fn handle_command(&mut self, command: CoreCommand, now: Moment) {
@@ -589,19 +586,14 @@ impl CoreThread {
     }
 
     fn fail_proposal(&mut self, pending: PendingProposal, error: RequestError) {
-        let PendingProposal {
-            waiter,
-            kind,
-            received_at,
-        } = pending;
         self.published.metrics().proposals_failed.increment();
         self.request_histograms.record_request_duration(
             self.published.metrics(),
-            kind,
+            pending.kind,
             false,
-            received_at.elapsed(),
+            pending.received_at.elapsed(),
         );
-        waiter.send_error(error);
+        pending.waiter.send_error(error);
     }
 
     /// Picks the error for a timed-out proposal.
@@ -645,10 +637,7 @@ impl CoreThread {
         }
         self.membership_changed = false;
         let learner = self.published.is_learner();
-        self.published
-            .metrics()
-            .is_learner
-            .set(f64::from(u8::from(learner)));
+        self.published.metrics().is_learner.set(f64::from(learner));
         let membership = &self.published.read_view().cluster.membership;
         self.links.sync_with_membership(membership);
         self.published

@@ -24,25 +24,19 @@ pub(crate) fn classify_proposal_timeout(
     };
     let leader = published.leader();
     if arrived_shortly_before_election(received_at, elected_at, election_timeout) {
-        RequestError::TimeoutDueToLeaderFail
-    } else if leader == MemberId(0) {
-        RequestError::Timeout
-    } else if leader == published.identity().member {
+        return RequestError::TimeoutDueToLeaderFail;
+    }
+    let was_connected = if leader == published.identity().member {
         let view = published.read_view();
-        let members = view.cluster.membership.members().map(ClusterMember::id);
-        let members: Vec<MemberId> = members.collect();
-        let connected = members
-            .iter()
-            .filter(|id| **id == leader || stayed_connected(**id));
-        if connected.count() > members.len() / 2 {
-            RequestError::Timeout
-        } else {
-            RequestError::TimeoutDueToConnectionLost
-        }
-    } else if stayed_connected(leader) {
-        RequestError::Timeout
+        let members = || view.cluster.membership.members().map(ClusterMember::id);
+        let connected = members().filter(|id| *id == leader || stayed_connected(*id));
+        connected.count() > members().count() / 2
     } else {
-        RequestError::TimeoutDueToConnectionLost
+        stayed_connected(leader)
+    };
+    match was_connected || leader == MemberId(0) {
+        true => RequestError::Timeout,
+        false => RequestError::TimeoutDueToConnectionLost,
     }
 }
 

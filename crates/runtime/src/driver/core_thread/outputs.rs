@@ -14,7 +14,7 @@ use kvorum_transport::completion;
 use tracing::{info, warn};
 
 use super::{CoreThread, cluster_log};
-use crate::commands::waiters::{PendingProposal, ProposalWaiter};
+use crate::commands::waiters::ProposalWaiter;
 use crate::disk::defects::unix_seconds;
 use crate::errors::to_grpc_status;
 use crate::telemetry::{elections, measure};
@@ -155,30 +155,23 @@ impl CoreThread {
             &result,
             self.sliced_entry_time + elapsed,
         );
-        let Some(PendingProposal {
-            waiter,
-            kind,
-            received_at,
-        }) = pending
-        else {
-            return;
-        };
+        let Some(pending) = pending else { return };
         let result = match result {
-            Err(RequestError::Timeout) => Err(self.timeout_error(received_at)),
+            Err(RequestError::Timeout) => Err(self.timeout_error(pending.received_at)),
             result => result,
         };
         // As in etcd, the request duration metric labels a request as successful even if applying it returned
         // an error.
-        let took = applied.saturating_duration_since(received_at);
+        let took = applied.saturating_duration_since(pending.received_at);
         self.request_histograms
             .record_request_duration(self.published.metrics(), kind, true, took);
         // If a write that was faster up to here still turns out slow, most of its time is in the reply.
         if took.saturating_add(took) > self.settings.warning_unary_duration
-            && let ProposalWaiter::Client(reply) = &waiter
+            && let ProposalWaiter::Client(reply) = &pending.waiter
         {
             reply.note_log_index(self.first_entry_of_step);
         }
-        match waiter {
+        match pending.waiter {
             ProposalWaiter::Client(reply) => match result {
                 Ok(response) if response.has_pending_reads() => {
                     let published = Arc::clone(&self.published);
