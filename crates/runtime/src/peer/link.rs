@@ -246,9 +246,8 @@ impl PeerLink {
     /// Returns the message if no suitable stream is open.
     pub(super) fn send_on_stream(
         &self,
-        message: Box<raftpb::Message>,
+        mut message: Box<raftpb::Message>,
     ) -> Result<Option<PendingFlush>, Box<raftpb::Message>> {
-        let mut message = message;
         for kind in StreamKind::ALL {
             if !kind.can_carry(&message) {
                 continue;

@@ -118,6 +118,10 @@ impl LocalMemberContext {
         raft_requests::with_cluster_id_header(self.identity, http_responses::error(status, text))
     }
 
+    fn acknowledgement(&self) -> HttpResponse {
+        raft_requests::with_cluster_id_header(self.identity, http_responses::empty(204))
+    }
+
     fn send_core_input(&self, input: core::CoreInput) {
         self.queue.send(CoreCommand::Input(input));
     }

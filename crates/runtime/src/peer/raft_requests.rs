@@ -161,10 +161,7 @@ async fn handle_posted_message(
             permit: None,
         }),
     }
-    Ok(with_cluster_id_header(
-        local.identity,
-        http_responses::empty(204),
-    ))
+    Ok(local.acknowledgement())
 }
 
 fn is_removed_member(state: &PublishedState, id: MemberId) -> bool {

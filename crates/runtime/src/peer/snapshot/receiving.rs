@@ -19,9 +19,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::super::PeerLinks;
-use super::super::raft_requests::{
-    admit_message, check_sender_cluster_and_version, with_cluster_id_header,
-};
+use super::super::raft_requests::{admit_message, check_sender_cluster_and_version};
 use super::super::snapshot_slot::SnapshotReceivePermit;
 use super::super::wire;
 use crate::lower_priority;
@@ -90,10 +88,7 @@ pub(in crate::peer) async fn handle_snapshot_request(
     if is_installed {
         info!("remote-snapshot-sender-id" = %from, "received and saved database snapshot");
     }
-    Ok(with_cluster_id_header(
-        local.identity,
-        http_responses::empty(204),
-    ))
+    Ok(local.acknowledgement())
 }
 
 /// The others may have gone on without this member, until their store has outgrown its memory.
@@ -178,26 +173,24 @@ async fn read_leading_raft_message(
     body: &mut HttpBody,
 ) -> Result<(Box<raftpb::Message>, BytesMut), String> {
     let mut buffer = BytesMut::new();
-    while buffer.len() < size_of::<u64>() {
-        buffer.extend_from_slice(&read_required_chunk(body).await?);
-    }
+    fill_to(&mut buffer, size_of::<u64>(), body).await?;
     let length = buffer.get_u64();
     if length > RAFT_MESSAGE_BYTES_MAX {
         return Err("rafthttp: error limit exceeded".to_owned());
     }
     let wanted = length as usize;
-    while buffer.len() < wanted {
-        buffer.extend_from_slice(&read_required_chunk(body).await?);
-    }
+    fill_to(&mut buffer, wanted, body).await?;
     let message = raftpb::Message::decode(buffer.split_to(wanted).freeze());
     let message = message.map_err(|error| error.to_string())?;
     Ok((Box::new(message), buffer))
 }
 
-async fn read_required_chunk(body: &mut HttpBody) -> Result<Bytes, String> {
-    read_chunk_with_timeout(body)
-        .await?
-        .ok_or_else(|| "unexpected EOF".to_owned())
+async fn fill_to(buffer: &mut BytesMut, length: usize, body: &mut HttpBody) -> Result<(), String> {
+    while buffer.len() < length {
+        let chunk = read_chunk_with_timeout(body).await?;
+        buffer.extend_from_slice(&chunk.ok_or("unexpected EOF")?);
+    }
+    Ok(())
 }
 
 /// Reads the next snapshot chunk. Returns `None` at the end of the body.
