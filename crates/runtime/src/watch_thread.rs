@@ -292,7 +292,7 @@ impl WatchThread {
                 Some(deadline) => self.clock.duration_until(deadline).min(SLEEP_MAX),
                 None => SLEEP_MAX,
             };
-            let mut next = match commands.recv_timeout(sleep) {
+            let first = match commands.recv_timeout(sleep) {
                 Ok(command) => Some(command),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -300,17 +300,11 @@ impl WatchThread {
             self.hub.set_memory_left(self.unsent.free_bytes() / 2);
             self.hub
                 .set_watcher_bytes_max(self.watchers.meter.capacity());
-            let mut taken = 0;
-            while let Some(command) = next {
+            let batch = first.map(|first| std::iter::once(first).chain(commands.try_iter()));
+            for command in batch.into_iter().flatten().take(BATCH_INPUTS_MAX) {
                 if !self.handle_command(command) {
                     return self.close_all_streams();
                 }
-                taken += 1;
-                next = if taken < BATCH_INPUTS_MAX {
-                    commands.try_recv().ok()
-                } else {
-                    None
-                };
             }
             let now = self.clock.now();
             if self

@@ -73,17 +73,9 @@ pub async fn fast_forward_first_election(member: MemberHandle) {
     let deadline = Instant::now() + PEERS_WAIT_MAX;
     while Instant::now() < deadline && !member.has_leader() {
         let view = member.read_view();
-        let voters: Vec<_> = view
-            .cluster
-            .membership
-            .voters()
-            .map(|voter| voter.id())
-            .collect();
-
-        let connected = 1 + voters
-            .iter()
-            .filter(|id| is_connected(&member, **id))
-            .count();
+        let voters = Vec::from_iter(view.cluster.membership.voters());
+        let linked = voters.iter().filter(|it| is_connected(&member, it.id()));
+        let connected = 1 + linked.count();
         if voters.len() > 1 && connected > voters.len() / 2 {
             info!(
                 connected,

@@ -2,7 +2,7 @@
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/server.go` (`PromoteMember`) and `server/etcdserver/cluster_util.go`.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::cluster::identity::added_member_id;
@@ -16,6 +16,7 @@ use tracing::{info, warn};
 use crate::MemberHandle;
 use crate::cluster::leader_calls::{call_leader, retry_until_timeout};
 use crate::cluster::replicas::uncounted_replicas;
+use crate::disk::defects::unix_seconds;
 use crate::peer::{PeerLinks, rpc};
 use kvorum_config::Url;
 
@@ -52,8 +53,7 @@ pub async fn add_member(
     urls: Vec<String>,
     is_learner: bool,
 ) -> Result<(etcdserverpb::Member, UpdatedMemberList), RequestError> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let seconds = i64::try_from(now.unwrap_or_default().as_secs()).unwrap_or(i64::MAX);
+    let seconds = i64::try_from(unix_seconds()).unwrap_or(i64::MAX);
     let mut sorted = urls;
     sorted.sort();
     let view = member.read_view();

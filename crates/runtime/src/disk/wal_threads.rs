@@ -68,8 +68,8 @@ impl WalThreads {
     /// Starts the foreground and background WAL threads. They report completions as
     /// [`CoreCommand::WalJobDone`] and errors as [`CoreCommand::DiskFailed`].
     pub(crate) fn start<V: Vfs>(
-        executor: WalExecutor<V>,
-        background: BackgroundExecutor<V>,
+        mut executor: WalExecutor<V>,
+        mut background: BackgroundExecutor<V>,
         done: &Arc<CommandQueue>,
         metrics: &Arc<Metrics>,
     ) -> std::io::Result<Self> {
@@ -78,7 +78,6 @@ impl WalThreads {
         let load = WalLoad::default();
         let executor: ForegroundJobRunner = {
             let (metrics, load) = (Arc::clone(metrics), load.clone());
-            let mut executor = executor;
             Arc::new(Mutex::new(move |job: &WalJob| {
                 let result =
                     run_job_and_record_latency(&mut executor, job, &metrics, &load.latency);
@@ -96,10 +95,7 @@ impl WalThreads {
         };
         let (reads, reader) =
             wal_reader::start(background.reader(), Arc::clone(done), Arc::clone(metrics))?;
-        let slow_run = {
-            let mut background = background;
-            move |job: &WalJob| wait_for_descriptors(|| background.run(job))
-        };
+        let slow_run = move |job: &WalJob| wait_for_descriptors(|| background.run(job));
         let threads = vec![
             spawn_job_thread("wal", foreground, Arc::clone(done), timed)?,
             spawn_job_thread("wal-background", slow, Arc::clone(done), slow_run)?,

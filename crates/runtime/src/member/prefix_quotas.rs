@@ -114,9 +114,7 @@ impl QuotaKeeper {
             return;
         }
         let metrics = self.member.metrics();
-        metrics
-            .quota_file_invalid
-            .set(f64::from(u8::from(read.is_err())));
+        metrics.quota_file_invalid.set(f64::from(read.is_err()));
         match &read {
             Ok(rows) => {
                 info!(path = %self.path.display(), prefixes = rows.len(), "reloaded the quota file");

@@ -15,7 +15,7 @@ use kvorum_proto::etcdserverpb::AlarmType;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::MemberId;
 
-use kvorum_metrics::{Histogram, Metrics};
+use kvorum_metrics::{Counter, Histogram, Metrics};
 
 /// Counter values at the end of WAL replay. Exported counters are relative to these.
 #[derive(Clone, Copy, Debug)]
@@ -96,34 +96,23 @@ pub(crate) fn update_write_and_lease_counters(
     core: &Core,
     baseline: &CounterBaseline,
 ) {
+    let raise = |counter: &Counter, now: u64, then: u64| counter.raise_to(now.saturating_sub(then));
     let (store, before) = (core.applied_state().store_counters(), baseline.store);
     metrics
         .put_bytes
         .set((store.put_bytes.saturating_sub(before.put_bytes)) as f64);
-    metrics
-        .puts
-        .raise_to(store.puts.saturating_sub(before.puts));
-    metrics
-        .deletes
-        .raise_to(store.deletes.saturating_sub(before.deletes));
-    metrics
-        .txns
-        .raise_to(store.txns.saturating_sub(before.txns));
-    metrics.compaction_keys.raise_to(
-        store
-            .compacted_records
-            .saturating_sub(before.compacted_records),
+    raise(&metrics.puts, store.puts, before.puts);
+    raise(&metrics.deletes, store.deletes, before.deletes);
+    raise(&metrics.txns, store.txns, before.txns);
+    raise(
+        &metrics.compaction_keys,
+        store.compacted_records,
+        before.compacted_records,
     );
     let (leases, before) = (core.leases().counts(), baseline.leases);
-    metrics
-        .lease_granted
-        .raise_to(leases.granted.saturating_sub(before.granted));
-    metrics
-        .lease_revoked
-        .raise_to(leases.revoked.saturating_sub(before.revoked));
-    metrics
-        .lease_expired
-        .raise_to(leases.expired.saturating_sub(before.expired));
+    raise(&metrics.lease_granted, leases.granted, before.granted);
+    raise(&metrics.lease_revoked, leases.revoked, before.revoked);
+    raise(&metrics.lease_expired, leases.expired, before.expired);
 }
 
 /// Caches the duration histograms of requests completed by the core thread.
@@ -166,12 +155,9 @@ impl RequestHistograms {
         succeeded: bool,
         elapsed: Duration,
     ) {
-        cached_histogram(&mut self.request_durations, kind, succeeded, || {
-            metrics
-                .request_duration
-                .with_labels(&[success_label(succeeded), kind])
-        })
-        .observe_duration(elapsed);
+        let look_up = || request_histogram(metrics, kind, succeeded);
+        cached_histogram(&mut self.request_durations, kind, succeeded, look_up)
+            .observe_duration(elapsed);
     }
 }
 
@@ -209,13 +195,8 @@ impl RangeHistograms {
 
     /// Records `count` range requests that each took `elapsed` from arrival to response.
     pub(crate) fn record_request_duration(&self, metrics: &Metrics, elapsed: Duration, count: u32) {
-        let look_up = || {
-            metrics
-                .request_duration
-                .with_labels(&[success_label(true), "Range"])
-        };
         self.request_duration
-            .get_or_init(look_up)
+            .get_or_init(|| request_histogram(metrics, "Range", true))
             .observe_repeatedly(elapsed.as_secs_f64(), count);
     }
 }
@@ -242,11 +223,12 @@ fn success_label(succeeded: bool) -> &'static str {
 
 /// Records the time from a request's arrival to its response or timeout.
 pub fn record_request_duration(metrics: &Metrics, kind: &str, succeeded: bool, elapsed: Duration) {
+    request_histogram(metrics, kind, succeeded).observe_duration(elapsed);
+}
+
+fn request_histogram(metrics: &Metrics, kind: &str, succeeded: bool) -> Arc<Histogram> {
     let labels = [success_label(succeeded), kind];
-    metrics
-        .request_duration
-        .with_labels(&labels)
-        .observe_duration(elapsed);
+    metrics.request_duration.with_labels(&labels)
 }
 
 /// Source: etcd v3.7.1 `server/etcdserver/v3_server.go`, `getRequestType`.
@@ -304,10 +286,8 @@ fn apply_operation_label(response: &ApplyResponse, kind: &'static str) -> &'stat
 }
 
 pub(crate) fn update_leader_gauges(metrics: &Metrics, is_leader: bool, leader: MemberId) {
-    metrics.is_leader.set(f64::from(u8::from(is_leader)));
-    metrics
-        .has_leader
-        .set(f64::from(u8::from(leader != MemberId(0))));
+    metrics.is_leader.set(f64::from(is_leader));
+    metrics.has_leader.set(f64::from(leader != MemberId(0)));
 }
 
 /// Records how long a compaction step blocked other work.
