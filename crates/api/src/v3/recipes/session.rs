@@ -73,10 +73,7 @@ impl RecipeCallContext {
             Ok(write) => member.propose_for_client(user, self.call.peer.ip(), write),
             Err(refusal) => {
                 // A refusal may name a prefix and its use, and apply has yet to check the permission.
-                let permitted = member.with_read_view(|view| {
-                    let access = view.cluster.auth.permission_checker(user);
-                    access.check_request(&payload, None)
-                });
+                let permitted = self.check_permission(user, &payload);
                 permitted.map_err(|error| self.deny(&key, error))?;
                 return Err(refusal);
             }
@@ -88,6 +85,13 @@ impl RecipeCallContext {
     fn deny(&self, key: &[u8], error: RequestError) -> Status {
         audit::record_if_denied(&self.api.member, &self.call, key, error);
         recipe_error_status(error)
+    }
+
+    fn check_permission(&self, user: Principal<'_>, write: &Payload) -> Result<(), RequestError> {
+        self.api.member.with_read_view(|view| {
+            let access = view.cluster.auth.permission_checker(user);
+            access.check_request(write, None)
+        })
     }
 
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
@@ -141,14 +145,7 @@ impl RecipeCallContext {
         let key = Bytes::from([name, format!("/{id}").as_bytes()].concat());
         let put = Payload::Put(PutRequest::for_key(key.clone(), Bytes::new()));
         let (member, user) = (&self.api.member, self.principal()?);
-        let check = || {
-            member.with_read_view(|view| {
-                view.cluster
-                    .auth
-                    .permission_checker(user)
-                    .check_request(&put, None)
-            })
-        };
+        let check = || self.check_permission(user, &put);
         if check().is_err() {
             // The permission may have just been granted through another member.
             member
