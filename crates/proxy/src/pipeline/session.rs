@@ -73,13 +73,7 @@ impl<C> ClientSession<C> {
             settings.put_u32(value);
         }
         write_frame(&mut output, SETTINGS, 0, 0, &[&settings]);
-        write_frame(
-            &mut output,
-            WINDOW_UPDATE,
-            0,
-            0,
-            &[&(U31_MAX - INITIAL_WINDOW).to_be_bytes()],
-        );
+        write_u32_frame(&mut output, WINDOW_UPDATE, 0, U31_MAX - INITIAL_WINDOW);
         Self {
             output,
             finished: Vec::new(),
@@ -257,13 +251,7 @@ impl<C> ClientSession<C> {
         self.unacknowledged_bytes += bytes;
         if self.unacknowledged_bytes >= WINDOW_UPDATE_BYTES {
             let increment = std::mem::take(&mut self.unacknowledged_bytes);
-            write_frame(
-                &mut self.output,
-                WINDOW_UPDATE,
-                0,
-                0,
-                &[&increment.to_be_bytes()],
-            );
+            write_u32_frame(&mut self.output, WINDOW_UPDATE, 0, increment);
         }
     }
 
@@ -294,13 +282,7 @@ impl<C> ClientSession<C> {
         let length = (announced.get_u32() as usize).max(response.len() - MESSAGE_PREFIX_BYTES);
         let limit = self.response_bytes_max;
         if length > limit {
-            write_frame(
-                &mut self.output,
-                RST_STREAM,
-                0,
-                stream,
-                &[&CANCEL.to_be_bytes()],
-            );
+            write_u32_frame(&mut self.output, RST_STREAM, stream, CANCEL);
             let text = format!("grpc: received message larger than max ({length} vs. {limit})");
             self.fail_call(stream, Status::new(Code::ResourceExhausted, text));
         }
@@ -354,6 +336,10 @@ fn write_frame(output: &mut BytesMut, kind: u8, flags: u8, stream: u32, payload_
     for part in payload_parts {
         output.extend_from_slice(part);
     }
+}
+
+fn write_u32_frame(output: &mut BytesMut, kind: u8, stream: u32, payload: u32) {
+    write_frame(output, kind, 0, stream, &[&payload.to_be_bytes()]);
 }
 
 #[cfg(test)]
