@@ -42,11 +42,6 @@ pub struct ProbeResultSender {
 }
 
 impl ProbeResultSender {
-    pub(crate) fn new() -> (Self, oneshot::Receiver<Result<(), String>>) {
-        let (sender, receiver) = oneshot::channel();
-        (Self { sender }, receiver)
-    }
-
     /// Completes the probe. The error is the failed read's message.
     pub fn send(self, outcome: Result<(), String>) {
         // The HTTP client may have disconnected.
@@ -63,8 +58,8 @@ pub(crate) async fn run_probe_read(
 }
 
 pub(crate) async fn run_probe(start: impl FnOnce(ProbeResultSender)) -> Result<(), String> {
-    let (sink, outcome) = ProbeResultSender::new();
-    start(sink);
+    let (sender, outcome) = oneshot::channel();
+    start(ProbeResultSender { sender });
     outcome
         .await
         .unwrap_or_else(|_| Err("etcdserver: server stopped".to_owned()))
