@@ -216,33 +216,13 @@ impl DashboardRouter {
         }
         let ReadWorkers { lookups, scans } = &self.workers;
         let mut reply = match name {
-            "keys" => {
-                lookups
-                    .run(keys::list_folder, &viewer, parse_json_body(body)?)
-                    .await
-            }
-            "search" => {
-                scans
-                    .run(keys::search, &viewer, parse_json_body(body)?)
-                    .await
-            }
+            "keys" => lookups.run_json(keys::list_folder, &viewer, body).await,
+            "search" => scans.run_json(keys::search, &viewer, body).await,
             "largest" => keys::largest_folders(&viewer, scans, parse_json_body(body)?).await,
             "quotas" => keys::prefix_quotas(&viewer),
-            "value" => {
-                lookups
-                    .run(values::read_value, &viewer, parse_json_body(body)?)
-                    .await
-            }
-            "history" => {
-                lookups
-                    .run(values::key_history, &viewer, parse_json_body(body)?)
-                    .await
-            }
-            "watch" => {
-                scans
-                    .run(values::poll_events, &viewer, parse_json_body(body)?)
-                    .await
-            }
+            "value" => lookups.run_json(values::read_value, &viewer, body).await,
+            "history" => lookups.run_json(values::key_history, &viewer, body).await,
+            "watch" => scans.run_json(values::poll_events, &viewer, body).await,
             "leases" => leases::list(&viewer, parse_json_body(body)?).await,
             "locks" => leases::list_locks(&viewer, scans, parse_json_body(body)?).await,
             "users" => users::list_users_and_roles(&viewer),
@@ -277,7 +257,7 @@ fn serve_static_file(request: &HttpRequest) -> HttpResponse {
     }
 }
 
-fn parse_json_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
+pub(crate) fn parse_json_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
     serde_json::from_slice(body).map_err(invalid_argument)
 }
 

@@ -3,7 +3,9 @@
 use kvorum_insight::SerialWorker;
 use kvorum_runtime::MemberHandle;
 use kvorum_transport::Status;
+use serde::de::DeserializeOwned;
 
+use crate::client_port::parse_json_body;
 use crate::viewer::DashboardUserContext;
 
 /// However many dashboard pages are open, a member runs one lookup and one scan at a time.
@@ -35,5 +37,16 @@ impl SerialReadWorker {
         let viewer = viewer.clone();
         let job = self.0.run(move || read(&viewer, &query));
         job.await.ok_or_else(Status::canceled)?
+    }
+
+    /// Like [`Self::run`], with the query in a request's JSON body.
+    pub(crate) async fn run_json<Q: DeserializeOwned + Send + 'static, R: Send + 'static>(
+        &self,
+        read: fn(&DashboardUserContext, &Q) -> Result<R, Status>,
+        viewer: &DashboardUserContext,
+        body: &[u8],
+    ) -> Result<R, Status> {
+        let query = parse_json_body(body)?;
+        self.run(read, viewer, query).await
     }
 }
