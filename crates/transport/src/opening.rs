@@ -49,21 +49,16 @@ impl ConnectionOpener {
         let Some(tls) = &self.tls else {
             return self.detect_protocol(socket, address).await;
         };
-        let socket = if self.accepts_plaintext {
+        let (first, socket) = if self.accepts_plaintext {
             let opened = self.detect_protocol(socket, address).await?;
             if opened.protocol != DetectedProtocol::Tls {
                 return Some(opened);
             }
-            RewoundSocket {
-                first: opened.first,
-                socket: opened.socket,
-            }
+            (opened.first, opened.socket)
         } else {
-            RewoundSocket {
-                first: Bytes::new(),
-                socket,
-            }
+            (Bytes::new(), socket)
         };
+        let socket = RewoundSocket { first, socket };
         match tls.accept(socket, address, self.serves_http2).await {
             Ok(secured) => {
                 let socket = AcceptedSocket::Tls(Box::new(TlsSocket {

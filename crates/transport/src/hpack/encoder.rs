@@ -113,11 +113,6 @@ impl HpackEncoder {
         self.write_grpc_status(code, message, block);
     }
 
-    pub(crate) fn write_status_only_headers(&mut self, http_status: u16, block: &mut Vec<u8>) {
-        self.write_pending_size_updates(block);
-        self.write_http_status(http_status, block);
-    }
-
     pub(crate) fn write_http_response_headers(
         &mut self,
         http_status: u16,
@@ -243,7 +238,7 @@ mod tests {
                 ":status=415 content-type=application/grpc grpc-status=3 grpc-message=bad",
             ),
             (
-                |encoder, block| encoder.write_status_only_headers(431, block),
+                |encoder, block| encoder.write_http_response_headers(431, &[], block),
                 ":status=431",
             ),
         ];
@@ -305,7 +300,7 @@ mod tests {
                 .for_each(|limit| encoder.set_table_size_limit(*limit));
             for expected in [expected, b""] {
                 let mut block = Vec::new();
-                encoder.write_status_only_headers(200, &mut block);
+                encoder.write_http_response_headers(200, &[], &mut block);
                 assert_eq!(block, [expected, b"\x88"].concat(), "{limits:?}");
             }
         }

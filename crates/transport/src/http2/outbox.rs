@@ -9,7 +9,7 @@ use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
 
-use crate::frames::{self, ErrorCode, FrameHeader, PAYLOAD_BYTES_MAX};
+use crate::frames::{self, ErrorCode, PAYLOAD_BYTES_MAX};
 
 /// Once a connection's output buffer reaches this size, replies stay buffered in their streams and the socket
 /// is no longer read.
@@ -187,13 +187,7 @@ impl FrameOutbox {
 
     fn start_data_frame(&mut self, stream: u32) -> OpenDataFrame {
         let header_offset = self.bytes.len();
-        let header = FrameHeader {
-            length: 0,
-            kind: frames::DATA,
-            flags: 0,
-            stream,
-        };
-        self.bytes.extend_from_slice(&header.to_bytes());
+        frames::write_frame(&mut self.bytes, frames::DATA, 0, stream, &[]);
         OpenDataFrame {
             stream,
             header_offset,
@@ -242,7 +236,7 @@ mod tests {
     fn payload_of_data_frames(mut wire: &[u8]) -> Vec<u8> {
         let mut payload = Vec::new();
         while let Some((header, rest)) = wire.split_first_chunk() {
-            let header = FrameHeader::parse(*header);
+            let header = frames::FrameHeader::parse(*header);
             assert_eq!((header.kind, header.stream), (frames::DATA, 1));
             assert!(header.length <= PAYLOAD_BYTES_MAX);
             payload.extend_from_slice(&rest[..header.length]);

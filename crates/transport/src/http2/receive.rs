@@ -67,13 +67,8 @@ impl<C> Http2Session<C> {
         if !self.settings_received && header.kind != frames::SETTINGS {
             return Err(PROTOCOL);
         }
-        let in_block = self
-            .block
-            .as_ref()
-            .is_some_and(|block| block.stream == header.stream);
-        if (header.kind == frames::CONTINUATION) != self.block.is_some()
-            || (self.block.is_some() && !in_block)
-        {
+        let continued = (header.kind == frames::CONTINUATION).then_some(header.stream);
+        if continued != self.block.as_ref().map(|block| block.stream) {
             return Err(PROTOCOL);
         }
         match header.kind {

@@ -75,7 +75,7 @@ impl<C> Http2Session<C> {
 
     pub(super) fn reject_oversized_headers(&mut self, stream: u32, ended: bool) {
         self.write_header_block(stream, true, |encoder, block| {
-            encoder.write_status_only_headers(TOO_LARGE, block);
+            encoder.write_http_response_headers(TOO_LARGE, &[], block);
         });
         self.reset_if_client_still_sending(stream, ended);
     }
@@ -113,14 +113,11 @@ impl<C> Http2Session<C> {
             return false;
         };
         let uses_gzip = state.uses_gzip;
-        match (std::mem::replace(&mut state.headers_sent, true), uses_gzip) {
-            (false, false) => {
-                self.write_header_block(stream, false, HpackEncoder::write_grpc_headers);
-            }
-            (false, true) => {
-                self.write_header_block(stream, false, HpackEncoder::write_grpc_gzip_headers);
-            }
-            (true, _) => {}
+        if !std::mem::replace(&mut state.headers_sent, true) {
+            self.write_header_block(stream, false, |encoder, block| match uses_gzip {
+                true => encoder.write_grpc_gzip_headers(block),
+                false => encoder.write_grpc_headers(block),
+            });
         }
         uses_gzip
     }
