@@ -59,7 +59,8 @@ mod unapplied_revokes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use kvorum_proto::ids::{LogIndex, MemberId, Moment};
+use kvorum_mvcc::View;
+use kvorum_proto::ids::{LogIndex, MemberId, Moment, Term};
 use kvorum_proto::raftpb;
 use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, SegmentId};
 use kvorum_storage::wal::{self, AppendTicket, JobId};
@@ -71,10 +72,9 @@ use crate::consensus::{
 };
 use crate::history::HistoryStamp;
 use crate::lease::{self, LeaseDeadlines};
-use crate::spare::ReusableVec;
 use crate::times::{Floor, RevisionTimes};
 use health_probes::HealthProbes;
-use router::{RoutedOutput, Router, WalInput};
+use router::WalInput;
 use unapplied_revokes::UnappliedRevokes;
 
 pub use messages::{CoreInput, CoreOutput};
@@ -144,7 +144,11 @@ pub struct Core {
     times: RevisionTimes,
     /// The end of this leader's log at its election, until its first commit.
     election_floor: Option<Floor>,
-    router: Router,
+    expires_leases: bool,
+    /// The term and whether it has a leader, as last sent to the watch hub.
+    watch_leadership: (Term, bool),
+    /// The store as last published, from which watchers read history.
+    published_keys: View,
     compact_step_records: usize,
     checkpoints: Checkpointer,
     /// Segments being written.
@@ -171,7 +175,6 @@ pub struct Core {
     /// The disk had no space for the history, so the next checkpoint tries again.
     is_history_unsaved: bool,
     queues: InputQueues,
-    deliveries: ReusableVec<RoutedOutput>,
     outputs: VecDeque<CoreOutput>,
 }
 
@@ -254,7 +257,7 @@ impl Core {
         apply: Apply,
         lease: LeaseDeadlines,
     ) -> Self {
-        let router = Router::new(apply.read_view().keys);
+        let published_keys = apply.read_view().keys;
         let checkpoints = Checkpointer::new(apply.applied_index(), apply.segment_files());
         let mut core = Core {
             consensus,
@@ -267,7 +270,9 @@ impl Core {
             health_probes: HealthProbes::default(),
             times: RevisionTimes::default(),
             election_floor: None,
-            router,
+            expires_leases: false,
+            watch_leadership: (Term(0), false),
+            published_keys,
             compact_step_records: COMPACT_STEP_RECORDS,
             checkpoints,
             writing: BTreeSet::new(),
@@ -284,7 +289,6 @@ impl Core {
             announced_history: HistoryStamp::Unsupported,
             is_history_unsaved: false,
             queues: InputQueues::default(),
-            deliveries: ReusableVec::default(),
             outputs: VecDeque::new(),
         };
         if !core.apply.grants().is_empty() {

@@ -28,7 +28,7 @@ impl Core {
     }
 
     pub(super) fn date_applied_entries(&mut self) {
-        let revision = self.router.published_revision();
+        let revision = self.published_keys.current_revision();
         self.times.on_applied(self.apply.applied_index(), revision);
     }
 

@@ -1,6 +1,6 @@
 //! Routes the outputs of each state machine to the inputs of the others.
 //!
-//! The server and the simulator share this routing through [`Core`](super::Core).
+//! The server and the simulator share this routing through [`Core`].
 //!
 //! ```text
 //!            Append                 Persisted
@@ -10,40 +10,24 @@
 //! log ─Job► outside   apply ─replies, events, views► outside   lease ─answers► outside
 //! ```
 
-use kvorum_mvcc::{EventBatch, View, watch};
+use kvorum_mvcc::EventBatch;
+use kvorum_mvcc::watch::WatchHubInput;
 use kvorum_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest,
     internal_raft_request::Payload,
 };
-use kvorum_proto::ids::{LeaseId, LogIndex, MemberId, RequestId, Term};
-use kvorum_proto::raftpb;
+use kvorum_proto::ids::{LeaseId, MemberId, RequestId};
 use kvorum_storage::wal;
 use prost::Message as _;
 
-use super::CoreOutput;
-use crate::apply::{self, ApplyEffect, RequestError};
+use super::{Core, CoreOutput};
+use crate::apply::{ApplyEffect, ApplyInput, RequestError};
 use crate::auth::{Principal, TokenChange};
 use crate::checkpoint::StateJob;
 use crate::consensus::{
-    self, ConsensusOutput, DataDirMismatch, Leadership, ReadToken, RejectReason, SnapshotNumber,
+    self, ConsensusInput, ConsensusOutput, Leadership, ReadToken, RejectReason,
 };
-use crate::lease;
-
-/// A state machine's output together with its destination.
-#[derive(Debug)]
-pub(crate) enum RoutedOutput {
-    Consensus(consensus::ConsensusInput),
-    Append(WalInput),
-    /// Install the received snapshot at this index.
-    Install(LogIndex),
-    DiscardSnapshot(LogIndex),
-    SendSnapshot(SnapshotNumber, Box<raftpb::Message>),
-    Apply(apply::ApplyInput),
-    Lease(lease::LeaseInput),
-    /// The data directory is lost or outdated, so the member must be replaced.
-    WrongDisk(DataDirMismatch),
-    Shell(CoreOutput),
-}
+use crate::lease::{self, LeaseInput, LeaseOutput};
 
 /// Read tokens at or above this value confirm leadership for lease requests. Lower ones belong to the shell.
 pub(crate) const CONFIRM_TOKENS: u64 = 1 << 63;
@@ -58,213 +42,183 @@ pub(crate) enum WalInput {
     Snapshot(consensus::SnapshotRecord),
 }
 
-#[derive(Debug)]
-pub(crate) struct Router {
-    /// Whether this member expires leases.
-    primary: bool,
-    /// The term and whether it has a leader, as last sent to the watch hub.
-    watch_leadership: (Term, bool),
-    /// The store as last published, from which watchers read history.
-    keys: View,
-}
-
-impl Router {
-    pub(crate) fn new(keys: View) -> Self {
-        Router {
-            primary: false,
-            watch_leadership: (Term(0), false),
-            keys,
-        }
-    }
-
-    pub(crate) fn published_revision(&self) -> i64 {
-        self.keys.current_revision()
-    }
-
-    pub(crate) fn route_consensus(&mut self, output: ConsensusOutput, to: &mut Vec<RoutedOutput>) {
-        to.push(match output {
-            ConsensusOutput::Append(append) => RoutedOutput::Append(WalInput::Append(append)),
-            ConsensusOutput::AppendSnapshot(it) => RoutedOutput::Append(WalInput::Snapshot(it)),
-            ConsensusOutput::Shortage(notice) => RoutedOutput::Shell(CoreOutput::Shortage(notice)),
-            ConsensusOutput::Install(index) => RoutedOutput::Install(index),
-            ConsensusOutput::SnapshotRefused(index) => RoutedOutput::DiscardSnapshot(index),
+impl Core {
+    pub(super) fn route_consensus_output(&mut self, output: ConsensusOutput) {
+        let queues = &mut self.queues;
+        let for_shell = match output {
+            ConsensusOutput::Append(it) => return queues.appends.push_back(WalInput::Append(it)),
+            ConsensusOutput::AppendSnapshot(record) => {
+                return queues.appends.push_back(WalInput::Snapshot(record));
+            }
+            ConsensusOutput::Shortage(notice) => CoreOutput::Shortage(notice),
+            ConsensusOutput::Install(index) => return self.queue_snapshot_for_install(index),
+            ConsensusOutput::SnapshotRefused(index) => {
+                if self.received.remove(&index).is_some() {
+                    self.emit_received_snapshot_outcome(index, false);
+                }
+                return;
+            }
             ConsensusOutput::SendSnapshot(number, message) => {
-                RoutedOutput::SendSnapshot(number, message)
+                return self.attach_state_and_send_snapshot(number, message);
             }
             ConsensusOutput::Commit(entries) => {
-                RoutedOutput::Apply(apply::ApplyInput::Committed(entries))
+                self.checkpoints.count_entry_bytes(&entries);
+                return queues.apply.push_back(ApplyInput::Committed(entries));
             }
             ConsensusOutput::ReadReady { tokens, index } => {
-                RoutedOutput::Apply(apply::ApplyInput::ReadAt { tokens, index })
+                self.confirm_keep_alives_before_apply(&tokens, index);
+                self.health_probes.on_confirmed(&tokens, index);
+                let read = ApplyInput::ReadAt { tokens, index };
+                return self.queues.apply.push_back(read);
             }
             ConsensusOutput::Refused {
                 id: RequestId(0), ..
             } => return,
-            ConsensusOutput::Refused { id, reason } => RoutedOutput::Shell(CoreOutput::Reply {
+            ConsensusOutput::Refused { id, reason } => CoreOutput::Reply {
                 id,
                 result: Err(to_request_error(reason)),
-            }),
-            ConsensusOutput::Abandoned(id) => RoutedOutput::Shell(CoreOutput::Abandoned(id)),
+            },
+            ConsensusOutput::Abandoned(id) => CoreOutput::Abandoned(id),
             // Without a leader there is no way to tell which proposals the snapshot covers, so stop waiting.
             ConsensusOutput::ReadRefused { token, .. } if token.0 >= INSTALLED_TOKENS => {
-                RoutedOutput::Shell(CoreOutput::RepliesLost)
+                CoreOutput::RepliesLost
             }
             ConsensusOutput::ReadRefused { token, .. } if token.0 >= CONFIRM_TOKENS => {
-                RoutedOutput::Lease(lease::LeaseInput::Unconfirmed(
-                    leadership_check_id_from_token(token),
-                ))
+                let round = leadership_check_id_from_token(token);
+                return queues.lease.push_back(LeaseInput::Unconfirmed(round));
             }
-            ConsensusOutput::ReadRefused { token, reason } => {
-                RoutedOutput::Shell(CoreOutput::ReadRefused {
-                    token,
-                    error: to_request_error(reason),
-                })
-            }
-            ConsensusOutput::Send(message) => RoutedOutput::Shell(CoreOutput::Send(message)),
-            ConsensusOutput::Leadership(leadership) => {
-                return self.route_leadership_change(leadership, to);
-            }
-            ConsensusOutput::SaveHistory(record) => {
-                RoutedOutput::Shell(CoreOutput::StateJob(StateJob::History(record).into()))
-            }
-            ConsensusOutput::ReadLog(read) => RoutedOutput::Shell(CoreOutput::ReadLog(read)),
-            ConsensusOutput::OtherHistory => RoutedOutput::Shell(CoreOutput::OtherHistory),
-            ConsensusOutput::Removed => RoutedOutput::Shell(CoreOutput::Removed),
-            ConsensusOutput::Stop(reason) => RoutedOutput::Shell(CoreOutput::Stop(reason.into())),
-            ConsensusOutput::WrongDisk(reason) => RoutedOutput::WrongDisk(reason),
-        });
+            ConsensusOutput::ReadRefused { token, reason } => CoreOutput::ReadRefused {
+                token,
+                error: to_request_error(reason),
+            },
+            ConsensusOutput::Send(message) => CoreOutput::Send(message),
+            ConsensusOutput::Leadership(it) => return self.route_leadership_change(it),
+            ConsensusOutput::SaveHistory(it) => CoreOutput::StateJob(StateJob::History(it).into()),
+            ConsensusOutput::ReadLog(read) => CoreOutput::ReadLog(read),
+            ConsensusOutput::OtherHistory => CoreOutput::OtherHistory,
+            ConsensusOutput::Removed => CoreOutput::Removed,
+            ConsensusOutput::Stop(reason) => CoreOutput::Stop(reason.into()),
+            ConsensusOutput::WrongDisk(reason) => return self.stop_for_data_dir_mismatch(reason),
+        };
+        self.outputs.push_back(for_shell);
     }
 
-    fn route_leadership_change(&mut self, leadership: Leadership, to: &mut Vec<RoutedOutput>) {
-        if self.primary != leadership.settled {
-            self.primary = leadership.settled;
-            let input = if self.primary {
-                lease::LeaseInput::Promoted
-            } else {
-                lease::LeaseInput::Demoted
-            };
-            to.push(RoutedOutput::Lease(input));
+    fn route_leadership_change(&mut self, leadership: Leadership) {
+        if self.expires_leases != leadership.settled {
+            self.expires_leases = leadership.settled;
+            self.queues.lease.push_back(match leadership.settled {
+                true => LeaseInput::Promoted,
+                false => LeaseInput::Demoted,
+            });
         }
         let (term, has_leader) = (leadership.term, leadership.leader != MemberId(0));
         if self.watch_leadership != (term, has_leader) {
             self.watch_leadership = (term, has_leader);
-            to.push(to_watch_hub(watch::WatchHubInput::Leadership {
-                term,
-                has_leader,
-            }));
+            let change = WatchHubInput::Leadership { term, has_leader };
+            self.outputs.push_back(to_watch_hub(change));
         }
-        to.push(RoutedOutput::Shell(CoreOutput::Leadership(leadership)));
+        self.outputs.push_back(CoreOutput::Leadership(leadership));
     }
 
-    /// `replayed` entries were committed before the restart, so their replies and events are dropped.
-    pub(crate) fn route_apply(
+    /// `replayed` entries were committed before the restart, so their replies and events are dropped. Other events
+    /// are collected in `batches`.
+    pub(super) fn route_apply_effect(
         &mut self,
         effect: ApplyEffect,
         replayed: bool,
-    ) -> Option<RoutedOutput> {
-        Some(match effect {
+        batches: &mut Vec<EventBatch>,
+    ) {
+        let for_shell = match effect {
             ApplyEffect::Published(view) => {
-                self.keys = view.keys.clone();
-                RoutedOutput::Shell(CoreOutput::Publish(view))
+                self.published_keys = view.keys.clone();
+                CoreOutput::Publish(view)
             }
-            ApplyEffect::Reply { .. }
-            | ApplyEffect::ReplyDeferred { .. }
-            | ApplyEffect::Events(_)
-                if replayed =>
-            {
-                return None;
-            }
+            ApplyEffect::Reply { .. } | ApplyEffect::ReplyDeferred { .. } if replayed => return,
+            ApplyEffect::Events(_) if replayed => return,
             // Do not reissue auth tokens during replay: the log does not say whether they have expired since.
-            ApplyEffect::Tokens(TokenChange::Issue { .. }) if replayed => return None,
-            ApplyEffect::ReplyDeferred { id } => RoutedOutput::Shell(CoreOutput::Accepted { id }),
-            ApplyEffect::Reply { id, result } => {
-                RoutedOutput::Shell(CoreOutput::Reply { id, result })
-            }
-            ApplyEffect::Events(batch) => self.route_events(vec![batch]),
-            // `Core` has already removed the internal read tokens.
-            ApplyEffect::ReadReady(tokens) => RoutedOutput::Shell(CoreOutput::ReadReady(tokens)),
-            ApplyEffect::Lease(input) => RoutedOutput::Lease(input),
+            ApplyEffect::Tokens(TokenChange::Issue { .. }) if replayed => return,
+            ApplyEffect::ReplyDeferred { id } => CoreOutput::Accepted { id },
+            ApplyEffect::Reply { id, result } => CoreOutput::Reply { id, result },
+            ApplyEffect::Events(batch) => return batches.push(batch),
+            ApplyEffect::ReadReady(tokens) => return self.route_ready_reads(tokens),
+            ApplyEffect::Lease(input) => return self.queues.lease.push_back(input),
             ApplyEffect::ConfChanged { index, change } => {
-                RoutedOutput::Consensus(consensus::ConsensusInput::ConfChanged { index, change })
+                let input = ConsensusInput::ConfChanged { index, change };
+                return self.queues.consensus.push_back(input);
             }
             ApplyEffect::Applied(index) => {
-                RoutedOutput::Consensus(consensus::ConsensusInput::Applied(index))
+                self.queues.applied = self.queues.applied.max(Some(index));
+                return self.release_ttl_requests(index);
             }
             ApplyEffect::CompactionScheduled { .. } => {
-                to_watch_hub(watch::WatchHubInput::Compacted {
-                    view: self.keys.clone(),
-                })
+                // Watchers must get changes before they learn that these are compacted.
+                self.send_events_to_watch_hub(std::mem::take(batches));
+                let view = self.published_keys.clone();
+                to_watch_hub(WatchHubInput::Compacted { view })
             }
-            ApplyEffect::Removed => RoutedOutput::Shell(CoreOutput::Removed),
-            ApplyEffect::Stop(error) => RoutedOutput::Shell(CoreOutput::Stop(error)),
+            ApplyEffect::Removed => CoreOutput::Removed,
+            ApplyEffect::Stop(error) => CoreOutput::Stop(error),
             notice @ (ApplyEffect::MembershipChanged
             | ApplyEffect::Tokens(_)
             | ApplyEffect::Entries(_)
             | ApplyEffect::AlarmsChanged
             | ApplyEffect::ClusterVersionChanged { .. }
             | ApplyEffect::Checkpointed(_)
-            | ApplyEffect::CompactionFinished { .. }) => {
-                RoutedOutput::Shell(CoreOutput::Notice(notice))
-            }
-        })
+            | ApplyEffect::CompactionFinished { .. }) => CoreOutput::Notice(notice),
+        };
+        self.outputs.push_back(for_shell);
     }
 
     /// Sends the changes of a batch of entries to the watchers as one input.
-    pub(crate) fn route_events(&self, batches: Vec<EventBatch>) -> RoutedOutput {
-        to_watch_hub(watch::WatchHubInput::Events {
-            batches,
-            view: self.keys.clone(),
-        })
+    pub(super) fn send_events_to_watch_hub(&mut self, batches: Vec<EventBatch>) {
+        if !batches.is_empty() {
+            let view = self.published_keys.clone();
+            let events = WatchHubInput::Events { batches, view };
+            self.outputs.push_back(to_watch_hub(events));
+        }
     }
 
-    pub(crate) fn route_log(&self, output: wal::WalOutput) -> RoutedOutput {
-        match output {
-            wal::WalOutput::Job(job) => RoutedOutput::Shell(CoreOutput::Job(job)),
-            wal::WalOutput::Persisted(ticket) => {
-                RoutedOutput::Consensus(consensus::ConsensusInput::Persisted(ticket))
+    pub(super) fn route_wal_outputs(&mut self) {
+        while let Some(output) = self.log.take_output() {
+            match output {
+                wal::WalOutput::Job(job) => self.outputs.push_back(CoreOutput::Job(job)),
+                wal::WalOutput::Persisted(ticket) => {
+                    self.queues.persisted = self.queues.persisted.max(Some(ticket));
+                    self.durable = self.durable.max(ticket);
+                }
             }
         }
     }
 
-    pub(crate) fn route_lease(&self, output: lease::LeaseOutput) -> RoutedOutput {
-        match output {
-            lease::LeaseOutput::Confirm(round) => {
+    pub(super) fn route_lease_output(&mut self, output: LeaseOutput) {
+        let payload = match output {
+            LeaseOutput::Confirm(round) => {
                 let token = ReadToken(CONFIRM_TOKENS | round.0);
-                RoutedOutput::Consensus(consensus::ConsensusInput::Read(token))
+                return self.queues.consensus.push_back(ConsensusInput::Read(token));
             }
-            lease::LeaseOutput::Revoke(id) => {
-                route_as_leader_only_proposal(Payload::LeaseRevoke(LeaseRevokeRequest { id: id.0 }))
-            }
-            lease::LeaseOutput::ClearCheckpoint(id) => {
-                route_as_leader_only_proposal(lease_checkpoint_request(&[(id, 0)]))
-            }
-            lease::LeaseOutput::CheckpointTtls(ttls) => {
-                route_as_leader_only_proposal(lease_checkpoint_request(&ttls))
-            }
-            response => RoutedOutput::Shell(CoreOutput::Lease(response)),
-        }
+            LeaseOutput::Revoke(id) => Payload::LeaseRevoke(LeaseRevokeRequest { id: id.0 }),
+            LeaseOutput::ClearCheckpoint(id) => lease_checkpoint_request(&[(id, 0)]),
+            LeaseOutput::CheckpointTtls(ttls) => lease_checkpoint_request(&ttls),
+            response => return self.outputs.push_back(CoreOutput::Lease(response)),
+        };
+        let request = InternalRaftRequest {
+            header: Some(Principal::SERVER.to_header(RequestId(0))),
+            payload: Some(payload),
+            ..Default::default()
+        };
+        // The proposal is dropped if this member is no longer the leader. Its originator retries.
+        let proposal = ConsensusInput::ProposeAsLeader(request.encode_to_vec().into());
+        self.queues.consensus.push_back(proposal);
     }
 }
 
-fn to_watch_hub(input: watch::WatchHubInput) -> RoutedOutput {
-    RoutedOutput::Shell(CoreOutput::Watch(Box::new(input)))
+fn to_watch_hub(input: WatchHubInput) -> CoreOutput {
+    CoreOutput::Watch(Box::new(input))
 }
 
 /// The lease leadership check that this read token stands for.
 pub(crate) fn leadership_check_id_from_token(token: ReadToken) -> lease::LeadershipCheckId {
     lease::LeadershipCheckId(token.0 - CONFIRM_TOKENS)
-}
-
-/// An internal proposal, which is dropped if this member is no longer the leader. Its originator retries.
-fn route_as_leader_only_proposal(payload: Payload) -> RoutedOutput {
-    let request = InternalRaftRequest {
-        header: Some(Principal::SERVER.to_header(RequestId(0))),
-        payload: Some(payload),
-        ..Default::default()
-    };
-    RoutedOutput::Consensus(consensus::ConsensusInput::ProposeAsLeader(
-        request.encode_to_vec().into(),
-    ))
 }
 
 fn lease_checkpoint_request(remaining_ttls: &[(LeaseId, i64)]) -> Payload {

@@ -1,10 +1,9 @@
 //! How [`Core`] steps each machine and passes its outputs on.
 
-use kvorum_mvcc::EventBatch;
 use kvorum_proto::ids::{LogIndex, Moment};
 use kvorum_proto::raftpb;
 
-use super::router::{self, CONFIRM_TOKENS, INSTALLED_TOKENS, RoutedOutput, WalInput};
+use super::router::{self, CONFIRM_TOKENS, INSTALLED_TOKENS, WalInput};
 use super::{Core, CoreInput, CoreOutput};
 use crate::apply::{self, ApplyEffect};
 use crate::backend::BackendExport;
@@ -43,14 +42,9 @@ impl Core {
         self.consensus.poll();
         self.collect_time_floors(&before);
         self.announce_history_if_changed();
-        let mut deliveries = self.deliveries.take();
         while let Some(output) = self.consensus.take_output() {
-            self.router.route_consensus(output, &mut deliveries);
+            self.route_consensus_output(output);
         }
-        for delivery in deliveries.drain(..) {
-            self.dispatch_routed_output(delivery);
-        }
-        self.deliveries.put_back(deliveries);
         self.log
             .hold_entries_after(self.consensus.wal_needed_after());
         self.route_wal_outputs();
@@ -102,13 +96,6 @@ impl Core {
         self.finish_checkpoint_if_durable();
     }
 
-    pub(super) fn route_wal_outputs(&mut self) {
-        while let Some(output) = self.log.take_output() {
-            let delivery = self.router.route_log(output);
-            self.dispatch_routed_output(delivery);
-        }
-    }
-
     pub(super) fn step_apply(&mut self) {
         if let Some(input) = self.queues.apply.pop_front() {
             let replayed = self.replay_progress().is_some();
@@ -148,45 +135,24 @@ impl Core {
         let mut batches = Vec::new();
         while let Some(effect) = self.apply.take_effect() {
             match effect {
-                ApplyEffect::ReadReady(tokens) => {
-                    self.route_ready_reads(tokens);
-                    continue;
-                }
-                ApplyEffect::Events(batch) if !replayed => {
-                    if batches.is_empty() {
-                        // Another thread frees the event list, so it cannot be reused.
-                        batches.reserve(entries);
-                    }
-                    batches.push(batch);
-                    continue;
+                // Another thread frees the event list, so it cannot be reused.
+                ApplyEffect::Events(_) if !replayed && batches.is_empty() => {
+                    batches.reserve(entries);
                 }
                 ApplyEffect::Reply { id, .. } | ApplyEffect::ReplyDeferred { id } => {
                     self.consensus.mark_proposal_applied(id);
                 }
                 ApplyEffect::MembershipChanged => self.update_started_members(),
-                // Watchers must get changes before they learn that these are compacted.
-                ApplyEffect::CompactionScheduled { .. } => {
-                    self.send_events_to_watch_hub(&mut batches);
-                }
                 _ => {}
             }
-            if let Some(delivery) = self.router.route_apply(effect, replayed) {
-                self.dispatch_routed_output(delivery);
-            }
+            self.route_apply_effect(effect, replayed, &mut batches);
         }
-        self.send_events_to_watch_hub(&mut batches);
+        self.send_events_to_watch_hub(batches);
         self.submit_store_jobs();
     }
 
-    fn send_events_to_watch_hub(&mut self, batches: &mut Vec<EventBatch>) {
-        if !batches.is_empty() {
-            let delivery = self.router.route_events(std::mem::take(batches));
-            self.dispatch_routed_output(delivery);
-        }
-    }
-
     /// Handles internal read tokens and passes the others to the shell.
-    fn route_ready_reads(&mut self, mut tokens: Vec<ReadToken>) {
+    pub(super) fn route_ready_reads(&mut self, mut tokens: Vec<ReadToken>) {
         for token in tokens.extract_if(.., |token| token.0 >= CONFIRM_TOKENS) {
             if token.0 >= INSTALLED_TOKENS {
                 self.outputs.push_back(CoreOutput::RepliesLost);
@@ -204,7 +170,11 @@ impl Core {
     }
 
     /// Tells the lease deadlines at once of a read index that has to wait for apply; see [`super::unapplied_revokes`].
-    fn confirm_keep_alives_before_apply(&mut self, tokens: &[ReadToken], index: LogIndex) {
+    pub(super) fn confirm_keep_alives_before_apply(
+        &mut self,
+        tokens: &[ReadToken],
+        index: LogIndex,
+    ) {
         let applied = self.apply.applied_index();
         let must_wait =
             index > applied || !self.queues.apply.is_empty() || self.apply.is_backlogged();
@@ -230,8 +200,7 @@ impl Core {
             self.lease.input(now, lease::LeaseInput::Tick);
         }
         while let Some(output) = self.lease.take_output() {
-            let delivery = self.router.route_lease(output);
-            self.dispatch_routed_output(delivery);
+            self.route_lease_output(output);
         }
     }
 
@@ -252,7 +221,7 @@ impl Core {
     }
 
     /// Passes a received snapshot to apply and discards older ones.
-    fn queue_snapshot_for_install(&mut self, index: LogIndex) {
+    pub(super) fn queue_snapshot_for_install(&mut self, index: LogIndex) {
         let newer = self.received.split_off(&LogIndex(index.0 + 1));
         let mut older = std::mem::replace(&mut self.received, newer);
         let state = older.remove(&index);
@@ -281,7 +250,7 @@ impl Core {
     }
 
     /// Sends a snapshot with the state's own index and term, which may be newer than Raft's applied index.
-    fn attach_state_and_send_snapshot(
+    pub(super) fn attach_state_and_send_snapshot(
         &mut self,
         number: SnapshotNumber,
         mut message: Box<raftpb::Message>,
@@ -302,46 +271,5 @@ impl Core {
             message,
             state: Box::new(state),
         });
-    }
-
-    fn dispatch_routed_output(&mut self, delivery: RoutedOutput) {
-        let queues = &mut self.queues;
-        match delivery {
-            RoutedOutput::Consensus(consensus::ConsensusInput::Persisted(ticket)) => {
-                queues.persisted = queues.persisted.max(Some(ticket));
-                self.durable = self.durable.max(ticket);
-            }
-            RoutedOutput::Consensus(consensus::ConsensusInput::Applied(index)) => {
-                queues.applied = queues.applied.max(Some(index));
-                self.release_ttl_requests(index);
-            }
-            RoutedOutput::Consensus(input) => queues.consensus.push_back(input),
-            RoutedOutput::Append(append) => queues.appends.push_back(append),
-            RoutedOutput::Install(index) => self.queue_snapshot_for_install(index),
-            RoutedOutput::DiscardSnapshot(index) => {
-                if self.received.remove(&index).is_some() {
-                    self.emit_received_snapshot_outcome(index, false);
-                }
-            }
-            RoutedOutput::SendSnapshot(number, message) => {
-                self.attach_state_and_send_snapshot(number, message);
-            }
-            RoutedOutput::Apply(input) => {
-                match &input {
-                    apply::ApplyInput::Committed(entries) => {
-                        self.checkpoints.count_entry_bytes(entries);
-                    }
-                    apply::ApplyInput::ReadAt { tokens, index } => {
-                        self.confirm_keep_alives_before_apply(tokens, *index);
-                        self.health_probes.on_confirmed(tokens, *index);
-                    }
-                    _ => {}
-                }
-                self.queues.apply.push_back(input);
-            }
-            RoutedOutput::Lease(input) => queues.lease.push_back(input),
-            RoutedOutput::WrongDisk(reason) => self.stop_for_data_dir_mismatch(reason),
-            RoutedOutput::Shell(output) => self.outputs.push_back(output),
-        }
     }
 }

@@ -91,7 +91,7 @@ fn new_apply_and_deadlines(run: u64) -> (Apply, LeaseDeadlines) {
 
 /// Formats a core output for the trace, abbreviating views to their position.
 fn format_output(output: &CoreOutput) -> String {
-    let at = |view: &kvorum_mvcc::View| view.current_revision();
+    let at = |view: &View| view.current_revision();
     match output {
         CoreOutput::Publish(view) => format!("Publish {:?} {}", view.applied, at(&view.keys)),
         CoreOutput::Watch(input) => match &**input {
