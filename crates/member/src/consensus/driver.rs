@@ -164,17 +164,8 @@ impl Consensus {
         let (converted, state) =
             bootstrap::validate_and_convert_log((0, 0), entries.clone(), hard_state)?;
         let mut consensus = Self::from_log(config, (0, 0), converted, state, conf_state)?;
-        let ticket = consensus.gates.next_ticket();
-        consensus.bootstrap_ticket = Some(ticket);
         consensus.replay_end = LogIndex(0);
-        consensus
-            .outputs
-            .push_back(ConsensusOutput::Append(WalAppend {
-                ticket,
-                hard_state: Some(hard_state),
-                entries,
-                must_sync: true,
-            }));
+        consensus.append_before_start(hard_state, entries);
         Ok(consensus)
     }
 
@@ -231,18 +222,21 @@ impl Consensus {
         hard_state.commit = Some(last);
         entries.extend(changes.iter().cloned());
         let mut consensus = Self::restore(config, snapshot, hard_state, entries)?;
-        let ticket = consensus.gates.next_ticket();
-        consensus.bootstrap_ticket = Some(ticket);
         consensus.first_start = None;
-        consensus
-            .outputs
-            .push_back(ConsensusOutput::Append(WalAppend {
-                ticket,
-                hard_state: Some(hard_state),
-                entries: changes,
-                must_sync: true,
-            }));
+        consensus.append_before_start(hard_state, changes);
         Ok(consensus)
+    }
+
+    /// Writes entries to the WAL that must be durable before anything else happens.
+    fn append_before_start(&mut self, hard_state: raftpb::HardState, entries: Vec<raftpb::Entry>) {
+        let ticket = self.gates.next_ticket();
+        self.bootstrap_ticket = Some(ticket);
+        self.outputs.push_back(ConsensusOutput::Append(WalAppend {
+            ticket,
+            hard_state: Some(hard_state),
+            entries,
+            must_sync: true,
+        }));
     }
 
     fn from_log(
