@@ -247,14 +247,13 @@ pub(crate) fn conf_state_from_wire(state: &raftpb::ConfState) -> eraftpb::ConfSt
 pub(crate) fn check_message(
     message: &raftpb::Message,
 ) -> Result<eraftpb::MessageType, ConvertError> {
-    let number = message.r#type.unwrap_or_default();
-    let kind = message_type_from_wire(number)?;
+    let kind = message_type_from_wire(message.r#type.unwrap_or_default())?;
     check_sender_and_recipient(kind, message)?;
     if kind == eraftpb::MessageType::MsgSnapshot {
         return Err(ConvertError::UnexpectedSnapshot);
     }
-    check_entry_count_and_order(kind, number, message)?;
-    check_terms(kind, number, message)?;
+    check_entry_count_and_order(kind, message)?;
+    check_terms(kind, message)?;
     for entry in &message.entries {
         if entry.r#type.unwrap_or_default() != raftpb::EntryType::EntryNormal as i32 {
             entry_from_wire(entry.clone())?;
@@ -280,11 +279,7 @@ fn check_sender_and_recipient(
 }
 
 /// raft-rs takes a message without a term for a local one, and term 0 for that of any entry outside its log.
-fn check_terms(
-    kind: eraftpb::MessageType,
-    number: i32,
-    message: &raftpb::Message,
-) -> Result<(), ConvertError> {
+fn check_terms(kind: eraftpb::MessageType, message: &raftpb::Message) -> Result<(), ConvertError> {
     use eraftpb::MessageType as Kind;
     let term = message.term();
     let fits = match kind {
@@ -295,7 +290,8 @@ fn check_terms(
         _ => term > 0,
     };
     if !fits {
-        return Err(ConvertError::Term { kind: number, term });
+        let kind = kind as i32;
+        return Err(ConvertError::Term { kind, term });
     }
     if kind != Kind::MsgAppend {
         return Ok(());
@@ -415,7 +411,6 @@ fn validate_snapshot_conf_state(state: &raftpb::ConfState) -> Result<(), Convert
 /// Checks number and order of the entries of a message.
 fn check_entry_count_and_order(
     kind: eraftpb::MessageType,
-    number: i32,
     message: &raftpb::Message,
 ) -> Result<(), ConvertError> {
     let entries = message.entries.len();
@@ -430,10 +425,8 @@ fn check_entry_count_and_order(
     if fits {
         Ok(())
     } else {
-        Err(ConvertError::EntryCount {
-            kind: number,
-            entries,
-        })
+        let kind = kind as i32;
+        Err(ConvertError::EntryCount { kind, entries })
     }
 }
 
