@@ -325,12 +325,7 @@ impl Segment {
             ));
         }
         let mut rest = content;
-        let frees_bytes = decode_varint(&mut rest).map_err(|_| {
-            self.damage_at(
-                self.frame_offset(row),
-                SegmentDamageKind::Frame { main, sub },
-            )
-        })?;
+        let frees_bytes = decode_varint(&mut rest).map_err(|_| self.malformed_frame(row))?;
         Ok((revision, frees_bytes, rest))
     }
 
@@ -350,14 +345,7 @@ impl Segment {
     ) -> Result<(ChangeRevision, &[u8]), SegmentDamage> {
         let revision = self.revision_at(row);
         let mut rest = self.raw_frame(row)?.split_at(CHECKSUM_BYTES).1;
-        let frees_bytes = decode_varint(&mut rest);
-        frees_bytes.map_err(|_| {
-            let ChangeRevision { main, sub } = revision;
-            self.damage_at(
-                self.frame_offset(row),
-                SegmentDamageKind::Frame { main, sub },
-            )
-        })?;
+        let _frees_bytes = decode_varint(&mut rest).map_err(|_| self.malformed_frame(row))?;
         Ok((revision, rest))
     }
 
@@ -392,14 +380,8 @@ impl Segment {
         revisions: RangeInclusive<i64>,
     ) -> Result<u64, SegmentDamage> {
         let (first, last) = revisions.into_inner();
-        let start = self.lower_bound(ChangeRevision {
-            main: first,
-            sub: 0,
-        });
-        let end = self.lower_bound(ChangeRevision {
-            main: last,
-            sub: i64::MAX,
-        });
+        let start = self.lower_bound(ChangeRevision::start_of(first));
+        let end = self.lower_bound(ChangeRevision::end_of(last));
         if start >= end {
             return Ok(0);
         }
@@ -558,7 +540,13 @@ impl Segment {
         u32_at(self.bytes(), self.row_offset(row) + 12) as usize
     }
 
-    fn damage_at(&self, offset: usize, fault: SegmentDamageKind) -> SegmentDamage {
+    fn malformed_frame(&self, row: usize) -> SegmentDamage {
+        let ChangeRevision { main, sub } = self.revision_at(row);
+        let fault = SegmentDamageKind::Frame { main, sub };
+        self.damage_at(self.frame_offset(row), fault)
+    }
+
+    pub(super) fn damage_at(&self, offset: usize, fault: SegmentDamageKind) -> SegmentDamage {
         SegmentDamage {
             segment: self.id,
             offset: offset as u64,
@@ -567,7 +555,7 @@ impl Segment {
     }
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
+pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     let mut number = [0; 4];
     number.copy_from_slice(&bytes[at..at + 4]);
     u32::from_le_bytes(number)

@@ -3,41 +3,36 @@
 //! In bounded steps, it checks the header and tables against the checksum from when the file was opened, and
 //! then each change against its own.
 
+use std::ops::Range;
+
 use super::error::{SegmentDamage, SegmentDamageKind};
 use super::layout::{END_MAGIC, HEADER_BYTES, TRAILER_BYTES};
-use super::read::Segment;
+use super::read::{Segment, u32_at};
 use super::read_ahead::ReadAhead;
 
 /// Verifies one segment incrementally.
 #[derive(Debug)]
 pub struct SegmentScrubber {
     segment: Segment,
-    next: ScrubPosition,
-}
-
-#[derive(Debug)]
-enum ScrubPosition {
-    /// The scrubber is verifying the segment's tables. `checksum` covers the header and the tables before
-    /// `offset`.
-    Tables {
-        offset: usize,
-        checksum: u32,
-    },
-    Row {
-        row: usize,
-        ahead: ReadAhead,
-    },
+    /// The part of the tables that is still to be verified. The rows follow once it is empty.
+    tables: Range<usize>,
+    /// Covers the header and the verified part of the tables.
+    checksum: u32,
+    row: usize,
+    ahead: ReadAhead,
 }
 
 impl SegmentScrubber {
     /// Creates a scrubber that starts at the beginning of the segment.
     #[must_use]
     pub fn new(segment: Segment) -> Self {
-        let next = ScrubPosition::Tables {
-            offset: segment.revision_table_offset(),
+        SegmentScrubber {
+            tables: segment.revision_table_offset()..segment.bytes().len() - TRAILER_BYTES + 32,
             checksum: crc32c::crc32c(&segment.bytes()[..HEADER_BYTES]),
-        };
-        SegmentScrubber { segment, next }
+            row: 0,
+            ahead: ReadAhead::default(),
+            segment,
+        }
     }
 
     /// The segment being verified.
@@ -53,84 +48,45 @@ impl SegmentScrubber {
     ///
     /// The first [`SegmentDamage`] found.
     pub fn step(&mut self, budget_bytes: usize) -> Result<(usize, bool), SegmentDamage> {
-        match self.next {
-            ScrubPosition::Tables { offset, checksum } => {
-                self.verify_tables_step(offset, checksum, budget_bytes.max(1))
-            }
-            ScrubPosition::Row { row, ahead } => {
-                self.verify_rows_step(row, ahead, budget_bytes.max(1))
-            }
+        let budget_bytes = budget_bytes.max(1);
+        if !self.tables.is_empty() {
+            return Ok((self.verify_tables_step(budget_bytes)?, false));
         }
+        let mut bytes = 0;
+        while self.row < self.segment.change_count() && bytes < budget_bytes {
+            self.ahead.prefetch_from(&self.segment, self.row);
+            bytes += self.segment.read_row(self.row)?.encoded.len();
+            self.row += 1;
+        }
+        Ok((bytes, self.row == self.segment.change_count()))
     }
 
-    fn verify_tables_step(
-        &mut self,
-        offset: usize,
-        checksum: u32,
-        budget_bytes: usize,
-    ) -> Result<(usize, bool), SegmentDamage> {
-        let file = self.segment.bytes();
-        let end = file.len() - TRAILER_BYTES + 32;
-        let until = end.min(offset.saturating_add(budget_bytes));
-        self.segment.prefetch(offset..until);
-        let checksum = crc32c::crc32c_append(checksum, &file[offset..until]);
-        self.next = if until < end {
-            ScrubPosition::Tables {
-                offset: until,
-                checksum,
-            }
-        } else {
+    fn verify_tables_step(&mut self, budget_bytes: usize) -> Result<usize, SegmentDamage> {
+        let Range { start, end } = self.tables;
+        let until = end.min(start.saturating_add(budget_bytes));
+        self.segment.prefetch(start..until);
+        let checksum = crc32c::crc32c_append(self.checksum, &self.segment.bytes()[start..until]);
+        if until == end {
             self.verify_trailer(checksum)?;
-            ScrubPosition::Row {
-                row: 0,
-                ahead: ReadAhead::default(),
-            }
-        };
-        Ok((until - offset, false))
+        }
+        (self.tables.start, self.checksum) = (until, checksum);
+        Ok(until - start)
     }
 
     /// Checks the computed and the stored checksum against the one from when the file was opened, then the
     /// end magic.
-    fn verify_trailer(&self, actual: u32) -> Result<(), SegmentDamage> {
-        let (file, expected) = (self.segment.bytes(), self.segment.checksum());
-        let stored = file.len() - TRAILER_BYTES + 32;
-        let fail = |offset: usize, fault| SegmentDamage {
-            segment: self.segment.id(),
-            offset: offset as u64,
-            fault,
-        };
-        if actual != expected {
-            let fault = SegmentDamageKind::TableChecksum { expected, actual };
-            return Err(fail(self.segment.revision_table_offset(), fault));
+    fn verify_trailer(&self, computed: u32) -> Result<(), SegmentDamage> {
+        let (segment, end) = (&self.segment, self.tables.end);
+        let (stored, expected) = (u32_at(segment.bytes(), end), segment.checksum());
+        for (offset, actual) in [(segment.revision_table_offset(), computed), (end, stored)] {
+            if actual != expected {
+                let fault = SegmentDamageKind::TableChecksum { expected, actual };
+                return Err(segment.damage_at(offset, fault));
+            }
         }
-        if file[stored..stored + 4] != expected.to_le_bytes() {
-            let mut found = [0; 4];
-            found.copy_from_slice(&file[stored..stored + 4]);
-            let actual = u32::from_le_bytes(found);
-            return Err(fail(
-                stored,
-                SegmentDamageKind::TableChecksum { expected, actual },
-            ));
-        }
-        if file[stored + 4..] != END_MAGIC {
-            return Err(fail(stored + 4, SegmentDamageKind::Magic));
+        if segment.bytes()[end + 4..] != END_MAGIC {
+            return Err(segment.damage_at(end + 4, SegmentDamageKind::Magic));
         }
         Ok(())
-    }
-
-    fn verify_rows_step(
-        &mut self,
-        first: usize,
-        mut ahead: ReadAhead,
-        budget_bytes: usize,
-    ) -> Result<(usize, bool), SegmentDamage> {
-        let (mut row, mut bytes) = (first, 0);
-        while row < self.segment.change_count() && bytes < budget_bytes {
-            ahead.prefetch_from(&self.segment, row);
-            bytes += self.segment.read_row(row)?.encoded.len();
-            row += 1;
-        }
-        self.next = ScrubPosition::Row { row, ahead };
-        Ok((bytes, row == self.segment.change_count()))
     }
 }
