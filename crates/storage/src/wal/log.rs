@@ -35,8 +35,8 @@ use kvorum_proto::walpb::Snapshot;
 
 use super::file_name::{WalFileName, WalTempName};
 use super::frame::{WalEncoder, WalMetadata};
-use super::job::{JobId, WalDiskOp, WalJob, WalJobLane};
-use super::{FULL_ALLOCATION_DIVISOR, WalOptions};
+use super::job::{JobId, WalDiskOp, WalJob};
+use super::{FULL_ALLOCATION_DIVISOR, RecoveredRaftState, WalOptions, replay};
 use crate::vfs::{AppendBuffer, padded_append_end};
 
 /// Maximum size of one zero-fill job, which bounds the wait of a write that catches up with it. Jobs end at
@@ -82,18 +82,13 @@ pub enum WalOutput {
 }
 
 #[derive(Debug)]
-pub(super) struct InitialWalState {
-    pub(super) metadata: WalMetadata,
+pub(super) struct WalEndPosition {
     /// The WAL files, oldest first; the last is the current one.
-    pub(super) segments: VecDeque<WalFileName>,
+    pub(super) segments: Vec<WalFileName>,
     /// End of the valid bytes in the current file, a multiple of eight.
     pub(super) offset: u64,
     /// Checksum of the last record.
     pub(super) crc: u32,
-    pub(super) last_index: LogIndex,
-    pub(super) hard_state: HardState,
-    /// Beyond this size of all files, none is kept for a follower.
-    pub(super) held_bytes_max: u64,
 }
 
 #[derive(Debug)]
@@ -158,18 +153,24 @@ pub struct WriteAheadLog {
 }
 
 impl WriteAheadLog {
-    pub(super) fn new(position: InitialWalState, options: WalOptions) -> Self {
+    /// Beyond `held_bytes_max` in all files, none is kept for a follower.
+    pub(super) fn new(
+        recovered: &RecoveredRaftState,
+        position: WalEndPosition,
+        held_bytes_max: u64,
+        options: WalOptions,
+    ) -> Self {
         let mut log = Self {
             options,
-            metadata: position.metadata,
-            segments: position.segments,
+            metadata: recovered.metadata,
+            segments: position.segments.into(),
             offset: position.offset,
             filled: position.offset,
-            last_index: position.last_index,
-            hard_state: position.hard_state,
+            last_index: replay::last_index(recovered),
+            hard_state: recovered.hard_state,
             released: LogIndex(0),
             held_after: None,
-            held_bytes_max: position.held_bytes_max,
+            held_bytes_max,
             is_disk_space_low: false,
             group: WalEncoder::new(position.crc),
             group_ticket: None,
@@ -695,12 +696,7 @@ impl WriteAheadLog {
     fn emit_job(&mut self, work: WalDiskOp) -> JobId {
         let id = JobId(self.next_job);
         self.next_job += 1;
-        let job = WalJob { id, work };
-        debug_assert!(matches!(
-            job.lane(),
-            WalJobLane::Foreground | WalJobLane::Background
-        ));
-        self.outputs.push_back(WalOutput::Job(job));
+        self.outputs.push_back(WalOutput::Job(WalJob { id, work }));
         id
     }
 }

@@ -46,7 +46,7 @@ pub use reader::{WalBatch, WalPosition, WalRead, WalReader};
 use crate::vfs::{DIRECTORY_MODE, OpenMode, Vfs, VfsFile};
 use file_name::{BROKEN_SUFFIX, NEW_DIRECTORY_SUFFIX};
 use frame::WalEncoder;
-use log::InitialWalState;
+use log::WalEndPosition;
 use replay::{WalReplayer, WalTail};
 use window::FileWindow;
 
@@ -292,22 +292,10 @@ pub fn open_copying<V: Vfs>(
         return Err(WalError::Locked { file: path.clone() });
     }
 
-    let (replay, tail, mut contents) =
+    let (recovered, tail, mut contents) =
         replay_from_latest_snapshot(vfs, directory, &segments, copied_bytes_max)?;
-    let recovered = finish_replay(replay, &path, tail.offset)?;
     remove_temp_files(vfs, directory)?;
-    let repair = match tail.damage.clone() {
-        Some(damage) => Some(repair_torn_tail(
-            vfs,
-            directory,
-            &path,
-            &mut file,
-            &mut contents,
-            tail.offset,
-            damage,
-        )?),
-        None => None,
-    };
+    let repair = repair_torn_tail(vfs, directory, &path, &mut file, &mut contents, &tail)?;
     let allocated = preallocation_bytes(tail.offset as u64, options.file_bytes);
     executor::preallocate_if_possible(&mut file, allocated)
         .map_err(failed("preallocating space for the WAL"))?;
@@ -362,10 +350,8 @@ pub fn read(vfs: &impl Vfs, directory: &Path) -> Result<RecoveredRaftState, WalE
 
 fn read_once(vfs: &impl Vfs, directory: &Path) -> Result<RecoveredRaftState, WalError> {
     let segments = list_wal_files(vfs, directory)?;
-    let (replay, tail, _) =
-        replay_from_latest_snapshot(vfs, directory, &segments, COPIED_BYTES_MAX)?;
-    let path = directory.join(segments[segments.len() - 1].to_string());
-    finish_replay(replay, &path, tail.offset)
+    let (recovered, ..) = replay_from_latest_snapshot(vfs, directory, &segments, COPIED_BYTES_MAX)?;
+    Ok(recovered)
 }
 
 /// The space to preallocate for a file that is used up to `offset`. Keeps a nearly empty WAL small.
@@ -374,12 +360,6 @@ fn preallocation_bytes(offset: u64, segment_bytes: u64) -> u64 {
         true => segment_bytes.min(INITIAL_ALLOCATION_BYTES),
         false => segment_bytes,
     }
-}
-
-struct WalEndPosition {
-    segments: Vec<WalFileName>,
-    offset: u64,
-    crc: u32,
 }
 
 fn assemble_open_wal<V: Vfs>(
@@ -392,18 +372,8 @@ fn assemble_open_wal<V: Vfs>(
     end: WalEndPosition,
 ) -> OpenWal<V> {
     let current = end.segments[end.segments.len() - 1];
-    let log = WriteAheadLog::new(
-        InitialWalState {
-            metadata: recovered.metadata,
-            segments: end.segments.into(),
-            offset: end.offset,
-            crc: end.crc,
-            last_index: replay::last_index(&recovered),
-            hard_state: recovered.hard_state,
-            held_bytes_max: disk_bytes(vfs, directory) / HELD_DISK_DIVISOR,
-        },
-        options,
-    );
+    let held_bytes_max = disk_bytes(vfs, directory) / HELD_DISK_DIVISOR;
+    let log = WriteAheadLog::new(&recovered, end, held_bytes_max, options);
     let bytes = options.file_bytes;
     let directory = directory.to_owned();
     let executor = WalExecutor::new(vfs.clone(), directory.clone(), (current, file), bytes);
@@ -467,51 +437,27 @@ fn replay_from_latest_snapshot<V: Vfs>(
     directory: &Path,
     segments: &[WalFileName],
     copied_bytes_max: u64,
-) -> Result<(WalReplayer, WalTail, FileWindow<V::File>), WalError> {
+) -> Result<(RecoveredRaftState, WalTail, FileWindow<V::File>), WalError> {
+    let open = |name: &WalFileName| FileWindow::open(vfs, &directory.join(name.to_string()));
     let mut count = 1;
     loop {
         let needed = &segments[segments.len().saturating_sub(count)..];
-        let replayed = replay_files(vfs, directory, needed, copied_bytes_max)?;
+        let (last, rotated) = needed.split_last().expect("the WAL must have a file");
+        let mut replay = WalReplayer::new(copied_bytes_max);
+        for segment in rotated {
+            replay.replay_rotated_file(&mut open(segment)?)?;
+        }
+        let mut file = open(last)?;
+        let tail = replay.replay_last_file(&mut file)?;
         let is_whole = needed.len() == segments.len();
-        if is_whole || replayed.0.can_skip_older_files(needed[0].first_index) {
-            return Ok(replayed);
+        if is_whole || replay.can_skip_older_files(needed[0].first_index) {
+            let damaged = |damage| file.damaged_at(tail.offset, damage);
+            let recovered = replay.finish().map_err(damaged)?;
+            return Ok((recovered, tail, file));
         }
         // Doubling the number of WAL files per attempt keeps the total work proportional to the files needed.
         count *= 2;
     }
-}
-
-/// Replays the given WAL files. Also returns the last one.
-fn replay_files<V: Vfs>(
-    vfs: &V,
-    directory: &Path,
-    segments: &[WalFileName],
-    copied_bytes_max: u64,
-) -> Result<(WalReplayer, WalTail, FileWindow<V::File>), WalError> {
-    let mut replay = WalReplayer::new(copied_bytes_max);
-    let open = |name: &WalFileName| FileWindow::open(vfs, &directory.join(name.to_string()));
-    let (last, before) = segments
-        .split_last()
-        .expect("the WAL must have at least one file");
-    for segment in before {
-        replay.replay_rotated_file(&mut open(segment)?)?;
-    }
-    let mut file = open(last)?;
-    let tail = replay.replay_last_file(&mut file)?;
-    Ok((replay, tail, file))
-}
-
-fn finish_replay(
-    replay: WalReplayer,
-    path: &Path,
-    offset: usize,
-) -> Result<RecoveredRaftState, WalError> {
-    let offset = offset as u64;
-    replay.finish().map_err(|damage| WalError::Damaged {
-        file: path.to_owned(),
-        offset,
-        damage,
-    })
 }
 
 /// The previous process may have died because the last group's sync failed. Linux then marks those pages clean, so no
@@ -553,34 +499,35 @@ fn remove_temp_files(vfs: &impl Vfs, directory: &Path) -> Result<(), WalError> {
     Ok(())
 }
 
-/// Backs up the file, then truncates it at `offset`. Safe to repeat after a crash.
+/// If the tail is torn, backs up the file and then truncates it. Safe to repeat after a crash.
 fn repair_torn_tail<V: Vfs>(
     vfs: &V,
     directory: &Path,
     path: &Path,
     file: &mut V::File,
     contents: &mut FileWindow<V::File>,
-    offset: usize,
-    damage: WalDamage,
-) -> Result<TornTailRepair, WalError> {
+    tail: &WalTail,
+) -> Result<Option<TornTailRepair>, WalError> {
+    let Some(damage) = tail.damage.clone() else {
+        return Ok(None);
+    };
     let mut copy = path.as_os_str().to_owned();
     copy.push(BROKEN_SUFFIX);
     let copy = PathBuf::from(copy);
     let used = back_up_file(vfs, directory, contents, &copy)?;
-    file.set_length(offset as u64)
+    file.set_length(tail.offset as u64)
         .and_then(|()| file.sync())
         .map_err(WalError::during(
             path,
             "truncating the incomplete last write of a WAL file",
         ))?;
-    let bytes_cut = used.saturating_sub(offset) as u64;
-    Ok(TornTailRepair {
+    Ok(Some(TornTailRepair {
         file: path.to_owned(),
-        offset: offset as u64,
-        bytes_cut,
+        offset: tail.offset as u64,
+        bytes_cut: used.saturating_sub(tail.offset) as u64,
         copy,
         damage,
-    })
+    }))
 }
 
 /// Writes a durable copy. Returns the file's length without its trailing zeros.

@@ -92,18 +92,11 @@ fn find_later_write_after_damage(
             };
             match record.kind {
                 WalRecordType::Crc => true,
-                WalRecordType::Metadata => {
-                    !has_group_markers && frame::decode_metadata(record.data).is_ok()
-                }
-                WalRecordType::Entry => {
-                    !has_group_markers && frame::decode_entry(record.data).is_ok()
-                }
-                WalRecordType::State => {
-                    !has_group_markers && frame::decode_hard_state(record.data).is_ok()
-                }
-                WalRecordType::Snapshot => {
-                    !has_group_markers && frame::decode_snapshot(record.data).is_ok()
-                }
+                _ if has_group_markers => false,
+                WalRecordType::Metadata => frame::decode_metadata(record.data).is_ok(),
+                WalRecordType::Entry => frame::decode_entry(record.data).is_ok(),
+                WalRecordType::State => frame::decode_hard_state(record.data).is_ok(),
+                WalRecordType::Snapshot => frame::decode_snapshot(record.data).is_ok(),
             }
         })
 }
