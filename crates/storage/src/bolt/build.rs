@@ -248,15 +248,16 @@ impl TreeBuilder {
     fn push<O: PageSink>(
         &mut self,
         pages: &mut PageAllocator<O>,
+        height: usize,
         tag: ElementType,
         key: BytesOrLength<'_>,
         value: BytesOrLength<'_>,
     ) -> Result<(), BoltWriteError> {
-        if self.levels.is_empty() {
+        if self.levels.len() == height {
             self.levels.push(TreeLevel::default());
         }
-        match self.levels[0].push(tag, key, value) {
-            Some(full) => self.write_page_and_link_to_parent(pages, 0, &full),
+        match self.levels[height].push(tag, key, value) {
+            Some(full) => self.write_page_and_link_to_parent(pages, height, &full),
             None => Ok(()),
         }
     }
@@ -269,16 +270,8 @@ impl TreeBuilder {
         block: &PageBuilder,
     ) -> Result<(), BoltWriteError> {
         let child = pages.allocate_and_write(page_kind_at_height(height), block)?;
-        if self.levels.len() == height + 1 {
-            self.levels.push(TreeLevel::default());
-        }
-        let key = block.first_key();
-        let above = &mut self.levels[height + 1];
-        let no_value = BytesOrLength::length_only(0);
-        match above.push(ElementType::Child(child), key, no_value) {
-            Some(full) => self.write_page_and_link_to_parent(pages, height + 1, &full),
-            None => Ok(()),
-        }
+        let (key, no_value) = (block.first_key(), BytesOrLength::length_only(0));
+        self.push(pages, height + 1, ElementType::Child(child), key, no_value)
     }
 
     /// Writes all pages except the root, which it returns.
@@ -353,7 +346,7 @@ impl<O: PageSink> BoltFileBuilder<O> {
             return Err(BoltWriteError::ValueLength(value.length));
         }
         let (_, tree) = self.bucket.as_mut().ok_or(BoltWriteError::NoBucket)?;
-        tree.push(&mut self.pages, ElementType::Pair, key, value)
+        tree.push(&mut self.pages, 0, ElementType::Pair, key, value)
     }
 
     /// Finishes the bbolt file. Returns its page count and root page ID.
@@ -388,6 +381,7 @@ impl<O: PageSink> BoltFileBuilder<O> {
         let value = BytesOrLength { length, bytes };
         self.root.push(
             &mut self.pages,
+            0,
             ElementType::Bucket,
             BytesOrLength::from_bytes(&name),
             value,
