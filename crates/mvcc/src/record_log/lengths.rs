@@ -5,7 +5,7 @@
 
 use kvorum_storage::segment::SegmentDamage;
 
-use super::run::RecordSummaryIter;
+use super::run::{ChecksumMode, RunIter};
 use crate::Revision;
 use crate::record::RecordSummary;
 
@@ -20,7 +20,7 @@ pub(crate) enum LengthOrSummary<'a> {
 /// Yields a length or summary for each record of a run, in order.
 #[derive(Debug)]
 pub(super) struct RecordLengthIter<'a> {
-    summaries: RecordSummaryIter<'a>,
+    run: RunIter<'a>,
     compacted: i64,
     /// The first row after the current block of the segment.
     block_end: usize,
@@ -30,9 +30,9 @@ pub(super) struct RecordLengthIter<'a> {
 }
 
 impl<'a> RecordLengthIter<'a> {
-    pub(super) fn new(summaries: RecordSummaryIter<'a>, compacted: i64) -> Self {
+    pub(super) fn new(run: RunIter<'a>, compacted: i64) -> Self {
         RecordLengthIter {
-            summaries,
+            run,
             compacted,
             block_end: 0,
             can_use_tables: false,
@@ -40,9 +40,10 @@ impl<'a> RecordLengthIter<'a> {
     }
 
     fn next_length_from_tables(&mut self) -> Option<Result<usize, SegmentDamage>> {
-        let RecordSummaryIter::File { segment, row, .. } = &mut self.summaries else {
+        let RunIter::File(rows) = &mut self.run else {
             return None;
         };
+        let (segment, row) = (rows.segment, &mut rows.next);
         if *row == segment.change_count() {
             return None;
         }
@@ -65,7 +66,7 @@ impl<'a> Iterator for RecordLengthIter<'a> {
         if let Some(length) = self.next_length_from_tables() {
             return Some(length.map(LengthOrSummary::Length));
         }
-        let summary = self.summaries.next()?;
+        let summary = self.run.next_summary(ChecksumMode::Skip)?;
         Some(summary.map(|(at, summary)| LengthOrSummary::Summary(at, summary)))
     }
 }

@@ -31,7 +31,7 @@ use lengths::RecordLengthIter;
 pub(crate) use memory::InMemoryRecords;
 pub(crate) use packed::PackedRecords;
 pub(crate) use queue::{LocatedRecord, RecordQueue};
-use run::{ChecksumMode, RecordSummaryIter, RunIter, SealedRun};
+use run::{ChecksumMode, RunIter, SealedRun};
 pub(crate) use run::{RunRecords, decode_record};
 
 /// Runs that a segment has replaced. Dropping them can take milliseconds, so a running member does it
@@ -132,9 +132,8 @@ impl RecordLog {
     pub(crate) fn record_summaries(
         &self,
     ) -> impl Iterator<Item = Result<(Revision, RecordSummary<'_>), SegmentDamage>> + '_ {
-        let sealed = self.sealed.iter();
-        let sealed = sealed.flat_map(|run| RecordSummaryIter::from_run(run, ChecksumMode::Verify));
-        sealed.chain(RecordSummaryIter::from_records(&self.active))
+        self.iter_runs()
+            .flat_map(|mut run| std::iter::from_fn(move || run.next_summary(ChecksumMode::Verify)))
     }
 
     /// Yields each record's length, or its summary where the segment's tables are not enough.
@@ -142,10 +141,14 @@ impl RecordLog {
         &self,
         compacted: i64,
     ) -> impl Iterator<Item = Result<LengthOrSummary<'_>, SegmentDamage>> + '_ {
-        let sealed = self.sealed.iter();
-        let sealed = sealed.map(|run| RecordSummaryIter::from_run(run, ChecksumMode::Skip));
-        let runs = sealed.chain([RecordSummaryIter::from_records(&self.active)]);
-        runs.flat_map(move |run| RecordLengthIter::new(run, compacted))
+        self.iter_runs()
+            .flat_map(move |run| RecordLengthIter::new(run, compacted))
+    }
+
+    fn iter_runs(&self) -> impl Iterator<Item = RunIter<'_>> {
+        let start = Revision::default();
+        let sealed = self.sealed.iter().map(move |run| run.iter_from(start));
+        sealed.chain([RunIter::Memory(self.active.iter_from(start))])
     }
 
     /// Number of records above a store revision.

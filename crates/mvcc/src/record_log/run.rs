@@ -71,11 +71,11 @@ impl SealedRun {
     pub(super) fn iter_from(&self, start: Revision) -> RunIter<'_> {
         match &self.records {
             RunRecords::Memory(records) => RunIter::Memory(records.iter_from(start)),
-            RunRecords::File(segment) => RunIter::File {
+            RunRecords::File(segment) => RunIter::File(SegmentRows {
                 segment,
-                row: segment.scan_start_row(start),
+                next: segment.scan_start_row(start),
                 read_ahead: ReadAhead::default(),
-            },
+            }),
         }
     }
 
@@ -137,97 +137,62 @@ pub(super) enum ChecksumMode {
     Skip,
 }
 
-/// Summaries of one run's records, in order.
-#[derive(Debug)]
-pub(super) enum RecordSummaryIter<'a> {
-    Memory(InMemoryIter<'a>),
-    File {
-        segment: &'a Segment,
-        row: usize,
-        read_ahead: ReadAhead,
-        checksums: ChecksumMode,
-    },
-}
-
-impl<'a> RecordSummaryIter<'a> {
-    pub(super) fn from_run(run: &'a SealedRun, checksums: ChecksumMode) -> Self {
-        match &run.records {
-            RunRecords::Memory(records) => RecordSummaryIter::from_records(records),
-            RunRecords::File(segment) => RecordSummaryIter::File {
-                segment,
-                row: 0,
-                read_ahead: ReadAhead::default(),
-                checksums,
-            },
-        }
-    }
-
-    pub(super) fn from_records(records: &'a InMemoryRecords) -> Self {
-        RecordSummaryIter::Memory(records.iter_from(Revision::default()))
-    }
-}
-
-impl<'a> Iterator for RecordSummaryIter<'a> {
-    type Item = Result<(Revision, RecordSummary<'a>), SegmentDamage>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        match self {
-            RecordSummaryIter::Memory(records) => records.next_summary().map(Ok),
-            RecordSummaryIter::File {
-                segment,
-                row,
-                read_ahead: ahead,
-                checksums,
-            } => {
-                if *row == segment.change_count() {
-                    return None;
-                }
-                ahead.prefetch_from(segment, *row);
-                *row += 1;
-                let read = match checksums {
-                    ChecksumMode::Verify => segment.borrow_row(*row - 1),
-                    ChecksumMode::Skip => segment.borrow_row_unverified(*row - 1),
-                };
-                Some(read.and_then(|(at, encoded)| {
-                    let outline = RecordSummary::parse(encoded)
-                        .ok_or_else(|| malformed_record_error(segment, at))?;
-                    Ok((at, outline))
-                }))
-            }
-        }
-    }
-}
-
 /// Iterates over the records of one run in revision order.
 #[derive(Debug)]
 pub(super) enum RunIter<'a> {
     Memory(InMemoryIter<'a>),
-    File {
-        segment: &'a Segment,
-        row: usize,
-        read_ahead: ReadAhead,
-    },
+    File(SegmentRows<'a>),
+}
+
+impl<'a> RunIter<'a> {
+    /// Like `next`, but borrows a summary instead of decoding the record.
+    pub(super) fn next_summary(
+        &mut self,
+        checksums: ChecksumMode,
+    ) -> Option<Result<(Revision, RecordSummary<'a>), SegmentDamage>> {
+        let (segment, row) = match self {
+            RunIter::Memory(records) => return records.next_summary().map(Ok),
+            RunIter::File(rows) => rows.advance()?,
+        };
+        let read = match checksums {
+            ChecksumMode::Verify => segment.borrow_row(row),
+            ChecksumMode::Skip => segment.borrow_row_unverified(row),
+        };
+        Some(read.and_then(|(at, encoded)| {
+            let malformed = || malformed_record_error(segment, at);
+            Ok((at, RecordSummary::parse(encoded).ok_or_else(malformed)?))
+        }))
+    }
 }
 
 impl Iterator for RunIter<'_> {
     type Item = Result<KvRecord, SegmentDamage>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        match self {
-            RunIter::Memory(records) => records.next_record().map(Ok),
-            RunIter::File {
-                segment,
-                row,
-                read_ahead: ahead,
-            } => {
-                if *row == segment.change_count() {
-                    return None;
-                }
-                ahead.prefetch_from(segment, *row);
-                *row += 1;
-                let stored = segment.read_row(*row - 1);
-                Some(stored.and_then(|stored| decode_record(segment, stored)))
-            }
+        let (segment, row) = match self {
+            RunIter::Memory(records) => return records.next_record().map(Ok),
+            RunIter::File(rows) => rows.advance()?,
+        };
+        let stored = segment.read_row(row);
+        Some(stored.and_then(|stored| decode_record(segment, stored)))
+    }
+}
+
+/// A position in a segment that is read in order.
+#[derive(Debug)]
+pub(super) struct SegmentRows<'a> {
+    pub(super) segment: &'a Segment,
+    pub(super) next: usize,
+    read_ahead: ReadAhead,
+}
+
+impl<'a> SegmentRows<'a> {
+    fn advance(&mut self) -> Option<(&'a Segment, usize)> {
+        if self.next == self.segment.change_count() {
+            return None;
         }
+        self.read_ahead.prefetch_from(self.segment, self.next);
+        self.next += 1;
+        Some((self.segment, self.next - 1))
     }
 }
