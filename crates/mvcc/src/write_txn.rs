@@ -26,9 +26,7 @@ const BATCH_KEY_BYTES_MAX: usize = 512 << 10;
 #[must_use = "call `finish` to get the transaction's events"]
 pub struct WriteTxn<'a> {
     store: &'a mut Store,
-    events: Vec<KeyEvent>,
-    omitted: usize,
-    operations: u64,
+    state: SuspendedTxn,
 }
 
 /// A [`WriteTxn`] between two slices of its work. Until it is resumed and finished, the store must not be written,
@@ -42,27 +40,15 @@ pub struct SuspendedTxn {
 
 impl Store {
     /// Continues a transaction.
-    pub fn resume(
-        &mut self,
-        SuspendedTxn {
-            events,
-            omitted,
-            operations,
-        }: SuspendedTxn,
-    ) -> WriteTxn<'_> {
-        let last = events.last().map(|event| event.record.mod_revision());
+    pub fn resume(&mut self, state: SuspendedTxn) -> WriteTxn<'_> {
+        let last = state.events.last().map(|event| event.record.mod_revision());
         assert!(
             last.is_none_or(
                 |last| last.main == self.view.current && !self.view.log.is_active_run_empty()
             ),
             "the store must not be written or sealed while a transaction is suspended"
         );
-        WriteTxn {
-            store: self,
-            events,
-            omitted,
-            operations,
-        }
+        WriteTxn { store: self, state }
     }
 
     /// Speeds up upcoming writes to at most [`PREFETCH_KEYS_MAX`] keys by loading their part of the index into the
@@ -78,13 +64,11 @@ impl Store {
 
     /// Starts a write transaction. All its changes share one new revision.
     pub fn begin(&mut self) -> WriteTxn<'_> {
-        let events = std::mem::take(&mut self.event_buffer);
-        WriteTxn {
-            store: self,
-            events,
-            omitted: 0,
-            operations: 0,
-        }
+        let state = SuspendedTxn {
+            events: std::mem::take(&mut self.event_buffer),
+            ..SuspendedTxn::default()
+        };
+        WriteTxn { store: self, state }
     }
 }
 
@@ -115,18 +99,18 @@ impl WriteTxn<'_> {
     }
 
     fn change_count(&self) -> usize {
-        self.events.len() + self.omitted
+        self.state.events.len() + self.state.omitted
     }
 
     fn push_event(&mut self, record: KvRecord) {
-        let key_bytes = self.events.len() * record.key().len();
-        if self.omitted == 0
-            && self.events.len() < BATCH_EVENTS_MAX
+        let key_bytes = self.state.events.len() * record.key().len();
+        if self.state.omitted == 0
+            && self.state.events.len() < BATCH_EVENTS_MAX
             && key_bytes < BATCH_KEY_BYTES_MAX
         {
-            self.events.push(KeyEvent { record });
+            self.state.events.push(KeyEvent { record });
         } else {
-            self.omitted += 1;
+            self.state.omitted += 1;
         }
     }
 
@@ -145,7 +129,7 @@ impl WriteTxn<'_> {
             let key = KeyRef::from_slice(key);
             KvRecord::new_put(key, value, lease, create, at, version, arena)
         });
-        self.operations += 1;
+        self.state.operations += 1;
         self.store.counts.puts += 1;
         self.store.counts.put_bytes += (key.len() + value.len()) as u64;
         self.push_event(record);
@@ -161,7 +145,7 @@ impl WriteTxn<'_> {
 
     /// Counts a delete for the metrics, however many parts it has.
     pub fn count_delete(&mut self) {
-        self.operations += 1;
+        self.state.operations += 1;
         self.store.counts.deletes += 1;
     }
 
@@ -188,38 +172,34 @@ impl WriteTxn<'_> {
     /// [`StoreReadError`] when the requested revision cannot be read. To fail a whole transaction before it
     /// writes, check the revision first.
     pub fn range(&mut self, request: &RangeRequest) -> Result<RangeReply, StoreReadError> {
-        self.operations += 1;
+        self.state.operations += 1;
         self.store.counts.ranges += 1;
         self.view().range(request)
     }
 
     /// Like [`WriteTxn::range`], but leaves the evaluation to the caller.
     pub fn defer_range(&mut self, request: &RangeRequest) -> PendingRange {
-        self.operations += 1;
+        self.state.operations += 1;
         self.store.counts.ranges += 1;
         PendingRange::new(self.view(), request.clone())
     }
 
     /// Releases the store until [`Store::resume`].
     pub fn suspend(mut self) -> SuspendedTxn {
-        SuspendedTxn {
-            events: std::mem::take(&mut self.events),
-            omitted: self.omitted,
-            operations: self.operations,
-        }
+        std::mem::take(&mut self.state)
     }
 
     /// Ends the transaction. Returns `None`, and leaves the revision unchanged, if it wrote nothing.
     pub fn finish(mut self) -> Option<EventBatch> {
-        if self.operations > 1 {
+        if self.state.operations > 1 {
             self.store.counts.txns += 1;
         }
-        let mut events = std::mem::take(&mut self.events);
+        let mut events = std::mem::take(&mut self.state.events);
         let revision = self.store.view.current;
         self.store.seal_if_full();
         let batch = (!events.is_empty()).then(|| EventBatch {
             revision,
-            omitted: self.omitted,
+            omitted: self.state.omitted,
             events: match events.len() {
                 ..=EVENT_BUFFER_KEPT => events.drain(..).collect(),
                 _ => std::mem::take(&mut events).into(),
@@ -233,7 +213,7 @@ impl WriteTxn<'_> {
     /// Returns the revision for the transaction's next change. Its first change increments the store
     /// revision.
     fn allocate_change_revision(&mut self) -> Revision {
-        if self.events.is_empty() {
+        if self.state.events.is_empty() {
             self.store.view.current += 1;
         }
         Revision {
@@ -247,7 +227,7 @@ impl Drop for WriteTxn<'_> {
     fn drop(&mut self) {
         // A transaction that wrote must not be dropped unfinished: watchers would miss its events.
         assert!(
-            self.events.is_empty() || std::thread::panicking(),
+            self.state.events.is_empty() || std::thread::panicking(),
             "write transaction dropped without calling finish"
         );
     }
