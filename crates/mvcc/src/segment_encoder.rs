@@ -25,11 +25,7 @@ pub struct SegmentEncoder {
 enum SegmentSource {
     /// All records of a sealed run. A checkpoint may list its segment before it is written, so records
     /// compacted since must stay.
-    Run {
-        records: InMemoryRecords,
-        next: Revision,
-        builder: Option<Box<SegmentBuilder>>,
-    },
+    Run(RunEncoder),
     /// Likewise, for a run with a large revision.
     PackedRun(Box<PackedRunEncoder>),
     /// Merges the live records of several existing segments.
@@ -41,6 +37,13 @@ enum SegmentSource {
         /// The parts of the segment file that are still to be copied.
         parts: [Bytes; 3],
     },
+}
+
+#[derive(Debug)]
+struct RunEncoder {
+    records: InMemoryRecords,
+    next: Revision,
+    builder: Option<Box<SegmentBuilder>>,
 }
 
 /// Merges segments in two passes: the first scans the key tables for live changes, the second copies them.
@@ -68,11 +71,11 @@ impl SegmentEncoder {
             Some(packed) => {
                 SegmentSource::PackedRun(Box::new(PackedRunEncoder::new(id, packed.clone())))
             }
-            None => SegmentSource::Run {
+            None => SegmentSource::Run(RunEncoder {
                 records,
                 next: Revision::default(),
                 builder: None,
-            },
+            }),
         };
         SegmentEncoder { id, source }
     }
@@ -142,17 +145,7 @@ impl SegmentEncoder {
     /// If called after the last chunk.
     pub fn next_chunk(&mut self, budget_bytes: usize) -> Result<SegmentChunk, SegmentDamage> {
         match &mut self.source {
-            SegmentSource::Run {
-                records,
-                next,
-                builder,
-            } => Ok(encode_run_chunk(
-                self.id,
-                records,
-                next,
-                builder,
-                budget_bytes,
-            )),
+            SegmentSource::Run(run) => Ok(run.next_chunk(self.id, budget_bytes)),
             SegmentSource::PackedRun(run) => Ok(run.next_chunk(budget_bytes)),
             SegmentSource::Merge(merge) => merge.next_chunk(budget_bytes),
             SegmentSource::File { scrub, parts } => {
@@ -207,29 +200,27 @@ impl LiveRecordMerge {
     }
 }
 
-fn encode_run_chunk(
-    id: SegmentId,
-    records: &InMemoryRecords,
-    next: &mut Revision,
-    builder: &mut Option<Box<SegmentBuilder>>,
-    budget_bytes: usize,
-) -> SegmentChunk {
-    if *next == Revision::default() {
-        *builder = Some(Box::new(SegmentBuilder::with_capacity(id, records.len())));
-    }
-    let building = builder
-        .as_mut()
-        .expect("segment encoder called after its last chunk");
-    let end = building.file_bytes_before_tables() + budget_bytes.max(1) as u64;
-    for logged in records.entries_from(*next) {
-        if building.file_bytes_before_tables() >= end {
-            *next = logged.record.mod_revision();
-            return SegmentChunk::Chunk(building.take_chunk());
+impl RunEncoder {
+    fn next_chunk(&mut self, id: SegmentId, budget_bytes: usize) -> SegmentChunk {
+        if self.next == Revision::default() {
+            let builder = SegmentBuilder::with_capacity(id, self.records.len());
+            self.builder = Some(Box::new(builder));
         }
-        building.push(&logged.to_segment_entry());
+        let building = self
+            .builder
+            .as_mut()
+            .expect("segment encoder called after its last chunk");
+        let end = building.file_bytes_before_tables() + budget_bytes.max(1) as u64;
+        for logged in self.records.entries_from(self.next) {
+            if building.file_bytes_before_tables() >= end {
+                self.next = logged.record.mod_revision();
+                return SegmentChunk::Chunk(building.take_chunk());
+            }
+            building.push(&logged.to_segment_entry());
+        }
+        let whole = self.builder.take().map(|builder| builder.finish());
+        SegmentChunk::Last(whole.unwrap_or_default())
     }
-    let whole = builder.take().map(|builder| builder.finish());
-    SegmentChunk::Last(whole.unwrap_or_default())
 }
 
 /// Returns the next chunk of a copied segment. Chunks are empty until the whole segment is verified.
