@@ -4,12 +4,9 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 
 use super::keys::KeyList;
-use super::leaf_version::LeafVersion;
-use super::node::{
-    BTreeNode, CHILDREN_MAX, ChildLink, InnerNode, LEAF_ENTRIES_MAX, Leaf, count_and_weigh,
-};
+use super::node::{CHILDREN_MAX, ChildLink, LEAF_ENTRIES_MAX};
 use super::node_pool::{NodePool, capacity_of_copies};
-use super::{CountAndWeight, CowBTree, Weighted};
+use super::{CowBTree, Weighted};
 
 /// A node and the separator from its left neighbour (`None` for the leftmost node).
 struct Subtree<Ks: KeyList, V> {
@@ -83,21 +80,17 @@ impl<Ks: KeyList, V: Clone + Weighted> BulkLoader<Ks, V> {
         values.append(&mut self.values);
         let before = self.previous_leaf_keys.replace(Arc::clone(&keys));
         let separator = before.map(|before| before.separator_before(&keys));
-        let sum = count_and_weigh(&values);
-        let node = BTreeNode::Leaf(Leaf {
-            keys,
-            values,
-            version: LeafVersion::default(),
-        });
-        self.leaves.push(new_subtree(separator, node, sum));
+        let child = ChildLink::new_leaf(keys, values);
+        self.leaves.push(Subtree { separator, child });
     }
 }
 
-fn build_inner_node<Ks: KeyList, V>(parts: impl Iterator<Item = Subtree<Ks, V>>) -> Subtree<Ks, V> {
+fn build_inner_node<Ks: KeyList, V: Weighted>(
+    parts: impl Iterator<Item = Subtree<Ks, V>>,
+) -> Subtree<Ks, V> {
     let (mut separators, mut children) = (Ks::default(), Vec::new());
-    let (mut sum, mut first) = (CountAndWeight::default(), None);
+    let mut first = None;
     for part in parts {
-        sum += part.child.sum;
         match part.separator {
             separator if children.is_empty() => first = separator,
             Some(separator) => separators.push(separator.borrow()),
@@ -106,19 +99,8 @@ fn build_inner_node<Ks: KeyList, V>(parts: impl Iterator<Item = Subtree<Ks, V>>)
         children.push(part.child);
     }
     children.shrink_to_fit();
-    let node = BTreeNode::Inner(InnerNode {
-        separators: Arc::new(separators.take_exact_size()),
-        children,
-    });
-    new_subtree(first, node, sum)
-}
-
-fn new_subtree<Ks: KeyList, V>(
-    separator: Option<Ks::Owned>,
-    node: BTreeNode<Ks, V>,
-    sum: CountAndWeight,
-) -> Subtree<Ks, V> {
-    let node = Arc::new(node);
-    let child = ChildLink { node, sum };
-    Subtree { separator, child }
+    Subtree {
+        separator: first,
+        child: ChildLink::new_inner(separators.take_exact_size(), children),
+    }
 }

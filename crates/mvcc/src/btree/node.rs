@@ -69,6 +69,30 @@ impl<Ks: KeyList, V> Clone for ChildLink<Ks, V> {
     }
 }
 
+impl<Ks: KeyList, V: Weighted> ChildLink<Ks, V> {
+    pub(super) fn new_leaf(keys: Arc<Ks>, values: Vec<V>) -> Self {
+        let sum = count_and_weigh(&values);
+        let node = Arc::new(BTreeNode::Leaf(Leaf {
+            keys,
+            values,
+            version: LeafVersion::default(),
+        }));
+        ChildLink { node, sum }
+    }
+
+    pub(super) fn new_inner(separators: Ks, children: Vec<Self>) -> Self {
+        let mut sum = CountAndWeight::default();
+        for child in &children {
+            sum += child.sum;
+        }
+        let node = Arc::new(BTreeNode::Inner(InnerNode {
+            separators: Arc::new(separators),
+            children,
+        }));
+        ChildLink { node, sum }
+    }
+}
+
 fn initial_leaf_capacity<V: Weighted>() -> usize {
     if V::APPEND_ONLY {
         ORDERED_LEAF_CAPACITY
@@ -430,20 +454,9 @@ impl<Ks: KeyList, V: Clone + Weighted> Leaf<Ks, V> {
         let left = Arc::make_mut(&mut self.keys);
         let keys = left.split_off(at, initial_leaf_capacity::<V>());
         let values = split_off_with_capacity(&mut self.values, at, initial_leaf_capacity::<V>());
-        let sum = count_and_weigh(&values);
         let separator = left.separator_before(&keys);
-        let right = BTreeNode::Leaf(Leaf {
-            keys: Arc::new(keys),
-            values,
-            version: LeafVersion::default(),
-        });
-        Some(NodeSplit {
-            separator,
-            right: ChildLink {
-                node: Arc::new(right),
-                sum,
-            },
-        })
+        let right = ChildLink::new_leaf(Arc::new(keys), values);
+        Some(NodeSplit { separator, right })
     }
 }
 
@@ -513,21 +526,8 @@ impl<Ks: KeyList, V: Clone + Weighted> InnerNode<Ks, V> {
         let right_separators = separators.split_off(middle, 0);
         let separator = separators.owned_key_at(middle - 1);
         separators.remove(middle - 1);
-        let mut sum = CountAndWeight::default();
-        for child in &children {
-            sum += child.sum;
-        }
-        let right = BTreeNode::Inner(InnerNode {
-            separators: Arc::new(right_separators),
-            children,
-        });
-        Some(NodeSplit {
-            separator,
-            right: ChildLink {
-                node: Arc::new(right),
-                sum,
-            },
-        })
+        let right = ChildLink::new_inner(right_separators, children);
+        Some(NodeSplit { separator, right })
     }
 
     /// Removes child `at` if it is empty, or merges it with a neighbour if it is small.
@@ -574,7 +574,7 @@ fn single_key_list<Ks: KeyList>(key: &Ks::Key) -> Ks {
     keys
 }
 
-pub(super) fn count_and_weigh<V: Weighted>(values: &[V]) -> CountAndWeight {
+fn count_and_weigh<V: Weighted>(values: &[V]) -> CountAndWeight {
     let weight = values.iter().map(Weighted::weight).sum();
     CountAndWeight {
         entries: values.len() as i64,
