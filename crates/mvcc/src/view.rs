@@ -13,6 +13,7 @@ use kvorum_storage::segment::SegmentDamage;
 use crate::btree::KeyRef;
 use crate::hash::{HashKvBuilder, RecentCompactionHashes, hash_remaining_records};
 use crate::index::KeyIndex;
+use crate::record::RecordSummary;
 use crate::record_log::{LengthOrSummary, RecordLog};
 use crate::revision::{NEVER_COMPACTED, REVISION_FIRST};
 use crate::{
@@ -259,14 +260,14 @@ impl View {
         let mut bytes = 0;
         let mut records = self.records_from(Revision::start_of(from));
         let mut lookahead = records.next().transpose()?;
-        while let Some(record) = lookahead {
+        let next_revision = loop {
+            let Some(record) = lookahead else {
+                break from.max(self.current + 1);
+            };
             bytes += record.encoded().len();
             let revision = record.mod_revision().main;
             if events.len() == bounds.revision_events_max {
-                return Ok(HistoryPage {
-                    batches,
-                    next_revision: revision,
-                });
+                break revision;
             }
             events.push(KeyEvent { record });
             lookahead = records.next().transpose()?;
@@ -281,15 +282,12 @@ impl View {
             });
             let full = batches.len() >= bounds.revisions_max || bytes >= bounds.bytes_max;
             if let Some(next_revision) = next.filter(|_| full) {
-                return Ok(HistoryPage {
-                    batches,
-                    next_revision,
-                });
+                break next_revision;
             }
-        }
+        };
         Ok(HistoryPage {
             batches,
-            next_revision: from.max(self.current + 1),
+            next_revision,
         })
     }
 
@@ -324,9 +322,7 @@ impl View {
                 Ok(summary) => summary,
                 Err(damage) => return Some(Err(damage)),
             };
-            let exists = self
-                .index
-                .summary_survives_compaction(at, &summary, self.compacted);
+            let exists = self.survives_compaction(at, &summary);
             exists.then_some(Ok(DbRecord {
                 mod_revision: at,
                 is_tombstone: summary.is_tombstone,
@@ -352,14 +348,17 @@ impl View {
                     }
                     Err(damage) => return Some(Err(damage)),
                 };
-                let exists = self
-                    .index
-                    .summary_survives_compaction(at, &summary, self.compacted);
+                let exists = self.survives_compaction(at, &summary);
                 exists.then_some(Ok(DbRecordLength {
                     is_tombstone: summary.is_tombstone,
                     pair_bytes: summary.stored.len(),
                 }))
             })
+    }
+
+    fn survives_compaction(&self, at: Revision, summary: &RecordSummary<'_>) -> bool {
+        self.index
+            .change_survives_compaction(summary.key, at, summary.is_tombstone, self.compacted)
     }
 
     /// Like [`View::records`], from `start` on.

@@ -11,7 +11,6 @@ use std::ops::Bound;
 use crate::btree::{
     BulkLoader, CowBTree, FoundValue, KeyPath, KeyRef, PREFETCH_KEYS_MAX, PackedKeys,
 };
-use crate::record::RecordSummary;
 use crate::{ChangeMeta, Interval, KvRecord, Revision};
 pub(crate) use history::KeyHistory;
 
@@ -75,16 +74,8 @@ impl KeyIndex {
     /// Whether a record survives a compaction at `compacted`. One that is missing from the index was removed
     /// by an earlier compaction, unless it is a tombstone at `compacted`.
     pub(crate) fn survives_compaction(&self, record: &KvRecord, compacted: i64) -> bool {
-        self.summary_survives_compaction(record.mod_revision(), &record.summary(), compacted)
-    }
-
-    pub(crate) fn summary_survives_compaction(
-        &self,
-        at: Revision,
-        summary: &RecordSummary<'_>,
-        compacted: i64,
-    ) -> bool {
-        self.change_survives_compaction(summary.key, at, summary.is_tombstone, compacted)
+        let at = record.mod_revision();
+        self.change_survives_compaction(record.key(), at, record.is_tombstone(), compacted)
     }
 
     pub(crate) fn change_survives_compaction(
