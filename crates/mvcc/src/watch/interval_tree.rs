@@ -133,13 +133,7 @@ impl<T: Copy> IntervalTree<T> {
             self.update_end_max(new);
             return new;
         }
-        if compare_to_node(
-            &self.nodes[new].start,
-            &self.nodes[new].end,
-            &self.nodes[at],
-        )
-        .is_lt()
-        {
+        if self.is_before(new, at) {
             self.nodes[at].left = Some(self.insert_into_subtree(self.nodes[at].left, new));
         } else {
             self.nodes[at].right = Some(self.insert_into_subtree(self.nodes[at].right, new));
@@ -155,13 +149,7 @@ impl<T: Copy> IntervalTree<T> {
         pivot: SlabKey<TreapNode<T>>,
     ) -> (NodeLink<T>, NodeLink<T>) {
         let Some(at) = link else { return (None, None) };
-        let parts = if compare_to_node(
-            &self.nodes[pivot].start,
-            &self.nodes[pivot].end,
-            &self.nodes[at],
-        )
-        .is_lt()
-        {
+        let parts = if self.is_before(pivot, at) {
             let (before, after) = self.split(self.nodes[at].left, pivot);
             self.nodes[at].left = after;
             (before, Some(at))
@@ -213,6 +201,11 @@ impl<T: Copy> IntervalTree<T> {
         };
         self.update_end_max(top);
         Some(top)
+    }
+
+    fn is_before(&self, one: SlabKey<TreapNode<T>>, other: SlabKey<TreapNode<T>>) -> bool {
+        let one = &self.nodes[one];
+        compare_to_node(&one.start, &one.end, &self.nodes[other]).is_lt()
     }
 
     fn update_end_max(&mut self, at: SlabKey<TreapNode<T>>) {
