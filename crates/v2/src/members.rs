@@ -12,7 +12,7 @@ use kvorum_transport::{HttpRequest, HttpResponse, http_responses};
 use serde::{Deserialize, Serialize};
 
 use crate::responses::{
-    HandlerResult, JSON, error_response, json_response, raw_json_response, server_error,
+    HandlerResult, JSON, error_response, json_response, raw_json_response, refuse, server_error,
 };
 use crate::state::V2State;
 use crate::{auth, form};
@@ -76,10 +76,7 @@ pub(crate) async fn handle_request(
     let changed = if request.method == "PUT" {
         reconfigure::update_peer_urls(member, id, parse_peer_urls(request, body)?).await
     } else if member.with_read_view(|view| view.cluster.membership.is_removed(id)) {
-        return Err(error_response(
-            410,
-            format!("Member permanently removed: {id}"),
-        ));
+        return refuse(410, format!("Member permanently removed: {id}"));
     } else {
         reconfigure::remove_member(member, id).await
     };
@@ -107,7 +104,7 @@ fn get_members_or_leader(member: &MemberHandle, name: &str) -> HandlerResult {
                 leader.ok_or_else(|| error_response(503, "During election"))?,
             ))
         }
-        _ => Err(error_response(404, "Not found")),
+        _ => refuse(404, "Not found"),
     }
 }
 
@@ -124,10 +121,7 @@ fn parse_peer_urls(request: &HttpRequest, body: &[u8]) -> Result<Vec<String>, Ht
     }
     let media_type = form::media_type(request);
     if !media_type.eq_ignore_ascii_case(JSON) {
-        return Err(error_response(
-            415,
-            format!("Bad Content-Type {media_type}, accept {JSON}"),
-        ));
+        return refuse(415, format!("Bad Content-Type {media_type}, accept {JSON}"));
     }
     let change: PeerUrlsJson =
         serde_json::from_slice(body).map_err(|error| error_response(400, error.to_string()))?;

@@ -41,6 +41,11 @@ pub(crate) fn error_response(status: u16, text: impl AsRef<str>) -> HttpResponse
     )
 }
 
+/// Fails a request with an [`error_response`].
+pub(crate) fn refuse<T>(status: u16, text: impl AsRef<str>) -> Result<T, HttpResponse> {
+    Err(error_response(status, text))
+}
+
 /// Converts a request error to an HTTP 500 response for endpoints other than `/v2/keys`.
 pub(crate) fn server_error(error: RequestError) -> HttpResponse {
     error_response(500, errors::error_message(error))

@@ -12,7 +12,7 @@ use kvorum_v2_store::{Action, format_time};
 use serde_json::{Map, Value, json};
 
 use crate::clock;
-use crate::responses::{HandlerResult, error_response, json_response};
+use crate::responses::{HandlerResult, json_response, refuse};
 use crate::state::V2State;
 
 pub(crate) struct V2StatsHandler {
@@ -53,7 +53,7 @@ impl V2StatsHandler {
             "leader" if state.member.is_leader() => {
                 Ok(json_response(200, &leader_stats(&state.member)))
             }
-            "leader" => Err(error_response(403, "not current leader")),
+            "leader" => refuse(403, "not current leader"),
             _ => Err(http_responses::not_found()),
         }
     }

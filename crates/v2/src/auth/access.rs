@@ -8,7 +8,7 @@ use kvorum_transport::{HttpRequest, HttpResponse};
 use kvorum_v2_store::{Error, V2ErrorCode};
 
 use super::records::{AuthRecord as _, GUEST, V2Role, V2User, is_enabled, strings_or_empty};
-use crate::responses::{error_response, key_error_response, server_error};
+use crate::responses::{key_error_response, refuse, server_error};
 use crate::state::V2State;
 
 const DENIED: &str = "Insufficient credentials";
@@ -116,7 +116,7 @@ pub(crate) async fn require_root(
             .is_some_and(|user| user.is_root()))
         || (v3 && is_v3_root(member, request).await);
     if (v2 || v3) && !is_root {
-        return Err(error_response(401, DENIED));
+        return refuse(401, DENIED);
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::responses::{
-    HandlerResult, error_response, json_response, key_error_response, raw_json_response,
+    HandlerResult, error_response, json_response, key_error_response, raw_json_response, refuse,
 };
 use crate::state::V2State;
 pub(crate) use access::{KeyAccess, basic_credentials, require_root};
@@ -32,7 +32,7 @@ pub(crate) async fn handle_request(
     match path {
         ["users" | "roles"] => require_method(request, "GET")?,
         ["enable"] | ["users" | "roles", _] => require_method(request, "GET,PUT,DELETE")?,
-        ["users" | "roles", ..] => return Err(error_response(400, "Invalid path")),
+        ["users" | "roles", ..] => return refuse(400, "Invalid path"),
         _ => return Err(http_responses::not_found()),
     }
     if request.method == "GET" && path == ["enable"] {
@@ -47,11 +47,11 @@ pub(crate) async fn handle_request(
     // Without v3 authentication anyone can download a snapshot, which contains the password hashes. Imported users that
     // are already in force stay manageable.
     if request.method == "PUT" && !state.member.is_auth_enabled() && !records::is_enabled(&view) {
-        return Err(error_response(
+        return refuse(
             409,
             "auth: v2 users need v3 authentication, or anyone could read their password hashes \
              from a snapshot; run `etcdctl auth enable` with the v3 API first",
-        ));
+        );
     }
     match (request.method.as_str(), path) {
         (_, ["users"]) => Ok(users::list(&view)),
@@ -70,13 +70,10 @@ async fn set_v2_auth_enabled(state: &V2State, enabled: bool) -> HandlerResult {
     let view = state.member.keys_view();
     if records::is_enabled(&view) == enabled {
         let word = if enabled { "enabled" } else { "disabled" };
-        return Err(error_response(409, format!("auth: already {word}")));
+        return refuse(409, format!("auth: already {word}"));
     }
     if enabled && V2User::load(&view, ROOT).is_none() {
-        return Err(error_response(
-            409,
-            "auth: No root user available, please create one",
-        ));
+        return refuse(409, "auth: No root user available, please create one");
     }
     if enabled && V2Role::load(&view, GUEST).is_none() {
         commit_write(
@@ -97,11 +94,11 @@ async fn commit_write(state: &V2State, write: V2Write) -> HandlerResult {
     match state.writer.write(write).await {
         Ok(_) => Ok(raw_json_response(200, "")),
         Err(error) if error.code == V2ErrorCode::Internal => {
-            Err(error_response(500, String::from_utf8_lossy(&error.cause)))
+            refuse(500, String::from_utf8_lossy(&error.cause))
         }
-        Err(_) => Err(error_response(
+        Err(_) => refuse(
             409,
             "auth: another request changed this user, role or setting at the same time; try again",
-        )),
+        ),
     }
 }

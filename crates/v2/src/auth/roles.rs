@@ -11,7 +11,7 @@ use super::commit_write;
 use super::records::{
     AuthRecord as _, KeyPatterns, NullableStrings, ROOT, V2Permissions, V2Role, strings_or_empty,
 };
-use crate::responses::{HandlerResult, error_response, json_response};
+use crate::responses::{HandlerResult, error_response, json_response, refuse};
 use crate::state::V2State;
 
 /// The body of a `PUT` that creates or updates a v2 role.
@@ -37,10 +37,7 @@ pub(super) fn get(view: &View, name: &str) -> HandlerResult {
 pub(super) async fn put(state: &V2State, name: &str, change: RoleChange) -> HandlerResult {
     let mut role = change.role;
     if role.role != name {
-        return Err(error_response(
-            400,
-            "Role JSON name does not match the name in the URL",
-        ));
+        return refuse(400, "Role JSON name does not match the name in the URL");
     }
     reject_root_role(name)?;
     let view = state.member.keys_view();
@@ -48,17 +45,11 @@ pub(super) async fn put(state: &V2State, name: &str, change: RoleChange) -> Hand
     let is_new = grant.is_empty() && revoke.is_empty();
     if is_new {
         if V2Role::load(&view, name).is_some() {
-            return Err(error_response(
-                409,
-                format!("auth: Role {name} already exists."),
-            ));
+            return refuse(409, format!("auth: Role {name} already exists."));
         }
     } else {
         if !role.permissions.kv.is_empty() {
-            return Err(error_response(
-                400,
-                "Role JSON contains both permissions and grant/revoke",
-            ));
+            return refuse(400, "Role JSON contains both permissions and grant/revoke");
         }
         let old = find_role_or_404(&view, name)?.permissions.kv;
         role.permissions.kv = KeyPatterns {
@@ -66,10 +57,10 @@ pub(super) async fn put(state: &V2State, name: &str, change: RoleChange) -> Hand
             write: apply_grants_and_revokes("write", &old.write, &grant.write, &revoke.write)?,
         };
         if role.permissions.kv == old {
-            return Err(error_response(
+            return refuse(
                 400,
                 "auth: Role not updated. Use grant/revoke to update the role.",
-            ));
+            );
         }
     }
     commit_write(state, role.to_conditional_write(name, &view)).await?;
@@ -79,10 +70,7 @@ pub(super) async fn put(state: &V2State, name: &str, change: RoleChange) -> Hand
 pub(super) async fn delete(state: &V2State, name: &str) -> HandlerResult {
     reject_root_role(name)?;
     if V2Role::load(&state.member.keys_view(), name).is_none() {
-        return Err(error_response(
-            404,
-            format!("auth: Role {name} doesn't exist."),
-        ));
+        return refuse(404, format!("auth: Role {name} doesn't exist."));
     }
     commit_write(state, V2Write::new("DELETE", V2Role::path(name))).await
 }
@@ -94,10 +82,7 @@ fn find_role_or_404(view: &View, name: &str) -> Result<V2Role, HttpResponse> {
 
 fn reject_root_role(name: &str) -> Result<(), HttpResponse> {
     if name == ROOT {
-        return Err(error_response(
-            403,
-            "auth: Cannot modify role root: is root role.",
-        ));
+        return refuse(403, "auth: Cannot modify role root: is root role.");
     }
     Ok(())
 }
@@ -111,10 +96,10 @@ fn apply_grants_and_revokes(
     let mut patterns: BTreeSet<&String> = strings_or_empty(old).iter().collect();
     for pattern in strings_or_empty(grant) {
         if !patterns.insert(pattern) {
-            return Err(error_response(
+            return refuse(
                 409,
                 format!("auth: Granting duplicate {right} permission {pattern}"),
-            ));
+            );
         }
     }
     for pattern in strings_or_empty(revoke) {

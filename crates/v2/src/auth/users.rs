@@ -13,7 +13,7 @@ use super::commit_write;
 use super::records::{
     AuthRecord as _, NullableStrings, ROOT, V2Role, V2User, is_enabled, strings_or_empty,
 };
-use crate::responses::{HandlerResult, error_response, json_response, server_error};
+use crate::responses::{HandlerResult, error_response, json_response, refuse, server_error};
 use crate::state::V2State;
 
 /// The body of a `PUT` that creates or updates a v2 user.
@@ -57,19 +57,13 @@ pub(super) fn get(view: &View, name: &str) -> HandlerResult {
 
 pub(super) async fn put(state: &V2State, name: &str, mut change: UserChange) -> HandlerResult {
     if change.user.user != name {
-        return Err(error_response(
-            400,
-            "User JSON name does not match the name in the URL",
-        ));
+        return refuse(400, "User JSON name does not match the name in the URL");
     }
     let sets_roles = !strings_or_empty(&change.user.roles).is_empty();
     let edits_roles =
         !strings_or_empty(&change.grant).is_empty() || !strings_or_empty(&change.revoke).is_empty();
     if sets_roles && edits_roles {
-        return Err(error_response(
-            400,
-            "User JSON contains both roles and grant/revoke",
-        ));
+        return refuse(400, "User JSON contains both roles and grant/revoke");
     }
     if let Some(password) = change
         .user
@@ -82,10 +76,7 @@ pub(super) async fn put(state: &V2State, name: &str, mut change: UserChange) -> 
     let view = state.member.keys_view();
     let (status, user) = match V2User::load(&view, name) {
         Some(_) if sets_roles => {
-            return Err(error_response(
-                409,
-                format!("auth: User {name} already exists."),
-            ));
+            return refuse(409, format!("auth: User {name} already exists."));
         }
         Some(old) => (200, apply_user_change(&old, change)?),
         None if edits_roles => return Err(not_found(name)),
@@ -108,29 +99,23 @@ pub(super) async fn put(state: &V2State, name: &str, mut change: UserChange) -> 
 pub(super) async fn delete(state: &V2State, name: &str) -> HandlerResult {
     let view = state.member.keys_view();
     if name == ROOT && is_enabled(&view) {
-        return Err(error_response(
-            403,
-            "auth: Cannot delete root user while auth is enabled.",
-        ));
+        return refuse(403, "auth: Cannot delete root user while auth is enabled.");
     }
     if V2User::load(&view, name).is_none() {
-        return Err(error_response(
-            404,
-            format!("auth: User {name} does not exist"),
-        ));
+        return refuse(404, format!("auth: User {name} does not exist"));
     }
     commit_write(state, V2Write::new("DELETE", V2User::path(name))).await
 }
 
 fn validate_new_user(user: V2User) -> Result<V2User, HttpResponse> {
     if user.password.is_none() {
-        return Err(error_response(
+        return refuse(
             400,
             format!(
                 "auth: Cannot create user {} with an empty password",
                 user.user
             ),
-        ));
+        );
     }
     Ok(add_root_role_if_root_user(user))
 }
@@ -148,18 +133,18 @@ fn apply_user_change(old: &V2User, change: UserChange) -> Result<V2User, HttpRes
     let mut roles: BTreeSet<String> = strings_or_empty(&old.roles).iter().cloned().collect();
     for role in strings_or_empty(&change.grant) {
         if !roles.insert(role.clone()) {
-            return Err(error_response(
+            return refuse(
                 409,
                 format!("auth: Granting duplicate role {role} for user {name}"),
-            ));
+            );
         }
     }
     for role in strings_or_empty(&change.revoke) {
         if !roles.remove(role) {
-            return Err(error_response(
+            return refuse(
                 409,
                 format!("auth: Revoking ungranted role {role} for user {name}"),
-            ));
+            );
         }
     }
     let user = add_root_role_if_root_user(V2User {
@@ -168,10 +153,10 @@ fn apply_user_change(old: &V2User, change: UserChange) -> Result<V2User, HttpRes
         roles: Some(roles.into_iter().collect()),
     });
     if user == *old {
-        return Err(error_response(
+        return refuse(
             400,
             "auth: User not updated. Use grant/revoke/password to update the user.",
-        ));
+        );
     }
     Ok(user)
 }
