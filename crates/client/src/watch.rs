@@ -29,18 +29,15 @@ pub struct Watcher {
     client: Client,
     /// The original watch request, with `start_revision` advanced to the resume point.
     request: WatchCreateRequest,
-    stream: Option<OpenWatchCall>,
+    stream: Option<GrpcCall>,
+    /// Whether the server has confirmed the watch on `stream`.
+    is_created: bool,
     /// Merged fragments of an incomplete watch response.
     fragments: Option<WatchResponse>,
     /// The server ended the watch.
     ended: bool,
     /// Consecutive rejections of the auth token.
     token_rejections: u32,
-}
-
-struct OpenWatchCall {
-    call: GrpcCall,
-    created: bool,
 }
 
 impl Client {
@@ -59,6 +56,7 @@ impl Client {
                 ..request
             },
             stream: None,
+            is_created: false,
             fragments: None,
             ended: false,
             token_rejections: 0,
@@ -103,11 +101,7 @@ impl Watcher {
         };
         while !self.ended {
             self.ensure_watch_created().await?;
-            match self
-                .stream
-                .as_mut()
-                .map(|stream| stream.call.send(&request))
-            {
+            match self.stream.as_mut().map(|stream| stream.send(&request)) {
                 Some(Ok(())) => break,
                 // The watch stream is dead; retry on a new one.
                 _ => self.stream = None,
@@ -117,14 +111,13 @@ impl Watcher {
     }
 
     async fn ensure_watch_created(&mut self) -> Result<(), Error> {
-        while !self.ended && !self.stream.as_ref().is_some_and(|stream| stream.created) {
+        while !self.ended && (self.stream.is_none() || !self.is_created) {
             if self.stream.is_none() {
                 let request = WatchRequest {
                     request_union: Some(RequestUnion::CreateRequest(self.request.clone())),
                 };
-                let call = self.client.open_bidi_stream(WATCH, &request).await?;
-                let created = false;
-                self.stream = Some(OpenWatchCall { call, created });
+                self.stream = Some(self.client.open_bidi_stream(WATCH, &request).await?);
+                self.is_created = false;
                 self.fragments = None;
             }
             let Some(response) = self.receive_response().await? else {
@@ -151,9 +144,7 @@ impl Watcher {
                 self.request.start_revision = header_revision(&response) + 1;
             }
             self.token_rejections = 0;
-            if let Some(stream) = &mut self.stream {
-                stream.created = true;
-            }
+            self.is_created = true;
         }
         Ok(())
     }
@@ -163,7 +154,7 @@ impl Watcher {
         let Some(stream) = &mut self.stream else {
             return Ok(None);
         };
-        let status = match stream.call.receive().await {
+        let status = match stream.receive().await {
             Ok(Some(response)) => return Ok(Some(response)),
             Ok(None) => None,
             Err(failure) => Some(failure.into_status()),
@@ -184,10 +175,7 @@ impl Watcher {
     }
 
     async fn should_retry_with_new_token(&mut self, status: &Status) -> bool {
-        let used = self
-            .stream
-            .as_ref()
-            .and_then(|stream| stream.call.token.clone());
+        let used = self.stream.as_ref().and_then(|stream| stream.token.clone());
         self.token_rejections += 1;
         self.token_rejections <= TOKEN_REFRESHES_MAX
             && self
@@ -250,6 +238,7 @@ mod tests {
             client,
             request,
             stream: None,
+            is_created: false,
             fragments: None,
             ended: false,
             token_rejections: 0,
