@@ -120,10 +120,7 @@ impl RangeAt {
     }
 
     pub(crate) async fn get(&self, key: &Bytes) -> Result<Option<KeyValue>, Error> {
-        let request = RangeRequest {
-            key: key.clone(),
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest::for_key(key.clone());
         Ok(self.read(request, usize::MAX).await?.kvs.pop())
     }
 
@@ -148,12 +145,9 @@ impl RangeAt {
                     result => result,
                 }
             }
-            Origin::Saved(source) => source.range(&request).map_err(|message| {
-                Error::Status(Status {
-                    code: Code(kvorum_proto::grpc::Code::Unknown as u32),
-                    message,
-                })
-            }),
+            Origin::Saved(source) => source
+                .range(&request)
+                .map_err(|message| Error::Status(Status::new(Code::UNKNOWN, message))),
         }
     }
 }

@@ -432,14 +432,15 @@ impl ElectionObserver {
                 return Ok(self.pending.remove(0));
             }
             let Some(leader) = &mut self.leader else {
-                let (response, key, revision) = self.wait_for_leader().await?;
-                let range = KeyRange::single(key);
-                self.leader = Some(
-                    self.client
-                        .watch(watch_request(range, revision + 1))
-                        .await?,
-                );
-                return Ok(response);
+                let (header, leader) = self.wait_for_leader().await?;
+                let range = KeyRange::single(leader.key.clone());
+                let request = watch_request(range, header.revision + 1);
+                self.leader = Some(self.client.watch(request).await?);
+                return Ok(RangeResponse {
+                    header: Some(header),
+                    kvs: vec![leader],
+                    ..RangeResponse::default()
+                });
             };
             let Some(response) = leader.next().await? else {
                 self.leader = None;
@@ -459,13 +460,12 @@ impl ElectionObserver {
         }
     }
 
-    /// Waits until the election has a leader. Returns the response for the caller, the leader's key, and the
-    /// revision at which it was read.
-    async fn wait_for_leader(&self) -> Result<(RangeResponse, Bytes, i64), Error> {
+    /// Waits until the election has a leader. Returns its key, and a header with the revision at which it was read.
+    async fn wait_for_leader(&self) -> Result<(ResponseHeader, KeyValue), Error> {
         let answer = self.client.range(&oldest_key_request(&self.prefix)).await?;
         let header = answer.header.unwrap_or_default();
         if let Some(leader) = answer.kvs.into_iter().next() {
-            return Ok(leader_observation(header, leader));
+            return Ok((header, leader));
         }
         let range = KeyRange::prefix(self.prefix.clone());
         let mut watcher = self
@@ -477,23 +477,13 @@ impl ElectionObserver {
             if let Some(leader) = put.and_then(|event| event.kv) {
                 let mut header = response.header.unwrap_or_default();
                 header.revision = leader.mod_revision;
-                return Ok(leader_observation(header, leader));
+                return Ok((header, leader));
             }
         }
         Err(Error::Protocol(
             "the watch on the election's keys ended without a cancel reason",
         ))
     }
-}
-
-fn leader_observation(header: ResponseHeader, leader: KeyValue) -> (RangeResponse, Bytes, i64) {
-    let key = leader.key.clone();
-    let response = RangeResponse {
-        header: Some(header),
-        kvs: vec![leader],
-        ..RangeResponse::default()
-    };
-    (response, key, header.revision)
 }
 
 /// Creates the session's key if it is absent, and runs `extra_read` in the same transaction. Also returns the
