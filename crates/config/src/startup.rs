@@ -10,7 +10,7 @@ use std::net::{IpAddr, UdpSocket};
 use kvorum_go::GoDuration;
 use kvorum_proto::list;
 
-use super::changed::format_flag_value;
+use super::changed::{format_flag_value, join_with_commas};
 use super::cluster::{format_initial_cluster, parse_initial_cluster};
 use super::flags::{self, FlagSupport};
 use super::gates::FeatureGate;
@@ -129,12 +129,8 @@ pub(super) fn derive_unset_values(
         } else {
             &config.name
         };
-        let parts: Vec<_> = config
-            .initial_advertise_peer_urls
-            .iter()
-            .map(|url| format!("{name}={url}"))
-            .collect();
-        config.initial_cluster = parts.join(",");
+        let urls = config.initial_advertise_peer_urls.iter();
+        config.initial_cluster = join_with_commas(urls.map(|url| format!("{name}={url}")));
     }
     if config.data_dir.is_empty() {
         config.data_dir = config.default_data_directory().into();
@@ -289,18 +285,14 @@ impl Config {
     }
 
     fn add_cluster_log_fields(&self, line: LogLine, member_initialized: bool) -> LogLine {
-        let initial_cluster = if member_initialized {
-            String::new()
+        let (initial_cluster, token) = if member_initialized {
+            (String::new(), "")
         } else {
-            parse_initial_cluster(&self.initial_cluster).map_or_else(
-                |_| self.initial_cluster.clone(),
-                |list| format_initial_cluster(&list),
-            )
-        };
-        let token = if member_initialized {
-            ""
-        } else {
-            self.initial_cluster_token.as_str()
+            let members = match parse_initial_cluster(&self.initial_cluster) {
+                Ok(list) => format_initial_cluster(&list),
+                Err(_) => self.initial_cluster.clone(),
+            };
+            (members, self.initial_cluster_token.as_str())
         };
         let local_address = self
             .peer_source_address()
