@@ -596,9 +596,12 @@ impl LeaseDeadlines {
 
     fn collect_expired_leases(&mut self, now: Moment) {
         for _ in 0..EXPIRED_PER_CHECK_MAX {
-            let Some(&(_, id)) = self.expiries.first().filter(|(end, _)| *end <= now) else {
+            let Some((end, id)) = self.expiries.first().copied() else {
                 break;
             };
+            if end > now {
+                break;
+            }
             self.last_check = Some(now);
             self.expiries.pop_first();
             self.expired.push_back(id);
@@ -633,7 +636,8 @@ impl LeaseDeadlines {
 
     fn respond_to_waiting_keep_alives(&mut self, id: LeaseId, ttl_seconds: i64) {
         let all = (id, LeaseRequestToken(0))..=(id, LeaseRequestToken(u64::MAX));
-        for (_, token) in self.waiting.extract_if(all, |_| true) {
+        while let Some((_, token)) = self.waiting.range(all.clone()).next().copied() {
+            self.waiting.remove(&(id, token));
             self.outputs.push_back(LeaseOutput::KeptAlive {
                 token,
                 id,
