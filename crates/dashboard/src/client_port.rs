@@ -13,13 +13,13 @@ use kvorum_transport::{
     http_responses,
 };
 use kvorum_transport::{HttpBody, HttpHandler, HttpRequest, HttpResponse, StreamingResponseFuture};
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::data::{ReadWorkers, keys, leases, users, values};
 use crate::guard::HostAndSourceGuard;
 use crate::health::ClusterHealthMonitor;
+use crate::input::{invalid_argument, parse_json_body};
 use crate::top;
 use crate::viewer::DashboardUserContext;
 
@@ -257,14 +257,6 @@ fn serve_static_file(request: &HttpRequest) -> HttpResponse {
     }
 }
 
-pub(crate) fn parse_json_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
-    serde_json::from_slice(body).map_err(invalid_argument)
-}
-
 fn unknown_call() -> Status {
     Status::new(Code::NotFound, "unknown dashboard API call")
-}
-
-pub(crate) fn invalid_argument(error: impl ToString) -> Status {
-    Status::new(Code::InvalidArgument, error.to_string())
 }

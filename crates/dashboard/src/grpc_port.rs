@@ -14,7 +14,8 @@ use kvorum_transport::{
 use prost::Message;
 use serde_json::{Value, json};
 
-use crate::client_port::{self, DashboardRouter, invalid_argument};
+use crate::client_port::{self, DashboardRouter};
+use crate::input::invalid_argument;
 use crate::viewer::DashboardUserContext;
 
 const REPORT: &str = "/kvorumpb.Insight/Report";

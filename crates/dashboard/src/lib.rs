@@ -12,6 +12,7 @@ mod data;
 mod grpc_port;
 mod guard;
 mod health;
+mod input;
 mod peer_port;
 mod top;
 mod viewer;

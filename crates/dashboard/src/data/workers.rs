@@ -5,7 +5,7 @@ use kvorum_runtime::MemberHandle;
 use kvorum_transport::Status;
 use serde::de::DeserializeOwned;
 
-use crate::client_port::parse_json_body;
+use crate::input::parse_json_body;
 use crate::viewer::DashboardUserContext;
 
 /// However many dashboard pages are open, a member runs one lookup and one scan at a time.
