@@ -12,6 +12,7 @@ cd /
 
 stage=/run/kvorum-deploy
 once=/var/lib/kvorum/once
+superseded=/var/lib/kvorum/superseded
 mounts=/etc/kvorum-mounts
 drop_in=/etc/systemd/system/kvorum.service.d/deploy.conf
 settings=/etc/default/kvorum
@@ -149,6 +150,9 @@ may_lack_backup() { [ ! -e "$directory/kvorum.env" ] && [ "$task" != update ] ||
 guard_host() {
   local edits variable old_data
   old_data=$(value old ETCD_DATA_DIR)
+  [[ ! -e $superseded || $task != update && $task != restart ]] ||
+    fail "was stopped for a recovery, and its data could bring the old cluster back. Run \`etcdutl deploy --replace $name\`." \
+      "Only if no member has recovered, use --cancel instead."
   # A restore or a replacement by hand leaves its settings behind.
   edits=$(assignments "$settings" | comm -23 - <(assignments "$directory/kvorum.env") | comm -23 - <(assignments "$stage/files/kvorum.env") |
     sed -E '/^ETCD_KVORUM_(RESTORE|RECOVER|JOIN=)/d; s/=.*//' | xargs)
@@ -206,7 +210,7 @@ check() {
   if ! report=$(in_new_unit --kvorum-check "${lines[@]}"); then
     first=$report
     [[ $report != *"already been bootstrapped"* ]] || fail "has no data in $data, but the cluster knows it." "Mount its volume. If the data is lost, run \`etcdutl deploy --replace $name\`."
-    { [[ $report = *--kvorum-backup-url* ]] && may_lack_backup; } || fail "$report"
+    { [[ $report = *--kvorum-backup-url* ]] && may_lack_backup; } || fail "${report//--kvorum-restore-/--}"
     report=$(in_new_unit --kvorum-check "${lines[@]}" UnsetEnvironment=ETCD_KVORUM_BACKUP_{URL,INTERVAL,KEEP,RECIPIENTS}) || fail "$report"
   fi
   [[ $report != *"refuses to recover"* ]] || fail "$report"
@@ -312,6 +316,7 @@ apply() {
   [[ $task != cancel || ! -e $once/kvorum.env ]] || echo "canceled its task"
   install_files
   ! "$is_replaced" || set_data_aside
+  as_member rm -f "$superseded"
   systemctl is-enabled --quiet kvorum.service || outcome=updated
   # This also makes systemd read the drop-in.
   [ "$outcome" = unchanged ] || systemctl enable --quiet kvorum.service
@@ -352,14 +357,22 @@ pause() {
 # After a recovery, old members would form a second cluster, also at their next boot.
 stay_stopped() {
   is_paused=false
+  [ ! -d "${superseded%/*}" ] || { as_member touch "$superseded" && sync "${superseded%/*}"; }
   systemctl disable --quiet kvorum.service
+  sync /etc/systemd/system{,/*.wants}
+  echo "stopped until it is replaced"
 }
+
+is_superseded() { [ ! -e "$superseded" ] || answer=yes; }
+is_serving() { if serves; then answer=yes; fi; }
 
 needs_replacement() {
   if serves; then
     echo "serves, so it is not replaced. To replace it all the same, stop its service first."
   else
     answer=yes is_replaced=true
+    [[ $(journalctl --quiet --output=cat --unit=kvorum.service --lines=200) != *"may lack writes that this member has"* ]] ||
+      echo "warning: has run in the old cluster since a recovery. Keep its old data, which may have writes that the new cluster lacks."
   fi
 }
 
@@ -373,6 +386,7 @@ refuse_with_quorum() { ! serves || fail "has a quorum, so there is nothing to re
 
 refuse_unseen_data() {
   systemctl cat kvorum.service | grep -E '^(\[|Environment)' | save_variables old
+  [ ! -e "$superseded" ] || fail "was stopped for a recovery. Start its survivor, and recover that one again to finish it." "Only if no member has recovered, run \`etcdutl deploy --cancel\` for the hosts that are up, and begin again."
   is_running || [ ! -d "$(value old ETCD_DATA_DIR)/member/state" ] ||
     fail "is stopped, but has data. Start it: the quorum may return, or it may be the better survivor." "If you do not want its data, move that away."
 }

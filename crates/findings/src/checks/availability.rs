@@ -61,8 +61,8 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
 fn restore_remedy() -> Text {
     text!(
         "A restore is waiting for the other members. Restart them all with the same --kvorum-restore, or cancel it by \
-         removing that setting.",
-        "恢复操作正在等待其他成员。请使用相同的 --kvorum-restore 重启所有成员，或移除该设置以取消恢复。"
+         removing that setting. After `etcdutl deploy`, repeat that, or run it with --cancel.",
+        "恢复操作正在等待其他成员。请使用相同的 --kvorum-restore 重启所有成员，或移除该设置以取消恢复。若由 `etcdutl deploy` 发起，请重新运行该命令，或改用 --cancel。"
     )
 }
 

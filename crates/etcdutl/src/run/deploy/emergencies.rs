@@ -94,6 +94,13 @@ pub(super) fn recover(
     members: &[Member],
     is_confirmed: bool,
 ) -> Result<(), CommandError> {
+    if is_confirmed && hosts[0].run(&["is_serving"])? == "yes" {
+        // An interrupted recovery has left these.
+        let stopped = Host::take_where(&mut hosts, "is_superseded")?;
+        if !stopped.is_empty() {
+            return replace(stopped, members);
+        }
+    }
     Host::run_on_all(&mut hosts, "refuse_with_quorum")?;
     let mut survivor = hosts.remove(0);
     survivor.run(&["prepare"])?;

@@ -7,6 +7,8 @@ mod emergencies;
 mod host;
 mod wanted;
 
+use std::fs::{File, TryLockError};
+
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 
 use super::init::hosts::Member;
@@ -20,6 +22,13 @@ const WAIT_SECONDS: u64 = 300;
 
 pub(super) fn run_deploy(line: &ParsedArgs) -> Result<(), CommandError> {
     let task = choose_task(line).map_err(CommandError::bad_arguments)?;
+    // Two runs could each stop a member that the other counts on. Not every file system has locks.
+    let lock = File::open(line.path_flag("dir"));
+    if let Ok(Err(TryLockError::WouldBlock)) = lock.as_ref().map(File::try_lock) {
+        return Err(CommandError::error(
+            "another deploy is running from this directory; wait until it has ended",
+        ));
+    }
     let members = read_member_file(&line.path_flag("dir"))?.1;
     let mut selected = select_members(line, &members).map_err(CommandError::bad_arguments)?;
     if task == "recover" {
