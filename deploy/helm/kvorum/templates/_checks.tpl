@@ -24,6 +24,9 @@
 {{- define "kvorum.internal.checkName" -}}
 {{- $name := include "kvorum.internal.name" . }}
 {{- $path := include "kvorum.internal.chartPath" . }}
+{{- if not (kindIs "string" (print "name: " $name | fromYaml | dig "name" "")) }}
+{{- fail (printf "the name %q is not text in YAML: set fullnameOverride" $name) }}
+{{- end }}
 {{- /* Kubernetes accepts a longer StatefulSet, but not its pods: a label of 63 characters holds the name and a hash. */}}
 {{- if or (gt (len $name) 52) (not (regexMatch "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$" $name)) }}
 {{- fail (printf "the name %q must be at most 52 lower-case letters, digits and inner hyphens: set fullnameOverride" $name) }}
