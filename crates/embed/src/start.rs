@@ -62,8 +62,6 @@ pub(crate) fn bootstrap_member(
         _ => Vec::new(),
     };
     let mut started = bootstrap::launch(config, start, launch)?;
-    if config.kvorum_serve_as_learner {
-        context.wait_for(begin_trial(&mut started, &members, context))?;
-    }
+    context.wait_for(begin_trial(&mut started, &members, context))?;
     Ok((started, admission))
 }

@@ -436,8 +436,9 @@ const PROXY: Cause = &[
     "the v2 proxy failed to get the member list from a peer",
 ];
 
-/// A read replica waits for a leader, or a learner on trial sees etcd refuse a second one.
+/// A read replica waits for a leader or was added as a voter, or a learner on trial sees etcd refuse a second one.
 const REPLICA: Cause = &[
+    "--kvorum-serve-as-learner has no effect",
     "ignored a learner beyond --max-learners",
     "refusing clients: the leader has not confirmed",
 ];

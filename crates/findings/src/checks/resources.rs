@@ -179,7 +179,9 @@ pub(super) fn low_space(cluster: &ClusterFacts) -> Option<Finding> {
     if !cluster.no_space.is_empty() {
         return None;
     }
-    let spaces = || cluster.reports().map(|live| &live.space);
+    // The quota of a learner on trial stops no write.
+    let members = || cluster.members.iter().filter(|it| it.trial().is_none());
+    let spaces = || members().filter_map(|it| Some(&it.live.as_ref()?.space));
     let used = spaces()
         .filter(|it| it.quota > 0.0)
         .map(|it| it.size / it.quota)

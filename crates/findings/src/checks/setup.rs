@@ -156,8 +156,8 @@ pub(super) fn learner(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Fi
             .then(|| unconfirmed_replica(member));
     }
     let promotes_itself = member.upkeep().is_some_and(|it| it.is_joining);
-    // One that has run and now gives no answer cannot say that it is on trial.
-    let is_silent = member.live.is_none() && member.versions.is_none() && !member.name.is_empty();
+    // One that gives no answer cannot say that it is on trial.
+    let is_silent = member.live.is_none() && member.versions.is_none();
     let may_be_on_trial =
         member.trial().is_some() || is_silent && cluster.may_have_official_member();
     (member.is_learner && !promotes_itself && !may_be_on_trial).then(|| {
@@ -165,6 +165,13 @@ pub(super) fn learner(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Fi
             "{member} is a learner, so it has no vote.",
             "{member} 是学习者，没有投票权。"
         );
+        if member.upkeep().is_some() && cluster.may_have_official_member() {
+            let remedy = text!(
+                "For a trial beside etcd, restart it with --kvorum-serve-as-learner. Promote it only if it is meant to vote.",
+                "如需在 etcd 旁试运行，请加上 --kvorum-serve-as-learner 后重启。仅在需要其投票时才提升。"
+            );
+            return Finding::new(Warn, summary, remedy);
+        }
         let remedy = text!(
             "Remove it, or promote it once it has caught up:",
             "请将其移除，或在其追上进度后提升："

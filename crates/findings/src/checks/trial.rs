@@ -15,10 +15,15 @@ pub(super) fn score(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
             "{member} differs from the voters at revision {mismatch}. It matched up to revision {revision}.",
             "{member} 在修订版本 {mismatch} 与投票成员不一致，在修订版本 {revision} 及之前一致。"
         );
+        let promoted = text!(
+            "It has been promoted since, and refuses clients. Remove it from the cluster, and keep its data for a bug report.",
+            "该成员随后被提升，现拒绝客户端请求。请将其从集群中移除，并保留其数据以便报告缺陷。"
+        );
         let remedy = text!(
             "The cluster is not affected. Keep this member's data and log for a bug report, and trust its backup only up to revision {revision}.",
             "集群不受影响。请保留该成员的数据和日志以便报告缺陷；其备份仅在修订版本 {revision} 及之前可信。"
         );
+        let remedy = if member.is_learner { remedy } else { promoted };
         return Some(Finding::new(Fail, summary, remedy).with_health(Health::Corrupt));
     }
     let summary = match [trial.first_match_age, trial.last_match_age].map(|it| it.map(Seconds)) {

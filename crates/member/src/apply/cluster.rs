@@ -61,7 +61,7 @@ pub(super) fn set_member_attributes(
     let membership = &mut state.cluster_mut().membership;
     if !membership.set_attributes(id, attributes.name, attributes.client_urls) {
         return Err(NoResponse::fatal(&format_args!(
-            "cannot set the name and client URLs of unknown member {id}"
+            "cannot set the name and client URLs of unknown member {id}; on trial, --max-learners must be that of the voters"
         )));
     }
     effects.push(ApplyEffect::MembershipChanged);

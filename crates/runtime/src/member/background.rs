@@ -106,11 +106,12 @@ impl MemberHandle {
 
     #[inline]
     fn condition(&self) -> MemberCondition {
+        let is_learner = self.is_learner();
         MemberCondition {
             is_removed: self.is_removed(),
-            has_diverged: self.has_diverged(),
+            has_diverged: self.has_diverged() || (self.trial_mismatch().is_some() && !is_learner),
             is_joining: self.0.is_joining.load(Ordering::Relaxed),
-            learner: self.is_learner().then(|| self.replica_state()),
+            learner: is_learner.then(|| self.replica_state()),
         }
     }
 

@@ -57,6 +57,42 @@ pub(super) fn check(release: ServerUnderTest) -> Option<()> {
     Some(())
 }
 
+/// Some controllers promote every learner.
+#[test]
+fn mismatch_outlasts_the_flag_and_a_promotion() {
+    let flags = ["--strict-reconfig-check=false"];
+    let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Official371; 3], &flags) else {
+        return;
+    };
+    warnings::allow(causes::DIVERGENCE);
+    cluster.put("key", "genuine");
+    attach(&mut cluster, &[]);
+    plant_wrong_value(&mut cluster);
+    wait_for_gauge(
+        &cluster,
+        "trial_mismatch_revision",
+        write_and_compact(&cluster),
+    );
+    cluster.add_flags(LEARNER, &["--kvorum-serve-as-learner=false"]);
+    cluster.restart(LEARNER);
+    expect(&cluster, 0, "doctor", "The cluster is not affected");
+
+    cluster.change_membership(&["member", "promote", &cluster.member_id_hex(LEARNER)]);
+    for _ in 0..2 {
+        cluster.poll_until("doctor to see the promotion", || {
+            expect(&cluster, 0, "doctor", "")
+                .contains("It has been promoted since")
+                .then_some(())
+        });
+        wait_for_gauge(&cluster, "digest_diverged_index", 1);
+        expect(&cluster, LEARNER, "get key", "corrupt");
+        write(&cluster);
+        assert_eq!(cluster.etcdctl_ok_on(0, &["alarm", "list"]), "");
+        cluster.kill(LEARNER);
+        cluster.launch(LEARNER);
+    }
+}
+
 /// Returns the last revision that has matched.
 fn check_counts(cluster: &mut TestCluster) -> i64 {
     const COUNTS: [&str; 3] = [

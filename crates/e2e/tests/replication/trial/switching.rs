@@ -60,3 +60,29 @@ fn promotion_ends_the_trial() {
         cluster.restart(learner);
     }
 }
+
+#[test]
+fn forgotten_flags_are_named() {
+    let flags = ["--strict-reconfig-check=false"];
+    let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Official371], &flags) else {
+        return;
+    };
+    let learner = cluster.add_member(Kvorum, true).expect("Kvorum is built");
+    let report = expect(&cluster, 0, "doctor", "");
+    assert!(!report.contains("member promote"), "{report}");
+    cluster.restart(learner);
+    expect(
+        &cluster,
+        0,
+        "doctor",
+        "restart it with --kvorum-serve-as-learner",
+    );
+
+    let voter = cluster.add_member(Kvorum, false).expect("Kvorum is built");
+    cluster.add_flags(voter, &["--kvorum-serve-as-learner"]);
+    cluster.restart(voter);
+    assert_eq!(
+        super::count_logged(&cluster, voter, "added without --learner"),
+        1
+    );
+}

@@ -64,8 +64,9 @@ fn check_inspection(cluster: &TestCluster) {
         let status: Value = serde_json::from_str(&status).expect("JSON");
         status[0]["Status"]["raftIndex"].as_u64().expect("an index")
     };
-    let before = applied();
+    // The tool also logs in to the voter, to ask it for times and authors.
     run(ANN, "history /app/db", "first");
+    let before = applied();
     run(ANN, "history /hidden/key", "permission denied");
     run(ANN, "endpoint hashkv", "permission denied");
     run("", "du", "user name is empty");

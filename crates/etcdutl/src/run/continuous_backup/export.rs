@@ -79,7 +79,7 @@ pub(crate) fn run_verify(url: &[u8], line: &ParsedArgs) -> Result<(), CommandErr
     }
     if !restored.failures.is_empty() {
         return Err(CommandError::error(
-            "the backup can be restored, but has unusable objects",
+            "the backup can be restored, but has unusable objects or doubtful data; see above",
         ));
     }
     Ok(())

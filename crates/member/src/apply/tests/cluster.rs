@@ -134,7 +134,7 @@ fn only_known_members_can_publish_attributes() {
     );
     assert_eq!(
         reason,
-        "cannot apply log entry 3: cannot set the name and client URLs of unknown member 9"
+        "cannot apply log entry 3: cannot set the name and client URLs of unknown member 9; on trial, --max-learners must be that of the voters"
     );
 }
 

@@ -20,7 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// etcd finishes a hash although its caller has given up.
 const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Puts a starting learner on trial if the voters that answer run etcd. It stays so until a start finds that all run Kvorum.
+/// Puts a starting learner on trial if the voters that answer run etcd. It stays so until a start finds that all run Kvorum,
+/// also without the flag, which must not hide a mismatch.
 pub async fn begin_trial(
     started: &mut BootstrappedMember,
     members: &[ClusterMember],
@@ -32,11 +33,21 @@ pub async fn begin_trial(
         Some(TrialRecord::new(local))
     });
     let voters = || members.iter().filter(|it| !it.is_learner);
-    if voters().all(|it| it.id() != local) {
+    let (is_asked, is_new) = (
+        config.kvorum_serve_as_learner,
+        !started.initial_peers.is_empty(),
+    );
+    if voters().any(|it| it.id() == local) {
+        if is_asked && is_new {
+            warn!(
+                "--kvorum-serve-as-learner has no effect: this member was added without --learner, so it votes"
+            );
+        }
+    } else if is_asked || record.is_some() {
         let ask = || join_all(voters().map(|it| runs_kvorum(dialer, it)));
         let mut answers = ask().await;
         // A new learner must not become a replica of etcd for lack of an answer.
-        while !started.initial_peers.is_empty() && answers.iter().max() == Some(&None) {
+        while is_new && answers.iter().max() == Some(&None) {
             sleep(POLL_INTERVAL).await;
             answers = ask().await;
         }
@@ -67,8 +78,8 @@ pub fn run_trial(
                 && member.has_leader()
                 && member.wait_for_read_index().await.is_ok()
             {
-                let verdict = compare(&member, comparison).await;
-                info!(?verdict, "compared this member's hash with the voters'");
+                let turn = trial.record.comparisons + u64::from(comparison.attempts);
+                let verdict = compare(&member, comparison, turn as usize).await;
                 trial.finish(clock.now(), time, verdict);
                 let (files, saved) = (files.clone(), trial.record);
                 let _ = spawn_blocking(move || save(&files, Some(saved))).await;
@@ -76,12 +87,17 @@ pub fn run_trial(
             }
             sleep(POLL_INTERVAL).await;
         }
-        member.metrics().trial.set(0.0);
+        if trial.record.mismatch.is_none() {
+            member.metrics().trial.set(0.0);
+        } else if !member.is_on_trial() {
+            // It cannot refuse its promotion, only clients and the leadership.
+            member.mark_diverged(member.read_view().applied);
+        }
     }
 }
 
-/// Asks one voter after another, the leader last, and stops at the first match.
-async fn compare(member: &MemberHandle, comparison: Comparison) -> Option<Verdict> {
+/// Asks one voter after another, and stops at the first match. The followers take turns, and the leader comes last.
+async fn compare(member: &MemberHandle, comparison: Comparison, turn: usize) -> Option<Verdict> {
     let (view, dialer) = (member.read_view(), member.dialer());
     let ours = match comparison.compaction {
         Some(hash) => hash,
@@ -96,19 +112,33 @@ async fn compare(member: &MemberHandle, comparison: Comparison) -> Option<Verdic
     }
     let (quorum, mut differing) = (voters.len() / 2 + 1, 0);
     voters.retain(|it| member.is_peer_reachable(it.id()));
-    voters.sort_by_key(|it| it.id() == member.leader());
-    let first = (comparison.attempts as usize).checked_rem(voters.len())?;
+    let first = turn.checked_rem(voters.len())?;
     voters.rotate_left(first);
+    voters.sort_by_key(|it| it.id() == member.leader());
     for voter in voters {
-        let Ok(theirs) = fetch_peer_hash(member, &voter.peer_urls, ours, HASH_TIMEOUT).await else {
+        let log = |result: &str| {
+            info!(
+                voter = voter.name,
+                revision = ours.revision,
+                result,
+                "compared hashes with a voter"
+            );
+        };
+        let theirs = fetch_peer_hash(member, &voter.peer_urls, ours, HASH_TIMEOUT).await;
+        let Ok(theirs) = theirs.inspect_err(|error| log(&error.to_string())) else {
             continue;
         };
         member.wait_for_read_index().await.ok()?;
-        match classify_peer_hash(ours, &view.keys, Some(&member.keys_view()), theirs) {
+        let vote = classify_peer_hash(ours, &view.keys, Some(&member.keys_view()), theirs);
+        match vote.inspect_err(|reason| log(reason)) {
             Ok(HashVote::Hash(it)) if it == ours.hash => {
+                log("equal");
                 return Some(Verdict::Match(ours.revision));
             }
-            Ok(_) => differing += 1,
+            Ok(_) => {
+                log("different");
+                differing += 1;
+            }
             // The voter has read all keys in vain, and so might the others.
             Err(_) if differing == 0 => return None,
             Err(_) => {}

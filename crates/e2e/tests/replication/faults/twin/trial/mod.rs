@@ -125,6 +125,11 @@ fn assert_learner_is_harmless(release: ServerUnderTest) {
     assert!(*slowest < CALL_LIMIT);
     site.cluster.wait_for_equal_hashes();
     assert!(status(&site, LEARNER).is_learner);
+    site.cluster.poll_until("a match", || {
+        let report = site.cluster.kvorum_etcdctl_on(LEADER, &["status"]);
+        assert!(!report.stdout.contains("differs"), "{report:?}");
+        report.stdout.contains("has matched").then_some(())
+    });
     assert_eq!(site.cluster.etcdctl_ok_on(LEADER, &["alarm", "list"]), "");
 
     for host in FOUNDERS.into_iter().rev() {
