@@ -107,6 +107,15 @@ fn compare_script_with_etcd(script: &str, protocol: HttpProtocol) {
             (found.to_string().contains(text), text.to_owned())
         } else {
             let mut expected = official.send_request_and_save_variables(&case);
+            // Kvorum reports 3.7.1, whichever patch release it is compared with.
+            for (line, _) in &mut expected.lines {
+                if line["version"]
+                    .as_str()
+                    .is_some_and(|it| it.starts_with("3.7."))
+                {
+                    line["version"] = "3.7.1".into();
+                }
+            }
             for (line, _) in expected.lines.iter_mut().chain(&mut found.lines) {
                 case.option_values("ignore")
                     .flat_map(str::split_whitespace)
