@@ -3,6 +3,7 @@
 use kvorum_proto::ids::LogIndex;
 
 use crate::catalog::{Catalog, Chain};
+use crate::marker::Marker;
 use crate::name::{ChainId, Object, Position};
 use crate::source::{ObjectSource, read_records};
 
@@ -17,7 +18,8 @@ pub fn find_fork(catalog: &Catalog, source: &impl ObjectSource) -> Option<[Chain
     for (number, one) in chains().enumerate() {
         for other in chains().skip(number + 1) {
             // Nothing says that chains without the name of a history belong together across a gap.
-            let is_unnamed = one.0.has_same_history_as(other.0).is_none();
+            let is_unnamed =
+                one.0.has_same_history_as(other.0).is_none() && !is_same_trial(one, other);
             if (is_unnamed && has_gap(catalog, one.1, other.1)) || are_different(one, other, source)
             {
                 return Some([*one.0, *other.0]);
@@ -33,6 +35,11 @@ pub fn find_fork(catalog: &Catalog, source: &impl ObjectSource) -> Option<[Chain
         .windows(2)
         .find(is_fork)
         .map(|two| [*two[0].1, *two[1].1])
+}
+
+fn is_same_trial(one: Named<'_>, other: Named<'_>) -> bool {
+    let is_marked = |it: &Chain| it.markers.contains(&Marker::Trial);
+    one.0.member == other.0.member && is_marked(one.1) && is_marked(other.1)
 }
 
 fn are_different(one: Named<'_>, other: Named<'_>, source: &impl ObjectSource) -> bool {

@@ -15,6 +15,8 @@ pub enum Marker {
     Keep,
     /// A restore or a recovery has ended the chain.
     Followed(Succession),
+    /// The member was a learner on trial. No restore gives a member its ID, so all such chains of it have one history.
+    Trial,
     /// The member was on trial, and has differed from the voters after this revision.
     Mismatch(i64),
 }
@@ -38,6 +40,7 @@ impl Marker {
             Self::Claim(Run { id, parent, link }) => {
                 format!("{folder}/{:020}-0-{parent}-{id}", link.0 + 1)
             }
+            Self::Trial => format!("{folder}/trial"),
             Self::Mismatch(revision) => format!("{folder}/mismatch-{revision}"),
             Self::Keep => format!("{folder}/{KEEP}"),
             Self::Followed(Succession { end, by }) => {
@@ -51,6 +54,7 @@ impl Marker {
     pub fn parse(chain: ChainId, path: &str) -> Option<Self> {
         let marker = match path.rsplit_once('/')?.1.splitn(4, '-').collect::<Vec<_>>()[..] {
             [KEEP] => Self::Keep,
+            ["trial"] => Self::Trial,
             ["mismatch", revision] => Self::Mismatch(revision.parse().ok()?),
             ["followed", index, time, by] => Self::Followed(Succession {
                 end: (LogIndex(index.parse().ok()?), WallTime(time.parse().ok()?)),

@@ -28,7 +28,7 @@ impl Chain {
     pub(crate) fn successions(&self) -> impl Iterator<Item = Succession> {
         self.markers.iter().filter_map(|marker| match marker {
             Marker::Followed(succession) => Some(*succession),
-            Marker::Claim(_) | Marker::Keep | Marker::Mismatch(_) => None,
+            Marker::Claim(_) | Marker::Keep | Marker::Trial | Marker::Mismatch(_) => None,
         })
     }
 }

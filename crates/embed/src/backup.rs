@@ -31,7 +31,7 @@ use shared::SharedBackup;
 /// How long a stopping member keeps uploading. The next start ships the rest.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
-const MARK_INTERVAL: Duration = Duration::from_secs(1);
+const MARK_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// A member's continuous backup. Drop it after the core thread has stopped, to upload the last entries.
 pub(crate) struct Backup {
@@ -116,7 +116,7 @@ async fn ship_until_stopped(
     let mut tasks = JoinSet::new();
     tokio::select! {
         () = ship_until_flushed(shared, member, &mut tasks) => return,
-        () = mark_chains_after_mismatch(shared, member) => {}
+        () = mark_chains_of_trial(shared, member) => {}
         _ = stopped => shared.with_shipper(|shipper, _| shipper.stop()),
     }
     if timeout(
@@ -131,20 +131,27 @@ async fn ship_until_stopped(
 }
 
 /// Never returns. A member on trial keeps uploading after a mismatch, because most of its keys are still right.
-async fn mark_chains_after_mismatch(shared: &SharedBackup, member: &MemberHandle) {
-    let mut marked = None;
-    loop {
-        if let Some(marker) = member.trial_mismatch().map(Marker::Mismatch)
-            && let Some(chain) = shared.with_shipper(|shipper, _| shipper.current_chain())
-            && marked != Some(chain)
-        {
+async fn mark_chains_of_trial(shared: &SharedBackup, member: &MemberHandle) {
+    let mut marked = Vec::new();
+    while member.is_on_trial() {
+        let chain = shared.with_shipper(|shipper, _| shipper.current_chain());
+        let markers = [
+            Some(Marker::Trial),
+            member.trial_mismatch().map(Marker::Mismatch),
+        ];
+        let mut wanted = markers.into_iter().filter_map(|it| chain.zip(it));
+        if let Some((chain, marker)) = wanted.find(|it| !marked.contains(it)) {
             match shared.settings.bucket.put_marker(chain, marker).await {
-                Ok(()) => marked = Some(chain),
-                Err(error) => warn!(action = "mark the mismatch", %error, "backup request failed"),
+                Ok(()) => marked.push((chain, marker)),
+                Err(error) => {
+                    warn!(action = "mark the trial", %error, "backup request failed");
+                    sleep(MARK_RETRY_DELAY).await;
+                }
             }
         }
-        sleep(MARK_INTERVAL).await;
+        sleep(POLL_INTERVAL_MAX).await;
     }
+    std::future::pending().await
 }
 
 async fn ship_until_flushed(

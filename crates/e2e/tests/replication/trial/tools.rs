@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{
     FOR_LEARNER, TIMEOUT, attach, backup_url, expect, printed, run_in, run_on_backup,
-    wait_for_gauge, words,
+    wait_for_gauge, words, write,
 };
 
 const LEARNER: usize = 1;
@@ -43,6 +43,32 @@ pub(super) fn check(release: ServerUnderTest) -> Option<()> {
     check_inspection(&cluster);
     check_undo(&cluster);
     check_restore(&cluster, release)
+}
+
+/// etcd has no ID for its history, so a gap would look like a restore.
+#[test]
+fn backup_needs_no_chain_after_the_learner_has_missed_entries() {
+    let flags = ["--snapshot-count=1"];
+    let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Official371], &flags) else {
+        return;
+    };
+    attach(&mut cluster, &[]);
+    cluster.kill(LEARNER);
+    // The voter forgets the log before its snapshot when it restarts.
+    for _ in 0..5 {
+        write(&cluster);
+    }
+    cluster.terminate(0);
+    cluster.restart(0);
+    cluster.restart(LEARNER);
+    wait_for_gauge(&cluster, "backup_revision", write(&cluster));
+    let report = cluster.poll_until("a backup without a choice", || {
+        Some(run_on_backup(&cluster, "verify")).filter(|it| it.code == Some(0))
+    });
+    assert!(
+        printed(&report).contains("no chain can restore"),
+        "{report:?}"
+    );
 }
 
 fn check_inspection(cluster: &TestCluster) {
