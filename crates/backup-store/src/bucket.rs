@@ -106,9 +106,9 @@ impl Bucket {
     pub async fn put_marker(&self, chain: ChainId, marker: Marker) -> io::Result<()> {
         let path = marker.path(chain);
         let stored: Bytes = zstd::encode_all(&format::encode_header(&path)[..], 0)?.into();
-        match (marker, &self.kind) {
-            // The chain may be another member's.
-            (Marker::Keep | Marker::Followed(_), BucketKind::Folder(folder)) => {
+        match &self.kind {
+            // A claim clears out unfinished files. These may be for another member's chain, or come while a base is written.
+            BucketKind::Folder(folder) if !matches!(marker, Marker::Claim(_)) => {
                 run_blocking(folder, move |it| it.put_unless_present(&path, stored)).await
             }
             _ => self.put_small(chain, &path, stored).await,

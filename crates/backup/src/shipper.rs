@@ -201,9 +201,9 @@ impl Shipper {
         }
     }
 
-    /// The chain that new entries go to, if any.
+    /// The chain that new entries go to, once it has a base.
     pub fn current_chain(&self) -> Option<ChainId> {
-        (self.phase == Phase::Shipping).then_some(self.chain)
+        (self.phase == Phase::Shipping && self.evidence.base().is_some()).then_some(self.chain)
     }
 
     /// Takes the entries that the member has just applied.

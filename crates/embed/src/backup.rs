@@ -151,7 +151,7 @@ async fn mark_chains_of_trial(shared: &SharedBackup, member: &MemberHandle) {
         }
         sleep(POLL_INTERVAL_MAX).await;
     }
-    std::future::pending().await
+    std::future::pending::<()>().await;
 }
 
 async fn ship_until_flushed(

@@ -53,6 +53,10 @@ fn backup_needs_no_chain_after_the_learner_has_missed_entries() {
         return;
     };
     attach(&mut cluster, &[]);
+    cluster.poll_until("the mark", || {
+        let found = run_in(&cluster, "find".as_ref(), "backup -name trial");
+        (!found.stdout.is_empty()).then_some(())
+    });
     cluster.kill(LEARNER);
     // The voter forgets the log before its snapshot when it restarts.
     for _ in 0..5 {
