@@ -145,10 +145,12 @@ async fn mark_chains_of_trial(shared: &SharedBackup, member: &MemberHandle) {
                 Ok(()) => marked.push((chain, marker)),
                 Err(error) => {
                     warn!(action = "mark the trial", %error, "backup request failed");
+                    // A bucket that is down must not flood the log.
                     sleep(MARK_RETRY_DELAY).await;
                 }
             }
         }
+        // Neither a new chain nor a mismatch wakes this task.
         sleep(POLL_INTERVAL_MAX).await;
     }
     std::future::pending::<()>().await;

@@ -94,7 +94,7 @@ fn mismatch_must_show_twice_and_ends_the_comparisons() {
 }
 
 #[test]
-fn trial_begins_beside_etcd_alone_and_ends_beside_kvorum_alone() {
+fn trial_starts_with_etcd_voters_and_ends_when_all_run_kvorum() {
     let matching = TrialRecord::new(MemberId(7));
     let differing = TrialRecord {
         mismatch: Some(5),
@@ -121,7 +121,7 @@ fn trial_begins_beside_etcd_alone_and_ends_beside_kvorum_alone() {
 
 /// Later releases must keep reading this text.
 #[test]
-fn trial_record_of_format_1_is_read_by_its_own_member() {
+fn format_1_record_loads_only_with_matching_member_id() {
     let files = HistoryFiles {
         vfs: MemoryDisk::default(),
         member: "/member".into(),

@@ -208,6 +208,7 @@ async fn release_retired_segments(member: MemberHandle) {
     if retired.await.unwrap_or(0) > 0 {
         member.send_core_input(core::CoreInput::Checkpoint);
     }
+    // The next cleanup waits for this task, which limits the entries that cleanups add to the log.
     tokio::time::sleep(CLEANUP_INTERVAL).await;
 }
 

@@ -158,7 +158,7 @@ fn member_that_the_store_has_outgrown_returns_once_it_has_shrunk() {
 
 /// Each merge needs a checkpoint, and each checkpoint a new entry, which no client provides here.
 #[test]
-fn member_that_is_aside_frees_space_in_an_idle_cluster() {
+fn full_member_frees_merged_segments_without_client_writes() {
     let Some((cluster, disks)) = start(&[Kvorum; 3], 1) else {
         return;
     };

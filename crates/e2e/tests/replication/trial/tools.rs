@@ -47,7 +47,7 @@ pub(super) fn check(release: ServerUnderTest) -> Option<()> {
 
 /// etcd has no ID for its history, so a gap would look like a restore.
 #[test]
-fn backup_needs_no_chain_after_the_learner_has_missed_entries() {
+fn backup_with_a_gap_verifies_without_chain_flag() {
     let flags = ["--snapshot-count=1"];
     let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Official371], &flags) else {
         return;

@@ -1,6 +1,6 @@
 //! Begins a [`Trial`], and makes its comparisons.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvorum_member::cluster::ClusterMember;
@@ -14,6 +14,7 @@ use tracing::{error, info, warn};
 use super::hash_comparison::{HashVote, classify_peer_hash, fetch_peer_hash};
 use crate::bootstrap::{BootstrappedMember, StartContext};
 use crate::cluster::replicas::runs_kvorum;
+use crate::disk::defects::unix_seconds;
 use crate::{MemberHandle, MonotonicClock};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,6 +49,7 @@ pub async fn begin_trial(
         let mut answers = ask().await;
         // A new learner must not become a replica of etcd for lack of an answer.
         while is_new && answers.iter().max() == Some(&None) {
+            // A refused connection must not become a busy loop.
             sleep(POLL_INTERVAL).await;
             answers = ask().await;
         }
@@ -73,7 +75,7 @@ pub fn run_trial(
         while member.is_on_trial()
             && let Some(facts) = (member.query_core(|it| it.applied_state().trial_facts())).await
         {
-            let time = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+            let time = unix_seconds();
             if let Some(comparison) = trial.poll(clock.now(), time, facts)
                 && member.has_leader()
                 && member.wait_for_read_index().await.is_ok()
@@ -85,6 +87,7 @@ pub fn run_trial(
                 let _ = spawn_blocking(move || save(&files, Some(saved))).await;
                 report(&member, saved);
             }
+            // Each poll also samples the applied index, from which a match counts its entries.
             sleep(POLL_INTERVAL).await;
         }
         if trial.record.mismatch.is_none() {
