@@ -45,18 +45,26 @@ struct ThirdPartyProgram {
     build: fn(&Path) -> Result<()>,
 }
 
-const PEERS: [ThirdPartyProgram; 22] = [
+/// The Go modules of etcd's server and tools, each with the name of its binary.
+const SERVER_AND_TOOLS: [(&str, &str); 3] = [
+    ("server", "etcd"),
+    ("etcdctl", "etcdctl"),
+    ("etcdutl", "etcdutl"),
+];
+
+/// The baseline of the benchmarks.
+const NEWEST_RELEASE: ThirdPartyProgram = ThirdPartyProgram {
+    name: "etcd-newest",
+    sources: &["etcd-newest"],
+    build: |directory| build_etcd(directory, "etcd-newest", &SERVER_AND_TOOLS, ETCD_NEWEST),
+};
+
+const PEERS: [ThirdPartyProgram; 23] = [
+    NEWEST_RELEASE,
     ThirdPartyProgram {
         name: "etcd-3.7.1",
         sources: &["go/go.mod", "go/go.sum"],
-        build: |directory| {
-            let modules = [
-                ("server", "etcd"),
-                ("etcdctl", "etcdctl"),
-                ("etcdutl", "etcdutl"),
-            ];
-            build_etcd(directory, "go", &modules, "3.7.1")
-        },
+        build: |directory| build_etcd(directory, "go", &SERVER_AND_TOOLS, "3.7.1"),
     },
     ThirdPartyProgram {
         name: "etcd-3.6.14",
@@ -217,14 +225,8 @@ pub(crate) fn install_third_party_programs() -> Result<()> {
 
 /// Builds the newest patch release of etcd 3.7 for the full tier, and returns it as the tests' substitute for 3.7.1.
 pub(crate) fn build_newest_etcd() -> Result<Vec<(&'static str, PathBuf)>> {
-    const NAME: &str = "etcd-newest";
-    let program = ThirdPartyProgram {
-        name: NAME,
-        sources: &[NAME],
-        build: |directory| build_etcd(directory, NAME, &[("server", "etcd")], ETCD_NEWEST),
-    };
-    program.install_if_outdated()?;
-    let server = peers_directory().join(NAME).join("etcd");
+    NEWEST_RELEASE.install_if_outdated()?;
+    let server = peers_directory().join(NEWEST_RELEASE.name).join("etcd");
     Ok(vec![("etcd_official", server)])
 }
 

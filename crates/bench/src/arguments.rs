@@ -21,6 +21,9 @@ use crate::suite::{OverloadSettings, Suite, SuiteSize};
 use crate::target::TargetServers;
 use crate::value_name::value_name;
 
+/// Where `cargo xtask peers` puts the newest patch release of etcd 3.7.
+const NEWEST_ETCD: &str = "target/peers/etcd-newest/etcd";
+
 /// Load generator and benchmark suite for etcd servers.
 #[derive(Parser)]
 #[command(version)]
@@ -410,7 +413,7 @@ pub(crate) struct ComparisonOptions {
     #[arg(long, default_value = "target/release/etcd")]
     a: PathBuf,
     /// Path to server binary B, or `none` to run only A
-    #[arg(long, default_value = "target/peers/etcd-3.5.1/etcd")]
+    #[arg(long, default_value = NEWEST_ETCD)]
     b: PathBuf,
     /// Label for A in reports [default: from its --version]
     #[arg(long)]
