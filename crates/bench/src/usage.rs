@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -156,6 +158,25 @@ pub(crate) fn approximate_anonymous_bytes(pids: &[u32]) -> Result<u64> {
         Ok(parse_memory_field(&status, "RssAnon:"))
     };
     pids.iter().map(of_process).sum()
+}
+
+/// Runs `task`, and returns the most anonymous bytes that the processes had meanwhile. They may exit before it ends.
+pub(crate) fn peak_memory_during(pids: &[u32], task: impl FnOnce() -> Result<()>) -> Result<u64> {
+    const INTERVAL: Duration = Duration::from_millis(10);
+    std::thread::scope(|scope| {
+        let (running, task_state) = mpsc::channel::<()>();
+        let sampler = scope.spawn(move || {
+            let sample = || approximate_anonymous_bytes(pids).unwrap_or(0);
+            let mut peak = sample();
+            while task_state.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                peak = peak.max(sample());
+            }
+            peak.max(sample())
+        });
+        let result = task();
+        drop(running);
+        result.map(|()| sampler.join().expect("the sampler does not panic"))
+    })
 }
 
 /// Returns the bytes that the processes have written to files so far, or 0 if the kernel does not count them.

@@ -270,12 +270,22 @@ impl LocalCluster {
     }
 
     fn start_and_time_first_read(&mut self, index: usize, state: &str) -> Result<Duration> {
-        let cluster = self.initial_cluster();
         let started = Instant::now();
-        let member = &mut self.members[index];
-        member.spawn(&self.setup, &cluster, state)?;
-        member.wait_until_serving(false, START_TIMEOUT)?;
+        self.spawn_member(index, state)?;
+        self.wait_for_first_read(index)?;
         Ok(started.elapsed())
+    }
+
+    /// Starts a stopped member with this `--initial-cluster-state`, and returns its process ID at once.
+    pub(crate) fn spawn_member(&mut self, index: usize, state: &str) -> Result<u32> {
+        let cluster = self.initial_cluster();
+        self.members[index].spawn(&self.setup, &cluster, state)?;
+        self.pid(index).context("the member is not running")
+    }
+
+    /// Waits until a starting member serves a linearizable read.
+    pub(crate) fn wait_for_first_read(&mut self, index: usize) -> Result<()> {
+        self.members[index].wait_until_serving(false, START_TIMEOUT)
     }
 
     /// Waits until a member has applied everything that is committed.
@@ -326,6 +336,17 @@ impl LocalCluster {
         retry_until_connected(|| api::member_add(leader, &member.peer_url(), is_learner))?;
         self.members.push(member);
         Ok(self.members.len() - 1)
+    }
+
+    /// Adds a voter without starting it, and returns its index.
+    pub(crate) fn register_voter(&mut self) -> Result<usize> {
+        let leader = self.members[self.wait_for_leader()?].client.clone();
+        self.register_member(&leader, false)
+    }
+
+    pub(crate) fn snapshots_received(&self, index: usize) -> Result<f64> {
+        let page = self.metrics_endpoint(index);
+        Ok(api::read_metric(&page, "etcd_network_snapshot_receive_success")?.unwrap_or(0.0))
     }
 
     /// Adds and starts a learner, and waits for a linearizable read from it. The flags must make it a read replica.

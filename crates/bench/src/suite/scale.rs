@@ -31,7 +31,9 @@ use crate::results::RoundOutcome;
 use crate::servers::LocalCluster;
 use crate::tally::{MeasurementWindow, RunStats};
 use crate::target::TargetServers;
-use crate::usage::{ThreadCpuTimes, approximate_anonymous_bytes, directory_disk_bytes};
+use crate::usage::{
+    ThreadCpuTimes, approximate_anonymous_bytes, directory_disk_bytes, peak_memory_during,
+};
 
 const MEGABYTE: f64 = 1e6;
 const POLL: Duration = Duration::from_millis(100);
@@ -95,6 +97,7 @@ fn step_scenario(name: &str, step: GrowthStep, keys: u64, baselines: Baselines) 
         }
         outcome = measure_usage(context.servers, outcome.with_phase("quiet", puts))?;
         outcome = measure_restart(context.servers, keys, outcome)?;
+        outcome = measure_compaction_after_restart(context, keys, outcome)?;
         match step {
             GrowthStep::Half => measure_join(context, keys, outcome),
             GrowthStep::Tenth | GrowthStep::Full => Ok(outcome),
@@ -116,6 +119,8 @@ fn step_scenario(name: &str, step: GrowthStep, keys: u64, baselines: Baselines) 
         .with_figure("segments", "segment files", "")
         .with_figure("p99_ratio", "put p99 relative to the smallest store", "")
         .with_figure("restart", "time from start to first response", "s")
+        .with_figure("compaction_restarted", "first compaction after a restart", "s")
+        .with_figure("compaction_restarted_cpu", "CPU of that compaction", "s")
         .single_round();
     match step {
         GrowthStep::Half => spec
@@ -222,6 +227,37 @@ fn measure_restart(
         .with_figure("anonymous_restarted", anonymous_megabytes(servers)?))
 }
 
+/// Removes the same number of old versions at each size, scattered over the whole store.
+fn measure_compaction_after_restart(
+    context: &mut ScenarioContext<'_>,
+    keys: u64,
+    outcome: RoundOutcome,
+) -> Result<RoundOutcome> {
+    let versions = compaction_cost::old_versions(context.size);
+    let quiet_time = context.size.pick(POLL, 10 * POLL, 10 * POLL);
+    let target = context.servers.target_all_members();
+    let endpoint = target.first_endpoint()?;
+    // The second compaction after a write still hashes its record, with or without a restart.
+    compact_and_wait(endpoint)?;
+    let scattered = (0..versions).map(move |it| it * keys / versions);
+    pods::write_in_bulk(endpoint, scattered, pods::put)?;
+    wait_for_merges(&target, quiet_time)?;
+    context.servers.stop_gracefully(0)?;
+    context.servers.restart_and_time_first_read(0)?;
+
+    let restarted = context.servers.target_all_members();
+    wait_for_merges(&restarted, quiet_time)?;
+    let before = ThreadCpuTimes::for_processes(&restarted.pids)?;
+    let began = Instant::now();
+    compact_and_wait(endpoint)?;
+    let took = began.elapsed();
+    let cpu_ns = ThreadCpuTimes::for_processes(&restarted.pids)?.nanos_since(&before);
+    wait_for_merges(&restarted, quiet_time)?;
+    Ok(outcome
+        .with_figure("compaction_restarted", took.as_secs_f64())
+        .with_figure("compaction_restarted_cpu", cpu_ns as f64 / 1e9))
+}
+
 /// Uses `--kvorum-join`, which starts as a learner. A second voter would block all writes until it has caught up.
 fn measure_join(
     context: &ScenarioContext<'_>,
@@ -299,19 +335,6 @@ fn measure_puts_during<T: Send>(
             Ok((window.from.elapsed(), result?))
         })?;
     Ok((run, took, result))
-}
-
-/// Returns the most anonymous bytes that the processes had while `task` ran.
-fn peak_memory_during(pids: &[u32], task: impl FnOnce() -> Result<()> + Send) -> Result<u64> {
-    thread::scope(|scope| {
-        let (task, mut peak) = (scope.spawn(task), 0);
-        while !task.is_finished() {
-            thread::sleep(POLL);
-            peak = approximate_anonymous_bytes(pids)?.max(peak);
-        }
-        task.join().expect("the task does not panic")?;
-        Ok(peak)
-    })
 }
 
 fn anonymous_megabytes(servers: &LocalCluster) -> Result<f64> {

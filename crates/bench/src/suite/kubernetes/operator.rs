@@ -88,7 +88,7 @@ impl<'a> Operator<'a> {
 
         self.supervise_until(self.run.time_of(CYCLES))?;
         for member in 0..MEMBERS {
-            self.snapshots += self.snapshots_received(member)?;
+            self.snapshots += self.servers.snapshots_received(member)?;
         }
         Ok(OperatorReport {
             before_faults,
@@ -103,11 +103,6 @@ impl<'a> Operator<'a> {
 
     fn cpu_time(&self) -> Result<CpuTime> {
         CpuTime::for_processes(&self.servers.target_all_members().pids)
-    }
-
-    fn snapshots_received(&self, member: usize) -> Result<f64> {
-        let page = self.servers.metrics_endpoint(member);
-        Ok(api::read_metric(&page, "etcd_network_snapshot_receive_success")?.unwrap_or(0.0))
     }
 
     fn supervise_until(&mut self, moment: Instant) -> Result<()> {
@@ -125,7 +120,7 @@ impl<'a> Operator<'a> {
 
     /// The writer keeps its connection, so it depends on the member to end that well.
     fn take_out_of_service(&mut self, member: usize, phase: Phase) -> Result<()> {
-        self.snapshots += self.snapshots_received(member)?;
+        self.snapshots += self.servers.snapshots_received(member)?;
         lock(&self.run.serving)[member] = None;
         *lock(&self.run.fault) = Some(phase);
         Ok(())

@@ -9,8 +9,13 @@ use crate::results::RoundOutcome;
 use crate::target::TargetServers;
 use crate::usage::ThreadCpuTimes;
 
+/// How many versions a measured compaction removes.
+pub(super) fn old_versions(size: SuiteSize) -> u64 {
+    size.pick(2000, 200_000, 200_000)
+}
+
 pub(super) fn scenario_group(size: SuiteSize) -> ScenarioGroup {
-    let versions = size.pick(2000, 200_000, 200_000);
+    let versions = old_versions(size);
     let description = format!("compaction of {versions} old versions");
     let scenario = ScenarioSpec::new("compaction-cost", &description, move |context| {
         run_round(context, versions)
@@ -18,7 +23,10 @@ pub(super) fn scenario_group(size: SuiteSize) -> ScenarioGroup {
     .with_figure("small", "CPU among as many keys", "ms")
     .with_figure("large", "CPU among ten times the keys", "ms")
     .with_figure("scattered", "the same, scattered over all files", "ms")
-    .with_figure("restarted", "the same, after a restart", "ms");
+    .with_figure("restarted", "the same, after a restart", "ms")
+    .with_figure("joined", "the same, on a new member", "ms")
+    .with_figure("snapshots", "snapshots that it received", "")
+    .with_figure("ratio", "highest CPU, relative to the small store", "×");
     ScenarioGroup {
         fixture: ScenarioClusterSpec::empty_each_round(1)
             .with_flag(&format!("--max-txn-ops={}", pods::TXN_OPERATIONS))
@@ -39,18 +47,36 @@ fn run_round(context: &mut ScenarioContext<'_>, versions: u64) -> Result<RoundOu
     // These writes bring a checkpoint after the last compaction, which the restart would otherwise repeat.
     pods::write_in_bulk(
         target.first_endpoint()?,
-        others.skip(1).step_by(9),
+        others.clone().skip(1).step_by(9),
         pods::put,
     )?;
     wait_for_merges(&target, POLL)?;
     context.servers.stop_gracefully(0)?;
     context.servers.restart_and_time_first_read(0)?;
-    let restarted = measure_compaction(&context.servers.target_all_members())?;
+    let target = context.servers.target_all_members();
+    let restarted = measure_compaction(&target)?;
+
+    pods::write_in_bulk(
+        target.first_endpoint()?,
+        others.skip(2).step_by(9),
+        pods::put,
+    )?;
+    let joiner = context.servers.register_voter()?;
+    let pid = context.servers.spawn_member(joiner, "existing")?;
+    context.servers.wait_for_first_read(joiner)?;
+    let joined = measure_compaction(&TargetServers {
+        pids: vec![pid],
+        ..context.servers.target_member(joiner)
+    })?;
+    let highest = large.max(scattered).max(restarted).max(joined);
     Ok(RoundOutcome::default()
         .with_figure("small", small)
         .with_figure("large", large)
         .with_figure("scattered", scattered)
-        .with_figure("restarted", restarted))
+        .with_figure("restarted", restarted)
+        .with_figure("joined", joined)
+        .with_figure("snapshots", context.servers.snapshots_received(joiner)?)
+        .with_figure("ratio", highest / small))
 }
 
 /// The first two compactions after a write hash its record, whatever they remove.
