@@ -9,9 +9,9 @@ use kvorum_proto::authpb::{Permission, permission};
 use kvorum_proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
     AuthUserGrantRoleRequest, AuthenticateRequest, AuthenticateResponse, CompactionRequest,
-    DefragmentRequest, LeaseGrantRequest, LeaseGrantResponse, MemberAddRequest, MemberAddResponse,
-    MemberRemoveRequest, RangeRequest, RangeResponse, SnapshotRequest, StatusRequest,
-    StatusResponse,
+    DefragmentRequest, HashKvRequest, HashKvResponse, LeaseGrantRequest, LeaseGrantResponse,
+    MemberAddRequest, MemberAddResponse, MemberRemoveRequest, RangeRequest, RangeResponse,
+    SnapshotRequest, StatusRequest, StatusResponse,
 };
 use prost::Message;
 
@@ -73,6 +73,13 @@ pub(crate) fn key_count_and_revision(endpoint: &ServerEndpoint) -> Result<(u64, 
     let response: RangeResponse = call_unary(endpoint, RANGE, &request, CALL_TIMEOUT)?;
     let revision = response.header.unwrap_or_default().revision;
     Ok((u64::try_from(response.count)?, revision))
+}
+
+/// Returns the hash of the whole key history.
+pub(crate) fn hash_kv(endpoint: &ServerEndpoint) -> Result<u32> {
+    let (path, request) = ("/etcdserverpb.Maintenance/HashKV", HashKvRequest::default());
+    let response: HashKvResponse = call_unary(endpoint, path, &request, LONG_CALL_TIMEOUT)?;
+    Ok(response.hash)
 }
 
 pub(crate) fn status(endpoint: &ServerEndpoint, timeout: Duration) -> Result<StatusResponse> {

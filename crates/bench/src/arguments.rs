@@ -436,7 +436,7 @@ pub(crate) struct ComparisonOptions {
     /// Measurement time in seconds [default: 10; quick: 2; overload: 30, or 6 if quick]
     #[arg(long)]
     seconds: Option<f64>,
-    /// Overload and kubernetes suites: factor for the number of keys and for rates or clients [default: 1]
+    /// Overload, kubernetes and waits suites: factor for the number of keys and for rates or clients [default: 1]
     #[arg(long)]
     scale: Option<f64>,
     /// Overload suite: anonymous memory above which a member is killed
@@ -445,6 +445,9 @@ pub(crate) struct ComparisonOptions {
     /// Overload suite: the release that stands in for official etcd in the v2 loads
     #[arg(long, default_value = "target/peers/etcd-3.4.23/etcd")]
     v2_etcd: PathBuf,
+    /// Waits suite: the official etcd to switch from and back to, with its etcdctl next to it
+    #[arg(long, default_value = NEWEST_ETCD)]
+    etcd: PathBuf,
     /// Clientv3 suite: directory of the Go programs that `cargo xtask peers` builds
     #[arg(long, default_value = "target/peers/client-go")]
     go_programs: PathBuf,
@@ -517,6 +520,7 @@ impl ComparisonOptions {
             rounds: self.rounds.unwrap_or(size.default_rounds()),
             times,
             overload: self.overload_settings()?,
+            etcd: self.etcd.clone(),
             go_programs: self.go_programs.clone(),
             flags: self.flags.clone(),
             directory: self.directory.clone().unwrap_or_else(std::env::temp_dir),

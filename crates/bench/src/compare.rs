@@ -3,7 +3,6 @@
 
 use std::io::Write;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
@@ -18,10 +17,6 @@ use crate::suite::{
 };
 use crate::usage::{self, MachineInfo};
 
-/// Servers count as finished with a preload once they have written nothing for this long.
-const QUIET_TIME: Duration = Duration::from_millis(100);
-const BACKGROUND_WRITES_WAIT_MAX: Duration = Duration::from_secs(30);
-
 pub(crate) struct ComparisonPlan {
     /// One or two server binaries with their labels.
     pub(crate) sides: Vec<(PathBuf, String)>,
@@ -30,6 +25,8 @@ pub(crate) struct ComparisonPlan {
     pub(crate) rounds: usize,
     pub(crate) times: RunDurations,
     pub(crate) overload: OverloadSettings,
+    /// Official etcd, with its tools next to it.
+    pub(crate) etcd: PathBuf,
     /// The directory of the Go programs `load` and `slowdisk`.
     pub(crate) go_programs: PathBuf,
     /// Parent of the data directories.
@@ -166,6 +163,7 @@ impl<'a> GroupRunner<'a> {
             times: self.plan.times,
             size: self.plan.size,
             overload: &self.plan.overload,
+            etcd: &self.plan.etcd,
         };
         (spec.run_round)(&mut context)
     }
@@ -198,23 +196,10 @@ impl<'a> GroupRunner<'a> {
         if let Some(keys) = self.fixture.keys {
             let target = servers.target_all_members();
             load::preload_keys(keys, keys.count, &target)?;
-            wait_for_background_writes(|| usage::disk_bytes_written(&target.pids));
+            usage::wait_for_background_writes(|| usage::disk_bytes_written(&target.pids));
             rustix::fs::sync();
         }
         Ok(servers)
-    }
-}
-
-/// Waits until the servers have stopped writing. A preload is acknowledged before all its data is in their files, and
-/// the scenario should not pay for the rest.
-fn wait_for_background_writes(mut bytes_written: impl FnMut() -> u64) {
-    let (began, mut before) = (Instant::now(), bytes_written());
-    while began.elapsed() < BACKGROUND_WRITES_WAIT_MAX {
-        std::thread::sleep(QUIET_TIME);
-        let now = bytes_written();
-        if std::mem::replace(&mut before, now) == now {
-            return;
-        }
     }
 }
 
@@ -244,16 +229,4 @@ fn print_round_result(scenario: &str, side: char, outcome: &RoundOutcome) -> Res
         writeln!(output, "{scenario:<26} {side} {name} {number:.3}")?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::wait_for_background_writes;
-
-    #[test]
-    fn wait_ends_at_the_first_interval_without_writes() {
-        let mut totals = [10, 20, 30, 30, 40].into_iter();
-        wait_for_background_writes(|| totals.next().unwrap());
-        assert_eq!(totals.as_slice(), [40]);
-    }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -188,6 +188,23 @@ pub(crate) fn disk_bytes_written(pids: &[u32]) -> u64 {
     pids.iter().filter_map(of_process).sum()
 }
 
+/// Servers count as finished with a preload once they have written nothing for this long.
+const QUIET_TIME: Duration = Duration::from_millis(100);
+const BACKGROUND_WRITES_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// Waits until the servers have stopped writing. A preload is acknowledged before all its data is in their files, and
+/// the scenario should not pay for the rest.
+pub(crate) fn wait_for_background_writes(mut bytes_written: impl FnMut() -> u64) {
+    let (began, mut before) = (Instant::now(), bytes_written());
+    while began.elapsed() < BACKGROUND_WRITES_WAIT_MAX {
+        std::thread::sleep(QUIET_TIME);
+        let now = bytes_written();
+        if std::mem::replace(&mut before, now) == now {
+            return;
+        }
+    }
+}
+
 /// The unit of `st_blocks`, in bytes.
 const BLOCK: u64 = 512;
 
@@ -269,7 +286,17 @@ mod tests {
     use std::collections::BTreeMap;
     use std::time::{Duration, Instant};
 
-    use super::{CpuTime, MemoryUsage, ThreadCpuTimes, parse_schedstat_cpu_ns, parse_steal_ticks};
+    use super::{
+        CpuTime, MemoryUsage, ThreadCpuTimes, parse_schedstat_cpu_ns, parse_steal_ticks,
+        wait_for_background_writes,
+    };
+
+    #[test]
+    fn wait_ends_at_the_first_interval_without_writes() {
+        let mut totals = [10, 20, 30, 30, 40].into_iter();
+        wait_for_background_writes(|| totals.next().unwrap());
+        assert_eq!(totals.as_slice(), [40]);
+    }
 
     #[test]
     fn cpu_delta_counts_new_threads_but_not_exited_ones() {

@@ -4,6 +4,7 @@
 //! filler of a fixed size, so neither side parses anything. [`grpc`] is a floor for Go's client.
 
 mod client;
+pub(crate) mod copy;
 pub(crate) mod grpc;
 pub(crate) mod server;
 mod transfer;

@@ -18,6 +18,7 @@ pub(crate) fn render_report(results: &BenchmarkResults) -> String {
     write_throughput_section(results, &mut page);
     write_latency_section(results, &mut page);
     write_figures_section(results, &mut page);
+    write_waits_section(results, &mut page, "##");
     page.0 += &super::overload::render_sections(results);
     write_memory_section(results, &mut page);
     write_cpu_steal_section(results, &mut page);
@@ -48,6 +49,7 @@ pub(crate) fn replace_results_section(text: &str, results: &BenchmarkResults) ->
         write_figures_table(results, &mut page);
     }
     write_chart_links(results, &mut page);
+    write_waits_section(results, &mut page, "###");
     Some(page.0 + after)
 }
 
@@ -310,14 +312,14 @@ fn has_figures(results: &BenchmarkResults) -> bool {
     results
         .scenarios
         .iter()
-        .any(|scenario| !scenario.figures.is_empty())
+        .any(|scenario| !scenario.figures.is_empty() && !is_wait(scenario))
 }
 
 fn write_figures_table(results: &BenchmarkResults, page: &mut MarkdownBuilder) {
     let mut head = vec![String::new(), "metric".to_owned(), "unit".to_owned()];
     head.extend(column_titles(results, "", RATIO));
     page.add_table_header(&head);
-    for scenario in &results.scenarios {
+    for scenario in results.scenarios.iter().filter(|it| !is_wait(it)) {
         for figure in &scenario.figures {
             let mut line = vec![
                 scenario.what.clone(),
@@ -327,6 +329,49 @@ fn write_figures_table(results: &BenchmarkResults, page: &mut MarkdownBuilder) {
             line.extend(metric_cells(results, RATIO, |side| {
                 results.median_scenario_metric(&scenario.name, &figure.name, side)
             }));
+            page.add_table_row(&line);
+        }
+    }
+    page.add_line("");
+}
+
+fn is_wait(scenario: &ScenarioInfo) -> bool {
+    scenario.name.starts_with("waits-")
+}
+
+/// One row for each step, under a row with the procedure's data and floor.
+fn write_waits_section(results: &BenchmarkResults, page: &mut MarkdownBuilder, level: &str) {
+    if !results.scenarios.iter().any(is_wait) {
+        return;
+    }
+    page.add_line(&format!("{level} What an operator waits for\n"));
+    page.add_line(
+        "The floor reads, hashes and durably writes the same bytes. A/tenth compares with a tenth of the data. \
+         MB is peak anonymous memory.\n",
+    );
+    let mut head = vec![String::new()];
+    head.extend(column_titles(results, "s", RATIO));
+    head.extend(["A/floor", "A/tenth"].map(str::to_owned));
+    head.extend(column_titles(results, "MB", PLAIN));
+    page.add_table_header(&head);
+    for scenario in results.scenarios.iter().filter(|it| is_wait(it)) {
+        let figure =
+            |name: &str, side: char| results.median_scenario_metric(&scenario.name, name, side);
+        let [keys, megabytes, copy, floor] =
+            ["keys", "megabytes", "copy", "floor"].map(|name| format_cell(figure(name, 'a')));
+        let what = &scenario.what;
+        page.add_line(&format!(
+            "| **{what}**: {keys} keys, {megabytes} MB; copy {copy} s, floor {floor} s |"
+        ));
+        for step in &scenario.figures {
+            let name = step.name.as_str();
+            let relative_to = |other: &str| Some(figure(name, 'a')? / figure(other, 'a')?);
+            let memory = format!("{name}_memory");
+            let mut line = vec![step.what.clone()];
+            line.extend(metric_cells(results, RATIO, |side| figure(name, side)));
+            line.push(format_cell(relative_to("floor")));
+            line.push(format_cell(relative_to(&format!("{name}_tenth"))));
+            line.extend(metric_cells(results, PLAIN, |side| figure(&memory, side)));
             page.add_table_row(&line);
         }
     }

@@ -106,6 +106,16 @@ impl ServerProcess {
         format!("{}={}", self.name, self.peer_url())
     }
 
+    /// The flags that the server shares with `etcdutl snapshot restore`.
+    pub(super) fn identity_flags(&self, cluster: &str) -> [String; 4] {
+        [
+            format!("--name={}", self.name),
+            format!("--data-dir={}", self.data_directory().display()),
+            format!("--initial-advertise-peer-urls={}", self.peer_url()),
+            format!("--initial-cluster={cluster}"),
+        ]
+    }
+
     pub(super) fn data_directory(&self) -> PathBuf {
         self.folder.join("data")
     }
@@ -131,16 +141,13 @@ impl ServerProcess {
             None => Command::new(&setup.binary),
         };
         command
-            .arg(format!("--name={}", self.name))
-            .arg(format!("--data-dir={}", self.data_directory().display()))
+            .args(self.identity_flags(cluster))
             .arg(format!("--listen-client-urls={client_url}"))
             .arg(format!("--advertise-client-urls={client_url}"))
             .arg(format!(
                 "--listen-peer-urls={}",
                 self.url(self.peer_port.address)
             ))
-            .arg(format!("--initial-advertise-peer-urls={}", self.peer_url()))
-            .arg(format!("--initial-cluster={cluster}"))
             .arg(format!("--initial-cluster-state={state}"))
             .arg(format!(
                 "--listen-metrics-urls=http://{}",

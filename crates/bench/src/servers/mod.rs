@@ -142,6 +142,11 @@ impl LocalCluster {
         all.collect::<Vec<_>>().join(",")
     }
 
+    /// The flags with which `etcdutl snapshot restore` writes a member's directory.
+    pub(crate) fn restore_flags(&self, index: usize) -> [String; 4] {
+        self.members[index].identity_flags(&self.initial_cluster())
+    }
+
     /// Spreads connections over the running members.
     pub(crate) fn target_all_members(&self) -> TargetServers {
         let running = self.members.iter().filter(|member| member.pid().is_some());

@@ -234,7 +234,7 @@ fn fill(servers: &LocalCluster, megabytes: u64) -> Result<()> {
     load::preload_distinct_values(keys, &servers.target_all_members())
 }
 
-fn restart(servers: &mut LocalCluster) -> Result<()> {
+pub(super) fn restart(servers: &mut LocalCluster) -> Result<()> {
     servers.stop_gracefully(0)?;
     rustix::fs::sync();
     servers.restart_and_time_first_read(0).map(drop)
@@ -252,7 +252,7 @@ fn restart_with_backup(servers: &mut LocalCluster) -> Result<String> {
     restart(servers).map(|()| url)
 }
 
-fn wait_until_shipped(servers: &LocalCluster) -> Result<()> {
+pub(super) fn wait_until_shipped(servers: &LocalCluster) -> Result<()> {
     let (started, revision) = (Instant::now(), current_revision(servers)?);
     while metric(servers, "kvorum_backup_revision")? < revision {
         ensure!(

@@ -20,8 +20,10 @@ mod scale;
 mod single_member;
 mod store;
 mod v2;
+mod waits;
 mod watch_cache;
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -65,6 +67,8 @@ pub(crate) enum Suite {
     Scale,
     /// Three members under the load of 100,000 Kubernetes nodes, through an absence, a replacement and a kill
     Kubernetes,
+    /// What an operator waits for: save, restore, restart, a new member, the switch from etcd and back
+    Waits,
 }
 
 /// Scales the duration and data volume of scenarios.
@@ -148,6 +152,8 @@ pub(crate) struct ScenarioContext<'a> {
     pub(crate) times: RunDurations,
     pub(crate) size: SuiteSize,
     pub(crate) overload: &'a OverloadSettings,
+    /// Official etcd, with its tools next to it.
+    pub(crate) etcd: &'a Path,
 }
 
 impl ScenarioClusterSpec {
@@ -322,6 +328,7 @@ pub(crate) fn scenario_groups(suite: Suite, size: SuiteSize) -> Vec<ScenarioGrou
         Suite::Backup => backup::scenario_groups(),
         Suite::Scale => scale::scenario_groups(size),
         Suite::Kubernetes => kubernetes::scenario_groups(size),
+        Suite::Waits => waits::scenario_groups(),
         Suite::V2 => v2::scenario_groups(size),
         Suite::Gateway => gateway::scenario_groups(size),
     }

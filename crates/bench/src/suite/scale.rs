@@ -5,7 +5,7 @@
 //! read from the page cache.
 
 mod compaction_cost;
-mod pods;
+pub(super) mod pods;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -251,6 +251,16 @@ fn smoke_test_scenarios(
     b: Option<ServerUnderTest>,
     scenarios: &str,
 ) -> Option<Value> {
+    smoke_test_with_flags(a, b, scenarios, &[]).map(|(raw, _)| raw)
+}
+
+/// Returns the raw results and the report.
+fn smoke_test_with_flags(
+    a: ServerUnderTest,
+    b: Option<ServerUnderTest>,
+    scenarios: &str,
+    flags: &[&str],
+) -> Option<(Value, String)> {
     let a = a.etcd_binary()?;
     let folder = create_temp_dir();
     let b = match b.map(ServerUnderTest::etcd_binary) {
@@ -267,6 +277,7 @@ fn smoke_test_scenarios(
             scenarios,
         ])
         .args(["--note", "Only a test."])
+        .args(flags)
         // The default path of the Go programs is relative to the workspace.
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
         .arg("--a")
@@ -295,7 +306,43 @@ fn smoke_test_scenarios(
         assert!(chart.expect("a chart").ends_with("</svg>\n"), "{file}");
     }
     fs::remove_dir_all(&folder).expect("the directory exists");
-    Some(raw)
+    Some((raw, page))
+}
+
+#[test]
+fn bench_compare_times_every_wait_at_two_sizes() {
+    let official = ServerUnderTest::Official371;
+    let Some(etcd) = official.etcd_binary() else {
+        return;
+    };
+    let scenarios =
+        "waits-large-snapshot,waits-large-switch,waits-large-backup,waits-small-snapshot";
+    let flag = format!("--etcd={}", etcd.display());
+    let (raw, page) =
+        smoke_test_with_flags(ServerUnderTest::Kvorum, Some(official), scenarios, &[&flag])
+            .expect("both servers are built");
+    let snapshot = "save save_official save_memory restore start join join_memory restart";
+    // Kvorum has the even turns.
+    for (turn, names) in [
+        (0_usize, snapshot),
+        (1, snapshot),
+        (2, "takeover takeover_memory migrate start"),
+        (4, "restore restore_memory writes"),
+        (6, snapshot),
+        (7, snapshot),
+    ] {
+        let figures = &raw["turns"][turn]["outcome"]["figures"];
+        for name in names.split(' ').chain(["copy", "floor", "megabytes"]) {
+            for figure in [&figures[name], &figures[format!("{name}_tenth")]] {
+                assert!(figure.as_f64() > Some(0.0), "{turn}, {name}: {figures}");
+            }
+        }
+    }
+    let figures = &raw["turns"][0]["outcome"]["figures"];
+    assert_eq!(figures["keys"], 2000.0);
+    assert_eq!(figures["keys_tenth"], 200.0);
+    let row = page.lines().find(|it| it.starts_with("| restart |"));
+    assert!(row.is_some_and(|it| !it.contains(" - ")), "{page}");
 }
 
 #[test]

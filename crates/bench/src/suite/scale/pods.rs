@@ -23,7 +23,7 @@ pub(super) const VALUE_BYTES: usize = 64;
 /// Upper bound on one encoded put.
 const PUT_BYTES_MAX: usize = KEY_BYTES + VALUE_BYTES + 16;
 
-pub(super) const TXN_OPERATIONS: usize = 1000;
+pub(crate) const TXN_OPERATIONS: usize = 1000;
 /// Enough to apply some transactions while others are synced.
 const TXNS_IN_FLIGHT: usize = 8;
 const PUTS_IN_FLIGHT: usize = 10_000;
@@ -34,7 +34,7 @@ const NAMESPACE_BURST_KEYS: u64 = 1000;
 const NAMESPACES: u64 = 4096;
 const DEPLOYMENTS_PER_NAMESPACE: u64 = 256;
 
-pub(super) fn put(number: u64) -> Request {
+pub(crate) fn put(number: u64) -> Request {
     Request::RequestPut(put_request(number))
 }
 
@@ -46,7 +46,7 @@ pub(super) fn delete(number: u64) -> Request {
 }
 
 /// Applies `operation` to the keys with these numbers, which must be distinct.
-pub(super) fn write_in_bulk(
+pub(crate) fn write_in_bulk(
     endpoint: &ServerEndpoint,
     numbers: impl Iterator<Item = u64> + Clone + Send + 'static,
     operation: fn(u64) -> Request,

@@ -1,0 +1,80 @@
+//! The stores that the procedures work on.
+
+use anyhow::{Result, ensure};
+
+use crate::keys::KeySpace;
+use crate::servers::{LocalCluster, LocalClusterConfig};
+use crate::suite::scale::pods;
+use crate::{api, load, usage};
+
+/// The nodes of a small Kubernetes cluster. The key length keeps them apart from the other keys.
+pub(super) const HEARTBEATS: KeySpace = KeySpace {
+    count: 100,
+    key_bytes: 48,
+    value_bytes: 485,
+};
+/// The default of `--snapshot-count`.
+const CHECKPOINT_ENTRIES: u64 = 10_000;
+
+#[derive(Clone, Copy)]
+pub(super) enum Contents {
+    LargeValues,
+    SmallKeys,
+}
+
+impl Contents {
+    /// Starts a member with this share of the full number of keys, and waits until it is idle.
+    pub(super) fn start_member(
+        self,
+        setup: LocalClusterConfig,
+        share: f64,
+    ) -> Result<LocalCluster> {
+        let servers = LocalCluster::start(setup)?;
+        let target = servers.target_all_members();
+        let scaled = |keys: f64| ((keys * share).round() as u64).max(1);
+        match self {
+            Self::LargeValues => {
+                let keys = KeySpace::with_short_keys(scaled(400_000.0), 2500);
+                load::preload_distinct_values(keys, &target)?;
+            }
+            Self::SmallKeys => {
+                let keys = scaled(5_000_000.0);
+                pods::write_in_bulk(target.first_endpoint()?, 0..keys, pods::put)?;
+                // The few large transactions alone would be replayed at each start.
+                load::preload_keys(HEARTBEATS, CHECKPOINT_ENTRIES.min(keys), &target)?;
+            }
+        }
+        usage::wait_for_background_writes(|| usage::disk_bytes_written(&target.pids));
+        Ok(servers)
+    }
+}
+
+/// Shows that a step has kept the whole store.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Fingerprint {
+    pub(super) keys: u64,
+    revision: i64,
+    hash: u32,
+}
+
+impl Fingerprint {
+    pub(super) fn read(servers: &LocalCluster, index: usize) -> Result<Self> {
+        let target = servers.target_member(index);
+        let (keys, revision) = api::key_count_and_revision(target.first_endpoint()?)?;
+        let hash = api::hash_kv(target.first_endpoint()?)?;
+        Ok(Self {
+            keys,
+            revision,
+            hash,
+        })
+    }
+
+    pub(super) fn verify(&self, step: &str, servers: &LocalCluster, index: usize) -> Result<()> {
+        let found = Self::read(servers, index)?;
+        ensure!(
+            found == *self,
+            "step {step} changed the store from {self:?} to {found:?}"
+        );
+        Ok(())
+    }
+}
