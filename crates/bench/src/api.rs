@@ -10,8 +10,8 @@ use kvorum_proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
     AuthUserGrantRoleRequest, AuthenticateRequest, AuthenticateResponse, CompactionRequest,
     DefragmentRequest, HashKvRequest, HashKvResponse, LeaseGrantRequest, LeaseGrantResponse,
-    MemberAddRequest, MemberAddResponse, MemberRemoveRequest, RangeRequest, RangeResponse,
-    SnapshotRequest, StatusRequest, StatusResponse,
+    MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MoveLeaderRequest, RangeRequest,
+    RangeResponse, SnapshotRequest, StatusRequest, StatusResponse,
 };
 use prost::Message;
 
@@ -237,5 +237,12 @@ pub(crate) fn member_remove(endpoint: &ServerEndpoint, id: u64) -> Result<()> {
     let request = MemberRemoveRequest { id }.encode_to_vec();
     let path = "/etcdserverpb.Cluster/MemberRemove";
     GrpcConnection::call_unary(endpoint, path, &request, CALL_TIMEOUT)?;
+    Ok(())
+}
+
+pub(crate) fn move_leader(leader: &ServerEndpoint, target_id: u64) -> Result<()> {
+    let request = MoveLeaderRequest { target_id }.encode_to_vec();
+    let path = "/etcdserverpb.Maintenance/MoveLeader";
+    GrpcConnection::call_unary(leader, path, &request, CALL_TIMEOUT)?;
     Ok(())
 }

@@ -445,6 +445,9 @@ pub(crate) struct ComparisonOptions {
     /// Overload suite: the release that stands in for official etcd in the v2 loads
     #[arg(long, default_value = "target/peers/etcd-3.4.23/etcd")]
     v2_etcd: PathBuf,
+    /// Kubernetes suite: passes through the faults, of 15 minutes each (quick: 3); with 3 or more, fail if memory or disk use keeps growing
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    passes: u32,
     /// Waits suite: the official etcd to switch from and back to, with its etcdctl next to it
     #[arg(long, default_value = NEWEST_ETCD)]
     etcd: PathBuf,
@@ -521,6 +524,7 @@ impl ComparisonOptions {
             times,
             overload: self.overload_settings()?,
             etcd: self.etcd.clone(),
+            passes: self.passes,
             go_programs: self.go_programs.clone(),
             flags: self.flags.clone(),
             directory: self.directory.clone().unwrap_or_else(std::env::temp_dir),

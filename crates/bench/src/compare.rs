@@ -27,6 +27,8 @@ pub(crate) struct ComparisonPlan {
     pub(crate) overload: OverloadSettings,
     /// Official etcd, with its tools next to it.
     pub(crate) etcd: PathBuf,
+    /// How many times the Kubernetes load goes through its faults.
+    pub(crate) passes: u32,
     /// The directory of the Go programs `load` and `slowdisk`.
     pub(crate) go_programs: PathBuf,
     /// Parent of the data directories.
@@ -164,6 +166,7 @@ impl<'a> GroupRunner<'a> {
             size: self.plan.size,
             overload: &self.plan.overload,
             etcd: &self.plan.etcd,
+            passes: self.plan.passes,
         };
         (spec.run_round)(&mut context)
     }

@@ -248,6 +248,14 @@ pub(crate) fn cpu_steal_ms() -> u64 {
     parse_steal_ticks(&text).unwrap_or(0) * 1_000 / rustix::param::clock_ticks_per_second()
 }
 
+/// Returns the ticks since boot in which a core was idle or waited for a disk, and all ticks.
+pub(crate) fn idle_and_total_ticks() -> (f64, f64) {
+    let text = fs::read_to_string("/proc/stat").unwrap_or_default();
+    let words = text.split_ascii_whitespace().skip(1).take(8);
+    let ticks: Vec<f64> = words.filter_map(|it| it.parse().ok()).collect();
+    (ticks.iter().skip(3).take(2).sum(), ticks.iter().sum())
+}
+
 /// The first line of `/proc/stat` lists user, nice, system, idle, iowait, irq, softirq and steal.
 fn parse_steal_ticks(text: &str) -> Option<u64> {
     const STEAL: usize = 7;

@@ -154,6 +154,8 @@ pub(crate) struct ScenarioContext<'a> {
     pub(crate) overload: &'a OverloadSettings,
     /// Official etcd, with its tools next to it.
     pub(crate) etcd: &'a Path,
+    /// How many times the Kubernetes load goes through its faults.
+    pub(crate) passes: u32,
 }
 
 impl ScenarioClusterSpec {

@@ -356,6 +356,24 @@ fn kubernetes_load_loses_nothing_through_its_faults() {
 }
 
 #[test]
+fn bench_compare_repeats_kubernetes_faults_and_reports_trends() {
+    let (raw, _) = smoke_test_with_flags(
+        ServerUnderTest::Kvorum,
+        None,
+        "kubernetes-faults",
+        &["--passes=3"],
+    )
+    .expect("Kvorum is built");
+    let figures = &raw["turns"][0]["outcome"]["figures"];
+    for name in ["lost", "missed", "kills"] {
+        assert_eq!(figures[name], 0.0, "{name}: {figures}");
+    }
+    for name in ["memory_trend", "spared_memory_trend", "disk_trend"] {
+        assert!(figures[name].as_f64() > Some(0.0), "{name}: {figures}");
+    }
+}
+
+#[test]
 fn bench_compare_command_runs_basic_scenarios() {
     let scenarios = "put,put-steady,page,watch-streams,watch-streams-floor,put-watched,watchers-memory,mass-expiry,idle";
     smoke_test_scenarios(

@@ -1,9 +1,11 @@
 //! The store of a Kubernetes cluster with 100,000 nodes, through a member's absence, its replacement and the death
 //! of the leader. `--scale` multiplies all keys and rates.
 //!
-//! A run has 15 *cycles*, of a minute each in full, with one compaction per cycle. The [`writer`] and the [`readers`]
+//! A run makes one or more *passes* through these faults.
+//! A pass has 15 *cycles*, of a minute each in full, with one compaction per cycle. The [`writer`] and the [`readers`]
 //! use the members that are in service, as behind a load balancer. The [`operator`] causes the faults.
 
+mod growth;
 mod operator;
 mod readers;
 mod resources;
@@ -27,13 +29,15 @@ use resources::Resources;
 use writer::{WriteReport, Writer};
 
 const MEMBERS: usize = 3;
-const CYCLES: f64 = 15.0;
+/// With several passes, no fault strikes this member, because a restart would hide a leak.
+const SPARED_MEMBER: usize = MEMBERS - 1;
+const CYCLES_PER_PASS: f64 = 15.0;
 const MEMORY_BYTES: u64 = 2 << 30;
 /// How often waiting threads look for a change.
 const POLL: Duration = Duration::from_millis(20);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-const FIGURES: [(&str, &str, &str); 17] = [
+const FIGURES: [(&str, &str, &str); 22] = [
     ("lost", "acknowledged writes that were lost", ""),
     ("missed", "revisions that a watcher missed", ""),
     ("kills", "members that died, as by the memory limit", ""),
@@ -87,6 +91,23 @@ const FIGURES: [(&str, &str, &str); 17] = [
         "peak disk use in the last cycle, relative to the fourth",
         "×",
     ),
+    (
+        "memory_trend",
+        "mean memory in the last third, relative to the one before",
+        "×",
+    ),
+    (
+        "spared_memory_trend",
+        "the same for the member that never restarts",
+        "×",
+    ),
+    ("disk_trend", "the same for disk use", "×"),
+    (
+        "spared_memory",
+        "highest anonymous memory of the member that never restarts",
+        "MB",
+    ),
+    ("idle", "idle CPU time of the machine", "%"),
 ];
 
 pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
@@ -129,6 +150,7 @@ struct ServingMember {
 struct Run {
     began: Instant,
     cycle: Duration,
+    passes: u32,
     resources: Resources,
     serving: Mutex<[Option<ServingMember>; MEMBERS]>,
     fault: Mutex<Option<Phase>>,
@@ -147,6 +169,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Run {
     fn time_of(&self, cycles: f64) -> Instant {
         self.began + self.cycle.mul_f64(cycles)
+    }
+
+    fn cycles(&self) -> f64 {
+        CYCLES_PER_PASS * f64::from(self.passes)
+    }
+
+    fn end(&self) -> Instant {
+        self.time_of(self.cycles())
     }
 
     fn is_over(&self) -> bool {
@@ -199,6 +229,7 @@ fn run_round(context: &mut ScenarioContext<'_>) -> Result<RoundOutcome> {
         lease: upkeep::grant_event_lease(first, cycle)?.into(),
         began: Instant::now(),
         cycle,
+        passes: context.passes,
         resources,
         serving: Mutex::default(),
         fault: Mutex::default(),
@@ -206,6 +237,8 @@ fn run_round(context: &mut ScenarioContext<'_>) -> Result<RoundOutcome> {
         revision: revision.into(),
         is_over: false.into(),
     };
+    // A smoke test ends before anything can settle.
+    let must_settle = context.size != SuiteSize::Smoke;
     let (connections, new_connections) = mpsc::channel();
     let operator = Operator::new(context.servers, &run, connections)?;
     let writer = Writer::new(&run, revisions, new_connections)?;
@@ -236,7 +269,8 @@ fn run_round(context: &mut ScenarioContext<'_>) -> Result<RoundOutcome> {
         for member in 0..MEMBERS {
             lost += written.count_missing(&resources.read_revisions(&run.endpoint_near(member)?)?);
         }
-        let outcome = join(sampler)?.into_outcome(run);
+        let mut outcome = join(sampler)?.into_outcome(run);
+        outcome.failure = growth::describe_growth(&outcome).filter(|_| must_settle);
         Ok(with_results(outcome, run, &operated, &written)
             .with_figure("lost", lost as f64)
             .with_figure("missed", missed as f64))
@@ -269,8 +303,8 @@ fn with_results(
         }
     }
     let is_near_kill = |due: &&Instant| {
-        let (earlier, later) = (operated.killed_at.min(**due), operated.killed_at.max(**due));
-        later - earlier <= Duration::from_secs(1)
+        let mut kills = operated.killed_at.iter().copied();
+        kills.any(|kill| kill.max(**due) - kill.min(**due) <= Duration::from_secs(1))
     };
     let near_kill = written.failures.iter().filter(is_near_kill).count();
     outcome.series.push(written.slowest_per_second());
@@ -282,6 +316,7 @@ fn with_results(
             "failed_elsewhere",
             (written.failures.len() - near_kill) as f64,
         )
+        .with_figure("idle", operated.idle_percent)
         .with_figure("snapshots", operated.snapshots)
         .with_figure(
             "cpu",

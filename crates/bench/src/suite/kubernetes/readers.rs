@@ -9,7 +9,7 @@ use kvorum_proto::etcdserverpb::{RangeResponse, WatchCreateRequest, WatchRequest
 use kvorum_proto::mvccpb::Event;
 use prost::Message as _;
 
-use super::{CALL_TIMEOUT, CYCLES, POLL, Run};
+use super::{CALL_TIMEOUT, POLL, Run};
 use crate::http2::GrpcConnection;
 use crate::{api, keys};
 
@@ -119,7 +119,7 @@ pub(super) fn list_in_pages(run: &Run, member: usize) -> Result<()> {
         first = numbers.end % resources.count();
         let mut revision = 0;
         while !numbers.is_empty() {
-            if !run.sleep_until(Instant::now() + pause) || Instant::now() > run.time_of(CYCLES) {
+            if !run.sleep_until(Instant::now() + pause) || Instant::now() > run.end() {
                 return Ok(());
             }
             let request = resources.page_request(&numbers, PAGE_KEYS, revision);

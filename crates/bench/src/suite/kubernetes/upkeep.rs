@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use super::{CYCLES, Run, lock};
+use super::{CYCLES_PER_PASS, Run, SPARED_MEMBER, growth, lock};
 use crate::endpoint::ServerEndpoint;
 use crate::results::{RoundOutcome, TimeSeries};
 use crate::{api, usage};
@@ -20,7 +20,7 @@ pub(super) fn grant_event_lease(endpoint: &ServerEndpoint, cycle: Duration) -> R
 /// Calls `work` at the start of each cycle, unless the last call has taken all of that cycle.
 fn each_cycle(run: &Run, mut work: impl FnMut(&ServerEndpoint) -> Result<()>) -> Result<()> {
     let mut failures = 0;
-    for cycle in 1..CYCLES as usize {
+    for cycle in 1..run.cycles() as usize {
         if Instant::now() > run.time_of(cycle as f64 + 1.0) {
             continue;
         }
@@ -28,9 +28,9 @@ fn each_cycle(run: &Run, mut work: impl FnMut(&ServerEndpoint) -> Result<()>) ->
             break;
         }
         let done = work(&run.endpoint_near(cycle)?);
-        // Each of the three faults may interrupt one.
+        // Each of the three faults of a pass may interrupt one.
         failures += u32::from(done.is_err());
-        if failures > 3 {
+        if failures > 3 * run.passes {
             return done;
         }
     }
@@ -65,19 +65,27 @@ pub(super) fn compact(run: &Run, mut compacted: i64) -> Result<()> {
 pub(super) struct UsageSamples {
     memory: Vec<(f64, f64)>,
     disk: Vec<(f64, f64)>,
+    /// Of the spared member alone. Empty if there is only one pass.
+    spared_memory: Vec<(f64, f64)>,
 }
 
 pub(super) fn sample_usage(run: &Run) -> Result<UsageSamples> {
     let (mut samples, mut at) = (UsageSamples::default(), run.began);
-    while at < run.time_of(CYCLES) && run.sleep_until(at) {
+    while at < run.end() && run.sleep_until(at) {
         let members = lock(&run.serving).clone();
+        let seconds = (at - run.began).as_secs_f64();
+        if run.passes > 1
+            && let Some(spared) = &members[SPARED_MEMBER]
+            && let Ok(bytes) = usage::approximate_anonymous_bytes(&[spared.pid])
+        {
+            samples.spared_memory.push((seconds, bytes as f64 / 1e6));
+        }
         let members = members.iter().flatten();
         // A process that has just been stopped has no memory.
         let memory = members
             .clone()
             .filter_map(|it| usage::approximate_anonymous_bytes(&[it.pid]).ok());
         let disk = members.map(|it| usage::directory_disk_bytes(&it.directory));
-        let seconds = (at - run.began).as_secs_f64();
         samples
             .memory
             .extend(memory.max().map(|it| (seconds, it as f64 / 1e6)));
@@ -96,16 +104,27 @@ pub(super) fn sample_usage(run: &Run) -> Result<UsageSamples> {
 impl UsageSamples {
     pub(super) fn into_outcome(self, run: &Run) -> RoundOutcome {
         let mut outcome = RoundOutcome::default();
-        for (name, points) in [("memory", self.memory), ("disk", self.disk)] {
+        let (end, pass_seconds) = (run.cycles(), CYCLES_PER_PASS * run.cycle.as_secs_f64());
+        for (name, points) in [
+            ("memory", self.memory),
+            ("disk", self.disk),
+            ("spared_memory", self.spared_memory),
+        ] {
+            if points.is_empty() {
+                continue;
+            }
+            if let Some(trend) = growth::trend(&points, run.passes, pass_seconds) {
+                outcome = outcome.with_figure(&format!("{name}_trend"), trend);
+            }
             let peak = |cycles: std::ops::Range<f64>| {
                 let within = points
                     .iter()
                     .filter(|it| cycles.contains(&(it.0 / run.cycle.as_secs_f64())));
                 within.map(|it| it.1).fold(0.0, f64::max)
             };
-            let growth = peak(CYCLES - 1.0..CYCLES) / peak(3.0..4.0);
+            let growth = peak(end - 1.0..end) / peak(3.0..4.0);
             outcome = outcome
-                .with_figure(name, peak(0.0..CYCLES))
+                .with_figure(name, peak(0.0..end))
                 .with_figure(&format!("{name}_growth"), growth);
             outcome.series.push(TimeSeries {
                 name: name.to_owned(),

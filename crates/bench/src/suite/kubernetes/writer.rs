@@ -11,7 +11,7 @@ use kvorum_proto::etcdserverpb::response_op::Response;
 use prost::Message as _;
 
 use super::resources::WriteKind;
-use super::{CYCLES, Phase, Run};
+use super::{Phase, Run};
 use crate::http2::{ConnectionEvent, GrpcConnection};
 use crate::keys::XorshiftRng;
 use crate::latency::LatencyHistogram;
@@ -134,7 +134,7 @@ impl<'a> Writer<'a> {
 
     pub(super) fn run(mut self) -> Result<WriteReport> {
         let _on_time = PreciseTimerGuard::new()?;
-        let (end, mut tick, mut ready) = (self.run.time_of(CYCLES), self.run.began, Vec::new());
+        let (end, mut tick, mut ready) = (self.run.end(), self.run.began, Vec::new());
         while !self.run.is_over() && tick < end + DRAIN_TIMEOUT && (tick < end || !self.is_idle()) {
             self.poller
                 .wait(tick.saturating_duration_since(Instant::now()), &mut ready)?;
