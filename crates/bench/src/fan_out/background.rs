@@ -21,6 +21,19 @@ impl BackgroundWatchers {
         WatchConnections::open(target, streams, watchers, watch_all_keys()).map(Self)
     }
 
+    /// Like `open`, on a key that no load writes.
+    pub(crate) fn open_idle(
+        target: &TargetServers,
+        streams: usize,
+        watchers: usize,
+    ) -> Result<Self> {
+        let create = WatchCreateRequest {
+            key: "/idle".into(),
+            ..WatchCreateRequest::default()
+        };
+        WatchConnections::open(target, streams, watchers, create).map(Self)
+    }
+
     /// Creates a single watcher.
     pub(crate) fn open_one(target: &TargetServers, create: WatchCreateRequest) -> Result<Self> {
         WatchConnections::open(target, 1, 1, create).map(Self)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize,
+    ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize, control_plane,
     ensure_no_failed_calls, failover, fixed_rate_puts, scale_load_to_suite_size,
     with_authenticated_user,
 };
@@ -39,6 +39,7 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
             size.pick(100.0, 200.0, 500.0),
         ),
         member_join_group("member-join-gb", size.pick(100, 250_000, 250_000), 200.0),
+        control_plane::scenario_group(MEMBERS),
     ]
 }
 

@@ -8,6 +8,7 @@ mod backup;
 mod churn;
 mod clientv3;
 mod cluster;
+mod control_plane;
 mod failover;
 mod gateway;
 mod insight;
@@ -47,7 +48,7 @@ pub(crate) enum Suite {
     Lone,
     /// One member with a large store: lists, memory, restart, snapshots, compaction, churn
     Store,
-    /// Three members: puts, reads, fail-over, a new member
+    /// Three members: puts, reads, fail-over, a new member, an idle Kubernetes control plane
     Cluster,
     /// Three members, Kvorum only: a replacement, a repair from a peer and a recovery from a lost quorum
     Repair,

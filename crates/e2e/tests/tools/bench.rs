@@ -437,7 +437,7 @@ fn bench_compare_command_runs_tls_cluster_lease_and_watch_cache_scenarios() {
     smoke_test_scenarios(
         ServerUnderTest::Kvorum,
         Some(ServerUnderTest::Official371),
-        "cluster-tls-put-all,cluster-tls-put-sequential,leases-memory,watch-cache",
+        "cluster-tls-put-all,cluster-tls-put-sequential,leases-memory,watch-cache,control-plane-idle",
     );
 }
 
