@@ -427,6 +427,12 @@ pub(crate) struct ComparisonOptions {
     /// Run for a few seconds to test this tool; the results are meaningless
     #[arg(long, conflicts_with = "quick")]
     smoke: bool,
+    /// Run both servers at once instead of alternating; steadier for CPU per operation
+    #[arg(long)]
+    together: bool,
+    /// Fail if A needs more than this multiple of B's CPU for any operation, such as 1.05
+    #[arg(long, requires = "together")]
+    pub(crate) cpu_ratio_max: Option<f64>,
     /// Rounds per server and scenario [default: 5; quick: 2]
     #[arg(long)]
     rounds: Option<usize>,
@@ -525,6 +531,7 @@ impl ComparisonOptions {
             overload: self.overload_settings()?,
             etcd: self.etcd.clone(),
             passes: self.passes,
+            is_simultaneous: self.together,
             go_programs: self.go_programs.clone(),
             flags: self.flags.clone(),
             directory: self.directory.clone().unwrap_or_else(std::env::temp_dir),

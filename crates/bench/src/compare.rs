@@ -1,8 +1,8 @@
 //! Runs scenarios, alternating between the servers (A B A B). Each round starts new servers, unless
-//! preloading them takes too long.
+//! preloading them takes too long. With `--together` both run at once, so that the machine's drift affects them alike.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 
@@ -23,6 +23,8 @@ pub(crate) struct ComparisonPlan {
     pub(crate) flags: Vec<String>,
     pub(crate) size: SuiteSize,
     pub(crate) rounds: usize,
+    /// Whether both sides run each round at the same time.
+    pub(crate) is_simultaneous: bool,
     pub(crate) times: RunDurations,
     pub(crate) overload: OverloadSettings,
     /// Official etcd, with its tools next to it.
@@ -51,6 +53,10 @@ pub(crate) fn run_comparison(
         "--a and --b must name one or two server binaries to benchmark, got {}",
         plan.sides.len()
     );
+    ensure!(
+        !plan.is_simultaneous || plan.sides.len() == 2,
+        "--together needs two servers"
+    );
     let sides = plan.sides.iter().map(|(binary, name)| {
         Ok(ComparedServer {
             name: name.clone(),
@@ -67,22 +73,34 @@ pub(crate) fn run_comparison(
         sides: sides.collect::<Result<_>>()?,
         flags: plan.flags.clone(),
         rounds: plan.rounds,
+        is_simultaneous: plan.is_simultaneous,
         warm_up_seconds: plan.times.warm_up.as_secs_f64(),
         seconds: plan.times.window.as_secs_f64(),
         scenarios: Vec::new(),
         turns: Vec::new(),
     };
     for group in groups {
-        let mut stages = GroupRunner::new(plan, &group.fixture);
+        let mut runners: Vec<_> = plan
+            .sides
+            .iter()
+            .map(|(binary, _)| GroupRunner {
+                plan,
+                fixture: &group.fixture,
+                binary,
+                running: None,
+            })
+            .collect();
         for spec in &group.scenarios {
             results
                 .scenarios
                 .push(describe_scenario(spec, &group.fixture));
             let rounds = if spec.is_single_round { 1 } else { plan.rounds };
             for round in 1..=rounds {
-                for index in 0..plan.sides.len() {
-                    let outcome = stages.run_round(index, spec);
-                    let side = ['a', 'b'][index];
+                let outcomes = match runners.as_mut_slice() {
+                    [a, b] if plan.is_simultaneous => run_together(a, b, spec),
+                    all => all.iter_mut().map(|it| it.run_alone(spec)).collect(),
+                };
+                for (side, outcome) in ['a', 'b'].into_iter().zip(outcomes) {
                     print_round_result(&spec.name, side, &outcome)?;
                     results.turns.push(RoundRecord {
                         scenario: spec.name.clone(),
@@ -123,62 +141,80 @@ fn describe_scenario(spec: &ScenarioSpec, fixture: &ScenarioClusterSpec) -> Scen
     }
 }
 
-/// Owns the running servers of both compared binaries for one scenario group.
+/// Starts the round on both sides once both have their servers.
+fn run_together(
+    a: &mut GroupRunner<'_>,
+    b: &mut GroupRunner<'_>,
+    spec: &ScenarioSpec,
+) -> Vec<RoundOutcome> {
+    let (servers_a, servers_b) = (a.take_servers(), b.take_servers());
+    std::thread::scope(|scope| {
+        let second = scope.spawn(move || b.run_round(servers_b, spec));
+        let first = a.run_round(servers_a, spec);
+        vec![first, second.join().expect("a round does not panic")]
+    })
+}
+
+/// Owns the running servers of one compared binary for one scenario group.
 struct GroupRunner<'a> {
     plan: &'a ComparisonPlan,
     fixture: &'a ScenarioClusterSpec,
-    running: Vec<Option<LocalCluster>>,
+    binary: &'a Path,
+    running: Option<LocalCluster>,
 }
 
-impl<'a> GroupRunner<'a> {
-    fn new(plan: &'a ComparisonPlan, fixture: &'a ScenarioClusterSpec) -> Self {
-        Self {
-            plan,
-            fixture,
-            running: plan.sides.iter().map(|_| None).collect(),
+impl GroupRunner<'_> {
+    fn run_alone(&mut self, spec: &ScenarioSpec) -> RoundOutcome {
+        let servers = self.take_servers();
+        self.run_round(servers, spec)
+    }
+
+    /// Returns the servers of the previous round, or starts new ones.
+    fn take_servers(&mut self) -> Result<LocalCluster> {
+        // Flush the writes of earlier rounds, so that they do not slow this one.
+        rustix::fs::sync();
+        match self.running.take() {
+            Some(servers) => Ok(servers),
+            None => self.start_and_preload(),
         }
     }
 
-    /// Runs one benchmark round. A failed round leaves the servers in an unknown state, so they are replaced.
-    fn run_round(&mut self, index: usize, spec: &ScenarioSpec) -> RoundOutcome {
-        let result = self.try_run_round(index, spec);
-        if self.fixture.is_fresh || result.is_err() {
-            self.running[index] = None;
-        }
+    fn run_round(&mut self, servers: Result<LocalCluster>, spec: &ScenarioSpec) -> RoundOutcome {
+        let result = servers.and_then(|servers| self.try_run_round(servers, spec));
         result.unwrap_or_else(|error| RoundOutcome {
             failure: Some(format!("{error:#}")),
             ..RoundOutcome::default()
         })
     }
 
-    fn try_run_round(&mut self, index: usize, spec: &ScenarioSpec) -> Result<RoundOutcome> {
-        // Flush the writes of earlier rounds, so that they do not slow this one.
-        rustix::fs::sync();
-        if self.running[index].is_none() {
-            self.running[index] = Some(self.start_and_preload(index)?);
-        }
-        let Some(servers) = &mut self.running[index] else {
-            anyhow::bail!("no servers are running for this benchmark round");
-        };
-        let mut context = ScenarioContext {
-            servers,
+    /// A failed round leaves the servers in an unknown state, so they are not kept.
+    fn try_run_round(
+        &mut self,
+        mut servers: LocalCluster,
+        spec: &ScenarioSpec,
+    ) -> Result<RoundOutcome> {
+        let outcome = (spec.run_round)(&mut ScenarioContext {
+            servers: &mut servers,
             times: self.plan.times,
             size: self.plan.size,
             overload: &self.plan.overload,
             etcd: &self.plan.etcd,
             passes: self.plan.passes,
-        };
-        (spec.run_round)(&mut context)
+        })?;
+        if !self.fixture.is_fresh {
+            self.running = Some(servers);
+        }
+        Ok(outcome)
     }
 
-    fn start_and_preload(&self, index: usize) -> Result<LocalCluster> {
+    fn start_and_preload(&self) -> Result<LocalCluster> {
         let mut flags = self.fixture.flags.clone();
         flags.extend(self.plan.flags.iter().cloned());
-        let mut binary = &self.plan.sides[index].0;
+        let mut binary = self.binary;
         if self.fixture.needs_v2 {
             flags.push("--enable-v2".to_owned());
             if !servers::is_kvorum(binary)? {
-                binary = &self.plan.overload.v2_etcd;
+                binary = self.plan.overload.v2_etcd.as_path();
             }
         }
         let environment = match self.fixture.has_memory_watchdog {
@@ -186,7 +222,7 @@ impl<'a> GroupRunner<'a> {
             false => Vec::new(),
         };
         let servers = LocalCluster::start(LocalClusterConfig {
-            binary: binary.clone(),
+            binary: binary.to_owned(),
             environment,
             parent: self.plan.directory.clone(),
             members: self.fixture.members,

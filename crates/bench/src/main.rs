@@ -206,7 +206,8 @@ fn compare_and_report(
         failed == 0,
         "{failed} benchmark rounds failed; see \"Failed rounds\" in the report"
     );
-    Ok(())
+    args.cpu_ratio_max
+        .map_or(Ok(()), |limit| results.ensure_cpu_ratios_within(limit))
 }
 
 fn read_results(path: &Path) -> Result<BenchmarkResults> {

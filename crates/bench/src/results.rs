@@ -28,6 +28,9 @@ pub(crate) struct BenchmarkResults {
     /// Extra flags passed to all servers.
     pub(crate) flags: Vec<String>,
     pub(crate) rounds: usize,
+    /// Whether both servers ran each round at the same time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_simultaneous: bool,
     pub(crate) warm_up_seconds: f64,
     pub(crate) seconds: f64,
     pub(crate) scenarios: Vec<ScenarioInfo>,
@@ -133,7 +136,9 @@ impl BenchmarkResults {
         let mut parts = parts.into_iter();
         let mut all = parts.next().context("no result files to join")?;
         for part in parts {
-            let same = part.sides == all.sides && part.flags == all.flags;
+            let same = part.sides == all.sides
+                && part.flags == all.flags
+                && part.is_simultaneous == all.is_simultaneous;
             ensure!(
                 same && part.commit == all.commit && part.machine == all.machine,
                 "cannot join benchmark results {} and {}: their servers, flags, commit or machine differ",
@@ -205,6 +210,37 @@ impl BenchmarkResults {
             .filter(|one| one.name == phase)
             .map(|one| metric(&one.run));
         median(numbers.collect())
+    }
+
+    /// A's CPU per operation relative to B's, in each round that measured both.
+    pub(crate) fn cpu_ratios(&self, scenario: &str, phase: &str) -> Vec<f64> {
+        let cpu_us = |outcome: &RoundOutcome| {
+            let found = outcome.phases.iter().find(|it| it.name == phase)?;
+            found.run.server.map(|it| it.cpu_us).filter(|it| *it > 0.0)
+        };
+        self.round_outcomes(scenario, 'a')
+            .zip(self.round_outcomes(scenario, 'b'))
+            .filter_map(|(a, b)| Some(cpu_us(a)? / cpu_us(b)?))
+            .collect()
+    }
+
+    /// Fails if the median CPU ratio of any load is above `limit`, or was not measured.
+    pub(crate) fn ensure_cpu_ratios_within(&self, limit: f64) -> Result<()> {
+        let mut failed = Vec::new();
+        for ScenarioInfo { name, .. } in &self.scenarios {
+            let phases = self.phase_names(name);
+            let is_within =
+                |phase: &str| median(self.cpu_ratios(name, phase)).is_some_and(|it| it <= limit);
+            if phases.is_empty() || !phases.into_iter().all(is_within) {
+                failed.push(name.as_str());
+            }
+        }
+        ensure!(
+            failed.is_empty(),
+            "A's CPU per operation is unknown or above {limit} times B's in: {}",
+            failed.join(", ")
+        );
+        Ok(())
     }
 
     pub(crate) fn median_scenario_metric(

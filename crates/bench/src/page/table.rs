@@ -15,6 +15,7 @@ pub(crate) fn render_report(results: &BenchmarkResults) -> String {
     page.add_line(&format!("# {}\n", results.title));
     write_introduction(results, &mut page);
     write_chart_links(results, &mut page);
+    write_cpu_ratio_section(results, &mut page);
     write_throughput_section(results, &mut page);
     write_latency_section(results, &mut page);
     write_figures_section(results, &mut page);
@@ -98,8 +99,12 @@ fn write_introduction(results: &BenchmarkResults, page: &mut MarkdownBuilder) {
         let version = side.version.join("; ");
         page.add_line(&format!("- {letter}: {} ({version})", side.name));
     }
+    let order = match results.is_simultaneous {
+        true => "with both servers running at once",
+        false => "alternating between servers",
+    };
     page.add_line(&format!(
-        "- Each number is the median of up to {} rounds, alternating between servers. Runs last {} s after {} s of warm-up \
+        "- Each number is the median of up to {} rounds, {order}. Runs last {} s after {} s of warm-up \
          unless the scenario says otherwise.",
         results.rounds, results.seconds, results.warm_up_seconds
     ));
@@ -254,6 +259,21 @@ fn write_throughput_section(results: &BenchmarkResults, page: &mut MarkdownBuild
             ("generator µs/op", PLAIN, |run| Some(run.generator_cpu_us)),
         ],
     );
+}
+
+fn write_cpu_ratio_section(results: &BenchmarkResults, page: &mut MarkdownBuilder) {
+    if !results.is_simultaneous {
+        return;
+    }
+    page.add_line("## CPU per operation, A/B within a round\n");
+    page.add_table_header(&["", "median", "lowest", "highest"].map(str::to_owned));
+    for row in report_rows(results) {
+        let ratios = results.cpu_ratios(&row.scenario.name, row.phase);
+        let lowest = format_cell(ratios.iter().copied().reduce(f64::min));
+        let highest = format_cell(ratios.iter().copied().reduce(f64::max));
+        page.add_table_row(&[row.label(), format_cell(median(ratios)), lowest, highest]);
+    }
+    page.add_line("\nBelow, the CPU of our own generator is that for both servers.\n");
 }
 
 fn server_metric(run: &RunResult, number: impl Fn(&ServerUsage) -> f64) -> Option<f64> {

@@ -128,6 +128,7 @@ fn sample_results() -> BenchmarkResults {
         name: "2026-11-21-test".to_owned(),
         title: "A test".to_owned(),
         notes: vec!["A remark.".to_owned()],
+        is_simultaneous: false,
         command: "bench suite lone".to_owned(),
         commit: "abcdef".to_owned(),
         machine: MachineInfo::default(),

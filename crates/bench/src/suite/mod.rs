@@ -146,7 +146,7 @@ pub(crate) struct ScenarioSpec {
     pub(crate) run_round: RunRoundFn,
 }
 
-type RunRoundFn = Box<dyn Fn(&mut ScenarioContext<'_>) -> Result<RoundOutcome>>;
+type RunRoundFn = Box<dyn Fn(&mut ScenarioContext<'_>) -> Result<RoundOutcome> + Sync>;
 
 pub(crate) struct ScenarioContext<'a> {
     pub(crate) servers: &'a mut LocalCluster,
@@ -192,7 +192,7 @@ impl ScenarioSpec {
     fn new(
         name: &str,
         description: &str,
-        run_round: impl Fn(&mut ScenarioContext<'_>) -> Result<RoundOutcome> + 'static,
+        run_round: impl Fn(&mut ScenarioContext<'_>) -> Result<RoundOutcome> + Sync + 'static,
     ) -> Self {
         Self {
             name: name.to_owned(),
@@ -217,7 +217,7 @@ impl ScenarioSpec {
         name: &str,
         description: &str,
         load: LoadConfig,
-        target: impl Fn(&ScenarioContext<'_>) -> Result<TargetServers> + 'static,
+        target: impl Fn(&ScenarioContext<'_>) -> Result<TargetServers> + Sync + 'static,
     ) -> Self {
         let own = load.clone();
         let spec = Self::new(name, description, move |context| {

@@ -7,11 +7,10 @@
 mod compaction_cost;
 pub(super) mod pods;
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::rc::Rc;
 use std::sync::mpsc::{self, TryRecvError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -40,7 +39,7 @@ const POLL: Duration = Duration::from_millis(100);
 const PUT_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Put p99 in the smallest store, for each compared binary.
-type Baselines = Rc<RefCell<BTreeMap<PathBuf, f64>>>;
+type Baselines = Arc<Mutex<BTreeMap<PathBuf, f64>>>;
 
 /// A share of the full number of keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -89,12 +88,14 @@ fn step_scenario(name: &str, step: GrowthStep, keys: u64, baselines: Baselines) 
         let mut outcome = grow_and_compact(context, keys)?;
         let puts = measure_puts(context, keys)?;
         let (binary, p99) = (&context.servers.setup.binary, puts.latency_us.p99);
+        let mut known = baselines.lock().unwrap_or_else(PoisonError::into_inner);
         if step == GrowthStep::Tenth {
-            baselines.borrow_mut().insert(binary.clone(), p99);
+            known.insert(binary.clone(), p99);
         }
-        if let Some(baseline) = baselines.borrow().get(binary) {
+        if let Some(baseline) = known.get(binary) {
             outcome = outcome.with_figure("p99_ratio", p99 / baseline);
         }
+        drop(known);
         outcome = measure_usage(context.servers, outcome.with_phase("quiet", puts))?;
         outcome = measure_restart(context.servers, keys, outcome)?;
         outcome = measure_compaction_after_restart(context, keys, outcome)?;

@@ -374,6 +374,29 @@ fn bench_compare_repeats_kubernetes_faults_and_reports_trends() {
 }
 
 #[test]
+fn bench_compare_runs_servers_together_and_enforces_the_cpu_ratio() {
+    let server = ServerUnderTest::Kvorum.etcd_binary().expect("it is built");
+    for (limit, code) in [("1000", 0), ("0.001", 1)] {
+        let mut command = Command::new(peers::kvorum_bench_binary());
+        command
+            .args(["compare", "--smoke", "--scenarios=range", "--seconds=2"])
+            .args(["--together", "--cpu-ratio-max", limit])
+            .arg("--a")
+            .arg(&server)
+            .arg("--b")
+            .arg(&server);
+        let outcome = run_to_completion(&mut command, "", TIMEOUT);
+        assert_eq!(outcome.code, Some(code), "{}", outcome.stderr);
+        assert_eq!(outcome.stderr.contains("times B's in: range"), code == 1);
+        assert!(
+            outcome.stdout.contains("A/B within a round"),
+            "{}",
+            outcome.stdout
+        );
+    }
+}
+
+#[test]
 fn bench_compare_command_runs_basic_scenarios() {
     let scenarios = "put,put-steady,page,watch-streams,watch-streams-floor,put-watched,watchers-memory,mass-expiry,idle";
     smoke_test_scenarios(
