@@ -13,6 +13,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::digest::{Context, Digest, SHA256};
 use bytes::{Bytes, BytesMut};
 use kvorum_member::apply::RequestError;
 use kvorum_member::backend::{BackendEncoder, BackendError, BackendExport, BackendSizer};
@@ -22,7 +23,6 @@ use kvorum_threads::JoinHandle;
 use kvorum_threads::Mutex;
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
-use sha2::{Digest as _, Sha256};
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::{info, warn};
 
@@ -240,7 +240,7 @@ fn send_database_and_hash(
             LARGE_CHUNK_BYTES
         };
     }
-    let trailer = Bytes::copy_from_slice(&hash.finish()?);
+    let trailer = Bytes::copy_from_slice(hash.finish()?.as_ref());
     reader
         .replies
         .send(encode_snapshot_response(0, &version, trailer));
@@ -301,20 +301,18 @@ struct BackgroundHasher {
     /// Chunks not yet sent to the hashing thread.
     chunks: Vec<Bytes>,
     sender: SyncSender<Vec<Bytes>>,
-    thread: JoinHandle<Sha256Digest>,
+    thread: JoinHandle<Digest>,
 }
-
-type Sha256Digest = [u8; 32];
 
 impl BackgroundHasher {
     fn start() -> Result<Self, SnapshotSendError> {
         let (sender, batches) = sync_channel::<Vec<Bytes>>(1);
         let thread = kvorum_threads::spawn("snapshot-hash", move || {
-            let mut hash = Sha256::new();
+            let mut hash = Context::new(&SHA256);
             for chunks in batches {
                 chunks.iter().for_each(|chunk| hash.update(chunk));
             }
-            hash.finalize().into()
+            hash.finish()
         });
         Ok(Self {
             chunks: Vec::new(),
@@ -337,7 +335,7 @@ impl BackgroundHasher {
         let _ = self.sender.send(std::mem::take(&mut self.chunks));
     }
 
-    fn finish(mut self) -> Result<Sha256Digest, SnapshotSendError> {
+    fn finish(mut self) -> Result<Digest, SnapshotSendError> {
         self.flush_batch();
         drop(self.sender);
         let lost = || {
@@ -492,7 +490,7 @@ mod tests {
         drop(reader);
         read += drain_and_count_blob_bytes(&output);
         assert!(length > VALUES * VALUE_BYTES);
-        assert_eq!(read, length + Sha256::output_size());
+        assert_eq!(read, length + SHA256.output_len());
         assert!(waits >= VALUES * VALUE_BYTES / (STREAM_QUEUED_BYTES_MAX + LARGE_CHUNK_BYTES));
     }
 

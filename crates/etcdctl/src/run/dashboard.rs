@@ -8,6 +8,7 @@ use std::io::{self, Read as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use kvorum_cli::failure::BAD_CONNECTION;
 use kvorum_cli::{CommandError, ParsedArgs, go, print_stderr, print_text};
@@ -19,7 +20,6 @@ use kvorum_transport::{
     http_responses,
 };
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 
 use super::load_settings;
 use super::report::{cause_paragraph, error_code, error_text, fetch_report};
@@ -169,7 +169,8 @@ impl Relay {
     fn strip_token<'a>(&self, path: &'a str) -> Option<&'a str> {
         let (token, rest) = path.strip_prefix('/')?.split_once('/')?;
         // The time to compare two hashes reveals nothing about the token.
-        (Sha256::digest(token) == Sha256::digest(&self.token)).then_some(rest)
+        let [given, own] = [token, self.token.as_str()].map(|it| digest(&SHA256, it.as_bytes()));
+        (given.as_ref() == own.as_ref()).then_some(rest)
     }
 
     async fn fetch_json(&self, name: &str) -> Result<Value, Status> {

@@ -1,9 +1,9 @@
 //! The `undo` command.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use kvorum_cli::failure::{INTERRUPTED, refuse};
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::{Code, KeyRange, RangeAt, UndoError, UndoOptions, UndoPlan};
-use sha2::{Digest as _, Sha256};
 
 use super::past::{Moment, Past, explain};
 use super::selection::selected_keys;
@@ -95,8 +95,8 @@ impl UndoArguments {
             drop_leases,
             only_deletes,
         );
-        let hash = Sha256::digest(format!("{plan:?}"));
-        format!("{:02x}{:02x}", hash[0], hash[1])
+        let hash = digest(&SHA256, format!("{plan:?}").as_bytes());
+        format!("{:02x}{:02x}", hash.as_ref()[0], hash.as_ref()[1])
     }
 }
 

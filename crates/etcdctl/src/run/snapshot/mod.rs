@@ -7,11 +7,11 @@ mod target;
 use std::io::{self, IsTerminal as _};
 use std::time::Instant;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use kvorum_cli::failure::{INTERRUPTED, log_json};
 use kvorum_cli::progress::{ProgressBar, ProgressUnit};
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_bytes, print_stderr};
 use kvorum_client::{Client, Error, Snapshot};
-use sha2::{Digest as _, Sha256};
 
 use self::target::{SnapshotDestination, SnapshotFileWriter};
 use super::load_settings;
@@ -164,7 +164,7 @@ async fn download_and_verify(
 ) -> Result<u64, CommandError> {
     let mut bar =
         has_bar.then(|| ProgressBar::new(ProgressUnit::Bytes, snapshot.remaining_bytes()));
-    let mut verifier = ChecksumVerifier::default();
+    let mut verifier = ChecksumVerifier::new();
     loop {
         let next = client
             .within_timeout(SNAPSHOT_METHOD, snapshot.next())
@@ -190,15 +190,19 @@ async fn download_and_verify(
 }
 
 /// Verifies a stream against the SHA-256 in its last 32 bytes.
-#[derive(Default)]
 struct ChecksumVerifier {
-    hash: Sha256,
+    hash: Context,
     /// The most recent snapshot bytes, held back because they may be the checksum.
     tail: Vec<u8>,
     length: u64,
 }
 
 impl ChecksumVerifier {
+    fn new() -> Self {
+        let (hash, tail, length) = (Context::new(&SHA256), Vec::new(), 0);
+        Self { hash, tail, length }
+    }
+
     fn hash_chunk(&mut self, bytes: &[u8]) {
         self.length += bytes.len() as u64;
         self.tail.extend_from_slice(bytes);
@@ -212,7 +216,7 @@ impl ChecksumVerifier {
         if length % SECTOR_BYTES != CHECKSUM_BYTES as u64 {
             return Err(format!("sha256 checksum not found [bytes: {length}]"));
         }
-        if self.hash.finalize().as_slice() != self.tail {
+        if self.hash.finish().as_ref() != self.tail.as_slice() {
             return Err("snapshot sha256 checksum mismatch".to_owned());
         }
         Ok(length)
@@ -224,7 +228,7 @@ mod tests {
     use super::*;
 
     fn verify_chunks(parts: &[&[u8]]) -> Result<u64, String> {
-        let mut check = ChecksumVerifier::default();
+        let mut check = ChecksumVerifier::new();
         for part in parts {
             check.hash_chunk(part);
         }
@@ -234,7 +238,8 @@ mod tests {
     #[test]
     fn snapshot_checksum_is_verified_across_any_chunk_boundaries() {
         let data = [7u8; 1024];
-        let sum: [u8; CHECKSUM_BYTES] = Sha256::digest(data).into();
+        let sum = aws_lc_rs::digest::digest(&SHA256, &data);
+        let sum: [u8; CHECKSUM_BYTES] = sum.as_ref().try_into().unwrap();
         assert_eq!(verify_chunks(&[&data, &sum]), Ok(1056));
         assert_eq!(verify_chunks(&[&data, &sum[..5], &sum[5..]]), Ok(1056));
         assert_eq!(
