@@ -11,8 +11,10 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _}
 use std::path::{Path, PathBuf};
 
 use kvorum_cli::{CommandError, go, input, process};
+#[cfg(target_os = "linux")]
+use rustix::fs::{Advice::DontNeed, fadvise};
 use tokio::fs::File;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncWriteExt as _, BufWriter};
 
 use super::snapshot_save_error;
 
@@ -20,6 +22,10 @@ use super::snapshot_save_error;
 const MODE: u32 = 0o600;
 /// Maximum number of symlinks to follow, as in Linux.
 const LINKS_MAX: usize = 40;
+/// Each write to a file is a round trip to another thread, which is too costly for every response.
+const BUFFER_BYTES: usize = 256 << 10;
+/// Writeback starts after this many bytes, so that the final sync has little left to do.
+const WRITEBACK_BYTES: u64 = 8 << 20;
 
 #[derive(Debug)]
 pub(super) enum SnapshotDestination {
@@ -112,7 +118,8 @@ impl SnapshotDestination {
         };
         match opened {
             Ok(file) => Ok(SnapshotFileWriter {
-                file,
+                file: BufWriter::with_capacity(BUFFER_BYTES, file),
+                dirty: 0..0,
                 path,
                 target,
                 is_stdout,
@@ -135,7 +142,9 @@ fn open_error(path: &Path, error: &io::Error) -> CommandError {
 
 /// An open snapshot destination. Dropping it removes an unfinished file.
 pub(super) struct SnapshotFileWriter {
-    file: File,
+    file: BufWriter<File>,
+    /// The bytes since writeback was last started.
+    dirty: std::ops::Range<u64>,
     /// The path that the snapshot is written to: `NAME.part` for regular files.
     path: PathBuf,
     /// The name that a regular snapshot file gets once it is complete.
@@ -150,13 +159,20 @@ impl SnapshotFileWriter {
 
     pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
         let written = self.file.write_all(bytes).await;
+        self.dirty.end += bytes.len() as u64;
+        if self.dirty.end - self.dirty.start >= WRITEBACK_BYTES {
+            // Linux writes dirty pages on this advice, and does not wait for them. It fails on a pipe.
+            #[cfg(target_os = "linux")]
+            let _ = fadvise(self.file.get_ref(), self.dirty.start, None, DontNeed);
+            self.dirty.start = self.dirty.end;
+        }
         written.map_err(|error| self.write_error_or_sigpipe_exit(&error))
     }
 
     pub(super) async fn sync_and_rename(mut self) -> Result<(), CommandError> {
         let flushed = self.file.flush().await;
         flushed.map_err(|error| self.write_error_or_sigpipe_exit(&error))?;
-        let synced = match self.file.sync_all().await {
+        let synced = match self.file.get_ref().sync_all().await {
             // Pipes and terminals do not support fsync.
             Err(error) if self.target.is_none() && error.kind() == ErrorKind::InvalidInput => {
                 Ok(())
@@ -206,5 +222,24 @@ impl Drop for SnapshotFileWriter {
             // If removal fails, the `.part` suffix still marks the file as incomplete.
             let _ = fs::remove_file(&self.path);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{SnapshotDestination, WRITEBACK_BYTES};
+
+    #[tokio::test]
+    async fn saved_file_has_the_written_back_and_the_buffered_bytes() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("saved");
+        let content = Vec::from_iter((0..WRITEBACK_BYTES + 32).map(|at| (at % 251) as u8));
+        let target = SnapshotDestination::File(path.clone());
+        let mut output = target.open_for_writing().await.unwrap();
+        for chunk in content.chunks(32 << 10) {
+            output.write(chunk).await.unwrap();
+        }
+        output.sync_and_rename().await.unwrap();
+        assert!(std::fs::read(path).unwrap() == content, "content differs");
     }
 }
