@@ -6,7 +6,7 @@ use std::path::Path;
 use aws_lc_rs::digest;
 use kvorum_member::apply::Apply;
 use kvorum_member::backend::{BackendEncoder, BackendExport, BackendSizer};
-use kvorum_storage::vfs::{FILE_MODE, OpenMode, OsVfs, Vfs as _};
+use kvorum_storage::vfs::{BufferedFileWriter, FILE_MODE, OpenMode, OsVfs, Vfs as _};
 
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -21,9 +21,10 @@ pub fn save(
     path: &Path,
     report: &mut dyn FnMut(u64, u64),
 ) -> io::Result<()> {
-    let file = vfs.open_file(unfinished, OpenMode::CreateNew { mode: FILE_MODE })?;
-    write(state, &mut &file, report)?;
-    file.sync_all()?;
+    let file = vfs.open(unfinished, OpenMode::CreateNew { mode: FILE_MODE })?;
+    let mut output = BufferedFileWriter::new(file);
+    write(state, &mut output, report)?;
+    output.finish()?;
     vfs.rename(unfinished, path)?;
     vfs.sync_directory(&path.with_file_name("."))
 }

@@ -177,6 +177,8 @@ pub trait VfsFile: Send + 'static {
 
     /// Hints that the first `length` bytes will not be read soon and need not stay in the page cache.
     fn evict_from_cache(&self, _length: u64) {}
+    /// Hints that the bytes from `offset` on will be synced, so that the disk can begin now. Makes nothing durable.
+    fn start_writeback(&self, _offset: u64) {}
     /// Truncates the file or extends it with zeros.
     fn set_length(&mut self, length: u64) -> io::Result<()>;
     /// Makes bytes and length durable.

@@ -324,6 +324,14 @@ impl VfsFile for OsFile {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn start_writeback(&self, offset: u64) {
+        // Linux starts to write the dirty pages, and evicts only clean ones. `sync_file_range` has no safe wrapper here.
+        if self.sync != SyncMode::Never {
+            let _ = rustix::fs::fadvise(&self.file, offset, None, rustix::fs::Advice::DontNeed);
+        }
+    }
+
     fn reserve(&mut self, length: u64) -> io::Result<()> {
         reserve(&self.file, length)
     }
@@ -480,6 +488,7 @@ pub(super) mod tests {
             );
             file.write_through(4, b"durable").unwrap();
             file.write_at(0, b"page").unwrap();
+            file.start_writeback(0);
             file.sync().unwrap();
             disk.sync_directory(&dir.0).unwrap();
             let mut buffer = [0; 32];

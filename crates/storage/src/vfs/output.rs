@@ -51,6 +51,7 @@ impl<F: VfsFile> Write for BufferedFileWriter<F> {
     fn flush(&mut self) -> io::Result<()> {
         if !self.buffer.is_empty() {
             self.file.write_at(self.offset, &self.buffer)?;
+            self.file.start_writeback(self.offset);
             self.offset += self.buffer.len() as u64;
             self.buffer.clear();
         }
