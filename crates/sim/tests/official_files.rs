@@ -473,6 +473,32 @@ fn restore_snapshot_with_wal_directory(
 }
 
 #[test]
+fn snapshot_restore_syncs_a_large_segment_once() {
+    let put = PutRequest {
+        key: "large".into(),
+        value: vec![7_u8; 3 << 20].into(),
+        ..PutRequest::default()
+    };
+    let request = InternalRaftRequest {
+        payload: Some(Payload::Put(put)),
+        ..InternalRaftRequest::default()
+    };
+    let mut entries = sample_entries();
+    entries[1].data = Some(request.encode_to_vec().into());
+    let disk = disk_with_empty_data_directory();
+    write_synced_file(
+        &disk,
+        Path::new("/saved"),
+        &etcd_database_after(&entries[..2]),
+    );
+    drop(disk.take_trace());
+    restore_snapshot(&disk).expect("no fault is planned");
+    let mut syncs = disk.take_trace();
+    syncs.retain(|it| it.contains(" sync ") && it.contains(".seg"));
+    assert_eq!(syncs.len(), 1, "{syncs:?}");
+}
+
+#[test]
 fn snapshot_restore_is_atomic_across_power_loss() {
     let prepared = disk_with_empty_data_directory();
     write_synced_file(

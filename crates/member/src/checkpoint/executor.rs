@@ -100,13 +100,18 @@ impl<F: FnMut(usize)> JobObserver for ThrottlingObserver<F> {
 pub struct StateJobExecutor<V> {
     directory: CheckpointDir<V>,
     history: Option<HistoryFiles<V>>,
+    /// Whether no WAL is being written, so that one sync per segment delays nobody.
+    pub(super) is_offline: bool,
 }
 
 impl<V: Vfs> StateJobExecutor<V> {
     /// Creates an executor for a state directory.
     pub fn new(directory: CheckpointDir<V>) -> Self {
-        let history = None;
-        StateJobExecutor { directory, history }
+        StateJobExecutor {
+            directory,
+            history: None,
+            is_offline: false,
+        }
     }
 
     /// Enables [`StateJob::History`].
@@ -212,7 +217,10 @@ impl<V: Vfs> StateJobExecutor<V> {
                 offset += chunk.len() as u64;
                 unsynced += chunk.len();
                 if unsynced >= UNSYNCED_BYTES_MAX {
-                    retry_while_short(observer, || self.directory.sync_segment(id))?;
+                    retry_while_short(observer, || match self.is_offline {
+                        true => self.directory.start_writeback(id, offset - unsynced as u64),
+                        false => self.directory.sync_segment(id),
+                    })?;
                     unsynced = 0;
                 }
                 observer.on_bytes_written(chunk.len());

@@ -56,8 +56,8 @@ pub(crate) struct ImportOptions {
     pub(crate) run_bytes: u64,
     /// Raises the revision by this much and compacts everything below; 0 to disable.
     pub(crate) bump_revision: i64,
-    /// Whether each segment has to leave disk space for a running member.
-    pub(crate) checks_space: bool,
+    /// Whether each segment has to leave disk space and disk time for a running member.
+    pub(crate) is_member_running: bool,
 }
 
 impl Default for ImportOptions {
@@ -66,7 +66,7 @@ impl Default for ImportOptions {
             first_segment: SegmentId(1),
             run_bytes: HISTORY_SEGMENT_BYTES,
             bump_revision: 0,
-            checks_space: false,
+            is_member_running: false,
         }
     }
 }
@@ -83,7 +83,8 @@ impl<V: Vfs> OfflineState<V> {
     pub fn new(mut apply: Apply, directory: CheckpointDir<V>) -> Self {
         limit_runs(apply.store_mut(), HISTORY_SEGMENT_BYTES);
         apply.set_slices_end_at_sealed_runs(true);
-        let executor = StateJobExecutor::new(directory);
+        let mut executor = StateJobExecutor::new(directory);
+        executor.is_offline = true;
         Self { apply, executor }
     }
 
@@ -94,12 +95,13 @@ impl<V: Vfs> OfflineState<V> {
         local: LocalIdentity,
         options: ImportOptions,
     ) -> Result<(Self, u64), ImportError> {
-        let executor = StateJobExecutor::new(directory.clone());
+        let mut executor = StateJobExecutor::new(directory.clone());
+        executor.is_offline = !options.is_member_running;
         let (mut store, mut files) = (Store::new(), Vec::new());
         limit_runs(&mut store, options.run_bytes);
         store.set_min_segment_id(options.first_segment);
         let mut write_runs = |store: &mut Store| -> Result<(), ImportError> {
-            if options.checks_space && store.has_jobs() {
+            if options.is_member_running && store.has_jobs() {
                 disk_space::check_space_for_snapshot(directory.disk_space()?, options.run_bytes)?;
             }
             files.extend(write_sealed_runs(&executor, store)?);

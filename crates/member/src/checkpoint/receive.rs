@@ -106,7 +106,7 @@ pub fn import_snapshot<V: Vfs, S: ReadAt>(
         first_segment: first_snapshot_segment_id(index.0),
         run_bytes: segment_bytes,
         bump_revision: 0,
-        checks_space: true,
+        is_member_running: true,
     };
     let directory = executor.directory();
     let result = OfflineState::import(directory.clone(), (&reader, imported), local, options);

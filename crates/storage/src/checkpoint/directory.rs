@@ -245,6 +245,16 @@ impl<V: Vfs> CheckpointDir<V> {
             .map_err(|error| disk_error(&name, "syncing", error))
     }
 
+    /// Lets the disk begin to write a segment from `offset` on. Makes nothing durable.
+    ///
+    /// # Errors
+    ///
+    /// [`CheckpointFileError`] if the file cannot be opened.
+    pub fn start_writeback(&self, id: SegmentId, offset: u64) -> Result<(), CheckpointFileError> {
+        let file = self.open(&self.segment_path(id), OpenMode::ReadWrite);
+        file.map(|it| it.start_writeback(offset))
+    }
+
     /// Makes the directory entries durable.
     ///
     /// # Errors
