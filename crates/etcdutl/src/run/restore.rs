@@ -67,31 +67,19 @@ pub fn run_snapshot_restore(line: &ParsedArgs) -> Result<(), CommandError> {
         return Err(CommandError::error(text));
     }
     log_with_restore_paths("restoring snapshot", path, &log, data, line);
-    verify_snapshot_checksum(path, line.bool_flag("skip-hash-check"))?;
-    let reader = files::open_database(path)?;
-    make_directory(data)?;
     // Prefix `./`, because a bare WAL directory name has no parent directory to sync.
     let wal_path = Path::new(".").join(&log);
     let site = RestorePaths {
         data,
         log: has_wal_dir.then_some(wal_path.as_path()),
     };
-    if let Some(parent) = site.log.and_then(Path::parent) {
-        make_directory(parent)?;
-    }
-    let message = "Trimming membership information from the backend...";
-    log::info(LOG_CALLER, message).write();
-    if founding.bump_revision > 0 {
-        let unit = ProgressUnit::Items("records");
-        let newest = kvorum_snapshot::newest_revision(
-            &reader,
-            &mut reporter("Finding the newest revision", unit),
-        );
-        let newest = newest.map_err(|error| files::file_error(path, &error))?;
-        log_revision_bump(newest, founding.bump_revision);
-    }
-    let restore = || official::restore_member(&vfs, path, reader, &founding, site);
-    show_growth("Writing the data directory", data, restore).map_err(files::error_with_causes)?;
+    let directories = log.ancestors().chain(data.ancestors());
+    let missing = Vec::from_iter(directories.filter(|it| !it.exists()));
+    let skips_hash = line.bool_flag("skip-hash-check");
+    verify_and_restore(path, &founding, site, skips_hash).inspect_err(|_| {
+        // This removes only empty directories.
+        missing.iter().for_each(|it| _ = std::fs::remove_dir(it));
+    })?;
     // A start script would take the restored member for empty before the server can write the marker.
     if wants_marker() {
         official::set_marker(&vfs, &data.join("member"), true).map_err(files::error_with_causes)?;
@@ -99,6 +87,44 @@ pub fn run_snapshot_restore(line: &ParsedArgs) -> Result<(), CommandError> {
     log_added_members(&founding.members);
     log_with_restore_paths("restored snapshot", path, &log, data, line);
     Ok(())
+}
+
+/// Hashes the snapshot while another thread converts it. A wrong checksum is reported before any error that it causes.
+fn verify_and_restore(
+    path: &Path,
+    founding: &RestoreClusterConfig,
+    site: RestorePaths<'_>,
+    skips_hash: bool,
+) -> Result<(), CommandError> {
+    std::thread::scope(|scope| {
+        // An early return drops the sender, and the writer then discards its files.
+        let (approve, approval) = std::sync::mpsc::channel::<()>();
+        let writer = scope.spawn(move || {
+            let source = (path, files::open_database(path)?);
+            make_directory(site.data)?;
+            if let Some(parent) = site.log.and_then(Path::parent) {
+                make_directory(parent)?;
+            }
+            let is_intact = || approval.recv().is_ok();
+            official::restore_member_if(&OsVfs::default(), source, founding, site, is_intact)
+                .map_err(files::error_with_causes)
+        });
+        verify_snapshot_checksum(path, skips_hash)?;
+        let reader = files::open_database(path)?;
+        let message = "Trimming membership information from the backend...";
+        log::info(LOG_CALLER, message).write();
+        if founding.bump_revision > 0 {
+            let label = "Finding the newest revision";
+            let unit = ProgressUnit::Items("records");
+            let newest = kvorum_snapshot::newest_revision(&reader, &mut reporter(label, unit));
+            let newest = newest.map_err(|error| files::file_error(path, &error))?;
+            log_revision_bump(newest, founding.bump_revision);
+        }
+        // A writer that has failed no longer listens.
+        let _ = approve.send(());
+        show_growth("Writing the data directory", site.data, || writer.join())
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 fn wants_marker() -> bool {
@@ -206,4 +232,49 @@ fn make_directory(directory: &Path) -> Result<(), CommandError> {
         .mode(DIRECTORY_MODE)
         .create(directory)
         .map_err(|error| files::io_error("mkdir", directory, &error))
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_member::apply::{Apply, LocalIdentity};
+    use kvorum_proto::ids::{MemberId, RequestId};
+
+    use super::{ClusterMember, RestoreClusterConfig, RestorePaths, verify_and_restore};
+
+    #[test]
+    fn converted_snapshot_is_committed_only_with_the_right_checksum() {
+        let member = MemberId(1);
+        let state = Apply::new(LocalIdentity {
+            member,
+            first_request: RequestId(1),
+        });
+        let founding = RestoreClusterConfig {
+            members: vec![ClusterMember::new(
+                member,
+                vec!["http://m:1".to_owned()],
+                false,
+            )],
+            local_id: member,
+            bump_revision: 0,
+        };
+        for is_damaged in [false, true] {
+            let folder = tempfile::tempdir().unwrap();
+            let [path, data] = ["saved", "data"].map(|it| folder.path().join(it));
+            let mut content = Vec::<u8>::new();
+            kvorum_snapshot::write(&state, &mut content, &mut |_, _| ()).unwrap();
+            *content.last_mut().unwrap() ^= u8::from(is_damaged);
+            std::fs::write(&path, content).unwrap();
+            let site = RestorePaths {
+                data: &data,
+                log: None,
+            };
+            let error = verify_and_restore(&path, &founding, site, false).err();
+            assert_eq!(
+                error.map(|it| it.text.contains("expected sha256")),
+                is_damaged.then_some(true)
+            );
+            assert_eq!(data.join("member").exists(), !is_damaged);
+            assert!(!data.join("member.new").exists());
+        }
+    }
 }

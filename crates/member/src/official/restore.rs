@@ -89,6 +89,22 @@ pub fn restore_member<V: Vfs>(
     config: &RestoreClusterConfig,
     paths: RestorePaths<'_>,
 ) -> Result<(), ConversionError> {
+    restore_member_if(vfs, (path, reader), config, paths, || true)
+}
+
+/// Like [`restore_member`], for a file that the caller verifies meanwhile. Calls `is_intact` before the commit point,
+/// and discards the result if that returns false.
+///
+/// # Errors
+///
+/// As for [`restore_member`].
+pub fn restore_member_if<V: Vfs>(
+    vfs: &V,
+    (path, reader): (&Path, BoltReader<V::File>),
+    config: &RestoreClusterConfig,
+    paths: RestorePaths<'_>,
+    is_intact: impl FnOnce() -> bool,
+) -> Result<(), ConversionError> {
     remove_staging_dirs(vfs, paths)?;
     space::check_space_for_import(vfs, paths.data, path, &reader, 0)?;
     let database = EtcdDatabase::from_reader(path.to_owned(), reader)?;
@@ -96,6 +112,9 @@ pub fn restore_member<V: Vfs>(
     write_staging_dirs(vfs, database, config, paths).inspect_err(|_| {
         let _ = remove_staging_dirs(vfs, paths);
     })?;
+    if !is_intact() {
+        return remove_staging_dirs(vfs, paths);
+    }
     rename_into_place(vfs, paths).inspect_err(|_| {
         let _ = roll_back_restore(vfs, paths);
     })
