@@ -29,7 +29,7 @@ pub fn save(
     vfs.sync_directory(&path.with_file_name("."))
 }
 
-/// Writes the state without its alarms.
+/// Writes the state without its alarms. A second thread hashes it, at most two chunks behind.
 ///
 /// # Errors
 /// The state is damaged, or the output fails.
@@ -46,12 +46,22 @@ pub fn write(
     let layout = sizer.finish().map_err(io::Error::other)?;
     let total = layout.file_bytes();
     let mut encoder = BackendEncoder::new(&backend, layout).map_err(io::Error::other)?;
-    let (mut hash, mut written) = (digest::Context::new(&digest::SHA256), 0);
-    while let Some(chunk) = encoder.next_chunk(CHUNK_BYTES).map_err(io::Error::other)? {
-        hash.update(&chunk);
-        output.write_all(&chunk)?;
-        written += chunk.len() as u64;
-        report(written, total);
-    }
-    output.write_all(hash.finish().as_ref())
+    std::thread::scope(|scope| {
+        let (sender, chunks) = std::sync::mpsc::sync_channel::<Vec<u8>>(1);
+        let hasher = std::thread::Builder::new().spawn_scoped(scope, move || {
+            let mut hash = digest::Context::new(&digest::SHA256);
+            chunks.iter().for_each(|chunk| hash.update(&chunk));
+            hash.finish()
+        })?;
+        let mut next = || encoder.next_chunk_with_buffer(CHUNK_BYTES, Vec::new());
+        let mut written = 0;
+        while let Some(chunk) = next().map_err(io::Error::other)? {
+            output.write_all(&chunk)?;
+            written += chunk.len() as u64;
+            report(written, total);
+            sender.send(chunk).map_err(io::Error::other)?;
+        }
+        drop(sender);
+        output.write_all(hasher.join().expect("hashing cannot fail").as_ref())
+    })
 }
