@@ -293,21 +293,26 @@ impl<'a> Restore<'a> {
             "all members have the same snapshot; restoring it"
         );
         let (vfs, path) = (&self.request.files.vfs, self.source.snapshot_path());
-        let (settings, checksum) = (self.restorer.settings(), verify_snapshot(vfs, path)?);
+        let settings = self.restorer.settings();
         let proposed = self.files.record.pending.as_ref().map(|it| &it.proposal);
         let own = settings.founders.iter().find(|it| it.name == settings.name);
         let own = own.filter(|_| proposed.is_some_and(|it| it.cluster == settings.cluster()));
         let own =
             own.context("--initial-cluster has changed since the members agreed; change it back")?;
+        // The staged files count only once the record says so, and another attempt replaces them.
+        let founders = (&settings.founders[..], own.id());
+        let stage = |snapshot| anyhow::Ok(self.files.stage((path, snapshot), founders)?);
+        let (staged, checksum) = std::thread::scope(|scope| {
+            let verifier = scope.spawn(|| verify_snapshot(vfs, path));
+            (open_snapshot(vfs, path).and_then(stage), verifier.join())
+        });
+        let checksum = checksum.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         ensure!(
             proposed.is_some_and(|it| it.checksum == checksum),
             "{} has changed since the members agreed on it; put the same snapshot back",
             path.display()
         );
-        self.files.stage(
-            (path, open_snapshot(vfs, path)?),
-            (&settings.founders, own.id()),
-        )?;
+        staged?;
         let has_backup = !self.request.config.kvorum_backup_url.is_empty();
         note_restore(self.request.files, has_backup)
             .context("cannot note the restore for the backup")?;
