@@ -114,28 +114,24 @@ impl Store {
     /// are written. Must not be called in a transaction.
     pub fn checkpoint_image(&mut self) -> StoreImage {
         self.seal_active_run();
-        // Cached segment hashes may be stale until every pending compaction has finished invalidating them.
-        let sections = if self
-            .passes
-            .iter()
-            .any(CompactionPass::is_invalidating_hashes)
-        {
-            Vec::new()
-        } else {
-            self.segments
-                .cached_hashes()
-                .map(SegmentCompactionHash::new)
-                .collect()
-        };
         StoreImage {
             current_revision: self.view.current,
             compact_revision: self.view.compacted,
             sizes: self.view.sizes,
             hashes: self.view.compaction_hashes.finished_hashes(),
             segments: self.view.log.segments().map(|(id, _)| id).collect(),
-            segment_hashes: sections,
+            segment_hashes: self.segment_hashes(),
             next_segment: SegmentId(self.segments.next_id),
         }
+    }
+
+    /// The cached hashes that hold for a store restored from the current view, by ascending segment ID.
+    pub fn segment_hashes(&self) -> Vec<SegmentCompactionHash> {
+        // They may be stale until every pending compaction has finished invalidating them.
+        let mut passes = self.passes.iter();
+        let are_stale = passes.any(CompactionPass::is_invalidating_hashes);
+        let hashes = self.segments.cached_hashes().filter(|_| !are_stale);
+        hashes.map(SegmentCompactionHash::new).collect()
     }
 
     /// Restores a store from an image and the segments that it lists, in order.
@@ -194,11 +190,22 @@ impl View {
             sizes: self.sizes,
             hashes: self.compaction_hashes.finished_hashes(),
             segments: images.iter().map(SegmentEncoder::id).collect(),
-            // The export has no cached segment hashes: only the store keeps them, not its views.
+            // Only the store keeps these; see `add_hashes`.
             segment_hashes: Vec::new(),
             next_segment: SegmentId(first.0 + images.len() as u64),
         };
         (image, images)
+    }
+
+    /// Adds [`Store::segment_hashes`], taken together with this view, to its exported image, under the new IDs.
+    pub fn add_hashes(&self, mut image: StoreImage, own: &[SegmentCompactionHash]) -> StoreImage {
+        for ((id, _), &segment) in self.log.segments().zip(&image.segments) {
+            if let Ok(at) = own.binary_search_by_key(&id, |it| it.segment) {
+                let renumbered = SegmentCompactionHash { segment, ..own[at] };
+                image.segment_hashes.push(renumbered);
+            }
+        }
+        image
     }
 }
 

@@ -112,7 +112,9 @@ impl Apply {
 impl BackendExport {
     /// Captures the replicated state for export, as of the last applied entry.
     pub fn new(apply: &Apply) -> Self {
-        BackendExport::from_view(apply.read_view(), apply.grants())
+        let mut export = BackendExport::from_view(apply.read_view(), apply.grants());
+        export.segment_hashes = apply.state.store.segment_hashes();
+        export
     }
 }
 

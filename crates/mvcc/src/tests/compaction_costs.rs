@@ -1,6 +1,8 @@
 //! The cost of a compaction, measured in steps.
 
-use super::disk::FakeSegmentDisk;
+use kvorum_storage::segment::SegmentId;
+
+use super::disk::{FakeSegmentDisk, encode_segment, open_segment};
 use super::segments::{
     compact, delete, put, restore_with_corrupt_values, write_checkpoint, write_segment,
 };
@@ -51,6 +53,25 @@ fn dead_records_are_known_after_a_restart() {
     compact_all(&mut store);
     write_checkpoint(&mut disk, &mut store);
     assert_no_lookups_of_old_records(&mut disk.crash_and_restore());
+}
+
+#[test]
+fn receiver_of_a_snapshot_reads_only_the_segments_that_lose_a_record() {
+    let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
+    write_segment(&mut disk, &mut store, 0..KEYS);
+    write_segment(&mut disk, &mut store, KEYS..KEYS + 3);
+    compact_all(&mut store);
+    steps_to_compact_overwrite(&mut store, 100);
+    let view = store.view();
+    let steps = [Vec::new(), store.segment_hashes()].map(|hashes| {
+        let (image, encoders) = view.export_segments(SegmentId(1 << 24));
+        let segments = encoders
+            .into_iter()
+            .map(|it| open_segment(it.id(), encode_segment(it).expect("not empty")));
+        let received = Store::restore(&view.add_hashes(image, &hashes), segments.collect());
+        steps_to_compact_overwrite(&mut received.expect("export is valid"), KEYS)
+    });
+    assert!(steps[0] >= 20 && steps[1] < 4, "{steps:?}");
 }
 
 #[test]

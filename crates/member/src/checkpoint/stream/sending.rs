@@ -46,6 +46,7 @@ impl SnapshotStreamEncoder {
         let metadata = state.snapshot_metadata();
         let first = first_snapshot_segment_id(metadata.index());
         let (image, segments) = state.keys().export_segments(first);
+        let image = state.keys().add_hashes(image, &state.segment_hashes);
         let manifest = Manifest {
             index: kvorum_proto::ids::LogIndex(metadata.index()),
             term: kvorum_proto::ids::Term(metadata.term()),
