@@ -52,8 +52,10 @@ struct LiveRecordMerge {
     /// The key index as of the start of the segment merge, until the changes are marked. It keeps old leaves alive.
     index: Option<KeyIndex>,
     compacted: i64,
-    /// Whether the merge includes the oldest segment. Only then can compacted tombstones be dropped.
+    /// Whether the merge includes the oldest segment, so that all compacted tombstones can be dropped.
     is_oldest: bool,
+    /// Tombstones below this revision have no puts left in older segments; 0 outside a sweep.
+    swept_below: i64,
     /// The key table scan, while it is in progress.
     rows: Option<MergedKeyTables>,
     /// One bit per change in the source segments, in order: whether the merge keeps it.
@@ -84,7 +86,7 @@ impl SegmentEncoder {
         id: SegmentId,
         sources: Vec<Segment>,
         (index, compacted): (KeyIndex, i64),
-        is_oldest: bool,
+        (is_oldest, swept_below): (bool, i64),
     ) -> Self {
         let mut changes = 0;
         let first_rows = sources.iter().map(|source| {
@@ -96,6 +98,7 @@ impl SegmentEncoder {
             index: Some(index),
             compacted,
             is_oldest,
+            swept_below,
             rows: None,
             kept: vec![0; changes.div_ceil(64)],
             first_rows,
@@ -187,7 +190,7 @@ impl LiveRecordMerge {
             };
             let (at, is_tombstone) = (row.revision, row.version == 0);
             let is_needed = is_tombstone && !self.is_oldest;
-            if is_needed
+            if (is_needed && at.main >= self.swept_below)
                 || index.change_survives_compaction(rows.key(), at, is_tombstone, self.compacted)
             {
                 let source = rows.segment_index();

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kvorum_storage::segment::{Segment, SegmentId};
 
-use crate::ChangeMeta;
 use crate::block_hashes::BlockHashes;
 use crate::hash::SegmentHash;
 use crate::segment_encoder::SegmentEncoder;
+use crate::{ChangeMeta, Revision};
 
 /// Disk work requested by the store.
 #[derive(Debug)]
@@ -80,6 +80,10 @@ pub(crate) struct SegmentTracker {
     pub(crate) running_merge: Option<RunningMerge>,
     /// Stored bytes of the dead tombstones that a merge had to keep, by segment.
     pub(crate) dead_tombstone_bytes: BTreeMap<SegmentId, u64>,
+    /// The compacted revision at the start of the last sweep.
+    pub(crate) sweep_below: i64,
+    /// Where a running sweep continues. No segment before it holds a put that was dead at `sweep_below`.
+    pub(crate) sweep_next: Option<Revision>,
     /// Segment files that a merge has replaced but a checkpoint may still list.
     pub(crate) retired: BTreeSet<SegmentId>,
     pub(crate) jobs: VecDeque<StoreJob>,
@@ -99,6 +103,8 @@ impl Default for SegmentTracker {
             unwritten: BTreeSet::new(),
             running_merge: None,
             dead_tombstone_bytes: BTreeMap::new(),
+            sweep_below: 0,
+            sweep_next: None,
             retired: BTreeSet::new(),
             jobs: VecDeque::new(),
         }

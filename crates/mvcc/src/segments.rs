@@ -12,17 +12,20 @@
 //!
 //! A merge keeps dead tombstones unless it includes the oldest run. An older file may hold a dead put of the
 //! same key, which would be resurrected when a restart rebuilds the index.
+//!
+//! An oldest segment that stays live is never merged, so these tombstones would pile up. A *sweep* then rewrites each
+//! segment that has dead records, oldest first. That removes the puts before their tombstones, so it drops both.
 
 use std::collections::BTreeSet;
 
 use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, Segment, SegmentId};
 
-use crate::ChangeMeta;
 use crate::compaction_pass::CompactionPass;
 use crate::record_log::ReplacedRuns;
 use crate::segment_encoder::SegmentEncoder;
 use crate::segment_tracker::{LiveDataSize, RunningMerge, StoreJob};
 use crate::store::Store;
+use crate::{ChangeMeta, Revision};
 
 /// Sealed runs that may wait to be written before the store is backlogged. Their memory is about
 /// twice [`HISTORY_SEGMENT_BYTES`] each.
@@ -37,6 +40,9 @@ const MERGE_RUNS_MAX: u64 = 16;
 
 /// A segment is merged when its live share falls below this percentage.
 const LIVE_PERCENT_MIN: u64 = 70;
+
+/// A sweep starts when the tombstones that merges have kept exceed this percentage of the live bytes, and one run.
+const KEPT_TOMBSTONES_PERCENT_MAX: u64 = 10;
 
 /// This many adjacent small segments are merged even without dead records.
 const SMALL_SEGMENTS_MIN: usize = 4;
@@ -200,7 +206,13 @@ impl Store {
         // A pending compaction still has to hash its garbage. That of earlier ones must not wait for it, because
         // compactions can follow each other without a break.
         let compacted = pass.map_or(self.view.compacted, |it| it.previous);
-        let Some(sources) = self.pick_merge_sources(bytes_max) else {
+        let (sources, swept_below) = if let Some(sources) = self.pick_merge_sources(bytes_max) {
+            (sources, 0)
+        } else if bytes_max == MERGE_BYTES_MAX
+            && let Some(source) = self.advance_sweep(compacted)
+        {
+            (vec![source], self.segments.sweep_below)
+        } else {
             return false;
         };
         let id = self.segments.allocate_id();
@@ -215,7 +227,7 @@ impl Store {
             compacted,
         });
         let index = (self.view.index.clone(), compacted);
-        let image = SegmentEncoder::merging_segments(id, sources, index, is_oldest);
+        let image = SegmentEncoder::merging_segments(id, sources, index, (is_oldest, swept_below));
         self.segments.jobs.push_back(StoreJob::Write(image));
         true
     }
@@ -265,6 +277,28 @@ impl Store {
         };
         live.expect("every segment must have a tracked size of live data")
             .remove(change);
+    }
+
+    /// Starts a sweep if one is due, and returns its next segment, which the caller must merge.
+    fn advance_sweep(&mut self, compacted: i64) -> Option<Segment> {
+        let tracker = &mut self.segments;
+        if tracker.sweep_next.is_none() && compacted > tracker.sweep_below {
+            let kept: u64 = tracker.dead_tombstone_bytes.values().sum();
+            let live: u64 = tracker.live.values().map(|it| it.bytes).sum();
+            let run = tracker.seal_bytes.unwrap_or(HISTORY_SEGMENT_BYTES);
+            if kept > run.max(live * KEPT_TOMBSTONES_PERCENT_MAX / 100) {
+                (tracker.sweep_below, tracker.sweep_next) = (compacted, Some(Revision::default()));
+            }
+        }
+        let next = tracker.sweep_next.take()?;
+        // The sweep must not pass an unwritten run, which may hold dead puts.
+        let written = self.view.log.segments().map_while(|(_, segment)| segment);
+        let source = written
+            .skip_while(|it| it.last_revision() < next)
+            .take_while(|it| it.first_revision().main < tracker.sweep_below)
+            .find(|it| tracker.live[&it.id()].changes < it.change_count() as u64)?;
+        tracker.sweep_next = Some(source.last_revision().next_sub());
+        Some(source.clone())
     }
 
     /// Picks segments to merge: the first adjacent ones with much dead data, else the first group of small

@@ -1,8 +1,8 @@
 //! Merges free the disk space of dead records, however they overlap with compactions.
 
 use super::disk::FakeSegmentDisk;
-use super::segments::{compact, write_checkpoint, write_segment};
-use crate::Store;
+use super::segments::{compact, delete, write_checkpoint, write_segment};
+use crate::{Interval, Store};
 
 /// Returns the dead bytes that are left.
 fn merge_all(disk: &mut FakeSegmentDisk, store: &mut Store) -> u64 {
@@ -63,4 +63,31 @@ fn tight_disk_holds_one_small_merge_at_a_time() {
     }
     let counts = store.segment_counts();
     assert_eq!(counts.stored_bytes, counts.live_bytes);
+}
+
+/// Guards against keeping every tombstone for as long as the oldest segment stays mostly live.
+#[test]
+fn tombstones_behind_a_live_segment_are_freed_without_reviving_keys() {
+    let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
+    write_segment(&mut disk, &mut store, 0..200);
+    store.set_flush_threshold_bytes(1000);
+    for round in 0..20 {
+        delete(&mut store, round);
+        let keys = 1000 + 50 * round..1050 + 50 * round;
+        write_segment(&mut disk, &mut store, keys.clone());
+        keys.for_each(|key| delete(&mut store, key));
+        write_segment(&mut disk, &mut store, [199]);
+        let revision = store.current_revision();
+        compact(&mut store, revision);
+        while store.try_start_merge() {
+            disk.run_all_jobs(&mut store);
+            write_checkpoint(&mut disk, &mut store);
+            disk.run_all_jobs(&mut store);
+            let restarted = disk.crash_and_restore();
+            let counts = [&restarted, &store].map(|it| it.view().count(&Interval::all(), 0));
+            assert_eq!(counts[0], counts[1]);
+        }
+        let dead = merge_all(&mut disk, &mut store);
+        assert!(dead < 3000, "{dead} dead bytes in round {round}");
+    }
 }
