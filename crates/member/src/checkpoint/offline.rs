@@ -19,6 +19,7 @@ use super::seal::capture_checkpoint;
 use crate::apply::{AppliedEntry, Apply, ApplyEffect, ApplyInput, LocalIdentity};
 use crate::backend::import::{BackendImportError, BackendMetadata, KeyBucketReader};
 use crate::disk_space::{self, NoSpaceForSnapshot};
+use crate::progress::log_progress;
 
 /// A run of small records takes several times their size; see [`kvorum_mvcc::RUN_RECORD_BYTES`].
 const RUN_RECORDS_MAX: u64 = 50_000;
@@ -108,10 +109,11 @@ impl<V: Vfs> OfflineState<V> {
             Ok(())
         };
         let mut records = KeyBucketReader::new(file)?;
-        let (mut count, mut last) = (0, 0);
+        let (mut count, mut last, mut done) = (0, 0, 0);
         while let Some(record) = records.next()? {
             store.import_record(record.revision, record.is_tombstone, &record.stored)?;
             (count, last) = (count + 1, record.revision.main);
+            log_progress("importing the database", &mut done, record.stored.len());
             write_runs(&mut store)?;
         }
         let mut compacted = imported.compact_revision();

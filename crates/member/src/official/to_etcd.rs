@@ -18,6 +18,7 @@ use crate::backend::{BackendEncoder, BackendExport, BackendSizer};
 use crate::checkpoint::{self, OfflineState, ReplayError};
 use crate::cluster::Version;
 use crate::history::HistoryFiles;
+use crate::progress::log_progress;
 
 /// After a migration to etcd, Kvorum's state directory is kept as a backup named `kvorum-N`.
 const BACKUP_PREFIX: &str = "kvorum";
@@ -154,8 +155,10 @@ fn write_database<V: Vfs>(
     let mut output = BufferedFileWriter::new(vfs.open(path, mode).map_err(failed())?);
     let mut encoding =
         BackendEncoder::new(backend, layout).map_err(|error| unwritable(error.into()))?;
+    let mut done = 0;
     while let Some(blob) = encoding.next_chunk(STEP_BYTES).map_err(unwritable)? {
         std::io::Write::write_all(&mut output, &blob).map_err(failed())?;
+        log_progress("writing the database for etcd", &mut done, blob.len());
     }
     output.finish().map_err(failed())?;
     Ok(())
