@@ -62,6 +62,8 @@ pub struct EndpointFacts {
     pub term: u64,
     /// The last log entry that it has applied, if it has told its status.
     pub applied: Option<u64>,
+    /// The bytes that have arrived of a snapshot that it is receiving; 0 without one.
+    pub snapshot_bytes: u64,
     /// Its members with their client URLs; empty if it gave no list.
     pub members: BTreeMap<HexMemberId, Vec<String>>,
 }

@@ -43,6 +43,9 @@ pub struct MemberOverview {
     pub release: Option<String>,
     /// The log entries that the leader has applied and it has not.
     pub lag: Option<u64>,
+    /// The bytes that have arrived of a snapshot that it is receiving.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot_bytes: Option<u64>,
     /// The size of its store.
     pub size_bytes: Option<u64>,
     /// Writes older than this are in its continuous backup.
@@ -114,6 +117,7 @@ impl Overview {
                 release: member.versions.as_ref().map(ToString::to_string),
                 lag: (leader.and_then(|it| it.applied).zip(applied))
                     .map(|(end, own)| end.saturating_sub(own)),
+                snapshot_bytes: answer.map(|it| it.snapshot_bytes).filter(|it| *it > 0),
                 size_bytes: live.map(|it| it.space.size as u64),
                 backup_age_seconds: live.and_then(|it| Some(it.upkeep.as_ref()?.backup?.age)),
             }
@@ -291,6 +295,15 @@ mod tests {
         assert_eq!(health(&cluster), Health::Ok);
         cluster.endpoints[3].applied = Some(99);
         assert_eq!(health(&cluster), Health::Behind);
+    }
+
+    #[test]
+    fn only_the_receiver_of_a_snapshot_shows_progress() {
+        let mut cluster = healthy();
+        cluster.endpoints[3].snapshot_bytes = 7;
+        let members = Overview::new(&cluster, None).members;
+        let shown = Vec::from_iter(members.iter().map(|it| it.snapshot_bytes));
+        assert_eq!(shown, [None, None, None, Some(7)]);
     }
 
     #[test]

@@ -112,6 +112,7 @@ fn endpoint_b(cluster: &mut ClusterFacts) -> &mut EndpointFacts {
         endpoint: endpoint.to_owned(),
         is_given: true,
         applied: None,
+        snapshot_bytes: 0,
         is_serving: true,
         member: id(index),
         history: Some("1".to_owned()),

@@ -135,6 +135,7 @@ metrics! {
     peer_round_trip: Histogram["To"] in exponential_buckets(0.0001, 2.0, 16) => "etcd_network_peer_round_trip_time_seconds", "Round-trip time to a peer.";
     peer_sent_bytes: Counter["To"] => "etcd_network_peer_sent_bytes_total", "Bytes sent to peers.";
     peer_sent_failures: Counter["To"] => "etcd_network_peer_sent_failures_total", "Messages to peers that were lost.";
+    snapshot_received_bytes: Gauge => "kvorum_snapshot_received_bytes", "Bytes that have arrived of the snapshot that this member is receiving; 0 without one.";
     snapshot_receive_failures: Counter["From"] => "etcd_network_snapshot_receive_failures", "Failed attempts to receive a snapshot.";
     snapshot_receive_inflights: Gauge["From"] => "etcd_network_snapshot_receive_inflights_total", "Snapshots being received from peers.";
     snapshot_receive_success: Counter["From"] => "etcd_network_snapshot_receive_success", "Snapshots received from peers.";

@@ -48,6 +48,10 @@ pub(crate) fn print_status(
     {
         text += "An unseen member gives this tool no answer, so it is not counted.\n";
     }
+    text.extend(overview.members.iter().filter_map(|it| {
+        let (name, size) = (escape(it.name.as_bytes()), format_bytes(it.snapshot_bytes?));
+        Some(format!("{name} has received {size} of a snapshot.\n"))
+    }));
     text.extend(overview.trials.iter().map(|it| wrap("Trial: ", it)));
     for problem in &overview.problems {
         text += &wrap("Problem: ", problem);

@@ -73,6 +73,7 @@ fn endpoint_facts(probe: &Probe) -> Option<EndpointFacts> {
     // A learner checks no password, and so tells such a user no status.
     let applied = (probe.metrics.value("etcd_server_proposals_applied_total"))
         .filter(|_| probe.is_serving && reports_no_vote(probe));
+    let received = probe.metrics.value("kvorum_snapshot_received_bytes");
     Some(EndpointFacts {
         endpoint: probe.endpoint.clone(),
         is_given: probe.is_given,
@@ -85,6 +86,7 @@ fn endpoint_facts(probe: &Probe) -> Option<EndpointFacts> {
             .map(|it| hex_id(it.leader)),
         term: status.map_or(0, |it| it.raft_term),
         applied: (status.map(|it| it.raft_applied_index)).or(applied.map(|it| it as u64)),
+        snapshot_bytes: received.unwrap_or(0.0) as u64,
         members: members
             .map(|it| (hex_id(it.id), it.client_ur_ls.clone()))
             .collect(),

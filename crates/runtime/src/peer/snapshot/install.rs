@@ -81,7 +81,11 @@ impl SnapshotInstaller {
         };
         loop {
             let pushed = match chunks.blocking_recv() {
-                Some(Some(bytes)) => receiving.push_bytes(&bytes).map_err(reject),
+                Some(Some(bytes)) => {
+                    let metrics = self.published.metrics();
+                    metrics.snapshot_received_bytes.add(bytes.len() as f64);
+                    receiving.push_bytes(&bytes).map_err(reject)
+                }
                 Some(None) => break,
                 None => Err("incoming snapshot transfer aborted".to_owned().into()),
             };

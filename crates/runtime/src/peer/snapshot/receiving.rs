@@ -143,6 +143,7 @@ impl Drop for ReceiveMetricsGuard {
     fn drop(&mut self) {
         let metrics = &self.metrics;
         let label = [self.label.as_str()];
+        metrics.snapshot_received_bytes.set(0.0);
         metrics
             .snapshot_receive_inflights
             .with_labels(&label)
@@ -211,7 +212,7 @@ async fn receive_and_install_database(
     let path = directory.join(RECEIVING_NAME);
     let file = RemoveFileOnDrop(vfs.clone(), path.clone());
     tokio::select! {
-        saved = write_body_to_file(vfs, &path, first, body) => saved?,
+        saved = write_body_to_file(&installer, &path, first, body) => saved?,
         () = permit.wait_until_preempted() => return Err("incoming snapshot transfer superseded by a newer snapshot".to_owned().into()),
     }
     permit.mark_fully_received();
@@ -279,17 +280,19 @@ async fn forward_body_chunks(
 }
 
 async fn write_body_to_file(
-    vfs: &OsVfs,
+    installer: &SnapshotInstaller,
     path: &Path,
     first: BytesMut,
     mut body: HttpBody,
 ) -> Result<(), SnapshotRejection> {
+    let (vfs, metrics) = (&installer.vfs, installer.published.metrics());
     let text = |error: io::Error| error.to_string();
     let directory = path.parent().unwrap_or(path);
     // The peer links share this thread, and must not wait for the disk.
     let mut file = block_in_place(|| vfs.create_file(path)).map_err(text)?;
     block_in_place(|| file.write_all(&first)).map_err(text)?;
     while let Some(chunk) = read_chunk_with_timeout(&mut body).await? {
+        metrics.snapshot_received_bytes.add(chunk.len() as f64);
         let disk = vfs.disk_space(directory).map_err(text)?;
         disk_space::check_space_for_snapshot(disk, chunk.len() as u64)
             .map_err(|error| SnapshotRejection::NoSpace(error.to_string()))?;
@@ -334,7 +337,9 @@ mod tests {
         assert!(begin().record_outcome(Err::<bool, _>(refused)).is_err());
         assert_eq!(all(), [0, 1, 1]);
         // A sender that disconnects cancels the request. The in-flight snapshot gauge must not stay at 1.
+        metrics.snapshot_received_bytes.set(7.0);
         drop(begin());
+        assert_eq!(metrics.snapshot_received_bytes.value(), 0.0);
         assert_eq!(all(), [0, 1, 2]);
     }
 }
