@@ -46,7 +46,15 @@ pub(crate) fn io_error(step: &str, path: &Path, error: &io::Error) -> CommandErr
 pub(crate) fn open_database(path: &Path) -> Result<BoltReader<OsFile>, CommandError> {
     let file = OsVfs::default().open(path, OpenMode::Read);
     let file = file.map_err(|error| io_error("open", path, &error))?;
-    database_reader(path, file)
+    BoltReader::open(file).map_err(|error| match error {
+        BoltReadError::NoMeta { .. } => match kvorum_snapshot::check_format(path) {
+            Err(known @ (CheckError::Packed { .. } | CheckError::Marker)) => {
+                file_error(path, &known)
+            }
+            _ => file_error(path, &format_args!("invalid database: {error}")),
+        },
+        _ => file_error(path, &error),
+    })
 }
 
 /// Takes the same lock as a server, so that none can use the database until the returned `File` is dropped.
@@ -71,18 +79,6 @@ pub(crate) fn open_locked_database(
             Err(TryLockError::Error(error)) => return Err(io_error("lock", path, &error)),
         }
     }
-}
-
-fn database_reader(path: &Path, file: OsFile) -> Result<BoltReader<OsFile>, CommandError> {
-    BoltReader::open(file).map_err(|error| match error {
-        BoltReadError::NoMeta { .. } => match kvorum_snapshot::check_format(path) {
-            Err(known @ (CheckError::Packed { .. } | CheckError::Marker)) => {
-                file_error(path, &known)
-            }
-            _ => file_error(path, &format_args!("invalid database: {error}")),
-        },
-        _ => file_error(path, &error),
-    })
 }
 
 pub(crate) fn file_error(path: &Path, error: &dyn Display) -> CommandError {
@@ -140,13 +136,7 @@ pub(crate) fn replace_with_patched_copy(
 }
 
 pub(crate) fn error_with_causes(error: impl std::error::Error) -> CommandError {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text += &format!(": {cause}");
-        source = cause.source();
-    }
-    CommandError::error(text)
+    CommandError::error(kvorum_go::format_error_chain(&error))
 }
 
 /// Holds the member's directories and locks them, as a running server does. The lock lasts as long as the returned file.
@@ -176,9 +166,6 @@ pub(crate) fn lock_member_directory(
 }
 
 pub(crate) fn verify_checksum(path: &Path) -> Result<Checksum, CheckError> {
-    kvorum_snapshot::verify_checksum(
-        &OsVfs::default(),
-        path,
-        &mut reporter("Checking the snapshot", ProgressUnit::Bytes),
-    )
+    let mut report = reporter("Checking the snapshot", ProgressUnit::Bytes);
+    kvorum_snapshot::verify_checksum(&OsVfs::default(), path, &mut report)
 }

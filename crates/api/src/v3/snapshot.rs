@@ -233,11 +233,9 @@ fn send_database_and_hash(
                     .send(encode_snapshot_response(remaining_bytes, &version, blob));
             }
         });
-        let is_writing = reader.throttle.sleep_if_writes_active();
-        chunk_bytes = if is_writing {
-            CHUNK_BYTES
-        } else {
-            LARGE_CHUNK_BYTES
+        chunk_bytes = match reader.throttle.sleep_if_writes_active() {
+            true => CHUNK_BYTES,
+            false => LARGE_CHUNK_BYTES,
         };
     }
     let trailer = Bytes::copy_from_slice(hash.finish()?.as_ref());
@@ -338,15 +336,9 @@ impl BackgroundHasher {
     fn finish(mut self) -> Result<Digest, SnapshotSendError> {
         self.flush_batch();
         drop(self.sender);
-        let lost = || {
-            Status::new(
-                Code::Internal,
-                "etcdserver: failed to compute the snapshot hash".to_owned(),
-            )
-        };
-        self.thread
-            .join()
-            .map_err(|_| SnapshotSendError::Failed(lost()))
+        let text = "etcdserver: failed to compute the snapshot hash";
+        let lost = |_| SnapshotSendError::Failed(Status::new(Code::Internal, text.to_owned()));
+        self.thread.join().map_err(lost)
     }
 }
 

@@ -198,11 +198,8 @@ fn restored_cluster_config(
 /// The errors are etcd's, unless they would send the user to `--skip-hash-check` in vain.
 fn verify_snapshot_checksum(path: &Path, is_skipped: bool) -> Result<(), CommandError> {
     let metadata = File::open(path).and_then(|file| file.metadata());
-    if metadata
-        .map_err(|error| files::io_error("open", path, &error))?
-        .len()
-        < SHA256_BYTES
-    {
+    let metadata = metadata.map_err(|error| files::io_error("open", path, &error))?;
+    if metadata.len() < SHA256_BYTES {
         let text = format!("seek {}: invalid argument", input::display_path(path));
         return Err(CommandError::error(text));
     }
