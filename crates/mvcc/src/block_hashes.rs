@@ -4,7 +4,9 @@
 //! are joined. Each block also knows which of its records are dead, so that needs no lookup in the index.
 
 use std::ops::Range;
+use std::sync::Arc;
 
+use bytes::{Buf as _, BufMut as _};
 use kvorum_storage::segment::Segment;
 
 use crate::hash::SegmentHash;
@@ -12,41 +14,35 @@ use crate::hash::SegmentHash;
 /// A larger block saves memory, and costs more for each record that dies.
 const BLOCK_ROWS_MAX: usize = u16::BITS as usize;
 /// Large records get smaller blocks, because theirs may have to come from the disk.
-const BLOCK_BYTES_MAX: u64 = 12 << 10;
+pub(crate) const BLOCK_BYTES_MAX: u64 = 12 << 10;
 /// This many blocks are requested from the disk together.
 const PREFETCHED_BLOCKS: usize = 64;
+const ENCODED_BLOCK_BYTES: usize = 10;
+/// The length of a block of which only the index can tell the dead records.
+const UNKNOWN: u32 = u32::MAX;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum BlockState {
-    /// Only the index can tell which records are dead.
-    #[default]
-    Unknown,
-    Stale,
-    Hashed,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Block {
     crc: u32,
     bytes: u32,
-    /// One bit for each row.
+    /// One bit for each row that `crc` and `bytes` leave out; all of them before the first hashing.
+    skipped: u16,
+    /// One bit for each dead row.
     dead: u16,
-    state: BlockState,
 }
 
 impl Block {
     pub(crate) fn hash(self) -> Option<SegmentHash> {
-        (self.state == BlockState::Hashed).then(|| SegmentHash::new(self.crc, self.bytes.into()))
+        (self.dead_rows()? == self.skipped).then(|| SegmentHash::new(self.crc, self.bytes.into()))
     }
 
-    /// `row` counts from the start of the block.
-    pub(crate) fn is_dead(self, row: usize) -> Option<bool> {
-        (self.state != BlockState::Unknown).then_some(self.dead >> row & 1 == 1)
+    pub(crate) fn dead_rows(self) -> Option<u16> {
+        (self.bytes != UNKNOWN).then_some(self.dead)
     }
 
-    /// Hashing marks all tombstones as dead, and only hashing gives a block a length.
-    pub(crate) fn dead_rows_if_the_rest_are_puts(self) -> Option<u16> {
-        (self.bytes > 0).then_some(self.dead)
+    /// Hashing and restoring mark all tombstones as dead, and nothing else gives a block a length.
+    pub(crate) fn are_the_other_rows_live(self) -> bool {
+        !matches!(self.bytes, 0 | UNKNOWN)
     }
 
     pub(crate) fn hashed(hash: SegmentHash, dead: u16) -> Self {
@@ -57,15 +53,16 @@ impl Block {
         Self {
             crc,
             bytes,
+            skipped: dead,
             dead,
-            state: BlockState::Hashed,
         }
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct BlockHashes {
-    blocks: Box<[Block]>,
+    /// Shared with a thread that saves or sends them.
+    blocks: Arc<[Block]>,
     rows: usize,
     block_rows: usize,
     /// It is cheaper to prefetch a gap of fewer rows than this than to make another system call.
@@ -84,16 +81,13 @@ impl BlockHashes {
     }
 
     fn new(rows: usize, bytes: u64, are_puts_live: bool) -> Self {
-        let state = if are_puts_live {
-            BlockState::Stale
-        } else {
-            BlockState::Unknown
-        };
         let fitting_rows = BLOCK_BYTES_MAX * rows as u64 / bytes.max(1);
         let block_rows = (fitting_rows as usize).clamp(1, BLOCK_ROWS_MAX);
         let block = Block {
-            state,
-            ..Block::default()
+            crc: 0,
+            bytes: if are_puts_live { 0 } else { UNKNOWN },
+            skipped: u16::MAX,
+            dead: 0,
         };
         Self {
             blocks: vec![block; rows.div_ceil(block_rows)].into(),
@@ -108,7 +102,7 @@ impl BlockHashes {
     pub(crate) fn block_of(&mut self, row: usize) -> (&mut Block, Range<usize>) {
         let index = row / self.block_rows;
         let rows = self.rows_of(index);
-        (&mut self.blocks[index], rows)
+        (&mut Arc::make_mut(&mut self.blocks)[index], rows)
     }
 
     fn rows_of(&self, index: usize) -> Range<usize> {
@@ -117,9 +111,28 @@ impl BlockHashes {
 
     pub(crate) fn mark_dead(&mut self, row: usize) {
         let (block, rows) = self.block_of(row);
-        if block.state != BlockState::Unknown {
-            block.dead |= 1 << (row - rows.start);
-            block.state = BlockState::Stale;
+        block.dead |= 1 << (row - rows.start);
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u8(self.block_rows as u8);
+        for block in self.blocks.iter() {
+            out.put_u32_le(block.crc);
+            out.put_u32_le(block.dead_rows().map_or(0, |_| block.bytes));
+            out.put_u16_le(block.skipped);
+        }
+    }
+
+    /// The dead rows must be known, tombstones included. Ignores blocks of another size.
+    pub(crate) fn load(&mut self, mut encoded: &[u8]) {
+        if encoded.try_get_u8() == Ok(self.block_rows as u8)
+            && encoded.len() == self.blocks.len() * ENCODED_BLOCK_BYTES
+        {
+            for block in Arc::make_mut(&mut self.blocks) {
+                block.crc = encoded.get_u32_le();
+                block.bytes = encoded.get_u32_le();
+                block.skipped = encoded.get_u16_le();
+            }
         }
     }
 
@@ -160,7 +173,7 @@ mod tests {
             blocks.mark_dead(row);
         }
         assert_eq!(blocks.rows_to_prefetch(0), [4..12, 700..704, 1000..1001]);
-        assert_eq!(blocks.block_of(5).0.is_dead(1), Some(true));
+        assert_eq!(blocks.block_of(5).0.dead_rows(), Some(0b10));
         // These rows are small.
         blocks.gap_rows = 300;
         assert_eq!(blocks.rows_to_prefetch(0), [4..12, 700..1001]);

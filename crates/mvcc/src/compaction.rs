@@ -23,14 +23,14 @@ use std::ops::Range;
 
 use kvorum_storage::segment::{Segment, SegmentDamage};
 
-use crate::block_hashes::{Block, BlockHashes};
+use crate::block_hashes::{BLOCK_BYTES_MAX, Block, BlockHashes};
 use crate::change_scan::ChangeScan;
 use crate::compaction_pass::{CompactionPass, CompactionStage};
-use crate::hash::{HashKvBuilder, SegmentHash};
+use crate::hash::{HashKvBuilder, PUT_KEY_BYTES, SegmentHash, revision_key};
 use crate::index::KeyHistory;
 use crate::record_log::decode_record;
 use crate::store::Store;
-use crate::{ChangeMeta, HashKv, KvRecord, Revision, StoreReadError, View};
+use crate::{ChangeMeta, HashKv, Revision, StoreReadError, View};
 
 /// Records per batch when compacting synchronously.
 const SYNC_COMPACTION_BATCH: usize = 1024;
@@ -260,7 +260,9 @@ impl Store {
             let (block, Range { start, end }) = blocks.block_of(row);
             // A merge may have replaced the segment during the pass, which then goes on in the middle of a block.
             let block = (start == row).then_some(block);
-            cost += hash_block(&self.view, (segment, row..end), block, hasher)?;
+            let (block_cost, bytes) = hash_block(&self.view, (segment, row..end), block, hasher)?;
+            cost += block_cost;
+            self.segments.unsaved_hashed_bytes += bytes;
             row = end;
         }
         *next = if row < rows {
@@ -402,58 +404,57 @@ fn removal_limit(history: &KeyHistory, put: &ChangeMeta, compacted: i64) -> Opti
     Some(survivor.map_or(at, |it| it.mod_revision()))
 }
 
-/// Adds the rows of one block to the hash; `block` is `None` for a part of one. Returns its cost.
+/// Adds the rows of one block to the hash; `block` is `None` for a part of one. Returns its cost, and the
+/// length of its hash if that is new.
 fn hash_block(
     view: &View,
     (segment, rows): (&Segment, Range<usize>),
     block: Option<&mut Block>,
     hasher: &mut HashKvBuilder,
-) -> Result<usize, SegmentDamage> {
+) -> Result<(usize, u64), SegmentDamage> {
     let read = |row| decode_record(segment, segment.read_row(row)?);
     let Some(block) = block.filter(|_| !hasher.needs_every_record()) else {
         for row in rows.clone() {
             hasher.add_record(&read(row)?, &view.index);
         }
-        return Ok(rows.len() * RECORD_COST);
+        return Ok((rows.len() * RECORD_COST, 0));
     };
     if let Some(hash) = block.hash() {
         hasher.add_block(hash);
-        return Ok(1);
+        return Ok((1, 0));
     }
-    if let Some(dead) = block.dead_rows_if_the_rest_are_puts() {
-        let mut hash = SegmentHash::default();
-        for row in rows.clone().filter(|it| dead >> (it - rows.start) & 1 == 0) {
-            let (revision, encoded) = segment.borrow_row(row)?;
-            hash.append_put(revision, encoded);
-        }
-        *block = Block::hashed(hash, dead);
-        hasher.add_block(hash);
-        return Ok(rehashing_cost(rows.len(), hash));
-    }
-    let needs_lookups = block.is_dead(0).is_none();
-    let (mut hash, mut dead) = (SegmentHash::default(), 0);
+    let known = block.dead_rows();
+    let mut dead = known.unwrap_or(0);
+    // One long CRC is several times faster than two short ones for each record.
+    let mut hashed = Vec::with_capacity(BLOCK_BYTES_MAX as usize);
+    let mut add = |at, encoded: &[u8]| {
+        hashed.extend_from_slice(&revision_key(at)[..PUT_KEY_BYTES]);
+        hashed.extend_from_slice(encoded);
+    };
     for (position, row) in rows.clone().enumerate() {
-        let known = block.is_dead(position);
-        let record = (known != Some(true)).then(|| read(row)).transpose()?;
-        let is_live = |record: &KvRecord| {
-            !record.is_tombstone()
-                && (known.is_some() || hasher.is_still_visible(record, &view.index))
-        };
-        match record.filter(is_live) {
-            Some(record) => hash.append(&record),
-            None => dead |= 1 << position,
+        if dead >> position & 1 == 1 {
+            continue;
+        }
+        if block.are_the_other_rows_live() {
+            let (at, encoded) = segment.borrow_row(row)?;
+            add(at, encoded);
+            continue;
+        }
+        let record = read(row)?;
+        let is_visible = known.is_some() || hasher.is_still_visible(&record, &view.index);
+        match is_visible && !record.is_tombstone() {
+            true => add(record.mod_revision(), record.encoded()),
+            false => dead |= 1 << position,
         }
     }
+    let bytes = hashed.len() as u64;
+    let hash = SegmentHash::new(crc32c::crc32c(&hashed), bytes);
     *block = Block::hashed(hash, dead);
     hasher.add_block(hash);
-    Ok(match needs_lookups {
-        true => rows.len() * RECORD_COST,
-        false => rehashing_cost(rows.len(), hash),
+    Ok(match known {
+        None => (rows.len() * RECORD_COST, bytes),
+        Some(_) => (rows.len() + (bytes / BYTES_PER_COST) as usize, bytes),
     })
-}
-
-fn rehashing_cost(rows: usize, hash: SegmentHash) -> usize {
-    rows + (hash.crc_and_length().1 / BYTES_PER_COST) as usize
 }
 
 /// Bytes of the tombstones exactly at `revision`, which survive a compaction there.

@@ -30,6 +30,8 @@ use crate::{KvRecord, Revision};
 /// The name of etcd's key bucket, which is hashed first.
 const BUCKET: &[u8] = b"key";
 
+pub(crate) const PUT_KEY_BYTES: usize = 17;
+
 /// Number of recent compactions whose HashKV is kept.
 pub const HASHES_KEPT_MAX: usize = 10;
 
@@ -213,15 +215,8 @@ impl SegmentHash {
         (self.hash, self.bytes)
     }
 
-    pub(crate) fn append(&mut self, record: &KvRecord) {
+    fn append(&mut self, record: &KvRecord) {
         let (hash, bytes) = add_record_to_crc(self.hash, record);
-        self.hash = hash;
-        self.bytes += bytes as u64;
-    }
-
-    /// The same for a put that has not been decoded.
-    pub(crate) fn append_put(&mut self, revision: Revision, encoded: &[u8]) {
-        let (hash, bytes) = add_change_to_crc(self.hash, revision, false, encoded);
         self.hash = hash;
         self.bytes += bytes as u64;
     }
@@ -239,29 +234,21 @@ impl SegmentHash {
     }
 }
 
+/// Hashes etcd's revision key and the stored pair. Returns the new CRC and the number of bytes hashed.
 fn add_record_to_crc(hash: u32, record: &KvRecord) -> (u32, usize) {
-    let (revision, stored) = (record.mod_revision(), record.storage_encoding());
-    add_change_to_crc(hash, revision, record.is_tombstone(), stored)
+    let key = revision_key(record.mod_revision());
+    let key = &key[..PUT_KEY_BYTES + usize::from(record.is_tombstone())];
+    let (hash, stored) = (crc32c::crc32c_append(hash, key), record.storage_encoding());
+    let bytes = key.len() + stored.len();
+    (crc32c::crc32c_append(hash, stored), bytes)
 }
 
-/// Hashes etcd's revision key and the stored pair. Returns the new CRC and the number of bytes hashed.
-fn add_change_to_crc(
-    hash: u32,
-    Revision { main, sub }: Revision,
-    is_tombstone: bool,
-    stored: &[u8],
-) -> (u32, usize) {
-    let mut key = [0; 18];
+/// etcd's key of a tombstone at this revision. That of a put lacks the last byte.
+pub(crate) fn revision_key(Revision { main, sub }: Revision) -> [u8; PUT_KEY_BYTES + 1] {
+    let mut key = *b"........_........t";
     key[..8].copy_from_slice(&main.to_be_bytes());
-    key[8] = b'_';
     key[9..17].copy_from_slice(&sub.to_be_bytes());
-    key[17] = b't';
-    let key_bytes = if is_tombstone { 18 } else { 17 };
-    let hash = crc32c::crc32c_append(hash, &key[..key_bytes]);
-    (
-        crc32c::crc32c_append(hash, stored),
-        key_bytes + stored.len(),
-    )
+    key
 }
 
 /// The hashes of the last compactions, revisions ascending.

@@ -6,6 +6,7 @@
 //!
 //! Restoring reads no records. It merges the segments' key tables and bulk-loads the index.
 
+use bytes::Bytes;
 use kvorum_storage::segment::{KeyTableRow, MergedKeyTables, Segment, SegmentDamage, SegmentId};
 use thiserror::Error;
 
@@ -35,6 +36,8 @@ pub struct StoreImage {
     pub segments: Vec<SegmentId>,
     /// Cached hashes, which save the next compaction from reading these segments.
     pub segment_hashes: Vec<SegmentCompactionHash>,
+    /// Encoded [`crate::SavedHashes`]. Only a snapshot has them here, because they are too large for every checkpoint.
+    pub block_hashes: Bytes,
     /// The next unused segment ID.
     pub next_segment: SegmentId,
 }
@@ -114,24 +117,29 @@ impl Store {
     /// are written. Must not be called in a transaction.
     pub fn checkpoint_image(&mut self) -> StoreImage {
         self.seal_active_run();
+        // Cached segment hashes may be stale until every pending compaction has finished invalidating them.
+        let sections = if self
+            .passes
+            .iter()
+            .any(CompactionPass::is_invalidating_hashes)
+        {
+            Vec::new()
+        } else {
+            self.segments
+                .cached_hashes()
+                .map(SegmentCompactionHash::new)
+                .collect()
+        };
         StoreImage {
             current_revision: self.view.current,
             compact_revision: self.view.compacted,
             sizes: self.view.sizes,
             hashes: self.view.compaction_hashes.finished_hashes(),
             segments: self.view.log.segments().map(|(id, _)| id).collect(),
-            segment_hashes: self.segment_hashes(),
+            segment_hashes: sections,
+            block_hashes: Bytes::new(),
             next_segment: SegmentId(self.segments.next_id),
         }
-    }
-
-    /// The cached hashes that hold for a store restored from the current view, by ascending segment ID.
-    pub fn segment_hashes(&self) -> Vec<SegmentCompactionHash> {
-        // They may be stale until every pending compaction has finished invalidating them.
-        let mut passes = self.passes.iter();
-        let are_stale = passes.any(CompactionPass::is_invalidating_hashes);
-        let hashes = self.segments.cached_hashes().filter(|_| !are_stale);
-        hashes.map(SegmentCompactionHash::new).collect()
     }
 
     /// Restores a store from an image and the segments that it lists, in order.
@@ -175,6 +183,10 @@ impl Store {
             sizes: image.sizes,
             lingering_bytes,
         };
+        if !image.block_hashes.is_empty() {
+            store.load_hashes(&image.block_hashes);
+            store.segments.unsaved_hashed_bytes = held;
+        }
         Ok(store)
     }
 }
@@ -190,22 +202,12 @@ impl View {
             sizes: self.sizes,
             hashes: self.compaction_hashes.finished_hashes(),
             segments: images.iter().map(SegmentEncoder::id).collect(),
-            // Only the store keeps these; see `add_hashes`.
+            // The export has no cached segment hashes: only the store keeps them, not its views.
             segment_hashes: Vec::new(),
+            block_hashes: Bytes::new(),
             next_segment: SegmentId(first.0 + images.len() as u64),
         };
         (image, images)
-    }
-
-    /// Adds [`Store::segment_hashes`], taken together with this view, to its exported image, under the new IDs.
-    pub fn add_hashes(&self, mut image: StoreImage, own: &[SegmentCompactionHash]) -> StoreImage {
-        for ((id, _), &segment) in self.log.segments().zip(&image.segments) {
-            if let Ok(at) = own.binary_search_by_key(&id, |it| it.segment) {
-                let renumbered = SegmentCompactionHash { segment, ..own[at] };
-                image.segment_hashes.push(renumbered);
-            }
-        }
-        image
     }
 }
 
@@ -314,8 +316,13 @@ impl<'a> KeyHistoryRebuilder<'a> {
                     self.blocks[source].mark_dead(row);
                 }
             }
+            let source = self.merged.segment_index();
+            // No block's hash has a tombstone.
+            if change.is_tombstone() {
+                self.blocks[source].mark_dead(self.segments[source].lower_bound(row.revision));
+            }
             if main >= self.compacted || !change.is_tombstone() {
-                self.changes.push((change, self.merged.segment_index()));
+                self.changes.push((change, source));
             }
             self.next_row = self.merged.advance()?;
         }

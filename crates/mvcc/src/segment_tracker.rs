@@ -73,8 +73,10 @@ pub(crate) struct SegmentTracker {
     pub(crate) live: BTreeMap<SegmentId, LiveDataSize>,
     /// Each segment's contribution to the last compaction hash. Dropped when one of its records dies.
     cached_hashes: BTreeMap<SegmentId, SegmentHash>,
-    /// The same in more detail, and only in memory. Entries are missing until a compaction needs them.
+    /// The same in more detail. Entries are missing until a compaction needs them.
     pub(crate) block_hashes: BTreeMap<SegmentId, BlockHashes>,
+    /// The bytes that went into block hashes since those were last saved.
+    pub(crate) unsaved_hashed_bytes: u64,
     /// Sealed runs whose files are not durable yet.
     pub(crate) unwritten: BTreeSet<SegmentId>,
     pub(crate) running_merge: Option<RunningMerge>,
@@ -100,6 +102,7 @@ impl Default for SegmentTracker {
             live: BTreeMap::new(),
             cached_hashes: BTreeMap::new(),
             block_hashes: BTreeMap::new(),
+            unsaved_hashed_bytes: 0,
             unwritten: BTreeSet::new(),
             running_merge: None,
             dead_tombstone_bytes: BTreeMap::new(),

@@ -44,6 +44,9 @@ const LIVE_PERCENT_MIN: u64 = 70;
 /// A sweep starts when the tombstones that merges have kept exceed this percentage of the live bytes, and one run.
 const KEPT_TOMBSTONES_PERCENT_MAX: u64 = 10;
 
+/// A sweep pauses while this many replaced files wait for a checkpoint, or it could double the disk use.
+const SWEPT_FILES_MAX: usize = 16;
+
 /// This many adjacent small segments are merged even without dead records.
 const SMALL_SEGMENTS_MIN: usize = 4;
 
@@ -209,6 +212,7 @@ impl Store {
         let (sources, swept_below) = if let Some(sources) = self.pick_merge_sources(bytes_max) {
             (sources, 0)
         } else if bytes_max == MERGE_BYTES_MAX
+            && self.segments.retired.len() < SWEPT_FILES_MAX
             && let Some(source) = self.advance_sweep(compacted)
         {
             (vec![source], self.segments.sweep_below)

@@ -201,7 +201,7 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/checkpoint/stream/sending.rs",
         drill: Some("recoveries"),
         change: (
-            "let (image, segments) = state.keys().export_segments(first);",
+            "let (mut image, segments) = state.keys().export_segments(first);",
             "let (mut image, segments) = state.keys().export_segments(first); if BUG { image.compact_revision %= 1_000_000_000; }",
         ),
     },

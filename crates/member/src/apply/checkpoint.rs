@@ -113,7 +113,7 @@ impl BackendExport {
     /// Captures the replicated state for export, as of the last applied entry.
     pub fn new(apply: &Apply) -> Self {
         let mut export = BackendExport::from_view(apply.read_view(), apply.grants());
-        export.segment_hashes = apply.state.store.segment_hashes();
+        export.block_hashes = apply.state.store.block_hashes();
         export
     }
 }

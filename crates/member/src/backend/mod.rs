@@ -36,7 +36,7 @@ pub(crate) mod v2_store;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvorum_mvcc::{DbRecord, SegmentCompactionHash, View};
+use kvorum_mvcc::{DbRecord, SavedHashes, View};
 use kvorum_proto::etcdserverpb::AlarmType;
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::{leasepb, raftpb};
@@ -64,7 +64,7 @@ pub struct BackendExport {
     /// The etcd version that will read the exported database.
     version: Version,
     /// They save the receiver of a native snapshot from reading every segment at its first compaction.
-    pub(crate) segment_hashes: Vec<SegmentCompactionHash>,
+    pub(crate) block_hashes: SavedHashes,
 }
 
 /// The first etcd version whose database stores the term and the voters.
@@ -148,7 +148,7 @@ impl BackendExport {
             view,
             leases: leases_in_bucket_order(grants),
             version: STORAGE_VERSION,
-            segment_hashes: Vec::new(),
+            block_hashes: SavedHashes::default(),
         }
     }
 

@@ -74,6 +74,13 @@ pub(super) fn encode_body(backend: &BackendExport, image: &StoreImage) -> Bytes 
         out.put_u32_le(kept.hash);
         out.put_u64_le(kept.bytes);
     }
+    if !image.block_hashes.is_empty() {
+        // Release 0.3 takes this for the hash of segment 0, which never exists.
+        out.put_u8(SECTION_TAG);
+        put_length_prefixed(&[0; 8], &mut out);
+        out.put_u32_le((SECTION_BYTES + image.block_hashes.len()) as u32);
+        out.put([0; SECTION_BYTES].chain(&image.block_hashes[..]));
+    }
     out.freeze()
 }
 
@@ -88,8 +95,7 @@ pub(super) fn decode_body(
     while body.has_remaining() {
         let number = body.get_u8();
         if number == SECTION_TAG {
-            let kept = decode_cached_segment_hash(&mut body).ok_or(ManifestBodyError::Truncated)?;
-            image.segment_hashes.push(kept);
+            decode_cached_hash(&mut body, &mut image).ok_or(ManifestBodyError::Truncated)?;
             continue;
         }
         if number == LEGACY_V2_TAG {
@@ -149,18 +155,24 @@ fn decode_store_metadata(manifest: &Manifest, body: &mut Bytes) -> Option<StoreI
         hashes,
         segments: manifest.segments.iter().map(|listed| listed.id).collect(),
         segment_hashes: Vec::new(),
+        block_hashes: Bytes::new(),
         next_segment: manifest.next_segment,
     })
 }
 
-fn decode_cached_segment_hash(body: &mut Bytes) -> Option<SegmentCompactionHash> {
+fn decode_cached_hash(body: &mut Bytes, image: &mut StoreImage) -> Option<()> {
     let mut segment = take_length_prefixed(body)?;
     let mut section = take_length_prefixed(body)?;
-    Some(SegmentCompactionHash {
+    let kept = SegmentCompactionHash {
         segment: SegmentId(segment.try_get_u64_le().ok()?),
         hash: section.try_get_u32_le().ok()?,
         bytes: section.try_get_u64_le().ok()?,
-    })
+    };
+    match kept.segment {
+        SegmentId(0) => image.block_hashes = section,
+        _ => image.segment_hashes.push(kept),
+    }
+    Some(())
 }
 
 fn put_length_prefixed(bytes: &[u8], out: &mut BytesMut) {

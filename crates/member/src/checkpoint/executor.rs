@@ -1,6 +1,6 @@
 //! Disk jobs for segments and manifests, and their executor.
 
-use kvorum_mvcc::{SegmentEncoder, StoreJob};
+use kvorum_mvcc::{SavedHashes, SegmentEncoder, StoreJob};
 use kvorum_proto::ids::LogIndex;
 use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, Manifest};
 use kvorum_storage::segment::{Segment, SegmentChunk, SegmentId};
@@ -20,6 +20,8 @@ pub enum StateJob {
     Store(StoreJob),
     /// A background segment merge.
     Merge(StoreJob),
+    /// Save the store's block hashes.
+    Hashes(SavedHashes),
     /// Replace the manifest.
     Manifest(Box<Manifest>),
     /// Replace the current checkpoint with the received snapshot.
@@ -40,6 +42,8 @@ pub enum StateJobDone {
     },
     /// The job finished deleting segment files.
     Removed,
+    /// The hashes were saved, as far as there was space.
+    Hashes,
     /// The checkpoint manifest for this log index is durable.
     Manifest(LogIndex),
     /// The received snapshot is now the current checkpoint.
@@ -56,7 +60,7 @@ pub enum StateJobDone {
 pub enum StateLane {
     /// The queue for disk jobs that a checkpoint may wait for.
     State,
-    /// Background segment merges.
+    /// Background segment merges, and saving hashes.
     Merge,
 }
 
@@ -65,7 +69,7 @@ impl StateJob {
     #[must_use]
     pub fn lane(&self) -> StateLane {
         match self {
-            StateJob::Merge(_) => StateLane::Merge,
+            StateJob::Merge(_) | StateJob::Hashes(_) => StateLane::Merge,
             StateJob::Store(_)
             | StateJob::Manifest(_)
             | StateJob::AdoptSnapshot
@@ -158,6 +162,17 @@ impl<V: Vfs> StateJobExecutor<V> {
                     Ok(StateJobDone::Removed)
                 }
             },
+            StateJob::Hashes(hashes) => {
+                let pace = |part: &Vec<u8>| observer.on_bytes_written(part.len());
+                match self
+                    .directory
+                    .save_hashes(hashes.encode(None).inspect(pace))
+                {
+                    // Waiting for space would hold up the merges that free it.
+                    Err(error) if !error.is_shortage() => Err(error),
+                    _ => Ok(StateJobDone::Hashes),
+                }
+            }
             StateJob::Manifest(manifest) => {
                 retry_while_short(observer, || self.directory.replace_manifest(&manifest))?;
                 Ok(StateJobDone::Manifest(manifest.index))

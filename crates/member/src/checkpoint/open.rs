@@ -251,7 +251,7 @@ pub(crate) fn load_checkpoint<V: Vfs>(
     for listed in &manifest.segments {
         segments.push(directory.open_segment(listed)?);
     }
-    decode_checkpoint(manifest, segments).map_err(|error| match error {
+    let mut loaded = decode_checkpoint(manifest, segments).map_err(|error| match error {
         CheckpointDecodeError::Body(error) => OpenError::Body {
             file: directory.manifest_path().display().to_string(),
             error,
@@ -263,7 +263,9 @@ pub(crate) fn load_checkpoint<V: Vfs>(
             directory: directory.path().display().to_string(),
             error,
         },
-    })
+    })?;
+    loaded.store.load_hashes(&directory.load_hashes());
+    Ok(loaded)
 }
 
 #[derive(Debug)]

@@ -108,7 +108,7 @@ impl Core {
                     self.emit_received_snapshot_outcome(index, true);
                 }
             }
-            StateJobDone::Removed => {}
+            StateJobDone::Removed | StateJobDone::Hashes => {}
         }
     }
 
@@ -155,6 +155,11 @@ impl Core {
         let sizes = self.apply.store_mut().borrow_view().sizes();
         self.consensus.set_state_bytes(sizes.in_use_bytes);
         self.apply.store_mut().on_checkpoint_durable(&segments);
+        if self.tight_merge_bytes.is_none()
+            && let Some(hashes) = self.apply.store_mut().take_hashes_to_save(&segments)
+        {
+            self.submit_state_job(StateJob::Hashes(hashes));
+        }
         self.apply.push_effect(ApplyEffect::Checkpointed(index));
         self.route_wal_outputs();
         self.route_apply_effects(false, 0);

@@ -55,23 +55,72 @@ fn dead_records_are_known_after_a_restart() {
     assert_no_lookups_of_old_records(&mut disk.crash_and_restore());
 }
 
-#[test]
-fn receiver_of_a_snapshot_reads_only_the_segments_that_lose_a_record() {
+/// A store whose one large segment has tombstones in most blocks, and saved hashes.
+fn store_with_saved_hashes(keys: usize) -> (FakeSegmentDisk, Store) {
     let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
-    write_segment(&mut disk, &mut store, 0..KEYS);
-    write_segment(&mut disk, &mut store, KEYS..KEYS + 3);
+    for key in 0..keys {
+        put(&mut store, key, 0);
+        if key % 10 == 9 {
+            delete(&mut store, key);
+        }
+    }
+    write_segment(&mut disk, &mut store, []);
+    store.set_flush_threshold_bytes(1000);
     compact_all(&mut store);
-    steps_to_compact_overwrite(&mut store, 100);
-    let view = store.view();
-    let steps = [Vec::new(), store.segment_hashes()].map(|hashes| {
-        let (image, encoders) = view.export_segments(SegmentId(1 << 24));
-        let segments = encoders
-            .into_iter()
-            .map(|it| open_segment(it.id(), encode_segment(it).expect("not empty")));
-        let received = Store::restore(&view.add_hashes(image, &hashes), segments.collect());
-        steps_to_compact_overwrite(&mut received.expect("export is valid"), KEYS)
-    });
-    assert!(steps[0] >= 20 && steps[1] < 4, "{steps:?}");
+    steps_to_compact_overwrite(&mut store, 20);
+    write_checkpoint(&mut disk, &mut store);
+    (disk, store)
+}
+
+#[test]
+fn block_hashes_survive_a_restart() {
+    let (mut disk, mut store) = store_with_saved_hashes(KEYS);
+    // This is too little work for another save, so one saved hash is outdated.
+    let saved = disk.hashes.clone();
+    steps_to_compact_overwrite(&mut store, 1000);
+    write_checkpoint(&mut disk, &mut store);
+    assert_eq!(disk.hashes, saved);
+    let with = steps_to_compact_overwrite(&mut disk.crash_and_restore(), 200);
+    disk.hashes.clear();
+    let without = steps_to_compact_overwrite(&mut disk.crash_and_restore(), 200);
+    assert!(with < 8 && without >= 20, "{with} and {without} steps");
+}
+
+#[test]
+fn block_hashes_reach_the_receiver_of_a_snapshot() {
+    let (store, first) = (store_with_saved_hashes(KEYS).1, SegmentId(1 << 24));
+    let (mut image, encoders) = store.view().export_segments(first);
+    image.block_hashes = store.block_hashes().encode(Some(first)).flatten().collect();
+    let segments = encoders
+        .into_iter()
+        .map(|it| open_segment(it.id(), encode_segment(it).expect("not empty")));
+    let mut received = Store::restore(&image, segments.collect()).expect("export is valid");
+    received.set_flush_threshold_bytes(1000);
+    assert!(received.take_hashes_to_save(&image.segments).is_some());
+    assert!(steps_to_compact_overwrite(&mut received, 200) < 8);
+}
+
+#[test]
+fn damaged_or_foreign_hashes_never_change_a_compaction_hash() {
+    let (mut disk, _) = store_with_saved_hashes(100);
+    let intact = disk.hashes.clone();
+    let mut files = vec![store_with_saved_hashes(101).0.hashes];
+    for at in 0..intact.len() {
+        files.push(intact[..at].to_vec());
+        files.push([&intact[..at], &[intact[at] ^ 1], &intact[at + 1..]].concat());
+    }
+    assert!(files.len() > 100);
+    for file in files {
+        disk.hashes = file;
+        steps_to_compact_overwrite(&mut disk.crash_and_restore(), 50);
+    }
+}
+
+#[test]
+fn hashes_of_format_1_are_used() {
+    let (mut disk, _) = store_with_saved_hashes(KEYS);
+    disk.hashes = include_bytes!("../../testdata/kvorum-hashes-1").to_vec();
+    assert!(steps_to_compact_overwrite(&mut disk.crash_and_restore(), 200) < 8);
 }
 
 #[test]

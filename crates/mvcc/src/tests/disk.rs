@@ -13,6 +13,7 @@ const STEP_BYTES: usize = 100;
 #[derive(Debug, Default)]
 pub(super) struct FakeSegmentDisk {
     pub(super) files: BTreeMap<SegmentId, Bytes>,
+    pub(super) hashes: Vec<u8>,
     jobs: VecDeque<StoreJob>,
     /// The last durable checkpoint.
     pub(super) durable: Option<StoreImage>,
@@ -61,6 +62,9 @@ impl FakeSegmentDisk {
             return false;
         };
         store.on_checkpoint_durable(&image.segments);
+        if let Some(hashes) = store.take_hashes_to_save(&image.segments) {
+            self.hashes = hashes.encode(None).flatten().collect();
+        }
         self.durable = Some(image);
         true
     }
@@ -76,7 +80,9 @@ impl FakeSegmentDisk {
         self.files.retain(|id, _| image.segments.contains(id));
         let segments = image.segments.iter();
         let segments = segments.map(|id| open_segment(*id, self.files[id].clone()));
-        Store::restore(image, segments.collect()).expect("checkpoint is valid")
+        let mut store = Store::restore(image, segments.collect()).expect("checkpoint is valid");
+        store.load_hashes(&self.hashes);
+        store
     }
 }
 

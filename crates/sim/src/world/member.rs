@@ -459,6 +459,7 @@ impl Simulation {
             DiskJob::State(checkpoint::StateJob::Store(StoreJob::Remove(_))) => {
                 self.count_event("segment removals");
             }
+            DiskJob::State(checkpoint::StateJob::Hashes(_)) => self.count_event("hashes saved"),
             DiskJob::Read(_) => self.count_event("WAL reads for followers"),
             DiskJob::Log(_) | DiskJob::State(_) => {}
         }
@@ -632,6 +633,7 @@ fn describe_checkpoint_job(job: &checkpoint::StateJob) -> String {
             format!("write the manifest at index {}", manifest.index)
         }
         checkpoint::StateJob::History(record) => format!("save the history {}", record.stamp),
+        checkpoint::StateJob::Hashes(_) => "save the hashes".to_owned(),
         checkpoint::StateJob::AdoptSnapshot => "adopt the received snapshot".to_owned(),
     }
 }

@@ -5,6 +5,8 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+
 use super::error::CREATING;
 use super::{
     CheckpointFileError, ListedSegment, MANIFEST_NAME, Manifest, NEXT_MANIFEST_NAME,
@@ -15,6 +17,9 @@ use crate::vfs::{DiskSpace, FILE_MODE, OpenMode, Vfs, VfsFile as _, read_whole_f
 
 /// Maximum size of one write call.
 const WRITE_BYTES: usize = 1 << 20;
+
+/// File name of the hashes that save a compaction from reading the segments.
+const HASHES_NAME: &str = "hashes";
 
 /// The directory that holds the manifest and the segments.
 #[derive(Clone, Debug)]
@@ -284,18 +289,51 @@ impl<V: Vfs> CheckpointDir<V> {
         manifest: &Manifest,
     ) -> Result<(), CheckpointFileError> {
         let (temp_name, name) = (self.path.join(temp_name), self.path.join(name));
-        let left_over = self.vfs.exists(&temp_name);
-        if left_over.map_err(|error| disk_error(&temp_name, "checking for existence", error))? {
-            self.remove_file(&temp_name)?;
-        }
-        let create = OpenMode::CreateNew { mode: FILE_MODE };
-        let mut file = self.open_and_write(&temp_name, create, 0, &manifest.encode())?;
+        let mut file = self.recreate(&temp_name, &manifest.encode())?;
         file.sync()
             .map_err(|error| disk_error(&temp_name, "syncing", error))?;
         self.vfs
             .rename(&temp_name, &name)
             .map_err(|error| disk_error(&temp_name, "renaming", error))?;
         self.sync_directory()
+    }
+
+    fn recreate(&self, name: &Path, bytes: &[u8]) -> Result<V::File, CheckpointFileError> {
+        let exists = self.vfs.exists(name);
+        if exists.map_err(|error| disk_error(name, "checking for existence", error))? {
+            self.remove_file(name)?;
+        }
+        self.open_and_write(name, OpenMode::CreateNew { mode: FILE_MODE }, 0, bytes)
+    }
+
+    /// Reads the saved hashes. They only save time, so an unreadable file counts as empty.
+    #[must_use]
+    pub fn load_hashes(&self) -> Bytes {
+        let file = self.vfs.open(&self.path.join(HASHES_NAME), OpenMode::Read);
+        file.and_then(|it| read_whole_file(&it)).unwrap_or_default()
+    }
+
+    /// Replaces the saved hashes. A crash may leave any part of them.
+    ///
+    /// # Errors
+    ///
+    /// [`CheckpointFileError`] on an I/O error.
+    pub fn save_hashes(
+        &self,
+        parts: impl Iterator<Item = Vec<u8>>,
+    ) -> Result<(), CheckpointFileError> {
+        let name = self.path.join(HASHES_NAME);
+        let failed = |error| disk_error(&name, "writing", error);
+        let (mut file, mut offset) = (self.recreate(&name, &[])?, 0);
+        for part in parts {
+            file.write_at(offset as u64, &part).map_err(failed)?;
+            offset += part.len();
+            // Otherwise the kernel would write the whole file at once, and stall the WAL.
+            if offset % WRITE_BYTES < part.len() {
+                file.sync().map_err(failed)?;
+            }
+        }
+        Ok(())
     }
 
     /// Removes a segment that no durable manifest lists. Open ones stay readable.

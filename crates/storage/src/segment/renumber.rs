@@ -21,16 +21,21 @@ impl Segment {
         let file = self.bytes();
         let header = encode_header(id);
         let checksum_at = file.len() - TRAILER_BYTES + CHECKSUM_AT;
-        // A CRC is linear: it changes by the difference between the headers, shifted past the tables.
-        let difference = crc32c::crc32c(&header) ^ crc32c::crc32c(&encode_header(self.id()));
-        let table_bytes = checksum_at - self.revision_table_offset();
-        let checksum = crc32c::crc32c_combine(difference, self.checksum(), table_bytes);
-        let end = [&checksum.to_le_bytes()[..], &END_MAGIC].concat();
+        let end = [&self.checksum_with_id(id).to_le_bytes()[..], &END_MAGIC].concat();
         [
             Bytes::copy_from_slice(&header),
             file.slice(HEADER_BYTES..checksum_at),
             end.into(),
         ]
+    }
+
+    /// The table checksum that the file would have under this ID.
+    #[must_use]
+    pub fn checksum_with_id(&self, id: SegmentId) -> u32 {
+        // A CRC is linear: it changes by the difference between the headers, shifted past the tables.
+        let [new, old] = [id, self.id()].map(|it| crc32c::crc32c(&encode_header(it)));
+        let table_bytes = self.tables_byte_range().len() - TRAILER_BYTES + CHECKSUM_AT;
+        crc32c::crc32c_combine(new ^ old, self.checksum(), table_bytes)
     }
 }
 

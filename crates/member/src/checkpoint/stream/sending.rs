@@ -45,8 +45,8 @@ impl SnapshotStreamEncoder {
     pub fn new(state: &BackendExport) -> Self {
         let metadata = state.snapshot_metadata();
         let first = first_snapshot_segment_id(metadata.index());
-        let (image, segments) = state.keys().export_segments(first);
-        let image = state.keys().add_hashes(image, &state.segment_hashes);
+        let (mut image, segments) = state.keys().export_segments(first);
+        image.block_hashes = state.block_hashes.encode(Some(first)).flatten().collect();
         let manifest = Manifest {
             index: kvorum_proto::ids::LogIndex(metadata.index()),
             term: kvorum_proto::ids::Term(metadata.term()),
