@@ -251,30 +251,56 @@ fn run_round(context: &mut ScenarioContext<'_>) -> Result<RoundOutcome> {
         let compactor = scope.spawn(|| upkeep::compact(run, revision));
         let granter = scope.spawn(|| upkeep::grant_leases(run));
         let sampler = scope.spawn(|| upkeep::sample_usage(run));
-        let writer = scope.spawn(|| writer.run());
-        let (operated, written) = (operator.cause_faults(), || join(writer));
         // After a failure the other threads must not run to the end.
-        run.is_over.store(operated.is_err(), Ordering::Relaxed);
-        let written = written();
+        let abort = || run.is_over.store(true, Ordering::Relaxed);
+        let writer = scope.spawn(move || writer.run().inspect_err(|_| abort()));
+        let operated = operator.cause_faults().inspect_err(|_| abort());
+        let written = join(writer);
         run.is_over.store(true, Ordering::Relaxed);
-        let (operated, written) = (operated?, written?);
+        let passes = (run.began.elapsed().div_duration_f64(cycle) / CYCLES_PER_PASS) as u32;
+        let mut outcome = join(sampler)?.into_outcome(cycle, passes.min(run.passes));
+        outcome.failure = growth::describe_growth(&outcome).filter(|_| must_settle);
+        let written = note_failure(&mut outcome, written);
+        let operated = note_failure(&mut outcome, operated);
+        for thread in listers.into_iter().chain([compactor, granter]) {
+            note_failure(&mut outcome, join(thread));
+        }
+        let missed = watchers.map(join).into_iter().sum::<Result<u64>>();
+        if let Some(missed) = note_failure(&mut outcome, missed) {
+            outcome = outcome.with_figure("missed", missed as f64);
+        }
+        let Some(written) = written else {
+            return Ok(outcome);
+        };
         for (cause, count) in &written.causes {
             eprintln!("{count} writes failed: {cause}");
         }
-        let missed = watchers.map(join).into_iter().sum::<Result<u64>>()?;
-        listers.map(join).into_iter().collect::<Result<()>>()?;
-        join(compactor)?;
-        join(granter)?;
-        let mut lost = written.lost;
-        for member in 0..MEMBERS {
-            lost += written.count_missing(&resources.read_revisions(&run.endpoint_near(member)?)?);
+        outcome = with_latencies(outcome, &written);
+        let Some(operated) = operated else {
+            return Ok(outcome);
+        };
+        if let Some(lost) = note_failure(&mut outcome, count_lost(run, &written)) {
+            outcome = outcome.with_figure("lost", lost as f64);
         }
-        let mut outcome = join(sampler)?.into_outcome(run);
-        outcome.failure = growth::describe_growth(&outcome).filter(|_| must_settle);
-        Ok(with_results(outcome, run, &operated, &written)
-            .with_figure("lost", lost as f64)
-            .with_figure("missed", missed as f64))
+        Ok(with_results(outcome, run, &operated, &written))
     })
+}
+
+/// An error fails the round, but keeps what a long run has measured.
+fn note_failure<T>(outcome: &mut RoundOutcome, result: Result<T>) -> Option<T> {
+    if let Err(error) = &result {
+        let earlier = outcome.failure.take().map(|it| it + "; ");
+        outcome.failure = Some(format!("{}{error:#}", earlier.unwrap_or_default()));
+    }
+    result.ok()
+}
+
+fn count_lost(run: &Run, written: &WriteReport) -> Result<u64> {
+    let mut lost = written.lost;
+    for member in 0..MEMBERS {
+        lost += written.count_missing(&run.resources.read_revisions(&run.endpoint_near(member)?)?);
+    }
+    Ok(lost)
 }
 
 fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
@@ -283,12 +309,7 @@ fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
         .map_err(|_| anyhow!("a benchmark thread panicked"))?
 }
 
-fn with_results(
-    mut outcome: RoundOutcome,
-    run: &Run,
-    operated: &OperatorReport,
-    written: &WriteReport,
-) -> RoundOutcome {
+fn with_latencies(mut outcome: RoundOutcome, written: &WriteReport) -> RoundOutcome {
     let p99 = |phase| Some(written.latencies.get(&phase)?.percentiles().p99 / 1e3);
     if let Some(quiet) = p99(Phase::Quiet) {
         outcome = outcome.with_figure("p99", quiet);
@@ -302,12 +323,21 @@ fn with_results(
                 .extend(p99(phase).map(|it| (name.to_owned(), it / quiet)));
         }
     }
+    outcome.series.push(written.slowest_per_second());
+    outcome
+}
+
+fn with_results(
+    outcome: RoundOutcome,
+    run: &Run,
+    operated: &OperatorReport,
+    written: &WriteReport,
+) -> RoundOutcome {
     let is_near_kill = |due: &&Instant| {
         let mut kills = operated.killed_at.iter().copied();
         kills.any(|kill| kill.max(**due) - kill.min(**due) <= Duration::from_secs(1))
     };
     let near_kill = written.failures.iter().filter(is_near_kill).count();
-    outcome.series.push(written.slowest_per_second());
     let writes = run.resources.writes_per_second() * operated.before_faults.as_secs_f64();
     outcome
         .with_figure("kills", operated.deaths.into())
@@ -324,4 +354,19 @@ fn with_results(
         )
         .with_figure("catch_up", operated.catch_up.as_secs_f64())
         .with_figure("transfer", operated.transfer.as_secs_f64())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{RoundOutcome, anyhow, note_failure};
+
+    #[test]
+    fn failures_add_up_and_keep_the_figures() {
+        let mut outcome = RoundOutcome::default().with_figure("disk", 7.0);
+        let results = [Err(anyhow!("first")), Ok(1), Err(anyhow!("second"))];
+        let values = results.map(|it| note_failure(&mut outcome, it));
+        assert_eq!(values, [None, Some(1), None]);
+        assert_eq!(outcome.failure.as_deref(), Some("first; second"));
+        assert_eq!(outcome.figures["disk"], 7.0);
+    }
 }

@@ -3,7 +3,7 @@
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 
 use super::{
     CALL_TIMEOUT, CYCLES_PER_PASS, MEMBERS, POLL, Phase, Run, SPARED_MEMBER, ServingMember, lock,
@@ -151,6 +151,7 @@ impl<'a> Operator<'a> {
 
     fn supervise_until(&mut self, moment: Instant) -> Result<()> {
         while Instant::now() < moment {
+            ensure!(!self.run.is_over(), "the writer has stopped early");
             std::thread::sleep(POLL);
             while let Some(member) = self.servers.reap_dead_member()? {
                 self.deaths += 1;

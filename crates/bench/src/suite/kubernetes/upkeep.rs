@@ -92,6 +92,14 @@ pub(super) fn sample_usage(run: &Run) -> Result<UsageSamples> {
         samples
             .disk
             .extend(disk.max().map(|it| (seconds, it as f64 / 1e6)));
+        // These lines outlive a run that is killed.
+        if run.passes > 1 && samples.disk.len() % SAMPLES_PER_CYCLE as usize == 1 {
+            let [memory, spared, disk] = [&samples.memory, &samples.spared_memory, &samples.disk]
+                .map(|points| points.last().map_or(0.0, |it| it.1));
+            eprintln!(
+                "{seconds:.0} s: memory {memory:.0} MB, spared {spared:.0} MB, disk {disk:.0} MB"
+            );
+        }
         at += run.cycle / SAMPLES_PER_CYCLE;
     }
     ensure!(
@@ -102,9 +110,11 @@ pub(super) fn sample_usage(run: &Run) -> Result<UsageSamples> {
 }
 
 impl UsageSamples {
-    pub(super) fn into_outcome(self, run: &Run) -> RoundOutcome {
+    /// The ratios cover only the finished `passes`.
+    pub(super) fn into_outcome(self, cycle: Duration, passes: u32) -> RoundOutcome {
         let mut outcome = RoundOutcome::default();
-        let (end, pass_seconds) = (run.cycles(), CYCLES_PER_PASS * run.cycle.as_secs_f64());
+        let end = CYCLES_PER_PASS * f64::from(passes);
+        let pass_seconds = CYCLES_PER_PASS * cycle.as_secs_f64();
         for (name, points) in [
             ("memory", self.memory),
             ("disk", self.disk),
@@ -113,19 +123,20 @@ impl UsageSamples {
             if points.is_empty() {
                 continue;
             }
-            if let Some(trend) = growth::trend(&points, run.passes, pass_seconds) {
+            if let Some(trend) = growth::trend(&points, passes, pass_seconds) {
                 outcome = outcome.with_figure(&format!("{name}_trend"), trend);
             }
             let peak = |cycles: std::ops::Range<f64>| {
                 let within = points
                     .iter()
-                    .filter(|it| cycles.contains(&(it.0 / run.cycle.as_secs_f64())));
+                    .filter(|it| cycles.contains(&(it.0 / cycle.as_secs_f64())));
                 within.map(|it| it.1).fold(0.0, f64::max)
             };
-            let growth = peak(end - 1.0..end) / peak(3.0..4.0);
-            outcome = outcome
-                .with_figure(name, peak(0.0..end))
-                .with_figure(&format!("{name}_growth"), growth);
+            outcome = outcome.with_figure(name, peak(0.0..f64::INFINITY));
+            if passes > 0 {
+                let growth = peak(end - 1.0..end) / peak(3.0..4.0);
+                outcome = outcome.with_figure(&format!("{name}_growth"), growth);
+            }
             outcome.series.push(TimeSeries {
                 name: name.to_owned(),
                 unit: "MB".to_owned(),
@@ -133,5 +144,27 @@ impl UsageSamples {
             });
         }
         outcome
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, UsageSamples};
+
+    #[test]
+    fn aborted_run_keeps_all_samples_and_compares_whole_passes() {
+        let outcome_after = |seconds: u32| {
+            let points = (0..seconds).map(|at| (f64::from(at), f64::from(1 + at / 15)));
+            let samples = UsageSamples {
+                disk: points.collect(),
+                ..UsageSamples::default()
+            };
+            samples.into_outcome(Duration::from_secs(1), seconds / 15)
+        };
+        let late = outcome_after(80);
+        assert_eq!(late.series[0].points.len(), 80);
+        let figures = ["disk", "disk_growth", "disk_trend"].map(|it| late.figures[it]);
+        assert_eq!(figures, [6.0, 5.0, 1.25]);
+        assert_eq!(outcome_after(2).figures.len(), 1);
     }
 }
