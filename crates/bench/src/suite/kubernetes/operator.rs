@@ -19,6 +19,8 @@ const RETURNS_AT: f64 = 6.5;
 const WIPED_AT: f64 = 9.25;
 const LEADER_MOVED_AT: f64 = 11.5;
 const KILLED_AT: f64 = 12.5;
+/// A leader needs more memory, so passes are comparable only if the spared member leads in each.
+const LEADER_MOVED_BACK_AT: f64 = 14.5;
 /// The `RestartSec` of the packaged unit.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
 
@@ -78,9 +80,11 @@ impl<'a> Operator<'a> {
             self.supervise_until(time_of(WIPED_AT))?;
             transfer = transfer.max(self.replace_follower()?);
             self.supervise_until(time_of(LEADER_MOVED_AT))?;
-            self.move_leader_off_spared_member()?;
+            self.set_spared_member_leading(false)?;
             self.supervise_until(time_of(KILLED_AT))?;
             killed_at.push(self.kill_and_restart_leader()?);
+            self.supervise_until(time_of(LEADER_MOVED_BACK_AT))?;
+            self.set_spared_member_leading(true)?;
             self.supervise_until(time_of(CYCLES_PER_PASS))?;
             eprintln!("finished pass {} of {}", pass + 1, run.passes);
         }
@@ -120,10 +124,12 @@ impl<'a> Operator<'a> {
         self.restart(wiped, Phase::Transfer)
     }
 
-    fn move_leader_off_spared_member(&self) -> Result<()> {
-        if self.run.passes > 1 && self.servers.wait_for_leader()? == SPARED_MEMBER {
+    fn set_spared_member_leading(&self, should_lead: bool) -> Result<()> {
+        let leader = self.servers.wait_for_leader()?;
+        if self.run.passes > 1 && (leader == SPARED_MEMBER) != should_lead {
+            let target = self.member_id(if should_lead { SPARED_MEMBER } else { 0 })?;
             *lock(&self.run.fault) = Some(Phase::Election);
-            api::move_leader(&self.run.endpoint_near(SPARED_MEMBER)?, self.member_id(0)?)?;
+            api::move_leader(&self.run.endpoint_near(leader)?, target)?;
             *lock(&self.run.fault) = None;
         }
         Ok(())
