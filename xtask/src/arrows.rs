@@ -44,7 +44,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-threads",
         ],
     ),
-    ("kvorum-snapshot", &["kvorum-storage", "kvorum-member"]),
+    (
+        "kvorum-snapshot",
+        &["kvorum-proto", "kvorum-storage", "kvorum-member"],
+    ),
     ("kvorum-logging", &["kvorum-go"]),
     (
         "kvorum-metrics",
@@ -244,7 +247,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("kvorum-net", &["kvorum-go", "kvorum-proto"]),
     ("kvorum-client", &["kvorum-net", "kvorum-proto"]),
     ("kvorum-examples", &["kvorum-client"]),
-    ("kvorum-cli", &["kvorum-go"]),
+    ("kvorum-cli", &["kvorum-go", "kvorum-proto"]),
     (
         "kvorum-proxy",
         &[
