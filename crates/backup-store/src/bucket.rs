@@ -32,6 +32,8 @@ pub struct Bucket {
     prefix: Path,
     pub(crate) kind: BucketKind,
     pub(crate) uploads: Arc<Uploads>,
+    /// Whether an operator waits for its listings, which then count their progress.
+    pub(crate) is_awaited: bool,
 }
 
 #[derive(Clone)]
@@ -55,6 +57,7 @@ impl Bucket {
                     prefix: prefix.clone(),
                     kind: BucketKind::S3(s3),
                     uploads,
+                    is_awaited: false,
                 }
             }
             Location::Folder(folder) => Self {
@@ -65,6 +68,7 @@ impl Bucket {
                     Arc::clone(&uploads),
                 ))),
                 uploads,
+                is_awaited: false,
             },
         })
     }

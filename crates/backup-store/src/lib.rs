@@ -19,5 +19,5 @@ pub use failure::FailureCause;
 pub use folder::mounts::ExpectedMounts;
 pub use keys::{Identities, Recipients, describe_key_path};
 pub use location::Location;
-pub use reader::{BackupReader, ReadProgress};
+pub use reader::BackupReader;
 pub use uploads::Uploads;

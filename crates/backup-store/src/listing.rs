@@ -6,6 +6,7 @@ use std::ops::Range;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvorum_backup::{Catalog, Chain, ChainId, Object, ObjectName, Survey, split_branches};
 use kvorum_proto::ids::LogIndex;
+use kvorum_proto::progress::Progress;
 
 use crate::bucket::{Bucket, BucketKind, run_blocking};
 use crate::failure::{FailureCause, describe_error};
@@ -142,12 +143,17 @@ impl Bucket {
             matches!(self.kind, BucketKind::S3(_)),
             id.log_offset(range.start),
         );
+        let start = || Progress::items("Listing the backup", "files", 0);
+        let mut progress = self.is_awaited.then(start);
         self.list_paths(
             id,
             id.log_folder(),
             Some(offset),
             show,
             move |chain, path| {
+                if let Some(progress) = &mut progress {
+                    progress.add(1);
+                }
                 let Some(object) = ObjectName::parse(path).map(|name| name.object) else {
                     return true;
                 };
@@ -238,7 +244,7 @@ impl Bucket {
         relative: String,
         offset: Option<String>,
         show: Show,
-        add: impl Fn(&mut Chain, &str) -> bool + Send + 'static,
+        mut add: impl FnMut(&mut Chain, &str) -> bool + Send + 'static,
     ) -> io::Result<Chain> {
         let mut chain = Chain::default();
         if let BucketKind::Folder(folder) = &self.kind {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::{Buf as _, Bytes};
 use futures_util::{Stream, StreamExt as _, stream};
 use kvorum_backup::{Catalog, ObjectName, ObjectSource};
+use kvorum_proto::progress::Progress;
 use object_store::path::Path;
 use object_store::{GetOptions, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt as _};
 use tokio::runtime::{Builder, Runtime};
@@ -29,34 +30,21 @@ const DOWNLOAD_BYTES_MIN: u64 = 1 << 20;
 /// More than a log object with the largest possible request. It bounds what a damaged object can unpack to.
 const LOG_BYTES_MAX: u64 = 3 << 30;
 
-/// How much of a download has been consumed, and its total. Each download begins with 0.
-#[derive(Clone, Copy, Debug)]
-pub enum ReadProgress {
-    /// Stored bytes of a base.
-    Base(u64, u64),
-    /// Log objects.
-    Log(u64, u64),
-}
-
 /// Lists and reads a backup.
-pub struct BackupReader<'a> {
+pub struct BackupReader {
     runtime: Runtime,
     bucket: Bucket,
     identities: Identities,
     download_bytes_max: u64,
-    report: &'a dyn Fn(ReadProgress),
 }
 
-impl<'a> BackupReader<'a> {
-    /// Creates a reader that tells `report` how far it has come.
+impl BackupReader {
+    /// Creates a reader.
     ///
     /// # Errors
     /// Threads cannot be started.
-    pub fn new(
-        bucket: Bucket,
-        identities: Identities,
-        report: &'a dyn Fn(ReadProgress),
-    ) -> io::Result<Self> {
+    pub fn new(mut bucket: Bucket, identities: Identities) -> io::Result<Self> {
+        bucket.is_awaited = true;
         Ok(Self {
             // glibc keeps freed memory for each thread that has allocated an object's buffer, so only one does.
             runtime: Builder::new_multi_thread()
@@ -66,7 +54,6 @@ impl<'a> BackupReader<'a> {
             bucket,
             identities,
             download_bytes_max: DOWNLOAD_BYTES_MAX,
-            report,
         })
     }
 
@@ -122,7 +109,7 @@ impl<'a> BackupReader<'a> {
     }
 }
 
-impl ObjectSource for BackupReader<'_> {
+impl ObjectSource for BackupReader {
     fn open_base(&self, name: ObjectName) -> io::Result<impl Read> {
         let path = self.bucket.path(&name.to_string());
         let size = self
@@ -132,7 +119,7 @@ impl ObjectSource for BackupReader<'_> {
             .size;
         let range_bytes = self.download_bytes_max / (CONCURRENT_RANGES as u64 + 1);
         let offsets = (0..size).step_by(range_bytes as usize);
-        let requests = offsets.clone().map(move |offset| {
+        let requests = offsets.map(move |offset| {
             let (store, path) = (self.bucket.store.clone(), path.clone());
             let range = offset..size.min(offset + range_bytes);
             let options = GetOptions {
@@ -144,10 +131,9 @@ impl ObjectSource for BackupReader<'_> {
                 read_body(response.map_err(describe_error)?).await
             }
         });
-        let progress = offsets.map(move |offset| (self.report)(ReadProgress::Base(offset, size)));
-        let chunks = progress
-            .zip(self.fetch_ahead(stream::iter(requests), CONCURRENT_RANGES))
-            .map(|((), chunk)| chunk);
+        let mut progress = Progress::bytes("Loading the base", size);
+        let chunks = self.fetch_ahead(stream::iter(requests), CONCURRENT_RANGES);
+        let chunks = chunks.inspect(move |it| progress.add(it.as_ref().map_or(0, Bytes::len)));
         codec::decode(
             ChunkReader {
                 chunks,
@@ -173,11 +159,12 @@ impl ObjectSource for BackupReader<'_> {
                 unpack_log(&stored, &identities)
             }
         });
-        let progress = (0..).map(move |done| {
+        let mut progress = Progress::files("Replaying the log", names.len());
+        let turns = (0..).map(move |done| {
             awaited.send_replace(done);
-            (self.report)(ReadProgress::Log(done, names.len() as u64));
+            progress.add(usize::from(done > 0));
         });
-        progress
+        turns
             .zip(self.fetch_ahead(contents, UNPACKED_LOGS))
             .map(|((), content)| content)
     }

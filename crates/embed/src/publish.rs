@@ -9,9 +9,10 @@ use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::membershippb::{
     Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest,
 };
+use kvorum_proto::progress::Progress;
 use kvorum_runtime::{MemberHandle, bootstrap};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -52,6 +53,19 @@ pub(crate) async fn publish_member_attributes_and_initial_version(
             ver: CLUSTER_VERSION.to_string(),
         };
         propose_until_applied(config, member, &Payload::ClusterVersionSet(version)).await;
+    }
+}
+
+/// Awaits `work`, and counts the entries that the member applies meanwhile, from its WAL or from the leader.
+pub(crate) async fn show_catch_up<T>(member: &MemberHandle, work: impl Future<Output = T>) -> T {
+    let (mut work, first) = (std::pin::pin!(work), member.read_view().applied.0);
+    let mut progress = Progress::items("Applying the log", "entries", 0);
+    loop {
+        if let Ok(result) = timeout(RETRY_DELAY, &mut work).await {
+            return result;
+        }
+        let applied = member.read_view().applied.0;
+        progress.add(applied.saturating_sub(first + progress.done) as usize);
     }
 }
 

@@ -262,12 +262,16 @@ async fn serve(
     let services = kvorum_api::v3::create_services(config, member.clone(), Arc::clone(&metrics));
     let server = ports::start_client_server(config, bound, services, &member, metrics, tracer);
     ports::log_listening_ports(config, member.identity());
-    let joining = async {
+    let catching_up = async {
         upkeep::run_startup_defrag_and_corruption_check(config, &member, has_restarted).await?;
         if has_restarted && has_served_before(&member).await {
             server.start_serving_snapshots();
         }
         publish::publish_member_attributes_and_initial_version(config, &member).await;
+        anyhow::Ok(())
+    };
+    let joining = async {
+        publish::show_catch_up(&member, catching_up).await?;
         admission.confirm_membership();
         // The member has caught up by now, so the first measurement is current.
         kvorum_runtime::enforce_quota_file(&member, config)?;

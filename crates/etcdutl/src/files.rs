@@ -6,7 +6,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kvorum_cli::progress::{ProgressUnit, reporter};
 use kvorum_cli::{CommandError, ParsedArgs, go, input};
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::official;
@@ -15,8 +14,6 @@ use kvorum_storage::bolt::{BoltReadError, BoltReader, Patch, rewrite};
 use kvorum_storage::vfs::{
     BufferedFileWriter, FILE_MODE, OpenMode, OsFile, OsVfs, SyncMode, Vfs as _,
 };
-
-use crate::progress::show_growth;
 
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -122,7 +119,7 @@ pub(crate) fn replace_with_patched_copy(
         let output = rewrite(file, patch, output).map_err(|error| file_error(path, &error))?;
         output.finish().map(drop).map_err(failed)
     };
-    show_growth("Writing the database", directory, write)
+    write()
         .and_then(|()| {
             vfs.rename(&unfinished, path)
                 .and_then(|()| vfs.sync_directory(directory))
@@ -166,6 +163,5 @@ pub(crate) fn lock_member_directory(
 }
 
 pub(crate) fn verify_checksum(path: &Path) -> Result<Checksum, CheckError> {
-    let mut report = reporter("Checking the snapshot", ProgressUnit::Bytes);
-    kvorum_snapshot::verify_checksum(&OsVfs::default(), path, &mut report)
+    kvorum_snapshot::verify_checksum(&OsVfs::default(), path)
 }

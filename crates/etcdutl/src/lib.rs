@@ -10,7 +10,7 @@
 //! - `members`: parses the initial cluster for a restore.
 //! - `files`: database file access.
 //! - `output`: output formats.
-//! - `log`, `progress`: log lines and progress bars.
+//! - `log`: log lines.
 
 mod commands;
 mod empty_database;
@@ -18,13 +18,12 @@ mod files;
 mod log;
 mod members;
 mod output;
-mod progress;
 mod run;
 mod saved_keys;
 mod scratch;
 mod settings_file;
 
-use kvorum_cli::{CommandError, completion, line, print_text, process};
+use kvorum_cli::{CommandError, completion, line, print_text, process, progress};
 
 pub use commands::{CHAIN, IDENTITY, RESTORE_FLAGS};
 pub use empty_database::empty_database;
@@ -39,6 +38,7 @@ pub use saved_keys::{SavedKeys, SavedMoment};
 /// # Errors
 /// The arguments are invalid, or the command fails.
 pub fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
+    progress::observe(|it| progress::draw_or_log(it, log::progress));
     process::ignore_sigxfsz().map_err(|error| CommandError::error(error.to_string()))?;
     if let Some(candidates) = completion::handle_completion_request(&commands::TOOL, arguments) {
         print_text(&candidates);

@@ -4,7 +4,8 @@
 use std::fmt::Display;
 use std::time::SystemTime;
 
-use kvorum_cli::{go, print_stderr};
+use kvorum_cli::go;
+use kvorum_cli::progress::print_above_bar;
 
 #[must_use = "nothing is logged without `write`"]
 pub(crate) struct LogLine {
@@ -22,6 +23,10 @@ pub(crate) fn error(caller: &str, message: &str) -> LogLine {
 
 pub(crate) fn warn(caller: &str, message: &str) -> LogLine {
     LogLine::new("warn", caller, message)
+}
+
+pub(crate) fn progress(step: &str, done: &str) {
+    info("log.rs", step).text("done", done).write();
 }
 
 impl LogLine {
@@ -50,6 +55,6 @@ impl LogLine {
         if !self.fields.is_empty() {
             text += &format!("\t{{{}}}", self.fields.join(", "));
         }
-        print_stderr(&text);
+        print_above_bar(&text);
     }
 }

@@ -11,7 +11,6 @@ use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use kvorum_storage::vfs::{OsVfs, SyncMode};
 
 use crate::files;
-use crate::progress::show_growth;
 use crate::run::restore_backup;
 use crate::scratch::ScratchDirectory;
 
@@ -73,8 +72,7 @@ impl SavedKeys {
         }
         files::verify_checksum(path).map_err(|error| files::file_error(path, &error))?;
         let (vfs, reader) = (OsVfs::new(SyncMode::Never), files::open_database(path)?);
-        let import = || official::import_keys(&vfs, path, reader, scratch);
-        let view = show_growth("Loading the snapshot", scratch, import);
+        let view = official::import_keys(&vfs, path, reader, scratch);
         view.map(Self).map_err(files::error_with_causes)
     }
 

@@ -5,7 +5,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use kvorum_cli::failure::refuse;
-use kvorum_cli::progress::{ProgressUnit, reporter};
 use kvorum_cli::{CommandError, process};
 use kvorum_member::apply::Apply;
 use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs};
@@ -46,8 +45,7 @@ impl ScratchDirectory {
     /// Writes a snapshot of `state`, and renames it to the `output` that this directory is [beside](Self::beside).
     pub(crate) fn save_snapshot(&self, state: &Apply, output: &Path) -> Result<(), CommandError> {
         let (unfinished, path) = (self.path().join("snapshot"), Path::new(".").join(output));
-        let mut report = reporter("Writing the snapshot", ProgressUnit::Bytes);
-        kvorum_snapshot::save(&OsVfs::default(), state, &unfinished, &path, &mut report)
+        kvorum_snapshot::save(&OsVfs::default(), state, &unfinished, &path)
             .map_err(|error| io_error("write", output, &error))
     }
 

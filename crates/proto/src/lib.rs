@@ -12,6 +12,8 @@ pub mod grpc;
 pub mod ids;
 pub mod list;
 mod prefix;
+#[doc(hidden)]
+pub mod progress;
 mod requests;
 mod retention;
 

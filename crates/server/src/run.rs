@@ -9,6 +9,7 @@ use crate::member::{ExitReason, run_member_and_flush_logs};
 use crate::{
     downgrade, limits, packaged, preflight, proxies, recovery_plan, service, signals, systemd,
 };
+use kvorum_cli::progress;
 use kvorum_config::{self as config, STATUS_FAILED};
 use kvorum_embed::binary::UnusableSetting;
 use kvorum_logging::format_error_chain;
@@ -22,6 +23,11 @@ pub(crate) fn run(arguments: &[OsString], mut variables: Vec<(OsString, OsString
     // Disable huge pages first, because memory already backed by huge pages keeps them.
     let deferred_huge_pages = DeferredHugePages::disable_for_now();
     log::install_panic_hook();
+    progress::observe(|it| {
+        progress::log_if_due(it, |step, done| {
+            LogLine::info(step).display_field("done", done).write();
+        });
+    });
     signals::ignore_sigxfsz();
     limits::raise_open_file_limit();
     if let Some(exit) = downgrade::convert_if_requested(arguments) {

@@ -8,6 +8,7 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use kvorum_member::backend::import::{BackendImportError, KeyBucketReader};
 use kvorum_member::official::MARKER_FIRST_LINE;
+use kvorum_proto::progress::Progress;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
 use kvorum_storage::vfs::{OpenMode, OsVfs};
 
@@ -92,24 +93,20 @@ fn check_head(file: &File) -> Result<(), CheckError> {
 ///
 /// # Errors
 /// See [`CheckError`].
-pub fn verify_checksum(
-    vfs: &OsVfs,
-    path: &Path,
-    report: &mut dyn FnMut(u64, u64),
-) -> Result<Checksum, CheckError> {
+pub fn verify_checksum(vfs: &OsVfs, path: &Path) -> Result<Checksum, CheckError> {
     let mut file = vfs.open_file(path, OpenMode::Read)?;
     check_head(&file)?;
     file.rewind()?;
     let length = file.metadata()?.len();
     let is_appended = length % SECTOR_BYTES == SHA256_OUTPUT_LEN as u64;
     let total = length - u64::from(is_appended) * SHA256_OUTPUT_LEN as u64;
-    let (mut hash, mut buffer, mut done) = (Context::new(&SHA256), vec![0; READ_BYTES], 0);
-    while done < total {
-        let chunk = &mut buffer[..(total - done).min(READ_BYTES as u64) as usize];
+    let (mut hash, mut buffer) = (Context::new(&SHA256), vec![0; READ_BYTES]);
+    let mut progress = Progress::bytes("Checking the snapshot", total);
+    while progress.done < total {
+        let chunk = &mut buffer[..(total - progress.done).min(READ_BYTES as u64) as usize];
         file.read_exact(chunk)?;
         hash.update(chunk);
-        done += chunk.len() as u64;
-        report(done, total);
+        progress.add(chunk.len());
     }
     let mut found = [0; SHA256_OUTPUT_LEN];
     found.copy_from_slice(hash.finish().as_ref());
@@ -130,15 +127,12 @@ pub fn verify_checksum(
 ///
 /// # Errors
 /// The database is damaged.
-pub fn newest_revision<S: ReadAt>(
-    file: &BoltReader<S>,
-    report: &mut dyn FnMut(u64, u64),
-) -> Result<i64, BackendImportError> {
+pub fn newest_revision<S: ReadAt>(file: &BoltReader<S>) -> Result<i64, BackendImportError> {
     let mut changes = KeyBucketReader::new(file)?;
-    let (mut newest, mut count) = (0, 0);
+    let (mut newest, mut progress) = (0, Progress::bytes("Checking the records", 0));
     while let Some(change) = changes.next()? {
-        (newest, count) = (change.revision.main, count + 1);
-        report(count, 0);
+        newest = change.revision.main;
+        progress.add(change.stored.len());
     }
     Ok(newest)
 }
@@ -153,9 +147,11 @@ type Keys = BTreeSet<Box<[u8]>>;
 pub fn read_keys<S: ReadAt>(file: &BoltReader<S>) -> Result<(i64, Keys), BackendImportError> {
     // Each key is a copy. A slice of its record would keep the value in memory.
     let (mut revision, mut keys) = (0, BTreeSet::new());
+    let mut progress = Progress::bytes("Reading the keys", 0);
     let mut changes = KeyBucketReader::new(file)?;
     while let Some(change) = changes.next()? {
         revision = change.revision.main;
+        progress.add(change.stored.len());
         if change.is_tombstone {
             keys.remove(&change.pair.key[..]);
         } else {

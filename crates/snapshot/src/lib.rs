@@ -1,6 +1,4 @@
 //! The file of `snapshot save`: etcd's database, followed by its SHA-256.
-//!
-//! Long operations tell a `report` function how many bytes or records they have done, and of how many.
 
 mod check;
 mod write;

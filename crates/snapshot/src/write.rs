@@ -6,24 +6,20 @@ use std::path::Path;
 use aws_lc_rs::digest;
 use kvorum_member::apply::Apply;
 use kvorum_member::backend::{BackendEncoder, BackendExport, BackendSizer};
+use kvorum_proto::progress::Progress;
 use kvorum_storage::vfs::{BufferedFileWriter, FILE_MODE, OpenMode, OsVfs, Vfs as _};
 
 const CHUNK_BYTES: usize = 1 << 20;
+const STEP_ITEMS: usize = 10_000;
 
 /// Writes `unfinished`, and renames it to `path` once it is durable.
 ///
 /// # Errors
 /// The state is damaged, or the disk fails.
-pub fn save(
-    vfs: &OsVfs,
-    state: &Apply,
-    unfinished: &Path,
-    path: &Path,
-    report: &mut dyn FnMut(u64, u64),
-) -> io::Result<()> {
+pub fn save(vfs: &OsVfs, state: &Apply, unfinished: &Path, path: &Path) -> io::Result<()> {
     let file = vfs.open(unfinished, OpenMode::CreateNew { mode: FILE_MODE })?;
     let mut output = BufferedFileWriter::new(file);
-    write(state, &mut output, report)?;
+    write(state, &mut output)?;
     output.finish()?;
     vfs.rename(unfinished, path)?;
     vfs.sync_directory(&path.with_file_name("."))
@@ -33,18 +29,17 @@ pub fn save(
 ///
 /// # Errors
 /// The state is damaged, or the output fails.
-pub fn write(
-    state: &Apply,
-    output: &mut dyn Write,
-    report: &mut dyn FnMut(u64, u64),
-) -> io::Result<()> {
+pub fn write(state: &Apply, output: &mut dyn Write) -> io::Result<()> {
     let backend = BackendExport::new(state)
         .with_cluster_format_version()
         .without_alarms();
     let mut sizer = BackendSizer::new(&backend);
-    while sizer.step(usize::MAX).map_err(io::Error::other)? {}
+    let mut progress = Progress::items("Planning the snapshot", "records", 0);
+    while sizer.step(STEP_ITEMS).map_err(io::Error::other)? {
+        progress.add(STEP_ITEMS);
+    }
     let layout = sizer.finish().map_err(io::Error::other)?;
-    let total = layout.file_bytes();
+    progress = Progress::bytes("Writing the snapshot", layout.file_bytes());
     let mut encoder = BackendEncoder::new(&backend, layout).map_err(io::Error::other)?;
     std::thread::scope(|scope| {
         let (sender, chunks) = std::sync::mpsc::sync_channel::<Vec<u8>>(1);
@@ -54,11 +49,9 @@ pub fn write(
             hash.finish()
         })?;
         let mut next = || encoder.next_chunk_with_buffer(CHUNK_BYTES, Vec::new());
-        let mut written = 0;
         while let Some(chunk) = next().map_err(io::Error::other)? {
             output.write_all(&chunk)?;
-            written += chunk.len() as u64;
-            report(written, total);
+            progress.add(chunk.len());
             sender.send(chunk).map_err(io::Error::other)?;
         }
         drop(sender);

@@ -158,11 +158,23 @@ fn etcdutl_shows_progress_only_on_terminal() {
         ),
         (
             r#""$0" snapshot restore out.db --data-dir d"#,
-            &["Checking the snapshot [", "Writing the data directory"],
+            &["Checking the snapshot [", "Importing the database"],
+        ),
+        (
+            r#""$0" snapshot status out.db"#,
+            &["Reading the keys", "Hashing the database"],
+        ),
+        (
+            r#""$0" hashkv out.db"#,
+            &["Checking the records", "Hashing the keys"],
         ),
         (
             r#""$0" migrate --data-dir d --to-etcd 3.7"#,
-            &["Writing the database"],
+            &[
+                "Reading the WAL",
+                "Loading the index",
+                "Writing the database",
+            ],
         ),
         (
             r#""$0" migrate --data-dir d --target-version 3.6 --force"#,

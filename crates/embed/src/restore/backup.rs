@@ -50,13 +50,13 @@ impl<'a> ContinuousBackup<'a> {
         }
     }
 
-    fn open(&self, identities: Identities) -> anyhow::Result<BackupReader<'static>> {
-        let reader = BackupReader::new(Bucket::new(&self.location)?, identities, &drop)?;
+    fn open(&self, identities: Identities) -> anyhow::Result<BackupReader> {
+        let reader = BackupReader::new(Bucket::new(&self.location)?, identities)?;
         Ok(reader.with_download_bytes_max(self.download_bytes_max))
     }
 
     /// For the names of objects and for receipts, which are not encrypted.
-    fn open_without_key(&self) -> anyhow::Result<BackupReader<'static>> {
+    fn open_without_key(&self) -> anyhow::Result<BackupReader> {
         self.open(Identities::default())
     }
 
@@ -156,13 +156,7 @@ impl Source for ContinuousBackup<'_> {
             warn!(doubt, "--kvorum-restore-to-time may be inexact");
         }
         let unfinished = state.join("snapshot");
-        kvorum_snapshot::save(
-            vfs,
-            &restored.state,
-            &unfinished,
-            &self.snapshot,
-            &mut |_, _| (),
-        )?;
+        kvorum_snapshot::save(vfs, &restored.state, &unfinished, &self.snapshot)?;
         info!(chain = %restored.chain, state = %restored.position, "exported a snapshot from the backup");
         drop(restored);
         Ok(self.files.remove_directory(&state)?)
@@ -196,6 +190,6 @@ impl Source for ContinuousBackup<'_> {
     }
 }
 
-fn list(reader: &BackupReader<'_>) -> anyhow::Result<Catalog> {
+fn list(reader: &BackupReader) -> anyhow::Result<Catalog> {
     reader.list().context("cannot list the backup")
 }

@@ -27,7 +27,7 @@ pub(super) struct SnapshotFile {
 
 /// Verifies a snapshot. Returns its SHA-256 in hexadecimal.
 pub(super) fn verify_snapshot(vfs: &OsVfs, path: &Path) -> anyhow::Result<String> {
-    let checksum = kvorum_snapshot::verify_checksum(vfs, path, &mut |_, _| ());
+    let checksum = kvorum_snapshot::verify_checksum(vfs, path);
     let checksum = checksum.with_context(|| path.display().to_string())?;
     if !checksum.is_appended {
         warn!(path = %path.display(), "the snapshot has no checksum, so damage may go unnoticed");

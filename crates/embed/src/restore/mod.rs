@@ -262,8 +262,7 @@ impl<'a> Restore<'a> {
             .checksum
             .take()
             .map_or_else(|| verify_snapshot(vfs, path), Ok)?;
-        let snapshot_revision =
-            kvorum_snapshot::newest_revision(&open_snapshot(vfs, path)?, &mut |_, _| ())?;
+        let snapshot_revision = kvorum_snapshot::newest_revision(&open_snapshot(vfs, path)?)?;
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         let proposal = Proposal {
             cluster: self.restorer.settings().cluster(),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvorum_cli::failure::{BAD_FEATURE, ERROR, INVALID_INPUT};
-use kvorum_cli::progress::{ProgressBar, ProgressUnit};
+use kvorum_cli::progress::ProgressBar;
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_text};
 use kvorum_client::{Client, FluentClient, fetch_page};
 use kvorum_proto::etcdserverpb::PutRequest;
@@ -320,7 +320,7 @@ async fn run_perf_load(check: &LoadTestContext) -> Result<PutStats, CommandError
     });
     let started = Instant::now();
     let mut report = PutStats::default();
-    let mut bar = ProgressBar::new(ProgressUnit::Items("seconds"), PERF_DURATION.as_secs());
+    let mut bar = ProgressBar::new("seconds", PERF_DURATION.as_secs());
     let mut is_offering = true;
     loop {
         tokio::select! {
@@ -372,7 +372,7 @@ pub(crate) async fn check_datascale(mut line: ParsedArgs) -> Result<(), CommandE
         }
     });
     let mut report = PutStats::default();
-    let mut bar = ProgressBar::new(ProgressUnit::Items("pairs"), pairs);
+    let mut bar = ProgressBar::new("pairs", pairs);
     while let Some(result) = results.recv().await {
         report.record_result(result);
         bar.set_position(report.request_count());

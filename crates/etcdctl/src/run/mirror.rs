@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_cli::failure::{BAD_FEATURE, refuse};
-use kvorum_cli::progress::{ProgressBar, ProgressUnit};
+use kvorum_cli::progress::ProgressBar;
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 use kvorum_client::{Client, Error, Mirror, Operation, Txn};
 use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, WatchResponse};
@@ -108,9 +108,7 @@ impl MirrorWriter {
     ) -> Result<std::convert::Infallible, Error> {
         let mut bar = None;
         while let Some(page) = mirror.next_page().await? {
-            let bar = bar.get_or_insert_with(|| {
-                ProgressBar::new(ProgressUnit::Items("keys"), mirror.count())
-            });
+            let bar = bar.get_or_insert_with(|| ProgressBar::new("keys", mirror.count()));
             self.put_page_to_destination(page).await?;
             bar.set_position(self.total.load(Ordering::Relaxed));
         }

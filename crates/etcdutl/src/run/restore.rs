@@ -8,7 +8,6 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use kvorum_cli::failure::refuse;
-use kvorum_cli::progress::{ProgressUnit, reporter};
 use kvorum_cli::{CommandError, ParsedArgs, go, input};
 use kvorum_member::cluster::ClusterMember;
 use kvorum_member::cluster::identity::{cluster_id, initial_member_id};
@@ -19,7 +18,6 @@ use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs};
 use crate::files;
 use crate::log::{self};
 use crate::members::{self, PeerUrlsByName};
-use crate::progress::show_growth;
 
 const LOG_CALLER: &str = "restore.rs";
 /// Size of a snapshot's trailing checksum.
@@ -114,15 +112,14 @@ fn verify_and_restore(
         let message = "Trimming membership information from the backend...";
         log::info(LOG_CALLER, message).write();
         if founding.bump_revision > 0 {
-            let label = "Finding the newest revision";
-            let unit = ProgressUnit::Items("records");
-            let newest = kvorum_snapshot::newest_revision(&reader, &mut reporter(label, unit));
+            let newest = kvorum_snapshot::newest_revision(&reader);
             let newest = newest.map_err(|error| files::file_error(path, &error))?;
             log_revision_bump(newest, founding.bump_revision);
         }
         // A writer that has failed no longer listens.
         let _ = approve.send(());
-        show_growth("Writing the data directory", site.data, || writer.join())
+        writer
+            .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
@@ -258,7 +255,7 @@ mod tests {
             let folder = tempfile::tempdir().unwrap();
             let [path, data] = ["saved", "data"].map(|it| folder.path().join(it));
             let mut content = Vec::<u8>::new();
-            kvorum_snapshot::write(&state, &mut content, &mut |_, _| ()).unwrap();
+            kvorum_snapshot::write(&state, &mut content).unwrap();
             *content.last_mut().unwrap() ^= u8::from(is_damaged);
             std::fs::write(&path, content).unwrap();
             let site = RestorePaths {

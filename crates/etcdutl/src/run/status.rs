@@ -4,6 +4,7 @@
 
 use kvorum_cli::{CommandError, OutputFormat, ParsedArgs, input};
 use kvorum_member::backend::import::{BackendImportError, BackendMetadata};
+use kvorum_proto::progress::Progress;
 use kvorum_storage::bolt::{BoltReadError, BoltReader, ReadAt};
 
 use crate::files;
@@ -55,6 +56,7 @@ fn hash_and_count_all_buckets<S: ReadAt>(
     file: &BoltReader<S>,
 ) -> Result<(u32, usize), BoltReadError> {
     let (mut hash, mut count) = (0, 0);
+    let mut progress = Progress::bytes("Hashing the database", 0);
     let mut buckets = file.buckets()?;
     while let Some(bucket) = buckets.next()? {
         hash = crc32c::crc32c_append(hash, bucket.name());
@@ -63,6 +65,7 @@ fn hash_and_count_all_buckets<S: ReadAt>(
             hash = crc32c::crc32c_append(hash, key);
             hash = crc32c::crc32c_append(hash, value);
             count += 1;
+            progress.add(key.len() + value.len());
         }
     }
     Ok((hash, count))

@@ -7,7 +7,6 @@ use kvorum_member::official;
 
 use crate::files;
 use crate::log::{self};
-use crate::progress::show_growth;
 
 /// The oldest etcd release whose data format we can write.
 const OLDEST: Version = Version::v3(4);
@@ -33,9 +32,7 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
         return Err(files::file_error(&log, &text));
     }
     let (held, _lock) = files::lock_member_directory(&member, &log)?;
-    let migrate = || official::migrate_to_etcd(&held, version);
-    let converted =
-        show_growth("Writing the database", &member, migrate).map_err(files::error_with_causes)?;
+    let converted = official::migrate_to_etcd(&held, version).map_err(files::error_with_causes)?;
     let text = "converted the data directory to etcd's format";
     log::info("to_etcd.rs", text)
         .text("version", version.major_minor_string())

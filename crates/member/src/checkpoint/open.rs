@@ -2,6 +2,7 @@
 
 use kvorum_mvcc::{Store, StoreRestoreError};
 use kvorum_proto::ids::LogIndex;
+use kvorum_proto::progress::Progress;
 use kvorum_proto::{raftpb, walpb};
 use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, Manifest};
 use kvorum_storage::segment::Segment;
@@ -248,8 +249,10 @@ pub(crate) fn load_checkpoint<V: Vfs>(
     manifest: Manifest,
 ) -> Result<LoadedCheckpoint, OpenError> {
     let mut segments = Vec::new();
+    let mut progress = Progress::files("Opening the checkpoint", manifest.segments.len());
     for listed in &manifest.segments {
         segments.push(directory.open_segment(listed)?);
+        progress.add(1);
     }
     let mut loaded = decode_checkpoint(manifest, segments).map_err(|error| match error {
         CheckpointDecodeError::Body(error) => OpenError::Body {

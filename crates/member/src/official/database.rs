@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use kvorum_proto::ids::{LogIndex, Term};
+use kvorum_proto::progress::Progress;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{OpenMode, Vfs};
@@ -179,7 +180,9 @@ pub(super) fn for_each_record<S: ReadAt>(
         Err(BackendImportError::NoBucket(_)) => return Ok(()),
         records => records.map_err(&failed)?,
     };
+    let mut progress = Progress::bytes("Reading the database", 0);
     while let Some(record) = records.next().map_err(&failed)? {
+        progress.add(record.stored.len());
         visit(record)?;
     }
     Ok(())

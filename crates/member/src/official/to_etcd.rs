@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use kvorum_proto::ids::{LogIndex, Term};
+use kvorum_proto::progress::Progress;
 use kvorum_proto::raftpb::HardState;
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::reserve::DiskReserve;
@@ -18,7 +19,6 @@ use crate::backend::{BackendEncoder, BackendExport, BackendSizer};
 use crate::checkpoint::{self, OfflineState, ReplayError};
 use crate::cluster::Version;
 use crate::history::HistoryFiles;
-use crate::progress::log_progress;
 
 /// After a migration to etcd, Kvorum's state directory is kept as a backup named `kvorum-N`.
 const BACKUP_PREFIX: &str = "kvorum";
@@ -148,17 +148,20 @@ fn write_database<V: Vfs>(
         file: path.to_owned(),
         error,
     };
-    while sizing.step(STEP_ITEMS).map_err(unwritable)? {}
+    let mut progress = Progress::items("Planning the database", "records", 0);
+    while sizing.step(STEP_ITEMS).map_err(unwritable)? {
+        progress.add(STEP_ITEMS);
+    }
     let layout = sizing.finish().map_err(|error| unwritable(error.into()))?;
     space::check_free_space(vfs, path.parent().unwrap_or(path), layout.file_bytes())?;
     let mode = OpenMode::CreateNew { mode: FILE_MODE };
     let mut output = BufferedFileWriter::new(vfs.open(path, mode).map_err(failed())?);
+    progress = Progress::bytes("Writing the database", layout.file_bytes());
     let mut encoding =
         BackendEncoder::new(backend, layout).map_err(|error| unwritable(error.into()))?;
-    let mut done = 0;
     while let Some(blob) = encoding.next_chunk(STEP_BYTES).map_err(unwritable)? {
         std::io::Write::write_all(&mut output, &blob).map_err(failed())?;
-        log_progress("writing the database for etcd", &mut done, blob.len());
+        progress.add(blob.len());
     }
     output.finish().map_err(failed())?;
     Ok(())

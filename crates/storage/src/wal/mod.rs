@@ -32,6 +32,7 @@ mod window;
 
 use std::path::{Path, PathBuf};
 
+use kvorum_proto::progress::Progress;
 use kvorum_proto::raftpb::{Entry, HardState};
 use kvorum_proto::walpb::Snapshot;
 
@@ -444,8 +445,10 @@ fn replay_from_latest_snapshot<V: Vfs>(
         let needed = &segments[segments.len().saturating_sub(count)..];
         let (last, rotated) = needed.split_last().expect("the WAL must have a file");
         let mut replay = WalReplayer::new(copied_bytes_max);
+        let mut progress = Progress::files("Reading the WAL", needed.len());
         for segment in rotated {
             replay.replay_rotated_file(&mut open(segment)?)?;
+            progress.add(1);
         }
         let mut file = open(last)?;
         let tail = replay.replay_last_file(&mut file)?;

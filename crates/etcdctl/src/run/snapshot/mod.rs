@@ -9,9 +9,9 @@ use std::time::Instant;
 
 use aws_lc_rs::digest::{Context, SHA256};
 use kvorum_cli::failure::{INTERRUPTED, log_json};
-use kvorum_cli::progress::{ProgressBar, ProgressUnit};
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_bytes, print_stderr};
 use kvorum_client::{Client, Error, Snapshot};
+use kvorum_proto::progress::Progress;
 
 use self::target::{SnapshotDestination, SnapshotFileWriter};
 use super::load_settings;
@@ -162,8 +162,7 @@ async fn download_and_verify(
     output: &mut SnapshotFileWriter,
     has_bar: bool,
 ) -> Result<u64, CommandError> {
-    let mut bar =
-        has_bar.then(|| ProgressBar::new(ProgressUnit::Bytes, snapshot.remaining_bytes()));
+    let mut bar = has_bar.then(|| Progress::bytes("Downloading", snapshot.remaining_bytes()));
     let mut verifier = ChecksumVerifier::new();
     loop {
         let next = client
@@ -182,7 +181,7 @@ async fn download_and_verify(
         output.write(&bytes).await?;
         verifier.hash_chunk(&bytes);
         if let Some(bar) = &mut bar {
-            bar.set_position(verifier.length);
+            bar.add(bytes.len());
         }
     }
     drop(bar);

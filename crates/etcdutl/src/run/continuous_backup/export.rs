@@ -1,6 +1,5 @@
 //! `backup export`, and `backup verify`, which is an export without the file.
 
-use std::cell::RefCell;
 use std::io;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -9,9 +8,7 @@ use chrono::Local;
 use kvorum_backup::{
     Catalog, Chain, Restored, Target, TimeDoubt, WallTime, find_time_doubts, restore, select_chains,
 };
-use kvorum_backup_store::ReadProgress;
 use kvorum_cli::failure::refuse;
-use kvorum_cli::progress::{ProgressBar, ProgressUnit, reporter};
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr, print_text, time};
 use kvorum_member::recovery::revision_after_recovery;
 use kvorum_storage::checkpoint::CheckpointDir;
@@ -64,12 +61,8 @@ pub(crate) fn run_verify(url: &[u8], line: &ParsedArgs) -> Result<(), CommandErr
         warn_of_doubt,
     )?;
     // Records of the base are verified when they are read.
-    kvorum_snapshot::write(
-        &restored.state,
-        &mut io::sink(),
-        &mut reporter("Checking the snapshot", ProgressUnit::Bytes),
-    )
-    .map_err(|error| CommandError::error(format!("chain {}: {error}", restored.chain)))?;
+    kvorum_snapshot::write(&restored.state, &mut io::sink())
+        .map_err(|error| CommandError::error(format!("chain {}: {error}", restored.chain)))?;
     print_summary(&restored);
     let now = now();
     if line.is_flag_set("max-age") {
@@ -119,9 +112,7 @@ pub(crate) fn restore_backup(
     on_doubt: fn(TimeDoubt, i64) -> Result<(), CommandError>,
 ) -> Result<(Restored, i64, WallTime), CommandError> {
     let identities = read_identities(line)?;
-    let bar = RefCell::new(None);
-    let report = |progress| show_progress(&mut bar.borrow_mut(), progress);
-    let (reader, mut catalog) = open_and_list(url, identities, &report)?;
+    let (reader, mut catalog) = open_and_list(url, identities)?;
     let newest_revision = catalog
         .values()
         .flat_map(Chain::positions)
@@ -133,7 +124,6 @@ pub(crate) fn restore_backup(
     let scratch = CheckpointDir::new(OsVfs::new(SyncMode::Never), scratch.to_owned());
     let restored = restore(&catalog, target, &reader, &scratch)
         .map_err(|error| CommandError::error(error.to_string()))?;
-    bar.take();
     for failure in &restored.failures {
         print_stderr(&format!("Warning: {failure}."));
     }
@@ -142,7 +132,6 @@ pub(crate) fn restore_backup(
         for doubt in find_time_doubts((&catalog, &reader), route, (time, now())) {
             on_doubt(doubt, restored.position.revision)?;
         }
-        bar.take();
     }
     // A stamp from the future must neither hide a stale chain nor spoil a good one.
     let tips = catalog.values().filter_map(Chain::tip).map(|tip| tip.end());
@@ -186,23 +175,6 @@ fn choice_error(problem: &str, catalog: &Catalog) -> CommandError {
         "{problem}; choose one with --chain:\n{}",
         chains.trim_end()
     ))
-}
-
-fn show_progress(bar: &mut Option<ProgressBar>, progress: ReadProgress) {
-    let (label, unit, done, total) = match progress {
-        ReadProgress::Base(done, total) => ("Loading the base", ProgressUnit::Bytes, done, total),
-        ReadProgress::Log(done, total) => (
-            "Replaying the log",
-            ProgressUnit::Items("objects"),
-            done,
-            total,
-        ),
-    };
-    if done == 0 {
-        *bar = None;
-    }
-    bar.get_or_insert_with(|| ProgressBar::start(label, unit, total))
-        .set_position(done);
 }
 
 fn print_summary(

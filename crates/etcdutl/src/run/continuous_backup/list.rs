@@ -24,7 +24,7 @@ pub(crate) fn run_list(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError
             return Err(CommandError::new(failure::BAD_FEATURE, text));
         }
     };
-    let (_, catalog) = open_and_list(url, Identities::default(), &drop)?;
+    let (_, catalog) = open_and_list(url, Identities::default())?;
     print_text(&render(&catalog));
     warn_about_gaps(&catalog);
     warn_about_kept_chains(&catalog);

@@ -4,23 +4,17 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use kvorum_backup::Catalog;
-use kvorum_backup_store::{
-    BackupReader, Bucket, Identities, Location, ReadProgress, describe_key_path,
-};
+use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, describe_key_path};
 use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
 
 use crate::files;
 
 /// Returns a reader, and the chains, of which there is at least one.
-pub(super) fn open_and_list<'a>(
+pub(super) fn open_and_list(
     url: &[u8],
     identities: Identities,
-    report: &'a dyn Fn(ReadProgress),
-) -> Result<(BackupReader<'a>, Catalog), CommandError> {
-    let (reader, url) = (
-        open_backup(url, identities, report)?,
-        input::display_bytes(url),
-    );
+) -> Result<(BackupReader, Catalog), CommandError> {
+    let (reader, url) = (open_backup(url, identities)?, input::display_bytes(url));
     let catalog = reader
         .list()
         .map_err(|error| CommandError::error(format!("cannot list {url}: {error}")))?;
@@ -32,11 +26,10 @@ pub(super) fn open_and_list<'a>(
     Ok((reader, catalog))
 }
 
-pub(super) fn open_backup<'a>(
+pub(super) fn open_backup(
     url: &[u8],
     identities: Identities,
-    report: &'a dyn Fn(ReadProgress),
-) -> Result<BackupReader<'a>, CommandError> {
+) -> Result<BackupReader, CommandError> {
     let url = input::require_utf8("the backup's URL", url)?;
     let invalid = |error| CommandError::bad_arguments(format!("invalid backup URL: {error}"));
     let mut location = match url.contains("://") {
@@ -53,7 +46,7 @@ pub(super) fn open_backup<'a>(
     for problem in bucket.warnings() {
         print_stderr(&format!("Warning: {problem}."));
     }
-    BackupReader::new(bucket, identities, report).map_err(failed)
+    BackupReader::new(bucket, identities).map_err(failed)
 }
 
 /// Reads the files in `--identity`.

@@ -9,7 +9,7 @@ use super::open::open_backup;
 
 /// The place in a backup where a restore is recorded. Its methods block.
 pub struct RestoreReceipt {
-    reader: BackupReader<'static>,
+    reader: BackupReader,
     name: String,
 }
 
@@ -20,7 +20,7 @@ impl RestoreReceipt {
     /// The URL is invalid.
     pub fn open(url: &[u8], settings: &[Vec<u8>]) -> Result<Self, CommandError> {
         Ok(Self {
-            reader: open_backup(url, Identities::default(), &drop)?,
+            reader: open_backup(url, Identities::default())?,
             name: RestoreId::of(settings.iter().map(Vec::as_slice)).to_string(),
         })
     }

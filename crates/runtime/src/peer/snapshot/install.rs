@@ -11,6 +11,7 @@ use kvorum_member::checkpoint::stream::SnapshotStreamDecoder;
 use kvorum_member::checkpoint::{self, StateJobExecutor};
 use kvorum_member::{core, official};
 use kvorum_proto::ids::LogIndex;
+use kvorum_proto::progress::Progress;
 use kvorum_proto::raftpb;
 use kvorum_storage::vfs::{OpenMode, OsVfs, Vfs as _};
 use tokio::sync::mpsc;
@@ -79,11 +80,13 @@ impl SnapshotInstaller {
             while chunks.blocking_recv().flatten().is_some() {}
             return Ok(false);
         };
+        let mut progress = Progress::bytes("Receiving a snapshot", 0);
         loop {
             let pushed = match chunks.blocking_recv() {
                 Some(Some(bytes)) => {
                     let metrics = self.published.metrics();
                     metrics.snapshot_received_bytes.add(bytes.len() as f64);
+                    progress.add(bytes.len());
                     receiving.push_bytes(&bytes).map_err(reject)
                 }
                 Some(None) => break,

@@ -9,6 +9,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use kvorum_member::consensus::{StoreFootprint, Trouble};
 use kvorum_member::disk_space;
 use kvorum_proto::ids::MemberId;
+use kvorum_proto::progress::Progress;
 use kvorum_proto::raftpb;
 use kvorum_storage::checkpoint::RECEIVING_NAME;
 use kvorum_storage::vfs::{OsVfs, Vfs as _};
@@ -291,8 +292,10 @@ async fn write_body_to_file(
     // The peer links share this thread, and must not wait for the disk.
     let mut file = block_in_place(|| vfs.create_file(path)).map_err(text)?;
     block_in_place(|| file.write_all(&first)).map_err(text)?;
+    let mut progress = Progress::bytes("Receiving a snapshot", 0);
     while let Some(chunk) = read_chunk_with_timeout(&mut body).await? {
         metrics.snapshot_received_bytes.add(chunk.len() as f64);
+        progress.add(chunk.len());
         let disk = vfs.disk_space(directory).map_err(text)?;
         disk_space::check_space_for_snapshot(disk, chunk.len() as u64)
             .map_err(|error| SnapshotRejection::NoSpace(error.to_string()))?;
