@@ -1,5 +1,6 @@
 //! A continuous backup as the source of a restore. The member exports a snapshot from it, as `etcdutl` would.
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -30,6 +31,8 @@ pub(super) struct ContinuousBackup<'a> {
     files: &'a HistoryFiles<OsVfs>,
     snapshot: PathBuf,
     download_bytes_max: u64,
+    /// The highest revision in the last listing, until it is used. Listing a day of log takes 173 requests in a row.
+    newest_revision: Cell<Option<i64>>,
 }
 
 impl<'a> ContinuousBackup<'a> {
@@ -47,6 +50,7 @@ impl<'a> ContinuousBackup<'a> {
             files,
             snapshot: files.restore_scratch().join("snapshot.db"),
             download_bytes_max: MemoryPlan::new(config).queue_bytes_max() as u64,
+            newest_revision: Cell::new(None),
         }
     }
 
@@ -60,6 +64,14 @@ impl<'a> ContinuousBackup<'a> {
         self.open(Identities::default())
     }
 
+    fn list(&self, reader: &BackupReader) -> anyhow::Result<Catalog> {
+        let catalog = reader.list().context("cannot list the backup")?;
+        let positions = catalog.values().flat_map(Chain::positions);
+        let newest = positions.map(|it| it.revision).max();
+        self.newest_revision.set(newest);
+        Ok(catalog)
+    }
+
     /// Replays the backup into the empty directory `scratch`. Also returns the note for the backup's next history, and the
     /// doubts about the result.
     fn replay(
@@ -68,7 +80,7 @@ impl<'a> ContinuousBackup<'a> {
         scratch: &Path,
     ) -> anyhow::Result<(Restored, String, Vec<String>)> {
         let reader = self.open(self.read_identities()?)?;
-        let (mut catalog, chain) = (list(&reader)?, &self.config.kvorum_restore_chain);
+        let (mut catalog, chain) = (self.list(&reader)?, &self.config.kvorum_restore_chain);
         let note = note_for_source(&catalog, chain);
         select_chains(&mut catalog, chain, self.target, &reader).map_err(|problem| {
             anyhow!("{problem}; find one with `etcdutl backup list`, and name it in --kvorum-restore-chain")
@@ -108,7 +120,7 @@ impl Source for ContinuousBackup<'_> {
 
     fn list_contents(&self) -> anyhow::Result<Vec<String>> {
         // The export comes only after all members have stopped, which is too late for a typing error to show.
-        let catalog = list(&self.open(self.read_identities()?)?)?;
+        let catalog = self.list(&self.open(self.read_identities()?)?)?;
         ensure!(
             !catalog.is_empty(),
             "there is no backup; use the URL of the members' --kvorum-backup-url"
@@ -139,9 +151,10 @@ impl Source for ContinuousBackup<'_> {
     }
 
     fn newest_revision(&self) -> anyhow::Result<i64> {
-        let catalog = list(&self.open_without_key()?)?;
-        let positions = catalog.values().flat_map(Chain::positions);
-        Ok(positions.map(|it| it.revision).max().unwrap_or_default())
+        if self.newest_revision.get().is_none() {
+            self.list(&self.open_without_key()?)?;
+        }
+        Ok(self.newest_revision.take().unwrap_or_default())
     }
 
     fn fetch(&self) -> anyhow::Result<()> {
@@ -188,8 +201,4 @@ impl Source for ContinuousBackup<'_> {
         }
         Ok(())
     }
-}
-
-fn list(reader: &BackupReader) -> anyhow::Result<Catalog> {
-    reader.list().context("cannot list the backup")
 }

@@ -26,7 +26,7 @@ pub(super) struct SnapshotFile {
 }
 
 /// Verifies a snapshot. Returns its SHA-256 in hexadecimal.
-pub(super) fn verify_snapshot(vfs: &OsVfs, path: &Path) -> anyhow::Result<String> {
+fn verify_snapshot(vfs: &OsVfs, path: &Path) -> anyhow::Result<String> {
     let checksum = kvorum_snapshot::verify_checksum(vfs, path);
     let checksum = checksum.with_context(|| path.display().to_string())?;
     if !checksum.is_appended {
@@ -38,7 +38,22 @@ pub(super) fn verify_snapshot(vfs: &OsVfs, path: &Path) -> anyhow::Result<String
     }))
 }
 
-pub(super) fn open_snapshot(vfs: &OsVfs, path: &Path) -> anyhow::Result<BoltReader<OsFile>> {
+/// Runs `read` while another thread verifies the snapshot, unless its checksum is `known`. Returns the checksum, and
+/// the result of `read`, so that damage is reported before any error that it causes.
+pub(super) fn verify_and_read<T>(
+    (vfs, path): (&OsVfs, &Path),
+    known: Option<String>,
+    read: impl FnOnce(BoltReader<OsFile>) -> anyhow::Result<T>,
+) -> anyhow::Result<(String, anyhow::Result<T>)> {
+    let (result, checksum) = std::thread::scope(|scope| {
+        let verifier = scope.spawn(move || known.map_or_else(|| verify_snapshot(vfs, path), Ok));
+        (open_snapshot(vfs, path).and_then(read), verifier.join())
+    });
+    let checksum = checksum.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    Ok((checksum, result))
+}
+
+fn open_snapshot(vfs: &OsVfs, path: &Path) -> anyhow::Result<BoltReader<OsFile>> {
     let file = vfs
         .open(path, OpenMode::Read)
         .with_context(|| path.display().to_string())?;

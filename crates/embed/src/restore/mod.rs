@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::backup::predecessors::note_restore;
-use file::{open_snapshot, verify_snapshot};
+use file::verify_and_read;
 pub(crate) use settings::{RestoreRequest, find_unused_restore_flags};
 use source::Source;
 
@@ -258,11 +258,11 @@ impl<'a> Restore<'a> {
             .max(self.source.newest_revision()?)
             .max(self.restorer.former().revision);
         let (vfs, path) = (&self.request.files.vfs, self.source.snapshot_path());
-        let checksum = self
-            .checksum
-            .take()
-            .map_or_else(|| verify_snapshot(vfs, path), Ok)?;
-        let snapshot_revision = kvorum_snapshot::newest_revision(&open_snapshot(vfs, path)?)?;
+        // An export is read back too: damage that shows only after the agreement would leave this member stuck.
+        let (checksum, newest) = verify_and_read((vfs, path), self.checksum.take(), |snapshot| {
+            Ok(kvorum_snapshot::newest_revision(&snapshot)?)
+        })?;
+        let snapshot_revision = newest?;
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         let proposal = Proposal {
             cluster: self.restorer.settings().cluster(),
@@ -301,11 +301,7 @@ impl<'a> Restore<'a> {
         // The staged files count only once the record says so, and another attempt replaces them.
         let founders = (&settings.founders[..], own.id());
         let stage = |snapshot| anyhow::Ok(self.files.stage((path, snapshot), founders)?);
-        let (staged, checksum) = std::thread::scope(|scope| {
-            let verifier = scope.spawn(|| verify_snapshot(vfs, path));
-            (open_snapshot(vfs, path).and_then(stage), verifier.join())
-        });
-        let checksum = checksum.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        let (checksum, staged) = verify_and_read((vfs, path), None, stage)?;
         ensure!(
             proposed.is_some_and(|it| it.checksum == checksum),
             "{} has changed since the members agreed on it; put the same snapshot back",
