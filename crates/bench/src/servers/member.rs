@@ -193,7 +193,7 @@ impl ServerProcess {
         Ok(())
     }
 
-    fn log_path(&self) -> PathBuf {
+    pub(super) fn log_path(&self) -> PathBuf {
         self.folder.join("log")
     }
 

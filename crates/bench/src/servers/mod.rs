@@ -222,6 +222,10 @@ impl LocalCluster {
         self.members[index].data_directory()
     }
 
+    pub(crate) fn log_path(&self, index: usize) -> PathBuf {
+        self.members[index].log_path()
+    }
+
     /// The directory that holds the data directories of all members.
     pub(crate) fn directory(&self) -> &Path {
         &self.folder

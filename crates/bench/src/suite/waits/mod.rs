@@ -5,6 +5,7 @@
 
 mod backup_restore;
 mod contents;
+mod silence;
 mod stopwatch;
 
 use std::fs;
@@ -136,7 +137,7 @@ fn save_restore_and_join(
     let mut time_save = |step: &str, server: &Path| {
         let mut save = tool_beside(server, "etcdctl");
         save.arg(&endpoints).args(["snapshot", "save"]).arg(&file);
-        stopwatch.time_tool(step, &mut save, &target.pids)
+        stopwatch.time_tool(step, &mut save, &target.pids, servers.directory())
     };
     time_save("save_official", context.etcd)?;
     fs::remove_file(&file)?;
@@ -149,7 +150,7 @@ fn save_restore_and_join(
         .args(["snapshot", "restore"])
         .arg(&file)
         .args(servers.restore_flags(0));
-    stopwatch.time_tool("restore", &mut restore, &[])?;
+    stopwatch.time_tool("restore", &mut restore, &[], servers.directory())?;
     fs::remove_file(&file)?;
     stopwatch.time_start("start", &mut servers, 0)?;
     original.verify("restore", &servers, 0)?;
@@ -191,7 +192,7 @@ fn switch_from_etcd_and_back(
     migrate
         .args(["migrate", "--to-etcd", "3.7", "--data-dir"])
         .arg(data);
-    stopwatch.time_tool("migrate", &mut migrate, &[])?;
+    stopwatch.time_tool("migrate", &mut migrate, &[], servers.directory())?;
     servers.setup = etcd;
     stopwatch.time_start("start", &mut servers, 0)?;
     changed.verify("migrate", &servers, 0)?;

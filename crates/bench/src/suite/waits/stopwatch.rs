@@ -1,4 +1,5 @@
-//! Times the steps of a procedure. Each gives the figures `STEP`, in seconds, and `STEP_memory`, in megabytes.
+//! Times the steps of a procedure. Each gives the figures `STEP` and `STEP_silence`, in seconds, and `STEP_memory`,
+//! in megabytes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,6 +8,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 
+use super::silence::longest_silence_during;
 use crate::floor::copy::{copy_durably, hash_and_copy_durably};
 use crate::results::RoundOutcome;
 use crate::servers::LocalCluster;
@@ -33,7 +35,10 @@ impl Stopwatch {
     ) -> Result<()> {
         let began = sync_and_begin();
         let pid = servers.spawn_member(index, if index == 0 { "new" } else { "existing" })?;
-        self.finish(step, began, &[pid], || servers.wait_for_first_read(index))
+        let log = servers.log_path(index);
+        self.finish(step, began, &[pid], &log, || {
+            servers.wait_for_first_read(index)
+        })
     }
 
     /// Times a tool. The memory includes that of the `members` that work for it.
@@ -42,20 +47,21 @@ impl Stopwatch {
         step: &str,
         command: &mut Command,
         members: &[u32],
+        directory: &Path,
     ) -> Result<()> {
+        let log = directory.join("tool.log");
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(Stdio::piped());
+            .stderr(fs::File::create(&log)?);
         let began = sync_and_begin();
         let tool = command.spawn();
-        let tool = tool.with_context(|| format!("cannot run {command:?}"))?;
+        let mut tool = tool.with_context(|| format!("cannot run {command:?}"))?;
         let mut pids = members.to_vec();
         pids.push(tool.id());
-        self.finish(step, began, &pids, || {
-            let output = tool.wait_with_output()?;
-            let errors = String::from_utf8_lossy(&output.stderr);
-            ensure!(output.status.success(), "{}: {errors}", output.status);
+        self.finish(step, began, &pids, &log, || {
+            let status = tool.wait()?;
+            ensure!(status.success(), "{status}: {}", fs::read_to_string(&log)?);
             Ok(())
         })
     }
@@ -81,10 +87,13 @@ impl Stopwatch {
         step: &str,
         began: Instant,
         pids: &[u32],
+        log: &Path,
         wait: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
-        let peak = peak_memory_during(pids, wait).with_context(|| format!("step {step} failed"))?;
+        let (peak, silence) = longest_silence_during(log, || peak_memory_during(pids, wait));
+        let peak = peak.with_context(|| format!("step {step} failed"))?;
         self.record(step, began.elapsed().as_secs_f64());
+        self.record(&format!("{step}_silence"), silence.as_secs_f64());
         self.record(&format!("{step}_memory"), peak as f64 / MEGABYTE);
         Ok(())
     }
