@@ -151,9 +151,7 @@ impl Bucket {
             Some(offset),
             show,
             move |chain, path| {
-                if let Some(progress) = &mut progress {
-                    progress.add(1);
-                }
+                progress.iter_mut().for_each(|it| it.add(1));
                 let Some(object) = ObjectName::parse(path).map(|name| name.object) else {
                     return true;
                 };

@@ -91,12 +91,8 @@ fn render_position(unit: &str, done: u64, total: u64) -> String {
 }
 
 fn render_bar(unit: &str, done: u64, total: u64, seconds: f64, width: usize) -> String {
-    let rate = if seconds > 0.0 {
-        done as f64 / seconds
-    } else {
-        0.0
-    };
-    let rate = render_amount(unit, rate as u64);
+    let rate = (done * 1000).checked_div((seconds * 1000.0) as u64);
+    let rate = render_amount(unit, rate.unwrap_or(0));
     let text = format!("{}, {rate}/s", render_position(unit, done, total));
     if total == 0 {
         return text;

@@ -279,7 +279,7 @@ fn progress_bar_appears_only_on_terminal() {
         let (code, output) = run_on_terminal(etcdctl_command(&endpoint, arguments), "");
         assert_eq!(code, Some(0), "{output}");
         assert!(
-            output.contains("\r\x1b[K[") && output.contains("% "),
+            output.replace("Downloading ", "").contains("\r\x1b[K[") && output.contains("% "),
             "{output}"
         );
         let outcome = run_piped(&endpoint, arguments);
