@@ -21,7 +21,6 @@ pub mod lease;
 mod legacy_v2;
 pub mod official;
 pub mod prefix_quota;
-mod progress;
 pub mod quota;
 mod read_view;
 pub mod reconfiguration;

@@ -21,6 +21,7 @@
 
 use std::ops::Range;
 
+use kvorum_proto::progress::Progress;
 use kvorum_storage::segment::{Segment, SegmentDamage};
 
 use crate::block_hashes::{BLOCK_BYTES_MAX, Block, BlockHashes};
@@ -155,10 +156,12 @@ impl Store {
         // Nothing marks the records that die here.
         self.segments.block_hashes.clear();
         let mut scan = ChangeScan::new(0..=revision);
+        let mut progress = Progress::items("Compacting", "records", 0);
         loop {
             let batch = scan.next_batch(&self.view.log, SYNC_COMPACTION_BATCH)?;
             for (key, change) in batch.iter() {
                 self.remove_superseded_changes(key, change, -1, revision);
+                progress.add(1);
             }
             if batch.is_last {
                 return Ok(());

@@ -7,6 +7,7 @@
 //! Restoring reads no records. It merges the segments' key tables and bulk-loads the index.
 
 use bytes::Bytes;
+use kvorum_proto::progress::Progress;
 use kvorum_storage::segment::{KeyTableRow, MergedKeyTables, Segment, SegmentDamage, SegmentId};
 use thiserror::Error;
 
@@ -152,8 +153,10 @@ impl Store {
         check_segment_order(image, &segments)?;
         let mut rows = KeyHistoryRebuilder::new(image.compact_revision, &segments)?;
         let mut keys = IndexLoader::default();
+        let mut progress = Progress::items("Loading the index", "keys", 0);
         while let Some(history) = rows.next_key_history()? {
             keys.push(&rows.key, history);
+            progress.add(1);
         }
         let index = KeyIndex::from_loader(keys, rows.totals);
         let held = STORE_BASE_BYTES + rows.in_use_bytes;

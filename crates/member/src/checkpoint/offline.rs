@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kvorum_mvcc::{RecordImportError, Revision, Store};
+use kvorum_proto::progress::Progress;
 use kvorum_proto::raftpb::Entry;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
 use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, ListedSegment, Manifest};
@@ -19,7 +20,6 @@ use super::seal::capture_checkpoint;
 use crate::apply::{AppliedEntry, Apply, ApplyEffect, ApplyInput, LocalIdentity};
 use crate::backend::import::{BackendImportError, BackendMetadata, KeyBucketReader};
 use crate::disk_space::{self, NoSpaceForSnapshot};
-use crate::progress::log_progress;
 
 /// A run of small records takes several times their size; see [`kvorum_mvcc::RUN_RECORD_BYTES`].
 const RUN_RECORDS_MAX: u64 = 50_000;
@@ -109,11 +109,12 @@ impl<V: Vfs> OfflineState<V> {
             Ok(())
         };
         let mut records = KeyBucketReader::new(file)?;
-        let (mut count, mut last, mut done) = (0, 0, 0);
+        let (mut count, mut last) = (0, 0);
+        let mut progress = Progress::bytes("Importing the database", 0);
         while let Some(record) = records.next()? {
             store.import_record(record.revision, record.is_tombstone, &record.stored)?;
             (count, last) = (count + 1, record.revision.main);
-            log_progress("importing the database", &mut done, record.stored.len());
+            progress.add(record.stored.len());
             write_runs(&mut store)?;
         }
         let mut compacted = imported.compact_revision();
@@ -137,9 +138,15 @@ impl<V: Vfs> OfflineState<V> {
     /// See [`ReplayError`]. The state is then unusable.
     pub fn apply_entries(&mut self, entries: &[Entry]) -> Result<Vec<AppliedEntry>, ReplayError> {
         let mut results = Vec::new();
+        // A caller that passes single batches counts them itself.
+        let start = || Progress::items("Applying the log", "entries", entries.len());
+        let mut progress = (entries.len() > BATCH_ENTRIES).then(start);
         for batch in entries.chunks(BATCH_ENTRIES) {
             self.apply.input(ApplyInput::Committed(batch.to_vec()));
             results.extend(run_until_idle(&self.executor, &mut self.apply)?);
+            if let Some(progress) = &mut progress {
+                progress.add(batch.len());
+            }
         }
         Ok(results)
     }

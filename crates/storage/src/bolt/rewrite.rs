@@ -5,6 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
+use kvorum_proto::progress::Progress;
+
 use super::{BoltReadError, BoltReader, BoltWriteError, BoltWriter, LayoutPlanner, ReadAt};
 
 /// Changes to apply while copying a file.
@@ -119,7 +121,9 @@ fn visit_patched_bucket<S: ReadAt>(
     let bucket = file.bucket(name)?;
     if let Some(bucket) = bucket.filter(|_| !patch.cleared.contains(name)) {
         let mut pairs = file.pairs(&bucket)?;
+        let mut progress = Progress::bytes("Writing the database", 0);
         while let Some((key, value)) = pairs.next()? {
+            progress.add(value.len());
             while let Some((changed, value)) = changed.next_if(|(at, _)| at.as_slice() < key) {
                 put(changed, value.as_deref())?;
             }
