@@ -176,7 +176,7 @@ fn unknown_command_error<A>(tool: &'static ToolSpec<A>, word: &[u8]) -> CommandE
     let mut error = format!("unknown command {quoted} for \"{}\"", root.name());
     let lower = input::display_bytes(word).to_lowercase();
     let near = |name: &str| {
-        edit_distance(&lower, name) <= SUGGESTION_DISTANCE_MAX || name.starts_with(&lower)
+        strsim::levenshtein(&lower, name) <= SUGGESTION_DISTANCE_MAX || name.starts_with(&lower)
     };
     let names: Vec<&str> = root
         .listed_children()
@@ -191,22 +191,6 @@ fn unknown_command_error<A>(tool: &'static ToolSpec<A>, word: &[u8]) -> CommandE
     }
     let hint = format!("Run '{} --help' for usage.", root.name());
     usage_error(tool, &error, &hint)
-}
-
-/// Levenshtein distance.
-fn edit_distance(from: &str, to: &str) -> usize {
-    let to: Vec<char> = to.chars().collect();
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (number, letter) in from.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = number + 1;
-        for at in 0..to.len() {
-            let replaced = diagonal + usize::from(to[at] != letter);
-            diagonal = row[at + 1];
-            row[at + 1] = replaced.min(row[at] + 1).min(diagonal + 1);
-        }
-    }
-    row[to.len()]
 }
 
 fn usage_error<A>(tool: &'static ToolSpec<A>, error: &str, after: &str) -> CommandError {
@@ -524,21 +508,4 @@ fn parse_flag_value(flag: &FlagSpec, bytes: &[u8]) -> Result<FlagValue, String> 
         FlagType::Uint => FlagValue::Uint(go::parse_uint(bytes, 0)?),
         FlagType::Duration => FlagValue::Duration(go::parse_duration(bytes)?),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn edit_distance_counts_single_character_edits() {
-        for (from, to, letters) in [
-            ("", "abc", 3),
-            ("get", "gett", 1),
-            ("dle", "del", 2),
-            ("a", "a", 0),
-        ] {
-            assert_eq!(edit_distance(from, to), letters);
-        }
-    }
 }

@@ -55,22 +55,7 @@ fn edit_distance(from: &str, to: &str, allowed: usize) -> Option<usize> {
     if from.chars().count().abs_diff(to.chars().count()) > allowed {
         return None;
     }
-    let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
-    // rows[i][j]: the distance between the first i letters of one and the first j of the other.
-    let mut rows = vec![(0..=to.len()).collect::<Vec<usize>>()];
-    for i in 1..=from.len() {
-        let mut row = vec![i];
-        for j in 1..=to.len() {
-            let replaced = rows[i - 1][j - 1] + usize::from(from[i - 1] != to[j - 1]);
-            let mut least = replaced.min(rows[i - 1][j] + 1).min(row[j - 1] + 1);
-            if i > 1 && j > 1 && from[i - 1] == to[j - 2] && from[i - 2] == to[j - 1] {
-                least = least.min(rows[i - 2][j - 2] + 1);
-            }
-            row.push(least);
-        }
-        rows.push(row);
-    }
-    Some(rows[from.len()][to.len()]).filter(|distance| *distance <= allowed)
+    Some(strsim::osa_distance(from, to)).filter(|distance| *distance <= allowed)
 }
 
 #[cfg(test)]
