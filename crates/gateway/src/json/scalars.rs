@@ -15,39 +15,11 @@ static BASE64: GeneralPurpose = GeneralPurpose::new(
 
 /// The text of a string token, or `None` if it is not Unicode.
 pub(super) fn unquote(raw: &[u8]) -> Option<Cow<'_, str>> {
-    let mut rest = std::str::from_utf8(&raw[1..raw.len() - 1]).ok()?;
-    if !rest.contains('\\') {
-        return Some(rest.into());
+    let text = std::str::from_utf8(&raw[1..raw.len() - 1]).ok()?;
+    if !text.contains('\\') {
+        return Some(text.into());
     }
-    let mut text = String::with_capacity(rest.len());
-    while let Some(start) = rest.find('\\') {
-        text.push_str(&rest[..start]);
-        rest = &rest[start..];
-        text.push(unescape(&mut rest)?);
-    }
-    Some((text + rest).into())
-}
-
-/// Consumes one escape sequence, or the two of a surrogate pair.
-fn unescape(rest: &mut &str) -> Option<char> {
-    let character = match rest.as_bytes().get(1)? {
-        b'u' => {
-            let units = std::iter::from_fn(|| {
-                let (digits, after) = rest.strip_prefix("\\u")?.split_at_checked(4)?;
-                *rest = after;
-                u16::from_str_radix(digits, 16).ok()
-            });
-            return char::decode_utf16(units).next()?.ok();
-        }
-        b'b' => '\u{8}',
-        b'f' => '\u{c}',
-        b'n' => '\n',
-        b'r' => '\r',
-        b't' => '\t',
-        other => char::from(*other),
-    };
-    *rest = rest.get(2..)?;
-    Some(character)
+    serde_json::from_slice::<String>(raw).ok().map(Cow::Owned)
 }
 
 /// The exact value of a JSON number such as `12`, `12.0` or `1.2e1`, if it is an integer that fits `T`.
