@@ -2,24 +2,12 @@
 
 /// Form-decodes a query such as `a=1&b&c=%20`. A name without a value gets an empty one.
 pub(crate) fn parse_pairs(query: &str) -> impl Iterator<Item = (String, String)> + '_ {
-    let parts = query.split('&').filter(|part| !part.is_empty());
-    parts.map(|part| {
-        let (name, value) = part.split_once('=').unwrap_or((part, ""));
-        (percent_decode(name), percent_decode(value))
-    })
+    url::form_urlencoded::parse(query.as_bytes()).into_owned()
 }
 
 pub(crate) fn non_empty_values(query: &str, name: &str) -> Vec<String> {
     let found = parse_pairs(query).filter(|(key, value)| key == name && !value.is_empty());
     found.map(|(_, value)| value).collect()
-}
-
-/// Decodes `+` and `%XX`. Invalid escapes are left unchanged.
-fn percent_decode(text: &str) -> String {
-    let text = text.replace('+', " ");
-    percent_encoding::percent_decode_str(&text)
-        .decode_utf8_lossy()
-        .into_owned()
 }
 
 #[cfg(test)]
