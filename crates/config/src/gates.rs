@@ -127,45 +127,24 @@ pub struct FeatureGates {
     by_old_flag: BTreeMap<&'static str, bool>,
 }
 
-/// An invalid `--feature-gates` value. The messages are etcd's.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum GateError {
-    /// A gate name is not followed by `=true` or `=false`.
-    #[error("missing bool value for {0}")]
-    NoValue(String),
-    /// A feature gate value that is not a boolean.
-    #[error(
-        "invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax"
-    )]
-    NotBool {
-        /// The feature gate's name.
-        name: String,
-        /// The feature gate value that is not a boolean.
-        value: String,
-    },
-    /// An unknown feature gate.
-    #[error("unrecognized feature gate: {0}")]
-    Unknown(String),
-}
-
 impl FeatureGates {
     /// Applies a feature gate list such as `A=true,B=false`. On error, nothing changes.
     ///
     /// # Errors
-    /// The text is malformed or names an unknown gate.
-    pub fn apply_gate_list(&mut self, text: &str) -> Result<(), GateError> {
+    /// The text is malformed or names an unknown gate. The messages are etcd's.
+    pub fn apply_gate_list(&mut self, text: &str) -> Result<(), String> {
         let mut requested: BTreeMap<&'static str, bool> = BTreeMap::new();
         for part in kvorum_proto::list::items(text) {
             let Some((name, value)) = part.split_once('=') else {
-                return Err(GateError::NoValue(part.trim().to_owned()));
+                return Err(format!("missing bool value for {}", part.trim()));
             };
             let (name, value) = (name.trim(), value.trim());
-            let enabled = to_bool(value).ok_or_else(|| GateError::NotBool {
-                name: name.to_owned(),
-                value: value.to_owned(),
+            let enabled = to_bool(value).ok_or_else(|| {
+                let cause = format!("strconv.ParseBool: parsing {value:?}: invalid syntax");
+                format!("invalid value of {name}={value}, err: {cause}")
             })?;
             let known = self.all().map(|(it, ..)| it).find(|it| *it == name);
-            let known = known.ok_or_else(|| GateError::Unknown(name.to_owned()))?;
+            let known = known.ok_or_else(|| format!("unrecognized feature gate: {name}"))?;
             requested.insert(known, enabled);
         }
         // Feature gate groups are not expanded into their gates: `enabled` falls back to them.
@@ -299,10 +278,7 @@ mod tests {
     fn invalid_feature_gates_get_etcd_errors() {
         let check = |text: &str, error: &str| {
             assert_eq!(
-                FeatureGates::default()
-                    .apply_gate_list(text)
-                    .unwrap_err()
-                    .to_string(),
+                FeatureGates::default().apply_gate_list(text).unwrap_err(),
                 error
             );
         };

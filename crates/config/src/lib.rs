@@ -60,7 +60,7 @@ use std::net::IpAddr;
 pub use check::{CheckedConfig, check_if_requested};
 pub use cluster::{BootstrapError, InitialCluster, format_initial_cluster, parse_initial_cluster};
 pub use exit::{EarlyExit, STATUS_FAILED, STATUS_OK, STATUS_USAGE};
-pub use gates::{FeatureGate, FeatureGates, FeatureStage, GateError};
+pub use gates::{FeatureGate, FeatureGates, FeatureStage};
 pub use help::help_text;
 pub use kvorum_go::GoDuration;
 pub use problem::Problem;

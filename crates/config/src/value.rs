@@ -184,10 +184,7 @@ impl FlagValueType {
             Self::List(field) => {
                 *field(config) = list::items(text).into_iter().map(str::to_owned).collect();
             }
-            Self::Gates => config
-                .feature_gates
-                .apply_gate_list(text)
-                .map_err(|error| error.to_string())?,
+            Self::Gates => config.feature_gates.apply_gate_list(text)?,
             Self::Ignored => {}
         }
         Ok(())
