@@ -17,63 +17,28 @@ use super::problem::Problem;
 use super::settings::Config;
 use super::url::Url;
 use super::value::FlagValueType;
-use super::yaml::{self, ScalarValue, YamlError, YamlMapEntry, YamlNode};
+use super::yaml::{self, ScalarValue, YamlMapEntry, YamlNode};
 use kvorum_go::GoDuration;
 use kvorum_logging::LogLine;
 
+const SHAPE_REMEDY: &str =
+    "make the file one YAML or JSON map of settings, such as \"data-dir: /var/lib/etcd\"";
+
+/// A problem with the configuration file or one of its keys.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ConfigFileError {
-    /// The configuration file cannot be read.
-    #[error("open {}: {source}", path.display())]
-    Open {
-        path: OsString,
-        source: std::io::Error,
-    },
-    #[error("error converting YAML to JSON: {0}")]
-    Syntax(#[from] YamlError),
-    #[error("the configuration file is empty; write {{}} to start with the defaults")]
-    Empty,
-    #[error("the configuration file is not a YAML or JSON map{hint}")]
-    NotAMap { hint: &'static str },
-    #[error("configuration file: line {line}: unknown key {key:?}{hint}")]
-    UnknownKey {
-        key: String,
-        line: usize,
-        hint: String,
-    },
-    #[error("configuration file: line {line}: key {key:?} is already set in line {first}")]
-    RepeatedKey {
-        key: String,
-        line: usize,
-        first: usize,
-    },
-    #[error("configuration file: key {key:?}: expected {expected}, found {found}")]
-    WrongType {
-        key: String,
-        expected: &'static str,
-        found: String,
-    },
-    #[error("configuration file: invalid value for key {key:?}: {error}")]
-    InvalidValue { key: String, error: String },
-    /// An invalid URL. Like etcd, we print this on standard error instead of logging it.
-    #[error("unexpected error setting up {key}: {error}")]
-    Url { key: String, error: String },
+#[error("{}", problem.description)]
+pub(super) struct ConfigFileError {
+    pub(super) problem: Problem,
+    /// etcd reports an invalid URL on standard error instead of in its log.
+    pub(super) is_invalid_url: bool,
 }
 
 impl ConfigFileError {
-    pub(super) fn to_problem(&self) -> Problem {
-        let remedy = match self {
-            Self::Open { .. } => "correct --config-file, and let the member's user read the file".to_owned(),
-            Self::Syntax(_) | Self::Empty | Self::NotAMap { .. } => {
-                "make the file one YAML or JSON map of settings, such as \"data-dir: /var/lib/etcd\"".to_owned()
-            }
-            Self::UnknownKey { .. } => "correct the key, or remove it: etcd ignores it, so it has no effect there".to_owned(),
-            Self::RepeatedKey { .. } => "remove one of the two".to_owned(),
-            Self::WrongType { key, expected, .. } => format!("set {key} to {expected}"),
-            Self::InvalidValue { key, .. } | Self::Url { key, .. } => find_setting(key)
-                .map_or_else(|| format!("correct {key}"), |setting| setting.kind.remedy()),
-        };
-        Problem::new(self.to_string(), remedy)
+    pub(super) fn new(description: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self {
+            problem: Problem::new(description, remedy),
+            is_invalid_url: false,
+        }
     }
 }
 
@@ -106,9 +71,9 @@ pub(super) fn apply_config_file(
     path: &OsStr,
     config: &mut Config,
 ) -> Result<ParsedConfigFile, ConfigFileError> {
-    let bytes = std::fs::read(path).map_err(|source| ConfigFileError::Open {
-        path: path.to_owned(),
-        source,
+    let bytes = std::fs::read(path).map_err(|error| {
+        let remedy = "correct --config-file, and let the member's user read the file";
+        ConfigFileError::new(format!("open {}: {error}", path.display()), remedy)
     })?;
     apply_config_text(&bytes, config)
 }
@@ -117,7 +82,11 @@ pub(super) fn apply_config_text(
     bytes: &[u8],
     config: &mut Config,
 ) -> Result<ParsedConfigFile, ConfigFileError> {
-    let root = yaml::parse_yaml(bytes)?.ok_or(ConfigFileError::Empty)?;
+    const EMPTY: &str = "the configuration file is empty; write {} to start with the defaults";
+    let malformed = |text: &str| ConfigFileError::new(text, SHAPE_REMEDY);
+    let root = yaml::parse_yaml(bytes)
+        .map_err(|error| malformed(&format!("error converting YAML to JSON: {error}")))?
+        .ok_or_else(|| malformed(EMPTY))?;
     let mut settings = ParsedConfigFile::default();
     match &*root {
         YamlNode::Map(entries) => settings.apply_section("", entries, config),
@@ -131,7 +100,8 @@ pub(super) fn apply_config_text(
             } else {
                 ""
             };
-            return Err(ConfigFileError::NotAMap { hint });
+            let text = format!("the configuration file is not a YAML or JSON map{hint}");
+            return Err(malformed(&text));
         }
     }
     Ok(settings)
@@ -202,7 +172,9 @@ fn repeated_own_keys(entries: &[YamlMapEntry]) -> impl Iterator<Item = ConfigFil
     entries.iter().filter_map(move |entry| {
         let (key, line) = (entry.key.to_lowercase(), entry.line);
         let first = entry.repeated_line.or(lines.insert(key.clone(), line))?;
-        is_own_key(&key).then_some(ConfigFileError::RepeatedKey { key, line, first })
+        let text =
+            format!("configuration file: line {line}: key {key:?} is already set in line {first}");
+        is_own_key(&key).then(|| ConfigFileError::new(text, "remove one of the two"))
     })
 }
 
@@ -231,9 +203,9 @@ pub(super) fn set_flag_from_yaml(
         node.scalar_text()
             .ok_or_else(|| wrong_type_error(key, "a string", node))
     };
-    let invalid_value = |error| ConfigFileError::InvalidValue {
-        key: key.to_owned(),
-        error,
+    let invalid_value = |error: String| {
+        let text = format!("configuration file: invalid value for key {key:?}: {error}");
+        ConfigFileError::new(text, flag.kind.remedy())
     };
     let switch = || match node.typed_value_ignoring_quotes() {
         Some(ScalarValue::Bool(switch)) => Ok(switch),
@@ -269,9 +241,12 @@ pub(super) fn set_flag_from_yaml(
         FlagValueType::Urls(field) | FlagValueType::OwnUrls(field) => {
             let list = text()?;
             if !list.is_empty() {
-                *field(config) = Url::parse_list(list).map_err(|error| ConfigFileError::Url {
-                    key: key.into(),
-                    error: error.to_string(),
+                *field(config) = Url::parse_list(list).map_err(|error| ConfigFileError {
+                    problem: Problem::new(
+                        format!("unexpected error setting up {key}: {error}"),
+                        flag.kind.remedy(),
+                    ),
+                    is_invalid_url: true,
                 })?;
             }
         }
@@ -367,9 +342,6 @@ fn wrong_type_error(key: &str, expected: &'static str, node: &YamlNode) -> Confi
         (_, _, Some(text)) => format!("the string {text:?}"),
         (_, _, None) => "nothing".to_owned(),
     };
-    ConfigFileError::WrongType {
-        key: key.to_owned(),
-        expected,
-        found,
-    }
+    let text = format!("configuration file: key {key:?}: expected {expected}, found {found}");
+    ConfigFileError::new(text, format!("set {key} to {expected}"))
 }

@@ -121,7 +121,7 @@ fn parse_with_default_host(
         read.early_lines.push(line);
         return Err(EarlyExit::fail_with_log(read.early_lines));
     }
-    if let Some(error @ file::ConfigFileError::Url { .. }) = read.file_errors.first() {
+    if let Some(error) = read.file_errors.first().filter(|it| it.is_invalid_url) {
         return Err(EarlyExit::fail_with_stderr(format!("{error}\n")));
     }
     let mut problems = read.problems();

@@ -36,7 +36,7 @@ const ONE_TIME_VARIABLES: [&str; 2] = ["ETCD_KVORUM_RECOVER", "ETCD_KVORUM_RESTO
 impl SettingsReadOutcome {
     /// The problems with variables and keys, except for `conflicts`.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        let in_file = self.file_errors.iter().map(ConfigFileError::to_problem);
+        let in_file = self.file_errors.iter().map(|it| it.problem.clone());
         self.variable_problems
             .iter()
             .cloned()

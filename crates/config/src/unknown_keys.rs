@@ -92,11 +92,11 @@ impl UnknownKey {
     }
 
     fn error(&self, hint: String) -> ConfigFileError {
-        ConfigFileError::UnknownKey {
-            key: format!("{}{}", self.section, self.key),
-            line: self.line,
-            hint,
-        }
+        let (key, line) = (format!("{}{}", self.section, self.key), self.line);
+        ConfigFileError::new(
+            format!("configuration file: line {line}: unknown key {key:?}{hint}"),
+            "correct the key, or remove it: etcd ignores it, so it has no effect there",
+        )
     }
 
     /// Whether the port that this key is about demands certificates already.
