@@ -60,7 +60,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<PrefixQuota>, String> {
     if bytes.is_empty() {
         return Err("it is empty; write [] for no limits".to_owned());
     }
-    let root = yaml::parse_yaml(bytes).map_err(|error| error.to_string())?;
+    let root = yaml::parse_yaml(bytes)?;
     let items = match root.as_deref() {
         None => return Ok(Vec::new()),
         Some(YamlNode::List(items)) if items.len() > ROWS_MAX => {

@@ -16,24 +16,8 @@ use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
 /// Maximum YAML nesting depth; etcd's settings need three levels.
 const DEPTH_MAX: usize = 64;
 
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum YamlError {
-    #[error("yaml: line {line}: {reason}")]
-    Syntax { line: usize, reason: String },
-    #[error("yaml: line {line} is not valid UTF-8: {text:?}")]
-    NotUtf8 { line: usize, text: String },
-    #[error("yaml: the configuration file is not valid UTF-16")]
-    NotUtf16,
-    #[error(
-        "yaml: line {line}: a second document begins, but the configuration file may contain \
-         only one"
-    )]
-    SecondDocument { line: usize },
-}
-
-fn syntax_error(line: usize, reason: impl Into<String>) -> YamlError {
-    let reason = reason.into();
-    YamlError::Syntax { line, reason }
+fn syntax_error(line: usize, reason: impl std::fmt::Display) -> String {
+    format!("yaml: line {line}: {reason}")
 }
 
 /// A YAML value and its children.
@@ -163,7 +147,7 @@ fn parse_yaml_integer(text: &str) -> Option<i128> {
 }
 
 /// Parses a YAML file. Returns `None` if it is empty or null.
-pub(super) fn parse_yaml(bytes: &[u8]) -> Result<Option<Rc<YamlNode>>, YamlError> {
+pub(super) fn parse_yaml(bytes: &[u8]) -> Result<Option<Rc<YamlNode>>, String> {
     let text = decode_utf8_or_utf16(bytes)?;
     let mut tree = YamlTreeBuilder::default();
     for event in Parser::new_from_str(&text) {
@@ -194,7 +178,7 @@ fn invisible_character_hint(text: &str, line: usize) -> String {
 }
 
 /// Some Windows editors save files as UTF-16.
-fn decode_utf8_or_utf16(bytes: &[u8]) -> Result<String, YamlError> {
+fn decode_utf8_or_utf16(bytes: &[u8]) -> Result<String, String> {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
@@ -216,23 +200,21 @@ fn decode_utf8_or_utf16(bytes: &[u8]) -> Result<String, YamlError> {
     }
 }
 
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, YamlError> {
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
     String::from_utf16(&units)
         .ok()
         .filter(|_| rest.is_empty())
-        .ok_or(YamlError::NotUtf16)
+        .ok_or_else(|| "yaml: the configuration file is not valid UTF-16".to_owned())
 }
 
-fn invalid_utf8_error(bytes: &[u8], at: usize) -> YamlError {
+fn invalid_utf8_error(bytes: &[u8], at: usize) -> String {
     let is_end = |byte: &u8| *byte == b'\n';
     let line = bytes[..at].iter().filter(|byte| is_end(byte)).count();
     let text = bytes.split(is_end).nth(line).unwrap_or_default();
-    YamlError::NotUtf8 {
-        line: line + 1,
-        text: String::from_utf8_lossy(text).into_owned(),
-    }
+    let text = String::from_utf8_lossy(text);
+    format!("yaml: line {} is not valid UTF-8: {text:?}", line + 1)
 }
 
 #[derive(Default)]
@@ -262,7 +244,7 @@ enum YamlMapKey {
 }
 
 impl YamlTreeBuilder {
-    fn handle_event(&mut self, event: Event<'_>, line: usize) -> Result<(), YamlError> {
+    fn handle_event(&mut self, event: Event<'_>, line: usize) -> Result<(), String> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let scalar = build_scalar(text.into_owned(), style, tag.as_deref(), line)?;
@@ -299,7 +281,7 @@ impl YamlTreeBuilder {
         anchor: usize,
         node: YamlNode,
         line: usize,
-    ) -> Result<(), YamlError> {
+    ) -> Result<(), String> {
         if self.open.len() == DEPTH_MAX {
             return Err(syntax_error(
                 line,
@@ -322,7 +304,7 @@ impl YamlTreeBuilder {
         anchor: usize,
         line: usize,
         is_merge: bool,
-    ) -> Result<(), YamlError> {
+    ) -> Result<(), String> {
         if anchor != 0 {
             self.anchors.insert(anchor, Rc::clone(&node));
         }
@@ -366,13 +348,14 @@ impl YamlTreeBuilder {
     }
 
     /// Empty YAML documents, which concatenated files often have, are skipped.
-    fn finish_document(&mut self, node: Rc<YamlNode>) -> Result<(), YamlError> {
+    fn finish_document(&mut self, node: Rc<YamlNode>) -> Result<(), String> {
         if node.is_null() {
             return Ok(());
         }
         if self.root.is_some() {
-            let line = self.document_line;
-            return Err(YamlError::SecondDocument { line });
+            let reason =
+                "a second document begins, but the configuration file may contain only one";
+            return Err(syntax_error(self.document_line, reason));
         }
         self.root = Some(node);
         Ok(())
@@ -384,7 +367,7 @@ fn build_scalar(
     style: ScalarStyle,
     tag: Option<&Tag>,
     line: usize,
-) -> Result<Scalar, YamlError> {
+) -> Result<Scalar, String> {
     let is_plain = match tag {
         None => style == ScalarStyle::Plain,
         Some(tag) if !tag.is_yaml_core_schema() => false,
@@ -414,7 +397,7 @@ fn apply_merge_key(
     entries: &mut Vec<YamlMapEntry>,
     node: &YamlNode,
     line: usize,
-) -> Result<(), YamlError> {
+) -> Result<(), String> {
     let maps = match node {
         YamlNode::List(maps) => maps.iter().rev().map(|it| &**it).collect(),
         _ => vec![node],
