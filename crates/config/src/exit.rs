@@ -36,21 +36,11 @@ impl EarlyExit {
         }
     }
 
-    /// An early exit that prints a command-line error followed by the usage text.
-    #[must_use]
-    pub fn usage_error(error: &str, usage: &str) -> Self {
-        Self {
-            status: STATUS_USAGE,
-            stderr: format!("{error}\n{usage}\n"),
-            ..Self::default()
-        }
-    }
-
     /// An early exit with a failure status and text on standard error.
     #[must_use]
-    pub fn fail_with_stderr(stderr: String) -> Self {
+    pub fn fail_with_stderr(status: u8, stderr: String) -> Self {
         Self {
-            status: STATUS_FAILED,
+            status,
             stderr,
             ..Self::default()
         }

@@ -122,7 +122,8 @@ fn parse_with_default_host(
         return Err(EarlyExit::fail_with_log(read.early_lines));
     }
     if let Some(error) = read.file_errors.first().filter(|it| it.is_invalid_url) {
-        return Err(EarlyExit::fail_with_stderr(format!("{error}\n")));
+        let text = format!("{error}\n");
+        return Err(EarlyExit::fail_with_stderr(STATUS_FAILED, text));
     }
     let mut problems = read.problems();
     if problems.is_empty() {
@@ -146,7 +147,8 @@ fn exit_for_command_line_error(error: &CommandLineError, arguments: &[&OsStr]) -
     match error {
         CommandLineError::HelpRequested => help::help_exit(),
         CommandLineError::Usage(problem) => {
-            EarlyExit::usage_error(&problem.description, help::USAGE)
+            let text = format!("{}\n{}\n", problem.description, help::USAGE);
+            EarlyExit::fail_with_stderr(STATUS_USAGE, text)
         }
         CommandLineError::Positional(problem) => {
             let lines = invalid_config_log_lines(Vec::new(), arguments, &problem.description);
