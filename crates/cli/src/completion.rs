@@ -71,7 +71,7 @@ fn find_candidates<A>(
             FILES,
         );
     }
-    let named = before.last().and_then(|word| find_flag(&flags, word));
+    let named = before.last().and_then(|word| line::find_flag(&flags, word));
     if let Some(flag) = named.filter(|flag| flag.kind != FlagType::Bool) {
         let end = if flag.choices.is_empty() {
             FILES
@@ -104,15 +104,6 @@ fn find_candidates<A>(
         .collect();
     let takes_words = command.children.is_empty() && command.valid_args.is_empty();
     (matching, if takes_words { FILES } else { NO_FILES })
-}
-
-fn find_flag(flags: &[&'static FlagSpec], word: &[u8]) -> Option<&'static FlagSpec> {
-    let is_match = |flag: &&&'static FlagSpec| match word {
-        [b'-', b'-', name @ ..] => flag.name.as_bytes() == name,
-        [b'-', letter] => flag.has_shorthand(*letter),
-        _ => false,
-    };
-    flags.iter().find(is_match).copied()
 }
 
 /// Returns the completion script for `tool`, or `None` if the shell is not supported.

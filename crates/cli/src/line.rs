@@ -136,15 +136,9 @@ fn find_subcommand<A>(
 
 fn first_positional_index(words: &[Vec<u8>], flags: &[&FlagSpec]) -> Option<usize> {
     let takes_value = |word: &[u8]| {
-        if word.contains(&b'=') {
-            return false;
-        }
-        let flag = match word {
-            [b'-', b'-', name @ ..] => flags.iter().find(|flag| flag.name.as_bytes() == name),
-            [b'-', letter] => flags.iter().find(|flag| flag.has_shorthand(*letter)),
-            _ => return false,
-        };
-        flag.is_none_or(|flag| flag.kind != FlagType::Bool)
+        matches!(word, [b'-', b'-', ..] | [b'-', _])
+            && !word.contains(&b'=')
+            && find_flag(flags, word).is_none_or(|flag| flag.kind != FlagType::Bool)
     };
     let mut at = 0;
     while let Some(word) = words.get(at) {
@@ -161,6 +155,15 @@ fn first_positional_index(words: &[Vec<u8>], flags: &[&FlagSpec]) -> Option<usiz
         }
     }
     None
+}
+
+/// The flag that a word such as `--name` or `-n` stands for.
+pub(crate) fn find_flag<'a>(flags: &[&'a FlagSpec], word: &[u8]) -> Option<&'a FlagSpec> {
+    flags.iter().copied().find(|flag| match word {
+        [b'-', b'-', name @ ..] => flag.name.as_bytes() == name,
+        [b'-', letter] => flag.has_shorthand(*letter),
+        _ => false,
+    })
 }
 
 /// Returns the command's own flags, its inherited flags and `--help`.
