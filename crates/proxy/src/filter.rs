@@ -1,14 +1,15 @@
 //! Applies the namespace and request logging to every message from and to a client.
 
 use bytes::Bytes;
+use kvorum_client::key_prefix::KeyPrefix;
 use kvorum_transport::Status;
 use tracing::info;
 
-use crate::namespace::KeyNamespace;
+use crate::namespace;
 
 #[derive(Clone)]
 pub(crate) struct NamespaceAndLogFilter {
-    pub(crate) namespace: Option<KeyNamespace>,
+    pub(crate) namespace: Option<KeyPrefix>,
     /// Whether to log each message's method and size. Contents are never logged, because they include
     /// passwords and tokens.
     pub(crate) logs_messages: bool,
@@ -28,7 +29,7 @@ impl NamespaceAndLogFilter {
             );
         }
         match &self.namespace {
-            Some(namespace) => namespace.add_to_request(path, request),
+            Some(prefix) => namespace::add_to_request(prefix, path, request),
             None => Ok(request),
         }
     }
@@ -49,7 +50,7 @@ impl NamespaceAndLogFilter {
             }
         }
         match &self.namespace {
-            Some(namespace) => namespace.strip_from_response(path, result?),
+            Some(prefix) => namespace::strip_from_response(prefix, path, result?),
             None => result,
         }
     }

@@ -15,7 +15,6 @@ use tracing::{info, warn};
 use crate::cache::RangeCache;
 use crate::filter::NamespaceAndLogFilter;
 use crate::forwarder::Forwarder;
-use crate::namespace::KeyNamespace;
 use crate::ordering::RevisionFloor;
 use crate::pages::ProxyHttpHandler;
 use crate::pipeline::Pipelines;
@@ -186,9 +185,7 @@ fn new_forwarder(
                 .then(|| [&namespace[..], &resolver_prefix, b"/"].concat().into()),
         },
         filter: NamespaceAndLogFilter {
-            namespace: (!namespace.is_empty()).then(|| KeyNamespace {
-                prefix: KeyPrefix(namespace.into()),
-            }),
+            namespace: (!namespace.is_empty()).then(|| KeyPrefix(namespace.into())),
             logs_messages: args.bool_flag("experimental-enable-grpc-logging"),
         },
     }
