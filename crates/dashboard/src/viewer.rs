@@ -88,6 +88,11 @@ impl DashboardUserContext {
         self.check_access(|it| it.check_root())
     }
 
+    /// The keys with this prefix that the user may read. Fails if there are none.
+    pub(crate) fn readable_under(&self, prefix: &[u8]) -> Result<KeySpanSet, Status> {
+        self.readable_key_spans(&KeyInterval::prefix(prefix))
+    }
+
     /// The keys in `bounds` that the user may read. Fails if there are none.
     pub(crate) fn readable_key_spans(&self, bounds: &KeyInterval) -> Result<KeySpanSet, Status> {
         self.check_access(|it| it.check_identified())?;

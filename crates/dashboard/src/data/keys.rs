@@ -76,10 +76,7 @@ pub(crate) fn list_folder(
     viewer: &DashboardUserContext,
     query: &KeyListQuery,
 ) -> Result<Value, Status> {
-    let (view, spans) = (
-        &viewer.view.keys,
-        viewer.readable_key_spans(&KeyInterval::prefix(&query.prefix.0))?,
-    );
+    let (view, spans) = (&viewer.view.keys, viewer.readable_under(&query.prefix.0)?);
     let rest = spans.intersect(&KeyInterval::starting_at(&query.from.0));
     let mut page = KeyListPage::default();
     for child in folder_children(view, rest, query.prefix.0.len(), &query.separator.0) {
@@ -101,10 +98,7 @@ pub(crate) fn list_folder(
 
 /// One step of a search for keys that contain a text.
 pub(crate) fn search(viewer: &DashboardUserContext, query: &KeyListQuery) -> Result<Value, Status> {
-    let (view, spans) = (
-        &viewer.view.keys,
-        viewer.readable_key_spans(&KeyInterval::prefix(&query.prefix.0))?,
-    );
+    let (view, spans) = (&viewer.view.keys, viewer.readable_under(&query.prefix.0)?);
     let (mut page, started) = (KeyListPage::default(), Instant::now());
     for span in spans
         .intersect(&KeyInterval::starting_at(&query.from.0))
@@ -154,7 +148,7 @@ pub(crate) async fn largest_folders(
 
 /// The rows of the quota file that concern the viewer.
 pub(crate) fn prefix_quotas(viewer: &DashboardUserContext) -> Result<Value, Status> {
-    let readable = viewer.readable_key_spans(&KeyInterval::prefix(b""))?;
+    let readable = viewer.readable_under(b"")?;
     let quotas = quotas_concerning(viewer.member.prefix_quotas(), &readable).into_iter().map(|row| {
         json!({ "key": to_base64(row.prefix), "bytes": row.bytes, "bytesMax": row.bytes_max, "keys": row.keys, "keysMax": row.keys_max })
     });
@@ -165,7 +159,7 @@ fn measure_step(
     viewer: &DashboardUserContext,
     request: &UsageRequest,
 ) -> Result<UsageResponse, Status> {
-    let readable = viewer.readable_key_spans(&KeyInterval::prefix(b""))?;
+    let readable = viewer.readable_under(b"")?;
     Ok(usage_step(
         &viewer.view.keys,
         &readable,
@@ -176,10 +170,7 @@ fn measure_step(
 
 /// Descends while there is only one folder, and it has folders of its own.
 fn branching_prefix(viewer: &DashboardUserContext, query: &KeyListQuery) -> Result<Bytes, Status> {
-    let (view, spans) = (
-        &viewer.view.keys,
-        viewer.readable_key_spans(&KeyInterval::prefix(b""))?,
-    );
+    let (view, spans) = (&viewer.view.keys, viewer.readable_under(b"")?);
     let started = Instant::now();
     let folders_in = |prefix: &[u8]| -> Vec<Bytes> {
         folder_children(

@@ -68,7 +68,7 @@ pub(crate) async fn list(
         found.collect()
     })
     .await?;
-    let readable = viewer.readable_key_spans(&KeyInterval::prefix(b"")).ok();
+    let readable = viewer.readable_under(b"").ok();
     let rows = grants.into_iter().map(|(id, granted, mut keys)| {
         keys.retain(|key| readable.as_ref().is_some_and(|spans| spans.contains(key)));
         json!({
@@ -137,10 +137,7 @@ fn read_lock_queues(
     viewer: &DashboardUserContext,
     prefixes: &BTreeSet<Vec<u8>>,
 ) -> Result<Vec<(LeaseId, Value)>, Status> {
-    let (view, readable) = (
-        &viewer.view.keys,
-        viewer.readable_key_spans(&KeyInterval::prefix(b""))?,
-    );
+    let (view, readable) = (&viewer.view.keys, viewer.readable_under(b"")?);
     // A partially readable lock queue could show the wrong holder.
     let spans = prefixes
         .iter()

@@ -84,10 +84,7 @@ pub(crate) fn poll_events(
     viewer: &DashboardUserContext,
     query: &ValueQuery,
 ) -> Result<Value, Status> {
-    let (view, spans) = (
-        &viewer.view.keys,
-        viewer.readable_key_spans(&KeyInterval::prefix(&query.key.0))?,
-    );
+    let (view, spans) = (&viewer.view.keys, viewer.readable_under(&query.key.0)?);
     let mut next = if query.revision > 0 {
         query.revision
     } else {
