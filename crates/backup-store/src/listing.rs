@@ -42,14 +42,19 @@ impl Bucket {
     /// # Errors
     /// A request failed.
     pub async fn list_to_continue(&self, id: ChainId) -> io::Result<Chain> {
-        match self.list_recent(id).await {
-            Err(error) if self.is_other_users(&error) => Ok(Chain::default()),
-            listed => listed,
+        self.skip_other_users(self.list_recent(id).await)
+    }
+
+    /// Other users' chains are not continued and get no record. They must not hold up this member's backup.
+    pub(crate) fn skip_other_users<T: Default>(&self, result: io::Result<T>) -> io::Result<T> {
+        match result {
+            Err(error) if self.is_other_users(&error) => Ok(T::default()),
+            result => result,
         }
     }
 
     /// Whether a chain's folder was made under another user ID.
-    pub(crate) fn is_other_users(&self, error: &io::Error) -> bool {
+    fn is_other_users(&self, error: &io::Error) -> bool {
         matches!(self.kind, BucketKind::Folder(_))
             && FailureCause::of(error) == FailureCause::Permission
     }

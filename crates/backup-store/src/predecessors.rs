@@ -59,12 +59,4 @@ impl Bucket {
         }
         Ok(())
     }
-
-    /// Their chains get no record, and must not hold up this member's backup.
-    fn skip_other_users<T: Default>(&self, result: io::Result<T>) -> io::Result<T> {
-        match result {
-            Err(error) if self.is_other_users(&error) => Ok(T::default()),
-            result => result,
-        }
-    }
 }
