@@ -21,8 +21,8 @@ pub(super) struct LogLayer {
     pub(super) min_level: LogLevel,
 }
 
-impl LogLayer {
-    fn should_log(&self, metadata: &Metadata<'_>) -> bool {
+impl<S: Subscriber> Layer<S> for LogLayer {
+    fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
         let Some(level) = event_level(metadata) else {
             return false;
         };
@@ -30,12 +30,6 @@ impl LogLayer {
             .iter()
             .any(|target| metadata.target().starts_with(target));
         !metadata.is_span() && level >= self.min_level && (own || level >= LogLevel::Warn)
-    }
-}
-
-impl<S: Subscriber> Layer<S> for LogLayer {
-    fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        self.should_log(metadata)
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {

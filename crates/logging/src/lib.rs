@@ -234,7 +234,7 @@ fn open_outputs(
             _ => rotation
                 .map_or_else(
                     || LogOutput::open_file(name),
-                    |policy| LogOutput::open_rotating_file(name.as_ref(), policy),
+                    |policy| LogFile::open_rotating(name.as_ref(), policy).map(LogOutput::File),
                 )
                 .map_err(|source| LogError::File {
                     path: name.clone(),

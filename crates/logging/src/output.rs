@@ -44,11 +44,6 @@ impl LogOutput {
         Ok(Self::File(LogFile::new(file)))
     }
 
-    /// Opens a log file that is rotated. Devices and pipes are opened without rotation.
-    pub(super) fn open_rotating_file(path: &Path, policy: RotationPolicy) -> io::Result<Self> {
-        LogFile::open_rotating(path, policy).map(Self::File)
-    }
-
     pub(super) fn connect_journal() -> io::Result<Self> {
         let socket = UnixDatagram::unbound()?;
         socket.connect(JOURNAL_SOCKET)?;
@@ -101,6 +96,7 @@ impl LogFile {
         }
     }
 
+    /// Opens a log file that is rotated. Devices and pipes are opened without rotation.
     pub(super) fn open_rotating(path: &Path, policy: RotationPolicy) -> io::Result<Self> {
         if path.metadata().is_ok_and(|found| !found.is_file()) {
             return OpenOptions::new().append(true).open(path).map(Self::new);
