@@ -4,38 +4,32 @@
 
 use kvorum_transport::Metadata;
 
+use crate::otlp::OtlpSpan;
+
 /// Longest `tracestate` that is passed on.
 const TRACE_STATE_BYTES_MAX: usize = 512;
 
-/// The position of a new span in its trace.
-pub(crate) struct TraceContext {
-    pub(crate) trace_id: Vec<u8>,
-    /// The parent span's ID. Empty for the root of a trace.
-    pub(crate) parent_id: Vec<u8>,
-    pub(crate) trace_state: String,
-}
-
-/// Returns the trace context of a call, or `None`, without allocating, if it is not sampled.
+/// Returns a span that has only the call's trace context, or `None`, without allocating, if it is not sampled.
 pub(crate) fn context_if_sampled(
     metadata: &Metadata,
     samples_per_million: u64,
-) -> Option<TraceContext> {
+) -> Option<OtlpSpan> {
     let Some((trace, parent, is_sampled)) =
         metadata.get_str("traceparent").and_then(parse_traceparent)
     else {
-        return (fastrand::u64(..1_000_000) < samples_per_million).then(|| TraceContext {
+        return (fastrand::u64(..1_000_000) < samples_per_million).then(|| OtlpSpan {
             trace_id: fastrand::u128(1..).to_be_bytes().into(),
-            parent_id: Vec::new(),
-            trace_state: String::new(),
+            ..OtlpSpan::default()
         });
     };
     let state = metadata
         .get_str("tracestate")
         .filter(|state| state.len() <= TRACE_STATE_BYTES_MAX);
-    is_sampled.then(|| TraceContext {
+    is_sampled.then(|| OtlpSpan {
         trace_id: trace.to_be_bytes().into(),
         parent_id: parent.to_be_bytes().into(),
         trace_state: state.unwrap_or_default().to_owned(),
+        ..OtlpSpan::default()
     })
 }
 

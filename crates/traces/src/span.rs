@@ -5,7 +5,6 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use crate::exporter::Exporter;
 use crate::otlp::{self, Attribute, OtlpSpan};
-use crate::sampling::TraceContext;
 
 /// A span in progress, which ends and is exported when dropped.
 pub(crate) struct OpenSpan {
@@ -16,24 +15,21 @@ pub(crate) struct OpenSpan {
 }
 
 impl OpenSpan {
-    /// Starts the tracing span of a gRPC call.
+    /// Starts the tracing span of a gRPC call. `context` has its trace, parent and trace state.
     pub(crate) fn start_server_span(
         exporter: &Arc<Exporter>,
-        context: TraceContext,
+        context: OtlpSpan,
         name: &str,
         attributes: Vec<Attribute>,
     ) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let data = OtlpSpan {
-            trace_id: context.trace_id,
             id: fastrand::u64(1..).to_be_bytes().into(),
-            parent_id: context.parent_id,
-            trace_state: context.trace_state,
             name: name.to_owned(),
             kind: otlp::KIND_SERVER,
             start_nanos: now.unwrap_or_default().as_nanos() as u64,
             attributes,
-            ..OtlpSpan::default()
+            ..context
         };
         Self {
             data,
@@ -44,10 +40,11 @@ impl OpenSpan {
 
     /// Starts an internal span as a child of this one.
     pub(crate) fn start_child_span(&self, name: &str, attributes: Vec<Attribute>) -> Self {
-        let context = TraceContext {
+        let context = OtlpSpan {
             trace_id: self.data.trace_id.clone(),
             parent_id: self.data.id.clone(),
             trace_state: self.data.trace_state.clone(),
+            ..OtlpSpan::default()
         };
         let mut child = Self::start_server_span(&self.exporter, context, name, attributes);
         child.data.kind = otlp::KIND_INTERNAL;
