@@ -17,7 +17,7 @@ pub fn fuzz_response(bytes: &[u8]) -> bool {
     let targets = parse_records(bytes, SRV, |bytes, at| {
         Some(SrvRecord::parse_at(bytes, at)?.target)
     });
-    let hosts = parse_records(bytes, PTR, |bytes, at| Some(parse_name(bytes, at)?.0));
+    let hosts = parse_records(bytes, PTR, parse_name);
     let names = [targets, hosts].map(Result::unwrap_or_default).concat();
     for name in &names {
         assert!(

@@ -37,7 +37,7 @@ impl SrvRecord {
             priority: read_u16(response, data)?,
             weight: read_u16(response, data + 2)?,
             port: read_u16(response, data + 4)?,
-            target: parse_name(response, data + 6)?.0,
+            target: parse_name(response, data + 6)?,
         })
     }
 }
@@ -173,15 +173,14 @@ fn read_u16(response: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_be_bytes([bytes[0], bytes[1]]))
 }
 
-/// Returns the DNS name at `start`, with a trailing dot, and the offset after it. The root name is empty.
-pub(super) fn parse_name(response: &[u8], start: usize) -> Option<(String, usize)> {
+/// Returns the DNS name at `start`, with a trailing dot. The root name is empty.
+pub(super) fn parse_name(response: &[u8], start: usize) -> Option<String> {
     let mut text = String::new();
     let mut at = start;
-    let mut end = None;
     for _ in 0..JUMPS_MAX {
         let length = *response.get(at)?;
         match length {
-            0 => return Some((text, end.unwrap_or(at + 1))),
+            0 => return Some(text),
             1..=63 => {
                 let label = response.get(at + 1..at + 1 + usize::from(length))?;
                 // Other characters in a DNS label could be interpreted as syntax in a URL or member list.
@@ -196,7 +195,6 @@ pub(super) fn parse_name(response: &[u8], start: usize) -> Option<(String, usize
             // The name continues at another offset (DNS name compression).
             0xc0.. => {
                 let low = *response.get(at + 1)?;
-                end = end.or(Some(at + 2));
                 at = usize::from(length & 0x3f) << 8 | usize::from(low);
             }
             _ => return None,
@@ -214,10 +212,7 @@ pub(super) mod tests {
         query: &[u8],
         services: &[(u16, u16, u16, &str)],
     ) -> Vec<u8> {
-        let end = parse_name(query, HEADER_BYTES)
-            .expect("the query has a valid DNS name")
-            .1
-            + 4;
+        let end = skip_name(query, HEADER_BYTES).expect("the query has a valid DNS name") + 4;
         let mut bytes = query[..end].to_vec();
         bytes[2] = 0x81;
         bytes[3] = if services.is_empty() { 0x83 } else { 0x80 };

@@ -74,12 +74,11 @@ pub async fn reverse_lookup(address: IpAddr) -> Result<Vec<String>, String> {
     if !local.is_empty() {
         return Ok(local);
     }
-    let read = |response: &[u8], data| Some(parse_name(response, data)?.0);
     let names = look_up_records(
         &ResolverConfig::from_system(),
         &reverse_dns_name(address),
         PTR,
-        read,
+        parse_name,
     )
     .await?;
     let bare = names

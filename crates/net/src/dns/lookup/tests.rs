@@ -49,12 +49,12 @@ impl MockNameServer {
     }
 
     fn record_query(&self, prefix: &str, query: &[u8]) {
-        let (name, _) = parse_name(query, 12).expect("valid name");
+        let name = parse_name(query, 12).expect("valid name");
         self.queries.borrow_mut().push(format!("{prefix}{name}"));
     }
 
     fn response_for(&self, query: &[u8], by_tcp: bool) -> Option<Vec<u8>> {
-        let (queried, _) = parse_name(query, 12).expect("valid name");
+        let queried = parse_name(query, 12).expect("valid name");
         let empty_response = |flags: [u8; 2]| {
             let mut answer = srv_response(query, &[]);
             answer[2..4].copy_from_slice(&flags);
@@ -109,7 +109,7 @@ impl MockNameServer {
         let mut query = [0; 512];
         let mut asked = self.queries.into_inner();
         while let Ok(length) = socket.recv(&mut query) {
-            asked.push(parse_name(&query[..length], 12).expect("valid name").0);
+            asked.push(parse_name(&query[..length], 12).expect("valid name"));
         }
         asked
     }
