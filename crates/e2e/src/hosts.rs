@@ -188,8 +188,16 @@ impl NamespaceHosts {
     /// # Panics
     /// If `ip` fails.
     pub fn drop_packets(&self, from: usize, to: usize) {
-        self.misdirect(from, &self.address(to));
+        self.drop_ipv4_packets(from, to);
         self.drop_ipv6_packets(from, to);
+    }
+
+    /// Like [`Self::drop_packets`], but IPv6 still gets through.
+    ///
+    /// # Panics
+    /// If `ip` fails.
+    pub fn drop_ipv4_packets(&self, from: usize, to: usize) {
+        self.misdirect(from, &self.address(to));
     }
 
     /// Like [`Self::drop_packets`], but IPv4 still gets through.

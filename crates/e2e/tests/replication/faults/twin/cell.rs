@@ -44,6 +44,8 @@ axis! {
         SlowClient = "slow-client",
         GreedyClient = "greedy-client",
         LeakyClient = "leaky-client",
+        /// The IPv4 packets from the victim to all peers, on hosts that also have IPv6.
+        Ipv4 = "ipv4",
     }
 }
 
@@ -105,7 +107,9 @@ impl What {
         match self {
             Self::DiskSpace | Self::Inodes | Self::DiskSpeed | Self::Directory => Group::Disks,
             Self::Process | Self::Memory | Self::OpenFiles | Self::Clock => Group::Hosts,
-            Self::Inbound | Self::Outbound | Self::OneLink | Self::NameServer => Group::Network,
+            Self::Inbound | Self::Outbound | Self::OneLink | Self::Ipv4 | Self::NameServer => {
+                Group::Network
+            }
             Self::ClientLink | Self::SlowClient | Self::GreedyClient | Self::LeakyClient => {
                 Group::Clients
             }
@@ -152,6 +156,22 @@ impl Cell {
         !(lacks_clients || must_run && is_absent)
     }
 
+    /// Whether this is a common incident that takes more than a pair of values to describe.
+    fn is_required(self) -> bool {
+        let circumstances = (self.how, self.victims, self.when);
+        match self.what {
+            // Hosts share their storage and their network, so these fail for several at once.
+            What::DiskSpeed | What::Ipv4 => {
+                circumstances == (How::Gone, Victims::Majority, When::Serving)
+            }
+            // A start may need more of a resource than serving does.
+            What::DiskSpace | What::Inodes | What::Memory | What::OpenFiles => {
+                circumstances == (How::Tight, Victims::Follower, When::Start)
+            }
+            _ => false,
+        }
+    }
+
     /// The pairs of values that this cell covers.
     fn pairs(self) -> Vec<(&'static str, &'static str)> {
         let [what, how, victims, when] = self.values();
@@ -192,7 +212,7 @@ fn meaningful_cells() -> Vec<Cell> {
     cells
 }
 
-/// Returns few cells that together have every pair of values that a meaningful cell has.
+/// Returns few cells that together have every pair of values that a meaningful cell has, and the required ones.
 pub(super) fn generated_cells() -> Vec<Cell> {
     let all = meaningful_cells();
     let mut missing = BTreeSet::from_iter(all.iter().flat_map(|cell| cell.pairs()));
@@ -214,7 +234,7 @@ pub(super) fn generated_cells() -> Vec<Cell> {
         chosen.push(best);
     }
     all.into_iter()
-        .filter(|cell| chosen.contains(cell))
+        .filter(|cell| chosen.contains(cell) || cell.is_required())
         .collect()
 }
 
@@ -257,8 +277,10 @@ mod tests {
                 .filter(|it| it.victims != Victims::Learner),
         );
         assert!(pairs(&voters).contains(&("clock", "gone")));
+        let required = cells.iter().filter(|it| it.is_required()).count();
+        assert_eq!(required, 6);
         assert!(
-            cells.len() <= What::ALL.len() * When::ALL.len() + 4,
+            cells.len() - required <= What::ALL.len() * When::ALL.len(),
             "{}",
             cells.len()
         );
@@ -266,8 +288,8 @@ mod tests {
 
     #[test]
     fn patterns_select_by_values() {
-        assert_eq!(select("inodes").len(), 4);
-        assert_eq!(select("start/inodes,inodes/start,clock").len(), 5);
+        assert_eq!(select("inodes").len(), 5);
+        assert_eq!(select("start/inodes,inodes/start,clock").len(), 6);
         assert_eq!(select("every/inodes/gone").len(), 16);
         for cell in select("every/inodes/gone/leader") {
             assert_eq!(select(&cell.to_string()), [cell]);

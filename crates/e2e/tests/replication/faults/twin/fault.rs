@@ -7,10 +7,10 @@
 //! | `disk-speed` | writes and syncs hang | each takes 100 ms |
 //! | `directory` | the volume is not mounted | it is read-only for files that are not open yet |
 //! | `process` | killed | stopped for 300 of every 400 ms |
-//! | `memory` | a limit of 8 MiB | 48 MiB |
+//! | `memory` | a limit of 8 MiB | 48 MiB; at a start, the store is as large |
 //! | `open-files` | a limit of 8 | 256, with 240 idle clients |
 //! | `clock` | 400 days ahead | 10 s behind |
-//! | links | packets are dropped | 2 Mbit/s, about twice the load |
+//! | links, `ipv4` | packets are dropped | 2 Mbit/s, about twice the load |
 //! | `name-server` | silent | answers only for its own names |
 //! | `slow-client` | stalls in an upload | uploads 64 KiB/s |
 //! | `greedy-client` | on 16 connections | on 4 |
@@ -22,7 +22,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
 
 use super::bad_client::{BadClient, Habit};
 use super::cell::{How, What};
-use super::site::{DISK_BYTES, LEADER, MEMORY_BYTES, OTHER_FOLLOWER, Site};
+use super::site::{DISK_BYTES, LEADER, OTHER_FOLLOWER, Site, TIGHT_MEMORY_BYTES};
 use crate::faults::fake_clock;
 
 const TIGHT_KILOBITS_PER_SECOND: u32 = 2000;
@@ -79,13 +79,13 @@ impl Site {
                 "mkdir -p {data}.volume; mount --bind {data} {data}.volume; umount --lazy {data}"
             )),
             What::Process if !is_tight => self.kill_member(host),
-            What::Memory => self.limit_memory(host, self.by_severity(8 << 20, 48 << 20)),
+            What::Memory => self.limit_memory(host, self.by_severity(8 << 20, TIGHT_MEMORY_BYTES)),
             What::OpenFiles => self.limit_open_files(host, Some(self.by_severity(8, 256))),
             What::Clock => {
                 fake_clock::set_offset(&self.cluster, host, self.by_severity("+400d", "-10"));
             }
             What::Inbound => peers.for_each(|peer| self.harm_link(peer, host)),
-            What::Outbound => peers.for_each(|peer| self.harm_link(host, peer)),
+            What::Outbound | What::Ipv4 => peers.for_each(|peer| self.harm_link(host, peer)),
             What::OneLink if self.cell.is_victim_leading() => self.harm_link(host, OTHER_FOLLOWER),
             What::OneLink => self.harm_link(host, LEADER),
             What::ClientLink => self.harm_link(host, TEST_PROCESS),
@@ -148,13 +148,15 @@ impl Site {
                 self.cluster.signal(host, Signal::CONT);
             }
             What::Process => self.start_member(host),
-            What::Memory => self.limit_memory(host, MEMORY_BYTES),
+            What::Memory => self.limit_memory(host, self.cell.memory_bytes()),
             What::OpenFiles => self.limit_open_files(host, None),
             What::Clock => fake_clock::set_offset(&self.cluster, host, "+0"),
-            What::Inbound | What::Outbound | What::OneLink | What::ClientLink if is_tight => {
+            What::Inbound | What::Outbound | What::OneLink | What::ClientLink | What::Ipv4
+                if is_tight =>
+            {
                 self.network.unthrottle();
             }
-            What::Inbound | What::Outbound | What::OneLink | What::ClientLink => {
+            What::Inbound | What::Outbound | What::OneLink | What::ClientLink | What::Ipv4 => {
                 self.network.heal();
             }
             What::NameServer if is_tight => self.name_servers[0].set_lacks_recursion(false),
@@ -166,6 +168,7 @@ impl Site {
     fn harm_link(&self, from: usize, to: usize) {
         match self.cell.how {
             How::Tight => self.network.throttle(from, to, TIGHT_KILOBITS_PER_SECOND),
+            _ if self.cell.what == What::Ipv4 => self.network.drop_ipv4_packets(from, to),
             How::Gone | How::Flapping => self.network.drop_packets(from, to),
         }
     }

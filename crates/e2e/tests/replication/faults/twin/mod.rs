@@ -14,6 +14,7 @@ mod bad_client;
 mod cell;
 mod fault;
 mod judge;
+mod large_store;
 mod load;
 mod probe;
 mod run;

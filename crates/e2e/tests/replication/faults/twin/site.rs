@@ -14,12 +14,13 @@ use kvorum_e2e::hosts::NamespaceHosts;
 use kvorum_e2e::hung_disk::HungDisk;
 use kvorum_e2e::memory_guard::MemoryCgroup;
 use kvorum_e2e::name_server::{NameServer, RunningNameServer};
-use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::peers::{ServerUnderTest, record_skip};
 use kvorum_e2e::small_disk::SmallDisk;
 use kvorum_proto::etcdserverpb::{MemberAddRequest, MemberAddResponse};
 
 use super::bad_client::BadClient;
-use super::cell::{Cell, Victims, What, When};
+use super::cell::{Cell, Group, How, Victims, What, When};
+use super::large_store;
 use super::load::unix_millis;
 use super::probe::{self, ClientPort};
 use crate::faults::fake_clock;
@@ -32,7 +33,8 @@ pub(super) const LEARNER: usize = 3;
 pub(super) const FOUNDERS: [usize; 3] = [LEADER, FOLLOWER, OTHER_FOLLOWER];
 pub(super) const HOSTS: usize = 4;
 
-pub(super) const MEMORY_BYTES: u64 = 128 << 20;
+const MEMORY_BYTES: u64 = 128 << 20;
+pub(super) const TIGHT_MEMORY_BYTES: u64 = 48 << 20;
 pub(super) const DISK_BYTES: u64 = 1 << 30;
 /// Few inodes are quick to use up.
 const MKFS_OPTIONS: [&str; 2] = ["-N", "1024"];
@@ -76,7 +78,7 @@ pub(super) struct Site {
     pub(super) cluster: TestCluster,
     pub(super) disks: Vec<SmallDisk>,
     pub(super) cgroups: Vec<MemoryCgroup>,
-    /// Only the victims use the first.
+    /// The victims use the first. That of a majority is everybody's.
     pub(super) name_servers: [RunningNameServer; 2],
     pub(super) network: NamespaceHosts,
     /// The member ID of the learner, until it is promoted.
@@ -100,6 +102,25 @@ impl Cell {
     pub(super) fn member_hosts(self) -> std::ops::Range<usize> {
         let has_learner = self.victims == Victims::Learner || self.when == When::Membership;
         0..FOUNDERS.len() + usize::from(has_learner)
+    }
+
+    /// A start reads the whole store, so its need for memory shows only with one that does not fit.
+    fn has_large_store(self) -> bool {
+        (self.what, self.how, self.when) == (What::Memory, How::Tight, When::Start)
+    }
+
+    /// The limit of a host without a fault.
+    pub(super) fn memory_bytes(self) -> u64 {
+        match self.has_large_store() {
+            // etcd loads the whole history for each watch that begins at the first revision.
+            true => 4 * MEMORY_BYTES,
+            false => MEMORY_BYTES,
+        }
+    }
+
+    /// Members find each other in `/etc/hosts` where a link between them fails, and otherwise by DNS.
+    fn has_hosts_file(self) -> bool {
+        self.what.group() == Group::Network && self.what != What::NameServer
     }
 
     /// Where the mixed cluster has its Kvorum member. The trouble of a host spreads from the victim. That of a process or
@@ -131,7 +152,12 @@ impl Site {
             Lineup::Trial(_) if host == LEARNER => ServerUnderTest::Kvorum,
             Lineup::Trial(release) => release,
         });
-        let network = NamespaceHosts::new(HOSTS)?;
+        let mut network = NamespaceHosts::new(HOSTS)?;
+        // In the other cells, members would escape a throttle through IPv6.
+        if cell.what == What::Ipv4 && !network.enable_ipv6() {
+            record_skip("ipv6", "the hosts have only IPv4");
+            return None;
+        }
         let mut cluster = TestCluster::new_unstarted(&servers, &[])?;
         cluster.assign_network_namespaces(&network);
         (0..HOSTS).for_each(|host| cluster.set_host_name(host, &format!("n{host}")));
@@ -160,10 +186,9 @@ impl Site {
             diary: Vec::new(),
         };
         for host in cell.member_hosts() {
-            site.add_host(
-                host,
-                &resolvers[usize::from(!cell.victim_hosts().contains(&host))],
-            )?;
+            let uses_first =
+                cell.victims == Victims::Majority || cell.victim_hosts().contains(&host);
+            site.add_host(host, &resolvers[usize::from(!uses_first)])?;
         }
         Some(site)
     }
@@ -183,17 +208,8 @@ impl Site {
         // Otherwise each sync would wait for the machine's own disk, and so for whatever else writes to that.
         let data = self.cluster.data_directory(host);
         disk.change_mounts(&format!("mount -o remount,nobarrier {}", data.display()));
-        let resolver = self.cluster.folder().join(format!("resolv{host}.conf"));
-        let text = format!(
-            "search {}\nnameserver {name_server}\n",
-            SEARCH_LIST.join(" ")
-        );
-        fs::write(&resolver, text).expect("the test's folder is writable");
-        disk.change_mounts(&format!(
-            "mount --bind {} /etc/resolv.conf",
-            resolver.display()
-        ));
-        let cgroup = MemoryCgroup::new(MEMORY_BYTES)?;
+        self.configure_resolver(&disk, host, name_server);
+        let cgroup = MemoryCgroup::new(self.cell.memory_bytes())?;
         let gate = self.gate().display().to_string();
         let mut prefix = Vec::from(["sh", "-c", WAIT_AT_GATE, &gate].map(str::to_owned));
         prefix.extend(self.network.network_only_prefix(host));
@@ -212,6 +228,15 @@ impl Site {
             state,
         ];
         self.cluster.replace_flags(host, &flags);
+        if self.cell.has_large_store() && host != LEARNER {
+            large_store::restore(
+                &self.cluster,
+                host,
+                &disk,
+                &list.join(","),
+                TIGHT_MEMORY_BYTES,
+            )?;
+        }
         self.hosts.push(Host {
             disk_fault: None,
             open_files_max: None,
@@ -221,6 +246,34 @@ impl Site {
         self.disks.push(disk);
         self.cgroups.push(cgroup);
         Some(())
+    }
+
+    /// Hides the machine's own settings. As in a container image, `host.conf` sets nothing.
+    fn configure_resolver(&self, disk: &SmallDisk, host: usize, name_server: &str) {
+        let search = SEARCH_LIST.join(" ");
+        let mut names = "127.0.0.1 localhost\n".to_owned();
+        if self.cell.has_hosts_file() {
+            for peer in 0..HOSTS {
+                names += &format!("{} n{peer}\n", self.network.address(peer));
+                if self.cell.what == What::Ipv4 {
+                    names += &format!("{} n{peer}\n", self.network.ipv6_address(peer));
+                }
+            }
+        }
+        let mut script =
+            "[ ! -e /etc/host.conf ] || mount --bind /dev/null /etc/host.conf".to_owned();
+        for (name, text) in [
+            (
+                "resolv.conf",
+                format!("search {search}\nnameserver {name_server}\n"),
+            ),
+            ("hosts", names),
+        ] {
+            let file = self.cluster.folder().join(format!("n{host}-{name}"));
+            fs::write(&file, text).expect("the test's folder is writable");
+            script += &format!("; mount --bind {} /etc/{name}", file.display());
+        }
+        disk.change_mounts(&script);
     }
 
     pub(super) fn found_cluster(&mut self) {

@@ -76,6 +76,8 @@ fn cells() -> Vec<Cell> {
     let generated = cell::select("learner");
     cells.retain(|cell| !generated.contains(cell));
     cells.extend(generated);
+    // These hosts have no IPv6, so that fault would repeat `outbound`.
+    cells.retain(|cell| cell.what != What::Ipv4);
     if let Ok(patterns) = env::var("KVORUM_E2E_TWIN") {
         cells.retain(|cell| patterns.split(',').any(|it| cell.matches(it)));
     }
