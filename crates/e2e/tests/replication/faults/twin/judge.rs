@@ -99,11 +99,18 @@ pub(super) struct Exception {
 
 /// The only list of exceptions.
 pub(super) const EXCEPTIONS: &[Exception] = &[
+    // A member that went on would acknowledge writes that its next start does not find.
     Exception {
-        cells: "directory",
+        cells: "directory/gone",
         measures: &[Measure::DeadVictims],
         row: "volume mounted late, directory moved",
     },
+    Exception {
+        cells: "directory/flapping",
+        measures: &[Measure::DeadVictims],
+        row: "volume mounted late, directory moved",
+    },
+    // Without new files, more writes would soon stall the reads too.
     Exception {
         cells: "inodes/majority",
         measures: &[
