@@ -17,6 +17,7 @@ mod judge;
 mod large_store;
 mod load;
 mod probe;
+mod results;
 mod run;
 mod site;
 mod table;
@@ -30,7 +31,9 @@ use std::time::Instant;
 
 use cell::{Cell, Group};
 use judge::{Difference, EXCEPTIONS, Verdict};
+use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::warnings;
+use results::Results;
 
 /// A loss is believed once this many runs in a row have shown it.
 const RUNS: usize = 3;
@@ -79,12 +82,25 @@ fn assert_group_is_no_worse(group: Group) {
 fn assert_no_worse(cells: &[Cell]) {
     // This test judges from outside, and may be pointed at any binary.
     warnings::allow(&["*"]);
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("twin");
+    let runs = env::var("KVORUM_E2E_TWIN_RUNS").map_or(RUNS, |it| {
+        it.parse().expect("KVORUM_E2E_TWIN_RUNS is a number")
+    });
+    let is_for_table = env::var_os("KVORUM_UPDATE_DOCS").is_some() && runs >= RUNS;
+    let resumes = env::var_os("KVORUM_E2E_TWIN_RESUME").is_some();
+    let binary = ServerUnderTest::Kvorum.etcd_binary();
+    let results = Results::new(
+        &Path::new(env!("CARGO_TARGET_TMPDIR")).join("twin"),
+        &binary.expect("our own server is never skipped"),
+        &format!("runs={runs} table={is_for_table}"),
+    );
     let mut failures = Vec::new();
     for &cell in cells {
+        let saved = results.load(cell).filter(|_| resumes);
         // A cell that cannot be set up must not hide the results of the others.
-        let differences = match catch_unwind(|| find_differences(cell, &folder)) {
-            Ok(Some(differences)) => differences,
+        let outcome =
+            catch_unwind(|| saved.or_else(|| find_verdicts(cell, &results, runs, is_for_table)));
+        let [kvorum, mixed] = match outcome {
+            Ok(Some(verdicts)) => verdicts,
             Ok(None) => break,
             Err(_) => {
                 failures.push(format!(
@@ -93,31 +109,29 @@ fn assert_no_worse(cells: &[Cell]) {
                 continue;
             }
         };
-        let [kvorum, mixed] = differences.each_ref().map(|it| table::describe(it));
         let line = format!("{cell}: Kvorum {kvorum} | mixed {mixed}");
         eprintln!("twin {line}");
-        if differences
-            .iter()
-            .any(|it| judge::overall(it) == Some(Verdict::Worse))
-        {
+        if table::is_unexplained_loss(&kvorum) || table::is_unexplained_loss(&mixed) {
             failures.push(line);
         }
     }
+    table::sum_up(&results, is_for_table);
     assert!(
         failures.is_empty(),
         "{}\nThe logs are in {}",
         failures.join("\n"),
-        folder.display()
+        results.folder.display()
     );
 }
 
-/// Returns the differences of Kvorum and of the mixed cluster that every run has shown, or `None` after a skip.
-fn find_differences(cell: Cell, folder: &Path) -> Option<[Vec<Difference>; 2]> {
-    let runs = env::var("KVORUM_E2E_TWIN_RUNS").map_or(RUNS, |it| {
-        it.parse().expect("KVORUM_E2E_TWIN_RUNS is a number")
-    });
-    let is_for_table = env::var_os("KVORUM_UPDATE_DOCS").is_some() && runs >= RUNS;
-    let logs = folder.join(cell.values().join("."));
+/// Judges Kvorum and the mixed cluster by the differences that every run has shown. Returns `None` after a skip.
+fn find_verdicts(
+    cell: Cell,
+    results: &Results,
+    runs: usize,
+    is_for_table: bool,
+) -> Option<[String; 2]> {
+    let logs = results.cell_folder(cell);
     let _ = fs::remove_dir_all(&logs);
     let mut believed: Option<[Vec<Difference>; 2]> = None;
     let mut is_quiet = is_for_table && table::is_machine_quiet();
@@ -147,10 +161,11 @@ fn find_differences(cell: Cell, folder: &Path) -> Option<[Vec<Difference>; 2]> {
         }
     }
     let believed = believed.expect("KVORUM_E2E_TWIN_RUNS is at least 1");
-    match (is_for_table, is_quiet) {
-        (true, true) => table::save_row(folder, cell, &believed),
-        (true, false) => eprintln!("{cell}: the machine was too busy for a row of the table"),
-        (false, _) => {}
+    let verdicts = believed.map(|it| table::describe(&it));
+    if is_for_table && !is_quiet {
+        eprintln!("{cell}: the machine was too busy for a row of the table");
+    } else {
+        results.save(cell, &verdicts);
     }
-    Some(believed)
+    Some(verdicts)
 }

@@ -1,43 +1,67 @@
-//! The manual's table of results. Each cell saves its row, so the stages may run one at a time.
+//! The words for a verdict, and the manual's page of them.
 
+use std::cmp::Reverse;
 use std::fs;
-use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
-use kvorum_e2e::peers::ServerUnderTest;
-
 use super::cell::{Cell, generated_cells};
 use super::judge::{Difference, Verdict, overall};
+use super::results::Results;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/manual/compared.md");
 /// This leaves room for one other cell, but not for a build.
 const IDLE_PERCENT_MIN: u64 = 15;
-const WORDS: [&str; 4] = ["better", "equal", "worse on purpose", "worse"];
+const BETTER: &str = "better";
+const EQUAL: &str = "equal";
+const EXCEPTED: &str = "worse on purpose";
+const WORSE: &str = "worse";
+const SEPARATOR: &str = "; ";
+const CLUSTERS: [&str; 2] = ["Kvorum", "mixed"];
 const INTRODUCTION: &str = "\
 # Faults, compared with etcd
 
-The [twin test](../testing.md#the-twin-test) generates this page. Each row is one fault on three clusters with default flags:
-etcd 3.7.1, Kvorum, and one Kvorum member among etcd's. A row lists the measures that differed from etcd's by more than the noise in
-every run, with the numbers of the first run. One loss makes it *worse*, whatever it wins.
+The [twin test](../testing.md#the-twin-test) generates this page. It runs each fault in several ways, called cells, on three clusters with default flags:
+etcd 3.7.1, Kvorum, and a mixed one with one Kvorum member. A difference counts if it exceeds the noise in repeated runs.
+One loss makes a cell *worse*, whatever it wins. The numbers are those of the first run.
+
+| what fails | Kvorum | mixed | one of Kvorum's wins |
+|---|---|---|---|
 ";
 
-/// The verdict on one cluster, with the differences behind it.
+/// A cell with the [verdicts](describe) on Kvorum and on the mixed cluster.
+type Row = (Cell, [String; 2]);
+
+/// The verdict on one cluster, and the differences behind it, the worst first.
 pub(super) fn describe(differences: &[Difference]) -> String {
     let word = match overall(differences) {
-        Some(Verdict::Better) => WORDS[0],
-        None => WORDS[1],
-        Some(Verdict::Excepted(_)) => WORDS[2],
-        Some(Verdict::Worse) => WORDS[3],
+        Some(Verdict::Better) => BETTER,
+        None => EQUAL,
+        Some(Verdict::Excepted(_)) => EXCEPTED,
+        Some(Verdict::Worse) => WORSE,
     };
+    let mut differences = differences.to_vec();
+    differences.sort_by_key(|it| Reverse(it.verdict));
     let details = differences.iter().map(|it| match it.verdict {
-        Verdict::Excepted(row) => format!("; {it} ([{row}](../../COMPAT.md))"),
-        Verdict::Better | Verdict::Worse => format!("; {it}"),
+        Verdict::Excepted(row) => format!("{SEPARATOR}{it} ([{row}](../../COMPAT.md))"),
+        Verdict::Better | Verdict::Worse => format!("{SEPARATOR}{it}"),
     });
-    format!("**{word}**{}", String::from_iter(details))
+    format!("{word}{}", String::from_iter(details))
 }
 
-/// Watches the CPUs for two seconds. Call it between runs.
+fn word_of(verdict: &str) -> &str {
+    verdict.split(SEPARATOR).next().unwrap_or_default()
+}
+
+fn first_difference(verdict: &str) -> &str {
+    verdict.split(SEPARATOR).nth(1).unwrap_or_default()
+}
+
+pub(super) fn is_unexplained_loss(verdict: &str) -> bool {
+    word_of(verdict) == WORSE
+}
+
+/// Whether the CPUs have time to spare within three seconds. Call it between runs.
 pub(super) fn is_machine_quiet() -> bool {
     let idle_and_all_ticks = || {
         let text = fs::read_to_string("/proc/stat").expect("cannot read /proc/stat");
@@ -49,59 +73,70 @@ pub(super) fn is_machine_quiet() -> bool {
         );
         (ticks[3], ticks.iter().sum::<u64>())
     };
-    let before = idle_and_all_ticks();
-    // The period over which the CPU load is measured.
-    sleep(Duration::from_secs(2));
-    let after = idle_and_all_ticks();
-    100 * (after.0 - before.0) >= IDLE_PERCENT_MIN * (after.1 - before.1)
+    (0..10).any(|_| {
+        let before = idle_and_all_ticks();
+        // The period over which the CPU load is measured.
+        sleep(Duration::from_millis(300));
+        let after = idle_and_all_ticks();
+        100 * (after.0 - before.0) >= IDLE_PERCENT_MIN * (after.1 - before.1)
+    })
 }
 
-/// Saves a cell's row. Writes the page once all generated cells have a row from this very binary.
-pub(super) fn save_row(folder: &Path, cell: Cell, differences: &[Vec<Difference>; 2]) {
-    let binary = ServerUnderTest::Kvorum
-        .etcd_binary()
-        .and_then(|it| fs::read(it).ok());
-    let folder = folder.join(format!(
-        "rows-{:08x}",
-        crc32c::crc32c(&binary.expect("the server has just run"))
-    ));
-    let file = |cell: Cell| folder.join(cell.values().join("."));
-    fs::create_dir_all(&folder)
-        .and_then(|()| fs::write(file(cell), row(cell, differences)))
-        .expect("cannot save a row");
-    let rows: Option<Vec<_>> = generated_cells()
-        .into_iter()
-        .map(|it| fs::read_to_string(file(it)).ok())
-        .collect();
-    if let Some(rows) = rows {
+/// Prints the totals of the saved verdicts. If `is_for_table`, writes the page once all generated cells have theirs.
+pub(super) fn sum_up(results: &Results, is_for_table: bool) {
+    let cells = generated_cells();
+    let rows = Vec::from_iter(cells.iter().filter_map(|&it| Some((it, results.load(it)?))));
+    let (done, all) = (rows.len(), cells.len());
+    eprintln!(
+        "twin: {done} of {all} cells, Kvorum | mixed: {}",
+        counts(&rows)
+    );
+    if is_for_table && done == all {
         fs::write(PAGE, page(&rows)).expect("cannot write the table");
         eprintln!("wrote {PAGE}");
     }
 }
 
-fn row(cell: Cell, [kvorum, mixed]: &[Vec<Difference>; 2]) -> String {
-    format!(
-        "| {} | {} | {} |\n",
-        cell.values().join(" | "),
-        describe(kvorum),
-        describe(mixed)
-    )
+/// Two columns such as `1 better, 3 equal`.
+fn counts(rows: &[Row]) -> String {
+    let column = |cluster: usize| {
+        let parts = [BETTER, EQUAL, EXCEPTED, WORSE].map(|word| {
+            let count = rows
+                .iter()
+                .filter(|it| word_of(&it.1[cluster]) == word)
+                .count();
+            (count > 0).then(|| format!("{count} {word}"))
+        });
+        Vec::from_iter(parts.into_iter().flatten()).join(", ")
+    };
+    format!("{} | {}", column(0), column(1))
 }
 
-fn page(rows: &[String]) -> String {
-    let mut text = format!("{INTRODUCTION}\n| cells | Kvorum | mixed |\n|---|---|---|\n");
-    for word in WORDS {
-        let has_word = |row: &str, column| {
-            row.split(" | ")
-                .nth(column)
-                .is_some_and(|it: &str| it.starts_with(&format!("**{word}**")))
-        };
-        let [kvorum, mixed] =
-            [4, 5].map(|column| rows.iter().filter(|row| has_word(row, column)).count());
-        text += &format!("| {word} | {kvorum} | {mixed} |\n");
+fn page(rows: &[Row]) -> String {
+    let mut text = format!("{INTRODUCTION}| **all** | {} | |\n", counts(rows));
+    for alike in rows.chunk_by(|one, next| one.0.what == next.0.what) {
+        let win = alike.iter().find(|it| word_of(&it.1[0]) == BETTER);
+        let win = win.map_or_else(String::new, |(cell, [kvorum, _])| {
+            let circumstances = cell.values()[1..].join("/");
+            format!("`{circumstances}`, {} ", first_difference(kvorum))
+        });
+        let what = alike[0].0.values()[0];
+        text += &format!("| {what} | {} | {win}|\n", counts(alike));
     }
-    text + "\n| what fails | how | where | when | Kvorum | mixed |\n|---|---|---|---|---|---|\n"
-        + &rows.concat()
+    let mut losses = String::new();
+    for (cell, verdicts) in rows {
+        for (cluster, verdict) in CLUSTERS.iter().zip(verdicts) {
+            if [EXCEPTED, WORSE].contains(&word_of(verdict)) {
+                losses += &format!("- `{cell}`, {cluster}, {}\n", first_difference(verdict));
+            }
+        }
+    }
+    if !losses.is_empty() {
+        text +=
+            "\n## Every cell that is worse\n\nA link names the reason of a deliberate loss.\n\n";
+        text += &losses;
+    }
+    text
 }
 
 #[cfg(test)]
@@ -112,29 +147,27 @@ mod tests {
 
     #[test]
     fn page_shows_and_counts_wins_and_losses() {
-        let deaths = |verdict, etcd, ours| {
-            vec![Difference {
-                measure: Measure::DeadVictims,
-                verdict,
-                etcd,
-                ours,
-            }]
+        let deaths = |verdict, etcd, ours| Difference {
+            measure: Measure::DeadVictims,
+            verdict,
+            etcd,
+            ours,
         };
-        let cell = select("memory/gone/leader/start")[0];
+        let win = deaths(Verdict::Better, 1, 0);
+        let worse = describe(&[win, deaths(Verdict::Worse, 0, 1)]);
+        let excepted = describe(&[deaths(Verdict::Excepted("why"), 0, 2)]);
+        assert!(is_unexplained_loss(&worse) && !is_unexplained_loss(&excepted));
+        let cells = select("memory/gone/leader/start,clock/gone/leader/start");
         let text = page(&[
-            row(cell, &[deaths(Verdict::Worse, 0, 1), Vec::new()]),
-            row(
-                cell,
-                &[
-                    deaths(Verdict::Better, 1, 0),
-                    deaths(Verdict::Excepted("why"), 0, 1),
-                ],
-            ),
+            (cells[0], [worse, describe(&[])]),
+            (cells[1], [describe(&[win]), excepted]),
         ]);
         for part in [
-            "| better | 1 | 0 |\n| equal | 0 | 1 |\n| worse on purpose | 0 | 1 |\n| worse | 1 | 0 |\n",
-            "| memory | gone | leader | start | **worse**; faulty members that died: 1, etcd 0 | **equal** |\n",
-            "etcd 0 ([why](../../COMPAT.md)) |\n",
+            "| **all** | 1 better, 1 worse | 1 equal, 1 worse on purpose | |\n",
+            "| memory | 1 worse | 1 equal | |\n",
+            "| `gone/leader/start`, faulty members that died: 0, etcd 1 |\n",
+            "- `memory/gone/leader/start`, Kvorum, faulty members that died: 1, etcd 0\n",
+            "mixed, faulty members that died: 2, etcd 0 ([why](../../COMPAT.md))\n",
         ] {
             assert!(text.contains(part), "{part} is not in {text}");
         }
