@@ -1,4 +1,4 @@
-//! `cargo xtask lint`: checks the shell, Python and Go code and the hosted workflow. The settings are in `ruff.toml` and `mypy.ini`.
+//! `cargo xtask lint`: checks the shell, Python and Go code and the hosted workflows. The settings are in `ruff.toml` and `mypy.ini`.
 
 use std::process::Command;
 
@@ -13,7 +13,7 @@ pub(crate) fn run() -> Result<()> {
     run_verbose(
         developer_tools::ACTIONLINT
             .command()?
-            .arg(".github/workflows/ci.yml"),
+            .args([".github/workflows/ci.yml", ".github/workflows/release.yml"]),
     )?;
 
     let tools = root().join("target/linters");

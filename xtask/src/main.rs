@@ -47,10 +47,14 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                       check `cargo install --git` and `--path`; builds in target/install-check
   release-check reproducible [DIST OPTIONS]
                       run dist in a fresh clone and compare its checksums with target/dist
+  release-check tag TAG
+                      check that the tag, Cargo.toml, the chart and the changelog name the same version
+  release-assets AMD64 ARM64 OUTPUT
+                      verify the directories that dist wrote on both architectures, and combine them in a new one
   tidy                check crate dependencies, file sizes, leftover markers, links and the compatibility table
   site                build the documentation as a searchable site into target/site
   links DIR           check the links in an unpacked package or a site
-  lint                run ruff and mypy on the Python code, gofmt and go vet on the Go code, actionlint on the workflow
+  lint                run ruff and mypy on the Python code, gofmt and go vet on the Go code, actionlint on the workflows
   peers               fetch and build the third-party programs for the end-to-end tests into target/peers
   sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N] [--find N] [--jobs N] [--pairs] [--verbose]
       [--coverage]    simulate one cluster per seed; --verbose shows the event log of each run
@@ -82,6 +86,10 @@ fn main() -> ExitCode {
         ["release-check", "install", flags @ ..] => dist::release_check::check_cargo_install(flags),
         ["release-check", "reproducible", flags @ ..] => {
             dist::release_check::check_reproducible(flags)
+        }
+        ["release-check", "tag", tag] => dist::tag::check(tag),
+        ["release-assets", amd64, arm64, output] => {
+            dist::assets::collect(Path::new(amd64), Path::new(arm64), Path::new(output))
         }
         ["pgo"] => dist::pgo::record_profile_and_build_server(),
         ["tidy"] => tidy::run(),

@@ -4,6 +4,7 @@
 //! them. The output is reproducible: timestamps come from the commit, owners are root, and entries are sorted.
 
 mod archive;
+pub(crate) mod assets;
 pub(crate) mod binaries;
 mod checksums;
 mod files;
@@ -17,6 +18,7 @@ mod release;
 pub(crate) mod release_check;
 mod sbom;
 mod staging;
+pub(crate) mod tag;
 pub(crate) mod tools;
 
 use std::fs;
