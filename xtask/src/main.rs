@@ -56,6 +56,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   links DIR           check the links in an unpacked package or a site
   lint                run ruff and mypy on the Python code, gofmt and go vet on the Go code, actionlint on the workflows
   peers               fetch and build the third-party programs for the end-to-end tests into target/peers
+  peers --newest-etcd build only the newest etcd 3.7 with its tools, which bench compares with
   sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N] [--find N] [--jobs N] [--pairs] [--verbose]
       [--coverage]    simulate one cluster per seed; --verbose shows the event log of each run
   sim --minutes N [--from SEED] ...
@@ -97,6 +98,7 @@ fn main() -> ExitCode {
         ["links", directory] => docs::links::check_directory(Path::new(directory)),
         ["lint"] => lint::run(),
         ["peers"] => peers::install_third_party_programs(),
+        ["peers", "--newest-etcd"] => peers::build_newest_etcd().map(drop),
         ["sim", arguments @ ..] => sim::run(arguments),
         ["check", stages @ ..] => test::run(Tier::Check, stages),
         ["test", "--full", stages @ ..] => test::run(Tier::Full, stages),

@@ -52,15 +52,14 @@ const SERVER_AND_TOOLS: [(&str, &str); 3] = [
     ("etcdutl", "etcdutl"),
 ];
 
-/// The baseline of the benchmarks.
+/// The baseline of the benchmarks. It takes minutes to build and CI does not need it, so it is not in [`PEERS`].
 const NEWEST_RELEASE: ThirdPartyProgram = ThirdPartyProgram {
     name: "etcd-newest",
     sources: &["etcd-newest"],
     build: |directory| build_etcd(directory, "etcd-newest", &SERVER_AND_TOOLS, ETCD_NEWEST),
 };
 
-const PEERS: [ThirdPartyProgram; 23] = [
-    NEWEST_RELEASE,
+const PEERS: [ThirdPartyProgram; 22] = [
     ThirdPartyProgram {
         name: "etcd-3.7.1",
         sources: &["go/go.mod", "go/go.sum"],
@@ -223,7 +222,7 @@ pub(crate) fn install_third_party_programs() -> Result<()> {
     )
 }
 
-/// Builds the newest patch release of etcd 3.7 for the full tier, and returns it as the tests' substitute for 3.7.1.
+/// Builds the newest patch release of etcd 3.7 with its tools, and returns it as the tests' substitute for 3.7.1.
 pub(crate) fn build_newest_etcd() -> Result<Vec<(&'static str, PathBuf)>> {
     NEWEST_RELEASE.install_if_outdated()?;
     let server = peers_directory().join(NEWEST_RELEASE.name).join("etcd");

@@ -25,6 +25,8 @@ enum Action {
     Tests,
     /// Runs the test functions that match this nextest filter.
     FilteredTests(&'static str),
+    /// The same, with the newest etcd 3.7 in place of 3.7.1.
+    FilteredTestsWithNewestEtcd(&'static str),
     /// Runs the tests of the profile with the stage's name, on another build of the server and the tools.
     TestsOnBuild(fn() -> Result<Vec<(&'static str, PathBuf)>>),
 }
@@ -86,10 +88,13 @@ pub(super) const STAGES: &[Stage] = &[
         "soak",
         "test(/^(faults::soak::(random_operator|long_lived)|joining::under_load::mixed_kills::)/)",
     ),
-    full_tier_tests(
-        "bench",
-        "test(/^bench::(bench_compare|every_benchmark_workload_runs_on_official)/)",
-    ),
+    Stage {
+        name: "bench",
+        tiers: &[Tier::Full],
+        action: Action::FilteredTestsWithNewestEtcd(
+            "test(/^bench::(bench_compare|every_benchmark_workload_runs_on_official)/)",
+        ),
+    },
     full_tier_tests(
         "large",
         "test(/::full_tier::/) and not test(/^(faults::twin|manual)::/)",
@@ -151,7 +156,9 @@ const fn full_tier_tests(name: &'static str, filter: &'static str) -> Stage {
 /// The nextest filter for the tests that have no stage of their own.
 fn remaining_tests() -> String {
     let filters = STAGES.iter().filter_map(|stage| match stage.action {
-        Action::FilteredTests(filter) => Some(format!("not ({filter})")),
+        Action::FilteredTests(filter) | Action::FilteredTestsWithNewestEtcd(filter) => {
+            Some(format!("not ({filter})"))
+        }
         _ => None,
     });
     Vec::from_iter(filters).join(" and ")
@@ -171,6 +178,9 @@ impl Stage {
             Action::FilteredTests(filter) => {
                 build_everything().and_then(|()| nextest::run("full", filter, &[]))
             }
+            Action::FilteredTestsWithNewestEtcd(filter) => build_everything()
+                .and_then(|()| peers::build_newest_etcd())
+                .and_then(|programs| nextest::run("full", filter, &programs)),
             Action::TestsOnBuild(build) => build_everything()
                 .and_then(|()| build())
                 .and_then(|programs| nextest::run(self.name, "all()", &programs)),
