@@ -23,6 +23,21 @@ fn unpack(archive: &str) -> Option<Site> {
     Some(site)
 }
 
+/// The archive has a member with users in `d`, and its backup in `b`.
+fn unpack_member_and_backup(release: &str) -> Option<Site> {
+    warnings::allow(causes::OTHER_SETTINGS);
+    let site = unpack(&format!("release-{release}/member-and-backup.tar.xz"))?;
+    let data = site.cluster.data_directory(0);
+    for (from, to) in [("d", data.clone()), ("b", site.folder())] {
+        fs::rename(site.cluster.folder().join(from), to).expect("a directory");
+    }
+    let bookmark = data.join("member/state/backup");
+    let text = fs::read_to_string(&bookmark).expect("a bookmark");
+    let (start, _) = text.split_once("file://").expect("a URL");
+    fs::write(bookmark, format!("{start}{}\n\n", site.url)).expect("a writable file");
+    Some(site)
+}
+
 #[track_caller]
 fn assert_exports_hash(site: &Site, revision: i64, hash: &str) {
     site.assert_restores(
@@ -33,21 +48,11 @@ fn assert_exports_hash(site: &Site, revision: i64, hash: &str) {
     assert!(output.stdout.starts_with(hash), "{output:?}");
 }
 
-/// The archive has a member with users in `d`, and its backup of format 1 in `b`.
 #[test]
 fn upgraded_member_continues_its_chain_of_format_1() {
-    warnings::allow(causes::OTHER_SETTINGS);
-    let Some(mut site) = unpack("release-0.2.0/member-and-backup.tar.xz") else {
+    let Some(mut site) = unpack_member_and_backup("0.2.0") else {
         return;
     };
-    let data = site.cluster.data_directory(0);
-    for (from, to) in [("d", data.clone()), ("b", site.folder())] {
-        fs::rename(site.cluster.folder().join(from), to).expect("a directory");
-    }
-    let bookmark = data.join("member/state/backup");
-    let text = fs::read_to_string(&bookmark).expect("a bookmark");
-    let (start, _) = text.split_once("file://").expect("a URL");
-    fs::write(bookmark, format!("{start}{}\n\n", site.url)).expect("a writable file");
     site.launch(&[]);
     site.cluster
         .etcdctl_ok(&["put", "after", "upgrade", "--user=root:rootpw"]);
@@ -59,6 +64,39 @@ fn upgraded_member_continues_its_chain_of_format_1() {
     assert_exports_hash(&site, 376, "2137123935, 376, 150");
     site.assert_restores("verify --to-time @1798571195.396", 306);
     site.assert_restores("verify --to-time now", 377);
+}
+
+/// The expected values are the answers of release 0.3.0 itself.
+#[test]
+fn data_and_backup_of_release_0_3_keep_their_hashes() {
+    let Some(mut site) = unpack_member_and_backup("0.3.0") else {
+        return;
+    };
+    // Before the start, which uploads a base of this release.
+    assert_exports_hash(&site, 100, "301555467, 100, -1");
+    assert_exports_hash(&site, 376, "3254939695, 376, 150");
+
+    site.launch(&["--enable-v2"]);
+    for (login, line, text) in [
+        ("root:rootpw", "endpoint hashkv --rev=376", "3254939695"),
+        ("root:rootpw", "lease list", "72c7a2cf1e96ae31"),
+        ("root:rootpw", "user list", "app\nroot"),
+        ("root:rootpw", "role get reader", "[/app/, /app0)"),
+        ("app:apppw", "get /app/leased", "/app/leased\nx"),
+        ("root:rootpw", "put after upgrade", "OK"),
+    ] {
+        let words: Vec<_> = line.split(' ').chain(["--user", login]).collect();
+        let output = site.cluster.etcdctl_ok(&words);
+        assert!(output.contains(text), "{line}: {output}");
+    }
+    let page = http::get(site.cluster.client_port(0), "/v2/keys/queue").expect("v2");
+    assert!(page.body.contains(r#""value":"job""#), "{}", page.body);
+    site.wait_until_shipped(377);
+    site.cluster.kill(0);
+
+    assert_eq!(site.spans().len(), 1);
+    assert_exports_hash(&site, 376, "3254939695, 376, 150");
+    site.assert_restores("verify --to-revision 377", 377);
 }
 
 /// The archive has a chain with three runs. The last two continue the first, and one has stamped a write late.
