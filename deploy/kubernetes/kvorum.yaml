@@ -135,7 +135,7 @@ spec:
                     app.kubernetes.io/instance: "kvorum"
       initContainers:
         - name: prepare
-          image: localhost/kvorum/etcd:v3.7.1-kvorum0.3.0
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.4.0
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -168,7 +168,7 @@ spec:
             - { name: tmp, mountPath: /tmp }
       containers:
         - name: etcd
-          image: localhost/kvorum/etcd:v3.7.1-kvorum0.3.0
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.4.0
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -287,7 +287,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: bootstrap
-          image: localhost/kvorum/etcd:v3.7.1-kvorum0.3.0
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.4.0
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
