@@ -36,7 +36,7 @@ echo "Kvorum is installed but not running. Edit $settings, then run 'systemctl e
 # Existing data may have a history that someone counts on.
 if [ ! -d /var/lib/etcd ] && [ -z "$(ls -A /var/lib/kvorum 2>/dev/null)" ]; then
   echo ETCD_KVORUM_COMPACT_WHEN_FULL=5m >/etc/kvorum-defaults.env
-  echo "When the store is nearly full, history older than 5 minutes gives way; see /etc/kvorum-defaults.env."
+  echo "When the store is nearly full, it discards past revisions older than 5 minutes; see /etc/kvorum-defaults.env."
 fi
 if [ -d /var/lib/etcd ]; then
   echo "Found /var/lib/etcd. To take over that data, first copy your ETCD_* settings except ETCD_DATA_DIR, and run:"

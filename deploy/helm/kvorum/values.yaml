@@ -101,7 +101,7 @@ networkPolicy:
   clientsFrom: []
   metricsFrom: []
 
-# When a member is nearly full, history older than this gives way, such as 1h; 0 for never.
+# When a member is nearly full, it discards past revisions older than this, such as 1h; 0 for never.
 # Unset, it is 5m for `helm install`, and `helm upgrade` keeps what the members have.
 # `helm template`, which Argo CD uses, always counts as an installation.
 compactWhenFull: ""
