@@ -345,7 +345,7 @@ fn compaction_is_advised_only_if_it_helps() {
 
 #[test]
 fn manual_lists_every_check() {
-    let manual = include_str!("../../../docs/manual/doctor.md");
+    let manual = include_str!("../../../docs/design/checks.md");
     for check in CHECKS {
         assert!(
             manual.contains(&format!("| `{}` |", check.id)),

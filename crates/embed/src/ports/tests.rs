@@ -40,7 +40,7 @@ fn served_routes() -> BTreeSet<String> {
 }
 
 fn documented_routes() -> BTreeSet<String> {
-    let page = include_str!("../../../../docs/access.md");
+    let page = include_str!("../../../../docs/design/access.md");
     let (_, table) = page
         .split_once("## Routes")
         .expect("the page has the table");
@@ -65,10 +65,13 @@ fn documented_routes() -> BTreeSet<String> {
 fn access_table_has_exactly_the_routes_that_are_served() {
     let (served, documented) = (served_routes(), documented_routes());
     let missing: Vec<_> = served.difference(&documented).collect();
-    assert!(missing.is_empty(), "docs/access.md lacks {missing:#?}");
+    assert!(
+        missing.is_empty(),
+        "docs/design/access.md lacks {missing:#?}"
+    );
     let stale: Vec<_> = documented.difference(&served).collect();
     assert!(
         stale.is_empty(),
-        "docs/access.md lists routes that do not exist: {stale:#?}"
+        "docs/design/access.md lists routes that do not exist: {stale:#?}"
     );
 }

@@ -40,7 +40,7 @@ impl Row {
 }
 
 fn read_table() -> Vec<Row> {
-    let page = include_str!("../../../../../docs/access.md");
+    let page = include_str!("../../../../../docs/design/access.md");
     let (_, table) = page.split_once("## Routes").expect("the table");
     let lines = table.lines().filter_map(|line| line.strip_prefix("| "));
     let rows = lines.skip(1).map(|line| {

@@ -32,7 +32,7 @@ const COMMANDS: [&str; 16] = [
 fn command_reference_is_up_to_date() {
     let mut page = format!(
         "# Commands\n\n<!-- Generated from `--help` by `{UPDATE_COMMAND}`. Do not edit. -->\n\n\
-         These are the commands that etcd's tools lack. [The tools](tools.md) has what all commands share.\n"
+         These are the commands that etcd's tools lack. [The tools](../tools.md) has what all commands share.\n"
     );
     for command in COMMANDS {
         page += &format!("\n## `{command}`\n\n```text\n{}\n```\n", own_help(command));

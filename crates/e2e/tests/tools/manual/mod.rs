@@ -54,6 +54,7 @@ mod full_tier {
         fn follower_cannot_forward_a_promotion_so_the_tool_asks_the_leader(): "promote", Shell::new;
         fn members_page_works(): "members", Shell::new, EXIT, PLAINTEXT_URL, TLS, EXPIRING_CERTIFICATE;
         fn migrate_page_works(): "migrate", shell_with_official_etcd, ETCD_PEER, SWITCH;
+        fn rehearsal_page_works(): "rehearsal", Shell::new;
         fn reinstalling_leaves_the_service_as_it_was(): "reinstall", Shell::new;
         fn runbook_changes_a_cluster_with_tls_and_users(): "routine", Shell::new, BAD_HANDSHAKE;
         fn sites_page_works(): "sites", Shell::new;
