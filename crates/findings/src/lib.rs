@@ -1,4 +1,4 @@
-//! Says what is wrong with a cluster, and what to do about it. `docs/manual/doctor.md` lists the checks.
+//! Says what is wrong with a cluster, and what to do about it. `docs/design/checks.md` lists the checks.
 //!
 //! The dashboard, `etcdctl doctor` and `etcdctl status` each gather [`ClusterFacts`], as far as they can, and run the
 //! same [`CHECKS`] on them. Nothing here reads a clock or a socket.

@@ -1,4 +1,4 @@
-//! Compares the tables that the handlers serve from with the table in `docs/access.md`.
+//! Compares the tables that the handlers serve from with the table in `docs/design/access.md`.
 
 use std::collections::BTreeSet;
 

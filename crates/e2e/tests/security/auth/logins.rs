@@ -90,7 +90,7 @@ fn unused_simple_token_expires() {
     assert_eq!(root.call_status(&status_request()), INVALID_TOKEN);
 }
 
-/// Also prints how long the logins took. For the figure in `docs/manual/users.md`, run it on a release build
+/// Also prints how long the logins took. To see that, run it on a release build
 /// with `--nocapture`.
 #[test]
 fn login_storm_hashes_each_password_once_per_member() {

@@ -1,4 +1,4 @@
-//! Calls every route in `docs/access.md` as each kind of caller. A unit test of `embed` keeps the table complete.
+//! Calls every route in `docs/design/access.md` as each kind of caller. A unit test of `embed` keeps the table complete.
 
 use kvorum_e2e::grpc::{RawGrpcConnection, block_on, frame};
 use kvorum_e2e::peers::ServerUnderTest;
