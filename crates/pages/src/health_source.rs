@@ -70,6 +70,11 @@ pub trait HealthSource: Send + Sync + 'static {
     /// Active alarms of the whole cluster.
     fn alarms(&self) -> Vec<ActiveAlarm>;
 
+    /// Whether writes have long waited for a quorum, which may still confirm reads.
+    fn are_commits_stalled(&self) -> bool {
+        false
+    }
+
     /// Why this member cannot take writes, apart from alarms and the quorum.
     fn trouble(&self) -> Option<Trouble> {
         None

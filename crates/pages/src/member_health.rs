@@ -49,6 +49,10 @@ impl HealthSource for MemberHealthSource {
         }
     }
 
+    fn are_commits_stalled(&self) -> bool {
+        self.0.standing().are_commits_stalled
+    }
+
     fn has_leader(&self) -> bool {
         self.0.has_leader()
     }

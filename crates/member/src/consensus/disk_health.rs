@@ -55,6 +55,8 @@ pub(super) struct DiskHealth {
     /// request to repeat it waits for the disk too.
     announced_commit: u64,
     write: RunningWrite,
+    /// The commit index at the last tick, and for how many ticks entries have waited behind it.
+    uncommitted: (u64, u64),
     window: LatencyWindow,
     /// The verdict on the last complete window.
     is_slow: bool,
@@ -119,6 +121,13 @@ impl DiskHealth {
         }
     }
 
+    /// Members with hung disks still answer heartbeats, so only this shows that the quorum stores nothing. In etcd they
+    /// fall silent, and the leader is gone within two election timeouts.
+    pub(super) fn are_commits_stalled(&self) -> bool {
+        self.timeout_ticks > 0
+            && self.uncommitted.1 / 2 >= self.timeout_ticks.max(self.election_ticks)
+    }
+
     /// A follower cannot tell whether its disk is still slow, so it does not ask for the leadership for a while.
     pub(super) fn was_too_slow_to_lead(&self, now: u64) -> bool {
         let pause = SLOW_PAUSE_ELECTIONS * self.election_ticks;
@@ -150,6 +159,9 @@ impl DiskHealth {
         } else {
             (self.window, self.is_slow) = (LatencyWindow::default(), false);
         }
+        let (index, ticks) = self.uncommitted;
+        let waits = log.committed.0 == index && log.last.0 > index;
+        self.uncommitted = (log.committed.0, if waits { ticks + 1 } else { 0 });
         if self.timeout_ticks == 0 || !is_writing {
             return None;
         }

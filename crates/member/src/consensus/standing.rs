@@ -33,6 +33,8 @@ impl Trouble {
 pub struct Standing {
     /// The state of the WAL's disk.
     pub disk: DiskCondition,
+    /// Whether entries have long waited for a quorum, and none was committed.
+    pub are_commits_stalled: bool,
     /// Why the member has stepped aside, if it has. It then sends its clients to the others.
     pub trouble: Option<Trouble>,
     /// Whether it takes no more entries, so that the requests that wait will get no answer.

@@ -29,6 +29,7 @@ impl Consensus {
         let (disk, local) = (self.disk.condition(), self.config.member);
         Standing {
             disk,
+            are_commits_stalled: self.disk.are_commits_stalled(),
             trouble: self.trouble(),
             has_left_log: disk == DiskCondition::Bypassed || self.shortage.has_left_log(),
             held_for_disk_of: self.shortage.holder(Resource::Disk, local),
