@@ -106,7 +106,7 @@ impl Store {
         view.sizes.grow(change.quota_bytes());
         // A run is sealed only between revisions, so a large one overfills it.
         if self.segments.is_active_run_full() {
-            view.log.pack_active_run(key.len());
+            view.log.pack_active_run(&record);
         }
         view.log.append(record.clone(), frees_bytes);
         self.segments

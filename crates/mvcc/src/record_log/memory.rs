@@ -28,9 +28,11 @@ impl InMemoryRecords {
         self.tree.insert(&entry.record.mod_revision(), entry);
     }
 
-    /// Shrinks the records if there are many, for keys of this length. Afterwards, none may be removed.
-    pub(super) fn pack_if_worthwhile(&mut self, key_bytes: usize) {
-        let records = self.tree.totals().entries;
+    /// Shrinks the records if the revision of `next` has many, for keys of its length. Afterwards, none may be removed.
+    pub(super) fn pack_if_worthwhile(&mut self, next: &KvRecord) {
+        // A packed run is slow to sort, so an ordinary transaction at the end of a run must not cause one.
+        let records = self.tree.totals().entries.min(next.mod_revision().sub);
+        let key_bytes = next.key().len();
         if records >= UNPACKED_RECORDS_MAX || records as usize * key_bytes >= UNPACKED_KEY_BYTES_MAX
         {
             self.pack();

@@ -70,8 +70,8 @@ impl RecordLog {
     }
 
     /// Shrinks the active run, which must then be sealed before a record is removed.
-    pub(crate) fn pack_active_run(&mut self, key_bytes: usize) {
-        self.active.pack_if_worthwhile(key_bytes);
+    pub(crate) fn pack_active_run(&mut self, next: &KvRecord) {
+        self.active.pack_if_worthwhile(next);
     }
 
     pub(crate) fn remove_from_active_run(&mut self, at: Revision) -> Option<KvRecord> {
