@@ -25,13 +25,13 @@ use kvorum_proto::progress::Progress;
 use kvorum_storage::segment::{Segment, SegmentDamage};
 
 use crate::block_hashes::{BLOCK_BYTES_MAX, Block, BlockHashes};
-use crate::change_scan::ChangeScan;
+use crate::change_scan::{ChangeBatch, ChangeScan};
 use crate::compaction_pass::{CompactionPass, CompactionStage};
 use crate::hash::{HashKvBuilder, PUT_KEY_BYTES, SegmentHash, revision_key};
 use crate::index::KeyHistory;
 use crate::record_log::decode_record;
 use crate::store::Store;
-use crate::{ChangeMeta, HashKv, Revision, StoreReadError, View};
+use crate::{ChangeMeta, HashKv, KeyPath, PREFETCH_KEYS_MAX, Revision, StoreReadError, View};
 
 /// Records per batch when compacting synchronously.
 const SYNC_COMPACTION_BATCH: usize = 1024;
@@ -130,6 +130,7 @@ impl Store {
             };
             left = left.saturating_sub(visited);
         }
+        self.view.index.likely_path = None;
         let removed = pass.removed - removed_before;
         let finished = done.map(|hash| FinishedCompaction {
             revision: pass.compacted,
@@ -159,7 +160,7 @@ impl Store {
         let mut progress = Progress::items("Compacting", "records", 0);
         loop {
             let batch = scan.next_batch(&self.view.log, SYNC_COMPACTION_BATCH)?;
-            for (key, change) in batch.iter() {
+            for (key, change) in batch.iter().filter(|it| may_supersede(it.1, revision)) {
                 self.remove_superseded_changes(key, change, -1, revision);
                 progress.add(1);
             }
@@ -185,10 +186,8 @@ impl Store {
             return Ok(0);
         };
         let batch = scan.next_batch(&self.view.log, budget)?;
-        for (key, change) in batch
-            .iter()
-            .filter(|it| may_supersede(it.1, pass.compacted))
-        {
+        for (key, change, path) in superseding_changes(&batch, &self.view, pass.compacted) {
+            self.view.index.likely_path = path;
             let before = change.mod_revision().previous_sub();
             let superseded = self.view.index.floor(key, before);
             let Some(dying) = superseded.map(|it| it.mod_revision()) else {
@@ -328,7 +327,8 @@ impl Store {
         };
         let (previous, compacted) = (pass.previous, pass.compacted);
         let batch = scan.next_batch(&self.view.log, budget)?;
-        for (key, change) in batch.iter().filter(|it| may_supersede(it.1, compacted)) {
+        for (key, change, path) in superseding_changes(&batch, &self.view, compacted) {
+            self.view.index.likely_path = path;
             pass.removed += self.remove_superseded_changes(key, change, previous, compacted);
         }
         *done = batch.is_last.then_some(*hash);
@@ -388,6 +388,20 @@ impl Store {
         view.lingering_bytes = lingering;
         Ok(())
     }
+}
+
+/// Looks up the keys in groups, so that the cache misses of a large index overlap.
+fn superseding_changes<'a>(
+    batch: &'a ChangeBatch,
+    view: &View,
+    compacted: i64,
+) -> Vec<(&'a [u8], &'a ChangeMeta, Option<KeyPath>)> {
+    let changes = batch.iter().filter(|it| may_supersede(it.1, compacted));
+    let (keys, changes): (Vec<_>, Vec<_>) = changes.unzip();
+    let groups = keys.chunks(PREFETCH_KEYS_MAX);
+    let paths = groups.flat_map(|it| view.index.prefetch(it).map(|found| found?.1));
+    let located = keys.iter().zip(changes).zip(paths);
+    Vec::from_iter(located.map(|((key, change), path)| (*key, change, path)))
 }
 
 /// Saves the index lookups for new keys. Only a tombstone can precede the put that creates a key. It is in no hash, and
