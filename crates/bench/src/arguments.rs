@@ -21,7 +21,7 @@ use crate::suite::{OverloadSettings, Suite, SuiteSize};
 use crate::target::TargetServers;
 use crate::value_name::value_name;
 
-/// Where `cargo xtask peers` puts the newest patch release of etcd 3.7.
+/// Where `cargo xtask peers --newest-etcd` puts the newest patch release of etcd 3.7.
 const NEWEST_ETCD: &str = "target/peers/etcd-newest/etcd";
 
 /// Load generator and benchmark suite for etcd servers.

@@ -89,6 +89,8 @@ pub(super) fn scenario_groups() -> Vec<ScenarioGroup> {
     }
     let fixture = ScenarioClusterSpec::empty_each_round(1)
         .with_large_quota()
+        // Progress is logged at this level.
+        .with_flag("--log-level=info")
         .with_flag(&format!("--max-txn-ops={}", pods::TXN_OPERATIONS));
     vec![ScenarioGroup { fixture, scenarios }]
 }
