@@ -1,5 +1,6 @@
 //! Imports the records of an etcd database file.
 
+use bytes::Buf;
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::mvccpb::KeyValue;
 use kvorum_storage::segment::SegmentDamage;
@@ -49,7 +50,7 @@ impl Store {
         &mut self,
         at: Revision,
         is_tombstone: bool,
-        stored: &[u8],
+        stored: impl Buf,
     ) -> Result<(), RecordImportError> {
         if let Some(last) = self.view.log.last_revision().filter(|last| *last >= at) {
             return Err(RecordImportError::OutOfOrder { found: at, last });
@@ -60,10 +61,11 @@ impl Store {
                 "the record's main or sub revision is out of range",
             ));
         }
+        let is_empty = !stored.has_remaining();
         let pair =
             KeyValue::decode(stored).map_err(|_| malformed("not a valid KeyValue message"))?;
         let record = match is_tombstone {
-            false if stored.is_empty() => KvRecord::revision_bump(at),
+            false if is_empty => KvRecord::revision_bump(at),
             _ if pair.key.is_empty() => return Err(malformed("the record's key is empty")),
             true => KvRecord::tombstone(&pair.key, at, &mut self.record_arena),
             false if pair.mod_revision != at.main => {

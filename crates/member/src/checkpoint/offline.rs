@@ -112,7 +112,7 @@ impl<V: Vfs> OfflineState<V> {
         let (mut count, mut last) = (0, 0);
         let mut progress = Progress::bytes("Importing the database", 0);
         while let Some(record) = records.next()? {
-            store.import_record(record.revision, record.is_tombstone, &record.stored)?;
+            store.import_record(record.revision, record.is_tombstone, record.stored.clone())?;
             (count, last) = (count + 1, record.revision.main);
             progress.add(record.stored.len());
             write_runs(&mut store)?;
@@ -120,7 +120,7 @@ impl<V: Vfs> OfflineState<V> {
         let mut compacted = imported.compact_revision();
         if options.bump_revision > 0 {
             last = last.saturating_add(options.bump_revision);
-            store.import_record(Revision::start_of(last), false, &[])?;
+            store.import_record(Revision::start_of(last), false, &[][..])?;
             compacted = compacted.max(last);
         }
         store

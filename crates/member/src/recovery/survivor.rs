@@ -366,7 +366,7 @@ pub fn revision_after_recovery(kept: i64, now: Duration) -> i64 {
 fn bump_revision(state: &mut Apply, now: Duration) -> Result<i64, RecoveryError> {
     let store = state.store_mut();
     let revision = revision_after_recovery(store.current_revision(), now);
-    store.import_record(Revision::start_of(revision), false, &[])?;
+    store.import_record(Revision::start_of(revision), false, &[][..])?;
     store.compact(revision)?;
     while store
         .compact_step(STEP)
