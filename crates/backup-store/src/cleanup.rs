@@ -56,8 +56,7 @@ impl Bucket {
         for _ in 0..BATCHES_MAX {
             let logs = self
                 .list_log(chain, LogIndex(0)..before, BATCH_OBJECTS, Show::All)
-                .await?
-                .logs;
+                .await?;
             let names = logs
                 .iter()
                 .map(|log| chain.name(Object::Log(*log)).to_string());

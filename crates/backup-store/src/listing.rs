@@ -1,10 +1,13 @@
 //! Lists chains. A week has over a million objects per chain, so a member lists only what it needs.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use kvorum_backup::{Catalog, Chain, ChainId, Object, ObjectName, Survey, split_branches};
+use kvorum_backup::{
+    Catalog, Chain, ChainId, LogRange, Object, ObjectName, Survey, split_branches,
+};
 use kvorum_proto::ids::LogIndex;
 use kvorum_proto::progress::Progress;
 
@@ -82,10 +85,7 @@ impl Bucket {
         let mut chain = self.list_bases(id, Show::Intact).await?;
         if let Some((first, last)) = logs.first().zip(logs.last()) {
             let range = first.end().index..LogIndex(last.end().index.0 + 1);
-            chain.logs = self
-                .list_log(id, range, usize::MAX, Show::Intact)
-                .await?
-                .logs;
+            chain.logs = self.list_log(id, range, usize::MAX, Show::Intact).await?;
         }
         Ok(chain)
     }
@@ -142,29 +142,22 @@ impl Bucket {
         range: Range<LogIndex>,
         count_max: usize,
         show: Show,
-    ) -> io::Result<Chain> {
+    ) -> io::Result<BTreeSet<LogRange>> {
         // Only S3 lists in order.
-        let (is_ordered, offset) = (
-            matches!(self.kind, BucketKind::S3(_)),
-            id.log_offset(range.start),
-        );
+        let is_ordered = matches!(self.kind, BucketKind::S3(_));
+        let offset = id.log_offset(range.start);
         let start = || Progress::items("Listing the backup", "files", 0);
         let mut progress = self.is_awaited.then(start);
-        self.list_paths(
-            id,
-            id.log_folder(),
-            Some(offset),
-            show,
-            move |chain, path| {
-                progress.iter_mut().for_each(|it| it.add(1));
-                let Some(object) = ObjectName::parse(path).map(|name| name.object) else {
-                    return true;
-                };
-                chain.extend(range.contains(&object.end().index).then_some(object));
-                chain.logs.len() < count_max && !(is_ordered && object.end().index >= range.end)
-            },
-        )
-        .await
+        let add = move |chain: &mut Chain, path: &str| {
+            progress.iter_mut().for_each(|it| it.add(1));
+            let Some(object) = ObjectName::parse(path).map(|name| name.object) else {
+                return true;
+            };
+            chain.extend(range.contains(&object.end().index).then_some(object));
+            chain.logs.len() < count_max && !(is_ordered && object.end().index >= range.end)
+        };
+        let listed = self.list_paths(id, id.log_folder(), Some(offset), show, add);
+        Ok(listed.await?.logs)
     }
 
     async fn list_from(
@@ -175,10 +168,7 @@ impl Bucket {
     ) -> io::Result<Chain> {
         let mut chain = self.list_bases(id, Show::All).await?;
         if let Some(start) = log_start(&chain) {
-            chain.logs = self
-                .list_log(id, start..LOG_END, usize::MAX, logs)
-                .await?
-                .logs;
+            chain.logs = self.list_log(id, start..LOG_END, usize::MAX, logs).await?;
         }
         Ok(chain)
     }
@@ -198,7 +188,7 @@ impl Bucket {
         let parts = parts.map(|two| self.list_log(id, two[0]..two[1], usize::MAX, Show::All));
         let mut parts = parts.buffer_unordered(CONCURRENT_LISTINGS);
         while let Some(part) = parts.try_next().await? {
-            chain.logs.extend(part.logs);
+            chain.logs.extend(part);
         }
         Ok(chain)
     }
