@@ -248,11 +248,9 @@ fn serve_static_file(request: &HttpRequest) -> HttpResponse {
         Some((kind, content)) => {
             gzip::compress_if_accepted(request, http_responses::ok(kind, content))
         }
-        None if request.path == "/dashboard" => HttpResponse {
-            status: 307,
-            headers: vec![("Location", "dashboard/".to_owned())],
-            body: "".into(),
-        },
+        None if request.path == "/dashboard" => {
+            http_responses::empty(307).with_header("Location", "dashboard/")
+        }
         None => http_responses::not_found(),
     }
 }

@@ -92,9 +92,7 @@ pub(crate) fn error(status: &Status) -> HttpResponse {
     let mut response = http_responses::ok(JSON, status_json(status));
     response.status = http_status(status.code());
     if status.code() == Code::Unauthenticated {
-        response
-            .headers
-            .push(("WWW-Authenticate", status.message().to_owned()));
+        return response.with_header("WWW-Authenticate", status.message());
     }
     response
 }

@@ -129,11 +129,8 @@ pub(crate) async fn handle_livez_or_readyz(
     }
     let verbose = query::parse_pairs(query).any(|(name, _)| name == "verbose");
     let details = if verbose { lines.as_str() } else { "" };
-    let mut reply = http_responses::ok_text(format!("{details}ok\n"));
-    reply
-        .headers
-        .push(("X-Content-Type-Options", "nosniff".to_owned()));
-    reply
+    http_responses::ok_text(format!("{details}ok\n"))
+        .with_header("X-Content-Type-Options", "nosniff")
 }
 
 fn checks_not_excluded(group: HealthCheckGroup, excluded: &[String]) -> Vec<HealthCheckKind> {

@@ -89,10 +89,8 @@ async fn record_cpu_profile_and_respond(query: &str) -> HttpResponse {
     });
     let reason = match recording.await {
         Ok(Ok(profile)) => {
-            let mut response = http_responses::ok("application/octet-stream", profile);
-            let attachment = "attachment; filename=\"profile\"".to_owned();
-            response.headers.push(("Content-Disposition", attachment));
-            return response;
+            return http_responses::ok("application/octet-stream", profile)
+                .with_header("Content-Disposition", "attachment; filename=\"profile\"");
         }
         Ok(Err(pprof::Error::Running)) => "cpu profiling already in use".to_owned(),
         Ok(Err(pprof::Error::CreatingError)) => {
@@ -106,7 +104,5 @@ async fn record_cpu_profile_and_respond(query: &str) -> HttpResponse {
 
 /// An error whose text `go tool pprof` prints.
 fn pprof_error_response(status: u16, text: &str) -> HttpResponse {
-    let mut response = http_responses::error(status, text);
-    response.headers.push(("X-Go-Pprof", "1".to_owned()));
-    response
+    http_responses::error(status, text).with_header("X-Go-Pprof", "1")
 }

@@ -40,12 +40,9 @@ pub(crate) fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes, Stat
 pub fn compress_if_accepted(request: &HttpRequest, mut response: HttpResponse) -> HttpResponse {
     if request.header("accept-encoding").is_some_and(accepts_gzip) {
         response.body = compress(&response.body).into();
-        response
-            .headers
-            .push(("Content-Encoding", "gzip".to_owned()));
-        response
-            .headers
-            .push(("Vary", "Accept-Encoding".to_owned()));
+        response = response
+            .with_header("Content-Encoding", "gzip")
+            .with_header("Vary", "Accept-Encoding");
     }
     response
 }

@@ -134,15 +134,9 @@ pub(super) fn parse_headers(
 fn grpc_only_error_page(refusal: &HeaderRejection) -> HttpResponse {
     let text = "this connection serves only gRPC; send other HTTP requests over HTTP/1.1 or TLS, to a \
          port that serves HTTP";
-    let mut response = http_responses::error(refusal.http_status, text);
-    response.headers.extend([
-        ("grpc-status", refusal.status.code().number().to_string()),
-        (
-            "grpc-message",
-            percent_encode(refusal.status.message()).into_owned(),
-        ),
-    ]);
-    response
+    http_responses::error(refusal.http_status, text)
+        .with_header("grpc-status", refusal.status.code().number().to_string())
+        .with_header("grpc-message", percent_encode(refusal.status.message()))
 }
 
 /// The first `content-length` of a request, if it is a number.

@@ -32,14 +32,9 @@ pub fn ok_text(body: impl Into<Bytes>) -> HttpResponse {
 
 /// A plain text error response, like Go's `http.Error`.
 pub fn error(status: u16, message: &str) -> HttpResponse {
-    HttpResponse {
-        status,
-        headers: vec![
-            ("Content-Type", PLAIN_TEXT.to_owned()),
-            ("X-Content-Type-Options", "nosniff".to_owned()),
-        ],
-        body: format!("{message}\n").into(),
-    }
+    ok_text(format!("{message}\n"))
+        .with_status(status)
+        .with_header("X-Content-Type-Options", "nosniff")
 }
 
 /// A 404 response.
@@ -49,9 +44,7 @@ pub fn not_found() -> HttpResponse {
 
 /// A 405 response with an `Allow` header.
 pub fn method_not_allowed(allowed: &str) -> HttpResponse {
-    let mut reply = error(405, "Method Not Allowed");
-    reply.headers.push(("Allow", allowed.to_owned()));
-    reply
+    error(405, "Method Not Allowed").with_header("Allow", allowed)
 }
 
 /// Lets only requests with one of the comma-separated methods in `allowed` pass.
@@ -92,9 +85,7 @@ pub fn temporary_redirect(request: &HttpRequest, path: &str) -> HttpResponse {
         // Quotes and angle brackets in a request's target are already percent-encoded.
         let link = location.replace('&', "&amp;").replace('\'', "&#39;");
         response.body = format!("<a href=\"{link}\">Temporary Redirect</a>.\n\n").into();
-        let html = "text/html; charset=utf-8".to_owned();
-        response.headers.push(("Content-Type", html));
+        response = response.with_header("Content-Type", "text/html; charset=utf-8");
     }
-    response.headers.push(("Location", location));
-    response
+    response.with_header("Location", location)
 }

@@ -54,11 +54,8 @@ pub fn accept_upgrade<F: Future<Output = OutgoingHttpBody> + Send + 'static>(
     let version = request.header("sec-websocket-version");
     let (Some("13"), Some(key)) = (version, request.header("sec-websocket-key")) else {
         let text = "a WebSocket handshake needs Sec-WebSocket-Key and Sec-WebSocket-Version: 13";
-        let mut refusal = http_responses::error(400, text);
-        refusal
-            .headers
-            .push(("Sec-WebSocket-Version", "13".to_owned()));
-        return refusal.into();
+        let refusal = http_responses::error(400, text);
+        return refusal.with_header("Sec-WebSocket-Version", "13").into();
     };
     StreamingHttpResponse {
         status: 101,

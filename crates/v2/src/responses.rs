@@ -15,10 +15,7 @@ pub(crate) const JSON: &str = "application/json";
 pub(crate) type HandlerResult = Result<HttpResponse, HttpResponse>;
 
 pub(crate) fn raw_json_response(status: u16, body: impl Into<Bytes>) -> HttpResponse {
-    HttpResponse {
-        status,
-        ..http_responses::ok(JSON, body)
-    }
+    http_responses::ok(JSON, body).with_status(status)
 }
 
 pub(crate) fn json_response(status: u16, value: &impl Serialize) -> HttpResponse {
@@ -65,9 +62,6 @@ pub(crate) fn key_error_response(error: Error) -> HttpResponse {
         V2ErrorCode::Internal => 500,
         _ => 400,
     };
-    let mut response = raw_json_response(status, json::encode_error(&error));
-    response
-        .headers
-        .push(("X-Etcd-Index", error.index.to_string()));
-    response
+    raw_json_response(status, json::encode_error(&error))
+        .with_header("X-Etcd-Index", error.index.to_string())
 }

@@ -228,9 +228,7 @@ fn outgoing_request(method: &'static str, request: &HttpRequest, body: Bytes) ->
 
 fn error_response(status: u16, message: &str) -> StreamingHttpResponse {
     let body = json!({ "message": format!("httpproxy: {message}") }).to_string();
-    HttpResponse {
-        status,
-        ..http_responses::ok("application/json", body)
-    }
-    .into()
+    http_responses::ok("application/json", body)
+        .with_status(status)
+        .into()
 }
