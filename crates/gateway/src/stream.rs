@@ -3,15 +3,12 @@
 //! A call advances only while the transport asks for its next line. A client that stops reading therefore stops its own
 //! requests too, and the service sees the same back pressure as over gRPC.
 
-use std::future::ready;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{self, Context, Poll};
 
 use bytes::Bytes;
 use kvorum_transport::{
-    BodyChunkSource, Code, HTTP_RESPONSE_BUFFER_BYTES, OutgoingHttpBody, ReplyBody, Status,
-    StreamEvent, StreamingCall, StreamingHttpResponse,
+    Code, HTTP_RESPONSE_BUFFER_BYTES, OutgoingHttpBody, ReplyBody, Status, StreamEvent,
+    StreamingCall, StreamingHttpResponse,
 };
 
 use crate::requests::JsonRequestReader;
@@ -45,10 +42,7 @@ pub(crate) async fn streaming_response(
     });
     match stream.next_line().await {
         Err(status) => responses::stream_error(&status).into(),
-        first => {
-            let lines = JsonLinesBody(Some(Box::pin(ready((first, stream)))));
-            responses::success(OutgoingHttpBody::Chunked(Box::new(lines)))
-        }
+        first => responses::success(json_lines_body(first, stream)),
     }
 }
 
@@ -146,21 +140,17 @@ impl JsonStreamingCall {
     }
 }
 
-type NextLineFuture = Pin<Box<dyn Future<Output = (LineResult, Box<JsonStreamingCall>)> + Send>>;
-
 /// The body of a stream. Each line but the longest is exactly one HTTP chunk, because clients such as etcd3gw parse chunks, not lines.
-struct JsonLinesBody(Option<NextLineFuture>);
-
-impl BodyChunkSource for JsonLinesBody {
-    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        let Some(next) = &mut self.0 else {
-            return Poll::Ready(None);
+fn json_lines_body(first: LineResult, stream: Box<JsonStreamingCall>) -> OutgoingHttpBody {
+    OutgoingHttpBody::unfold(Some((Some(first), stream)), |state| async move {
+        let (first, mut stream) = state?;
+        let line = match first {
+            Some(line) => line,
+            None => stream.next_line().await,
         };
-        let (line, mut stream) = task::ready!(next.as_mut().poll(cx));
-        self.0 = match line {
-            Ok(Some(_)) => Some(Box::pin(async move { (stream.next_line().await, stream) })),
-            Ok(None) | Err(_) => None,
-        };
-        Poll::Ready(line.unwrap_or_else(|status| Some(responses::error_line(&status))))
-    }
+        match line {
+            Ok(line) => Some((line?, Some((None, stream)))),
+            Err(status) => Some((responses::error_line(&status), None)),
+        }
+    })
 }

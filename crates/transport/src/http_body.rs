@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
+use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::sync::mpsc;
@@ -91,6 +92,18 @@ pub enum OutgoingHttpBody {
     WebSocket(WebSocketSession),
 }
 
+impl OutgoingHttpBody {
+    /// A body that runs `step` whenever a chunk is wanted. It returns a non-empty chunk and the next state, or `None`
+    /// at the end.
+    pub fn unfold<S, F>(state: S, step: impl FnMut(S) -> F + Send + 'static) -> Self
+    where
+        S: Send + 'static,
+        F: Future<Output = Option<(Bytes, S)>> + Send + 'static,
+    {
+        Self::Chunked(Box::new(stream::unfold(state, step).fuse().boxed()))
+    }
+}
+
 /// Serves a connection after [`websocket::accept`](crate::websocket::accept_upgrade).
 pub struct WebSocketSession {
     pub(super) message_bytes_max: usize,
@@ -106,6 +119,12 @@ pub trait BodyChunkSource: Send + 'static {
 
     /// Offers the body of an HTTP/1 response a way to send its chunks without waking the connection's task.
     fn set_flusher(&mut self, _flusher: ConnectionFlusher) {}
+}
+
+impl BodyChunkSource for BoxStream<'static, Bytes> {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        self.poll_next_unpin(cx)
+    }
 }
 
 /// A body that ends when its senders are dropped.
