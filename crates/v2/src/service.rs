@@ -185,13 +185,7 @@ fn redirect_if_unclean(path: &[u8], query: &str) -> Result<(), HttpResponse> {
         return Ok(());
     }
     let separator = if query.is_empty() { "" } else { "?" };
-    let mut response = http_responses::error(301, "Moved Permanently");
-    response.headers.push((
-        "Location",
-        format!(
-            "{}{separator}{query}",
-            kvorum_go::url::escape_path(&cleaned)
-        ),
-    ));
-    Err(response)
+    let path = kvorum_go::url::escape_path(&cleaned);
+    let location = format!("{path}{separator}{query}");
+    Err(http_responses::error(301, "Moved Permanently").with_header("Location", location))
 }

@@ -147,13 +147,11 @@ struct MemberListPort(ClusterId, Vec<u8>);
 
 impl PageHandler for MemberListPort {
     fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
-        let mut response = match request.path.as_str() {
+        let response = match request.path.as_str() {
             "/members" => http_responses::ok("application/json", self.1.clone()),
             _ => http_responses::error(503, "this member is starting"),
         };
-        response
-            .headers
-            .push(("X-Etcd-Cluster-ID", self.0.to_string()));
+        let response = response.with_header("X-Etcd-Cluster-ID", self.0.to_string());
         Box::pin(async { response })
     }
 }

@@ -54,11 +54,9 @@ pub(crate) async fn handle_raft_request(
 
 pub(crate) fn with_cluster_id_header(
     identity: MemberIdentity,
-    mut response: HttpResponse,
+    response: HttpResponse,
 ) -> HttpResponse {
-    let cluster = identity.cluster.to_string();
-    response.headers.push(("X-Etcd-Cluster-ID", cluster));
-    response
+    response.with_header("X-Etcd-Cluster-ID", identity.cluster.to_string())
 }
 
 /// Checks that the sender belongs to this cluster and has a compatible version.
@@ -203,10 +201,8 @@ fn handle_stream_request(
     request: &HttpRequest,
 ) -> Result<StreamingHttpResponse, HttpResponse> {
     let refuse = |response: HttpResponse| {
-        let mut response = with_cluster_id_header(links.local_context().identity, response);
-        let version = SERVER_VERSION.to_string();
-        response.headers.push(("X-Server-Version", version));
-        Err(response)
+        let response = with_cluster_id_header(links.local_context().identity, response);
+        Err(response.with_header("X-Server-Version", SERVER_VERSION.to_string()))
     };
     if request.method != "GET" {
         return refuse(http_responses::method_not_allowed("GET"));
