@@ -48,11 +48,9 @@ pub(crate) async fn probe_given_endpoints(
 ) -> Result<Vec<Probe>, CommandError> {
     // Rejects an empty list and invalid endpoints.
     settings.new_client()?;
-    let mut probes = Vec::new();
-    for result in probe_all(settings, settings.endpoints(), report).await {
-        probes.push(result.map_err(from_client_error)?);
-    }
-    Ok(probes)
+    let results = probe_all(settings, settings.endpoints(), report).await;
+    let probes: Result<Vec<_>, _> = results.into_iter().collect();
+    probes.map_err(from_client_error)
 }
 
 pub(crate) fn require_answer(probes: &[Probe]) -> Result<(), CommandError> {
