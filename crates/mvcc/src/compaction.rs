@@ -160,7 +160,7 @@ impl Store {
         let mut progress = Progress::items("Compacting", "records", 0);
         loop {
             let batch = scan.next_batch(&self.view.log, SYNC_COMPACTION_BATCH)?;
-            for (key, change) in batch.iter().filter(|it| may_supersede(it.1, revision)) {
+            for (key, change) in batch.iter() {
                 self.remove_superseded_changes(key, change, -1, revision);
                 progress.add(1);
             }

@@ -42,7 +42,7 @@ pub enum StateJobDone {
     },
     /// The job finished deleting segment files.
     Removed,
-    /// The hashes were saved, as far as there was space.
+    /// The hashes were saved, as far as possible.
     Hashes,
     /// The checkpoint manifest for this log index is durable.
     Manifest(LogIndex),
@@ -164,14 +164,12 @@ impl<V: Vfs> StateJobExecutor<V> {
             },
             StateJob::Hashes(hashes) => {
                 let pace = |part: &Vec<u8>| observer.on_bytes_written(part.len());
-                match self
-                    .directory
-                    .save_hashes(hashes.encode(None).inspect(pace))
-                {
-                    // Waiting for space would hold up the merges that free it.
-                    Err(error) if !error.is_shortage() => Err(error),
-                    _ => Ok(StateJobDone::Hashes),
+                let parts = hashes.encode(None).inspect(pace);
+                // They only save time, and waiting for space would hold up the merges that free it.
+                if let Err(error) = self.directory.save_hashes(parts) {
+                    tracing::info!(?error, "cannot save the hashes for compactions");
                 }
+                Ok(StateJobDone::Hashes)
             }
             StateJob::Manifest(manifest) => {
                 retry_while_short(observer, || self.directory.replace_manifest(&manifest))?;

@@ -173,7 +173,9 @@ impl<V: Vfs> CheckpointDir<V> {
                 NEXT_RECEIVED_MANIFEST_NAME,
                 RECEIVING_NAME,
             ];
-            if unlisted || temporary.contains(&&*name) {
+            // Without segments, IDs may start over.
+            let is_stale = name == HASHES_NAME && listed.is_empty();
+            if unlisted || is_stale || temporary.contains(&&*name) {
                 self.remove_file(&self.path.join(&name))?;
                 removed.push(name);
             }
