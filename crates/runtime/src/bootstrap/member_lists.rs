@@ -63,7 +63,7 @@ pub fn consult_peers(
     Ok(())
 }
 
-/// Asks each peer once.
+/// Asks all peers. A member that joins asks the silent ones again while none has answered.
 ///
 /// # Errors
 /// The founders cannot be discovered, or their list is invalid.
@@ -73,6 +73,8 @@ pub async fn ask_peers(
     question: Question,
 ) -> Result<PeerAnswers, MemberStartError> {
     let mut answers = PeerAnswers::default();
+    let is_existing = config.initial_cluster_state == "existing";
+    let joins = is_existing && matches!(question, Question::Founders);
     let urls = match question {
         Question::Founders => {
             let config = &with_discovered_members(config).await?;
@@ -86,14 +88,19 @@ pub async fn ask_peers(
     // All at once, so that an unresponsive peer does not delay the others.
     let timeout = peer_timeout(config);
     let ask = async |url| (url, rpc::fetch_members(dialer, url, timeout).await);
-    let mut pending = FuturesUnordered::from_iter(urls.iter().map(String::as_str).map(ask));
+    let mut pending = FuturesUnordered::from_iter(urls.iter().map(|url| ask(url.as_str())));
+    // etcd asks one peer after the other, so it outlasts an outage of this length.
+    let repeats_until = Instant::now() + timeout * urls.len() as u32;
     let mut deadline = Instant::now() + Duration::from_hours(1);
     while let Ok(Some((url, response))) = timeout_at(deadline, pending.next()).await {
         let address = format!("{url}/members");
         let warn = |error: &_| warn!(address, %error, "failed to get cluster response");
-        let is_starting =
-            matches!(&response, Err(error) if error.kind() == ErrorKind::ResourceBusy);
-        if is_starting && restore::is_restoring(dialer, url).await {
+        let failure = response.as_ref().err().map(std::io::Error::kind);
+        let is_waiting = joins && answers.lists.is_empty() && Instant::now() < repeats_until;
+        if is_waiting && failure == Some(ErrorKind::TimedOut) {
+            pending.push(ask(url));
+        }
+        if failure == Some(ErrorKind::ResourceBusy) && restore::is_restoring(dialer, url).await {
             answers.restoring = Some(url.to_owned());
         }
         if let Ok(list) = response.inspect_err(warn) {
@@ -101,7 +108,7 @@ pub async fn ask_peers(
             answers.addresses.extend(addresses);
             answers.lists.push(list);
         }
-        if answers.are_enough(&config.name, config.initial_cluster_state == "existing") {
+        if answers.are_enough(&config.name, is_existing) {
             deadline = deadline.min(Instant::now() + GRACE_PERIOD);
         }
     }

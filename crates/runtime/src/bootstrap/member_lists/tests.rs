@@ -19,7 +19,8 @@ async fn read_request(stream: &mut TcpStream) -> Vec<u8> {
 }
 
 /// Asks as the new member `own` of a running cluster. One peer never responds, and the other lists `own` as `listed_host`.
-async fn ask_as_new_member(listed_host: &str) -> PeerAnswers {
+/// With `is_late`, it ignores the first request.
+async fn ask_as_new_member(listed_host: &str, is_late: bool) -> PeerAnswers {
     let bind = async || TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let (silent, responsive) = (bind().await, bind().await);
     let [a, b] =
@@ -28,6 +29,10 @@ async fn ask_as_new_member(listed_host: &str) -> PeerAnswers {
         r#"[{{"id":1,"peerURLs":["{a}"]}},{{"id":2,"peerURLs":["{b}"]}},{{"id":3,"peerURLs":["http://{listed_host}:1"]}}]"#
     );
     tokio::spawn(async move {
+        let _ignored = match is_late {
+            true => responsive.accept().await.ok(),
+            false => None,
+        };
         let (mut stream, _) = responsive.accept().await.expect("a connection");
         read_request(&mut stream).await;
         let length = members.len();
@@ -42,7 +47,7 @@ async fn ask_as_new_member(listed_host: &str) -> PeerAnswers {
         initial_advertise_peer_urls: vec![Url::parse("http://127.0.0.1:1").expect("a URL")],
         initial_cluster_state: "existing".to_owned(),
         // The silent peer would hold the test up for longer than it may run.
-        election_timeout_ms: 3_000_000,
+        election_timeout_ms: if is_late { 2000 } else { 3_000_000 },
         ..Config::defaults()
     };
     let dialer = Dialer::default();
@@ -53,13 +58,18 @@ async fn ask_as_new_member(listed_host: &str) -> PeerAnswers {
 
 #[tokio::test]
 async fn unresponsive_peer_is_not_waited_for_once_a_list_matches() {
-    let answers = ask_as_new_member("127.0.0.1").await;
+    let answers = ask_as_new_member("127.0.0.1", false).await;
     assert_eq!((answers.lists.len(), answers.addresses.len()), (1, 0));
 }
 
 #[tokio::test]
+async fn new_member_outlasts_a_short_outage() {
+    assert_eq!(ask_as_new_member("127.0.0.1", true).await.lists.len(), 1);
+}
+
+#[tokio::test]
 async fn members_are_matched_by_resolved_peer_urls() {
-    let answers = ask_as_new_member("localhost").await;
+    let answers = ask_as_new_member("localhost", false).await;
     assert_eq!(
         answers.addresses["http://localhost:1"],
         "http://127.0.0.1:1"
