@@ -110,6 +110,16 @@ pub(super) const EXCEPTIONS: &[Exception] = &[
         measures: &[Measure::DeadVictims],
         row: "volume mounted late, directory moved",
     },
+    // Our refusals are etcd's slow calls, so their sum and the pause must still be no worse.
+    Exception {
+        cells: "disk-space/flapping/majority",
+        measures: &[
+            Measure::FailedCalls(Library::Go),
+            Measure::FailedCalls(Library::Jetcd),
+            Measure::BystanderOutageSeconds,
+        ],
+        row: "a quorum without disk space",
+    },
     // Without new files, more writes would soon stall the reads too.
     Exception {
         cells: "inodes/majority",
