@@ -22,6 +22,8 @@ pub(super) enum Measure {
     DeadVictims,
     /// The same for members without the fault.
     DeadBystanders,
+    /// Those of them that found an invariant broken.
+    PanickedBystanders,
     /// The time for which voters without the fault refused a new client's write or watch, summed over them.
     BystanderOutageSeconds,
     /// The time for which `/health` disagreed with a write to the same member, summed over the voters.
@@ -59,6 +61,7 @@ impl Measure {
             | Self::LostWrites
             | Self::DeadVictims
             | Self::DeadBystanders
+            | Self::PanickedBystanders
             | Self::StaysBroken => {
                 return 0;
             }
@@ -78,6 +81,7 @@ impl fmt::Display for Measure {
             Self::LostWrites => "lost writes",
             Self::DeadVictims => "faulty members that died",
             Self::DeadBystanders => "sound members that died",
+            Self::PanickedBystanders => "sound members that panicked",
             Self::BystanderOutageSeconds => "outage of sound members (s)",
             Self::WrongHealthSeconds => "wrong `/health` (s)",
             Self::WrongReadyzSeconds => "wrong `/readyz` (s)",
@@ -89,6 +93,7 @@ impl fmt::Display for Measure {
 }
 
 /// A loss that we accept on purpose.
+#[derive(Clone, Copy)]
 pub(super) struct Exception {
     /// A [pattern](Cell::matches).
     cells: &'static str,
@@ -97,7 +102,7 @@ pub(super) struct Exception {
     row: &'static str,
 }
 
-/// The only list of exceptions.
+/// The exceptions for both clusters.
 pub(super) const EXCEPTIONS: &[Exception] = &[
     // A member that went on would acknowledge writes that its next start does not find.
     Exception {
@@ -133,6 +138,13 @@ pub(super) const EXCEPTIONS: &[Exception] = &[
         row: "a quorum without inodes",
     },
 ];
+
+/// Further exceptions for the mixed cluster.
+pub(super) const MIXED_EXCEPTIONS: &[Exception] = &[Exception {
+    cells: "disk-speed/gone/majority",
+    measures: &[Measure::WrongHealthSeconds],
+    row: "hung disks of a majority",
+}];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
@@ -191,13 +203,26 @@ pub(super) fn judge(
     etcd.iter().filter_map(compare).collect()
 }
 
-/// Keeps the differences that another run has shown too, in the same direction.
+/// Keeps the differences that another run has shown too, in the same direction. A lost write or a panic is never noise,
+/// so one run is enough for those.
 pub(super) fn keep_repeated(differences: &mut Vec<Difference>, next_run: &[Difference]) {
-    differences.retain(|old| {
-        next_run
-            .iter()
-            .any(|new| (new.measure, new.verdict) == (old.measure, old.verdict))
-    });
+    let is_grave = |it: &Difference| {
+        it.verdict == Verdict::Worse
+            && matches!(
+                it.measure,
+                Measure::LostWrites | Measure::PanickedBystanders
+            )
+    };
+    let is_among = |one: &Difference, others: &[Difference]| {
+        let mut others = others.iter();
+        others.any(|it| (it.measure, it.verdict) == (one.measure, one.verdict))
+    };
+    differences.retain(|old| is_grave(old) || is_among(old, next_run));
+    for new in next_run {
+        if is_grave(new) && !is_among(new, differences) {
+            differences.push(*new);
+        }
+    }
 }
 
 /// No win makes up for a loss. `None` means that the clusters are equal.
@@ -273,9 +298,20 @@ mod tests {
     }
 
     #[test]
+    fn lost_write_or_panic_in_any_run_is_believed() {
+        for measure in [Measure::LostWrites, Measure::PanickedBystanders] {
+            let (mut believed, loss) = (Vec::new(), differences("clock", &[(measure, 0, 1)]));
+            for run in [&loss[..], &[], &loss] {
+                keep_repeated(&mut believed, run);
+                assert_eq!(believed, loss);
+            }
+        }
+    }
+
+    #[test]
     fn each_exception_has_cells_and_a_row_in_compat_md() {
         let page = include_str!("../../../../../../COMPAT.md");
-        for Exception { cells, row, .. } in EXCEPTIONS {
+        for Exception { cells, row, .. } in [EXCEPTIONS, MIXED_EXCEPTIONS].concat() {
             assert!(!select(cells).is_empty());
             assert!(
                 page.contains(&format!("\n| {row} | ")),

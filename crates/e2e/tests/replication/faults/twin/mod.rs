@@ -30,7 +30,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use cell::{Cell, Group};
-use judge::{Difference, EXCEPTIONS, Verdict};
+use judge::{Difference, EXCEPTIONS, MIXED_EXCEPTIONS, Verdict};
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::warnings;
 use results::Results;
@@ -139,7 +139,10 @@ fn find_verdicts(
         let began = Instant::now();
         let run = run::run(cell, &logs.join(number.to_string()))?;
         let [etcd, kvorum, mixed] = &run;
-        let found = [kvorum, mixed].map(|ours| judge::judge(cell, etcd, ours, EXCEPTIONS));
+        let found = [
+            judge::judge(cell, etcd, kvorum, EXCEPTIONS),
+            judge::judge(cell, etcd, mixed, &[EXCEPTIONS, MIXED_EXCEPTIONS].concat()),
+        ];
         let seconds = began.elapsed().as_secs();
         let mut text = format!("{cell}, run {number}, {seconds} s: etcd, Kvorum, mixed");
         for measure in etcd.keys() {

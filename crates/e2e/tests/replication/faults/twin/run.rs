@@ -301,6 +301,12 @@ impl Site {
             .count();
         into.insert(Measure::DeadVictims, victims as u64);
         into.insert(Measure::DeadBystanders, (self.dead.len() - victims) as u64);
+        let panicked = self.dead.iter().filter(|&&host| {
+            let log = self.cluster.log_lines(host).concat();
+            !self.cell.victim_hosts().contains(&host)
+                && (log.contains("panic: ") || log.contains("panicked"))
+        });
+        into.insert(Measure::PanickedBystanders, panicked.count() as u64);
         let request = RangeRequest {
             keys_only: true,
             ..range_of_prefix(load::PREFIX)
