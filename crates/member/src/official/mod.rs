@@ -70,8 +70,8 @@ pub use marker::{MARKER_FIRST_LINE, has_etcd_database, has_marker, set_marker};
 pub use membership::correct_membership_from_snapshot;
 pub(crate) use plan::plan_takeover;
 pub use restore::{
-    RestoreClusterConfig, RestorePaths, import_keys, is_empty_for_restore, restore_member,
-    restore_member_if,
+    RestoreClusterConfig, RestorePaths, UNFINISHED_RESTORE, import_keys, is_empty_for_restore,
+    restore_member, restore_member_if,
 };
 pub use snap::SnapFileError;
 pub(crate) use snap_directory::BACKUP_PREFIX;

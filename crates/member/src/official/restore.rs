@@ -31,6 +31,8 @@ use crate::history::{HistoryFiles, HistoryRecord};
 const TERM: Term = Term(1);
 /// Suffix of a directory under construction.
 const STAGING_SUFFIX: &str = ".new";
+/// All that an interrupted restore leaves in the data directory.
+pub const UNFINISHED_RESTORE: &str = "member.new";
 const LOG: &str = "wal";
 /// Extension that [`wal::create`] uses for an incomplete WAL.
 const UNFINISHED_LOG: &str = "tmp";
@@ -57,7 +59,7 @@ pub struct RestorePaths<'a> {
 
 impl RestorePaths<'_> {
     fn staging_member_dir(self) -> PathBuf {
-        staging_path(&self.data.join("member"))
+        self.data.join(UNFINISHED_RESTORE)
     }
 
     /// The directories to create, in order. The member directory comes last and is the commit point.
@@ -73,8 +75,8 @@ impl RestorePaths<'_> {
 ///
 /// [`ConversionError::Disk`].
 pub fn is_empty_for_restore<V: Vfs>(vfs: &V, data: &Path) -> Result<bool, ConversionError> {
-    let leftover = format!("member{STAGING_SUFFIX}");
-    Ok(list_if_present(vfs, data)?.iter().all(|it| *it == leftover))
+    let names = list_if_present(vfs, data)?;
+    Ok(names.iter().all(|it| it == UNFINISHED_RESTORE))
 }
 
 /// Atomically creates a member's directory from a database file.

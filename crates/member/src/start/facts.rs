@@ -14,7 +14,8 @@ use crate::admission::{ARCHIVE_PREFIX, AdmissionRecord, DataOrigin, JoinFlags, R
 use crate::cluster::{ConfiguredMember, Membership};
 use crate::history::{self, HistoryFiles, HistoryRecord};
 use crate::official::{
-    BACKUP_PREFIX, ConversionError, STATE, V2DataPolicy, exists, list_if_present,
+    BACKUP_PREFIX, ConversionError, STATE, UNFINISHED_RESTORE, V2DataPolicy, exists,
+    list_if_present,
 };
 use crate::recovery::RecoveryToken;
 use crate::repair::{COPY_MARKER, Defect, KEPT_STATE, RepairError, RepairRecords, STAGED_STATE};
@@ -61,7 +62,7 @@ pub struct DiskFacts {
     pub defect: Option<Defect>,
     /// Whether the state that an interrupted repair has received is complete; `None` without one.
     pub staged_repair: Option<bool>,
-    /// A file that shows that the member has had data other than what it has now.
+    /// A file that shows that the member has had data other than what it has now, or was about to get some.
     pub earlier_data: Option<PathBuf>,
     /// `None` until [`Step::ReadData`](super::Step::ReadData). A restore does without, since old data may not even fit
     /// into memory.
@@ -183,5 +184,6 @@ fn find_earlier_data<V: Vfs>(files: &HistoryFiles<V>) -> Result<Option<PathBuf>,
             return Ok(Some(directory.join(name)));
         }
     }
-    Ok(None)
+    let unfinished = files.member.with_file_name(UNFINISHED_RESTORE);
+    Ok((!has_wal && exists(&files.vfs, &unfinished)?).then_some(unfinished))
 }

@@ -8,6 +8,7 @@ use super::refusal::Refusal;
 use crate::admission::{AdmissionStage, DataOrigin};
 use crate::cluster::{ClusterMember, SettingsConflict};
 use crate::history::HistoryStamp;
+use crate::official::UNFINISHED_RESTORE;
 use crate::recovery::RecoveryError;
 use crate::repair::{Defect, RepairError};
 use crate::restore::RestoreStage;
@@ -217,7 +218,12 @@ impl<'a> Planner<'a> {
             }
             (false, Some(path)) => {
                 let late = peers.join_late(peers.found(name)?.owner);
-                Launch::Join(late.ok_or_else(|| Refusal::EarlierData(path.clone()))?)
+                Launch::Join(
+                    late.ok_or_else(|| match path.ends_with(UNFINISHED_RESTORE) {
+                        true => Refusal::UnfinishedRestore(path.clone()),
+                        false => Refusal::EarlierData(path.clone()),
+                    })?,
+                )
             }
         };
         match (&self.contents.data, &launch) {

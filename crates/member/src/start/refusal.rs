@@ -119,6 +119,13 @@ pub enum Refusal {
         .0.display()
     )]
     EarlierData(PathBuf),
+    /// An empty cluster without users would take the place of the restored one.
+    #[error(
+        "this member does not found an empty cluster, because {} shows that `etcdutl snapshot restore` has not \
+         finished; empty the data directory and any --wal-dir, and restore again",
+        .0.display()
+    )]
+    UnfinishedRestore(PathBuf),
     /// The WAL has the IDs that other settings have given.
     #[error(
         "the first start of this member was interrupted, and had other settings; empty the data directory"

@@ -64,6 +64,23 @@ fn paused_members_hold_a_restore_without_them_back() {
     assert!(has_set_data_aside(&cluster, 0));
 }
 
+/// Guards against an empty cluster without users in place of the restored one.
+#[test]
+fn member_founds_nothing_after_an_interrupted_restore_by_hand() {
+    let Some(mut cluster) = start_with_data(1, &[]) else {
+        return;
+    };
+    cluster.kill(0);
+    let (data, list) = (cluster.data_directory(0), full_list(&cluster));
+    std::fs::rename(data.join("member"), data.join("member.new")).unwrap();
+    kvorum_e2e::warnings::allow(&["found invalid file under data directory*member.new"]);
+    // A supervisor starts it again, on whatever the refusal has left.
+    for _ in 0..2 {
+        relaunch_with(&mut cluster, 0, &[&list]);
+        expect_refusal(&mut cluster, 0, "and restore again");
+    }
+}
+
 /// Guards against an empty cluster without users beside the restored one.
 #[test]
 fn members_that_missed_a_restore_join_instead_of_founding_an_empty_cluster() {
