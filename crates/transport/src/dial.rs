@@ -205,9 +205,9 @@ impl HttpConnection {
         let mut builder = http::Request::builder()
             .method(request.method)
             .uri(request.path)
-            .header(HOST, self.host.as_str());
+            .header(HOST, self.host.as_bytes());
         for (name, value) in request.headers {
-            builder = builder.header(name, value);
+            builder = builder.header(name, value.as_bytes());
         }
         let mut request = builder.body(request.body).map_err(io::Error::other)?;
         if let Some(proxy) = &self.proxy {

@@ -215,7 +215,7 @@ fn into_response(reply: StreamingHttpResponse) -> http::Response<OutgoingHttpBod
     *response.status_mut() =
         http::StatusCode::from_u16(reply.status).unwrap_or(http::StatusCode::INTERNAL_SERVER_ERROR);
     for (name, value) in reply.headers {
-        if let Ok(value) = http::HeaderValue::from_str(&value)
+        if let Ok(value) = http::HeaderValue::from_bytes(value.as_bytes())
             && let Ok(name) = http::HeaderName::from_bytes(name.as_bytes())
         {
             response.headers_mut().append(name, value);
@@ -228,7 +228,17 @@ fn into_response(reply: StreamingHttpResponse) -> http::Response<OutgoingHttpBod
 mod tests {
     use http::{Request, Version};
 
-    use super::check_host;
+    use super::{check_host, into_response};
+    use crate::http_responses::ok_text;
+
+    #[test]
+    fn response_headers_may_have_any_letter_but_no_line_break() {
+        for (value, is_kept) in [("wröng", true), ("a\r\nb: c", false)] {
+            let response = into_response(ok_text("").with_header("x", value).into());
+            let sent = response.headers().get("x").map(http::HeaderValue::as_bytes);
+            assert_eq!(sent, is_kept.then_some(value.as_bytes()));
+        }
+    }
 
     #[test]
     fn requests_need_exactly_one_valid_host_header() {

@@ -187,7 +187,7 @@ impl Http2Connection {
             .method(method)
             .uri(format!("https://127.0.0.1{path}"));
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         let request = request.body(()).expect("a request");
         let mut sender = self
