@@ -108,7 +108,8 @@ mod tests {
         params.not_after = date_time_ymd(2040, 1, 1);
         params.distinguished_name.push(DnType::CommonName, name);
         change(&mut params);
-        let key = KeyPair::generate().expect("failed to generate key");
+        let key =
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("failed to generate key");
         let certificate = match issuer {
             Some(issuer) => CertifiedIssuer::signed_by(params, key, issuer),
             None => CertifiedIssuer::self_signed(params, key),

@@ -34,7 +34,8 @@ impl TestCa {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().expect("failed to generate key");
+        let key =
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("failed to generate key");
         let issuer = CertifiedIssuer::self_signed(params, key).expect("failed to sign certificate");
         write_pem_file(folder, &format!("{name}.pem"), &issuer.pem());
         Self {
@@ -77,7 +78,8 @@ impl TestCa {
         let serial = issued.values().max().map_or(FIRST_SERIAL, |last| last + 1);
         issued.insert(name.to_owned(), serial);
         params.serial_number = Some(serial.into());
-        let key = KeyPair::generate().expect("failed to generate key");
+        let key =
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("failed to generate key");
         let certificate = params
             .signed_by(&key, &self.issuer)
             .expect("failed to sign certificate");
@@ -166,7 +168,8 @@ impl TestCertificates {
         let mut params = CertificateParams::new(hosts).expect("invalid certificate host name");
         params.not_after = date_time_ymd(expiry_year, 1, 1);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().expect("failed to generate key");
+        let key =
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("failed to generate key");
         let certificate = params
             .self_signed(&key)
             .expect("failed to sign certificate");

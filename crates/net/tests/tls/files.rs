@@ -219,7 +219,8 @@ proptest! {
 #[test]
 fn certificate_lists_its_hosts_and_addresses() {
     let params = rcgen::CertificateParams::new(["m1", "192.0.2.1"].map(String::from)).unwrap();
-    let issued = params.self_signed(&rcgen::KeyPair::generate().unwrap());
+    let issued =
+        params.self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let certificate = Certificate::parse(issued.unwrap().der()).unwrap();
     assert_eq!(certificate.hosts(), ["m1"]);
     assert_eq!(certificate.addresses(), [IpAddr::from([192, 0, 2, 1])]);

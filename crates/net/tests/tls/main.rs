@@ -24,7 +24,7 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let authority = Self {
             directory: TempDir::new().expect("a directory"),
             issuer: CertifiedIssuer::self_signed(params, key).expect("a certificate"),
@@ -48,7 +48,7 @@ impl Authority {
         let mut params = CertificateParams::new([name.to_owned()]).expect("an ASCII name");
         params.distinguished_name.push(DnType::CommonName, name);
         change(&mut params);
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         CertKeyFiles {
             cert: self.write(&format!("{name}.pem"), certificate.pem()),

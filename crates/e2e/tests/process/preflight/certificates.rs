@@ -42,7 +42,7 @@ fn check_chain(spoil: fn(&mut Chain)) -> Report {
         is_pinned: false,
     };
     spoil(&mut chain);
-    let new_key = || KeyPair::generate().expect("a key");
+    let new_key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let root = CertifiedIssuer::self_signed(chain.root, new_key()).expect("a root");
     let intermediate =
         CertifiedIssuer::signed_by(chain.intermediate, new_key(), &root).expect("an intermediate");

@@ -168,7 +168,7 @@ fn new_params(
 }
 
 fn generate_key(stem: &Path, files: &mut OutputFiles) -> Result<KeyPair, CommandError> {
-    let key = KeyPair::generate().map_err(from_rcgen_error)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(from_rcgen_error)?;
     files.add(
         stem.with_extension("key"),
         FileKind::Key,
