@@ -35,8 +35,8 @@ use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::warnings;
 use results::Results;
 
-/// A loss is believed once this many runs in a row have shown it.
-const RUNS: usize = 3;
+/// A loss is believed once this many runs in a row have shown it. On a saturated link, etcd can lose to itself three times.
+const RUNS: usize = 5;
 
 #[test]
 fn crashed_leader_is_no_worse_than_in_etcd() {
