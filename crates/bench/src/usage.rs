@@ -197,6 +197,7 @@ const BACKGROUND_WRITES_WAIT_MAX: Duration = Duration::from_secs(30);
 pub(crate) fn wait_for_background_writes(mut bytes_written: impl FnMut() -> u64) {
     let (began, mut before) = (Instant::now(), bytes_written());
     while began.elapsed() < BACKGROUND_WRITES_WAIT_MAX {
+        // No server announces the end of its background writes, so they are sampled.
         std::thread::sleep(QUIET_TIME);
         let now = bytes_written();
         if std::mem::replace(&mut before, now) == now {

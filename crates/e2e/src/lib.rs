@@ -19,7 +19,7 @@
 //! | `KVORUM_E2E_SOAK_MINUTES` | how long the random operator tries new seeds; default 30 |
 //! | `KVORUM_E2E_PLAN` | one plan of the random operator to replay; with `KVORUM_E2E_SHRINK=1`, a failing plan is shrunk |
 //! | `KVORUM_E2E_TWIN` | the cells of the twin test to run, such as `inodes,memory/start` |
-//! | `KVORUM_E2E_TWIN_RUNS` | in how many runs in a row a cell must be worse than on etcd; default 3 |
+//! | `KVORUM_E2E_TWIN_RUNS` | in how many runs in a row a cell must be worse than on etcd; default 5 |
 //! | `KVORUM_E2E_TWIN_RESUME` | if set, the twin test keeps the verdicts that this build of the server already has |
 //! | `KVORUM_E2E_SEEDS` | number of random histories to compare with etcd |
 //! | `KVORUM_E2E_MEMORY_SEEDS` | seeds of the random test of the memory limit, such as `0..10` |

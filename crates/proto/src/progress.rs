@@ -11,12 +11,12 @@ pub fn observe(observer: fn(&Progress)) {
     let _ = OBSERVER.set(observer);
 }
 
-/// A step that somebody waits for. It ends when dropped.
+/// Counts the work of one long step, which ends when this is dropped.
 #[derive(Debug)]
 pub struct Progress {
-    /// What is being done, such as "Loading the keys".
+    /// The name of the step, such as "Loading the index".
     pub step: &'static str,
-    /// The plural name of what is counted.
+    /// The unit in the plural, such as "keys".
     pub unit: &'static str,
     /// The amount so far.
     pub done: u64,
