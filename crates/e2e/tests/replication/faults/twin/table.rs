@@ -61,7 +61,7 @@ pub(super) fn is_unexplained_loss(verdict: &str) -> bool {
     word_of(verdict) == WORSE
 }
 
-/// Whether the CPUs have time to spare within three seconds. Call it between runs.
+/// Watches the CPUs for two seconds. Call it between runs.
 pub(super) fn is_machine_quiet() -> bool {
     let idle_and_all_ticks = || {
         let text = fs::read_to_string("/proc/stat").expect("cannot read /proc/stat");
@@ -73,13 +73,11 @@ pub(super) fn is_machine_quiet() -> bool {
         );
         (ticks[3], ticks.iter().sum::<u64>())
     };
-    (0..10).any(|_| {
-        let before = idle_and_all_ticks();
-        // The period over which the CPU load is measured.
-        sleep(Duration::from_millis(300));
-        let after = idle_and_all_ticks();
-        100 * (after.0 - before.0) >= IDLE_PERCENT_MIN * (after.1 - before.1)
-    })
+    let before = idle_and_all_ticks();
+    // The period over which the CPU load is measured.
+    sleep(Duration::from_secs(2));
+    let after = idle_and_all_ticks();
+    100 * (after.0 - before.0) >= IDLE_PERCENT_MIN * (after.1 - before.1)
 }
 
 /// Prints the totals of the saved verdicts. If `is_for_table`, writes the page once all generated cells have theirs.
