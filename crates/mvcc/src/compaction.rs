@@ -27,7 +27,7 @@ use kvorum_storage::segment::{Segment, SegmentDamage};
 use crate::block_hashes::{BLOCK_BYTES_MAX, Block, BlockHashes};
 use crate::change_scan::{ChangeBatch, ChangeScan};
 use crate::compaction_pass::{CompactionPass, CompactionStage};
-use crate::hash::{HashKvBuilder, PUT_KEY_BYTES, SegmentHash, revision_key};
+use crate::hash::{HashKvBuilder, SegmentHash, revision_key};
 use crate::index::KeyHistory;
 use crate::record_log::decode_record;
 use crate::store::Store;
@@ -442,10 +442,11 @@ fn hash_block(
     }
     let known = block.dead_rows();
     let mut dead = known.unwrap_or(0);
-    // One long CRC is several times faster than two short ones for each record.
+    // The CRC runs three streams in parallel, but only on long inputs.
     let mut hashed = Vec::with_capacity(BLOCK_BYTES_MAX as usize);
     let mut add = |at, encoded: &[u8]| {
-        hashed.extend_from_slice(&revision_key(at)[..PUT_KEY_BYTES]);
+        let (key, length) = revision_key(at, false).encode_to_array();
+        hashed.extend_from_slice(&key[..length]);
         hashed.extend_from_slice(encoded);
     };
     for (position, row) in rows.clone().enumerate() {

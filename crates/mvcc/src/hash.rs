@@ -20,6 +20,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use kvorum_storage::bolt::schema::RevisionKey;
 use kvorum_storage::segment::SegmentDamage;
 
 use crate::crc;
@@ -29,8 +30,6 @@ use crate::{KvRecord, Revision};
 
 /// The name of etcd's key bucket, which is hashed first.
 const BUCKET: &[u8] = b"key";
-
-pub(crate) const PUT_KEY_BYTES: usize = 17;
 
 /// Number of recent compactions whose HashKV is kept.
 pub const HASHES_KEPT_MAX: usize = 10;
@@ -236,19 +235,20 @@ impl SegmentHash {
 
 /// Hashes etcd's revision key and the stored pair. Returns the new CRC and the number of bytes hashed.
 fn add_record_to_crc(hash: u32, record: &KvRecord) -> (u32, usize) {
-    let key = revision_key(record.mod_revision());
-    let key = &key[..PUT_KEY_BYTES + usize::from(record.is_tombstone())];
+    let (key, length) =
+        revision_key(record.mod_revision(), record.is_tombstone()).encode_to_array();
+    let key = &key[..length];
     let (hash, stored) = (crc32c::crc32c_append(hash, key), record.storage_encoding());
     let bytes = key.len() + stored.len();
     (crc32c::crc32c_append(hash, stored), bytes)
 }
 
-/// etcd's key of a tombstone at this revision. That of a put lacks the last byte.
-pub(crate) fn revision_key(Revision { main, sub }: Revision) -> [u8; PUT_KEY_BYTES + 1] {
-    let mut key = *b"........_........t";
-    key[..8].copy_from_slice(&main.to_be_bytes());
-    key[9..17].copy_from_slice(&sub.to_be_bytes());
-    key
+pub(crate) fn revision_key(Revision { main, sub }: Revision, tombstone: bool) -> RevisionKey {
+    RevisionKey {
+        main,
+        sub,
+        tombstone,
+    }
 }
 
 /// The hashes of the last compactions, revisions ascending.
