@@ -12,8 +12,7 @@
 //!
 //! The last two thresholds are far enough apart that releasing the reserve does not look like a recovery.
 //!
-//! Running out of inodes also counts as low. A project quota, as used for containers, looks like a small
-//! disk.
+//! A lack of inodes counts as low once runs wait for their files. A project quota looks like a small disk.
 
 use std::time::Duration;
 
@@ -30,7 +29,7 @@ pub const RESERVE_BYTES_MIN: u64 = 32 << 20;
 const RESERVE_PER_STORED_BYTE: u64 = 4;
 /// Minimum free space, except on small disks: one more WAL file, plus the writes between two polls.
 pub const FREE_BYTES_MIN: u64 = 96 << 20;
-/// Inodes kept in reserve for files created before the member reacts, and for freeing space.
+/// The inodes that a member needs to write its backlog, and to free space.
 pub const FREE_FILES_MIN: u64 = 64;
 /// The reserve is at most the disk size divided by this.
 const RESERVE_DIVISOR: u64 = 8;
@@ -242,6 +241,13 @@ impl DiskSpaceTracker {
     #[must_use]
     pub fn is_low(self) -> bool {
         self.is_low
+    }
+
+    /// Whether free inodes matter. Writes need no new file until runs pile up, and etcd serves as long as it needs none.
+    /// The other half of the backlog is left for deletes.
+    #[must_use]
+    pub fn needs_inodes(self, unwritten_runs: usize) -> bool {
+        self.is_low || unwritten_runs >= kvorum_mvcc::UNWRITTEN_RUNS_MAX / 2
     }
 
     /// Whether the disk is full enough that optional files should be removed.

@@ -280,6 +280,16 @@ fn inode_exhaustion_blocks_writes_until_inodes_are_freed() {
         let files =
             (0..).take_while(|number| fs::write(folder.join(number.to_string()), "").is_ok());
         assert!(files.count() > 100);
+        // As in etcd, writes go on while they need no new file.
+        for _ in 0..20 {
+            connection.put_value_of_size("k", 1000).await.expect("put");
+        }
+        assert!(cluster.wait_for_log_line(0, "cannot write a file", Duration::from_secs(60)));
+        let mut accepted_bytes = 0;
+        while connection.put_value_of_size("k", 1000).await.is_ok() {
+            accepted_bytes += 1000;
+        }
+        assert!(accepted_bytes > 6 << 20, "{accepted_bytes}");
         wait_for_alarm_count(&connection, 1).await;
         assert_eq!(
             connection.put_value_of_size("k", 1).await,

@@ -38,6 +38,7 @@ pub struct DiskSpaceMonitor {
     previous_free_bytes: u64,
     /// What a delete of all keys would write.
     tombstone_bytes: u64,
+    needs_inodes: bool,
     memory: MemoryPlan,
 }
 
@@ -74,6 +75,8 @@ impl DiskSpaceMonitor {
             space: DiskSpaceTracker::new(is_held),
             previous_free_bytes: 0,
             tombstone_bytes: 0,
+            // The start may need the inode of the reserve.
+            needs_inodes: is_held && vfs.inode_counts(&state)?.free == 0,
             memory,
         };
         if is_held {
@@ -88,14 +91,9 @@ impl DiskSpaceMonitor {
     fn measure_free_space(&self, stored_bytes: u64) -> io::Result<FreeSpaceSample> {
         let disk = |path: &Path| -> io::Result<(FreeBytesAndInodes, FreeBytesAndInodes)> {
             let (space, inodes) = (self.vfs.disk_space(path)?, self.vfs.inode_counts(path)?);
-            let free = FreeBytesAndInodes {
-                bytes: space.free_bytes,
-                files: inodes.free,
-            };
-            let total = FreeBytesAndInodes {
-                bytes: space.total_bytes,
-                files: inodes.total,
-            };
+            let both = |bytes, files| FreeBytesAndInodes { bytes, files };
+            let free = both(space.free_bytes, inodes.free);
+            let total = both(space.total_bytes, inodes.total);
             Ok((free, total))
         };
         let mut state = disk(&self.state_path)?;
@@ -103,6 +101,9 @@ impl DiskSpaceMonitor {
         let log = disk(&self.wal_path).unwrap_or(state);
         let total = state.1.fieldwise_min(log.1);
         let mut needs = SpaceRequirements::new(total, stored_bytes);
+        if !self.needs_inodes {
+            needs.free.files = 0;
+        }
         if self.memory.is_on_tmpfs {
             needs.reserve_bytes = needs.reserve_bytes.min(self.memory.percent(3));
         }
@@ -110,12 +111,10 @@ impl DiskSpaceMonitor {
         state.0.bytes = state.0.bytes.saturating_sub(kept_bytes);
         let is_log = log.0.bytes < state.0.bytes || log.0.files < state.0.files;
         Ok(FreeSpaceSample {
-            path: if is_log {
-                &self.wal_path
-            } else {
-                &self.state_path
-            }
-            .clone(),
+            path: match is_log {
+                true => self.wal_path.clone(),
+                false => self.state_path.clone(),
+            },
             free: state.0.fieldwise_min(log.0),
             needs,
             is_cleaning_due: false,
@@ -144,7 +143,7 @@ impl DiskSpaceMonitor {
     fn next_poll_delay(&mut self, sample: &FreeSpaceSample) -> Duration {
         let free_bytes = sample.free.bytes;
         let before = std::mem::replace(&mut self.previous_free_bytes, free_bytes);
-        match self.space.is_low() {
+        match self.space.is_low() || sample.free.files == 0 {
             true => POLL_INTERVAL_MIN,
             false => sample.needs.poll_interval(free_bytes, free_bytes < before),
         }
@@ -177,14 +176,11 @@ fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMo
         }
         let stored_bytes = member.with_read_view(|view| view.keys.sizes().total_bytes);
         monitor.tombstone_bytes = member.with_read_view(|view| view.keys.tombstone_bytes_max());
+        let unwritten_runs = member.with_read_view(|view| view.keys.unwritten_runs());
+        monitor.needs_inodes = monitor.space.needs_inodes(unwritten_runs);
         let pause = match monitor.measure_and_adjust_reserve(stored_bytes) {
             Ok(sample) => {
-                publish_disk_space_to_core_and_metrics(
-                    member,
-                    &monitor.space,
-                    &sample,
-                    &mut reporter,
-                );
+                publish_space(member, &monitor.space, &sample, &mut reporter);
                 reporter.log_space_status(&monitor, &sample);
                 monitor.next_poll_delay(&sample)
             }
@@ -212,7 +208,7 @@ async fn release_retired_segments(member: MemberHandle) {
     tokio::time::sleep(CLEANUP_INTERVAL).await;
 }
 
-fn publish_disk_space_to_core_and_metrics(
+fn publish_space(
     member: &MemberHandle,
     space: &DiskSpaceTracker,
     sample: &FreeSpaceSample,
