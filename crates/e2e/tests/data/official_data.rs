@@ -456,7 +456,7 @@ fn rolling_migration_works_in_both_directions() {
 }
 
 #[test]
-fn failed_snapshot_restore_leaves_no_files() {
+fn failed_snapshot_restore_leaves_a_directory_only_where_etcd_does() {
     let Some(server) = SingleMemberServer::start(ServerUnderTest::Official371, &[]) else {
         return;
     };
@@ -502,10 +502,7 @@ fn failed_snapshot_restore_leaves_no_files() {
             let _ = fs::remove_dir_all(folder.join("default.etcd"));
             ((outcome.code, last.unwrap_or_default().to_owned()), left)
         };
-        let (official, _) = call(&tool);
-        let (ours, left) = call(&peers::kvorum_etcdutl_binary());
-        assert_eq!(ours, official, "{line}");
-        assert!(!left, "{line}");
+        assert_eq!(call(&peers::kvorum_etcdutl_binary()), call(&tool), "{line}");
     }
     let _ = fs::remove_dir_all(folder);
 }

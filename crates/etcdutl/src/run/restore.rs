@@ -40,12 +40,8 @@ pub fn run_snapshot_restore(line: &ParsedArgs) -> Result<(), CommandError> {
     let cluster = members::parse_initial_cluster(&line.string_flag("initial-cluster"))
         .map_err(CommandError::error)?;
     members::validate_initial_cluster(&name, &cluster, &own_urls).map_err(CommandError::error)?;
-    let founding = restored_cluster_config(
-        &name,
-        &cluster,
-        &line.string_flag("initial-cluster-token"),
-        bump,
-    )?;
+    let token = line.string_flag("initial-cluster-token");
+    let founding = restored_cluster_config(&name, &cluster, &token, bump)?;
 
     let data = line.optional_path_flag("data-dir");
     let data = data.unwrap_or_else(|| format!("{name}.etcd").into());
@@ -71,10 +67,12 @@ pub fn run_snapshot_restore(line: &ParsedArgs) -> Result<(), CommandError> {
         data,
         log: has_wal_dir.then_some(wal_path.as_path()),
     };
-    let directories = log.ancestors().chain(data.ancestors());
-    let missing = Vec::from_iter(directories.filter(|it| !it.exists()));
+    check_snapshot_length(path)?;
+    let missing = Vec::from_iter(log.ancestors().filter(|it| !it.exists()));
     let skips_hash = line.bool_flag("skip-hash-check");
     verify_and_restore(path, &founding, site, skips_hash).inspect_err(|_| {
+        // A member that is started anyway must not found an empty cluster. etcd fails on its copy of the bad file.
+        let _ = make_directory(&data.join(official::UNFINISHED_RESTORE));
         // This removes only empty directories.
         missing.iter().for_each(|it| _ = std::fs::remove_dir(it));
     })?;
@@ -107,7 +105,9 @@ fn verify_and_restore(
             official::restore_member_if(&OsVfs::default(), source, founding, site, is_intact)
                 .map_err(files::error_with_causes)
         });
-        verify_snapshot_checksum(path, skips_hash)?;
+        if !skips_hash {
+            verify_snapshot_checksum(path)?;
+        }
         let reader = files::open_database(path)?;
         let message = "Trimming membership information from the backend...";
         log::info(LOG_CALLER, message).write();
@@ -192,17 +192,18 @@ fn restored_cluster_config(
     })
 }
 
-/// The errors are etcd's, unless they would send the user to `--skip-hash-check` in vain.
-fn verify_snapshot_checksum(path: &Path, is_skipped: bool) -> Result<(), CommandError> {
+fn check_snapshot_length(path: &Path) -> Result<(), CommandError> {
     let metadata = File::open(path).and_then(|file| file.metadata());
     let metadata = metadata.map_err(|error| files::io_error("open", path, &error))?;
     if metadata.len() < SHA256_BYTES {
         let text = format!("seek {}: invalid argument", input::display_path(path));
         return Err(CommandError::error(text));
     }
-    if is_skipped {
-        return Ok(());
-    }
+    Ok(())
+}
+
+/// The errors are etcd's, unless they would send the user to `--skip-hash-check` in vain.
+fn verify_snapshot_checksum(path: &Path) -> Result<(), CommandError> {
     let shown = |bytes: [u8; 32]| bytes.map(|it| it.to_string()).join(" ");
     match files::verify_checksum(path) {
         Ok(checksum) if checksum.is_appended => Ok(()),
@@ -211,9 +212,8 @@ fn verify_snapshot_checksum(path: &Path, is_skipped: bool) -> Result<(), Command
         )),
         Err(CheckError::Mismatch { expected, found }) => {
             let (expected, found) = (shown(expected), shown(found));
-            Err(CommandError::error(format!(
-                "expected sha256 [{expected}], got [{found}]"
-            )))
+            let text = format!("expected sha256 [{expected}], got [{found}]");
+            Err(CommandError::error(text))
         }
         Err(CheckError::Read(error)) => Err(files::io_error("read", path, &error)),
         Err(packed) => Err(files::file_error(path, &packed)),

@@ -31,7 +31,7 @@ use crate::history::{HistoryFiles, HistoryRecord};
 const TERM: Term = Term(1);
 /// Suffix of a directory under construction.
 const STAGING_SUFFIX: &str = ".new";
-/// All that an interrupted restore leaves in the data directory.
+/// All that a failed or interrupted restore leaves in the data directory.
 pub const UNFINISHED_RESTORE: &str = "member.new";
 const LOG: &str = "wal";
 /// Extension that [`wal::create`] uses for an incomplete WAL.

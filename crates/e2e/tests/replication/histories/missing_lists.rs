@@ -81,6 +81,31 @@ fn member_founds_nothing_after_an_interrupted_restore_by_hand() {
     }
 }
 
+#[test]
+fn member_founds_nothing_after_a_restore_of_a_truncated_snapshot() {
+    let Some(mut cluster) = start_with_data(1, &[]) else {
+        return;
+    };
+    save_snapshot(&cluster, "s.db");
+    cluster.kill(0);
+    let (data, list) = (cluster.data_directory(0), full_list(&cluster));
+    std::fs::remove_dir_all(&data).unwrap();
+    let [whole, cut] = ["s.db", "cut.db"].map(|it| cluster.folder().join(it));
+    std::fs::write(&cut, &std::fs::read(&whole).unwrap()[..10_000]).unwrap();
+    let restores = |file| {
+        let mut tool = std::process::Command::new(kvorum_e2e::peers::kvorum_etcdutl_binary());
+        tool.args(["snapshot", "restore", "--data-dir"]);
+        tool.args([&data, file]).output().unwrap().status.success()
+    };
+    assert!(!restores(&cut));
+    assert!(restores(&whole), "a second attempt needs no cleanup");
+    std::fs::remove_dir_all(&data).unwrap();
+    assert!(!restores(&cut));
+    kvorum_e2e::warnings::allow(&["found invalid file under data directory*member.new"]);
+    relaunch_with(&mut cluster, 0, &[&list]);
+    expect_refusal(&mut cluster, 0, "and restore again");
+}
+
 /// Guards against an empty cluster without users beside the restored one.
 #[test]
 fn members_that_missed_a_restore_join_instead_of_founding_an_empty_cluster() {

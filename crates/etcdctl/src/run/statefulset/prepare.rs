@@ -9,14 +9,12 @@ use std::process::Stdio;
 use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
 use kvorum_etcdutl::RestoreReceipt;
+use kvorum_member::official::UNFINISHED_RESTORE;
 use tokio::process::Command;
 
 use super::bootstrap::request_permission;
 use super::pods::Pods;
 use super::progress::Progress;
-
-/// All that an interrupted `snapshot restore` leaves in the data directory.
-const UNFINISHED_RESTORE: &str = "member.new";
 
 pub(super) async fn wait_for_data_or_cluster(
     pods: &Pods,
