@@ -129,7 +129,7 @@ fn require_own_answers(probes: &[Probe]) -> Result<(), CommandError> {
         ))
     } else if answering().all(is_refused) {
         Err(CommandError::error(
-            "the members refuse to tell their status; log in with --user or --cert; a password works only while a quorum stores writes, and not on a member that has stepped aside; `etcdctl doctor` finds such faults without a login",
+            "the members tell their status only after a login with --user or --cert; if you gave one, the cluster may be at fault: a password works only while a quorum stores writes, and not on a member that has stepped aside; `etcdctl doctor` finds such faults without a login",
         ))
     } else {
         Ok(())
