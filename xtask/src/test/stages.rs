@@ -109,6 +109,13 @@ pub(super) const STAGES: &[Stage] = &[
         tiers: &[Tier::Full],
         action: Action::TestsOnBuild(peers::build_newest_etcd),
     },
+    // A cold build and its tests together could take over an hour.
+    check("arm64-build", &[Tier::Full], || {
+        arm64::build_emulated_programs().map(drop)
+    }),
+    check("static-build", &[Tier::Full], || {
+        build_shipped_programs().map(drop)
+    }),
     Stage {
         name: "arm64",
         tiers: &[Tier::Full],
