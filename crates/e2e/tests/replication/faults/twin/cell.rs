@@ -158,16 +158,14 @@ impl Cell {
 
     /// Whether this is a common incident that takes more than a pair of values to describe.
     fn is_required(self) -> bool {
-        let circumstances = (self.how, self.victims, self.when);
-        match self.what {
-            // Hosts share their storage and their network, so these fail for several at once.
-            What::DiskSpeed | What::Ipv4 => {
-                circumstances == (How::Gone, Victims::Majority, When::Serving)
-            }
+        match (self.how, self.victims, self.when) {
+            // Hosts share their storage, network, settings and clients, so anything can fail for several at once.
+            (How::Gone, Victims::Majority, When::Serving | When::Start) => true,
             // A start may need more of a resource than serving does.
-            What::DiskSpace | What::Inodes | What::Memory | What::OpenFiles => {
-                circumstances == (How::Tight, Victims::Follower, When::Start)
-            }
+            (How::Tight, Victims::Follower, When::Start) => matches!(
+                self.what,
+                What::DiskSpace | What::Inodes | What::Memory | What::OpenFiles
+            ),
             _ => false,
         }
     }
@@ -278,7 +276,7 @@ mod tests {
         );
         assert!(pairs(&voters).contains(&("clock", "gone")));
         let required = cells.iter().filter(|it| it.is_required()).count();
-        assert_eq!(required, 6);
+        assert_eq!(required, 37);
         assert!(
             cells.len() - required <= What::ALL.len() * When::ALL.len(),
             "{}",
@@ -288,8 +286,8 @@ mod tests {
 
     #[test]
     fn patterns_select_by_values() {
-        assert_eq!(select("inodes").len(), 5);
-        assert_eq!(select("start/inodes,inodes/start,clock").len(), 6);
+        assert_eq!(select("inodes").len(), 7);
+        assert_eq!(select("start/inodes,inodes/start,clock").len(), 9);
         assert_eq!(select("every/inodes/gone").len(), 16);
         for cell in select("every/inodes/gone/leader") {
             assert_eq!(select(&cell.to_string()), [cell]);

@@ -115,6 +115,21 @@ pub(super) const EXCEPTIONS: &[Exception] = &[
         measures: &[Measure::DeadVictims],
         row: "volume mounted late, directory moved",
     },
+    // The stop of a majority is an outage. No write or event may be lost, and the cluster must return by itself.
+    Exception {
+        cells: "directory/gone/majority/serving",
+        measures: &[
+            Measure::FailedCalls(Library::Go),
+            Measure::FailedCalls(Library::Jetcd),
+            Measure::BadCalls(Library::Go),
+            Measure::BadCalls(Library::Jetcd),
+            Measure::PauseMillis(Library::Go),
+            Measure::PauseMillis(Library::Jetcd),
+            Measure::LostLeases,
+            Measure::BystanderOutageSeconds,
+        ],
+        row: "volume mounted late, directory moved",
+    },
     // Our refusals are etcd's slow calls, so their sum and the pause must still be no worse.
     Exception {
         cells: "disk-space/flapping/majority",
@@ -125,17 +140,17 @@ pub(super) const EXCEPTIONS: &[Exception] = &[
         ],
         row: "a quorum without disk space",
     },
-    // Without new files, more writes would soon stall the reads too.
+    // etcd's members crash in a loop, and take a few writes each time. The failed and slow calls together must be no worse.
     Exception {
-        cells: "inodes/majority",
+        cells: "disk-space/gone/majority/serving",
         measures: &[
             Measure::FailedCalls(Library::Go),
             Measure::FailedCalls(Library::Jetcd),
-            Measure::BadCalls(Library::Go),
-            Measure::BadCalls(Library::Jetcd),
+            Measure::PauseMillis(Library::Go),
+            Measure::PauseMillis(Library::Jetcd),
             Measure::BystanderOutageSeconds,
         ],
-        row: "a quorum without inodes",
+        row: "a quorum without disk space",
     },
 ];
 

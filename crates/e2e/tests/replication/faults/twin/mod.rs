@@ -37,15 +37,17 @@ use results::Results;
 
 /// A loss is believed once this many runs in a row have shown it. On a saturated link, etcd can lose to itself three times.
 const RUNS: usize = 5;
+/// The same for a win or a deliberate loss, which fail no test.
+const HARMLESS_RUNS: usize = 3;
 
 #[test]
 fn crashed_leader_is_no_worse_than_in_etcd() {
-    assert_no_worse(&cell::select("process/gone/leader/serving"));
+    assert_no_worse(&cell::select("process/gone/leader/serving"), 1);
 }
 
 #[test]
 fn follower_with_hung_disk_is_no_worse_than_in_etcd() {
-    assert_no_worse(&cell::select("disk-speed/gone/follower/serving"));
+    assert_no_worse(&cell::select("disk-speed/gone/follower/serving"), 1);
 }
 
 mod full_tier {
@@ -76,29 +78,31 @@ fn assert_group_is_no_worse(group: Group) {
     let selection = env::var("KVORUM_E2E_TWIN");
     let mut cells = selection.map_or_else(|_| cell::generated_cells(), |it| cell::select(&it));
     cells.retain(|cell| cell.what.group() == group);
-    assert_no_worse(&cells);
+    assert_no_worse(&cells, HARMLESS_RUNS);
 }
 
-fn assert_no_worse(cells: &[Cell]) {
+fn assert_no_worse(cells: &[Cell], harmless_runs: usize) {
     // This test judges from outside, and may be pointed at any binary.
     warnings::allow(&["*"]);
     let runs = env::var("KVORUM_E2E_TWIN_RUNS").map_or(RUNS, |it| {
         it.parse().expect("KVORUM_E2E_TWIN_RUNS is a number")
     });
-    let is_for_table = env::var_os("KVORUM_UPDATE_DOCS").is_some() && runs >= RUNS;
+    let is_thorough = runs >= RUNS && harmless_runs >= HARMLESS_RUNS;
+    let is_for_table = env::var_os("KVORUM_UPDATE_DOCS").is_some() && is_thorough;
     let resumes = env::var_os("KVORUM_E2E_TWIN_RESUME").is_some();
     let binary = ServerUnderTest::Kvorum.etcd_binary();
     let results = Results::new(
         &Path::new(env!("CARGO_TARGET_TMPDIR")).join("twin"),
         &binary.expect("our own server is never skipped"),
-        &format!("runs={runs} table={is_for_table}"),
+        &format!("runs={runs},{harmless_runs} table={is_for_table}"),
     );
     let mut failures = Vec::new();
     for &cell in cells {
         let saved = results.load(cell).filter(|_| resumes);
         // A cell that cannot be set up must not hide the results of the others.
-        let outcome =
-            catch_unwind(|| saved.or_else(|| find_verdicts(cell, &results, runs, is_for_table)));
+        let outcome = catch_unwind(|| {
+            saved.or_else(|| find_verdicts(cell, &results, runs, harmless_runs, is_for_table))
+        });
         let [kvorum, mixed] = match outcome {
             Ok(Some(verdicts)) => verdicts,
             Ok(None) => break,
@@ -129,6 +133,7 @@ fn find_verdicts(
     cell: Cell,
     results: &Results,
     runs: usize,
+    harmless_runs: usize,
     is_for_table: bool,
 ) -> Option<[String; 2]> {
     let logs = results.cell_folder(cell);
@@ -156,9 +161,7 @@ fn find_verdicts(
             .iter_mut()
             .zip(&found)
             .for_each(|(old, new)| judge::keep_repeated(old, new));
-        // A win fails no test, so only the table needs it confirmed.
-        let needs_repeat =
-            |it: &Difference| it.verdict == Verdict::Worse || is_for_table && number == 1;
+        let needs_repeat = |it: &Difference| it.verdict == Verdict::Worse || number < harmless_runs;
         if !believed.iter().flatten().any(needs_repeat) {
             break;
         }
