@@ -11,7 +11,7 @@ use super::super::MESSAGES_IN_FLIGHT_MAX;
 use super::Consensus;
 
 /// A larger probe is not repeated with every heartbeat.
-const CHEAP_PROBE_BYTES: usize = 64 << 10;
+const CHEAP_PROBE_BYTES: usize = 1 << 10;
 
 /// Outlives a term, as the size of the window in raft-rs does.
 #[derive(Debug, Default)]
@@ -19,12 +19,12 @@ pub(super) struct FollowerPace {
     is_paced: bool,
     /// What the follower had at the last check for a stall.
     checked: u64,
-    probe: Option<LargeProbe>,
+    probe: Option<SentProbe>,
 }
 
 /// Times are ticks.
 #[derive(Clone, Copy, Debug)]
-struct LargeProbe {
+struct SentProbe {
     term_and_index: (u64, u64),
     first_at: u64,
     next_at: u64,
@@ -142,30 +142,34 @@ impl Consensus {
             && self.node.raft.prs().get(message.from).is_some_and(is_overtaken)
     }
 
-    /// raft-rs repeats a probe after every heartbeat and read index round, even if the first is still on its way. The pauses
-    /// between large ones double instead, up to an election timeout.
-    pub(super) fn is_premature_probe(&mut self, message: &Message) -> bool {
+    /// raft-rs repeats a probe after every heartbeat and read index round, even if the first is still on its way. On a slow
+    /// link the copies would hold up new entries, so a repeat keeps only one entry. If even that is large, the pauses
+    /// double, up to an election timeout. Returns whether to send the message.
+    pub(super) fn thin_out_probe(&mut self, message: &mut Message) -> bool {
         let progress = self.node.raft.prs().get(message.to);
-        let bytes = message.entries.iter().map(|it| it.data.len());
         if message.msg_type != MessageType::MsgAppend
             || progress.is_none_or(|it| it.state != ProgressState::Probe)
-            || bytes.sum::<usize>() <= CHEAP_PROBE_BYTES
+            || message.entries.is_empty()
         {
-            return false;
+            return true;
         }
         let term_and_index = (message.term, message.index);
         let probe = &mut self.paces.entry(message.to).or_default().probe;
         let earlier = probe.filter(|it| it.term_and_index == term_and_index);
-        if earlier.is_some_and(|it| self.now < it.next_at) {
-            return true;
+        if let Some(earlier) = earlier {
+            // Without any entry, the response might show no progress, and raft-rs would keep probing.
+            message.entries.truncate(1);
+            if self.now < earlier.next_at {
+                return message.entries[0].data.len() <= CHEAP_PROBE_BYTES;
+            }
         }
         let first_at = earlier.map_or(self.now, |it| it.first_at);
         let pause = (self.now - first_at).clamp(1, self.config.election_ticks as u64);
-        *probe = Some(LargeProbe {
+        *probe = Some(SentProbe {
             term_and_index,
             first_at,
             next_at: self.now + pause,
         });
-        false
+        true
     }
 }

@@ -150,13 +150,13 @@ impl Consensus {
         let mut messages = ready.take_messages();
         merge_appends(&mut messages, self.config.message_bytes_max);
         restore_read_contexts(&mut messages);
-        for message in messages {
+        for mut message in messages {
             progress = true;
             if message.msg_type == MessageType::MsgAppend && self.may_repeat_term() {
                 // The learner gets these entries after its next heartbeat.
                 continue;
             }
-            if self.is_premature_probe(&message) {
+            if !self.thin_out_probe(&mut message) {
                 continue;
             }
             let is_snapshot = message.msg_type == MessageType::MsgSnapshot;

@@ -118,6 +118,23 @@ fn stalled_link_gets_few_copies_of_a_large_probe() {
 }
 
 #[test]
+fn stalled_link_gets_no_copies_of_a_small_backlog() {
+    let mut link = SlowLink::after_absence(0);
+    link.cluster.members[link.follower].pause(PausableComponent::Network);
+    for number in 1..=30 {
+        link.cluster.members[link.leader].propose(number, b"small");
+        link.cluster.run_until_idle();
+    }
+    link.cluster.members[link.follower].resume(PausableComponent::Network);
+    (0..10).for_each(|_| link.tick(0));
+    assert!((1..=40).contains(&link.queued_entries()));
+    assert_eq!((link.lag(), link.dropped), (30, 0));
+    link.queue.clear();
+    (0..4).for_each(|_| link.tick(30));
+    assert_eq!(link.lag(), 0);
+}
+
+#[test]
 fn full_window_that_is_lost_is_sent_again() {
     let mut link = SlowLink::after_absence(60);
     (0..5).for_each(|_| link.tick(1));
