@@ -50,7 +50,7 @@ async fn check_health(
     let read = match source.trouble() {
         _ if serializable => ProbeConsistency::Serializable,
         None if source.are_commits_stalled() => {
-            return Err("no quorum stores new writes; check the other members' disks".to_owned());
+            return Err("no quorum stores new writes; check the peers and their disks".to_owned());
         }
         None => ProbeConsistency::Linearizable,
         // etcd's read waits for the disk. Ours would pass as long as no committed entry waits.
