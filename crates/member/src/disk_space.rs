@@ -12,7 +12,7 @@
 //!
 //! The last two thresholds are far enough apart that releasing the reserve does not look like a recovery.
 //!
-//! A lack of inodes counts as low once runs wait for their files. A project quota looks like a small disk.
+//! A lack of inodes counts as low once a file could not be created. A project quota looks like a small disk.
 
 use std::time::Duration;
 
@@ -241,13 +241,6 @@ impl DiskSpaceTracker {
     #[must_use]
     pub fn is_low(self) -> bool {
         self.is_low
-    }
-
-    /// Whether free inodes matter. Writes need no new file until runs pile up, and etcd serves as long as it needs none.
-    /// The other half of the backlog is left for deletes.
-    #[must_use]
-    pub fn needs_inodes(self, unwritten_runs: usize) -> bool {
-        self.is_low || unwritten_runs >= kvorum_mvcc::UNWRITTEN_RUNS_MAX / 2
     }
 
     /// Whether the disk is full enough that optional files should be removed.

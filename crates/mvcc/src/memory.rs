@@ -24,11 +24,6 @@ impl View {
         self.index_bytes_after_compacting(self.compacted)
     }
 
-    /// The number of sealed runs that have no file yet.
-    pub fn unwritten_runs(&self) -> usize {
-        self.log.segments().filter(|it| it.1.is_none()).count()
-    }
-
     /// About the disk space of the tombstones that a delete of all keys would write.
     pub fn tombstone_bytes_max(&self) -> u64 {
         let indexed = self.index.len_including_deleted() as u64;

@@ -280,16 +280,7 @@ fn inode_exhaustion_blocks_writes_until_inodes_are_freed() {
         let files =
             (0..).take_while(|number| fs::write(folder.join(number.to_string()), "").is_ok());
         assert!(files.count() > 100);
-        // As in etcd, writes go on while they need no new file.
-        for _ in 0..20 {
-            connection.put_value_of_size("k", 1000).await.expect("put");
-        }
-        assert!(cluster.wait_for_log_line(0, "cannot write a file", Duration::from_secs(60)));
-        let mut accepted_bytes = 0;
-        while connection.put_value_of_size("k", 1000).await.is_ok() {
-            accepted_bytes += 1000;
-        }
-        assert!(accepted_bytes > 6 << 20, "{accepted_bytes}");
+        while connection.put_value_of_size("k", 1000).await.is_ok() {}
         wait_for_alarm_count(&connection, 1).await;
         assert_eq!(
             connection.put_value_of_size("k", 1).await,
@@ -313,6 +304,38 @@ fn inode_exhaustion_blocks_writes_until_inodes_are_freed() {
         fs::remove_dir_all(&folder).expect("the directory exists");
         wait_for_alarm_count(&connection, 0).await;
         connection.put_value_of_size("k", 1).await.expect("put");
+    });
+}
+
+/// The shortages cover both the preparation of the next WAL file and the rotation to it.
+#[test]
+fn member_without_inodes_writes_until_it_needs_a_file() {
+    const VALUE_BYTES: usize = 32 << 10;
+    warnings::allow(causes::FULL_DISK);
+    let test = "member_without_inodes_writes_until_it_needs_a_file";
+    let Some(cluster) = start_on_tmpfs(test, "", "size=1G,nr_inodes=400", &[]) else {
+        return;
+    };
+    let folder = path_in_mount_namespace(&cluster, "other");
+    block_on(async {
+        let connection = connect(&cluster, 0).await;
+        let mut accepted_bytes = 0;
+        while accepted_bytes < 80 << 20 {
+            fs::create_dir(&folder).expect("a directory");
+            let files = (0..).take_while(|it| fs::write(folder.join(it.to_string()), "").is_ok());
+            assert!(files.count() > 100);
+            let refusal = loop {
+                match connection.put_value_of_size("k", VALUE_BYTES).await {
+                    Ok(_) => accepted_bytes += VALUE_BYTES,
+                    Err(error) => break error,
+                }
+            };
+            assert_eq!(refusal, no_space_error());
+            assert!(accepted_bytes > 6 << 20, "{accepted_bytes}");
+            wait_for_alarm_count(&connection, 1).await;
+            fs::remove_dir_all(&folder).expect("the directory exists");
+            wait_for_alarm_count(&connection, 0).await;
+        }
     });
 }
 

@@ -38,6 +38,7 @@ pub struct DiskSpaceMonitor {
     previous_free_bytes: u64,
     /// What a delete of all keys would write.
     tombstone_bytes: u64,
+    /// Most writes need no new file, so a member without inodes serves until one does, as in etcd.
     needs_inodes: bool,
     memory: MemoryPlan,
 }
@@ -61,10 +62,8 @@ impl DiskSpaceMonitor {
     ///
     /// If free space cannot be read, or the reserve cannot be released.
     pub fn open(directory: &DataDirectory, memory: MemoryPlan) -> io::Result<Self> {
-        let (vfs, state) = (
-            &directory.files().vfs,
-            directory.files().member.join("state"),
-        );
+        let vfs = &directory.files().vfs;
+        let state = directory.files().member.join("state");
         let reserve = DiskReserve::new(vfs.clone(), &state);
         let is_held = reserve.is_allocated()?;
         let mut monitor = Self {
@@ -176,8 +175,7 @@ fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMo
         }
         let stored_bytes = member.with_read_view(|view| view.keys.sizes().total_bytes);
         monitor.tombstone_bytes = member.with_read_view(|view| view.keys.tombstone_bytes_max());
-        let unwritten_runs = member.with_read_view(|view| view.keys.unwritten_runs());
-        monitor.needs_inodes = monitor.space.needs_inodes(unwritten_runs);
+        monitor.needs_inodes = monitor.vfs.take_failed_creation() || monitor.space.is_low();
         let pause = match monitor.measure_and_adjust_reserve(stored_bytes) {
             Ok(sample) => {
                 publish_space(member, &monitor.space, &sample, &mut reporter);
@@ -252,11 +250,8 @@ impl LowSpaceReporter {
             }
             return;
         }
-        if self
-            .last_warning_at
-            .is_some_and(|last| last.elapsed() < WARNING_INTERVAL)
-            && was_low
-        {
+        let is_recent = |last: Instant| last.elapsed() < WARNING_INTERVAL;
+        if was_low && self.last_warning_at.is_some_and(is_recent) {
             return;
         }
         self.last_warning_at = Some(Instant::now());

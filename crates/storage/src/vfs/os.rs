@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, RawMode, Stat, StatVfs};
 use rustix::io::retry_on_intr;
@@ -32,6 +33,7 @@ pub enum SyncMode {
 pub struct OsVfs {
     sync: SyncMode,
     held: Arc<HeldDirectories>,
+    has_creation_failed: Arc<AtomicBool>,
 }
 
 impl OsVfs {
@@ -47,15 +49,29 @@ impl OsVfs {
     /// # Errors
     /// A directory cannot be opened.
     pub fn holding(sync: SyncMode, directories: Vec<PathBuf>) -> io::Result<Self> {
-        let held = Arc::new(HeldDirectories::open(directories)?);
-        Ok(Self { sync, held })
+        let mut vfs = Self::new(sync);
+        vfs.held = Arc::new(HeldDirectories::open(directories)?);
+        Ok(vfs)
     }
 
     /// A handle for the same directories with another sync mode.
     #[must_use]
     pub fn with_sync(&self, sync: SyncMode) -> Self {
-        let held = Arc::clone(&self.held);
-        Self { sync, held }
+        let mut vfs = self.clone();
+        vfs.sync = sync;
+        vfs
+    }
+
+    /// Whether the disk was too full for a new file or directory since the last call, in any clone of this handle.
+    pub fn take_failed_creation(&self) -> bool {
+        self.has_creation_failed.swap(false, Ordering::Relaxed)
+    }
+
+    fn note_failure(&self, error: rustix::io::Errno) -> io::Error {
+        if super::is_disk_full(&error.into()) {
+            self.has_creation_failed.store(true, Ordering::Relaxed);
+        }
+        error.into()
     }
 
     /// The path of a held directory that leads elsewhere, or nowhere, for everyone else.
@@ -103,7 +119,8 @@ impl OsVfs {
     fn open_with(&self, path: &Path, flags: OFlags, mode: u32) -> io::Result<File> {
         let (at, flags) = (self.held.locate(path)?, flags | OFlags::CLOEXEC);
         let mode = Mode::from_raw_mode(mode as RawMode);
-        Ok(retry_on_intr(|| rustix::fs::openat(at.directory(), at.path, flags, mode))?.into())
+        let opened = retry_on_intr(|| rustix::fs::openat(at.directory(), at.path, flags, mode));
+        Ok(opened.map_err(|error| self.note_failure(error))?.into())
     }
 
     fn unlink(&self, path: &Path, flags: AtFlags) -> io::Result<()> {
@@ -167,7 +184,7 @@ impl Vfs for OsVfs {
                 let target = path.parent().unwrap_or(Path::new(".")).join(target);
                 DirBuilder::new().mode(mode).recursive(true).create(target)
             }
-            _ => Err(error.into()),
+            _ => Err(self.note_failure(error)),
         }
     }
 

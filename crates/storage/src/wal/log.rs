@@ -300,6 +300,10 @@ impl WriteAheadLog {
 
     /// Tells the WAL whether disk space is low. While it is, only the files needed for recovery are kept.
     pub fn set_disk_space_low(&mut self, is_low: bool) {
+        // A full disk may have refused the next file, and in another shortage the rotation would then stop the member.
+        if !is_low && matches!(self.next_file, NextFileState::Ready { .. }) {
+            self.next_file = NextFileState::None;
+        }
         self.is_disk_space_low = is_low;
         self.schedule_jobs();
     }
