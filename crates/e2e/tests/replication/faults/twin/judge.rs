@@ -152,6 +152,20 @@ pub(super) const EXCEPTIONS: &[Exception] = &[
         ],
         row: "a quorum without disk space",
     },
+    // Under the hosts' memory limit a segment fills within the fault. Without its file, more writes would stall the reads.
+    Exception {
+        cells: "inodes/gone/majority/serving",
+        measures: &[
+            Measure::FailedCalls(Library::Go),
+            Measure::FailedCalls(Library::Jetcd),
+            Measure::BadCalls(Library::Go),
+            Measure::BadCalls(Library::Jetcd),
+            Measure::PauseMillis(Library::Go),
+            Measure::PauseMillis(Library::Jetcd),
+            Measure::BystanderOutageSeconds,
+        ],
+        row: "a quorum without inodes",
+    },
 ];
 
 /// Further exceptions for the mixed cluster.
