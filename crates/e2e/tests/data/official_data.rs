@@ -456,7 +456,7 @@ fn rolling_migration_works_in_both_directions() {
 }
 
 #[test]
-fn failed_snapshot_restore_leaves_a_directory_only_where_etcd_does() {
+fn failed_snapshot_restore_matches_official_etcdutl() {
     let Some(server) = SingleMemberServer::start(ServerUnderTest::Official371, &[]) else {
         return;
     };

@@ -71,7 +71,7 @@ pub fn run_snapshot_restore(line: &ParsedArgs) -> Result<(), CommandError> {
     let missing = Vec::from_iter(log.ancestors().filter(|it| !it.exists()));
     let skips_hash = line.bool_flag("skip-hash-check");
     verify_and_restore(path, &founding, site, skips_hash).inspect_err(|_| {
-        // A member that is started anyway must not found an empty cluster. etcd fails on its copy of the bad file.
+        // A member that is started anyway must not found an empty cluster. etcd leaves its copy of the bad file.
         let _ = make_directory(&data.join(official::UNFINISHED_RESTORE));
         // This removes only empty directories.
         missing.iter().for_each(|it| _ = std::fs::remove_dir(it));

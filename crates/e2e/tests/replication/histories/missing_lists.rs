@@ -82,7 +82,7 @@ fn member_founds_nothing_after_an_interrupted_restore_by_hand() {
 }
 
 #[test]
-fn member_founds_nothing_after_a_restore_of_a_truncated_snapshot() {
+fn member_refuses_to_start_after_failed_restore() {
     let Some(mut cluster) = start_with_data(1, &[]) else {
         return;
     };

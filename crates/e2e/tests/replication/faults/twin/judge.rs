@@ -115,7 +115,7 @@ pub(super) const EXCEPTIONS: &[Exception] = &[
         measures: &[Measure::DeadVictims],
         row: "volume mounted late, directory moved",
     },
-    // The stop of a majority is an outage. No write or event may be lost, and the cluster must return by itself.
+    // With most members stopped, the cluster is down. It must still keep all writes and events, and recover unaided.
     Exception {
         cells: "directory/gone/majority/serving",
         measures: &[
