@@ -41,6 +41,7 @@ pub use swap::SwappedDirectory;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Limits the warning of that to one every ten seconds.
 const LOCK_RETRIES_PER_WARNING: u32 = 100;
+const WRITE_PROBE_NAME: &str = ".touch";
 
 /// Reasons a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -127,6 +128,8 @@ pub fn detect_directory_kind(directory: &Path) -> Result<Vec<LogLine>, Directory
         match name.as_str() {
             "member" => member = true,
             "proxy" => proxy = true,
+            // A start that was killed may have left it. This start removes it.
+            WRITE_PROBE_NAME => {}
             _ => lines.push(
                 LogLine::warn("found invalid file under data directory")
                     .field("filename", name)
@@ -250,7 +253,7 @@ fn ensure_writable_directory(vfs: &OsVfs, directory: &Path) -> Result<(), Direct
             .field("error", error)
             .write();
     }
-    let probe = directory.join(".touch");
+    let probe = directory.join(WRITE_PROBE_NAME);
     let touched = vfs.create_file(&probe).and_then(|_| vfs.remove(&probe));
     touched.map_err(io_error("write to", directory))
 }
@@ -379,6 +382,17 @@ mod tests {
             "found invalid file under data directory"
         );
         assert_eq!(lines[0].field_value("filename"), Some(&"notes.txt".into()));
+    }
+
+    #[test]
+    fn write_probe_of_a_killed_start_is_removed_without_a_warning() {
+        let scratch = TempDir::new().expect("create temp directory");
+        let probe = scratch.path().join(super::WRITE_PROBE_NAME);
+        fs::write(&probe, "").expect("write file");
+        let lines = detect_directory_kind(scratch.path()).expect("inspect directory");
+        assert_eq!(lines[0].message(), "Initialize and start etcd server");
+        open(scratch.path()).expect("open data directory");
+        assert!(!probe.exists());
     }
 
     #[test]
