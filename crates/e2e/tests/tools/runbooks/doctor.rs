@@ -91,6 +91,9 @@ fn doctor_follows_a_cluster_into_quorum_loss(subject: ServerUnderTest) {
         "--peer-trusted-ca-file",
     );
     cluster.kill(1);
+    // The survivor reports a leader for up to two election timeouts, which end while the login waits.
+    let first = doctor(&cluster, &format!("{root} --dial-timeout=6s")).stdout;
+    assert!(first.contains("[no-quorum]"), "{first}");
     wait_for_findings(&cluster, root, "no-quorum unreachable", 2, "1 of 3 voters");
     // etcd serves nothing at all after such a restart.
     if subject == Kvorum {

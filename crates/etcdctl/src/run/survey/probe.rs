@@ -150,15 +150,14 @@ async fn probe_all(
 /// Fails only if the endpoint is invalid or the password is wrong.
 async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Result<Probe, Error> {
     let config = settings.config();
-    let (metrics, proxy_metrics, versions) = tokio::join!(
-        fetch_page(config, "/metrics"),
+    let read_metrics = || async { fetch_page(config, "/metrics").await.unwrap_or_default() };
+    let has_leader = MetricsPage(read_metrics().await).value("etcd_server_has_leader");
+    let client = log_in_if_possible(&settings, has_leader != Some(0.0)).await?;
+    let (metrics, proxy_metrics, versions, status, members, report) = tokio::join!(
+        // The member may have noticed a lost quorum while the login waited for it.
+        read_metrics(),
         fetch_page(config, "/proxy/metrics"),
-        fetch_page(config, "/version")
-    );
-    let metrics = MetricsPage(metrics.unwrap_or_default());
-    let may_have_leader = metrics.value("etcd_server_has_leader") != Some(0.0);
-    let client = log_in_if_possible(&settings, may_have_leader).await?;
-    let (status, members, report) = tokio::join!(
+        fetch_page(config, "/version"),
         client.unless_unreachable(client.status()),
         client.unless_unreachable(client.member_list(false)),
         fetch_report(&client, report, Bytes::new())
@@ -179,7 +178,7 @@ async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Resul
         is_given: true,
         is_proxy,
         is_serving,
-        metrics,
+        metrics: MetricsPage(metrics),
         versions: versions
             .ok()
             .and_then(|json| serde_json::from_str(&json).ok()),
