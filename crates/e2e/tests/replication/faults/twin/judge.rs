@@ -232,26 +232,22 @@ pub(super) fn judge(
     etcd.iter().filter_map(compare).collect()
 }
 
-/// Keeps the differences that another run has shown too, in the same direction. A lost write or a panic is never noise,
-/// so one run is enough for those.
-pub(super) fn keep_repeated(differences: &mut Vec<Difference>, next_run: &[Difference]) {
-    let is_grave = |it: &Difference| {
-        it.verdict == Verdict::Worse
-            && matches!(
-                it.measure,
-                Measure::LostWrites | Measure::PanickedBystanders
-            )
-    };
-    let is_among = |one: &Difference, others: &[Difference]| {
-        let mut others = others.iter();
-        others.any(|it| (it.measure, it.verdict) == (one.measure, one.verdict))
-    };
-    differences.retain(|old| is_grave(old) || is_among(old, next_run));
-    for new in next_run {
-        if is_grave(new) && !is_among(new, differences) {
-            differences.push(*new);
-        }
+/// The differences that enough runs have shown in the same direction, each with its first numbers.
+pub(super) fn confirmed(runs: &[Vec<Difference>]) -> Vec<Difference> {
+    let mut sightings = BTreeMap::new();
+    for &difference in runs.iter().flatten() {
+        let kind = (difference.measure, difference.verdict);
+        sightings.entry(kind).or_insert((difference, 0)).1 += 1;
     }
+    let runs_needed = |it: Difference| match (it.verdict, it.measure) {
+        // These are never noise.
+        (Verdict::Worse, Measure::LostWrites | Measure::PanickedBystanders) => 1,
+        // Its cause is known, so one lucky run must not turn the cell into a win.
+        (Verdict::Excepted(_), _) => runs.len() / 2 + 1,
+        _ => runs.len(),
+    };
+    let keep = |(it, count)| (count >= runs_needed(it)).then_some(it);
+    sightings.into_values().filter_map(keep).collect()
 }
 
 /// No win makes up for a loss. `None` means that the clusters are equal.
@@ -315,25 +311,30 @@ mod tests {
     #[test]
     fn loss_outweighs_wins_unless_a_repeat_lacks_it() {
         let win = (Measure::StaysBroken, 1, 0);
-        let mut believed = differences("clock", &[win, (PAUSE, 0, 9000)]);
-        keep_repeated(
-            &mut believed,
-            &differences("clock", &[win, (PAUSE, 0, 5000)]),
-        );
-        assert_eq!(overall(&believed), Some(Verdict::Worse));
-        let other_loss = [win, (PAUSE, 9000, 0), (Measure::LostLeases, 0, 5)];
-        keep_repeated(&mut believed, &differences("clock", &other_loss));
-        assert_eq!(overall(&believed), Some(Verdict::Better));
+        let runs = [
+            differences("clock", &[win, (PAUSE, 0, 9000)]),
+            differences("clock", &[win, (PAUSE, 0, 5000)]),
+            differences(
+                "clock",
+                &[win, (PAUSE, 9000, 0), (Measure::LostLeases, 0, 5)],
+            ),
+        ];
+        assert_eq!(overall(&confirmed(&runs[..2])), Some(Verdict::Worse));
+        assert_eq!(overall(&confirmed(&runs)), Some(Verdict::Better));
+    }
+
+    #[test]
+    fn deliberate_loss_counts_if_most_runs_show_it() {
+        let run = |deaths| differences("memory/start", &[(Measure::DeadVictims, 0, deaths)]);
+        assert_eq!(confirmed(&[1, 0, 2].map(run)), run(1));
+        assert_eq!(confirmed(&[1, 0, 0].map(run)), []);
     }
 
     #[test]
     fn lost_write_or_panic_in_any_run_is_believed() {
         for measure in [Measure::LostWrites, Measure::PanickedBystanders] {
-            let (mut believed, loss) = (Vec::new(), differences("clock", &[(measure, 0, 1)]));
-            for run in [&loss[..], &[], &loss] {
-                keep_repeated(&mut believed, run);
-                assert_eq!(believed, loss);
-            }
+            let run = |count| differences("clock", &[(measure, 0, count)]);
+            assert_eq!(confirmed(&[0, 1, 0].map(run)), run(1));
         }
     }
 

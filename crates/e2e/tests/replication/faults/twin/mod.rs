@@ -128,7 +128,7 @@ fn assert_no_worse(cells: &[Cell], harmless_runs: usize) {
     );
 }
 
-/// Judges Kvorum and the mixed cluster by the differences that every run has shown. Returns `None` after a skip.
+/// Judges Kvorum and the mixed cluster by the differences that the runs confirm. Returns `None` after a skip.
 fn find_verdicts(
     cell: Cell,
     results: &Results,
@@ -138,16 +138,16 @@ fn find_verdicts(
 ) -> Option<[String; 2]> {
     let logs = results.cell_folder(cell);
     let _ = fs::remove_dir_all(&logs);
-    let mut believed: Option<[Vec<Difference>; 2]> = None;
+    assert!(runs > 0, "KVORUM_E2E_TWIN_RUNS is at least 1");
+    let mut found = [Vec::new(), Vec::new()];
     let mut is_quiet = is_for_table && table::is_machine_quiet();
     for number in 1..=runs {
         let began = Instant::now();
         let run = run::run(cell, &logs.join(number.to_string()))?;
         let [etcd, kvorum, mixed] = &run;
-        let found = [
-            judge::judge(cell, etcd, kvorum, EXCEPTIONS),
-            judge::judge(cell, etcd, mixed, &[EXCEPTIONS, MIXED_EXCEPTIONS].concat()),
-        ];
+        let mixed_exceptions = [EXCEPTIONS, MIXED_EXCEPTIONS].concat();
+        found[0].push(judge::judge(cell, etcd, kvorum, EXCEPTIONS));
+        found[1].push(judge::judge(cell, etcd, mixed, &mixed_exceptions));
         let seconds = began.elapsed().as_secs();
         let mut text = format!("{cell}, run {number}, {seconds} s: etcd, Kvorum, mixed");
         for measure in etcd.keys() {
@@ -156,18 +156,13 @@ fn find_verdicts(
         }
         eprintln!("{text}");
         is_quiet = is_quiet && table::is_machine_quiet();
-        let believed = believed.get_or_insert_with(|| found.clone());
-        believed
-            .iter_mut()
-            .zip(&found)
-            .for_each(|(old, new)| judge::keep_repeated(old, new));
+        let believed = found.each_ref().map(|it| judge::confirmed(it));
         let needs_repeat = |it: &Difference| it.verdict == Verdict::Worse || number < harmless_runs;
         if !believed.iter().flatten().any(needs_repeat) {
             break;
         }
     }
-    let believed = believed.expect("KVORUM_E2E_TWIN_RUNS is at least 1");
-    let verdicts = believed.map(|it| table::describe(&it));
+    let verdicts = found.map(|it| table::describe(&judge::confirmed(&it)));
     if is_for_table && !is_quiet {
         eprintln!("{cell}: the machine was too busy for a row of the table");
     } else {

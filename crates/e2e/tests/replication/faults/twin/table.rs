@@ -22,8 +22,8 @@ const INTRODUCTION: &str = "\
 # Faults, compared with etcd
 
 The [twin test](../testing.md#the-twin-test) generates this page. It runs each fault in several ways, called cells, on three clusters with default flags:
-etcd 3.7.1, Kvorum, and a mixed one with one Kvorum member. A difference counts only if it exceeds the noise in every run, so occasional losses do not show.
-One loss makes a cell *worse*, whatever it wins. The numbers are those of the first run.
+etcd 3.7.1, Kvorum, and a mixed one with one Kvorum member. A difference counts only if it exceeds the noise in every run, or a deliberate loss in most, so occasional losses do not show.
+One loss makes a cell *worse*, whatever it wins. The numbers are those of the first such run.
 
 | what fails | Kvorum | mixed | one of Kvorum's wins |
 |---|---|---|---|
