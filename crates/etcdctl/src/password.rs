@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, Write as _};
 
+use kvorum_cli::CommandError;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -35,6 +36,18 @@ pub(crate) async fn prompt_password(prompt: &str) -> Result<String, String> {
     let line = line.map_err(|error| failed(error.to_string()))?;
     let line = line.map_err(|error| failed(error.to_string()))?;
     Ok(line.trim().to_owned())
+}
+
+/// Splits `user:password`, or asks for the password.
+pub(crate) async fn split_or_prompt_password<'a>(
+    user: &'a str,
+    prompt: &str,
+    failed: fn(String) -> CommandError,
+) -> Result<(&'a str, String), CommandError> {
+    Ok(match user.split_once(':') {
+        Some((user, password)) => (user, password.to_owned()),
+        None => (user, prompt_password(prompt).await.map_err(failed)?),
+    })
 }
 
 pub(crate) async fn wait_for_termination_signal() {

@@ -10,7 +10,7 @@ use kvorum_client::{Client, Config, Credentials, Error, Tls, TlsOptions, discove
 
 use crate::failure::{self, connection_failure, from_client_error};
 use crate::output::{OutputFormat, Printer};
-use crate::password::prompt_password;
+use crate::password::split_or_prompt_password;
 use kvorum_cli::CommandError;
 use kvorum_cli::failure::{BAD_ARGS, BAD_CONNECTION, ERROR, log_json, refuse};
 use kvorum_cli::line::{FlagValue, ParsedArgs};
@@ -151,16 +151,9 @@ impl GlobalSettings {
         secure: &ClientTlsFlags,
         credentials: Option<Credentials>,
     ) -> Result<Client, CommandError> {
-        let config = Config {
-            endpoints: vec![endpoint.to_owned()],
-            tls: secure.load_tls_config()?,
-            credentials,
-            ..self.config.clone()
-        };
-        let settings = Self {
-            config,
-            ..self.clone()
-        };
+        let mut settings = self.for_endpoint(endpoint);
+        settings.config.tls = secure.load_tls_config()?;
+        settings.config.credentials = credentials;
         settings.connect_without_timeout().await
     }
 
@@ -382,7 +375,7 @@ pub(crate) async fn discover_allowed_endpoints(
 ) -> Result<Vec<String>, Error> {
     let found = discover(domain, service).await?.into_iter();
     let (used, ignored): (Vec<String>, _) =
-        found.partition(|endpoint| is_discovered_endpoint_allowed(endpoint, insecure));
+        found.partition(|endpoint| insecure || !endpoint.starts_with("http://"));
     for endpoint in ignored {
         let endpoint = go::quote(endpoint.as_bytes());
         eprintln!("ignoring discovered insecure endpoint {endpoint}");
@@ -399,10 +392,6 @@ pub(crate) fn endpoints_in_flag(line: &ParsedArgs, flag: &str) -> Vec<String> {
     let given = line.list_flag(flag).join(",");
     let items = list::items(&given).into_iter();
     items.map(str::to_owned).collect()
-}
-
-fn is_discovered_endpoint_allowed(endpoint: &str, insecure: bool) -> bool {
-    insecure || !endpoint.starts_with("http://")
 }
 
 #[derive(Clone, Debug, Default)]
@@ -468,13 +457,9 @@ pub(crate) async fn password_credentials(
     if user.is_empty() {
         return Ok(None);
     }
-    let (user, password) = match user.split_once(':') {
-        _ if !password.is_empty() => (user, password.to_owned()),
-        Some((user, password)) => (user, password.to_owned()),
-        None => (
-            user,
-            prompt_password(prompt).await.map_err(CommandError::error)?,
-        ),
+    let (user, password) = match password {
+        "" => split_or_prompt_password(user, prompt, CommandError::error).await?,
+        _ => (user, password.to_owned()),
     };
     // An empty password means no authentication.
     Ok((!password.is_empty()).then(|| Credentials::Password {

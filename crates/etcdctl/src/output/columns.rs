@@ -5,13 +5,7 @@ use unicode_width::UnicodeWidthStr as _;
 
 /// Lays out rows with two spaces between columns. The first `numbers` columns are aligned to the right.
 pub(crate) fn render_columns(rows: &[Vec<String>], numbers: usize) -> String {
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| row[column].width())
-            .max()
-            .unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..rows.first().map_or(0, Vec::len)).map(width).collect();
+    let widths = column_widths(rows);
     let mut text = String::new();
     for row in rows {
         for (column, cell) in row.iter().enumerate() {
@@ -25,6 +19,11 @@ pub(crate) fn render_columns(rows: &[Vec<String>], numbers: usize) -> String {
         text.push('\n');
     }
     text
+}
+
+pub(super) fn column_widths(rows: &[Vec<String>]) -> Vec<usize> {
+    let width = |column: usize| rows.iter().fold(0, |max, row| row[column].width().max(max));
+    (0..rows.first().map_or(0, Vec::len)).map(width).collect()
 }
 
 /// Quotes text if it has bytes that a terminal would interpret or hide.

@@ -30,6 +30,7 @@ use kvorum_proto::ids::MemberId;
 use kvorum_cli::CommandError;
 pub(crate) use kvorum_cli::OutputFormat;
 use kvorum_cli::failure::BAD_FEATURE;
+use kvorum_cli::json::escape_invisible;
 use kvorum_cli::print_bytes;
 
 /// Prints replies in the selected format.
@@ -104,7 +105,17 @@ impl Printer {
     /// # Errors
     /// The format does not support the reply.
     pub(crate) fn print(&self, reply: &PrintableReply) -> Result<(), CommandError> {
-        let bytes = self.render_reply(reply)?;
+        let supported = |name: &str, text: Option<String>| {
+            text.map(String::into_bytes)
+                .ok_or_else(|| unsupported_format_error(name))
+        };
+        let bytes = match self.format {
+            OutputFormat::Simple => simple::render_reply(self, reply),
+            OutputFormat::Json => escape_invisible(&json::render_reply(self, reply)).into_bytes(),
+            OutputFormat::Fields => supported("fields", fields::render_reply(self, reply))?,
+            OutputFormat::Protobuf => protobuf::render_reply(reply)?,
+            OutputFormat::Table => supported("table", table::render_reply(reply))?,
+        };
         print_bytes(&bytes);
         Ok(())
     }
@@ -116,24 +127,6 @@ impl Printer {
         header: Option<ResponseHeader>,
     ) -> Result<(), CommandError> {
         self.print(&PrintableReply::Confirmation(message.into(), header))
-    }
-
-    fn render_reply(&self, reply: &PrintableReply) -> Result<Vec<u8>, CommandError> {
-        let (name, rendered) = match self.format {
-            OutputFormat::Simple => return Ok(simple::render_reply(self, reply)),
-            OutputFormat::Json => {
-                return Ok(
-                    kvorum_cli::json::escape_invisible(&json::render_reply(self, reply))
-                        .into_bytes(),
-                );
-            }
-            OutputFormat::Fields => ("fields", fields::render_reply(self, reply)),
-            OutputFormat::Protobuf => return protobuf::render_reply(reply),
-            OutputFormat::Table => ("table", table::render_reply(reply)),
-        };
-        rendered
-            .map(String::into_bytes)
-            .ok_or_else(|| unsupported_format_error(name))
     }
 }
 

@@ -5,7 +5,7 @@ use kvorum_findings::{Health, MemberOverview, Overview, Seconds};
 use serde_json::json;
 use unicode_width::UnicodeWidthStr as _;
 
-use super::columns::{escape, format_bytes, format_count, render_columns};
+use super::columns::{column_widths, escape, format_bytes, format_count, render_columns};
 use super::findings::{LINE_WIDTH, SkippedChecks, describe_skipped, wrap};
 
 /// The answer to `--can-stop`.
@@ -102,13 +102,8 @@ fn render_members(members: &[MemberOverview]) -> String {
             known(it.backup_age_seconds.map(|age| Seconds(age).to_string())),
         ]
     }));
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| row[column].width())
-            .max()
-            .unwrap_or(0)
-    };
-    let name_width = LINE_WIDTH.saturating_sub((1..headings.len()).map(|it| width(it) + 2).sum());
+    let others: usize = column_widths(&rows)[1..].iter().map(|it| it + 2).sum();
+    let name_width = LINE_WIDTH.saturating_sub(others);
     for row in &mut rows {
         row[0] = shorten_in_the_middle(&row[0], name_width.max(headings[0].len()));
     }

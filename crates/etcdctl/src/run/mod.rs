@@ -81,8 +81,15 @@ fn is_serializable(line: &ParsedArgs) -> Result<bool, CommandError> {
     }
 }
 
-/// Starts the command that `lock` or `watch` runs. It does not inherit stdin, which may be feeding a shell
-/// loop around etcdctl.
+/// The command does not inherit stdin, which may be feeding a shell loop around etcdctl.
+pub(crate) fn user_command(program: &[u8], arguments: &[Vec<u8>]) -> Command {
+    let mut command = Command::new(input::bytes_to_path(program));
+    let arguments = arguments.iter().map(|word| input::bytes_to_path(word));
+    command.args(arguments).stdin(Stdio::null());
+    command
+}
+
+/// Starts the command that `lock` or `watch` runs.
 fn spawn_user_command(
     words: &[Vec<u8>],
     variables: Vec<(&str, OsString)>,
@@ -90,15 +97,7 @@ fn spawn_user_command(
     let Some((program, arguments)) = words.split_first() else {
         return Err("no command to execute was given".to_owned());
     };
-    let started = Command::new(input::bytes_to_path(program))
-        .args(
-            arguments
-                .iter()
-                .map(|argument| input::bytes_to_path(argument)),
-        )
-        .envs(variables)
-        .stdin(Stdio::null())
-        .spawn();
+    let started = user_command(program, arguments).envs(variables).spawn();
     started.map_err(|error| match error.kind() {
         ErrorKind::NotFound if !program.contains(&b'/') => {
             let program = go::quote(program);

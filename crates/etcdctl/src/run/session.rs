@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use bytes::Bytes;
 use kvorum_client::{Client, Election, ElectionObserver, Error, Mutex, Session};
-use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use kvorum_proto::etcdserverpb::RangeRequest;
 use rustix::process::{Pid, kill_process};
 use tokio::process::Child;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -76,10 +76,15 @@ impl Cluster {
         self.step("/etcdserverpb.Lease/LeaseGrant", open).await
     }
 
-    async fn get_key(&self, key: &Bytes) -> Result<RangeResponse, CommandError> {
+    /// Prints the key that a contender holds, or fails with `lost` if it is gone.
+    async fn print_held_key(&self, key: &Bytes, lost: &str) -> Result<(), CommandError> {
         let request = RangeRequest::for_key(key.clone());
-        self.step("/etcdserverpb.KV/Range", self.client.range(&request))
-            .await
+        let read = self.client.range(&request);
+        let held = self.step("/etcdserverpb.KV/Range", read).await?;
+        if held.kvs.is_empty() {
+            return Err(CommandError::error(lost));
+        }
+        self.settings.printer.print(&PrintableReply::Range(held))
     }
 
     /// Leaves the queue after a signal. Revoking the lease deletes the contender's key.
@@ -142,14 +147,9 @@ pub(crate) async fn lock(mut line: ParsedArgs) -> Result<(), CommandError> {
     if !command.is_empty() {
         return run_command_holding_lock(&cluster, session, mutex, &command).await;
     }
-    let held = cluster.get_key(mutex.key_bytes()).await?;
-    if held.kvs.is_empty() {
-        return Err(CommandError::error("lock lost on init"));
-    }
     cluster
-        .settings
-        .printer
-        .print(&PrintableReply::Range(held))?;
+        .print_held_key(mutex.key_bytes(), "lock lost on init")
+        .await?;
     tokio::select! {
         () = stop.wait_for_signal() => {}
         () = until_lost(&mut session, mutex.lost()) => return Err(cluster.loss_error("session expired")),
@@ -266,14 +266,9 @@ async fn campaign_and_hold_leadership(
         return cluster.cancel_wait(session).await;
     };
     let election = election.map_err(|error| cluster.wait_error(error, ELECT_EXPIRED))?;
-    let leader = cluster.get_key(election.key_bytes()).await?;
-    if leader.kvs.is_empty() {
-        return Err(CommandError::error(ELECT_EXPIRED));
-    }
     cluster
-        .settings
-        .printer
-        .print(&PrintableReply::Range(leader))?;
+        .print_held_key(election.key_bytes(), ELECT_EXPIRED)
+        .await?;
     tokio::select! {
         () = stop.wait_for_signal() => {}
         () = until_lost(&mut session, election.lost()) => return Err(cluster.loss_error(ELECT_EXPIRED)),

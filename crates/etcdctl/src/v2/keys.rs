@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kvorum_cli::failure::ERROR;
 use kvorum_cli::json::{self, ObjectBuilder};
 use kvorum_cli::line::FlagValue;
-use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr};
+use kvorum_cli::{CommandError, ParsedArgs, go, print_stderr};
 use serde_json::Value;
 
 use super::api::{SERVER_ERROR, SendError, V2_OFF_HINT, V2HttpClient, V2JsonResponse};
@@ -14,6 +14,7 @@ use super::text::{
     plain_error, prefixed_error, print_line,
 };
 use crate::run::keys::read_stdin;
+use crate::run::user_command;
 
 const NOT_A_V2_SERVER: &str =
     "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint";
@@ -174,13 +175,7 @@ async fn watch_and_print_or_exec(
             (true, true) => print_stderr(&format!("Ignored dir {key} change")),
             (true, false) => {}
             (false, true) => {
-                tokio::process::Command::new(input::bytes_to_path(&line.arguments[1]))
-                    .args(
-                        line.arguments[2..]
-                            .iter()
-                            .map(|word| input::bytes_to_path(word)),
-                    )
-                    .stdin(std::process::Stdio::null())
+                user_command(&line.arguments[1], &line.arguments[2..])
                     .env("ETCD_WATCH_ACTION", action)
                     .env("ETCD_WATCH_MODIFIED_INDEX", index.to_string())
                     .env("ETCD_WATCH_KEY", key)

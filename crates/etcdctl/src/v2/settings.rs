@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use kvorum_cli::{CommandError, ParsedArgs, go, input};
 use kvorum_client::TlsOptions;
 
-use super::text::{plain_error, split_or_prompt_password};
+use super::text::plain_error;
+use crate::password::split_or_prompt_password;
 use crate::settings::discover_allowed_endpoints;
 
 const DEFAULT_ENDPOINTS: &str = "127.0.0.1:2379,127.0.0.1:4001";
@@ -76,7 +77,7 @@ pub(super) async fn read_or_prompt_credentials(
     let Some(user) = string_from_flag_or_env(line, "username")? else {
         return Ok(None);
     };
-    let (user, password) = split_or_prompt_password(&user, "Password: ").await?;
+    let (user, password) = split_or_prompt_password(&user, "Password: ", plain_error).await?;
     Ok(Some((user.to_owned(), password)))
 }
 

@@ -9,22 +9,6 @@ pub(super) use kvorum_cli::go::url::{
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 use serde_json::Value;
 
-/// Splits `user:password`, or asks for the password.
-pub(super) async fn split_or_prompt_password<'a>(
-    user: &'a str,
-    prompt: &str,
-) -> Result<(&'a str, String), CommandError> {
-    Ok(match user.split_once(':') {
-        Some((user, password)) => (user, password.to_owned()),
-        None => (
-            user,
-            crate::password::prompt_password(prompt)
-                .await
-                .map_err(plain_error)?,
-        ),
-    })
-}
-
 /// Returns exactly `N` arguments, or fails with `usage`.
 pub(super) fn exact_arguments<const N: usize>(
     line: &ParsedArgs,

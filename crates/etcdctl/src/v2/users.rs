@@ -6,8 +6,9 @@ use serde_json::{Value, json};
 use super::api::V2HttpClient;
 use super::text::{
     canonical_path, exact_arguments, json_array_items, json_str, json_strings,
-    percent_encode_url_path, plain_error, print_line, split_or_prompt_password,
+    percent_encode_url_path, plain_error, print_line,
 };
+use crate::password::split_or_prompt_password;
 
 pub(super) async fn set_auth_enabled(enable: bool, line: &ParsedArgs) -> Result<(), CommandError> {
     exact_arguments::<0>(line, "No arguments accepted")?;
@@ -47,7 +48,8 @@ pub(super) async fn run_user_or_role_command(
     let [name] = exact_arguments(line, usage)?;
     let body = match (kind, verb) {
         ("user", "add" | "passwd") => {
-            let (user, password) = split_or_prompt_password(&name, "New password: ").await?;
+            let (user, password) =
+                split_or_prompt_password(&name, "New password: ", plain_error).await?;
             json!({"user": user, "password": password})
         }
         ("user", "grant" | "revoke") if line.list_flag("roles").is_empty() => {

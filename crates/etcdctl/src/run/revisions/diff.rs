@@ -4,7 +4,7 @@ use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::{Diff, KeyRange};
 
-use super::past::{Moment, Past};
+use super::past::{Moment, Past, parse_moment};
 use super::selection::selected_keys;
 use crate::failure::from_client_error;
 use crate::output::changes::ChangePrinter;
@@ -31,8 +31,8 @@ async fn print_differences(mut line: ParsedArgs) -> Result<usize, CommandError> 
     let past = Past::from_flags(&line)?;
     let (old, new) = match line.arguments.as_slice() {
         [] if !past.is_own_cluster() => (Moment::Latest, Moment::Latest),
-        [old] => (Moment::parse(old)?, Moment::Latest),
-        [old, new] => (Moment::parse(old)?, Moment::parse(new)?),
+        [old] => (parse_moment(old)?, Moment::Latest),
+        [old, new] => (parse_moment(old)?, parse_moment(new)?),
         _ => {
             let text = "diff needs one or two revisions, as in `diff 9119 --prefix /app/`, or times in quotes";
             return refuse(text);

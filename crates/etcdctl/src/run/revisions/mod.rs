@@ -6,5 +6,5 @@ mod selection;
 mod undo;
 
 pub(crate) use diff::{as_diff_error, diff};
-pub(super) use past::{Moment, Past};
+pub(super) use past::{Moment, Past, parse_moment};
 pub(crate) use undo::undo;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use chrono::{DateTime, FixedOffset};
 use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::{Client, Error, KeyRange, RangeAt, RangeSource};
@@ -17,27 +16,20 @@ use crate::settings::{GlobalSettings, endpoints_in_flag};
 /// `journalctl -o short-unix` prints this many digits before the point.
 const UNIX_SECONDS_DIGITS: usize = 10;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
-    Latest,
-    Revision(i64),
-    Time(DateTime<FixedOffset>),
-}
+pub(crate) type Moment = SavedMoment;
 
-impl Moment {
-    /// Reads a revision, or else a time.
-    pub(crate) fn parse(text: &[u8]) -> Result<Self, CommandError> {
-        // Every time has a space or a colon in it, begins with `@`, or is a date, a fraction or a word of its own.
-        let word = text.trim_ascii();
-        let is_time = word.iter().any(|it| b" :@/".contains(it))
-            || word.iter().skip(1).any(|it| *it == b'-')
-            || [&b"now"[..], b"yesterday"].contains(&&word.to_ascii_lowercase()[..])
-            || word.get(UNIX_SECONDS_DIGITS) == Some(&b'.')
-            || word.ends_with(b"ago");
-        match is_time {
-            true => parse_typed_time(text).map(Self::Time),
-            false => parse_revision(text).map(Self::Revision),
-        }
+/// Reads a revision, or else a time.
+pub(crate) fn parse_moment(text: &[u8]) -> Result<Moment, CommandError> {
+    // Every time has a space or a colon in it, begins with `@`, or is a date, a fraction or a word of its own.
+    let word = text.trim_ascii();
+    let is_time = word.iter().any(|it| b" :@/".contains(it))
+        || word.iter().skip(1).any(|it| *it == b'-')
+        || [&b"now"[..], b"yesterday"].contains(&&word.to_ascii_lowercase()[..])
+        || word.get(UNIX_SECONDS_DIGITS) == Some(&b'.')
+        || word.ends_with(b"ago");
+    match is_time {
+        true => parse_typed_time(text).map(Moment::Time),
+        false => parse_revision(text).map(Moment::Revision),
     }
 }
 
@@ -112,14 +104,13 @@ async fn open_saved(
     range: &KeyRange,
     moment: Moment,
 ) -> Result<RangeAt, CommandError> {
-    let (saved_moment, revision) = match moment {
-        Moment::Latest => (SavedMoment::Latest, 0),
-        Moment::Revision(revision) => (SavedMoment::Revision(revision), revision),
-        Moment::Time(time) => (SavedMoment::Time(time), 0),
+    let revision = match moment {
+        Moment::Revision(revision) => revision,
+        Moment::Latest | Moment::Time(_) => 0,
     };
     let line = line.clone();
     let loading = tokio::task::spawn_blocking(move || {
-        SavedKeys::load(&line.bytes_flag("from"), saved_moment, &line)
+        SavedKeys::load(&line.bytes_flag("from"), moment, &line)
     });
     let keys = loading
         .await

@@ -5,7 +5,7 @@ use kvorum_cli::failure::{INTERRUPTED, refuse};
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::{Code, KeyRange, RangeAt, UndoError, UndoOptions, UndoPlan};
 
-use super::past::{Moment, Past, explain};
+use super::past::{Moment, Past, explain, parse_moment};
 use super::selection::selected_keys;
 use crate::failure::from_client_error;
 use crate::output::changes::{UndoPrinter, count_keys};
@@ -104,7 +104,7 @@ fn parse_changes(line: &ParsedArgs, past: &Past) -> Result<Changes, CommandError
     let value = |flag| line.is_flag_set(flag).then(|| line.bytes_flag(flag));
     // The plan for a time says to add the revision that it has found.
     let to = match (value("to"), value("to-time")) {
-        (Some(to), _) => Some(Moment::parse(&to)?),
+        (Some(to), _) => Some(parse_moment(&to)?),
         (None, time) => time
             .map(|it| parse_typed_time(&it).map(Moment::Time))
             .transpose()?,
