@@ -1,8 +1,9 @@
 //! Opens and replaces database files, and formats file errors.
 
 use std::fmt::Display;
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use kvorum_member::official;
 use kvorum_snapshot::{CheckError, Checksum};
 use kvorum_storage::bolt::{BoltReadError, BoltReader, Patch, rewrite};
 use kvorum_storage::vfs::{
-    BufferedFileWriter, FILE_MODE, OpenMode, OsFile, OsVfs, SyncMode, Vfs as _,
+    BufferedFileWriter, DIRECTORY_MODE, FILE_MODE, OpenMode, OsFile, OsVfs, SyncMode, Vfs as _,
 };
 
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -29,6 +30,14 @@ pub(crate) fn wal_directory(line: &ParsedArgs, name: &str, member: &Path) -> Pat
 /// Fails with Go's error message if the file is missing.
 pub(crate) fn require_exists(path: &Path) -> Result<(), CommandError> {
     file_size(path).map(drop)
+}
+
+/// Creates a directory and its missing parents, for their owner only.
+pub(crate) fn create_directories(path: &Path) -> io::Result<()> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(DIRECTORY_MODE)
+        .create(path)
 }
 
 /// Formats the error like Go's `PathError`.

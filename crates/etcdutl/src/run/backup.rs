@@ -6,10 +6,10 @@
 //! Source: etcd v3.4, `etcdctl/ctlv2/command/backup_command.go`.
 
 use std::fmt::Display;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, BufWriter, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use kvorum_cli::{ParsedArgs, input, print_stderr};
@@ -19,12 +19,12 @@ use kvorum_proto::etcdserverpb::{InternalRaftRequest, Request};
 use kvorum_proto::ids::{ClusterId, MemberId};
 use kvorum_proto::raftpb::{Entry, EntryType, HardState};
 use kvorum_storage::bolt::{self, BoltReader, Patch, schema};
-use kvorum_storage::vfs::{DIRECTORY_MODE, FILE_MODE, OpenMode, OsVfs, Vfs as _};
+use kvorum_storage::vfs::{FILE_MODE, OpenMode, OsVfs, Vfs as _};
 use kvorum_storage::wal::{self, AppendTicket, RecoveredRaftState, WalAppend, WalMetadata};
 use prost::Message as _;
 
 use crate::empty_database::encode_buckets;
-use crate::files::wal_directory;
+use crate::files::{create_directories, wal_directory};
 
 /// The WAL is copied in appends of about this size, each of which is in memory.
 const APPEND_BYTES: usize = 4 << 20;
@@ -75,11 +75,7 @@ pub fn run_backup(line: &ParsedArgs) -> Result<(), Box<dyn std::error::Error>> {
         }
     }
 
-    DirBuilder::new()
-        .recursive(true)
-        .mode(DIRECTORY_MODE)
-        .create(&target_snap)
-        .map_err(path_error_formatter("create", &target_snap))?;
+    create_directories(&target_snap).map_err(path_error_formatter("create", &target_snap))?;
     if log.snapshot.index() > 0 {
         let name = format!(
             "{:016x}-{:016x}.snap",

@@ -10,14 +10,10 @@ pub(super) fn print_completion_script(
     found: &ResolvedCommand<EtcdutlAction>,
 ) -> Result<(), CommandError> {
     let shell = input::display_bytes(shell);
-    match completion::script_for_shell(&shell, TOOL.root.name()) {
-        Some(script) => {
-            print_text(&script);
-            Ok(())
-        }
-        None => {
-            let text = format!("invalid argument \"{shell}\" for \"etcdutl completion\"");
-            Err(super::usage_error(found, &text))
-        }
-    }
+    let script = completion::script_for_shell(&shell, TOOL.root.name()).ok_or_else(|| {
+        let text = format!("invalid argument \"{shell}\" for \"etcdutl completion\"");
+        super::usage_error(found, &text)
+    })?;
+    print_text(&script);
+    Ok(())
 }

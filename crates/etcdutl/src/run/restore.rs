@@ -3,8 +3,7 @@
 //! Source: v3.7.1 `etcdutl/etcdutl/snapshot_command.go`, `etcdutl/snapshot/v3_snapshot.go`.
 
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, File};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs::File;
 use std::path::Path;
 
 use kvorum_cli::failure::refuse;
@@ -13,7 +12,7 @@ use kvorum_member::cluster::ClusterMember;
 use kvorum_member::cluster::identity::{cluster_id, initial_member_id};
 use kvorum_member::official::{self, RestoreClusterConfig, RestorePaths};
 use kvorum_snapshot::CheckError;
-use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs};
+use kvorum_storage::vfs::OsVfs;
 
 use crate::files;
 use crate::log::{self};
@@ -221,10 +220,7 @@ fn verify_snapshot_checksum(path: &Path) -> Result<(), CommandError> {
 }
 
 fn make_directory(directory: &Path) -> Result<(), CommandError> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(DIRECTORY_MODE)
-        .create(directory)
+    files::create_directories(directory)
         .map_err(|error| files::io_error("mkdir", directory, &error))
 }
 

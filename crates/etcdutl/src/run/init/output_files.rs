@@ -1,14 +1,14 @@
 //! Collects the files of one run, so that every check precedes the first write.
 
-use std::fs::{DirBuilder, File, Permissions};
+use std::fs::{File, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use kvorum_cli::CommandError;
 use tempfile::NamedTempFile;
 
-use crate::files::io_error;
+use crate::files::{create_directories, io_error};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileKind {
@@ -43,10 +43,7 @@ impl OutputFiles {
 
 fn write_file(path: &Path, kind: FileKind, content: &[u8]) -> io::Result<()> {
     let directory = path.parent().unwrap_or(Path::new("."));
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(directory)?;
+    create_directories(directory)?;
     let mut file = NamedTempFile::new_in(directory)?;
     file.write_all(content)?;
     file.as_file().sync_all()?;
