@@ -23,7 +23,7 @@ pub(super) const SEGMENT_IDS_PER_INDEX: u64 = 1 << 24;
 /// Reasons a snapshot cannot be received. It is discarded in every case.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// A local disk error. The process must stop.
+    /// A local disk error, which may be [fatal](Self::is_fatal_disk_error).
     #[error(transparent)]
     State(#[from] CheckpointFileError),
     /// The snapshot file is corrupt or not an etcd database.
@@ -66,14 +66,15 @@ impl ReceiveError {
     /// Whether the local disk is in an unknown state, so that the process must stop.
     #[must_use]
     pub fn is_fatal_disk_error(&self) -> bool {
-        matches!(self, ReceiveError::State(_))
+        matches!(self, ReceiveError::State(error) if !error.is_shortage())
     }
 
-    /// Whether the snapshot did not fit on the disk.
+    /// Whether the snapshot did not fit on the disk, or its files lacked descriptors.
     #[must_use]
     pub fn is_out_of_space(&self) -> bool {
         match self {
             ReceiveError::NoSpace(_) => true,
+            ReceiveError::State(error) => error.is_shortage(),
             ReceiveError::Stream(SnapshotStreamError::Write(error)) => error.is_disk_full(),
             _ => false,
         }
@@ -143,7 +144,7 @@ pub(super) fn snapshot_segment_ids(index: LogIndex) -> Range<SegmentId> {
 ///
 /// # Errors
 ///
-/// [`ReceiveError::State`]; the process must stop.
+/// [`ReceiveError`]. Unless it is fatal, partial output is removed.
 pub fn persist_snapshot<V: Vfs>(
     executor: &StateJobExecutor<V>,
     state: &mut Apply,
@@ -155,6 +156,21 @@ pub fn persist_snapshot<V: Vfs>(
         }
         return Ok(false);
     }
+    let written = write_snapshot_files(executor, state);
+    let directory = executor.directory();
+    // A manifest that is in place must keep its segments. The next attempt removes both.
+    if matches!(&written, Err(error) if !error.is_fatal_disk_error())
+        && directory.load_received_manifest()?.is_none()
+    {
+        directory.remove_segments(snapshot_segment_ids(state.applied_index()))?;
+    }
+    written.map(|()| true)
+}
+
+fn write_snapshot_files<V: Vfs>(
+    executor: &StateJobExecutor<V>,
+    state: &mut Apply,
+) -> Result<(), ReceiveError> {
     let first = first_snapshot_segment_id(state.applied_index().0);
     state.store_mut().set_min_segment_id(first);
     let manifest = write_all_segments(executor, state).map_err(|error| match error {
@@ -163,7 +179,7 @@ pub fn persist_snapshot<V: Vfs>(
     })?;
     executor.directory().write_received_manifest(&manifest)?;
     state.set_segment_files(manifest.segments);
-    Ok(true)
+    Ok(())
 }
 
 pub(crate) fn first_snapshot_segment_id(index: u64) -> SegmentId {

@@ -518,12 +518,12 @@ impl Simulation {
         let to = self.transfers[&id].to;
         match error {
             _ if self.nodes[to].disk.is_crashed() => self.on_power_loss(to),
-            ReceiveError::State(_) => self.stop_after_disk_error(to, error),
+            _ if error.is_fatal_disk_error() => self.stop_after_disk_error(to, error),
             error if self.transfers[&id].is_corrupted => {
                 self.count_fault("snapshots corrupted");
                 self.reject_snapshot(id, &error.to_string());
             }
-            ReceiveError::Stream(SnapshotStreamError::Write(_)) => {
+            ReceiveError::State(_) | ReceiveError::Stream(SnapshotStreamError::Write(_)) => {
                 self.reject_snapshot(id, &error.to_string());
             }
             error if disk_is_healthy => {
