@@ -227,11 +227,13 @@ fn expect_health(site: &mut Site, is_healthy: bool) {
 }
 
 pub(super) fn backup_metric(site: &Site, host: usize, name: &str) -> Option<f64> {
+    metric(site, host, &format!("kvorum_backup_{name}"))
+}
+
+pub(super) fn metric(site: &Site, host: usize, name: &str) -> Option<f64> {
     let address = SocketAddr::new(site.cluster.client_address(host).ip(), METRICS_PORT);
     let page = http::get_at(address, "/metrics").ok()?;
-    http::parse_metric_samples(&page.body)
-        .get(&format!("kvorum_backup_{name}"))
-        .copied()
+    http::parse_metric_samples(&page.body).get(name).copied()
 }
 
 /// The latest time before which some member says that all writes are in the backup.

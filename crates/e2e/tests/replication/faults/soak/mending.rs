@@ -5,6 +5,7 @@ use std::time::Duration;
 use kvorum_e2e::machine_time::StallTolerantStopwatch;
 use kvorum_proto::etcdserverpb::{Member, MemberListRequest, MemberListResponse};
 
+use super::checks::metric;
 use super::site::{Site, host_name};
 use super::supervisor::{BOUND, Service};
 use super::truth::{Disk, HOSTS, Host, Role, Trouble, Vote};
@@ -212,6 +213,10 @@ impl Site {
                 );
                 self.services[host].settings.remove("initial-cluster");
                 return true;
+            }
+            // It has started while all voters ran etcd, and only its next start makes it a replica.
+            _ if is_impatient && metric(self, host, "kvorum_trial_active") == Some(1.0) => {
+                self.restart_service(host);
             }
             _ if is_impatient && self.last_logged(host, "use https peer URLs") => {
                 self.finish_switch_to_tls();
