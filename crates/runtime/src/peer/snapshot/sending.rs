@@ -43,8 +43,11 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// sooner.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Delay before resending a snapshot to a peer whose disk is full. Long, because an operator must free space.
-const NO_SPACE_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Delay before resending a snapshot to a full peer. It grows with the work that the attempt has wasted, and is otherwise
+/// short, because the quorum may wait for that peer.
+fn no_space_retry_delay(wasted: Duration) -> Duration {
+    (4 * wasted).clamp(Duration::from_secs(1), Duration::from_secs(10))
+}
 
 /// The HTTP body of an outgoing snapshot, fed by the encoder thread.
 struct SnapshotRequestBody {
@@ -152,7 +155,7 @@ fn report_send_result(
                 .increment();
             match error.kind() {
                 // The peer has answered, so the link works. Only an operator or a compaction can free its space.
-                io::ErrorKind::StorageFull => kvorum_threads::sleep(NO_SPACE_RETRY_DELAY),
+                io::ErrorKind::StorageFull => kvorum_threads::sleep(no_space_retry_delay(took)),
                 _ => link.status.mark_inactive("send snapshot", error),
             }
         }
