@@ -25,6 +25,9 @@ pub struct ClusterFacts {
     pub members: Vec<MemberFacts>,
     /// `members` comes from metrics, so it may be incomplete, and learners may pass for voters.
     pub lacks_member_list: bool,
+    /// Only metrics are at hand, and they say that no quorum stores new entries. A report would tell the cause instead.
+    #[serde(skip)]
+    pub are_commits_stalled: bool,
     /// The members with a CORRUPT alarm.
     pub corrupt: Vec<HexMemberId>,
     /// The members with a NOSPACE alarm.

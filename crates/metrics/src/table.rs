@@ -204,6 +204,7 @@ metrics! {
     diverged_index: Gauge => "kvorum_digest_diverged_index", "Log index at which this member diverged from the majority; 0 if it has not.";
     digest_verified: Gauge => "kvorum_digest_verified_index", "Newest log index for which a peer had the same digest.";
     disk_free: Gauge => "kvorum_disk_free_bytes", "Free disk space excluding the reserve; the smaller value if the WAL has its own disk.";
+    disk_full: Gauge => "kvorum_disk_full", "1 while this member lacks the disk space or inodes for more data.";
     disk_reserve: Gauge => "kvorum_disk_reserve_bytes", "Disk space reserved for recovering from a full disk; 0 while released.";
     disk_stalled: Gauge => "kvorum_disk_stalled", "1 while a WAL write has been running for twice --kvorum-disk-timeout.";
     disk_stalls: Counter => "kvorum_disk_stalls_total", "WAL writes that took more than twice --kvorum-disk-timeout.";
@@ -215,6 +216,7 @@ metrics! {
     memory_used: Gauge => "kvorum_memory_used_bytes", "Resident memory of the process without mapped files, plus its files on a tmpfs.";
     memory_reserved: Gauge => "kvorum_memory_reserved_bytes", "Memory that is kept free, so that all data can be deleted, compacted or replaced by a snapshot.";
     memory_full: Gauge => "kvorum_memory_full_seconds", "How long writes that add data have been held back for lack of memory; 0 if they are not.";
+    commits_stalled: Gauge => "kvorum_commits_stalled", "1 while entries have waited two election timeouts for a quorum to store them.";
     full_compactions: Counter["cause"] => "kvorum_compact_when_full_total", "Compactions that this member proposed because its quota, memory or disk was nearly full.";
     full_compaction_time: Gauge["cause"] => "kvorum_compact_when_full_timestamp_seconds", "Unix time of the last such compaction.";
     prefix_quota_used: Gauge["prefix", "resource"] => "kvorum_prefix_quota_used", "Bytes or keys in use below a prefix of the quota file.";

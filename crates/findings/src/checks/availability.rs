@@ -1,5 +1,6 @@
 //! Checks that the members reach each other, and agree on a leader and on the data.
 
+use super::resources::is_disk_full;
 use crate::Severity::{Fail, Warn};
 use crate::facts::UNREACHABLE_SECONDS;
 use crate::finding::{Text, text};
@@ -33,7 +34,12 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
     // A member that is joining knows no voters yet. Without the list, the missing members may be learners.
     if voters == 0 || reached >= needed || cluster.lacks_member_list && cluster.own.leader.is_some()
     {
-        return None;
+        let summary = text!("No quorum stores new writes.", "没有法定人数存储新的写入。");
+        let remedy = text!(
+            "Start the missing members. One that runs may still be catching up, or have a full or hung disk.",
+            "请启动缺失的成员。运行中的成员可能仍在追赶，或其磁盘已满或无响应。"
+        );
+        return (cluster.are_commits_stalled).then(|| Finding::new(Fail, summary, remedy));
     }
     let summary = text!(
         "No quorum: {reached} of {voters} voters reached, {needed} needed. Writes fail.",
@@ -127,8 +133,13 @@ fn shell_word<'a>(word: &'a str, placeholder: &'a str) -> &'a str {
 }
 
 pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
-    let failure = member.failure.filter(|it| it.is_confirmed)?;
-    let is_up = |it: &&MemberFacts| !it.is_confirmed_down() && it.stepped_aside().is_none();
+    let answers_tool = (cluster.endpoints.iter()).any(|it| it.member == member.id && !it.is_proxy);
+    // A full member breaks off snapshots, which its peers take for a bad link. It has a finding of its own.
+    let is_only_full = answers_tool && is_disk_full(member);
+    let failure = (member.failure).filter(|it| it.is_confirmed && !is_only_full)?;
+    let is_up = |it: &&MemberFacts| {
+        !it.is_confirmed_down() && it.stepped_aside().is_none() && !is_disk_full(it)
+    };
     let (left, needed) = (cluster.voters().filter(is_up).count(), cluster.quorum());
     let can_write = no_quorum(cluster).is_none() && !waits_for_catch_up(cluster);
     let summary = match !member.is_learner && left == needed && can_write {
@@ -165,11 +176,7 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
             "请检查它是否在运行，并查看其日志。"
         ),
     };
-    if cluster
-        .endpoints
-        .iter()
-        .any(|it| it.member == member.id && !it.is_proxy)
-    {
+    if answers_tool {
         if matches!(
             failure.reason,
             FailureReason::Refused | FailureReason::BadAnswer | FailureReason::Disconnected
@@ -219,8 +226,9 @@ pub(super) fn isolated(cluster: &ClusterFacts, member: &MemberFacts) -> Option<F
 /// A member follows the leader, but does not reach peers that have no fault of their own.
 pub(super) fn cut_link(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
     // The others have findings of their own.
-    let is_sound =
-        |it: &&MemberFacts| it.failure.is_none() && (it.has_leader() || it.live.is_none());
+    let is_sound = |it: &&MemberFacts| {
+        it.failure.is_none() && !is_disk_full(it) && (it.has_leader() || it.live.is_none())
+    };
     let unreached = member.unreached.as_ref().filter(|_| is_sound(&member))?;
     let missed =
         Vec::from_iter(cluster.members.iter().filter(is_sound).filter_map(|peer| {

@@ -74,7 +74,7 @@ fn needed_member_with_low_disk(cluster: &ClusterFacts) -> Option<&MemberFacts> {
     cluster.voters().find(is_needed).or(guess)
 }
 
-fn is_disk_full(member: &MemberFacts) -> bool {
+pub(super) fn is_disk_full(member: &MemberFacts) -> bool {
     member.live.as_ref().is_some_and(|it| it.is_disk_full)
         || member.stepped_aside() == Some(AsideCause::FullDisk)
 }

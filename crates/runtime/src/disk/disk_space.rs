@@ -214,6 +214,7 @@ fn publish_space(
 ) {
     let metrics = member.metrics();
     metrics.disk_free.set(sample.free.bytes as f64);
+    metrics.disk_full.set(f64::from(space.is_low()));
     metrics.disk_reserve.set(space.reserve_bytes() as f64);
     member.set_disk_filling(sample.is_filling);
     let missing_bytes = (sample.needs.recovery_threshold().bytes).saturating_sub(sample.free.bytes);

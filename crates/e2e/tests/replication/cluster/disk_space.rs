@@ -1,9 +1,11 @@
-//! Tests a new member whose disk has too little free space for the leader's snapshot.
+//! Tests a member whose disk has too little free space for the leader's snapshot.
 
 use std::time::Duration;
 
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_e2e::http;
+use kvorum_e2e::machine_time::StallTolerantStopwatch;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::small_disk::SmallDisk;
 use tokio::task::JoinSet;
@@ -72,4 +74,71 @@ fn snapshot_is_rejected_until_disk_space_is_freed() {
     let count = cluster.etcdctl_ok_on(member, &[&count[..], &["--write-out=fields"]].concat());
     assert!(count.contains(&format!("\"Count\" : {PUTS}")), "{count}");
     assert_eq!(cluster.etcdctl_ok_on(0, &["alarm", "list"]), "");
+}
+
+#[test]
+fn quorum_that_waits_for_a_snapshot_names_the_full_disk_and_returns_with_its_inodes() {
+    let flags = [
+        "--snapshot-count=5",
+        "--snapshot-catchup-entries=1",
+        "--bcrypt-cost=4",
+    ];
+    let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &flags)
+    else {
+        return;
+    };
+    let test = "quorum_that_waits_for_a_snapshot_names_the_full_disk_and_returns_with_its_inodes";
+    let Some(disk) = SmallDisk::mount_with_options(&mut cluster, 2, DISK_BYTES, &["-N400"], test)
+    else {
+        return;
+    };
+    cluster.launch_all();
+    cluster.move_leader_to(0);
+    cluster.etcdctl_ok(&["user", "add", "root:pass"]);
+    cluster.etcdctl_ok(&["auth", "enable"]);
+    let root = "--user=root:pass";
+    cluster.kill(2);
+    for _ in 0..20 {
+        cluster.etcdctl_ok_on(0, &[root, "put", "k", "v"]);
+    }
+    cluster.kill(1);
+    cluster.terminate(0);
+    cluster.launch(2);
+    assert!(cluster.wait_for_log_line(2, "now serving", TIMEOUT));
+    cluster.poll_until("the reserve", || {
+        let page = http::get(cluster.client_port(2), "/metrics").ok()?;
+        (http::parse_metric_samples(&page.body)["kvorum_disk_reserve_bytes"] > 0.0).then_some(())
+    });
+    disk.use_up_inodes(0);
+    cluster.launch(0);
+
+    let full_member = format!("--endpoints={}", cluster.endpoint(2));
+    let report = cluster.poll_until("doctor to name both faults", || {
+        let report = cluster
+            .kvorum_etcdctl_on(0, &["doctor", root, &full_member])
+            .stdout;
+        eprintln!("{report}");
+        (report.contains("[no-quorum]") && report.contains("[full-disk]")).then_some(report)
+    });
+    for wrong in ["firewall", "One more loss"] {
+        assert!(!report.contains(wrong), "{report}");
+    }
+
+    // The longest wait follows right after a refusal.
+    let count = |text| {
+        cluster
+            .log_lines(0)
+            .iter()
+            .filter(|it| it.contains(text))
+            .count()
+    };
+    let refusals = count("No space left");
+    cluster.poll_until("a refusal", || {
+        (count("No space left") > refusals).then_some(())
+    });
+    disk.free_inodes();
+    let waited = StallTolerantStopwatch::start();
+    assert!(cluster.wait_for_log_line(0, "sent database snapshot", TIMEOUT));
+    assert!(waited.elapsed() < Duration::from_secs(8));
+    cluster.wait_ready(2);
 }

@@ -189,20 +189,26 @@ fn lock_waiter_is_released_from_a_member_that_stays_aside() {
 /// Reads still work then, so the read that `/health` makes cannot show it.
 #[test]
 fn sound_member_is_unhealthy_while_the_disks_of_the_majority_hang() {
-    let Some(cluster) = TestCluster::start(&[Kvorum; 3], &[]) else {
+    let Some(cluster) = TestCluster::start(&[Kvorum; 3], &["--bcrypt-cost=4"]) else {
         return;
     };
     cluster.move_leader_to(0);
+    cluster.etcdctl_ok(&["user", "add", "root:pass"]);
+    cluster.etcdctl_ok(&["auth", "enable"]);
     let [Some(first), Some(_second)] = [1, 2].map(|it| HungDisk::of_process(cluster.pid(it)))
     else {
         return;
     };
-    cluster.etcdctl_on(0, &["--command-timeout=2s", "put", "k", "v"]);
+    cluster.etcdctl_on(0, &["--user=root:pass", "put", "k", "v"]);
     let health_has = |text| {
         let page = http::get(cluster.client_port(0), "/health").ok()?;
         page.body.contains(text).then_some(())
     };
     cluster.poll_until("/health to fail", || health_has("no quorum stores"));
+    let report = cluster
+        .kvorum_etcdctl_on(0, &["doctor", "--user=root:pass"])
+        .stdout;
+    assert!(report.contains("No quorum stores new writes"), "{report}");
     drop(first);
     cluster.poll_until("/health to pass", || health_has("true"));
 }

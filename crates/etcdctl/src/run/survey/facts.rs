@@ -174,6 +174,7 @@ fn piece_together(probes: &[Probe]) -> ClusterFacts {
     ClusterFacts {
         members,
         lacks_member_list,
+        are_commits_stalled: probes.iter().any(Probe::sees_commits_stall),
         corrupt: alarmed("CORRUPT"),
         no_space: alarmed("NOSPACE"),
         has_users: probes.iter().find_map(|it| it.has_users),
@@ -228,6 +229,7 @@ fn partial_status(probe: &Probe) -> MemberStatusReport {
         leader: (gauge("etcd_server_has_leader") > 0.0).then(HexMemberId::default),
         revision: gauge("etcd_debugging_mvcc_current_revision") as i64,
         is_disk_stalled: gauge("kvorum_disk_stalled") > 0.0,
+        is_disk_full: gauge("kvorum_disk_full") > 0.0,
         stepped_aside: cause.and_then(|([cause], _)| serde_json::from_value(cause.into()).ok()),
         // Without the metric, any record may be a current key.
         keys: keys.map_or(u64::MAX, |it| it as u64),

@@ -240,17 +240,24 @@ impl Probe {
         listed.map_or(&self.endpoint, |it| &it.name).clone()
     }
 
+    /// Only the leader knows. A follower may just not hear of the commits.
+    pub(crate) fn sees_commits_stall(&self) -> bool {
+        let is_set = |name| self.metrics.value(name) == Some(1.0);
+        is_set("etcd_server_is_leader") && is_set("kvorum_commits_stalled")
+    }
+
     /// Why the endpoint gave no usable report.
     pub(crate) fn obstacle(&self) -> String {
         let Err(error) = &self.report else {
             return "unreadable report".to_owned();
         };
         let has_no_leader = self.metrics.value("etcd_server_has_leader") == Some(0.0);
+        let has_no_quorum = has_no_leader || self.sees_commits_stall();
         match (error_code(error), &self.versions) {
             _ if self.is_proxy => "behind a proxy".to_owned(),
             (Code::Unimplemented, Some(versions)) => versions.to_string(),
             (Code::Unimplemented, None) => "etcd".to_owned(),
-            (Code::Unauthenticated, _) if has_no_leader => "no login without a quorum".to_owned(),
+            (Code::Unauthenticated, _) if has_no_quorum => "no login without a quorum".to_owned(),
             (Code::Unauthenticated | Code::PermissionDenied, _) => {
                 "not logged in as root".to_owned()
             }

@@ -14,6 +14,8 @@ impl CoreThread {
         }
         self.published.set_standing(standing.clone());
         self.memory_pressure.follow(&standing);
+        let commits_stalled = &self.published.metrics().commits_stalled;
+        commits_stalled.set(f64::from(standing.are_commits_stalled));
         self.report_disk(before.disk, standing.disk);
         if standing.trouble != before.trouble {
             self.report_trouble(before.trouble, standing.trouble);
