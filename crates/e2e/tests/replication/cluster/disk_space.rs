@@ -115,7 +115,7 @@ fn quorum_that_waits_for_a_snapshot_names_the_full_disk_and_returns_with_its_ino
     let full_member = format!("--endpoints={}", cluster.endpoint(2));
     let report = cluster.poll_until("doctor to name both faults", || {
         let report = cluster
-            .kvorum_etcdctl_on(0, &["doctor", root, &full_member])
+            .kvorum_etcdctl_on(0, &["doctor", root, &full_member, "--command-timeout=3s"])
             .stdout;
         eprintln!("{report}");
         (report.contains("[no-quorum]") && report.contains("[full-disk]")).then_some(report)

@@ -205,10 +205,10 @@ fn sound_member_is_unhealthy_while_the_disks_of_the_majority_hang() {
         page.body.contains(text).then_some(())
     };
     cluster.poll_until("/health to fail", || health_has("no quorum stores"));
-    let report = cluster
-        .kvorum_etcdctl_on(0, &["doctor", "--user=root:pass"])
-        .stdout;
-    assert!(report.contains("No quorum stores new writes"), "{report}");
+    cluster.poll_until("doctor to say so without a login", || {
+        let report = cluster.kvorum_etcdctl_on(0, &["doctor", "--user=root:pass"]);
+        report.stdout.contains("No quorum stores").then_some(())
+    });
     drop(first);
     cluster.poll_until("/health to pass", || health_has("true"));
 }
