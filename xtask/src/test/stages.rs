@@ -25,14 +25,32 @@ enum Action {
     Tests,
     /// Runs the test functions that match this nextest filter.
     FilteredTests(&'static str),
-    /// The same, with the newest etcd 3.7 in place of 3.7.1.
-    FilteredTestsWithNewestEtcd(&'static str),
+    /// The same, with the programs of another build in place of the usual ones.
+    FilteredTestsOnBuild(&'static str, Build),
     /// Runs the tests of the profile with the stage's name, on another build of the server and the tools.
-    TestsOnBuild(fn() -> Result<Vec<(&'static str, PathBuf)>>),
+    TestsOnBuild(Build),
 }
+
+/// Builds programs, and returns their names and paths.
+type Build = fn() -> Result<Vec<(&'static str, PathBuf)>>;
 
 const ALL_TIERS: &[Tier] = &[Tier::Check, Tier::Test, Tier::Full];
 const TEST_AND_FULL: &[Tier] = &[Tier::Test, Tier::Full];
+
+/// Slow tests that CI can spare, because it keeps a similar one: with another release, object store, size or fault.
+const VARIANTS: &str = "(
+    (binary_id(kvorum-sim::every_place) and test(/_with_more_seeds$/))
+    or test(=rare_mistakes_are_survived) or test(=leader_priorities_do_no_harm)
+    or test(/^conversions::(replays|restores|snapshots_and|snapshots_with|takeover_of)_/)
+    or test(/^backup::bucket::(log_of_a_thousand|.*::rclone$)/)
+    or test(/^limits::(random_life::members|compact_when_full::(client|history)|memory::history)_/)
+    or test(/^(switching::histories|official_members|etcdctl)::(late_)?etcd(ctl)?_3_[456]_/)
+    or test(/^(versions::rolling::rolling_upgrade_from_3_5|v2::migration::v2_data_of_3_4)_/)
+    or test(/^own_(etcdctl::.*(::official|_on_older_servers)$|terminal::check_perf_)/)
+    or test(/^joining::under_load::(corrupt_wal|join_survives|wiped_leader)_/)
+    or test(/^faults::(soak::operator_follows|network::cluster_tolerates|repair::member_repairs_every_defect_under)_/)
+    or test(/^dashboard::faults::/)
+)";
 
 pub(super) const STAGES: &[Stage] = &[
     check("format", ALL_TIERS, || run_cargo("fmt --all --check")),
@@ -65,6 +83,7 @@ pub(super) const STAGES: &[Stage] = &[
         &[Tier::Full],
         peers::build_apiserver_client,
     ),
+    full_tier_tests("variants", VARIANTS),
     // A run on official etcd alone validates the test. Those of our client, tools and proxies run our code against etcd.
     full_tier_tests(
         "official",
@@ -91,13 +110,11 @@ pub(super) const STAGES: &[Stage] = &[
     Stage {
         name: "bench",
         tiers: &[Tier::Full],
-        action: Action::FilteredTestsWithNewestEtcd(
-            "test(/^bench::(bench_compare|every_benchmark_workload_runs_on_official)/)",
-        ),
+        action: Action::FilteredTestsOnBuild("test(/^bench::/)", peers::build_newest_etcd),
     },
     full_tier_tests(
         "large",
-        "test(/::full_tier::/) and not test(/^(faults::twin|manual)::/)",
+        "test(/::full_tier::/) and not test(/^(conversions|limits|faults::twin|manual)::/)",
     ),
     full_tier_tests("twin-disks", "test(=faults::twin::full_tier::disks)"),
     full_tier_tests("twin-hosts", "test(=faults::twin::full_tier::hosts)"),
@@ -125,6 +142,15 @@ pub(super) const STAGES: &[Stage] = &[
         name: "static",
         tiers: &[Tier::Full],
         action: Action::TestsOnBuild(build_shipped_programs),
+    },
+    // The debug build is too slow for gigabytes.
+    Stage {
+        name: "memory",
+        tiers: &[Tier::Full],
+        action: Action::FilteredTestsOnBuild(
+            "test(/::full_tier::/) and test(/^(conversions|limits)::/)",
+            build_shipped_programs,
+        ),
     },
     // The debug build, because another one would take longer than these seeds.
     check("seeds", ALL_TIERS, || {
@@ -163,7 +189,7 @@ const fn full_tier_tests(name: &'static str, filter: &'static str) -> Stage {
 /// The nextest filter for the tests that have no stage of their own.
 fn remaining_tests() -> String {
     let filters = STAGES.iter().filter_map(|stage| match stage.action {
-        Action::FilteredTests(filter) | Action::FilteredTestsWithNewestEtcd(filter) => {
+        Action::FilteredTests(filter) | Action::FilteredTestsOnBuild(filter, _) => {
             Some(format!("not ({filter})"))
         }
         _ => None,
@@ -185,8 +211,8 @@ impl Stage {
             Action::FilteredTests(filter) => {
                 build_everything().and_then(|()| nextest::run("full", filter, &[]))
             }
-            Action::FilteredTestsWithNewestEtcd(filter) => build_everything()
-                .and_then(|()| peers::build_newest_etcd())
+            Action::FilteredTestsOnBuild(filter, build) => build_everything()
+                .and_then(|()| build())
                 .and_then(|programs| nextest::run("full", filter, &programs)),
             Action::TestsOnBuild(build) => build_everything()
                 .and_then(|()| build())
