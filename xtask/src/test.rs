@@ -81,7 +81,9 @@ fn run_stages(tier: Tier, stages: &[&Stage]) -> Result<TestResults> {
             Ok(outcome) => results.add(outcome),
             Err(missing) => skips::record_stage(stage.name, &missing.to_string())?,
         }
-        costs.push(meter.stop(stage.name)?);
+        let cost = meter.stop(stage.name)?;
+        results.failed.extend(stage.overrun(cost.wall));
+        costs.push(cost);
     }
     costs.push(total.stop("total")?);
     cost::print_dearest_tests()?;

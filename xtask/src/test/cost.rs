@@ -22,7 +22,7 @@ const PROGRAMS_SHOWN: usize = 15;
 pub(super) struct Cost {
     name: String,
     cpu: Duration,
-    wall: Duration,
+    pub(super) wall: Duration,
 }
 
 /// Measures this process, and the children that it waits for in the meantime.

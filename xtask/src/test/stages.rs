@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::Result;
 
@@ -198,6 +199,12 @@ fn remaining_tests() -> String {
 }
 
 impl Stage {
+    /// Nobody runs a stage that takes over an hour, so that counts as a failure. CI has a limit of its own.
+    pub(super) fn overrun(&self, wall: Duration) -> Option<String> {
+        (self.tiers == [Tier::Full] && wall > Duration::from_hours(1))
+            .then(|| format!("{}: took over an hour; split the stage", self.name))
+    }
+
     /// A failed command counts as one failure, so that the later stages still run. An error means that the stage was skipped.
     pub(super) fn run(&self, tier: Tier) -> Result<TestResults, CannotInstall> {
         let passed = |()| TestResults {
@@ -266,7 +273,18 @@ fn check_licences_and_bans() -> Result<()> {
 mod tests {
     use anyhow::Context as _;
 
-    use super::{CannotInstall, Tier, check, run_cargo};
+    use super::{CannotInstall, Duration, TEST_AND_FULL, Tier, check, run_cargo};
+
+    #[test]
+    fn stage_of_the_full_tier_fails_after_an_hour() {
+        let fails = |tiers, minutes| {
+            let stage = check("slow", tiers, || Ok(()));
+            stage.overrun(Duration::from_mins(minutes)).is_some()
+        };
+        assert!(fails(&[Tier::Full], 61));
+        assert!(!fails(&[Tier::Full], 59));
+        assert!(!fails(TEST_AND_FULL, 61));
+    }
 
     #[test]
     fn failing_command_counts_as_one_failure_of_its_stage() {
