@@ -4,6 +4,7 @@
 //! room, writes must succeed. Otherwise they must stop, and deletes must still work. A member must keep within its
 //! margin, return when it is needed, and return once the store has shrunk.
 
+use std::mem::take;
 use std::time::Duration;
 
 use kvorum_member::consensus::{Resource, Shortage, ShortageNotice, Standing};
@@ -142,13 +143,17 @@ impl LivenessDrill<'_> {
 
     fn fill_minority(&mut self, short: &[NodeIndex], with_room: &[NodeIndex]) -> Verdict {
         let spare_bytes = *self.world.shortage_rng.pick(&MARGINS);
-        self.fill(short, spare_bytes);
         // Only the trial's own entry can show the verdict to a member whose cluster is idle.
         self.is_writing = self.draw(0, 1) == 0;
+        let paused = match self.is_writing {
+            true => Vec::new(),
+            false => self.pause_other_clients()?,
+        };
+        self.fill(short, spare_bytes);
         // The leadership can move through each of them.
         let limit = VERDICT_MAX * short.len() as u32;
         self.await_aside(short, limit)?;
-        self.is_writing = true;
+        self.resume_writes(paused);
         self.expect_writes(with_room[0])?;
         if spare_bytes == 0 {
             let progress = |it: &Self, member: NodeIndex| {
@@ -219,10 +224,7 @@ impl LivenessDrill<'_> {
 
     fn shrink_the_store(&mut self, short: NodeIndex) -> Verdict {
         // Other clients would fill or compact the store at their own pace.
-        let workloads = Vec::from_iter(self.world.clients.iter().map(|it| it.runs_workload));
-        let clients = self.world.clients.iter_mut();
-        clients.for_each(|it| it.runs_workload = false);
-        self.run_for(15 * SECOND)?;
+        let paused = self.pause_other_clients()?;
         self.fill(&[short], SMALL_STORE_BYTES);
         let node = &mut self.world.nodes[short];
         let (process, limit) = node
@@ -247,13 +249,26 @@ impl LivenessDrill<'_> {
             RETURN_MAX,
             |it| it.world.standing(short).trouble.is_none(),
         )?;
-        self.is_writing = true;
-        for (client, runs_workload) in workloads.into_iter().enumerate() {
-            self.world.clients[client].runs_workload = runs_workload;
-            (self.world).schedule(Duration::ZERO, SimEvent::SendRequest { client });
-        }
+        self.resume_writes(paused);
         self.world.count_event("returns to a store that has shrunk");
         Ok(())
+    }
+
+    /// Stops the random workloads, and waits for their requests and leases to end. Returns their clients.
+    fn pause_other_clients(&mut self) -> Result<Vec<usize>, Violation> {
+        let clients = &mut self.world.clients;
+        let all = 0..clients.len();
+        let paused = Vec::from_iter(all.filter(|it| take(&mut clients[*it].runs_workload)));
+        self.run_for(15 * SECOND)?;
+        Ok(paused)
+    }
+
+    fn resume_writes(&mut self, paused: Vec<usize>) {
+        self.is_writing = true;
+        for client in paused {
+            self.world.clients[client].runs_workload = true;
+            (self.world).schedule(Duration::ZERO, SimEvent::SendRequest { client });
+        }
     }
 
     fn fill(&mut self, members: &[NodeIndex], spare_bytes: u64) {
