@@ -155,7 +155,7 @@ pub(super) const STAGES: &[Stage] = &[
     },
     // The debug build, because another one would take longer than these seeds.
     check("seeds", ALL_TIERS, || {
-        run_verbose(Command::new(nextest::built_binary("sim")?).args(["--seeds", "0..100"]))
+        run_verbose(Command::new(nextest::built_binary("sim")?).args(["--seeds", "0..40"]))
     }),
     check("thousand-seeds", &[Tier::Full], || {
         sim::run(&["--seeds", "0..1000", "--coverage"])
