@@ -232,22 +232,23 @@ pub(super) fn judge(
     etcd.iter().filter_map(compare).collect()
 }
 
-/// The differences that enough runs have shown in the same direction, each with its first numbers.
+/// The differences that all runs have shown in the same direction, each with its first numbers.
 pub(super) fn confirmed(runs: &[Vec<Difference>]) -> Vec<Difference> {
     let mut sightings = BTreeMap::new();
     for &difference in runs.iter().flatten() {
         let kind = (difference.measure, difference.verdict);
         sightings.entry(kind).or_insert((difference, 0)).1 += 1;
     }
-    let runs_needed = |it: Difference| match (it.verdict, it.measure) {
+    let has_lost = sightings.keys().any(|it| it.1 != Verdict::Better);
+    let is_believed = |(it, count): &(Difference, usize)| match (it.verdict, it.measure) {
         // These are never noise.
-        (Verdict::Worse, Measure::LostWrites | Measure::PanickedBystanders) => 1,
-        // Its cause is known, so one lucky run must not turn the cell into a win.
-        (Verdict::Excepted(_), _) => runs.len() / 2 + 1,
-        _ => runs.len(),
+        (Verdict::Worse, Measure::LostWrites | Measure::PanickedBystanders) => true,
+        // Otherwise one lucky run would turn a cell that usually loses into a win.
+        (Verdict::Better, _) if has_lost => false,
+        _ => *count == runs.len(),
     };
-    let keep = |(it, count)| (count >= runs_needed(it)).then_some(it);
-    sightings.into_values().filter_map(keep).collect()
+    let believed = sightings.into_values().filter(is_believed);
+    believed.map(|it| it.0).collect()
 }
 
 /// No win makes up for a loss. `None` means that the clusters are equal.
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_outweighs_wins_unless_a_repeat_lacks_it() {
+    fn occasional_loss_is_not_believed_but_cancels_wins() {
         let win = (Measure::StaysBroken, 1, 0);
         let runs = [
             differences("clock", &[win, (PAUSE, 0, 9000)]),
@@ -320,14 +321,17 @@ mod tests {
             ),
         ];
         assert_eq!(overall(&confirmed(&runs[..2])), Some(Verdict::Worse));
-        assert_eq!(overall(&confirmed(&runs)), Some(Verdict::Better));
+        assert_eq!(overall(&confirmed(&runs)), None);
+        let wins = [0; 3].map(|_| differences("clock", &[win]));
+        assert_eq!(overall(&confirmed(&wins)), Some(Verdict::Better));
     }
 
+    /// Where most disks are full, etcd loses to itself in two runs of three.
     #[test]
-    fn deliberate_loss_counts_if_most_runs_show_it() {
+    fn deliberate_loss_must_show_in_every_run() {
         let run = |deaths| differences("memory/start", &[(Measure::DeadVictims, 0, deaths)]);
-        assert_eq!(confirmed(&[1, 0, 2].map(run)), run(1));
-        assert_eq!(confirmed(&[1, 0, 0].map(run)), []);
+        assert_eq!(confirmed(&[1, 1, 2].map(run)), run(1));
+        assert_eq!(confirmed(&[1, 0, 2].map(run)), []);
     }
 
     #[test]

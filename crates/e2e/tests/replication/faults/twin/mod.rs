@@ -35,19 +35,26 @@ use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::warnings;
 use results::Results;
 
-/// A loss is believed once this many runs in a row have shown it. On a saturated link, etcd can lose to itself three times.
+/// A difference is believed once this many runs in a row have shown it. etcd can lose to itself three times.
 const RUNS: usize = 5;
-/// The same for a win or a deliberate loss, which fail no test.
-const HARMLESS_RUNS: usize = 3;
+
+/// The differences for which a cell runs again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Repeat {
+    /// Only those that would fail the test.
+    Losses,
+    All,
+}
 
 #[test]
 fn crashed_leader_is_no_worse_than_in_etcd() {
-    assert_no_worse(&cell::select("process/gone/leader/serving"), 1);
+    assert_no_worse(&cell::select("process/gone/leader/serving"), Repeat::Losses);
 }
 
 #[test]
 fn follower_with_hung_disk_is_no_worse_than_in_etcd() {
-    assert_no_worse(&cell::select("disk-speed/gone/follower/serving"), 1);
+    let cells = cell::select("disk-speed/gone/follower/serving");
+    assert_no_worse(&cells, Repeat::Losses);
 }
 
 mod full_tier {
@@ -78,30 +85,30 @@ fn assert_group_is_no_worse(group: Group) {
     let selection = env::var("KVORUM_E2E_TWIN");
     let mut cells = selection.map_or_else(|_| cell::generated_cells(), |it| cell::select(&it));
     cells.retain(|cell| cell.what.group() == group);
-    assert_no_worse(&cells, HARMLESS_RUNS);
+    assert_no_worse(&cells, Repeat::All);
 }
 
-fn assert_no_worse(cells: &[Cell], harmless_runs: usize) {
+fn assert_no_worse(cells: &[Cell], repeat: Repeat) {
     // This test judges from outside, and may be pointed at any binary.
     warnings::allow(&["*"]);
     let runs = env::var("KVORUM_E2E_TWIN_RUNS").map_or(RUNS, |it| {
         it.parse().expect("KVORUM_E2E_TWIN_RUNS is a number")
     });
-    let is_thorough = runs >= RUNS && harmless_runs >= HARMLESS_RUNS;
+    let is_thorough = runs >= RUNS && repeat == Repeat::All;
     let is_for_table = env::var_os("KVORUM_UPDATE_DOCS").is_some() && is_thorough;
     let resumes = env::var_os("KVORUM_E2E_TWIN_RESUME").is_some();
     let binary = ServerUnderTest::Kvorum.etcd_binary();
     let results = Results::new(
         &Path::new(env!("CARGO_TARGET_TMPDIR")).join("twin"),
         &binary.expect("our own server is never skipped"),
-        &format!("runs={runs},{harmless_runs} table={is_for_table}"),
+        &format!("runs={runs} repeat={repeat:?} table={is_for_table}"),
     );
     let mut failures = Vec::new();
     for &cell in cells {
         let saved = results.load(cell).filter(|_| resumes);
         // A cell that cannot be set up must not hide the results of the others.
         let outcome = catch_unwind(|| {
-            saved.or_else(|| find_verdicts(cell, &results, runs, harmless_runs, is_for_table))
+            saved.or_else(|| find_verdicts(cell, &results, runs, repeat, is_for_table))
         });
         let [kvorum, mixed] = match outcome {
             Ok(Some(verdicts)) => verdicts,
@@ -133,31 +140,33 @@ fn find_verdicts(
     cell: Cell,
     results: &Results,
     runs: usize,
-    harmless_runs: usize,
+    repeat: Repeat,
     is_for_table: bool,
 ) -> Option<[String; 2]> {
     let logs = results.cell_folder(cell);
     let _ = fs::remove_dir_all(&logs);
     assert!(runs > 0, "KVORUM_E2E_TWIN_RUNS is at least 1");
     let mut found = [Vec::new(), Vec::new()];
-    let mut is_quiet = is_for_table && table::is_machine_quiet();
+    let mut is_quiet = true;
     for number in 1..=runs {
-        let began = Instant::now();
+        let (began, cpu) = (Instant::now(), table::CpuTicks::read());
         let run = run::run(cell, &logs.join(number.to_string()))?;
         let [etcd, kvorum, mixed] = &run;
         let mixed_exceptions = [EXCEPTIONS, MIXED_EXCEPTIONS].concat();
         found[0].push(judge::judge(cell, etcd, kvorum, EXCEPTIONS));
         found[1].push(judge::judge(cell, etcd, mixed, &mixed_exceptions));
         let seconds = began.elapsed().as_secs();
-        let mut text = format!("{cell}, run {number}, {seconds} s: etcd, Kvorum, mixed");
+        let idle_percent = table::CpuTicks::read().idle_percent_since(cpu);
+        let mut text =
+            format!("{cell}, run {number}, {seconds} s, {idle_percent}% idle: etcd, Kvorum, mixed");
         for measure in etcd.keys() {
             let values = run.each_ref().map(|it| it[measure]);
             text.extend((values != [0; 3]).then(|| format!("\n    {measure}: {values:?}")));
         }
         eprintln!("{text}");
-        is_quiet = is_quiet && table::is_machine_quiet();
+        is_quiet &= idle_percent >= table::IDLE_PERCENT_MIN;
         let believed = found.each_ref().map(|it| judge::confirmed(it));
-        let needs_repeat = |it: &Difference| it.verdict == Verdict::Worse || number < harmless_runs;
+        let needs_repeat = |it: &Difference| it.verdict == Verdict::Worse || repeat == Repeat::All;
         if !believed.iter().flatten().any(needs_repeat) {
             break;
         }

@@ -2,16 +2,14 @@
 
 use std::cmp::Reverse;
 use std::fs;
-use std::thread::sleep;
-use std::time::Duration;
 
 use super::cell::{Cell, generated_cells};
 use super::judge::{Difference, Verdict, overall};
 use super::results::Results;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/manual/compared.md");
-/// This leaves room for one other cell, but not for a build.
-const IDLE_PERCENT_MIN: u64 = 15;
+/// The idle time of each run behind the page. It leaves room for one other cell, but not for a build.
+pub(super) const IDLE_PERCENT_MIN: u64 = 15;
 const BETTER: &str = "better";
 const EQUAL: &str = "equal";
 const EXCEPTED: &str = "worse on purpose";
@@ -22,8 +20,8 @@ const INTRODUCTION: &str = "\
 # Faults, compared with etcd
 
 The [twin test](../testing.md#the-twin-test) generates this page. It runs each fault in several ways, called cells, on three clusters with default flags:
-etcd 3.7.1, Kvorum, and a mixed one with one Kvorum member. A difference counts only if it exceeds the noise in every run, or a deliberate loss in most, so occasional losses do not show.
-One loss makes a cell *worse*, whatever it wins. The numbers are those of the first such run.
+etcd 3.7.1, Kvorum, and a mixed one with one Kvorum member. A difference counts only if it exceeds the noise in five runs in a row, so a cell with occasional losses is *equal*.
+One loss that counts makes a cell *worse*, whatever it wins. The numbers are those of the first run.
 
 | what fails | Kvorum | mixed | one of Kvorum's wins |
 |---|---|---|---|
@@ -61,23 +59,27 @@ pub(super) fn is_unexplained_loss(verdict: &str) -> bool {
     word_of(verdict) == WORSE
 }
 
-/// Watches the CPUs for two seconds. Call it between runs.
-pub(super) fn is_machine_quiet() -> bool {
-    let idle_and_all_ticks = || {
+/// The time of all CPUs since the machine's boot.
+#[derive(Clone, Copy)]
+pub(super) struct CpuTicks {
+    idle: u64,
+    all: u64,
+}
+
+impl CpuTicks {
+    pub(super) fn read() -> Self {
         let text = fs::read_to_string("/proc/stat").expect("cannot read /proc/stat");
-        let ticks = Vec::from_iter(
-            text.split_whitespace()
-                .skip(1)
-                .take(8)
-                .flat_map(str::parse::<u64>),
-        );
-        (ticks[3], ticks.iter().sum::<u64>())
-    };
-    let before = idle_and_all_ticks();
-    // The period over which the CPU load is measured.
-    sleep(Duration::from_secs(2));
-    let after = idle_and_all_ticks();
-    100 * (after.0 - before.0) >= IDLE_PERCENT_MIN * (after.1 - before.1)
+        let fields = text.split_whitespace().skip(1).take(8);
+        let ticks = Vec::from_iter(fields.flat_map(str::parse::<u64>));
+        Self {
+            idle: ticks[3],
+            all: ticks.iter().sum(),
+        }
+    }
+
+    pub(super) fn idle_percent_since(self, earlier: Self) -> u64 {
+        100 * (self.idle - earlier.idle) / (self.all - earlier.all)
+    }
 }
 
 /// Prints the totals of the saved verdicts. If `is_for_table`, writes the page once all generated cells have theirs.
