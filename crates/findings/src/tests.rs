@@ -217,6 +217,8 @@ const CASES: &[Case] = &[
     (|c| live(c, 1).changes = vec![LeaderChangeReport::default(); 3], ""),
     (|c| live(c, 1).changes = vec![LeaderChangeReport::default(); 4], "Warn Leadership is unstable: 4 changes in 15 min."),
     (|c| slow_down(c, 0.001), "Warn Slow: writes wait for the disk of m2."),
+    (|c| { slow_down(c, 0.001); silence(c, 2, 39.0); }, "Fail m2 is unreachable. One more loss stops writes."),
+    (|c| { slow_down(c, 0.001); fill_disk(c, 2, 0.0); }, "Fail The disk of m2 is full: it refuses writes that add data."),
     (|c| slow_down(c, 0.29), "Warn Slow: writes wait for the network to m2."),
     (|c| { slow_down(c, 0.001); live(c, 2).latency.disk = Some(0.001); }, "Warn Slow: writes wait for the network to m2."),
     (|c| live(c, 1).space.size = 84e7, "Warn Space is running out: 84 % of the quota is used."),

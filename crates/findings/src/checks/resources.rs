@@ -39,14 +39,14 @@ pub(super) fn no_space(cluster: &ClusterFacts) -> Option<Finding> {
         let live = member.live.as_ref()?;
         if (1.0..live.history_bytes()).contains(&live.space.disk_missing) {
             let remedy = text!(
-                "Free space on the disk of {member}, enlarge its volume, or drop the history. The alarm then clears itself:",
-                "请释放 {member} 的磁盘空间、扩容其存储卷或压缩历史，之后告警会自动解除："
+                "Free space on the disk of {member}, enlarge its volume, or drop the history. The alarm clears itself once a quorum has space:",
+                "请释放 {member} 的磁盘空间、扩容其存储卷或压缩历史。法定人数的成员都有空间后，告警会自动解除："
             );
             return Some(Finding::new(Fail, summary, remedy).with_command(compaction));
         }
         let remedy = text!(
-            "Free space on the disk of {member}, or enlarge its volume. The alarm then clears itself.",
-            "请释放 {member} 的磁盘空间或扩容其存储卷，之后告警会自动解除。"
+            "Free space on the disk of {member}, or enlarge its volume. The alarm clears itself once a quorum has space.",
+            "请释放 {member} 的磁盘空间或扩容其存储卷。法定人数的成员都有空间后，告警会自动解除。"
         );
         return Some(Finding::new(Fail, summary, remedy));
     } else {
@@ -139,7 +139,8 @@ pub(super) fn slow_writes(cluster: &ClusterFacts) -> Option<Finding> {
     let mut voters: Vec<_> = cluster.voters().collect();
     voters.sort_by(|a, b| wait(a.id).total_cmp(&wait(b.id)));
     let member = voters.get(cluster.quorum() - 1)?;
-    if member.stepped_aside().is_some() {
+    // These have findings of their own, and a faster disk would not help them.
+    if member.stepped_aside().is_some() || member.is_confirmed_down() || is_disk_full(member) {
         return None;
     }
     // Prefer the disk latency that the member reports. Otherwise estimate it as append latency minus
