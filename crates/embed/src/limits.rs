@@ -30,6 +30,12 @@ pub fn client_connections_max() -> Result<Option<u64>, OpenFileLimitTooLow> {
     connections_within(getrlimit(Resource::Nofile).current)
 }
 
+/// The bound for a running member. If its limit has been lowered too far for a reserve, only the kernel bounds it.
+pub(crate) fn current_connections_max() -> usize {
+    let max = client_connections_max().ok().flatten();
+    max.map_or(usize::MAX, |count| count as usize)
+}
+
 fn connections_within(open_files: Option<u64>) -> Result<Option<u64>, OpenFileLimitTooLow> {
     let Some(limit) = open_files else {
         return Ok(None);

@@ -79,7 +79,6 @@ pub(crate) async fn bind_all_listeners(
     config: &Config,
     peer_tls: Option<&Arc<TlsServer>>,
     security: &ClientPortTlsConfigs,
-    connections_max: Option<u64>,
     peer_runtime: &Handle,
 ) -> anyhow::Result<BoundListeners> {
     let clients = if config.listen_client_http_urls.is_empty() {
@@ -135,7 +134,7 @@ pub(crate) async fn bind_all_listeners(
         }
     }
     Ok(BoundListeners {
-        files: ConnectionFiles::new(connections_max.map_or(usize::MAX, |count| count as usize)),
+        files: ConnectionFiles::new(crate::limits::current_connections_max),
         listeners,
         dashboard: None,
         gate: ReadinessGate::default(),

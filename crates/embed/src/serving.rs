@@ -157,7 +157,7 @@ fn open_and_serve(
     }
     let security = PeerTlsAndDialer::from_config(&config, has_restarted).map_err(unusable)?;
     let client_security = ClientPortTlsConfigs::from_config(&config).map_err(unusable)?;
-    let connections_max = limits::client_connections_max()?;
+    limits::client_connections_max()?;
     let clients = threads.runtime_builder(config.worker_threads()).build()?;
     let peers = threads.runtime_builder(1).thread_name("peer").build()?;
     let _context = clients.enter();
@@ -169,7 +169,6 @@ fn open_and_serve(
         &config,
         security.server.as_ref(),
         &client_security,
-        connections_max,
         peers.handle(),
     ))?;
     if matches!(owner.host, Host::Program) {

@@ -113,7 +113,7 @@ impl TransportSettings {
             sniff_timeout: Duration::from_secs(10),
             header_timeout: Duration::from_secs(5 * 60),
             drain_timeout: Duration::from_millis(500),
-            connection_files: ConnectionFiles::new(usize::MAX),
+            connection_files: ConnectionFiles::new(|| usize::MAX),
             reserved_connections: 0,
             warning_unary_duration: Duration::from_millis(300),
             gate: None,

@@ -7,37 +7,59 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::sleep;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::{sleep, timeout};
 
 use crate::ClientBudget;
 
 /// A sweep closes the connections that have been idle for this long.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a listener checks whether there is memory for connections again.
+/// How often a listener checks whether there are memory and files for connections again.
 const CROWDED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The file descriptors for connections. Clones share them.
 #[derive(Clone, Debug)]
-pub struct ConnectionFiles(Arc<Semaphore>);
+pub struct ConnectionFiles {
+    used: watch::Sender<usize>,
+    max: fn() -> usize,
+}
+
+/// Returns its descriptor when it is dropped.
+struct SharedFile(watch::Sender<usize>);
 
 impl ConnectionFiles {
-    /// Allows this many connections at once.
+    /// Allows `max()` connections at once. It is called for each one, because a process's limit can change while it runs.
     #[must_use]
-    pub fn new(count: usize) -> Self {
-        Self(Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS))))
+    pub fn new(max: fn() -> usize) -> Self {
+        let used = watch::Sender::new(0);
+        Self { used, max }
     }
 
-    async fn acquire(&self) -> OwnedSemaphorePermit {
-        let permit = Arc::clone(&self.0).acquire_owned().await;
-        permit.expect("the semaphore is never closed")
+    async fn acquire(&self) -> SharedFile {
+        let mut changes = self.used.subscribe();
+        let take = |used: &mut usize| {
+            let fits = *used < (self.max)();
+            *used += usize::from(fits);
+            fits
+        };
+        while !self.used.send_if_modified(take) {
+            // A new limit sends no signal.
+            let _ = timeout(CROWDED_POLL_INTERVAL, changes.changed()).await;
+        }
+        SharedFile(self.used.clone())
+    }
+}
+
+impl Drop for SharedFile {
+    fn drop(&mut self) {
+        self.0.send_modify(|used| *used -= 1);
     }
 }
 
 /// The slots that all listeners of a server share.
 pub(crate) struct ConnectionSlots {
-    own_files: ConnectionFiles,
+    own_files: Arc<Semaphore>,
     shared_files: ConnectionFiles,
     budget: Arc<ClientBudget>,
     /// Each slot has a reference, which counts the slots in use.
@@ -51,7 +73,7 @@ impl ConnectionSlots {
         budget: Arc<ClientBudget>,
     ) -> Self {
         Self {
-            own_files: ConnectionFiles::new(reserved),
+            own_files: Arc::new(Semaphore::new(reserved)),
             shared_files,
             budget,
             sweep: Arc::default(),
@@ -64,10 +86,10 @@ impl ConnectionSlots {
             // Neither a closed connection nor a new limit sends a signal.
             sleep(CROWDED_POLL_INTERVAL).await;
         }
-        let file = tokio::select! {
+        let file: Box<dyn Send + Sync> = tokio::select! {
             biased;
-            file = self.own_files.acquire() => file,
-            file = self.shared_files.acquire() => file,
+            Ok(file) = Arc::clone(&self.own_files).acquire_owned() => Box::new(file),
+            file = self.shared_files.acquire() => Box::new(file),
         };
         ConnectionSlot {
             _file: file,
@@ -98,7 +120,7 @@ impl ConnectionSlots {
 
 /// The right to keep one connection open.
 pub(crate) struct ConnectionSlot {
-    _file: OwnedSemaphorePermit,
+    _file: Box<dyn Send + Sync>,
     is_exempt: bool,
     sweep: Arc<Notify>,
 }

@@ -445,7 +445,7 @@ fn shutdown_aborts_calls_after_drain_timeout() {
 fn connections_over_the_limit_wait_to_be_accepted() {
     block_on_with_timeout(async {
         let server =
-            start_server(|settings| settings.connection_files = crate::ConnectionFiles::new(1));
+            start_server(|settings| settings.connection_files = crate::ConnectionFiles::new(|| 1));
         let first = server.connect().await;
         first.assert_usable().await;
         let mut second = server.connect_tcp().await;

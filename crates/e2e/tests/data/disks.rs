@@ -1,6 +1,8 @@
 //! Tests for unusual disk setups: existing directories, mount points, and small or full disks.
 
 use std::fs;
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -487,6 +489,27 @@ fn wal_waits_for_a_descriptor_for_its_next_file() {
             .await
             .expect("the put ends once there are descriptors");
     });
+}
+
+/// Guards against clients that take the descriptors of peers, so that leases which followers renew expire.
+#[test]
+fn connections_follow_a_changed_open_file_limit() {
+    let Some(cluster) = TestCluster::start(&[ServerUnderTest::Kvorum], &[]) else {
+        return;
+    };
+    limit_files(&cluster, 200);
+    let mut clients = Vec::from_iter((0..200).map(|_| {
+        TcpStream::connect(cluster.client_address(0)).expect("the backlog takes a connection")
+    }));
+    get(cluster.peer_port(0), "/version").expect("descriptors are left for peers");
+
+    limit_files(&cluster, 1024);
+    let mut last = clients.pop().expect("there are clients");
+    last.set_read_timeout(Some(Duration::from_secs(30)))
+        .unwrap();
+    last.write_all(b"GET /version HTTP/1.0\r\n\r\n").unwrap();
+    let response = std::io::read_to_string(last).expect("the new limit has room");
+    assert!(response.contains("etcdserver"), "{response}");
 }
 
 fn limit_files(cluster: &TestCluster, count: u32) {

@@ -166,7 +166,7 @@ async fn member_is_not_ready_before_it_serves_grpc() {
     } = &server.opened;
     let _context = clients.enter();
     let tls = ClientPortTlsConfigs::from_config(&config).unwrap();
-    let bound = ports::bind_all_listeners(&config, None, &tls, None, clients)
+    let bound = ports::bind_all_listeners(&config, None, &tls, clients)
         .await
         .unwrap();
     let metrics = || Arc::clone(member.shared_metrics());
