@@ -161,8 +161,9 @@ impl Cell {
         match (self.how, self.victims, self.when) {
             // Hosts share their storage, network, settings and clients, so anything can fail for several at once.
             (How::Gone, Victims::Majority, When::Serving | When::Start) => true,
-            // A start may need more of a resource than serving does.
-            (How::Tight, Victims::Follower, When::Start) => matches!(
+            // A start may need more of a resource than serving does, and hosts of one size run short together.
+            (How::Tight, Victims::Follower, When::Start)
+            | (How::Tight, Victims::Majority, When::Serving) => matches!(
                 self.what,
                 What::DiskSpace | What::Inodes | What::Memory | What::OpenFiles
             ),
@@ -276,7 +277,7 @@ mod tests {
         );
         assert!(pairs(&voters).contains(&("clock", "gone")));
         let required = cells.iter().filter(|it| it.is_required()).count();
-        assert_eq!(required, 37);
+        assert_eq!(required, 41);
         assert!(
             cells.len() - required <= What::ALL.len() * When::ALL.len(),
             "{}",
@@ -286,7 +287,7 @@ mod tests {
 
     #[test]
     fn patterns_select_by_values() {
-        assert_eq!(select("inodes").len(), 7);
+        assert_eq!(select("inodes").len(), 8);
         assert_eq!(select("start/inodes,inodes/start,clock").len(), 9);
         assert_eq!(select("every/inodes/gone").len(), 16);
         for cell in select("every/inodes/gone/leader") {

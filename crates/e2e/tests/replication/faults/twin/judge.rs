@@ -102,6 +102,17 @@ pub(super) struct Exception {
     row: &'static str,
 }
 
+/// The measures that suffer while a cluster refuses writes.
+const REFUSED_WRITES: &[Measure] = &[
+    Measure::FailedCalls(Library::Go),
+    Measure::FailedCalls(Library::Jetcd),
+    Measure::BadCalls(Library::Go),
+    Measure::BadCalls(Library::Jetcd),
+    Measure::PauseMillis(Library::Go),
+    Measure::PauseMillis(Library::Jetcd),
+    Measure::BystanderOutageSeconds,
+];
+
 /// The exceptions for both clusters.
 pub(super) const EXCEPTIONS: &[Exception] = &[
     // A member that went on would acknowledge writes that its next start does not find.
@@ -155,16 +166,14 @@ pub(super) const EXCEPTIONS: &[Exception] = &[
     // Under the hosts' memory limit a segment fills within the fault. Without its file, more writes would stall the reads.
     Exception {
         cells: "inodes/gone/majority/serving",
-        measures: &[
-            Measure::FailedCalls(Library::Go),
-            Measure::FailedCalls(Library::Jetcd),
-            Measure::BadCalls(Library::Go),
-            Measure::BadCalls(Library::Jetcd),
-            Measure::PauseMillis(Library::Go),
-            Measure::PauseMillis(Library::Jetcd),
-            Measure::BystanderOutageSeconds,
-        ],
+        measures: REFUSED_WRITES,
         row: "a quorum without inodes",
+    },
+    // The space that is left is for deletes and compactions.
+    Exception {
+        cells: "disk-space/tight/majority",
+        measures: REFUSED_WRITES,
+        row: "a quorum without disk space",
     },
 ];
 
