@@ -134,7 +134,7 @@ fn shell_word<'a>(word: &'a str, placeholder: &'a str) -> &'a str {
 
 pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
     let answers_tool = (cluster.endpoints.iter()).any(|it| it.member == member.id && !it.is_proxy);
-    // A full member breaks off snapshots, which its peers take for a bad link. It has a finding of its own.
+    // A full member breaks off snapshots, which etcd and older peers take for a bad link. It has a finding of its own.
     let is_only_full = answers_tool && is_disk_full(member);
     let failure = (member.failure).filter(|it| it.is_confirmed && !is_only_full)?;
     let is_up = |it: &&MemberFacts| {

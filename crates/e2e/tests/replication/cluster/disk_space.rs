@@ -8,6 +8,8 @@ use kvorum_e2e::http;
 use kvorum_e2e::machine_time::StallTolerantStopwatch;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::small_disk::SmallDisk;
+use kvorum_e2e::warnings;
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use tokio::task::JoinSet;
 
 /// Size of the new member's disk. A snapshot must leave an eighth free, and the reserve takes as much.
@@ -42,28 +44,60 @@ fn write_large_values(cluster: &TestCluster) {
     });
 }
 
-/// The snapshot transfer must not fill the disk or raise NOSPACE, which would block writes in the whole
-/// cluster.
-#[test]
-fn snapshot_is_rejected_until_disk_space_is_freed() {
+/// Adds a learner to a single member, and waits until it has refused the snapshot.
+fn add_full_learner(test: &str) -> Option<(TestCluster, usize, SmallDisk)> {
     let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
-    let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Kvorum], &flags) else {
-        return;
-    };
+    let mut cluster = TestCluster::start(&[ServerUnderTest::Kvorum], &flags)?;
     write_large_values(&cluster);
     let member = cluster
         .add_member(ServerUnderTest::Kvorum, true)
         .expect("the binary is installed");
-    let test = "snapshot_is_rejected_until_disk_space_is_freed";
-    let Some(disk) = SmallDisk::mount_for_member(&mut cluster, member, DISK_BYTES, test) else {
-        return;
-    };
+    let disk = SmallDisk::mount_for_member(&mut cluster, member, DISK_BYTES, test)?;
     disk.add_ballast(BALLAST_BYTES);
     let log = cluster.folder().join("log").display().to_string();
     cluster.add_flags(member, &["--wal-dir", &log]);
     cluster.launch(member);
     assert!(cluster.wait_for_log_line(member, "not enough disk space for the snapshot", TIMEOUT));
     assert!(cluster.wait_for_log_line(0, "not enough disk space for the snapshot", TIMEOUT));
+    Some((cluster, member, disk))
+}
+
+/// Guards against a `cut-link` finding that stays until the streams reconnect.
+#[test]
+fn failed_snapshot_leaves_a_connected_peer_active() {
+    // Any task of the leader may complain of the limit below.
+    warnings::allow(&["*"]);
+    let test = "failed_snapshot_leaves_a_connected_peer_active";
+    let Some((cluster, _, _disk)) = add_full_learner(test) else {
+        return;
+    };
+    // This fails new transfers, and spares the open streams.
+    let limit = Rlimit {
+        current: Some(8),
+        ..getrlimit(Resource::Nofile)
+    };
+    let leader = Pid::from_raw(cluster.pid(0) as i32);
+    prlimit(leader, Resource::Nofile, limit).expect("a limit can be lowered");
+    let count = |text| {
+        let lines = cluster.log_lines(0).into_iter();
+        lines
+            .filter(|it| it.contains(text) && it.contains("snapshot") && it.contains("open files"))
+            .count()
+    };
+    cluster.poll_until("two failed transfers", || {
+        (count("failed to send database") >= 2).then_some(())
+    });
+    assert_eq!(count("peer became inactive"), 0);
+}
+
+/// The snapshot transfer must not fill the disk or raise NOSPACE, which would block writes in the whole
+/// cluster.
+#[test]
+fn snapshot_is_rejected_until_disk_space_is_freed() {
+    let test = "snapshot_is_rejected_until_disk_space_is_freed";
+    let Some((cluster, member, disk)) = add_full_learner(test) else {
+        return;
+    };
     cluster.put("meanwhile", "v");
     assert_eq!(cluster.etcdctl_ok_on(0, &["alarm", "list"]), "");
     assert!(cluster.is_running(member));

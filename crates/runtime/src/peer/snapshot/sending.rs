@@ -153,10 +153,9 @@ fn report_send_result(
                 .snapshot_send_failures
                 .with_labels(&[&label])
                 .increment();
-            match error.kind() {
-                // The peer has answered, so the link works. Only an operator or a compaction can free its space.
-                io::ErrorKind::StorageFull => kvorum_threads::sleep(no_space_retry_delay(took)),
-                _ => link.status.mark_inactive("send snapshot", error),
+            // The streams notice a broken link. If they stay open, nothing would mark an inactive peer active again.
+            if error.kind() == io::ErrorKind::StorageFull {
+                kvorum_threads::sleep(no_space_retry_delay(took));
             }
         }
     }
