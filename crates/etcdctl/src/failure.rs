@@ -107,7 +107,7 @@ const CONNECTION_ERROR_HINTS: [(&str, &str); 13] = [
     ),
     (
         "no response",
-        "The server may be frozen, overloaded, or waiting to start, join or restore; see its log.\n--dial-timeout sets how long to wait.",
+        "The server may be frozen, overloaded, at its open file limit, or waiting to start, join or restore; see its log.\n--dial-timeout sets how long to wait.",
     ),
     (
         "server preface",

@@ -159,9 +159,15 @@ impl Overview {
     /// Whether there is a quorum if one also counts the voters that may follow the leader, but cannot be relied on.
     #[must_use]
     pub fn may_have_quorum(&self) -> bool {
+        let is_unseen =
+            |id| (self.members.iter()).any(|it| it.id == id && it.health == Health::Unseen);
         let voters = self.members.iter().filter(|it| it.is_voter());
-        let following =
-            voters.filter(|it| matches!(it.health, Health::Ok | Health::CutOff | Health::Unseen));
+        let following = voters.filter(|voter| match voter.health {
+            // A leader that accepts no more clients still leads.
+            Health::NoLeader => own_answers(&self.cluster)
+                .any(|it| it.member == voter.id && it.leader.is_some_and(is_unseen)),
+            health => matches!(health, Health::Ok | Health::CutOff | Health::Unseen),
+        });
         following.count() >= self.quorum
     }
 
@@ -354,6 +360,17 @@ mod tests {
         let mut cluster = healthy();
         cluster.members.pop();
         assert!(!Overview::new(&cluster, None).is_healthy());
+    }
+
+    #[test]
+    fn followers_of_an_unseen_leader_may_have_a_quorum() {
+        let mut cluster = healthy();
+        cluster.endpoints.remove(0);
+        assert!(Overview::new(&cluster, None).may_have_quorum());
+        for endpoint in &mut cluster.endpoints {
+            endpoint.leader = None;
+        }
+        assert!(!Overview::new(&cluster, None).may_have_quorum());
     }
 
     #[test]
