@@ -292,6 +292,14 @@ impl PeerLink {
         kept
     }
 
+    pub(super) fn on_post_failed(&self, error: &io::Error) {
+        // A post can outlast the outage. Once the stream is back, no post follows that would mark the peer active again.
+        let slot = self.lock_outbox(StreamKind::Messages);
+        if !slot.as_ref().is_some_and(PeerOutbox::is_open) {
+            self.status.mark_inactive("write", error);
+        }
+    }
+
     fn record_dropped_message(&self, through: &str) {
         self.sent_failures.increment();
         if self.status.active_since().is_some() {

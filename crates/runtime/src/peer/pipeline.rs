@@ -42,24 +42,18 @@ pub(super) async fn send_queued_messages(link: Arc<PeerLink>, queue: PipelineQue
             continue;
         };
         let connection = match idle_connection.take().filter(|it| it.http.is_open()) {
-            Some(connection) => Ok(connection),
+            Some(connection) => Some(connection),
             None => tokio::select! {
-                dialed = link.dial() => dialed.map_err(Some),
-                () = stream_opened => Err(None),
+                dialed = link.dial() => dialed.inspect_err(|it| link.on_post_failed(it)).ok(),
+                () = stream_opened => None,
             },
         };
-        let mut connection = match connection {
-            Ok(connection) => connection,
-            Err(error) => {
-                if let Some(error) = error {
-                    link.status.mark_inactive("write", &error);
-                }
-                if !link.retry_on_stream_or_hold_proposal(message) {
-                    link.sent_failures.increment();
-                    link.report_unreachable();
-                }
-                continue;
+        let Some(mut connection) = connection else {
+            if !link.retry_on_stream_or_hold_proposal(message) {
+                link.sent_failures.increment();
+                link.report_unreachable();
             }
+            continue;
         };
         match post_raft_message(&link, &mut connection, &message).await {
             Ok(()) => {
@@ -70,7 +64,7 @@ pub(super) async fn send_queued_messages(link: Arc<PeerLink>, queue: PipelineQue
             Err(error) => {
                 link.urls.skip_failed_url(&connection.url);
                 link.sent_failures.increment();
-                link.status.mark_inactive("write", &error);
+                link.on_post_failed(&error);
                 link.report_unreachable();
             }
         }

@@ -12,6 +12,7 @@ mod first_links;
 mod forwarding;
 mod full_disks;
 mod hung_disks;
+mod late_posts;
 mod membership;
 mod mixed;
 mod oversized;
