@@ -59,7 +59,7 @@ const NEWEST_RELEASE: ThirdPartyProgram = ThirdPartyProgram {
     build: |directory| build_etcd(directory, "etcd-newest", &SERVER_AND_TOOLS, ETCD_NEWEST),
 };
 
-const PEERS: [ThirdPartyProgram; 22] = [
+const PEERS: [ThirdPartyProgram; 16] = [
     ThirdPartyProgram {
         name: "etcd-3.7.1",
         sources: &["go/go.mod", "go/go.sum"],
@@ -122,19 +122,6 @@ const PEERS: [ThirdPartyProgram; 22] = [
         build: fetch_promtool,
     },
     ThirdPartyProgram {
-        name: "client-python-v2",
-        sources: &[],
-        build: |directory| {
-            let packages = [
-                "python3-etcd",
-                "python3-urllib3",
-                "python3-six",
-                "python3-dnspython",
-            ];
-            unpack_debian_packages(directory, &packages).map(drop)
-        },
-    },
-    ThirdPartyProgram {
         name: "client-go",
         sources: &["go"],
         build: build_go_clients,
@@ -159,6 +146,28 @@ const PEERS: [ThirdPartyProgram; 22] = [
         },
     },
     ThirdPartyProgram {
+        name: "client-python-aetcd",
+        sources: &["python/aetcd.txt"],
+        build: |directory| create_venv_with_requirements(directory, "aetcd.txt"),
+    },
+];
+
+/// Only the full tier tests with these.
+const OTHER_CLIENTS: [ThirdPartyProgram; 6] = [
+    ThirdPartyProgram {
+        name: "client-python-v2",
+        sources: &[],
+        build: |directory| {
+            let packages = [
+                "python3-etcd",
+                "python3-urllib3",
+                "python3-six",
+                "python3-dnspython",
+            ];
+            unpack_debian_packages(directory, &packages).map(drop)
+        },
+    },
+    ThirdPartyProgram {
         name: "client-rust",
         sources: &[
             "rust/Cargo.toml",
@@ -167,11 +176,6 @@ const PEERS: [ThirdPartyProgram; 22] = [
             "python/protoc.txt",
         ],
         build: build_rust_client,
-    },
-    ThirdPartyProgram {
-        name: "client-python-aetcd",
-        sources: &["python/aetcd.txt"],
-        build: |directory| create_venv_with_requirements(directory, "aetcd.txt"),
     },
     ThirdPartyProgram {
         name: "client-python-gateway",
@@ -220,6 +224,15 @@ pub(crate) fn install_third_party_programs() -> Result<()> {
     fs::write(peers_directory().join("skipped.tsv"), skipped).context(
         "cannot write skipped.tsv, the list of third-party programs that were not installed",
     )
+}
+
+/// Installs the client libraries and programs that CI does not need.
+pub(crate) fn install_other_clients() -> Result<()> {
+    for client in &OTHER_CLIENTS {
+        let installed = client.install_if_outdated();
+        installed.with_context(|| format!("cannot install {}", client.name))?;
+    }
+    Ok(())
 }
 
 /// Builds the newest patch release of etcd 3.7 with its tools, and returns it as the tests' substitute for 3.7.1.

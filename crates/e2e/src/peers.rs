@@ -91,7 +91,7 @@ pub fn third_party_file(name: &str, file: &str) -> Option<PathBuf> {
         .find_map(|line| line.strip_prefix(name)?.strip_prefix('\t'))
         .unwrap_or(match name {
             "client-apiserver" => "not built; run `./run test apiserver-client`",
-            _ => "not installed; run `./run test peers`",
+            _ => "not installed; run `./run test peers other-clients`",
         });
     record_skip(name, reason);
     None

@@ -84,6 +84,7 @@ pub(super) const STAGES: &[Stage] = &[
         &[Tier::Full],
         peers::build_apiserver_client,
     ),
+    check("other-clients", &[Tier::Full], peers::install_other_clients),
     full_tier_tests("variants", VARIANTS),
     // A run on official etcd alone validates the test. Those of our client, tools and proxies run our code against etcd.
     full_tier_tests(
