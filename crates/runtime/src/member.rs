@@ -58,6 +58,8 @@ pub struct MemberSettings {
     pub serves_v2: bool,
     /// Whether peers get the digests of applied entries (`--kvorum-digest`).
     pub compares_digests: bool,
+    /// Whether the member is meant to stay a learner (`--kvorum-serve-as-learner`).
+    pub serves_as_learner: bool,
     /// Whether the member is on trial until it is promoted.
     pub starts_on_trial: bool,
     /// Whether gRPC health says `NOT_SERVING` during a defragmentation (`StopGRPCServiceOnDefrag`).

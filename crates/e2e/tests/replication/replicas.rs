@@ -12,6 +12,8 @@ use kvorum_e2e::peers::ServerUnderTest::{Kvorum, Official371};
 use kvorum_e2e::peers::third_party_file;
 use kvorum_e2e::process::BackgroundProcess;
 
+use crate::cluster::peer_port::send_http_request;
+
 const TIMEOUT: Duration = Duration::from_secs(120);
 const SERVE: &str = "--kvorum-serve-as-learner";
 const ADD_LEARNER: &str = "member add extra --learner --peer-urls";
@@ -152,6 +154,28 @@ fn replicas_are_not_promoted_and_leave_the_learner_slot_free() {
     let list = cluster.etcdctl_ok_on(1, &["member", "list"]);
     assert_eq!(list.matches(", true").count(), 2, "{list}");
     expect_page(&cluster, 1, "/readyz?verbose", "[+]non_learner ok");
+}
+
+/// The leader's question can come before the replica's first announcement.
+#[test]
+fn learner_that_restarts_as_a_replica_refuses_its_automatic_promotion() {
+    let Some(mut cluster) = TestCluster::start(&[Kvorum], &[]) else {
+        return;
+    };
+    let learner = cluster.add_member(Kvorum, true).expect("Kvorum is built");
+    cluster.restart(learner);
+    let port = cluster.peer_port(learner);
+    let ask = |revision: i64| {
+        let body = format!(r#"{{"revision":{revision}}}"#);
+        send_http_request(port, "GET", "/members/hashkv", &[], body.as_bytes()).1
+    };
+    let behind = "mvcc: required revision is a future revision";
+    assert_eq!(ask(i64::MAX), behind);
+
+    cluster.add_flags(learner, &[SERVE]);
+    cluster.restart(learner);
+    assert_eq!(ask(i64::MAX), "this is a read replica");
+    assert_eq!(ask(1000), behind, "corruption checks wait for a replica");
 }
 
 #[test]

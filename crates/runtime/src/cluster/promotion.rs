@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use crate::MemberHandle;
 use crate::cluster::reconfigure;
-use crate::peer::hashes::{HashError, fetch_hash_kv};
+use crate::peer::hashes::{HashError, PROMOTION_PROBE, fetch_hash_kv};
 
 /// Promotes learners until the member stops.
 pub async fn promote_caught_up_learners_periodically(member: MemberHandle) {
@@ -22,32 +22,27 @@ pub async fn promote_caught_up_learners_periodically(member: MemberHandle) {
             return;
         };
         for learner in promotion.check(local, &progress, &replicas) {
-            if !shows_hashes(&member, learner).await {
+            if !accepts_promotion(&member, learner).await {
                 continue;
             }
             match reconfigure::promote_as_leader_with_metrics(&member, learner).await {
                 Ok(_) => {
-                    info!(
-                        "promoted-member-id" = %learner,
-                        "automatically promoted a learner that has caught up"
-                    );
+                    info!("promoted-member-id" = %learner, "automatically promoted a learner that has caught up");
                 }
                 Err(error) => {
-                    warn!(
-                        "learner-member-id" = %learner, %error,
-                        "failed to automatically promote a learner that has caught up"
-                    );
+                    warn!("learner-member-id" = %learner, %error, "failed to automatically promote a learner that has caught up");
                 }
             }
         }
     }
 }
 
-/// A learner on trial shows none. The question is about a future revision, so it costs nothing.
-async fn shows_hashes(member: &MemberHandle, learner: MemberId) -> bool {
+/// The leader's own facts may be about an earlier process: a learner that has just restarted as a replica has yet to
+/// announce that.
+async fn accepts_promotion(member: &MemberHandle, learner: MemberId) -> bool {
     let (cluster, id) = (member.read_view().cluster, member.identity().cluster);
     let urls = (cluster.membership.member(learner)).map_or(&[][..], |it| &it.peer_urls);
     let timeout = member.settings().request_timeout;
-    let answer = fetch_hash_kv(&member.dialer(), urls, id, i64::MAX, timeout).await;
+    let answer = fetch_hash_kv(&member.dialer(), urls, id, PROMOTION_PROBE, timeout).await;
     matches!(answer, Err(HashError::Behind))
 }

@@ -16,6 +16,10 @@ pub(crate) const PATH: &str = "/members/hashkv";
 /// The error message of a member that has not reached the revision to be hashed.
 pub(crate) const FUTURE_REVISION: &str = "mvcc: required revision is a future revision";
 
+/// A leader asks for the hash at this revision before it promotes a learner by itself. An ordinary learner, etcd's too,
+/// answers [`FUTURE_REVISION`] at no cost. A read replica or a learner on trial refuses.
+pub(crate) const PROMOTION_PROBE: i64 = i64::MAX;
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerHash {
     pub(crate) hash: HashKv,

@@ -16,7 +16,7 @@ mod late_posts;
 mod membership;
 mod mixed;
 mod oversized;
-mod peer_port;
+pub(crate) mod peer_port;
 mod peer_tls;
 mod priority;
 mod removal;
