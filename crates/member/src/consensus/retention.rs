@@ -2,7 +2,7 @@
 //!
 //! A fixed number is not enough: under load it is used up while a member restarts or receives a snapshot, so
 //! the member needs another snapshot, again and again. The leader therefore keeps all entries that a follower
-//! lacks, until it stops making progress. Beyond [`RaftConfig::catch_up_bytes_max`], it keeps them only in the WAL. So a
+//! lacks, until it stops making progress. For an absent follower, and beyond [`RaftConfig::catch_up_bytes_max`], it keeps them only in the WAL. So a
 //! follower catches up whenever its link is faster than the writes, however long its snapshot takes.
 
 use std::collections::BTreeMap;
@@ -98,12 +98,13 @@ impl LogRetention {
         }
     }
 
-    /// The index after which followers need all entries in memory, if any do.
+    /// The index after which followers need all entries in memory, if any do. An absent follower is left to the WAL, whose
+    /// reads yield to writes. From memory, its whole backlog would be sent at once, and delay the other followers.
     pub(super) fn needed_after(&self, now: u64, trimmed: u64, config: &RaftConfig) -> Option<u64> {
         let election = config.election_ticks as u64;
         let is_awaited = |follower: &&FollowerPosition| {
             let needs_snapshot = (1..trimmed).contains(&follower.index);
-            (follower.is_present(now, config) || config.keeps_log_for_absent)
+            follower.is_present(now, config)
                 && !needs_snapshot
                 && now <= follower.advanced_at + PROGRESS_WAIT_ELECTIONS * election
         };
