@@ -11,7 +11,9 @@ use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::SingleMemberServer;
 use kvorum_e2e::warnings::{self, causes};
-use kvorum_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+use kvorum_proto::etcdserverpb::{
+    CompactionRequest, CompactionResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+};
 use kvorum_storage::checkpoint::{ListedSegment, Manifest};
 use prost::Message;
 
@@ -269,6 +271,48 @@ fn reading_corrupt_value_stops_the_server() {
         assert!(!server.wait_exit().0.success());
         let log = server.log_lines().join("\n");
         assert!(log.contains(&file_name(&segment)), "{log}");
+    }
+}
+
+fn overwrite_and_compact(server: &SingleMemberServer, key: u32) -> Result<(), RawGrpcError> {
+    block_on(async {
+        let connection = RawGrpcConnection::open(server.port()).await?;
+        let key = format!("large-{key}");
+        let request = CompactionRequest {
+            revision: connection.put_value_of_size(&key, 1 << 20).await?,
+            physical: true,
+        };
+        let response = connection.call("etcdserverpb.KV/Compact", &request).await;
+        response.map(|_: CompactionResponse| ())
+    })
+}
+
+/// A damaged value shows whether a compaction reads it.
+#[test]
+fn compaction_after_a_restart_skips_the_values_with_saved_hashes() {
+    warnings::allow(causes::DAMAGE);
+    for keeps_hashes in [true, false] {
+        let flags = ["--snapshot-count=60", FLAGS[1]];
+        let mut server =
+            SingleMemberServer::start(ServerUnderTest::Kvorum, &flags).expect("Kvorum is built");
+        for key in 0..20 {
+            overwrite_and_compact(&server, key).expect("nothing is damaged");
+        }
+        // A compaction hashes the segments that are written by then, and a checkpoint saves the hashes.
+        let hashes = server.data_directory().join("member/state/hashes");
+        let header_bytes = "kvorum-hashes 1\n".len() as u64;
+        wait_until("saved hashes", || {
+            overwrite_and_compact(&server, 19).expect("nothing is damaged");
+            put_keys(&server, 60);
+            hashes.metadata().is_ok_and(|it| it.len() > header_bytes)
+        });
+        server.terminate();
+        assert!(flip_bit(&segments_in_manifest(&server)[0], 9 << 19));
+        if !keeps_hashes {
+            fs::remove_file(hashes).expect("a file");
+        }
+        server.restart();
+        assert_eq!(overwrite_and_compact(&server, 1).is_ok(), keeps_hashes);
     }
 }
 
