@@ -165,18 +165,11 @@ async fn download_and_verify(
     let mut bar = has_bar.then(|| Progress::bytes("Downloading", snapshot.remaining_bytes()));
     let mut verifier = ChecksumVerifier::new();
     loop {
-        let next = client
-            .within_timeout(SNAPSHOT_METHOD, snapshot.next())
-            .await;
-        let bytes = match next {
-            Ok(Some(bytes)) => bytes,
-            Ok(None) => break,
-            Err(error) => {
-                failure::log_timeout_details(&error);
-                return Err(snapshot_save_error(format!(
-                    "could not write snapshot: {error}"
-                )));
-            }
+        let next = client.within_timeout(SNAPSHOT_METHOD, snapshot.next());
+        let next = next.await.inspect_err(failure::log_timeout_details);
+        let failed = |error| snapshot_save_error(format!("could not write snapshot: {error}"));
+        let Some(bytes) = next.map_err(failed)? else {
+            break;
         };
         output.write(&bytes).await?;
         verifier.hash_chunk(&bytes);
