@@ -174,8 +174,8 @@ fn tables_show_medians_ratios_and_missing_values() {
     for line in [
         "| what put does | 1000 | 250 | 4.00 | 100 | 400 | 0.25 | 1.00 | 1.00 | 1.50 | 1.50 | 0.50 | 0.50 |",
         "| what churn does: *busy* | 25.0 | - | - |",
-        "| what put does | until its end | s | 2.00 | 4.00 | 0.50 |",
-        "| what churn does | until its end | s | - | - | - |",
+        "| what put does | until its end, s | 2.00 | 4.00 | 0.50 |",
+        "| what churn does | until its end, s | - | - | - |",
         "- put, B, round 2: it ended",
         "- Lowest throughput ratio A/B: 4.00 (what put does).",
     ] {
@@ -244,7 +244,8 @@ fn summary_replaces_only_the_results_section() {
     assert!(page.starts_with("Intro\n## Results\n"), "{page}");
     assert!(page.ends_with("\n## Method\nText\n"), "{page}");
     assert!(
-        page.contains("| what put does |") && !page.contains("stale"),
+        page.contains("| what put does | 1000 | 4.00 | 100 | 0.25 | 0.25 |")
+            && !page.contains("stale"),
         "{page}"
     );
     assert_eq!(replace_results_section("Intro\n", &results), None);

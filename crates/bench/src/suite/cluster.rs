@@ -162,16 +162,8 @@ fn leader_sigterm_scenario(size: SuiteSize) -> ScenarioSpec {
     };
     let description = format!("leader SIGTERM with a put every 2 ms, {times} times");
     ScenarioSpec::new("leader-term", &description, run_round)
-        .with_figure(
-            "gap",
-            "longest time without an acknowledged put, median",
-            "ms",
-        )
-        .with_figure(
-            "gap_max",
-            "longest time without an acknowledged put, maximum",
-            "ms",
-        )
+        .with_figure("gap", "longest pause, median", "ms")
+        .with_figure("gap_max", "longest pause, maximum", "ms")
         .with_figure("errors", "total client-visible errors", "")
         .single_round()
 }
