@@ -167,7 +167,7 @@ fn grow_and_churn(endpoint: &ServerEndpoint, keys: u64) -> Result<()> {
 }
 
 /// Polls a metric, because a physical compaction would exceed the server's request timeout.
-fn compact_and_wait(endpoint: &ServerEndpoint) -> Result<()> {
+pub(super) fn compact_and_wait(endpoint: &ServerEndpoint) -> Result<()> {
     const FINISHED: &str = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count";
     let (began, before) = (Instant::now(), api::read_metric(endpoint, FINISHED)?);
     let (_, revision) = api::key_count_and_revision(endpoint)?;

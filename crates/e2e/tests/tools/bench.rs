@@ -339,8 +339,8 @@ fn bench_compare_times_every_wait_at_two_sizes() {
         }
     }
     let figures = &raw["turns"][0]["outcome"]["figures"];
-    assert_eq!(figures["keys"], 2000.0);
-    assert_eq!(figures["keys_tenth"], 200.0);
+    assert_eq!(figures["keys"], 2100.0);
+    assert_eq!(figures["keys_tenth"], 300.0);
     let row = page.lines().find(|it| it.starts_with("| restart |"));
     assert!(row.is_some_and(|it| !it.contains(" - ")), "{page}");
 }

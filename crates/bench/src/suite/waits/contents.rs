@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use crate::keys::KeySpace;
 use crate::servers::{LocalCluster, LocalClusterConfig};
-use crate::suite::scale::pods;
+use crate::suite::scale::{compact_and_wait, pods};
 use crate::{api, load, usage};
 
 /// The nodes of a small Kubernetes cluster. The key length keeps them apart from the other keys.
@@ -32,18 +32,20 @@ impl Contents {
         let servers = LocalCluster::start(setup)?;
         let target = servers.target_all_members();
         let scaled = |keys: f64| ((keys * share).round() as u64).max(1);
+        let keys = match self {
+            Self::LargeValues => scaled(400_000.0),
+            Self::SmallKeys => scaled(5_000_000.0),
+        };
         match self {
             Self::LargeValues => {
-                let keys = KeySpace::with_short_keys(scaled(400_000.0), 2500);
-                load::preload_distinct_values(keys, &target)?;
+                load::preload_distinct_values(KeySpace::with_short_keys(keys, 2500), &target)?;
             }
-            Self::SmallKeys => {
-                let keys = scaled(5_000_000.0);
-                pods::write_in_bulk(target.first_endpoint()?, 0..keys, pods::put)?;
-                // The few large transactions alone would be replayed at each start.
-                load::preload_keys(HEARTBEATS, CHECKPOINT_ENTRIES.min(keys), &target)?;
-            }
+            Self::SmallKeys => pods::write_in_bulk(target.first_endpoint()?, 0..keys, pods::put)?,
         }
+        // Every real store has been compacted, and conversions must then find out which records have survived.
+        compact_and_wait(target.first_endpoint()?)?;
+        // These writes bring a checkpoint. Without it, each start would replay the bulk writes and the compaction.
+        load::preload_keys(HEARTBEATS, CHECKPOINT_ENTRIES.min(keys), &target)?;
         usage::wait_for_background_writes(|| usage::disk_bytes_written(&target.pids));
         Ok(servers)
     }

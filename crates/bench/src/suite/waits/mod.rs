@@ -91,6 +91,8 @@ pub(super) fn scenario_groups() -> Vec<ScenarioGroup> {
         .with_large_quota()
         // Progress is logged at this level.
         .with_flag("--log-level=info")
+        // The default pauses would only lengthen the preparation. Zero means the default.
+        .with_flag("--compaction-sleep-interval=1ns")
         .with_flag(&format!("--max-txn-ops={}", pods::TXN_OPERATIONS));
     vec![ScenarioGroup { fixture, scenarios }]
 }
