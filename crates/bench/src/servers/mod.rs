@@ -397,11 +397,20 @@ impl LocalCluster {
     }
 
     pub(crate) fn remove_newest_member(&mut self) -> Result<()> {
-        let index = self.members.len() - 1;
+        self.remove_member(self.members.len() - 1, 0)
+    }
+
+    /// The others move up by one index.
+    pub(crate) fn remove_first_member(&mut self) -> Result<()> {
+        self.remove_member(0, 1)?;
+        self.wait_for_leader().map(drop)
+    }
+
+    fn remove_member(&mut self, index: usize, through: usize) -> Result<()> {
         let status = api::status(&self.members[index].client, START_TIMEOUT)?;
         let id = status.header.unwrap_or_default().member_id;
         // Any member forwards the removal to the leader.
-        api::member_remove(&self.members[0].client, id)?;
+        retry_until_connected(|| api::member_remove(&self.members[through].client, id))?;
         let mut member = self.members.remove(index);
         // The member may already have exited after learning of its removal.
         let _ = member.kill();

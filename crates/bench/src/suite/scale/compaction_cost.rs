@@ -62,12 +62,11 @@ fn run_round(context: &mut ScenarioContext<'_>, versions: u64) -> Result<RoundOu
         pods::put,
     )?;
     let joiner = context.servers.register_voter()?;
-    let pid = context.servers.spawn_member(joiner, "existing")?;
+    context.servers.spawn_member(joiner, "existing")?;
     context.servers.wait_for_first_read(joiner)?;
-    let joined = measure_compaction(&TargetServers {
-        pids: vec![pid],
-        ..context.servers.target_member(joiner)
-    })?;
+    // The other figures are those of a single member. A second one that compacts too would slow this one's core.
+    context.servers.remove_first_member()?;
+    let joined = measure_compaction(&context.servers.target_all_members())?;
     let highest = large.max(scattered).max(restarted).max(joined);
     Ok(RoundOutcome::default()
         .with_figure("small", small)
@@ -75,7 +74,7 @@ fn run_round(context: &mut ScenarioContext<'_>, versions: u64) -> Result<RoundOu
         .with_figure("scattered", scattered)
         .with_figure("restarted", restarted)
         .with_figure("joined", joined)
-        .with_figure("snapshots", context.servers.snapshots_received(joiner)?)
+        .with_figure("snapshots", context.servers.snapshots_received(0)?)
         .with_figure("ratio", highest / small))
 }
 
