@@ -328,7 +328,7 @@ fn fuzz_bolt(bytes: &[u8]) -> bool {
 fn import_database(bytes: &[u8]) -> Result<(), BackendImportError> {
     let reader = BoltReader::open(bytes)?;
     BackendMetadata::read(&reader)?;
-    let mut records = KeyBucketReader::new(&reader)?;
+    let mut records = KeyBucketReader::new(&reader, "Reading")?;
     while records.next()?.is_some() {}
     Ok(())
 }

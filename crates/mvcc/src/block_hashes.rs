@@ -114,6 +114,12 @@ impl BlockHashes {
         block.dead |= 1 << (row - rows.start);
     }
 
+    /// Whether `row` is known not to be dead. That tells nothing about a tombstone.
+    pub(crate) fn is_live(&self, row: usize) -> bool {
+        let dead = self.blocks[row / self.block_rows].dead_rows();
+        dead.is_some_and(|dead| dead >> (row % self.block_rows) & 1 == 0)
+    }
+
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.put_u8(self.block_rows as u8);
         for block in self.blocks.iter() {

@@ -156,7 +156,11 @@ impl Store {
         self.view.compacted = revision;
         // Nothing marks the records that die here.
         self.segments.block_hashes.clear();
-        let mut scan = ChangeScan::new(0..=revision);
+        // Only a change that frees bytes removes anything, and etcd's own compactions have left few of those.
+        let written = self.view.log.segments().map_while(|(_, segment)| segment);
+        let clean = written.take_while(|it| it.bytes_freed_by_compacting(0..=revision) == Ok(0));
+        let first = clean.last().map_or(0, |it| it.last_revision().main + 1);
+        let mut scan = ChangeScan::new(first..=revision);
         let mut progress = Progress::items("Compacting", "records", 0);
         loop {
             let batch = scan.next_batch(&self.view.log, SYNC_COMPACTION_BATCH)?;

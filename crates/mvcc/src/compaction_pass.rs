@@ -45,8 +45,4 @@ impl CompactionPass {
     pub(crate) fn is_removing(&self) -> bool {
         matches!(self.stage, CompactionStage::Remove { .. })
     }
-
-    pub(crate) fn is_invalidating_hashes(&self) -> bool {
-        matches!(self.stage, CompactionStage::InvalidateHashes { .. })
-    }
 }

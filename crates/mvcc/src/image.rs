@@ -12,7 +12,6 @@ use kvorum_storage::segment::{KeyTableRow, MergedKeyTables, Segment, SegmentDama
 use thiserror::Error;
 
 use crate::block_hashes::BlockHashes;
-use crate::compaction_pass::CompactionPass;
 use crate::hash::{RecentCompactionHashes, SegmentHash};
 use crate::index::{IndexLoader, IndexTotals, KeyHistory, KeyIndex};
 use crate::record_log::RecordLog;
@@ -119,25 +118,15 @@ impl Store {
     pub fn checkpoint_image(&mut self) -> StoreImage {
         self.seal_active_run();
         // Cached segment hashes may be stale until every pending compaction has finished invalidating them.
-        let sections = if self
-            .passes
-            .iter()
-            .any(CompactionPass::is_invalidating_hashes)
-        {
-            Vec::new()
-        } else {
-            self.segments
-                .cached_hashes()
-                .map(SegmentCompactionHash::new)
-                .collect()
-        };
+        let is_current = !self.is_invalidating_hashes();
+        let sections = self.segments.cached_hashes().filter(|_| is_current);
         StoreImage {
             current_revision: self.view.current,
             compact_revision: self.view.compacted,
             sizes: self.view.sizes,
             hashes: self.view.compaction_hashes.finished_hashes(),
             segments: self.view.log.segments().map(|(id, _)| id).collect(),
-            segment_hashes: sections,
+            segment_hashes: sections.map(SegmentCompactionHash::new).collect(),
             block_hashes: Bytes::new(),
             next_segment: SegmentId(self.segments.next_id),
         }

@@ -1,14 +1,11 @@
 //! Imports the records of an etcd database file.
 
-use bytes::Buf;
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::mvccpb::KeyValue;
 use kvorum_storage::segment::SegmentDamage;
-use prost::Message as _;
 use thiserror::Error;
 
 use crate::btree::KeyRef;
-use crate::record_arena::RecordArena;
 use crate::store::Store;
 use crate::{KvRecord, Revision};
 
@@ -23,7 +20,7 @@ pub enum RecordImportError {
         /// The previous record's revision.
         last: Revision,
     },
-    /// The value is not a valid `KeyValue` for its revision.
+    /// The pair is not valid for its revision.
     #[error("etcd database record at revision {at} is malformed: {reason}")]
     Malformed {
         /// The record's revision.
@@ -50,7 +47,7 @@ impl Store {
         &mut self,
         at: Revision,
         is_tombstone: bool,
-        stored: impl Buf,
+        pair: &KeyValue,
     ) -> Result<(), RecordImportError> {
         if let Some(last) = self.view.log.last_revision().filter(|last| *last >= at) {
             return Err(RecordImportError::OutOfOrder { found: at, last });
@@ -61,11 +58,8 @@ impl Store {
                 "the record's main or sub revision is out of range",
             ));
         }
-        let is_empty = !stored.has_remaining();
-        let pair =
-            KeyValue::decode(stored).map_err(|_| malformed("not a valid KeyValue message"))?;
         let record = match is_tombstone {
-            false if is_empty => KvRecord::revision_bump(at),
+            false if *pair == KeyValue::default() => KvRecord::revision_bump(at),
             _ if pair.key.is_empty() => return Err(malformed("the record's key is empty")),
             true => KvRecord::tombstone(&pair.key, at, &mut self.record_arena),
             false if pair.mod_revision != at.main => {
@@ -74,7 +68,11 @@ impl Store {
                 ));
             }
             false if pair.version <= 0 => return Err(malformed("key version is not positive")),
-            false => record_from_key_value(&pair, at, &mut self.record_arena),
+            false => {
+                let (key, arena) = (KeyRef::from_slice(&pair.key), &mut self.record_arena);
+                let (lease, create) = (LeaseId(pair.lease), pair.create_revision);
+                KvRecord::new_put(key, &pair.value, lease, create, at, pair.version, arena)
+            }
         };
         if at.main > self.view.current {
             self.seal_if_full();
@@ -99,10 +97,4 @@ impl Store {
         }
         Ok(())
     }
-}
-
-fn record_from_key_value(pair: &KeyValue, at: Revision, arena: &mut RecordArena) -> KvRecord {
-    let (key, value) = (KeyRef::from_slice(&pair.key), &pair.value);
-    let (lease, create) = (LeaseId(pair.lease), pair.create_revision);
-    KvRecord::new_put(key, value, lease, create, at, pair.version, arena)
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf as _, BufMut as _};
 use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, Segment, SegmentId};
 
+use crate::Revision;
 use crate::block_hashes::BlockHashes;
 use crate::store::Store;
 
@@ -19,12 +20,18 @@ const UNSAVED_DIVISOR: u64 = 16;
 
 /// The block hashes of a store at one moment. They can be encoded on any thread.
 #[derive(Clone, Debug, Default)]
-pub struct SavedHashes(Vec<(u64, Segment, BlockHashes)>);
+pub struct SavedHashes {
+    /// Each with its position among all runs.
+    segments: Vec<(u64, Segment, BlockHashes)>,
+    /// False while a compaction has yet to mark the records that it removes.
+    are_deaths_marked: bool,
+}
 
 impl SavedHashes {
     /// Encodes them in one part per segment. For a snapshot, `first` is the ID that its first segment gets.
     pub fn encode(&self, first: Option<SegmentId>) -> impl Iterator<Item = Vec<u8>> {
-        let records = self.0.iter().map(move |(position, segment, blocks)| {
+        let segments = self.segments.iter();
+        let records = segments.map(move |(position, segment, blocks)| {
             let id = first.map_or(segment.id(), |it| SegmentId(it.0 + position));
             let mut body = id.0.to_le_bytes().to_vec();
             body.put_u32_le(segment.checksum_with_id(id));
@@ -33,6 +40,17 @@ impl SavedHashes {
             [head.as_flattened(), &body].concat()
         });
         std::iter::once(HEADER.to_vec()).chain(records)
+    }
+
+    /// Whether the put at `at` is known to have survived the last compaction. If not, only the index can tell.
+    pub(crate) fn has_live_put(&self, at: Revision) -> bool {
+        let next = self
+            .segments
+            .partition_point(|it| it.1.last_revision() < at);
+        let found = self.segments.get(next).filter(|_| self.are_deaths_marked);
+        found.is_some_and(|(_, it, blocks)| {
+            it.first_revision() <= at && blocks.is_live(it.lower_bound(at))
+        })
     }
 }
 
@@ -44,7 +62,10 @@ impl Store {
             let blocks = self.segments.block_hashes.get(&id)?;
             Some((position, segment?.clone(), blocks.clone()))
         });
-        SavedHashes(hashed.collect())
+        SavedHashes {
+            segments: hashed.collect(),
+            are_deaths_marked: !self.is_invalidating_hashes(),
+        }
     }
 
     /// Returns the hashes if they are worth saving. `listed` are the segments of the newest durable checkpoint.
@@ -57,7 +78,7 @@ impl Store {
         self.segments.unsaved_hashed_bytes = 0;
         // After a crash, another segment may get the ID of one that no checkpoint has covered.
         let (mut hashes, newest) = (self.block_hashes(), *listed.iter().max()?);
-        hashes.0.retain(|(_, segment, _)| segment.id() <= newest);
+        hashes.segments.retain(|it| it.1.id() <= newest);
         Some(hashes)
     }
 

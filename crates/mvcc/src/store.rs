@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use kvorum_storage::segment::SegmentId;
 
-use crate::compaction_pass::CompactionPass;
+use crate::compaction_pass::{CompactionPass, CompactionStage};
 use crate::index::AppendedChange;
 use crate::record_arena::RecordArena;
 use crate::segment_tracker::{LiveDataSize, SegmentTracker};
@@ -69,6 +69,12 @@ impl Store {
     /// Whether compacted history is still to be removed.
     pub fn is_compacting(&self) -> bool {
         !self.passes.is_empty()
+    }
+
+    /// Whether a pending compaction has yet to find out which records it removes.
+    pub(crate) fn is_invalidating_hashes(&self) -> bool {
+        let mut stages = self.passes.iter().map(|it| &it.stage);
+        stages.any(|it| matches!(it, CompactionStage::InvalidateHashes { .. }))
     }
 
     /// Returns the operation counters.

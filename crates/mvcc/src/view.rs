@@ -17,7 +17,8 @@ use crate::record::RecordSummary;
 use crate::record_log::{LengthOrSummary, RecordLog};
 use crate::revision::{NEVER_COMPACTED, REVISION_FIRST};
 use crate::{
-    ChangeMeta, DbSize, EventBatch, HashKv, Interval, KeyEvent, KvRecord, Revision, StoreReadError,
+    ChangeMeta, DbSize, EventBatch, HashKv, Interval, KeyEvent, KvRecord, Revision, SavedHashes,
+    StoreReadError,
 };
 
 /// The state of the store at one moment. A clone costs a few reference counts.
@@ -315,14 +316,18 @@ impl View {
         self.records_from(Revision::default())
     }
 
-    /// Like [`View::records`], but borrowed and in the form of etcd's database file.
-    pub fn db_records(&self) -> impl Iterator<Item = Result<DbRecord<'_>, SegmentDamage>> {
+    /// Like [`View::records`], but borrowed and in the form of etcd's database file. `hashes` must be empty, or
+    /// captured together with this view.
+    pub fn db_records<'a>(
+        &'a self,
+        hashes: &'a SavedHashes,
+    ) -> impl Iterator<Item = Result<DbRecord<'a>, SegmentDamage>> {
         self.log.record_summaries().filter_map(move |summary| {
             let (at, summary) = match summary {
                 Ok(summary) => summary,
                 Err(damage) => return Some(Err(damage)),
             };
-            let exists = self.survives_compaction(at, &summary);
+            let exists = self.is_kept(at, &summary, hashes);
             exists.then_some(Ok(DbRecord {
                 mod_revision: at,
                 is_tombstone: summary.is_tombstone,
@@ -333,7 +338,10 @@ impl View {
 
     /// Returns the sizes of [`View::db_records`]. Skips checksums, so sizes may be wrong for records that
     /// [`View::db_records`] reports as corrupt.
-    pub fn db_record_lengths(&self) -> impl Iterator<Item = Result<DbRecordLength, SegmentDamage>> {
+    pub fn db_record_lengths(
+        &self,
+        hashes: &SavedHashes,
+    ) -> impl Iterator<Item = Result<DbRecordLength, SegmentDamage>> {
         self.log
             .record_lengths(self.compacted)
             .filter_map(move |item| {
@@ -348,7 +356,7 @@ impl View {
                     }
                     Err(damage) => return Some(Err(damage)),
                 };
-                let exists = self.survives_compaction(at, &summary);
+                let exists = self.is_kept(at, &summary, hashes);
                 exists.then_some(Ok(DbRecordLength {
                     is_tombstone: summary.is_tombstone,
                     pair_bytes: summary.stored.len(),
@@ -356,9 +364,11 @@ impl View {
             })
     }
 
-    fn survives_compaction(&self, at: Revision, summary: &RecordSummary<'_>) -> bool {
-        self.index
-            .change_survives_compaction(summary.key, at, summary.is_tombstone, self.compacted)
+    fn is_kept(&self, at: Revision, record: &RecordSummary<'_>, hashes: &SavedHashes) -> bool {
+        let (index, compacted) = (&self.index, self.compacted);
+        // A lookup in revision order misses the CPU cache, and would take longer than the rest of an export.
+        (at.main <= compacted && !record.is_tombstone && hashes.has_live_put(at))
+            || index.change_survives_compaction(record.key, at, record.is_tombstone, compacted)
     }
 
     /// Like [`View::records`], from `start` on.

@@ -128,11 +128,9 @@ pub fn verify_checksum(vfs: &OsVfs, path: &Path) -> Result<Checksum, CheckError>
 /// # Errors
 /// The database is damaged.
 pub fn newest_revision<S: ReadAt>(file: &BoltReader<S>) -> Result<i64, BackendImportError> {
-    let mut changes = KeyBucketReader::new(file)?;
-    let (mut newest, mut progress) = (0, Progress::bytes("Checking the records", 0));
+    let (mut changes, mut newest) = (KeyBucketReader::new(file, "Checking the records")?, 0);
     while let Some(change) = changes.next()? {
         newest = change.revision.main;
-        progress.add(change.stored.len());
     }
     Ok(newest)
 }
@@ -147,11 +145,9 @@ type Keys = BTreeSet<Box<[u8]>>;
 pub fn read_keys<S: ReadAt>(file: &BoltReader<S>) -> Result<(i64, Keys), BackendImportError> {
     // Each key is a copy. A slice of its record would keep the value in memory.
     let (mut revision, mut keys) = (0, BTreeSet::new());
-    let mut progress = Progress::bytes("Reading the keys", 0);
-    let mut changes = KeyBucketReader::new(file)?;
+    let mut changes = KeyBucketReader::new(file, "Reading the keys")?;
     while let Some(change) = changes.next()? {
         revision = change.revision.main;
-        progress.add(change.stored.len());
         if change.is_tombstone {
             keys.remove(&change.pair.key[..]);
         } else {

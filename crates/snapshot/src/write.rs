@@ -10,7 +10,6 @@ use kvorum_proto::progress::Progress;
 use kvorum_storage::vfs::{BufferedFileWriter, FILE_MODE, OpenMode, OsVfs, Vfs as _};
 
 const CHUNK_BYTES: usize = 1 << 20;
-const STEP_ITEMS: usize = 10_000;
 
 /// Writes `unfinished`, and renames it to `path` once it is durable.
 ///
@@ -33,13 +32,9 @@ pub fn write(state: &Apply, output: &mut dyn Write) -> io::Result<()> {
     let backend = BackendExport::new(state)
         .with_cluster_format_version()
         .without_alarms();
-    let mut sizer = BackendSizer::new(&backend);
-    let mut progress = Progress::items("Planning the snapshot", "records", 0);
-    while sizer.step(STEP_ITEMS).map_err(io::Error::other)? {
-        progress.add(STEP_ITEMS);
-    }
-    let layout = sizer.finish().map_err(io::Error::other)?;
-    progress = Progress::bytes("Writing the snapshot", layout.file_bytes());
+    let layout = BackendSizer::new(&backend).finish();
+    let layout = layout.map_err(io::Error::other)?;
+    let mut progress = Progress::bytes("Writing the snapshot", layout.file_bytes());
     let mut encoder = BackendEncoder::new(&backend, layout).map_err(io::Error::other)?;
     std::thread::scope(|scope| {
         let (sender, chunks) = std::sync::mpsc::sync_channel::<Vec<u8>>(1);

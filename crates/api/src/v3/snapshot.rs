@@ -18,7 +18,7 @@ use bytes::{Bytes, BytesMut};
 use kvorum_member::apply::RequestError;
 use kvorum_member::backend::{BackendEncoder, BackendError, BackendExport, BackendSizer};
 use kvorum_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use kvorum_storage::bolt::{BoltWriteError, FileLayout};
+use kvorum_storage::bolt::FileLayout;
 use kvorum_threads::JoinHandle;
 use kvorum_threads::Mutex;
 use prost::Message as _;
@@ -43,14 +43,16 @@ const CHUNK_BYTES: usize = 4 * BLOB_BYTES;
 /// Snapshot bytes encoded per step while no client is writing. Each chunk wakes the connection and the client
 /// once.
 const LARGE_CHUNK_BYTES: usize = 2 * CHUNK_BYTES;
-/// Snapshot chunks are hashed in batches to reduce thread wakeups. At most one batch is queued.
-const HASH_BATCH_BYTES: usize = 4 * CHUNK_BYTES;
+/// Chunks that may wait for the hashing thread, so that it does not run dry while the encoder wakes up.
+const UNHASHED_CHUNKS_MAX: usize = 4;
 /// The field number of `blob` in [`SnapshotResponse`].
 const BLOB_FIELD: u32 = 3;
 /// Maximum size of a field's tag and length prefix.
 const FIELD_HEAD_BYTES: usize = 6;
 /// Key-value pairs measured for the snapshot's size between two checks for a disconnected client.
 const SIZED_ITEMS_MAX: usize = 1024;
+/// Sizing yields to writes only for this long. The client hears nothing meanwhile, and `etcdctl` gives up after 30 s.
+const SIZING_YIELD_MAX: Duration = Duration::from_secs(5);
 /// How long a client may take to drain half of its queued snapshot data
 /// ([`STREAM_QUEUED_BYTES_MAX`](kvorum_transport::STREAM_QUEUED_BYTES_MAX)).
 const STALL_MAX: Duration = Duration::from_secs(60);
@@ -148,15 +150,9 @@ enum SnapshotSendError {
 
 impl From<BackendError> for SnapshotSendError {
     fn from(error: BackendError) -> Self {
-        match error {
-            BackendError::Write(error) => error.into(),
-            BackendError::Damaged(damage) => Self::Failed(to_grpc_status(damage.into())),
+        if let BackendError::Damaged(damage) = error {
+            return Self::Failed(to_grpc_status(damage.into()));
         }
-    }
-}
-
-impl From<BoltWriteError> for SnapshotSendError {
-    fn from(error: BoltWriteError) -> Self {
         let text =
             format!("etcdserver: cannot encode the snapshot as a bbolt database file: {error}");
         Self::Failed(Status::new(Code::Internal, text))
@@ -213,7 +209,7 @@ fn send_database_and_hash(
         "sending database snapshot to client"
     );
     let mut remaining_bytes = total_bytes;
-    let mut hash = BackgroundHasher::start()?;
+    let hash = BackgroundHasher::start()?;
     let buffers = Arc::new(ChunkBufferPool::default());
     let mut encoding = BackendEncoder::new(backend, layout)?;
     let mut chunk_bytes = CHUNK_BYTES;
@@ -296,45 +292,29 @@ impl Drop for PooledChunkBuffer {
 
 /// Hashes the snapshot file on a second thread, because hashing costs as much as everything else combined.
 struct BackgroundHasher {
-    /// Chunks not yet sent to the hashing thread.
-    chunks: Vec<Bytes>,
-    sender: SyncSender<Vec<Bytes>>,
+    sender: SyncSender<Bytes>,
     thread: JoinHandle<Digest>,
 }
 
 impl BackgroundHasher {
     fn start() -> Result<Self, SnapshotSendError> {
-        let (sender, batches) = sync_channel::<Vec<Bytes>>(1);
+        let (sender, chunks) = sync_channel::<Bytes>(UNHASHED_CHUNKS_MAX);
         let thread = kvorum_threads::spawn("snapshot-hash", move || {
             let mut hash = Context::new(&SHA256);
-            for chunks in batches {
-                chunks.iter().for_each(|chunk| hash.update(chunk));
-            }
+            chunks.iter().for_each(|chunk| hash.update(&chunk));
             hash.finish()
         });
-        Ok(Self {
-            chunks: Vec::new(),
-            sender,
-            thread: thread
-                .map_err(|error| SnapshotSendError::Failed(thread_spawn_error(&error)))?,
-        })
+        let thread = thread.map_err(|it| SnapshotSendError::Failed(thread_spawn_error(&it)))?;
+        Ok(Self { sender, thread })
     }
 
     /// Adds a chunk to the hash. Blocks while the hashing thread is too far behind.
-    fn update(&mut self, chunk: &Bytes) {
-        self.chunks.push(chunk.clone());
-        if self.chunks.iter().map(Bytes::len).sum::<usize>() >= HASH_BATCH_BYTES {
-            self.flush_batch();
-        }
-    }
-
-    fn flush_batch(&mut self) {
+    fn update(&self, chunk: &Bytes) {
         // Fails only if the thread panicked, which stops the member.
-        let _ = self.sender.send(std::mem::take(&mut self.chunks));
+        let _ = self.sender.send(chunk.clone());
     }
 
-    fn finish(mut self) -> Result<Digest, SnapshotSendError> {
-        self.flush_batch();
+    fn finish(self) -> Result<Digest, SnapshotSendError> {
         drop(self.sender);
         let text = "etcdserver: failed to compute the snapshot hash";
         let lost = |_| SnapshotSendError::Failed(Status::new(Code::Internal, text.to_owned()));
@@ -351,13 +331,16 @@ fn compute_file_layout(
     backend: &BackendExport,
     reader: &mut SnapshotRecipient<impl FnMut(Duration)>,
 ) -> Result<FileLayout, SnapshotSendError> {
-    let mut sizing = BackendSizer::new(backend);
+    let (mut sizing, started) = (BackendSizer::new(backend), Instant::now());
     while sizing.step(SIZED_ITEMS_MAX)? {
         if reader.replies.is_closed() {
             return Err(SnapshotSendError::ClientDisconnected);
         }
-        reader.throttle.sleep_if_writes_active();
+        if started.elapsed() < SIZING_YIELD_MAX {
+            reader.throttle.sleep_if_writes_active();
+        }
     }
+    reader.throttle.restart_step();
     Ok(sizing.finish()?)
 }
 

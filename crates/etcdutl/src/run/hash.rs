@@ -10,7 +10,6 @@ use kvorum_member::backend::import::{
     BackendImportError, BackendMetadata, ImportedRecord, KeyBucketReader,
 };
 use kvorum_mvcc::{HashKv, Revision};
-use kvorum_proto::progress::Progress;
 use kvorum_storage::bolt::schema::{self, RevisionKey};
 use kvorum_storage::bolt::{BoltReader, ReadAt};
 
@@ -50,10 +49,8 @@ fn hash_at_revision<S: ReadAt>(
     // The last change of each key up to `revision`, and whether it is a deletion. The keys are copies, because
     // a slice of a record would keep its value in memory.
     let mut newest = BTreeMap::<Box<[u8]>, _>::new();
-    let mut progress = Progress::bytes("Reading the keys", 0);
-    let mut changes = KeyBucketReader::new(file)?;
+    let mut changes = KeyBucketReader::new(file, "Reading the keys")?;
     while let Some(change) = changes.next()?.filter(|it| it.revision.main <= revision) {
-        progress.add(change.stored.len());
         let last = (change.revision, change.is_tombstone);
         newest.insert(change.pair.key[..].into(), last);
     }
@@ -62,11 +59,9 @@ fn hash_at_revision<S: ReadAt>(
         last == Some(&(change.revision, false))
     };
     let has_live_keys = newest.values().any(|(_, is_tombstone)| !is_tombstone);
-    progress = Progress::bytes("Hashing the keys", progress.done);
     let mut hash = crc32c::crc32c(schema::KEY);
-    let mut changes = KeyBucketReader::new(file)?;
+    changes = KeyBucketReader::new(file, "Hashing the keys")?;
     while let Some(change) = changes.next()?.filter(|it| it.revision.main <= revision) {
-        progress.add(change.stored.len());
         let Revision { main, sub } = change.revision;
         let is_compacted = main <= compacted && has_live_keys && !is_visible(&change);
         if is_compacted || (main == compacted && change.is_tombstone) {

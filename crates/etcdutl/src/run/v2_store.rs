@@ -56,7 +56,7 @@ pub fn run_migrate_v2_keys(line: &ParsedArgs) -> Result<(), CommandError> {
     require_etcd_directory(line)?;
     let database = files::etcd_database_path(&line.path_flag("data-dir"));
     let (file, _lock) = files::open_locked_database(&database, &default_global_flags())?;
-    let first_change = KeyBucketReader::new(&file).and_then(|mut changes| changes.next());
+    let first_change = KeyBucketReader::new(&file, "Reading the keys").and_then(|mut it| it.next());
     let first_change = first_change.map_err(|error| files::file_error(&database, &error))?;
     if first_change.is_some() {
         // v2 indexes become revisions, so the migrated keys would overwrite changes with the same number.

@@ -1,6 +1,7 @@
 //! Encodes a bolt database file in two incremental passes.
 
 use bytes::Bytes;
+use kvorum_proto::progress::Progress;
 use kvorum_storage::bolt::{BoltWriteError, BoltWriter, FileLayout, LayoutPlanner};
 use kvorum_storage::segment::SegmentDamage;
 use thiserror::Error;
@@ -13,6 +14,8 @@ type ItemLengthIter<'a> = Box<dyn Iterator<Item = Result<ItemLength, SegmentDama
 
 /// Extra buffer capacity for the pages that overshoot the end of a chunk.
 const SPARE_BYTES: usize = 16 * 1024;
+
+const STEP_ITEMS: usize = 10_000;
 
 /// Reasons a database file cannot be encoded.
 #[derive(Debug, Error)]
@@ -29,6 +32,7 @@ pub enum BackendError {
 pub struct BackendSizer<'a> {
     lengths: ItemLengthIter<'a>,
     sizer: LayoutPlanner,
+    progress: Progress,
 }
 
 impl<'a> BackendSizer<'a> {
@@ -37,6 +41,7 @@ impl<'a> BackendSizer<'a> {
         Self {
             lengths: Box::new(backend.item_lengths()),
             sizer: LayoutPlanner::new(),
+            progress: Progress::items("Planning the database", "records", 0),
         }
     }
 
@@ -53,16 +58,18 @@ impl<'a> BackendSizer<'a> {
                 None => return Ok(false),
             }
         }
+        self.progress.add(items_max);
         Ok(true)
     }
 
-    /// Returns the file layout. Call it after the last sizing step.
+    /// Takes the remaining steps, and returns the file layout.
     ///
     /// # Errors
     ///
-    /// As in [`LayoutPlanner::finish`].
-    pub fn finish(self) -> Result<FileLayout, BoltWriteError> {
-        self.sizer.finish()
+    /// As for [`BackendSizer::step`].
+    pub fn finish(mut self) -> Result<FileLayout, BackendError> {
+        while self.step(STEP_ITEMS)? {}
+        Ok(self.sizer.finish()?)
     }
 }
 
@@ -86,7 +93,7 @@ impl<'a> BackendEncoder<'a> {
     /// # Errors
     ///
     /// Never in practice, because the output is in memory.
-    pub fn new(backend: &'a BackendExport, layout: FileLayout) -> Result<Self, BoltWriteError> {
+    pub fn new(backend: &'a BackendExport, layout: FileLayout) -> Result<Self, BackendError> {
         Ok(Self {
             items: Box::new(backend.items()),
             writer: Some(BoltWriter::new(Vec::new(), layout)?),

@@ -17,6 +17,7 @@ use kvorum_proto::etcdserverpb::AlarmMember;
 use kvorum_proto::ids::{LogIndex, MemberId, Term};
 use kvorum_proto::leasepb;
 use kvorum_proto::mvccpb::KeyValue;
+use kvorum_proto::progress::Progress;
 use kvorum_storage::bolt::schema::{self, RevisionKey, SchemaError};
 use kvorum_storage::bolt::{BoltReadError, BoltReader, PairCursor, ReadAt};
 use prost::{DecodeError, Message as _};
@@ -276,15 +277,16 @@ pub struct KeyBucketReader<'r, S> {
     pairs: PairCursor<'r, S>,
     number: u64,
     last: Option<Revision>,
+    progress: Progress,
 }
 
 impl<'r, S: ReadAt> KeyBucketReader<'r, S> {
-    /// Creates a reader positioned at the oldest record of the `key` bucket.
+    /// Creates a reader positioned at the oldest record of the `key` bucket. Its progress is shown as `step`.
     ///
     /// # Errors
     ///
     /// [`BackendImportError`].
-    pub fn new(file: &'r BoltReader<S>) -> Result<Self, BackendImportError> {
+    pub fn new(file: &'r BoltReader<S>, step: &'static str) -> Result<Self, BackendImportError> {
         let bucket = file
             .bucket(schema::KEY)?
             .ok_or_else(|| BackendImportError::NoBucket(display_name(schema::KEY)))?;
@@ -292,6 +294,7 @@ impl<'r, S: ReadAt> KeyBucketReader<'r, S> {
             pairs: file.pairs(&bucket)?,
             number: 0,
             last: None,
+            progress: Progress::bytes(step, 0),
         })
     }
 
@@ -312,6 +315,7 @@ impl<'r, S: ReadAt> KeyBucketReader<'r, S> {
             Ok(change) => {
                 self.last = Some(change.revision);
                 self.number += 1;
+                self.progress.add(change.stored.len());
                 Ok(Some(change))
             }
             Err(damage) => Err(BackendImportError::Pair {
@@ -321,6 +325,23 @@ impl<'r, S: ReadAt> KeyBucketReader<'r, S> {
                 damage,
             }),
         }
+    }
+
+    /// Returns the next `count` records, or fewer once they reach `bytes` or the end.
+    pub(crate) fn next_batch(
+        &mut self,
+        count: usize,
+        bytes: usize,
+    ) -> Result<Vec<ImportedRecord>, BackendImportError> {
+        let (mut batch, mut size) = (Vec::with_capacity(count), 0);
+        while batch.len() < count
+            && size < bytes
+            && let Some(record) = self.next()?
+        {
+            size += record.stored.len();
+            batch.push(record);
+        }
+        Ok(batch)
     }
 }
 

@@ -63,7 +63,8 @@ pub struct BackendExport {
     leases: Vec<leasepb::Lease>,
     /// The etcd version that will read the exported database.
     version: Version,
-    /// They save the receiver of a native snapshot from reading every segment at its first compaction.
+    /// They save a database export its index lookups, and the receiver of a native snapshot from reading every segment
+    /// at its first compaction.
     pub(crate) block_hashes: SavedHashes,
 }
 
@@ -256,7 +257,8 @@ impl BackendExport {
     }
 
     fn key_bucket_lengths(&self) -> impl Iterator<Item = Result<ItemLength, SegmentDamage>> + Send {
-        self.view.keys.db_record_lengths().map(|stored| {
+        let lengths = self.view.keys.db_record_lengths(&self.block_hashes);
+        lengths.map(|stored| {
             let stored = stored?;
             Ok(ItemLength::Pair {
                 key: RevisionKey::encoded_len_for(stored.is_tombstone),
@@ -340,7 +342,7 @@ impl BackendExport {
     }
 
     fn key_bucket(&self) -> impl Iterator<Item = Result<BorrowedItem<'_>, SegmentDamage>> + Send {
-        self.view.keys.db_records().map(|stored| {
+        self.view.keys.db_records(&self.block_hashes).map(|stored| {
             let stored = stored?;
             Ok(BorrowedItem::Change {
                 key: revision_key(&stored),

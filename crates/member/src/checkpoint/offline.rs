@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvorum_mvcc::{RecordImportError, Revision, Store};
+use kvorum_mvcc::{PREFETCH_KEYS_MAX, RecordImportError, Revision, Store};
+use kvorum_proto::mvccpb::KeyValue;
 use kvorum_proto::progress::Progress;
 use kvorum_proto::raftpb::Entry;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
@@ -25,6 +26,8 @@ use crate::disk_space::{self, NoSpaceForSnapshot};
 const RUN_RECORDS_MAX: u64 = 50_000;
 /// Entries per call to apply. Small batches stay in the CPU's cache.
 const BATCH_ENTRIES: usize = 512;
+/// A batch of imported records ends at this size, so that large values are not held together.
+const BATCH_BYTES: usize = 64 << 10;
 const COMPACTION_STEP_RECORDS: usize = 10_000;
 
 /// Reasons log entries cannot be replayed.
@@ -108,19 +111,21 @@ impl<V: Vfs> OfflineState<V> {
             files.extend(write_sealed_runs(&executor, store)?);
             Ok(())
         };
-        let mut records = KeyBucketReader::new(file)?;
+        let mut reader = KeyBucketReader::new(file, "Importing the database")?;
         let (mut count, mut last) = (0, 0);
-        let mut progress = Progress::bytes("Importing the database", 0);
-        while let Some(record) = records.next()? {
-            store.import_record(record.revision, record.is_tombstone, record.stored.clone())?;
-            (count, last) = (count + 1, record.revision.main);
-            progress.add(record.stored.len());
-            write_runs(&mut store)?;
+        while let batch @ [_, ..] = &reader.next_batch(PREFETCH_KEYS_MAX, BATCH_BYTES)?[..] {
+            // The records are in revision order, so each lookup on its own would wait for several cache misses.
+            store.prefetch(&Vec::from_iter(batch.iter().map(|it| &it.pair.key[..])));
+            for record in batch {
+                store.import_record(record.revision, record.is_tombstone, &record.pair)?;
+                (count, last) = (count + 1, record.revision.main);
+                write_runs(&mut store)?;
+            }
         }
         let mut compacted = imported.compact_revision();
         if options.bump_revision > 0 {
             last = last.saturating_add(options.bump_revision);
-            store.import_record(Revision::start_of(last), false, &[][..])?;
+            store.import_record(Revision::start_of(last), false, &KeyValue::default())?;
             compacted = compacted.max(last);
         }
         store

@@ -27,7 +27,8 @@ pub(crate) struct CapturedCheckpoint {
 pub(crate) fn capture_checkpoint(apply: &mut Apply) -> CapturedCheckpoint {
     let image = apply.store_mut().checkpoint_image();
     let view = apply.read_view();
-    let backend = BackendExport::new(apply);
+    // The block hashes have a file of their own, so a checkpoint does not capture them.
+    let backend = BackendExport::from_view(view.clone(), apply.grants());
     let metadata = backend.snapshot_metadata();
     let term = view.term;
     apply.push_effect(ApplyEffect::Published(view.into()));

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use kvorum_proto::ids::{LogIndex, Term};
-use kvorum_proto::progress::Progress;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{OpenMode, Vfs};
@@ -176,13 +175,11 @@ pub(super) fn for_each_record<S: ReadAt>(
     mut visit: impl FnMut(ImportedRecord) -> Result<(), ConversionError>,
 ) -> Result<(), ConversionError> {
     let failed = ConversionError::wrap_import_error(path);
-    let mut records = match KeyBucketReader::new(reader) {
+    let mut records = match KeyBucketReader::new(reader, "Reading the database") {
         Err(BackendImportError::NoBucket(_)) => return Ok(()),
         records => records.map_err(&failed)?,
     };
-    let mut progress = Progress::bytes("Reading the database", 0);
     while let Some(record) = records.next().map_err(&failed)? {
-        progress.add(record.stored.len());
         visit(record)?;
     }
     Ok(())

@@ -22,8 +22,7 @@ use crate::history::HistoryFiles;
 
 /// After a migration to etcd, Kvorum's state directory is kept as a backup named `kvorum-N`.
 const BACKUP_PREFIX: &str = "kvorum";
-/// Step sizes for encoding the database.
-const STEP_ITEMS: usize = 10_000;
+/// The step size for encoding the database.
 const STEP_BYTES: usize = 1 << 20;
 
 /// The result of converting a data directory to etcd's format.
@@ -143,22 +142,16 @@ fn write_database<V: Vfs>(
     backend: &BackendExport,
 ) -> Result<(), ConversionError> {
     let failed = || ConversionError::wrap_io_error(path, "write");
-    let mut sizing = BackendSizer::new(backend);
     let unwritable = |error: crate::backend::BackendError| ConversionError::Encode {
         file: path.to_owned(),
         error,
     };
-    let mut progress = Progress::items("Planning the database", "records", 0);
-    while sizing.step(STEP_ITEMS).map_err(unwritable)? {
-        progress.add(STEP_ITEMS);
-    }
-    let layout = sizing.finish().map_err(|error| unwritable(error.into()))?;
+    let layout = BackendSizer::new(backend).finish().map_err(unwritable)?;
     space::check_free_space(vfs, path.parent().unwrap_or(path), layout.file_bytes())?;
     let mode = OpenMode::CreateNew { mode: FILE_MODE };
     let mut output = BufferedFileWriter::new(vfs.open(path, mode).map_err(failed())?);
-    progress = Progress::bytes("Writing the database", layout.file_bytes());
-    let mut encoding =
-        BackendEncoder::new(backend, layout).map_err(|error| unwritable(error.into()))?;
+    let mut progress = Progress::bytes("Writing the database", layout.file_bytes());
+    let mut encoding = BackendEncoder::new(backend, layout).map_err(unwritable)?;
     while let Some(blob) = encoding.next_chunk(STEP_BYTES).map_err(unwritable)? {
         std::io::Write::write_all(&mut output, &blob).map_err(failed())?;
         progress.add(blob.len());

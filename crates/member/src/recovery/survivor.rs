@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kvorum_mvcc::{RecordImportError, Revision, StoreReadError};
 use kvorum_proto::ids::{LogIndex, MemberId};
+use kvorum_proto::mvccpb::KeyValue;
 use kvorum_proto::raftpb::{Entry, HardState};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::segment::SegmentId;
@@ -366,7 +367,7 @@ pub fn revision_after_recovery(kept: i64, now: Duration) -> i64 {
 fn bump_revision(state: &mut Apply, now: Duration) -> Result<i64, RecoveryError> {
     let store = state.store_mut();
     let revision = revision_after_recovery(store.current_revision(), now);
-    store.import_record(Revision::start_of(revision), false, &[][..])?;
+    store.import_record(Revision::start_of(revision), false, &KeyValue::default())?;
     store.compact(revision)?;
     while store
         .compact_step(STEP)

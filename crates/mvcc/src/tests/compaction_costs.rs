@@ -8,6 +8,7 @@ use super::segments::{
 };
 use crate::Store;
 use crate::change_scan::ChangeScan;
+use crate::index::KeyIndex;
 
 const KEYS: usize = 3200;
 const STEP_RECORDS: usize = 16;
@@ -53,6 +54,20 @@ fn dead_records_are_known_after_a_restart() {
     compact_all(&mut store);
     write_checkpoint(&mut disk, &mut store);
     assert_no_lookups_of_old_records(&mut disk.crash_and_restore());
+}
+
+#[test]
+fn export_of_compacted_records_needs_no_index() {
+    let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
+    write_segment(&mut disk, &mut store, 0..KEYS);
+    write_segment(&mut disk, &mut store, [100]);
+    compact_all(&mut store);
+    write_checkpoint(&mut disk, &mut store);
+    for store in [disk.crash_and_restore(), store] {
+        let mut view = store.view();
+        view.index = KeyIndex::default();
+        assert_eq!(view.db_records(&store.block_hashes()).count(), KEYS);
+    }
 }
 
 /// A store whose one large segment has tombstones in most blocks, and saved hashes.

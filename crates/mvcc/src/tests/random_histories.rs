@@ -12,8 +12,8 @@ use super::disk::FakeSegmentDisk;
 use super::model::{ModelChange, StoreModel};
 use crate::range::{PendingRange, RangePage, RangePageIter};
 use crate::{
-    DbRecordLength, EventBatch, HistoryPageLimits, Interval, KvRecord, Store, StoreReadError, View,
-    WriteTxn,
+    DbRecordLength, EventBatch, HistoryPageLimits, Interval, KvRecord, SavedHashes, Store,
+    StoreReadError, View, WriteTxn,
 };
 
 #[derive(Clone, Debug)]
@@ -379,6 +379,28 @@ fn check_history(
     assert_eq!(events, rows);
 }
 
+/// An export must have the records that the index keeps, whatever `hashes` know about them.
+fn check_export(view: &View, hashes: &SavedHashes) {
+    let exported = Vec::from_iter(view.db_records(hashes).map(|it| it.expect("undamaged")));
+    let kept = view
+        .records()
+        .map(|it| it.expect("undamaged").mod_revision());
+    assert_eq!(
+        Vec::from_iter(exported.iter().map(|it| it.mod_revision)),
+        Vec::from_iter(kept)
+    );
+    let lengths = exported.iter().map(|stored| {
+        Ok(DbRecordLength {
+            is_tombstone: stored.is_tombstone,
+            pair_bytes: stored.pair.len(),
+        })
+    });
+    assert!(
+        view.db_record_lengths(hashes).eq(lengths),
+        "lengths must match the stored records"
+    );
+}
+
 fn check_view(view: &View, model: &StoreModel, requests: &[RangeRequest]) {
     assert_eq!(view.current_revision(), model.current);
     assert_eq!(view.compact_revision(), model.compacted);
@@ -386,16 +408,7 @@ fn check_view(view: &View, model: &StoreModel, requests: &[RangeRequest]) {
         .records()
         .map(|record| to_model_change(&record.expect("undamaged")));
     assert_eq!(records.collect::<Vec<_>>(), model.rows);
-    let lengths = view.db_records().map(|stored| {
-        stored.map(|stored| DbRecordLength {
-            is_tombstone: stored.is_tombstone,
-            pair_bytes: stored.pair.len(),
-        })
-    });
-    assert!(
-        view.db_record_lengths().eq(lengths),
-        "lengths must match the stored records"
-    );
+    check_export(view, &SavedHashes::default());
     for revision in model.compacted.max(1)..=model.current {
         for request in requests {
             check_range(view, model, request, revision);
@@ -491,6 +504,7 @@ impl StoreHarness {
             StoreAction::Restart => self.restart(),
         }
         self.store.check_invariants();
+        check_export(self.store.borrow_view(), &self.store.block_hashes());
     }
 
     fn advance_checkpoint(&mut self) {

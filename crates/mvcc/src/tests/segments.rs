@@ -3,7 +3,9 @@
 use bytes::{Bytes, BytesMut};
 use kvorum_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use kvorum_proto::ids::LeaseId;
+use kvorum_proto::mvccpb::KeyValue;
 use kvorum_storage::segment::{Segment, SegmentId};
+use prost::Message as _;
 
 use super::disk::{FakeSegmentDisk, encode_segment, open_segment};
 use crate::range::RangeError;
@@ -11,8 +13,8 @@ use crate::watch::{
     MessagesAndBytes, StreamId, WatchHub, WatchHubConfig, WatchHubInput, WatchHubOutput,
 };
 use crate::{
-    HistoryPageLimits, Interval, RecordImportError, Revision, Store, StoreJob, StoreReadError,
-    StoreRestoreError, StoreScrubber, UNWRITTEN_RUNS_MAX, View,
+    HistoryPageLimits, Interval, RecordImportError, Revision, SavedHashes, Store, StoreJob,
+    StoreReadError, StoreRestoreError, StoreScrubber, UNWRITTEN_RUNS_MAX, View,
 };
 
 const KEYS: usize = 20;
@@ -274,14 +276,15 @@ fn record_lengths_of_new_keys_come_from_segment_tables() {
     disk.run_all_jobs(&mut store);
     let image = store.checkpoint_image();
     let file = &disk.files[&image.segments[0]];
+    let none = SavedHashes::default();
     let stored = |view: &View| -> Vec<usize> {
-        let lengths = view.db_record_lengths();
+        let lengths = view.db_record_lengths(&none);
         let lengths = lengths.map(|length| length.expect("undamaged").pair_bytes);
         lengths.collect()
     };
     let expected: Vec<usize> = store
         .view()
-        .db_records()
+        .db_records(&none)
         .map(|stored| stored.expect("undamaged").pair.len())
         .collect();
     assert_eq!(stored(&store.view()), expected);
@@ -293,7 +296,7 @@ fn record_lengths_of_new_keys_come_from_segment_tables() {
     let segment = segment.expect("frames are checked when they are read");
     let store = Store::restore(&image, vec![segment]).expect("frames are not read");
     assert_eq!(stored(&store.view()), expected);
-    assert!(store.view().db_records().any(|stored| stored.is_err()));
+    assert!(store.view().db_records(&none).any(|stored| stored.is_err()));
 }
 
 #[test]
@@ -492,7 +495,7 @@ fn importing_etcd_records_preserves_hashkv_and_contents() {
         for record in store.view().records() {
             let record = record.expect("undamaged");
             let (at, is_tombstone) = (record.mod_revision(), record.is_tombstone());
-            let taken = imported.import_record(at, is_tombstone, record.storage_encoding());
+            let taken = imported.import_record(at, is_tombstone, &record.to_key_value());
             taken.expect("our own records are valid");
         }
         imported
@@ -514,13 +517,39 @@ fn importing_etcd_records_preserves_hashkv_and_contents() {
     }
 }
 
+/// etcd's file can hold records that its last compaction has yet to remove, and a restore may compact everything.
+#[test]
+fn import_removes_compacted_records_behind_segments_without_any() {
+    let mut store = Store::new();
+    (0..100).for_each(|key| put(&mut store, key, 0));
+    put(&mut store, 3, 1);
+    delete(&mut store, 4);
+    (100..200).for_each(|key| put(&mut store, key, 0));
+    let (mut disk, mut imported) = (FakeSegmentDisk::default(), Store::new());
+    imported.set_flush_threshold_bytes(500);
+    for record in store.view().records() {
+        let record = record.expect("undamaged");
+        let (at, pair) = (record.mod_revision(), record.to_key_value());
+        let taken = imported.import_record(at, record.is_tombstone(), &pair);
+        taken.expect("our own records are valid");
+        disk.run_all_jobs(&mut imported);
+    }
+    assert!(imported.segment_counts().segments > 4);
+    let revision = store.current_revision();
+    let finished = imported.finish_import(revision, revision);
+    finished.expect("undamaged");
+    imported.check_invariants();
+    assert_eq!(imported.view().index.totals.changes, 199);
+}
+
 #[test]
 fn import_rejects_malformed_and_unordered_records() {
     let check = |at: (i64, i64), is_tombstone, stored: &[u8]| {
         let mut store = Store::new();
         put(&mut store, 1, 1);
         let (main, sub) = at;
-        store.import_record(Revision { main, sub }, is_tombstone, stored)
+        let pair = KeyValue::decode(stored).expect("valid protobuf");
+        store.import_record(Revision { main, sub }, is_tombstone, &pair)
     };
     // An encoded `KeyValue`: key "a", create revision 3, mod revision 3, version 1.
     let pair = b"\x0a\x01a\x10\x03\x18\x03\x20\x01";
@@ -535,7 +564,6 @@ fn import_rejects_malformed_and_unordered_records() {
         ((3, -1), false, pair),
         ((3, 0), false, b"\x0a\x01a\x10\x03\x18\x03"),
         ((3, 0), true, b"\x10\x03"),
-        ((3, 0), false, b"\x0a\x09a"),
     ] {
         let refused = check(at, is_tombstone, stored);
         assert!(

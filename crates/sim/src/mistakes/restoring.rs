@@ -39,7 +39,7 @@ impl Snapshot {
 
     fn newest_revision(&self) -> Outcome<i64> {
         let reader = self.open()?;
-        let (mut changes, mut revision) = (KeyBucketReader::new(&reader)?, 0);
+        let (mut changes, mut revision) = (KeyBucketReader::new(&reader, "Reading")?, 0);
         while let Some(change) = changes.next()? {
             revision = change.revision.main;
         }

@@ -62,8 +62,7 @@ pub(crate) fn export_backup_file(
     apply: &Apply,
 ) -> Result<(), Box<dyn Error>> {
     let backend = BackendExport::new(apply);
-    let mut sizing = BackendSizer::new(&backend);
-    while sizing.step(STEP)? {}
+    let sizing = BackendSizer::new(&backend);
     let mut encoding = BackendEncoder::new(&backend, sizing.finish()?)?;
     let mut file = disk.open(path, OpenMode::CreateNew { mode: FILE_MODE })?;
     let mut offset = 0;

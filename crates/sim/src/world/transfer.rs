@@ -156,7 +156,8 @@ impl Simulation {
             && self.config.intensity != FaultIntensity::Quiet
             && self.network_rng.chance(1, CORRUPTED_ONE_IN);
         let payload = match form {
-            SimSnapshotFormat::Database => compute_database_layout(&state)
+            SimSnapshotFormat::Database => BackendSizer::new(&state)
+                .finish()
                 .map(|layout| SnapshotPayload::Sized { state, layout }),
             SimSnapshotFormat::Files => encode_file_stream(&state).map(SnapshotPayload::Encoded),
         };
@@ -776,12 +777,6 @@ fn encode_file_stream(state: &BackendExport) -> Result<Vec<u8>, BackendError> {
             SendStep::End => return Ok(bytes),
         }
     }
-}
-
-fn compute_database_layout(state: &BackendExport) -> Result<FileLayout, BackendError> {
-    let mut sizing = BackendSizer::new(state);
-    while sizing.step(STEP)? {}
-    Ok(sizing.finish()?)
 }
 
 fn encode_database(state: &BackendExport, layout: FileLayout) -> Result<Vec<u8>, BackendError> {

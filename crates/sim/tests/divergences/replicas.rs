@@ -141,7 +141,7 @@ impl Replica {
                 change(&mut pair);
             }
             let at = record.mod_revision();
-            let taken = store.import_record(at, record.is_tombstone(), &pair.encode_to_vec()[..]);
+            let taken = store.import_record(at, record.is_tombstone(), &pair);
             taken.expect("a valid record");
         }
         let done = store.finish_import(view.keys.current_revision(), view.keys.compact_revision());

@@ -30,7 +30,7 @@ fn build_bolt_file(buckets: &[(&[u8], RawBucketPairs<'_>)]) -> Vec<u8> {
 fn import_file(file: &[u8]) -> Result<(BackendMetadata, Vec<String>), BackendImportError> {
     let reader = BoltReader::open(file)?;
     let imported = BackendMetadata::read(&reader)?;
-    let mut changes = KeyBucketReader::new(&reader)?;
+    let mut changes = KeyBucketReader::new(&reader, "Reading")?;
     let mut shown = Vec::new();
     while let Some(change) = changes.next()? {
         let kind = if change.is_tombstone { "delete" } else { "put" };
