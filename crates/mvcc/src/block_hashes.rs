@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::{Buf as _, BufMut as _};
 use kvorum_storage::segment::Segment;
 
+use crate::Revision;
 use crate::hash::SegmentHash;
 
 /// A larger block saves memory, and costs more for each record that dies.
@@ -115,7 +116,7 @@ impl BlockHashes {
     }
 
     /// Whether `row` is known not to be dead. That tells nothing about a tombstone.
-    pub(crate) fn is_live(&self, row: usize) -> bool {
+    fn is_live(&self, row: usize) -> bool {
         let dead = self.blocks[row / self.block_rows].dead_rows();
         dead.is_some_and(|dead| dead >> (row % self.block_rows) & 1 == 0)
     }
@@ -159,6 +160,28 @@ impl BlockHashes {
             }
         }
         ranges
+    }
+}
+
+/// The block hashes of a store at one moment. They can be encoded on any thread.
+#[derive(Clone, Debug, Default)]
+pub struct SavedHashes {
+    /// Each with its position among all runs.
+    pub(crate) segments: Vec<(u64, Segment, BlockHashes)>,
+    /// False while a compaction has yet to mark the records that it removes.
+    pub(crate) are_deaths_marked: bool,
+}
+
+impl SavedHashes {
+    /// Whether the put at `at` is known to have survived the last compaction. If not, only the index can tell.
+    pub(crate) fn has_live_put(&self, at: Revision) -> bool {
+        let next = self
+            .segments
+            .partition_point(|it| it.1.last_revision() < at);
+        let found = self.segments.get(next).filter(|_| self.are_deaths_marked);
+        found.is_some_and(|(_, it, blocks)| {
+            it.first_revision() <= at && blocks.is_live(it.lower_bound(at))
+        })
     }
 }
 

@@ -78,6 +78,7 @@ mod write_txn;
 #[cfg(test)]
 mod tests;
 
+pub use block_hashes::SavedHashes;
 pub use btree::{KeyPath, KeyRef, PREFETCH_KEYS_MAX};
 pub use change::ChangeMeta;
 pub use compaction::{CompactionStepResult, FinishedCompaction};
@@ -94,7 +95,6 @@ pub use range::RangeReply;
 pub use record::KvRecord;
 pub use record_log::ReplacedRuns;
 pub use revision::{NEVER_COMPACTED, REVISION_FIRST, Revision};
-pub use saved_hashes::SavedHashes;
 pub use scrub::{ScrubProgress, StoreScrubber};
 pub use segment_encoder::SegmentEncoder;
 pub use segment_tracker::StoreJob;

@@ -6,10 +6,9 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, BufMut as _};
-use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, Segment, SegmentId};
+use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, SegmentId};
 
-use crate::Revision;
-use crate::block_hashes::BlockHashes;
+use crate::block_hashes::SavedHashes;
 use crate::store::Store;
 
 const HEADER: &[u8] = b"kvorum-hashes 1\n";
@@ -17,15 +16,6 @@ const HEADER: &[u8] = b"kvorum-hashes 1\n";
 /// The hashes are saved once compactions have read the store's size divided by this. A save then writes much less than
 /// they have read, and a restart loses little of their work.
 const UNSAVED_DIVISOR: u64 = 16;
-
-/// The block hashes of a store at one moment. They can be encoded on any thread.
-#[derive(Clone, Debug, Default)]
-pub struct SavedHashes {
-    /// Each with its position among all runs.
-    segments: Vec<(u64, Segment, BlockHashes)>,
-    /// False while a compaction has yet to mark the records that it removes.
-    are_deaths_marked: bool,
-}
 
 impl SavedHashes {
     /// Encodes them in one part per segment. For a snapshot, `first` is the ID that its first segment gets.
@@ -40,17 +30,6 @@ impl SavedHashes {
             [head.as_flattened(), &body].concat()
         });
         std::iter::once(HEADER.to_vec()).chain(records)
-    }
-
-    /// Whether the put at `at` is known to have survived the last compaction. If not, only the index can tell.
-    pub(crate) fn has_live_put(&self, at: Revision) -> bool {
-        let next = self
-            .segments
-            .partition_point(|it| it.1.last_revision() < at);
-        let found = self.segments.get(next).filter(|_| self.are_deaths_marked);
-        found.is_some_and(|(_, it, blocks)| {
-            it.first_revision() <= at && blocks.is_live(it.lower_bound(at))
-        })
     }
 }
 
