@@ -21,7 +21,6 @@
 
 use std::ops::Range;
 
-use kvorum_proto::progress::Progress;
 use kvorum_storage::segment::{Segment, SegmentDamage};
 
 use crate::block_hashes::{BLOCK_BYTES_MAX, Block, BlockHashes};
@@ -32,9 +31,6 @@ use crate::index::KeyHistory;
 use crate::record_log::decode_record;
 use crate::store::Store;
 use crate::{ChangeMeta, HashKv, KeyPath, PREFETCH_KEYS_MAX, Revision, StoreReadError, View};
-
-/// Records per batch when compacting synchronously.
-const SYNC_COMPACTION_BATCH: usize = 1024;
 
 /// The cost of a record of a step's budget. A cached block costs 1, and so does a small row that needs no index lookup.
 const RECORD_COST: usize = 8;
@@ -148,30 +144,6 @@ impl Store {
             finished,
             pending: !self.passes.is_empty(),
         })
-    }
-
-    /// Compacts synchronously, to drop compacted records that an imported database still contained.
-    pub(crate) fn compact_now_without_hash(&mut self, revision: i64) -> Result<(), SegmentDamage> {
-        self.subtract_compacted_bytes(revision)?;
-        self.view.compacted = revision;
-        // Nothing marks the records that die here.
-        self.segments.block_hashes.clear();
-        // Only a change that frees bytes removes anything, and etcd's own compactions have left few of those.
-        let written = self.view.log.segments().map_while(|(_, segment)| segment);
-        let clean = written.take_while(|it| it.bytes_freed_by_compacting(0..=revision) == Ok(0));
-        let first = clean.last().map_or(0, |it| it.last_revision().main + 1);
-        let mut scan = ChangeScan::new(first..=revision);
-        let mut progress = Progress::items("Compacting", "records", 0);
-        loop {
-            let batch = scan.next_batch(&self.view.log, SYNC_COMPACTION_BATCH)?;
-            for (key, change) in batch.iter() {
-                self.remove_superseded_changes(key, change, -1, revision);
-                progress.add(1);
-            }
-            if batch.is_last {
-                return Ok(());
-            }
-        }
     }
 
     /// Resets the reported database size to the size in use.

@@ -14,10 +14,9 @@ use thiserror::Error;
 use crate::block_hashes::BlockHashes;
 use crate::hash::{RecentCompactionHashes, SegmentHash};
 use crate::index::{IndexLoader, IndexTotals, KeyHistory, KeyIndex};
-use crate::record_log::RecordLog;
+use crate::record_log::{RecordLog, RunRecords};
 use crate::segment_encoder::SegmentEncoder;
 use crate::segment_tracker::LiveDataSize;
-use crate::size::STORE_BASE_BYTES;
 use crate::store::Store;
 use crate::{ChangeMeta, DbSize, HashKv, View};
 
@@ -140,23 +139,13 @@ impl Store {
     pub fn restore(image: &StoreImage, segments: Vec<Segment>) -> Result<Self, StoreRestoreError> {
         check_segments_match_checkpoint_list(image, &segments)?;
         check_segment_order(image, &segments)?;
-        let mut rows = KeyHistoryRebuilder::new(image.compact_revision, &segments)?;
-        let mut keys = IndexLoader::default();
-        let mut progress = Progress::items("Loading the index", "keys", 0);
-        while let Some(history) = rows.next_key_history()? {
-            keys.push(&rows.key, history);
-            progress.add(1);
-        }
-        let index = KeyIndex::from_loader(keys, rows.totals);
-        let held = STORE_BASE_BYTES + rows.in_use_bytes;
-        let counted = image.sizes.in_use_bytes;
+        let mut store = Store::default();
+        store.view.log = RecordLog::from_segments(segments);
+        store.load_index(image.compact_revision)?;
+        let (held, counted) = (store.view.sizes.in_use_bytes, image.sizes.in_use_bytes);
         if held != counted {
             return Err(StoreRestoreError::SizeMismatch { held, counted });
         }
-        let mut store = Store::default();
-        let ids = segments.iter().map(Segment::id);
-        store.segments.live = ids.clone().zip(rows.live).collect();
-        store.segments.block_hashes = ids.zip(rows.blocks).collect();
         for kept in &image.segment_hashes {
             if store.segments.live.contains_key(&kept.segment) {
                 let section = SegmentHash::new(kept.hash, kept.bytes);
@@ -164,22 +153,48 @@ impl Store {
             }
         }
         store.segments.next_id = image.next_segment.0;
-        let lingering_bytes = rows.lingering_tombstone_bytes;
-        store.view = View {
-            index,
-            log: RecordLog::from_segments(segments),
-            current: image.current_revision,
-            visible_sub_max: i64::MAX,
-            compacted: image.compact_revision,
-            compaction_hashes: RecentCompactionHashes::from_finished_hashes(&image.hashes),
-            sizes: image.sizes,
-            lingering_bytes,
-        };
+        store.view.current = image.current_revision;
+        store.view.compaction_hashes = RecentCompactionHashes::from_finished_hashes(&image.hashes);
+        store.view.sizes = image.sizes;
         if !image.block_hashes.is_empty() {
             store.load_hashes(&image.block_hashes);
             store.segments.unsaved_hashed_bytes = held;
         }
         Ok(store)
+    }
+
+    /// Derives the index and the sizes from the segments, as they are after a compaction at `compacted` (-1 for none).
+    ///
+    /// # Errors
+    ///
+    /// [`SegmentDamage`] if a key table is corrupt.
+    ///
+    /// # Panics
+    ///
+    /// If a record is not in a written segment.
+    pub fn load_index(&mut self, compacted: i64) -> Result<(), SegmentDamage> {
+        let view = &mut self.view;
+        let written = view.log.runs().map(|run| match run {
+            RunRecords::File(segment) => Segment::clone(&segment),
+            RunRecords::Memory(_) => panic!("the index can only be loaded from written segments"),
+        });
+        let segments = Vec::from_iter(written);
+        let mut rows = KeyHistoryRebuilder::new(compacted, &segments)?;
+        let mut keys = IndexLoader::default();
+        let mut progress = Progress::items("Loading the index", "keys", 0);
+        while let Some(history) = rows.next_key_history()? {
+            keys.push(&rows.key, history);
+            progress.add(1);
+        }
+        view.index = KeyIndex::from_loader(keys, rows.totals);
+        (view.current, view.compacted) = (view.current.max(compacted), compacted);
+        view.sizes = DbSize::default();
+        view.sizes.grow(rows.in_use_bytes);
+        view.lingering_bytes = rows.lingering_tombstone_bytes;
+        let ids = segments.iter().map(Segment::id);
+        self.segments.live = ids.clone().zip(rows.live).collect();
+        self.segments.block_hashes = ids.zip(rows.blocks).collect();
+        Ok(())
     }
 }
 

@@ -1,8 +1,11 @@
 //! Imports the records of an etcd database file.
+//!
+//! They come in revision order, in which each insert into the index waits for several cache misses. Most of them are
+//! older than the last compaction, so those are only written to segments, and then indexed in key order as at a restart.
+//! That also leaves out what etcd's compaction had yet to remove.
 
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::mvccpb::KeyValue;
-use kvorum_storage::segment::SegmentDamage;
 use thiserror::Error;
 
 use crate::btree::KeyRef;
@@ -28,17 +31,13 @@ pub enum RecordImportError {
         /// What is wrong with the record.
         reason: &'static str,
     },
-    /// A segment written earlier in the import is corrupt.
-    #[error(transparent)]
-    Damaged(#[from] SegmentDamage),
 }
 
 impl Store {
     /// Imports the next record. An empty put, as written by `snapshot restore --bump-revision`, only bumps
     /// the revision but counts in the hash.
     ///
-    /// Full runs are sealed, so the caller must run the store's jobs, pause while it is backlogged, and call
-    /// [`Store::finish_import`] at the end.
+    /// Full runs are sealed, so the caller must run the store's jobs.
     ///
     /// # Errors
     ///
@@ -78,23 +77,21 @@ impl Store {
             self.seal_if_full();
             self.view.current = at.main;
         }
-        self.append_record(record.key(), |_, _| record.clone());
+        if at.main > self.view.compacted {
+            self.append_record(record.key(), |_, _| record.clone());
+        } else {
+            // No later compaction asks what this record frees.
+            let change = record.change_meta();
+            self.append_to_log(record, &change, 0);
+        }
         Ok(())
     }
 
-    /// Raises the revision to at least `current`, and drops the records that the file still contained despite
-    /// its compaction at `compacted` (-1 for none).
-    ///
-    /// # Errors
-    ///
-    /// [`SegmentDamage`] if a segment written earlier in the import is corrupt.
-    pub fn finish_import(&mut self, current: i64, compacted: i64) -> Result<(), SegmentDamage> {
-        self.view.current = self.view.current.max(current).max(compacted);
-        self.seal_if_full();
-        if compacted >= 0 {
-            self.compact_now_without_hash(compacted)?;
-            self.defragment();
-        }
-        Ok(())
+    /// An empty store for a file that was compacted at `compacted` (-1 for never). Records up to there bypass the index.
+    /// After the last of them, the caller must seal and write the run, and call [`Store::load_index`].
+    pub fn for_import(compacted: i64) -> Self {
+        let mut store = Store::new();
+        store.view.compacted = compacted;
+        store
     }
 }

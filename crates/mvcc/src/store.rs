@@ -110,14 +110,18 @@ impl Store {
             frees_bytes += change.quota_bytes();
         }
         view.sizes.grow(change.quota_bytes());
+        self.append_to_log(record.clone(), &change, frees_bytes);
+        record
+    }
+
+    pub(crate) fn append_to_log(&mut self, record: KvRecord, change: &ChangeMeta, frees: u64) {
         // A run is sealed only between revisions, so a large one overfills it.
         if self.segments.is_active_run_full() {
-            view.log.pack_active_run(&record);
+            self.view.log.pack_active_run(&record);
         }
-        view.log.append(record.clone(), frees_bytes);
         self.segments
-            .add_record_to_active_run_size(&change, record.encoded().len());
-        record
+            .add_record_to_active_run_size(change, record.encoded().len());
+        self.view.log.append(record, frees);
     }
 
     /// Panics if an invariant is violated or a segment is corrupt. Reads everything, so it is meant for tests

@@ -152,9 +152,8 @@ fn etcd_database_after(entries: &[Entry]) -> Vec<u8> {
     let mut apply = Apply::new(local_identity());
     apply_entries(&mut apply, entries);
     let backend = BackendExport::new(&apply).with_format_version(OLD);
-    let mut sizing = BackendSizer::new(&backend);
-    while sizing.step(100).expect("the database can be encoded") {}
-    let layout = sizing.finish().expect("the database can be encoded");
+    let layout = BackendSizer::new(&backend).finish();
+    let layout = layout.expect("the database can be encoded");
     let mut encoding = BackendEncoder::new(&backend, layout).expect("the database can be encoded");
     let mut file = Vec::new();
     while let Some(blob) = encoding

@@ -326,23 +326,6 @@ impl<'r, S: ReadAt> KeyBucketReader<'r, S> {
             }),
         }
     }
-
-    /// Returns the next `count` records, or fewer once they reach `bytes` or the end.
-    pub(crate) fn next_batch(
-        &mut self,
-        count: usize,
-        bytes: usize,
-    ) -> Result<Vec<ImportedRecord>, BackendImportError> {
-        let (mut batch, mut size) = (Vec::with_capacity(count), 0);
-        while batch.len() < count
-            && size < bytes
-            && let Some(record) = self.next()?
-        {
-            size += record.stored.len();
-            batch.push(record);
-        }
-        Ok(batch)
-    }
 }
 
 fn decode_record(

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvorum_mvcc::{PREFETCH_KEYS_MAX, RecordImportError, Revision, Store};
+use kvorum_mvcc::{RecordImportError, Revision, Store};
 use kvorum_proto::mvccpb::KeyValue;
 use kvorum_proto::progress::Progress;
 use kvorum_proto::raftpb::Entry;
@@ -26,8 +26,6 @@ use crate::disk_space::{self, NoSpaceForSnapshot};
 const RUN_RECORDS_MAX: u64 = 50_000;
 /// Entries per call to apply. Small batches stay in the CPU's cache.
 const BATCH_ENTRIES: usize = 512;
-/// A batch of imported records ends at this size, so that large values are not held together.
-const BATCH_BYTES: usize = 64 << 10;
 const COMPACTION_STEP_RECORDS: usize = 10_000;
 
 /// Reasons log entries cannot be replayed.
@@ -101,7 +99,13 @@ impl<V: Vfs> OfflineState<V> {
     ) -> Result<(Self, u64), ImportError> {
         let mut executor = StateJobExecutor::new(directory.clone());
         executor.is_offline = !options.is_member_running;
-        let (mut store, mut files) = (Store::new(), Vec::new());
+        // A bump compacts all records, and only the last one tells at which revision.
+        let mut compacted = imported.compact_revision();
+        let old_max = match options.bump_revision > 0 {
+            true => i64::MAX,
+            false => compacted,
+        };
+        let (mut store, mut files) = (Store::for_import(old_max), Vec::new());
         limit_runs(&mut store, options.run_bytes);
         store.set_min_segment_id(options.first_segment);
         let mut write_runs = |store: &mut Store| -> Result<(), ImportError> {
@@ -112,25 +116,27 @@ impl<V: Vfs> OfflineState<V> {
             Ok(())
         };
         let mut reader = KeyBucketReader::new(file, "Importing the database")?;
-        let (mut count, mut last) = (0, 0);
-        while let batch @ [_, ..] = &reader.next_batch(PREFETCH_KEYS_MAX, BATCH_BYTES)?[..] {
-            // The records are in revision order, so each lookup on its own would wait for several cache misses.
-            store.prefetch(&Vec::from_iter(batch.iter().map(|it| &it.pair.key[..])));
-            for record in batch {
-                store.import_record(record.revision, record.is_tombstone, &record.pair)?;
-                (count, last) = (count + 1, record.revision.main);
-                write_runs(&mut store)?;
-            }
+        let (mut count, mut last, mut next) = (0, 0, reader.next()?);
+        while let Some(record) = next.take_if(|it| it.revision.main <= old_max) {
+            store.import_record(record.revision, record.is_tombstone, &record.pair)?;
+            write_runs(&mut store)?;
+            (count, last, next) = (count + 1, record.revision.main, reader.next()?);
         }
-        let mut compacted = imported.compact_revision();
         if options.bump_revision > 0 {
             last = last.saturating_add(options.bump_revision);
             store.import_record(Revision::start_of(last), false, &KeyValue::default())?;
             compacted = compacted.max(last);
         }
-        store
-            .finish_import(imported.current_revision(last), compacted)
-            .map_err(|damage| directory.damaged_segment_error(damage))?;
+        store.seal_active_run();
+        write_runs(&mut store)?;
+        let loaded = store.load_index(compacted);
+        loaded.map_err(|damage| directory.damaged_segment_error(damage))?;
+        while let Some(record) = next {
+            store.import_record(record.revision, record.is_tombstone, &record.pair)?;
+            write_runs(&mut store)?;
+            (count, next) = (count + 1, reader.next()?);
+        }
+        store.seal_active_run();
         write_runs(&mut store)?;
         let apply = Apply::restore(local, imported, store, files);
         Ok((Self::new(apply, directory), count))

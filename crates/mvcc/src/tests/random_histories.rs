@@ -12,8 +12,8 @@ use super::disk::FakeSegmentDisk;
 use super::model::{ModelChange, StoreModel};
 use crate::range::{PendingRange, RangePage, RangePageIter};
 use crate::{
-    DbRecordLength, EventBatch, HistoryPageLimits, Interval, KvRecord, SavedHashes, Store,
-    StoreReadError, View, WriteTxn,
+    DbRecordLength, EventBatch, HistoryPageLimits, Interval, KvRecord, Revision, SavedHashes,
+    Store, StoreReadError, View, WriteTxn,
 };
 
 #[derive(Clone, Debug)]
@@ -44,6 +44,8 @@ enum StoreAction {
     Crash,
     /// A crash right after a checkpoint.
     Restart,
+    /// Goes through a file of etcd, whose compaction has removed this percentage of the revisions' garbage.
+    Import(i64),
 }
 
 fn key_strategy() -> impl Strategy<Value = Bytes> {
@@ -81,6 +83,7 @@ fn action_strategy() -> impl Strategy<Value = StoreAction> {
         3 => Just(StoreAction::Merge),
         4 => Just(StoreAction::Checkpoint),
         1 => Just(StoreAction::Crash),
+        1 => (0..130i64).prop_map(StoreAction::Import),
     ]
 }
 
@@ -502,6 +505,7 @@ impl StoreHarness {
             StoreAction::Checkpoint => self.advance_checkpoint(),
             StoreAction::Crash => self.crash_and_restore(),
             StoreAction::Restart => self.restart(),
+            StoreAction::Import(percent) => self.import(*percent),
         }
         self.store.check_invariants();
         check_export(self.store.borrow_view(), &self.store.block_hashes());
@@ -532,6 +536,45 @@ impl StoreHarness {
         self.disk.run_all_jobs(&mut self.store);
         self.advance_checkpoint();
         self.crash_and_restore();
+    }
+
+    fn import(&mut self, removed_percent: i64) {
+        let StoreHarness {
+            store, disk, model, ..
+        } = self;
+        let removed_below = model.compacted * removed_percent / 100;
+        let file = model.changes.iter();
+        let file = file.filter(|it| it.main >= removed_below || model.rows.contains(it));
+        let (old, new): (Vec<_>, Vec<_>) = file.partition(|it| it.main <= model.compacted);
+        let import = |store: &mut Store, changes: Vec<&ModelChange>| {
+            for &ModelChange {
+                main,
+                sub,
+                ref value,
+                ref stored,
+                ..
+            } in changes
+            {
+                let pair = KeyValue::decode(&stored[..]).expect("valid protobuf");
+                let taken = store.import_record(Revision { main, sub }, value.is_none(), &pair);
+                taken.expect("our own records are valid");
+            }
+            store.seal_active_run();
+        };
+        (*store, *disk) = (
+            Store::for_import(model.compacted),
+            FakeSegmentDisk::default(),
+        );
+        store.set_flush_threshold_bytes(self.segment_bytes);
+        import(store, old);
+        assert_eq!(store.view.index.totals.changes, 0);
+        disk.run_all_jobs(store);
+        store.load_index(model.compacted).expect("undamaged");
+        import(store, new);
+        model.hashes.clear();
+        self.begin_checkpoint();
+        self.disk.run_all_jobs(&mut self.store);
+        self.advance_checkpoint();
     }
 
     fn crash_and_restore(&mut self) {
@@ -589,7 +632,7 @@ fn compaction_heavy_strategy() -> impl Strategy<Value = StoreAction> {
         12 => (1..40usize).prop_map(StoreAction::CompactStep),
         4 => (0..2usize).prop_map(StoreAction::RunJob),
         2 => Just(StoreAction::Merge),
-        1 => Just(StoreAction::Restart),
+        1 => prop_oneof![Just(StoreAction::Restart), (0..130i64).prop_map(StoreAction::Import)],
     ]
 }
 

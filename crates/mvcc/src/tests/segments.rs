@@ -483,66 +483,6 @@ fn restore_rejects_segments_that_do_not_match_checkpoint() {
 }
 
 #[test]
-fn importing_etcd_records_preserves_hashkv_and_contents() {
-    let mut disk = FakeSegmentDisk::default();
-    let mut store = store_with_written_segments(&mut disk);
-    for compacted in [-1, 90, store.current_revision()] {
-        if compacted > 0 {
-            compact(&mut store, compacted);
-        }
-        let mut imported = Store::new();
-        imported.set_flush_threshold_bytes(500);
-        for record in store.view().records() {
-            let record = record.expect("undamaged");
-            let (at, is_tombstone) = (record.mod_revision(), record.is_tombstone());
-            let taken = imported.import_record(at, is_tombstone, &record.to_key_value());
-            taken.expect("our own records are valid");
-        }
-        imported
-            .finish_import(store.current_revision(), compacted)
-            .expect("undamaged");
-        imported.check_invariants();
-        assert!(
-            matches!(imported.take_job(), Some(StoreJob::Write(_))),
-            "import must seal full runs"
-        );
-        let (view, before) = (imported.view(), store.view());
-        assert_eq!(view.hash_kv(-1), before.hash_kv(-1));
-        assert_eq!(
-            view.range(&all_keys_request()),
-            before.range(&all_keys_request())
-        );
-        assert_eq!(view.sizes().in_use_bytes, before.sizes().in_use_bytes);
-        assert_eq!(view.current_revision(), before.current_revision());
-    }
-}
-
-/// etcd's file can hold records that its last compaction has yet to remove, and a restore may compact everything.
-#[test]
-fn import_removes_compacted_records_behind_segments_without_any() {
-    let mut store = Store::new();
-    (0..100).for_each(|key| put(&mut store, key, 0));
-    put(&mut store, 3, 1);
-    delete(&mut store, 4);
-    (100..200).for_each(|key| put(&mut store, key, 0));
-    let (mut disk, mut imported) = (FakeSegmentDisk::default(), Store::new());
-    imported.set_flush_threshold_bytes(500);
-    for record in store.view().records() {
-        let record = record.expect("undamaged");
-        let (at, pair) = (record.mod_revision(), record.to_key_value());
-        let taken = imported.import_record(at, record.is_tombstone(), &pair);
-        taken.expect("our own records are valid");
-        disk.run_all_jobs(&mut imported);
-    }
-    assert!(imported.segment_counts().segments > 4);
-    let revision = store.current_revision();
-    let finished = imported.finish_import(revision, revision);
-    finished.expect("undamaged");
-    imported.check_invariants();
-    assert_eq!(imported.view().index.totals.changes, 199);
-}
-
-#[test]
 fn import_rejects_malformed_and_unordered_records() {
     let check = |at: (i64, i64), is_tombstone, stored: &[u8]| {
         let mut store = Store::new();

@@ -144,8 +144,9 @@ impl Replica {
             let taken = store.import_record(at, record.is_tombstone(), &pair);
             taken.expect("a valid record");
         }
-        let done = store.finish_import(view.keys.current_revision(), view.keys.compact_revision());
-        done.expect("in-memory records are readable");
+        if store.compact(view.keys.compact_revision()).is_ok() {
+            while store.compact_step(100).expect("undamaged").pending {}
+        }
         Apply::restore(local, imported, store, Vec::new())
     }
 
