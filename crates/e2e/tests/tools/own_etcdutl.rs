@@ -339,3 +339,27 @@ fn defrag_logs_its_completion() {
     }
     let _ = fs::remove_dir_all(folder);
 }
+
+/// Guards against two restores that both write to the directory, of which one then reports success.
+#[test]
+fn second_restore_leaves_the_files_of_a_running_one_alone() {
+    let Some((_server, saved)) =
+        stopped_server_with_data_and_snapshot(ServerUnderTest::Official371)
+    else {
+        return;
+    };
+    let (folder, tool) = (create_temp_dir(), peers::kvorum_etcdutl_binary());
+    let unfinished = folder.join("own/member.new/state");
+    fs::create_dir_all(&unfinished).expect("a directory");
+    let running = fs::File::open(folder.join("own")).expect("the directory opens");
+    running.lock().expect("a lock");
+    let saved = saved.to_str().expect("UTF-8");
+    let restore = ["snapshot", "restore", saved, "--data-dir", "own"];
+    let refused = run_tool(&tool, &folder, &restore);
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    assert!(refused.stderr.contains("another restore"), "{refused:?}");
+    assert!(unfinished.exists());
+    running.unlock().expect("the lock is held");
+    assert_eq!(run_tool(&tool, &folder, &restore).code, Some(0));
+    let _ = fs::remove_dir_all(folder);
+}

@@ -3,7 +3,7 @@
 //! Source: v3.7.1 `etcdutl/etcdutl/snapshot_command.go`, `etcdutl/snapshot/v3_snapshot.go`.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::path::Path;
 
 use kvorum_cli::failure::refuse;
@@ -68,6 +68,12 @@ pub fn run_snapshot_restore(line: &ParsedArgs) -> Result<(), CommandError> {
     };
     check_snapshot_length(path)?;
     let missing = Vec::from_iter(log.ancestors().filter(|it| !it.exists()));
+    make_directory(data)?;
+    // A second restore would take the files of this one for leftovers. Some network file systems lock no directories.
+    let lock = File::open(data).map_err(|error| files::io_error("open", data, &error))?;
+    if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+        return Err(files::file_error(data, &"another restore is writing to it"));
+    }
     let skips_hash = line.bool_flag("skip-hash-check");
     verify_and_restore(path, &founding, site, skips_hash).inspect_err(|_| {
         // A member that is started anyway must not found an empty cluster. etcd leaves its copy of the bad file.
@@ -96,7 +102,6 @@ fn verify_and_restore(
         let (approve, approval) = std::sync::mpsc::channel::<()>();
         let writer = scope.spawn(move || {
             let source = (path, files::open_database(path)?);
-            make_directory(site.data)?;
             if let Some(parent) = site.log.and_then(Path::parent) {
                 make_directory(parent)?;
             }
@@ -254,6 +259,7 @@ mod tests {
             kvorum_snapshot::write(&state, &mut content).unwrap();
             *content.last_mut().unwrap() ^= u8::from(is_damaged);
             std::fs::write(&path, content).unwrap();
+            std::fs::create_dir(&data).unwrap();
             let site = RestorePaths {
                 data: &data,
                 log: None,

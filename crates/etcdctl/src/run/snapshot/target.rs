@@ -4,7 +4,7 @@
 //! replaces the file and not the link. Pipes, devices and inherited descriptors (`/dev/stdout`, `/dev/fd/3`)
 //! must not be replaced and are written directly.
 
-use std::fs::{self, Metadata, OpenOptions};
+use std::fs::{self, Metadata, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
@@ -93,17 +93,12 @@ impl SnapshotDestination {
     /// It cannot be opened or created.
     pub(super) async fn open_for_writing(&self) -> Result<SnapshotFileWriter, CommandError> {
         let is_stdout = self.is_same_file_as(io::stdout());
-        let mut options = OpenOptions::new();
         let (opened, path, target) = match self {
             Self::File(target) => {
                 let mut path = target.as_os_str().to_owned();
                 path.push(".part");
-                let options = options.write(true).create(true).truncate(true).mode(MODE);
-                (
-                    options.open(&path).map(File::from_std),
-                    path.into(),
-                    Some(target.clone()),
-                )
+                let file = open_exclusively(path.as_ref()).map(File::from_std);
+                (file, path.into(), Some(target.clone()))
             }
             // Duplicate the descriptor to share its offset, so that later output follows the snapshot.
             Self::Stream(path, _) if is_stdout => {
@@ -112,8 +107,8 @@ impl SnapshotDestination {
                 (file, path.clone(), None)
             }
             Self::Stream(path, _) => {
-                let options = tokio::fs::OpenOptions::from(options.append(true).clone());
-                (options.open(path).await, path.clone(), None)
+                let mut options = tokio::fs::OpenOptions::new();
+                (options.append(true).open(path).await, path.clone(), None)
             }
         };
         match opened {
@@ -127,6 +122,17 @@ impl SnapshotDestination {
             Err(error) => Err(open_error(&path, &error)),
         }
     }
+}
+
+/// Two downloads into one file would both pass their checksums, and leave a mixture.
+fn open_exclusively(part: &Path) -> io::Result<fs::File> {
+    let mut options = OpenOptions::new();
+    let file = options.write(true).create(true).mode(MODE).open(part)?;
+    // If the name is gone, the other download has just finished, and this is its result.
+    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) || !part.exists() {
+        return Err(io::Error::other("another download is writing to it"));
+    }
+    file.set_len(0).map(|()| file)
 }
 
 /// Entries in `/proc/*/fd` look like symlinks but must not be resolved.
@@ -241,5 +247,19 @@ mod tests {
         }
         output.sync_and_rename().await.unwrap();
         assert!(std::fs::read(path).unwrap() == content, "content differs");
+    }
+
+    #[tokio::test]
+    async fn second_download_leaves_the_file_of_a_running_one_alone() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("saved");
+        std::fs::write(path.with_extension("part"), "left by a killed download").unwrap();
+        let target = SnapshotDestination::File(path.clone());
+        let mut first = target.open_for_writing().await.unwrap();
+        first.write(b"first").await.unwrap();
+        let refused = target.open_for_writing().await.err().unwrap();
+        assert!(refused.text.contains("another download"), "{refused:?}");
+        first.sync_and_rename().await.unwrap();
+        assert_eq!(std::fs::read(path).unwrap(), b"first");
     }
 }
