@@ -51,7 +51,7 @@ const BLOB_FIELD: u32 = 3;
 const FIELD_HEAD_BYTES: usize = 6;
 /// Key-value pairs measured for the snapshot's size between two checks for a disconnected client.
 const SIZED_ITEMS_MAX: usize = 1024;
-/// Sizing yields to writes only for this long. The client hears nothing meanwhile, and `etcdctl` gives up after 30 s.
+/// Sizing yields to writes only for this long. The client hears nothing meanwhile, and may give up.
 const SIZING_YIELD_MAX: Duration = Duration::from_secs(5);
 /// How long a client may take to drain half of its queued snapshot data
 /// ([`STREAM_QUEUED_BYTES_MAX`](kvorum_transport::STREAM_QUEUED_BYTES_MAX)).

@@ -123,9 +123,7 @@ async fn save_to_target(
         log_progress(target, "created temporary db file", &[("path", &path)]);
     }
     let started = Instant::now();
-    let snapshot = settings
-        .limit_step(client, SNAPSHOT_METHOD, client.snapshot())
-        .await;
+    let snapshot = open_snapshot(settings, client).await;
     let mut snapshot =
         snapshot.map_err(|error| failure::client_error_with_code(INTERRUPTED, &error))?;
     let client_logger = [("logger", "client")];
@@ -152,6 +150,20 @@ async fn save_to_target(
     log_progress(target, "fetched snapshot", &fields);
     log_progress(target, "saved", &[("path", &target.display_path())]);
     Ok(version)
+}
+
+/// Kvorum sizes a snapshot before its first byte, which takes half a minute for 50 million keys. So this waits for
+/// as long as the member answers other calls.
+async fn open_snapshot(settings: &GlobalSettings, client: &Client) -> Result<Snapshot, Error> {
+    let mut first = std::pin::pin!(client.snapshot());
+    let probe = client.with_timeout(settings.connect_timeout());
+    loop {
+        let step = settings.limit_step(client, SNAPSHOT_METHOD, &mut first);
+        match step.await {
+            Err(Error::DeadlineExceeded { reason: None, .. }) if probe.status().await.is_ok() => {}
+            opened => return opened,
+        }
+    }
 }
 
 /// Downloads the snapshot, verifies its checksum and returns its size in bytes. The timeout of `client` applies to
