@@ -188,6 +188,20 @@ pub(crate) fn disk_bytes_written(pids: &[u32]) -> u64 {
     pids.iter().filter_map(of_process).sum()
 }
 
+/// Syncs, and returns what anyone has written to the device of `directory`; `None` if it has none, as in an overlay.
+///
+/// [`disk_bytes_written`] would overstate small writes: it counts whole folios, of which the disk gets only the changed blocks.
+pub(crate) fn device_bytes_written(directory: &Path) -> Option<u64> {
+    const SECTOR_BYTES: u64 = 512;
+    const WRITTEN_SECTORS_FIELD: usize = 6;
+    rustix::fs::sync();
+    let device = rustix::fs::stat(directory).ok()?.st_dev;
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let text = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
+    let sectors = text.split_whitespace().nth(WRITTEN_SECTORS_FIELD)?;
+    Some(sectors.parse::<u64>().ok()? * SECTOR_BYTES)
+}
+
 /// Servers count as finished with a preload once they have written nothing for this long.
 const QUIET_TIME: Duration = Duration::from_millis(100);
 const BACKGROUND_WRITES_WAIT_MAX: Duration = Duration::from_secs(30);

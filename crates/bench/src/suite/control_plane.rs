@@ -17,7 +17,7 @@ use crate::keys::KeySpace;
 use crate::load::{self, LoadConfig, LoadKind};
 use crate::measure::{self, RunDurations};
 use crate::results::RoundOutcome;
-use crate::usage::{MemoryUsage, ThreadCpuTimes, disk_bytes_written};
+use crate::usage::{MemoryUsage, ThreadCpuTimes, device_bytes_written};
 
 const OBJECTS: KeySpace = KeySpace::with_short_keys(500, 2500);
 const RENEWED: KeySpace = KeySpace {
@@ -79,20 +79,25 @@ fn run_round(context: &mut ScenarioContext<'_>) -> Result<RoundOutcome> {
         window: Duration::from_secs(context.size.pick(2, 60, 300)),
     };
 
+    let directory = context.servers.directory();
+    let written_before = device_bytes_written(directory);
     let cpu_before = ThreadCpuTimes::for_processes(&target.pids)?;
-    let (began, written_before) = (Instant::now(), disk_bytes_written(&target.pids));
+    let began = Instant::now();
     let (run, ()) = measure::measure_jobs(jobs, &target.pids, None, times, |_| {
         api::compact(endpoint, revision, false)
     })?;
     ensure_no_failed_calls(run)?;
     let member_seconds = began.elapsed().as_secs_f64() * members as f64;
     let cpu = ThreadCpuTimes::for_processes(&target.pids)?.nanos_since(&cpu_before) as f64 / 1e9;
-    let gigabytes = disk_bytes_written(&target.pids).saturating_sub(written_before) as f64 / 1e9;
     let memory = MemoryUsage::for_processes(&target.pids)?;
     let megabytes_each = |bytes: u64| bytes as f64 / 1e6 / members as f64;
-    Ok(RoundOutcome::default()
+    let outcome = RoundOutcome::default()
         .with_figure("cpu", cpu / member_seconds * 100.0)
         .with_figure("anonymous", megabytes_each(memory.anonymous_bytes))
-        .with_figure("resident", megabytes_each(memory.resident_bytes))
-        .with_figure("written", gigabytes / member_seconds * SECONDS_PER_DAY))
+        .with_figure("resident", megabytes_each(memory.resident_bytes));
+    let Some((before, after)) = written_before.zip(device_bytes_written(directory)) else {
+        return Ok(outcome);
+    };
+    let gigabytes = (after - before) as f64 / 1e9;
+    Ok(outcome.with_figure("written", gigabytes / member_seconds * SECONDS_PER_DAY))
 }
