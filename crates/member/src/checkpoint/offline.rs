@@ -101,10 +101,8 @@ impl<V: Vfs> OfflineState<V> {
         executor.is_offline = !options.is_member_running;
         // A bump compacts all records, and only the last one tells at which revision.
         let mut compacted = imported.compact_revision();
-        let old_max = match options.bump_revision > 0 {
-            true => i64::MAX,
-            false => compacted,
-        };
+        let is_bumped = options.bump_revision > 0;
+        let old_max = if is_bumped { i64::MAX } else { compacted };
         let (mut store, mut files) = (Store::for_import(old_max), Vec::new());
         limit_runs(&mut store, options.run_bytes);
         store.set_min_segment_id(options.first_segment);
@@ -122,7 +120,7 @@ impl<V: Vfs> OfflineState<V> {
             write_runs(&mut store)?;
             (count, last, next) = (count + 1, record.revision.main, reader.next()?);
         }
-        if options.bump_revision > 0 {
+        if is_bumped {
             last = last.saturating_add(options.bump_revision);
             store.import_record(Revision::start_of(last), false, &KeyValue::default())?;
             compacted = compacted.max(last);

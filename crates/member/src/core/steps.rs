@@ -45,8 +45,8 @@ impl Core {
         while let Some(output) = self.consensus.take_output() {
             self.route_consensus_output(output);
         }
-        self.log
-            .hold_entries_after(self.consensus.wal_needed_after());
+        let needed = self.consensus.wal_needed_after(self.log.first_index());
+        self.log.hold_entries_after(needed);
         self.route_wal_outputs();
     }
 

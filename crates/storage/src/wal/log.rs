@@ -291,6 +291,11 @@ impl WriteAheadLog {
         self.schedule_jobs();
     }
 
+    /// No earlier entry can be read back.
+    pub fn first_index(&self) -> LogIndex {
+        self.segments[0].first_index
+    }
+
     /// Keeps the files with the entries after `index`, for as long as the disk has room for them.
     pub fn hold_entries_after(&mut self, index: Option<LogIndex>) {
         if std::mem::replace(&mut self.held_after, index) != index {

@@ -618,4 +618,7 @@ fn held_entries_are_read_back_without_the_overwritten_ones() {
     wal.log.set_disk_space_low(true);
     run_jobs_until_idle(&mut wal);
     assert!(read_from(&wal, 5, 1).is_err());
+    let first = wal.log.first_index().0;
+    assert!(read_from(&wal, first - 1, 1).is_err());
+    assert!(read_from(&wal, first, 1).is_ok());
 }

@@ -16,8 +16,10 @@ impl Consensus {
         self.state_bytes = bytes;
     }
 
-    /// The WAL should keep all entries after this one.
-    pub fn wal_needed_after(&self) -> Option<LogIndex> {
+    /// The WAL, which has no entry before `first`, should keep all entries after the returned one.
+    pub fn wal_needed_after(&mut self, first: LogIndex) -> Option<LogIndex> {
+        // Its files may have gone while their entries were still in memory, before a follower needed them.
+        (self.node.mut_store()).release_archive(first.0.saturating_sub(1));
         self.node.store().held_after().map(LogIndex)
     }
 
@@ -94,7 +96,7 @@ impl Consensus {
             // The entries were released during the read, because no follower is waiting for them any more.
             Err(_) if ticket.first.0 <= self.node.store().archive().floor() => {}
             Err(error) => {
-                tracing::warn!(follower = %ticket.follower, error, "cannot read the entries that a follower lacks, which the WAL keeps only while the disk has room; it will get a snapshot");
+                tracing::warn!(follower = %ticket.follower, error, "cannot read the entries that a follower lacks from the WAL; it will get a snapshot");
                 self.node.mut_store().release_archive(ticket.first.0);
             }
         }

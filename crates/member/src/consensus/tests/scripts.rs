@@ -5,6 +5,8 @@
 
 use std::fmt::Write as _;
 
+use kvorum_proto::ids::LogIndex;
+
 use super::super::{Consensus, ConsensusInput};
 use super::cluster::RaftTestCluster;
 use super::command::ScriptCommand;
@@ -191,6 +193,11 @@ fn run_member_command(
         "status" => print_line(render::format_status(id, &member.consensus)),
         "disk" => print_line(format!("{id}: {:?}", member.consensus.standing().disk)),
         "log" => print_line(render::format_log_bounds(id, &member.consensus)),
+        "wal-starts" => {
+            let first = LogIndex(command.numeric_argument(1));
+            let needed = member.consensus.wal_needed_after(first).map(|it| it.0);
+            print_line(format!("{id}: WAL needed after {needed:?}"));
+        }
         "conf" => print_line(render::format_conf_state(id, &member.consensus)),
         other => match command.to_input() {
             Some(input) => member.input(input),
