@@ -19,26 +19,21 @@ pub struct HungDisk {
 impl HungDisk {
     /// Hangs all later disk writes of process `pid`. Records a skip and returns `None` if it cannot be traced.
     pub fn of_process(pid: u32) -> Option<Self> {
-        Self::inject(pid, DISK_CALLS, "delay_enter=3600s")
+        Self::inject(pid, "delay_enter=3600s")
     }
 
     /// Like [`Self::of_process`], but the writes fail at once with an error such as `ENOSPC`.
     pub fn failing_with(pid: u32, error: &str) -> Option<Self> {
         warnings::allow(causes::FULL_DISK);
-        Self::inject(pid, DISK_CALLS, &format!("error={error}"))
+        Self::inject(pid, &format!("error={error}"))
     }
 
     /// Like [`Self::of_process`], but each write goes on after this many milliseconds.
     pub fn slowed(pid: u32, millis: u64) -> Option<Self> {
-        Self::inject(pid, DISK_CALLS, &format!("delay_enter={millis}ms"))
+        Self::inject(pid, &format!("delay_enter={millis}ms"))
     }
 
-    /// Hangs no disk, but each new thread of the process, as it sets its name.
-    pub fn new_threads(pid: u32) -> Option<Self> {
-        Self::inject(pid, "prctl", "delay_enter=3600s")
-    }
-
-    fn inject(pid: u32, calls: &str, effect: &str) -> Option<Self> {
+    fn inject(pid: u32, effect: &str) -> Option<Self> {
         if let Err(error) = Command::new("strace").arg("-V").output() {
             record_skip("strace", &format!("cannot start it: {error}"));
             return None;
@@ -46,8 +41,8 @@ impl HungDisk {
         let strace = BackgroundProcess::spawn(
             Command::new("strace")
                 .args(["-f", "-o/dev/null", &format!("-p{pid}")])
-                .arg(format!("-etrace={calls}"))
-                .arg(format!("-einject={calls}:{effect}")),
+                .arg(format!("-etrace={DISK_CALLS}"))
+                .arg(format!("-einject={DISK_CALLS}:{effect}")),
         );
         let attached = strace.wait_for_output_line(" attached", 0, START_LIMIT);
         if attached.is_none() {

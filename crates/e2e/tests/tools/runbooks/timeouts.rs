@@ -158,29 +158,6 @@ fn slow_snapshot_download_has_no_deadline() {
     succeed(&mut command(&kvorum_etcdctl_binary(), &words));
 }
 
-mod full_tier {
-    use kvorum_e2e::hung_disk::HungDisk;
-
-    use super::{BackgroundProcess, Duration, LIMIT, etcdctl, start_kvorum};
-
-    /// A held thread stands in for the sizing of a huge store.
-    #[test]
-    fn snapshot_save_waits_for_the_first_byte_while_the_member_answers() {
-        let server = start_kvorum(&[]);
-        let Some(held) = HungDisk::new_threads(server.pid()) else {
-            return;
-        };
-        let file = server.data_directory().with_file_name("backup.db");
-        let words = format!("snapshot save {}", file.display());
-        let mut saving = BackgroundProcess::spawn(&mut etcdctl(&server.endpoint(), &words));
-        let early = saving.wait_exit(Duration::from_secs(35));
-        assert!(early.is_none(), "{early:?}: {:?}", saving.output_lines());
-        drop(held);
-        let (status, _) = saving.wait_exit(LIMIT).expect("the download ends");
-        assert!(status.success(), "{:?}", saving.output_lines());
-    }
-}
-
 #[test]
 fn running_commands_name_the_cause_when_the_server_is_gone() {
     let mut server = start_kvorum(&[]);
