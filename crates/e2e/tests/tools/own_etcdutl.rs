@@ -342,7 +342,7 @@ fn defrag_logs_its_completion() {
 
 /// Guards against two restores that both write to the directory, of which one then reports success.
 #[test]
-fn second_restore_leaves_the_files_of_a_running_one_alone() {
+fn concurrent_restore_into_the_same_directory_is_refused() {
     let Some((_server, saved)) =
         stopped_server_with_data_and_snapshot(ServerUnderTest::Official371)
     else {

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn second_download_leaves_the_file_of_a_running_one_alone() {
+    async fn concurrent_download_to_the_same_file_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("saved");
         std::fs::write(path.with_extension("part"), "left by a killed download").unwrap();
