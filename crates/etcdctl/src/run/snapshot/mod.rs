@@ -152,7 +152,7 @@ async fn save_to_target(
     Ok(version)
 }
 
-/// Kvorum sizes a snapshot before its first byte, which takes half a minute for 50 million keys. So this waits for
+/// Kvorum sizes a snapshot before its first byte, which takes 2.6 s for five million keys. So this waits for
 /// as long as the member answers other calls.
 async fn open_snapshot(settings: &GlobalSettings, client: &Client) -> Result<Snapshot, Error> {
     let mut first = std::pin::pin!(client.snapshot());
