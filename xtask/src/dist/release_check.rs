@@ -19,9 +19,11 @@ const README_TEST: &str = "manual::first_session_in_the_readme_works";
 pub(crate) fn check_cargo_install(cargo_flags: &[&str]) -> Result<()> {
     let url = format!("file://{}", root().display());
     let server = root().join("crates/server").display().to_string();
+    // As in docs/manual/install.md: `--git` does not read this file unless told to.
+    let config = format!("--config={}/.cargo/config.toml", root().display());
     let prefix = check_install(
         "git",
-        &[cargo_flags, &["--git", &url], &PACKAGES].concat(),
+        &[cargo_flags, &[&config, "--git", &url], &PACKAGES].concat(),
         &BINARIES,
     )?;
     check_first_session(&prefix.path().join("bin"))?;
@@ -41,8 +43,9 @@ fn check_install(source: &str, arguments: &[&str], binaries: &[&str]) -> Result<
     run_verbose(
         Command::new(env!("CARGO"))
             .current_dir("/")
-            // As in docs/manual/install.md: `--git` does not read `.cargo/config.toml`.
-            .env("AWS_LC_SYS_NO_JITTER_ENTROPY", "1")
+            // `cargo xtask` has set these, and a user's shell has not.
+            .env_remove("AWS_LC_SYS_NO_JITTER_ENTROPY")
+            .env_remove("CFLAGS")
             .env(
                 "CARGO_TARGET_DIR",
                 root().join("target/install-check").join(source),
