@@ -216,7 +216,7 @@ fn run_until_idle<V: Vfs>(
     executor: &StateJobExecutor<V>,
     apply: &mut Apply,
 ) -> Result<Vec<AppliedEntry>, ReplayError> {
-    let mut results = Vec::new();
+    let (mut results, mut compaction) = (Vec::new(), None);
     loop {
         // Views and events among the effects would keep the written runs in memory.
         while let Some(effect) = apply.take_effect() {
@@ -233,6 +233,8 @@ fn run_until_idle<V: Vfs>(
         } else if apply.compaction_pending() {
             let records_max = COMPACTION_STEP_RECORDS;
             apply.input(ApplyInput::CompactStep { records_max });
+            let start = || Progress::items("Compacting", "records", 0);
+            compaction.get_or_insert_with(start).add(records_max);
         } else {
             return Ok(results);
         }
@@ -252,4 +254,59 @@ fn write_sealed_runs<V: Vfs>(
         }
     }
     Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+    use kvorum_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, PutRequest};
+    use kvorum_proto::ids::{MemberId, RequestId};
+    use kvorum_storage::vfs::OsVfs;
+    use prost::Message as _;
+
+    use super::{Apply, CheckpointDir, Entry, LocalIdentity, OfflineState};
+
+    /// Guards against a restore that is silent while one entry compacts a large store.
+    #[test]
+    fn replayed_compaction_reports_progress() {
+        thread_local!(static ADVANCED: RefCell<Vec<&'static str>> = const { RefCell::new(Vec::new()) });
+        kvorum_proto::progress::observe(|progress| {
+            if progress.done > 0 && !progress.has_ended {
+                ADVANCED.with_borrow_mut(|steps| steps.push(progress.step));
+            }
+        });
+        let apply = Apply::new(LocalIdentity {
+            member: MemberId(1),
+            first_request: RequestId(1),
+        });
+        // So few records stay in memory.
+        let unused = CheckpointDir::new(OsVfs::default(), "/nonexistent".into());
+        let mut state = OfflineState::new(apply, unused);
+        let mut steps_of = |index, payload| {
+            let request = InternalRaftRequest {
+                payload: Some(payload),
+                ..InternalRaftRequest::default()
+            };
+            let entry = Entry {
+                index: Some(index),
+                term: Some(1),
+                data: Some(request.encode_to_vec().into()),
+                ..Entry::default()
+            };
+            state.apply_entries(&[entry]).unwrap();
+            ADVANCED.take()
+        };
+        let put = PutRequest {
+            key: "a".into(),
+            ..PutRequest::default()
+        };
+        assert!(steps_of(1, Payload::Put(put)).is_empty());
+        let compaction = CompactionRequest {
+            revision: 2,
+            physical: false,
+        };
+        assert_eq!(steps_of(2, Payload::Compaction(compaction)), ["Compacting"]);
+    }
 }
