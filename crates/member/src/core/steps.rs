@@ -45,7 +45,8 @@ impl Core {
         while let Some(output) = self.consensus.take_output() {
             self.route_consensus_output(output);
         }
-        let needed = self.consensus.wal_needed_after(self.log.first_index());
+        self.consensus.set_wal_start(self.log.first_index());
+        let needed = self.consensus.wal_needed_after();
         self.log.hold_entries_after(needed);
         self.route_wal_outputs();
     }

@@ -16,10 +16,14 @@ impl Consensus {
         self.state_bytes = bytes;
     }
 
-    /// The WAL, which has no entry before `first`, should keep all entries after the returned one.
-    pub fn wal_needed_after(&mut self, first: LogIndex) -> Option<LogIndex> {
+    /// Notes that the WAL has no entry before `first`.
+    pub fn set_wal_start(&mut self, first: LogIndex) {
         // Its files may have gone while their entries were still in memory, before a follower needed them.
         (self.node.mut_store()).release_archive(first.0.saturating_sub(1));
+    }
+
+    /// The WAL should keep all entries after this one.
+    pub fn wal_needed_after(&self) -> Option<LogIndex> {
         self.node.store().held_after().map(LogIndex)
     }
 

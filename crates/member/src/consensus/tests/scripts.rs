@@ -195,7 +195,8 @@ fn run_member_command(
         "log" => print_line(render::format_log_bounds(id, &member.consensus)),
         "wal-starts" => {
             let first = LogIndex(command.numeric_argument(1));
-            let needed = member.consensus.wal_needed_after(first).map(|it| it.0);
+            member.consensus.set_wal_start(first);
+            let needed = member.consensus.wal_needed_after().map(|it| it.0);
             print_line(format!("{id}: WAL needed after {needed:?}"));
         }
         "conf" => print_line(render::format_conf_state(id, &member.consensus)),
