@@ -26,13 +26,9 @@ const CLOCK_LEAD_MAX: Duration = Duration::from_secs(30);
 pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
     let output = line.path_flag("output");
     let scratch = ScratchDirectory::beside(&output)?;
-    let (restored, newest_revision, _) = restore_backup(
-        url,
-        parse_target(line)?,
-        line,
-        scratch.path(),
-        warn_of_doubt,
-    )?;
+    let target = parse_target(line)?;
+    let (restored, newest_revision, _) =
+        restore_backup(url, target, line, scratch.path(), warn_of_doubt)?;
     let replaces = output.exists();
     scratch.save_snapshot(&restored.state, &output)?;
     print_summary(&restored);
@@ -53,13 +49,9 @@ pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandErr
 
 pub(crate) fn run_verify(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
     let scratch = ScratchDirectory::create(&std::env::temp_dir())?;
-    let (restored, _, newest_time) = restore_backup(
-        url,
-        parse_target(line)?,
-        line,
-        scratch.path(),
-        warn_of_doubt,
-    )?;
+    let target = parse_target(line)?;
+    let (restored, _, newest_time) =
+        restore_backup(url, target, line, scratch.path(), warn_of_doubt)?;
     // Records of the base are verified when they are read.
     kvorum_snapshot::write(&restored.state, &mut io::sink())
         .map_err(|error| CommandError::error(format!("chain {}: {error}", restored.chain)))?;
