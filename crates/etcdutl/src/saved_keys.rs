@@ -70,9 +70,12 @@ impl SavedKeys {
                 &"a snapshot has no times; leave the time out, or give a revision",
             ));
         }
+        let vfs = OsVfs::new(SyncMode::Never);
+        let version = kvorum_snapshot::FileVersion::of(&vfs, path);
         files::verify_checksum(path).map_err(|error| files::file_error(path, &error))?;
-        let (vfs, reader) = (OsVfs::new(SyncMode::Never), files::open_database(path)?);
-        let view = official::import_keys(&vfs, path, reader, scratch);
+        let view = official::import_keys(&vfs, path, files::open_database(path)?, scratch);
+        let unchanged = version.check_unchanged(&vfs, path);
+        unchanged.map_err(|error| files::file_error(path, &error))?;
         view.map(Self).map_err(files::error_with_causes)
     }
 

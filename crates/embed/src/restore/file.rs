@@ -45,11 +45,14 @@ pub(super) fn verify_and_read<T>(
     known: Option<String>,
     read: impl FnOnce(BoltReader<OsFile>) -> anyhow::Result<T>,
 ) -> anyhow::Result<(String, anyhow::Result<T>)> {
+    let version = kvorum_snapshot::FileVersion::of(vfs, path);
     let (result, checksum) = std::thread::scope(|scope| {
         let verifier = scope.spawn(move || known.map_or_else(|| verify_snapshot(vfs, path), Ok));
         (open_snapshot(vfs, path).and_then(read), verifier.join())
     });
     let checksum = checksum.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    let unchanged = version.check_unchanged(vfs, path);
+    unchanged.with_context(|| path.display().to_string())?;
     Ok((checksum, result))
 }
 

@@ -97,6 +97,8 @@ fn verify_and_restore(
     site: RestorePaths<'_>,
     skips_hash: bool,
 ) -> Result<(), CommandError> {
+    let vfs = &OsVfs::default();
+    let version = kvorum_snapshot::FileVersion::of(vfs, path);
     std::thread::scope(|scope| {
         // An early return drops the sender, and the writer then discards its files.
         let (approve, approval) = std::sync::mpsc::channel::<()>();
@@ -105,9 +107,15 @@ fn verify_and_restore(
             if let Some(parent) = site.log.and_then(Path::parent) {
                 make_directory(parent)?;
             }
-            let is_intact = || approval.recv().is_ok();
-            official::restore_member_if(&OsVfs::default(), source, founding, site, is_intact)
-                .map_err(files::error_with_causes)
+            let mut unchanged = Ok(());
+            let is_intact = || {
+                let is_approved = approval.recv().is_ok();
+                unchanged = version.check_unchanged(vfs, path);
+                is_approved && unchanged.is_ok()
+            };
+            official::restore_member_if(vfs, source, founding, site, is_intact)
+                .map_err(files::error_with_causes)?;
+            unchanged.map_err(|error| files::file_error(path, &error))
         });
         if !skips_hash {
             verify_snapshot_checksum(path)?;
@@ -231,13 +239,26 @@ fn make_directory(directory: &Path) -> Result<(), CommandError> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+    use std::sync::Mutex;
+    use std::time::Duration;
+
     use kvorum_member::apply::{Apply, LocalIdentity};
     use kvorum_proto::ids::{MemberId, RequestId};
 
     use super::{ClusterMember, RestoreClusterConfig, RestorePaths, verify_and_restore};
 
     #[test]
-    fn converted_snapshot_is_committed_only_with_the_right_checksum() {
+    fn converted_snapshot_is_committed_only_if_the_checksum_vouches_for_it() {
+        static OVERWRITTEN: Mutex<Option<File>> = Mutex::new(None);
+        kvorum_proto::progress::observe(|progress| {
+            if progress.step == "Importing the database"
+                && let Some(file) = &*OVERWRITTEN.lock().unwrap()
+            {
+                let later = file.metadata().unwrap().modified().unwrap() + Duration::from_secs(1);
+                file.set_modified(later).unwrap();
+            }
+        });
         let member = MemberId(1);
         let state = Apply::new(LocalIdentity {
             member,
@@ -252,13 +273,18 @@ mod tests {
             local_id: member,
             bump_revision: 0,
         };
-        for is_damaged in [false, true] {
+        for (is_damaged, is_overwritten, expected) in [
+            (false, false, None),
+            (true, false, Some("expected sha256")),
+            (false, true, Some("changed while it was read")),
+        ] {
             let folder = tempfile::tempdir().unwrap();
             let [path, data] = ["saved", "data"].map(|it| folder.path().join(it));
             let mut content = Vec::<u8>::new();
             kvorum_snapshot::write(&state, &mut content).unwrap();
             *content.last_mut().unwrap() ^= u8::from(is_damaged);
             std::fs::write(&path, content).unwrap();
+            *OVERWRITTEN.lock().unwrap() = is_overwritten.then(|| File::open(&path).unwrap());
             std::fs::create_dir(&data).unwrap();
             let site = RestorePaths {
                 data: &data,
@@ -266,10 +292,10 @@ mod tests {
             };
             let error = verify_and_restore(&path, &founding, site, false).err();
             assert_eq!(
-                error.map(|it| it.text.contains("expected sha256")),
-                is_damaged.then_some(true)
+                error.map(|it| expected.is_some_and(|text| it.text.contains(text))),
+                expected.map(|_| true)
             );
-            assert_eq!(data.join("member").exists(), !is_damaged);
+            assert_eq!(data.join("member").exists(), expected.is_none());
             assert!(!data.join("member.new").exists());
         }
     }
