@@ -281,6 +281,39 @@ fn three_repairs_a_day_need_only_one_peer() {
     assert!(state_path(&cluster, "../state.damaged-1/manifest").exists());
 }
 
+/// Guards against a leader that sends the same truncated snapshot for ever.
+#[test]
+fn leader_that_finds_damage_in_a_snapshot_makes_way_for_a_sound_one() {
+    warnings::allow(causes::DAMAGE);
+    warnings::allow(causes::EXIT);
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=5"];
+    let Some(mut cluster) = TestCluster::start(&[Kvorum; 3], &flags) else {
+        return;
+    };
+    cluster.kill(2);
+    cluster.wait_for_leader();
+    cluster.put(KEY, GENUINE);
+    for number in 0..50 {
+        cluster.put("other", &number.to_string());
+    }
+    cluster.poll_until("a checkpoint", || {
+        cluster.etcdctl_on(VICTIM, &["defrag"]);
+        state_path(&cluster, "manifest").exists().then_some(())
+    });
+    cluster.kill(VICTIM);
+    flip_value(&cluster);
+    cluster.restart(VICTIM);
+    cluster.move_leader_to(VICTIM);
+    cluster.wait_until_log_is_shorter(VICTIM, 50);
+    cluster.launch(2);
+    wait_for_failure(&mut cluster, |_| ());
+    let log = cluster.log_lines(VICTIM).join("\n");
+    assert!(log.contains("sending database snapshot"), "{log}");
+    cluster.restart(VICTIM);
+    cluster.wait_for_equal_hashes();
+    assert!(cluster.etcdctl_ok_on(2, &["get", KEY]).contains(GENUINE));
+}
+
 #[test]
 fn repair_waits_for_space_for_a_second_copy() {
     warnings::allow(causes::DAMAGE);

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use kvorum_member::backend::{BackendEncoder, BackendExport, BackendSizer};
+use kvorum_member::backend::{BackendEncoder, BackendError, BackendExport, BackendSizer};
 use kvorum_member::checkpoint::stream::{self, SendStep, SnapshotStreamEncoder};
 use kvorum_member::consensus::SnapshotNumber;
 use kvorum_member::core;
@@ -21,6 +21,7 @@ use super::super::link::PeerLink;
 use super::super::raft_requests::with_cluster_id_header;
 use super::super::throttle::SnapshotThrottle;
 use super::super::{PeerLinks, PeerRequest, dialing, pipeline};
+use crate::errors::stop_on_damage;
 use crate::lower_priority;
 use kvorum_transport::http_responses;
 use kvorum_transport::{BodyChunkSource, HttpResponse, OutgoingHttpBody, OutgoingRequest};
@@ -187,14 +188,19 @@ async fn post_snapshot(
             throttle,
             bytes_sent: 0,
         };
-        match format {
+        let streamed = match format {
             SnapshotFormat::Database => {
                 stream_snapshot_as_database_file(&snapshot, head.freeze(), out)
             }
             SnapshotFormat::Files => {
                 stream_snapshot_as_checkpoint_files(&snapshot, head.freeze(), out)
             }
-        }
+        };
+        streamed.map_err(|error| match error {
+            // Every further attempt would fail too. The peer needs another leader, and this member a repair.
+            BackendError::Damaged(damage) => stop_on_damage(damage),
+            BackendError::Write(error) => io::Error::other(error),
+        })
     })?;
     // `None` if encoding failed. The peer then rejects the truncated body, so the transfer still fails.
     let first = rest.recv().await;
@@ -276,19 +282,19 @@ fn stream_snapshot_as_database_file(
     snapshot: &BackendExport,
     head: Bytes,
     mut out: ThrottledChunkSender,
-) -> io::Result<u64> {
+) -> Result<u64, BackendError> {
     let mut sizing = BackendSizer::new(snapshot);
-    while sizing.step(SIZING_PAIRS).map_err(io::Error::other)? {
+    while sizing.step(SIZING_PAIRS)? {
         if out.chunks.is_closed() {
             return Ok(0);
         }
     }
-    let layout = sizing.finish().map_err(io::Error::other)?;
-    let mut encoding = BackendEncoder::new(snapshot, layout).map_err(io::Error::other)?;
+    let layout = sizing.finish()?;
+    let mut encoding = BackendEncoder::new(snapshot, layout)?;
     if out.chunks.blocking_send(head).is_err() {
         return Ok(0);
     }
-    while let Some(chunk) = encoding.next_chunk(CHUNK_BYTES).map_err(io::Error::other)? {
+    while let Some(chunk) = encoding.next_chunk(CHUNK_BYTES)? {
         if !out.send(chunk) {
             break;
         }
@@ -301,13 +307,13 @@ fn stream_snapshot_as_checkpoint_files(
     snapshot: &BackendExport,
     head: Bytes,
     mut out: ThrottledChunkSender,
-) -> io::Result<u64> {
+) -> Result<u64, BackendError> {
     let mut sending = SnapshotStreamEncoder::new(snapshot);
     if out.chunks.blocking_send(head).is_err() {
         return Ok(0);
     }
     loop {
-        let keep_going = match sending.step().map_err(io::Error::other)? {
+        let keep_going = match sending.step()? {
             SendStep::Read(_) => !out.chunks.is_closed(),
             SendStep::Bytes(bytes) => out.send(bytes),
             SendStep::End => false,
