@@ -1,9 +1,10 @@
 //! Fetches HTTP pages, such as `/metrics`, from a member.
 
-use std::io;
+use std::io::{self, Read as _};
 
 use bytes::Bytes;
-use http::header::HOST;
+use flate2::read::MultiGzDecoder;
+use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HOST};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1::handshake;
@@ -67,6 +68,8 @@ async fn connect_and_get(
         options.proxy = proxy_from_environment(endpoint.destination(), protocol)?;
     }
     let request = Request::get(path).header(HOST, endpoint.authority());
+    // The metrics shrink to a tenth, so that reading them does not fill a slow link.
+    let request = request.header(ACCEPT_ENCODING, "gzip");
     let mut request = request.body(Empty::new()).map_err(io::Error::other)?;
     if let Some(proxy) = &options.proxy {
         proxy.address_request(&mut request)?;
@@ -87,7 +90,11 @@ async fn send(socket: Socket, request: Request<Empty<Bytes>>) -> io::Result<Stri
             return Err(io::Error::other(text));
         }
         let body = Limited::new(body, PAGE_BYTES_MAX).collect().await;
-        let body = body.map_err(io::Error::other)?.to_bytes();
+        let mut body = body.map_err(io::Error::other)?.to_bytes();
+        let encoding = head.headers.get(CONTENT_ENCODING);
+        if encoding.is_some_and(|it| it == "gzip") {
+            body = unpack(&body, PAGE_BYTES_MAX)?;
+        }
         Ok(String::from_utf8_lossy(&body).into_owned())
     };
     match tokio::join!(exchange, connection) {
@@ -97,9 +104,64 @@ async fn send(socket: Socket, request: Request<Empty<Bytes>>) -> io::Result<Stri
     }
 }
 
+fn unpack(packed: &[u8], bytes_max: usize) -> io::Result<Bytes> {
+    let mut page = Vec::new();
+    let mut decoder = MultiGzDecoder::new(packed).take(bytes_max as u64 + 1);
+    match decoder.read_to_end(&mut page)? > bytes_max {
+        true => Err(io::Error::other("length limit exceeded")),
+        false => Ok(page.into()),
+    }
+}
+
 /// `hyper` calls a TLS alert a "connection error", and has the alert only as its source.
 fn innermost_cause(error: hyper::Error) -> io::Error {
     let error: &dyn std::error::Error = &error;
     let causes = std::iter::successors(Some(error), |error| error.source());
     io::Error::other(causes.last().unwrap_or(error).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+    use std::net::TcpListener;
+
+    use flate2::Compression;
+    use flate2::read::GzEncoder;
+
+    use super::{Config, fetch_page_directly, unpack};
+
+    fn pack(text: &str) -> Vec<u8> {
+        let mut packed = Vec::new();
+        let mut encoder = GzEncoder::new(text.as_bytes(), Compression::fast());
+        encoder.read_to_end(&mut packed).unwrap();
+        packed
+    }
+
+    #[tokio::test]
+    async fn page_travels_compressed() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let config = Config {
+            dial_timeout: std::time::Duration::from_secs(60),
+            ..Config::new([listener.local_addr().unwrap().to_string()])
+        };
+        let server = std::thread::spawn(move || {
+            let (mut socket, _) = listener.accept().unwrap();
+            let lines = BufReader::new(&socket).lines().map(Result::unwrap);
+            let request = Vec::from_iter(lines.take_while(|it| !it.is_empty()));
+            let head = b"HTTP/1.0 200 OK\r\nContent-Encoding: gzip\r\n\r\n";
+            socket
+                .write_all(&[head, &pack("up 1")[..]].concat())
+                .unwrap();
+            request
+        });
+        assert_eq!(fetch_page_directly(&config, "/").await.unwrap(), "up 1");
+        let request = server.join().unwrap();
+        assert!(request.iter().any(|it| it == "accept-encoding: gzip"));
+    }
+
+    #[test]
+    fn limit_applies_to_the_unpacked_page() {
+        assert_eq!(unpack(&pack("four"), 4).unwrap(), "four");
+        assert!(unpack(&pack("four"), 3).is_err());
+    }
 }
