@@ -16,8 +16,8 @@ use tokio::time::{Instant, timeout_at};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long to wait for a peer whose previous report request failed. A later response is used by the next
-/// poll.
+/// How long to wait for a disconnected peer whose previous report request failed. A later response is used by the
+/// next poll.
 const FAILING_WAIT: Duration = Duration::from_millis(30);
 
 /// A failure to fetch a peer's report is forgotten once its retry is this overdue.
@@ -59,7 +59,7 @@ struct PeerFetchState<T> {
 type FetchedReport<T> = Option<(Arc<T>, Instant)>;
 
 impl<T: Clone + Default + DeserializeOwned + Send + Sync + 'static> PeerReportCollector<T> {
-    /// Asks each member for `path` at most once per `interval`.
+    /// Asks each member for `path` at most once per `interval`, unless it has failed and is connected again.
     pub(super) fn new(path: &'static str, interval: Duration) -> Self {
         Self {
             path,
@@ -99,7 +99,8 @@ impl<T: Clone + Default + DeserializeOwned + Send + Sync + 'static> PeerReportCo
             if elapsed > self.interval + FAILURE_MEMORY {
                 peer.result.failure = None;
             }
-            if peer.request.is_none() && elapsed >= self.interval {
+            let is_back = peer.result.failure.is_some() && member.is_peer_reachable(listed.id());
+            if peer.request.is_none() && (elapsed >= self.interval || is_back) {
                 let url = listed.peer_urls[peer.url_index % listed.peer_urls.len()].clone();
                 let fetched = fetch_report(member.clone(), url, self.path);
                 peer.last_requested_at = Some(now);
@@ -108,7 +109,8 @@ impl<T: Clone + Default + DeserializeOwned + Send + Sync + 'static> PeerReportCo
         }
         let mut results = BTreeMap::from([(HexMemberId(local), own)]);
         for (id, peer) in &mut *peers {
-            let wait_limit = if peer.result.failure.is_some() {
+            // A peer that is back must not keep its old failure only because it is far away.
+            let wait_limit = if peer.result.failure.is_some() && !member.is_peer_reachable(id.0) {
                 FAILING_WAIT
             } else {
                 2 * REPORT_TIMEOUT

@@ -1,9 +1,11 @@
 //! `etcdctl status`.
 
+use std::time::Duration;
+
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::http;
 use kvorum_e2e::hung_disk::HungDisk;
-use kvorum_e2e::network::FaultInjectingProxy;
+use kvorum_e2e::network::{FaultInjectingProxy, LinkFaults};
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371};
 use kvorum_e2e::process::BackgroundProcess;
@@ -158,4 +160,42 @@ fn tools_pass_over_an_endpoint_that_is_cut_off() {
         let flags = "--user=root:pass --dial-timeout=5s --command-timeout=5s";
         succeed(&mut etcdctl(&all, &format!("{words} {flags}")));
     }
+}
+
+/// Guards against peers that repeat an old failure, because they do not wait for the new answer.
+#[test]
+fn distant_member_that_is_back_is_not_called_unreachable() {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[Kvorum; 3], &[]) else {
+        return;
+    };
+    let network = FaultInjectingProxy::between_members(&mut cluster, 0);
+    cluster.launch_all();
+    cluster.kill(2);
+    let first = cluster.endpoint(0);
+    let doctor = || run(&mut etcdctl(&first, "doctor")).stdout;
+    cluster.poll_until("a failure that has lasted", || {
+        let words = Vec::from_iter(doctor().split_whitespace().map(str::to_owned)).join(" ");
+        let age = words.split_once("No answer for ")?.1;
+        let seconds = age.split(|it: char| !it.is_ascii_digit()).next()?;
+        seconds.parse::<u32>().ok().filter(|it| *it > 5)
+    });
+    for near in 0..2 {
+        let far = LinkFaults {
+            delay: Duration::from_millis(60),
+            ..LinkFaults::default()
+        };
+        network.set_link_faults(2, near, far);
+    }
+    cluster.restart(2);
+    cluster.poll_until("all links", || {
+        let has_links = |member| {
+            let page = http::get(cluster.client_port(member), "/metrics").expect("a page");
+            let is_up =
+                |it: &&str| it.starts_with("etcd_network_active_peers") && it.ends_with(" 1");
+            page.body.lines().filter(is_up).count() == 2
+        };
+        (0..3).all(has_links).then_some(())
+    });
+    let found = doctor();
+    assert!(!found.contains("reach"), "{found}");
 }
