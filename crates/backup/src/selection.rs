@@ -9,7 +9,8 @@ use crate::name::{ChainId, Position};
 use crate::plan::Target;
 use crate::source::ObjectSource;
 
-/// Keeps the chain whose ID begins with `prefix`. If that is empty, keeps the history that `target` is in.
+/// Keeps the chain whose ID begins with `prefix`. If that is empty, keeps the history that `target` is in. Returns a
+/// warning if the named chain lacks the newest state of its history.
 ///
 /// # Errors
 /// The reason why the user has to name a chain. The catalog then has the candidates.
@@ -18,15 +19,30 @@ pub fn select_chains(
     prefix: &str,
     target: Target,
     source: &impl ObjectSource,
-) -> Result<(), String> {
+) -> Result<Option<String>, String> {
     let prefix = prefix.trim().to_ascii_lowercase();
     let is_named = |id: &ChainId| id.to_string().starts_with(&prefix);
+    let named = catalog.keys().copied().find(is_named);
+    let named = named.filter(|_| !prefix.is_empty() && matches!(target, Target::Latest));
+    let warning = named.and_then(|it| describe_longer_chain(catalog, it));
     match catalog.keys().filter(|id| is_named(id)).count() {
         count if count == 1 || prefix.is_empty() => catalog.retain(|id, _| is_named(id)),
         count => return Err(format!("{count} chains begin with {prefix:?}")),
     }
     keep_history_of(catalog, target, source)
-        .map_err(|[one, other]| format!("chains {one} and {other} have different histories"))
+        .map_err(|[one, other]| format!("chains {one} and {other} have different histories"))?;
+    Ok(warning)
+}
+
+/// The chain of a member that was down or replaced ends before those of its peers.
+fn describe_longer_chain(catalog: &Catalog, named: ChainId) -> Option<String> {
+    let end = |id: &ChainId| catalog[id].tip().map_or(0, |it| it.end().revision);
+    let peers = catalog
+        .keys()
+        .filter(|it| it.has_same_history_as(&named) == Some(true));
+    let (revision, longest) = peers.map(|it| (end(it), it)).max()?;
+    (revision > end(&named))
+        .then(|| format!("chain {longest} of the same history goes on to revision {revision}"))
 }
 
 /// Goes back from the newest history to the one that has `target`. The error has two chains that may both have it.

@@ -338,6 +338,26 @@ fn live_chain_of_a_restored_peer_expires_as_usual() {
 }
 
 #[test]
+fn named_chain_that_ends_early_gets_a_warning() {
+    let [short, long, foreign] = [(1, 1), (2, 1), (3, 2)].map(|(random, history)| {
+        let mut id = chain(random * 0x0101_0101_0101_0101);
+        id.name_history(HistoryId::from_random(history));
+        id
+    });
+    let backup = Backup::default()
+        .with(short, "a", &[10], &[(11, 20)])
+        .with(long, "a", &[10], &[(11, 30)])
+        .with(foreign, "b", &[10], &[(11, 40)]);
+    let warning = |id: ChainId, target| {
+        select_chains(&mut backup.0.clone(), &id.to_string(), target, &backup).unwrap()
+    };
+    let expected = format!("chain {long} of the same history goes on to revision 30");
+    assert_eq!(warning(short, Target::Latest), Some(expected));
+    assert_eq!(warning(short, Target::Revision(15)), None);
+    assert_eq!(warning(long, Target::Latest), None);
+}
+
+#[test]
 fn only_a_valid_record_orders_two_histories() {
     let named = |history, started| {
         let mut id = ChainId {

@@ -156,7 +156,7 @@ pub const FULL_DISK: Cause = &[
 
 /// A member's clock is wrong.
 const CLOCK: Cause = &[
-    "--kvorum-restore-to-time may be inexact",
+    "the restored state may not be the one that you want",
     "prober found high clock drift",
 ];
 
@@ -264,7 +264,7 @@ pub const RECOVERY: Cause = &[
 
 /// Members restore themselves, one after the other.
 pub const RESTORE: Cause = &[
-    "--kvorum-restore-to-time may be inexact",
+    "the restored state may not be the one that you want",
     "a part of the backup is unusable",
     "canceled an unfinished restore",
     "ignoring --kvorum-restore, because it has been used",

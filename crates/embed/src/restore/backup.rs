@@ -82,7 +82,7 @@ impl<'a> ContinuousBackup<'a> {
         let reader = self.open(self.read_identities()?)?;
         let (mut catalog, chain) = (self.list(&reader)?, &self.config.kvorum_restore_chain);
         let note = note_for_source(&catalog, chain);
-        select_chains(&mut catalog, chain, self.target, &reader).map_err(|problem| {
+        let warning = select_chains(&mut catalog, chain, self.target, &reader).map_err(|problem| {
             anyhow!("{problem}; find one with `etcdutl backup list`, and name it in --kvorum-restore-chain")
         })?;
         let directory = CheckpointDir::new(vfs.with_sync(SyncMode::Never), scratch.to_owned());
@@ -90,7 +90,7 @@ impl<'a> ContinuousBackup<'a> {
             let text = error.to_string();
             anyhow!(text.replace("--identity", "--kvorum-restore-identity"))
         })?;
-        let mut doubts = Vec::new();
+        let mut doubts = Vec::from_iter(warning);
         if let Target::Time(time) = self.target {
             let now = WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
             let route = (restored.chain, restored.base, restored.position);
@@ -166,7 +166,7 @@ impl Source for ContinuousBackup<'_> {
             warn!(failure, "a part of the backup is unusable");
         }
         for doubt in doubts {
-            warn!(doubt, "--kvorum-restore-to-time may be inexact");
+            warn!(doubt, "the restored state may not be the one that you want");
         }
         let unfinished = state.join("snapshot");
         kvorum_snapshot::save(vfs, &restored.state, &unfinished, &self.snapshot)?;

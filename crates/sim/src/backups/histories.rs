@@ -102,14 +102,14 @@ impl BackupSite {
         match selected {
             Err(_) if self.may_ask => self.count("exports that asked"),
             Err(_) => self.violate("an export must follow the records", details),
-            Ok(()) if chosen != [real].into() => {
+            Ok(_) if chosen != [real].into() => {
                 self.violate("an export must choose the real history", details);
             }
-            Ok(()) if !(&all - &chosen).is_subset(&self.followed) => {
+            Ok(_) if !(&all - &chosen).is_subset(&self.followed) => {
                 self.violate("an export must ask unless there is a record", details);
             }
-            Ok(()) if all.len() > 1 => self.count("exports that followed a record"),
-            Ok(()) => {}
+            Ok(_) if all.len() > 1 => self.count("exports that followed a record"),
+            Ok(_) => {}
         }
     }
 }

@@ -112,11 +112,11 @@ pub(crate) fn restore_backup(
         .max();
     let selected = select_chains(&mut catalog, &line.string_flag("chain"), target, &reader);
     list::warn_about_gaps(&catalog);
-    selected.map_err(|problem| choice_error(&problem, &catalog))?;
+    let warning = selected.map_err(|problem| choice_error(&problem, &catalog))?;
     let scratch = CheckpointDir::new(OsVfs::new(SyncMode::Never), scratch.to_owned());
     let restored = restore(&catalog, target, &reader, &scratch)
         .map_err(|error| CommandError::error(error.to_string()))?;
-    for failure in &restored.failures {
+    for failure in restored.failures.iter().chain(&warning) {
         print_stderr(&format!("Warning: {failure}."));
     }
     if let Target::Time(time) = target {
