@@ -64,7 +64,11 @@ async fn check_health(
                 "the disk of this member, or of one that the quorum needs, is full".to_owned(),
             );
         }
-        Some(Trouble::FullMemory) => return Err("the memory of this member is full".to_owned()),
+        Some(Trouble::FullMemory) => {
+            return Err(
+                "the memory of this member, or of one that writes wait for, is full".to_owned(),
+            );
+        }
     };
     let outcome = run_probe_read(source, read).await;
     outcome.map_err(|error| format!("RANGE ERROR:{error}"))

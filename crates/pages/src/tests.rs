@@ -164,7 +164,7 @@ fn member_in_trouble_is_unhealthy_but_alive() {
         ),
         (
             Trouble::FullMemory,
-            "the memory of this member is full",
+            "the memory of this member, or of one that writes wait for, is full",
             200,
         ),
     ] {
