@@ -59,7 +59,8 @@ pub(crate) async fn publish_member_attributes_and_initial_version(
 /// Awaits `work`, and counts the entries that the member applies meanwhile, from its WAL or from the leader.
 pub(crate) async fn show_catch_up<T>(member: &MemberHandle, work: impl Future<Output = T>) -> T {
     let (mut work, first) = (std::pin::pin!(work), member.read_view().applied.0);
-    let mut progress = Progress::items("Applying the log", "entries", 0);
+    // On a slow link, a few large entries take seconds.
+    let mut progress = Progress::start("Applying the log", "entries", 0, 0);
     loop {
         if let Ok(result) = timeout(RETRY_DELAY, &mut work).await {
             return result;

@@ -63,7 +63,7 @@ pub struct EndpointFacts {
     pub leader: Option<HexMemberId>,
     /// The term of that leader.
     pub term: u64,
-    /// The last log entry that it has applied, if it has told its status.
+    /// The last log entry that it has applied. A voter that serves has to tell that in its status.
     pub applied: Option<u64>,
     /// The bytes that have arrived of a snapshot that it is receiving; 0 without one.
     pub snapshot_bytes: u64,

@@ -150,6 +150,14 @@ impl Overview {
         }
     }
 
+    /// Whether a member that serves seems behind, which only a goal can confirm. Another trouble hides the health
+    /// `behind`, but [`check_stop`](Self::check_stop) still needs to know.
+    #[must_use]
+    pub fn needs_second_look(&self) -> bool {
+        let serving = own_answers(&self.cluster).filter(|it| it.is_serving);
+        (serving.filter_map(|it| it.applied)).any(|it| Some(it) < self.leader_applied)
+    }
+
     /// Whether all members are healthy and have caught up, and no check fails.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
@@ -238,8 +246,8 @@ fn judge_answer(
     let follows = leader.is_some_and(|it| answer.leader == Some(it.member) || has_unnamed_leader);
     let end = leader.and_then(|it| it.applied);
     match answer.applied {
-        None if member.has_leader() && answer.is_serving => Health::Unseen,
-        None if member.has_leader() => Health::Starting,
+        _ if member.has_leader() && !answer.is_serving => Health::Starting,
+        None if member.has_leader() => Health::Unseen,
         // A member that is cut off takes a moment to notice. The leader may know better.
         _ if member.failure.is_some() && follows => Health::CutOff,
         _ if !follows => Health::NoLeader,
@@ -435,5 +443,29 @@ mod tests {
             assert_eq!(found, may_stop, "case {number}");
             assert_eq!(overview.is_healthy(), number < 2, "case {number}");
         }
+    }
+
+    #[test]
+    fn member_that_catches_up_shows_its_lag_and_is_not_counted_on() {
+        let mut cluster = healthy();
+        live(&mut cluster, 1);
+        let starting = &mut cluster.endpoints[1];
+        (starting.is_serving, starting.leader, starting.applied) = (false, None, Some(60));
+        let overview = Overview::new(&cluster, None);
+        let member = &overview.members[1];
+        assert_eq!((member.health, member.lag), (Health::Starting, Some(40)));
+        assert!(overview.problems[0].contains("is catching up"));
+
+        cluster.endpoints[1].snapshot_bytes = 7;
+        cluster.members[2].failure = Some(crate::ContactFailure {
+            reason: crate::FailureReason::Refused,
+            age: 9.0,
+            is_confirmed: true,
+        });
+        let problems = Overview::new(&cluster, None).problems;
+        assert!(
+            problems.contains(&"3 is unreachable.".to_owned()),
+            "{problems:?}"
+        );
     }
 }

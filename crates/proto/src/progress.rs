@@ -44,7 +44,8 @@ impl Progress {
         Self::start(step, "files", total as u64, 0)
     }
 
-    fn start(step: &'static str, unit: &'static str, total: u64, stride_bits: u32) -> Self {
+    /// Starts a step whose observer hears of each multiple of two to the power of `stride_bits`.
+    pub fn start(step: &'static str, unit: &'static str, total: u64, stride_bits: u32) -> Self {
         let progress = Self {
             step,
             unit,

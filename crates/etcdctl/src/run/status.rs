@@ -65,9 +65,7 @@ async fn print_when_ready(mut line: ParsedArgs) -> Result<bool, CommandError> {
                 let is_well = verdict
                     .as_ref()
                     .map_or(overview.is_healthy(), |it| it.obstacle.is_none());
-                // Another trouble hides the health `behind`, but `--can-stop` still needs to know.
-                let needs_goal =
-                    goal.is_none() && overview.members.iter().any(|it| it.lag > Some(0));
+                let needs_goal = goal.is_none() && overview.needs_second_look();
                 if !needs_goal && (is_well || !may_wait) {
                     print_status(&overview, &skipped, verdict.as_ref(), is_json);
                     return Ok(is_well);

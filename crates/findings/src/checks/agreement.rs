@@ -108,10 +108,14 @@ fn judge_endpoint(cluster: &ClusterFacts, facts: &EndpointFacts) -> Option<Findi
     };
     // A member that lacks a leader or has stepped aside has a finding of its own.
     (!facts.is_serving && member.has_leader() && member.stepped_aside().is_none()).then(|| {
-        let summary = text!(
-            "{member} has a leader, but serves nothing at {endpoint}.",
-            "{member} 有领导者，但在 {endpoint} 不提供服务。"
-        );
+        let is_behind = |own| cluster.endpoints.iter().any(|it| it.applied > Some(own));
+        let summary = match facts.applied.is_some_and(is_behind) {
+            true => text!("{member} is catching up.", "{member} 正在追赶进度。"),
+            false => text!(
+                "{member} has a leader, but serves nothing at {endpoint}.",
+                "{member} 有领导者，但在 {endpoint} 不提供服务。"
+            ),
+        };
         let remedy = text!(
             "It may still be starting. If this lasts, read its log.",
             "它可能仍在启动。如果持续如此，请查看其日志。"

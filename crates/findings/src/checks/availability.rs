@@ -273,7 +273,10 @@ fn lasting_lag(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Seconds> 
 /// Whether the voters that are up make a quorum only with one that is behind.
 fn waits_for_catch_up(cluster: &ClusterFacts) -> bool {
     let up = || cluster.voters().filter(|it| !it.is_confirmed_down());
-    let current = up().filter(|it| lasting_lag(cluster, it).is_none());
+    // A new leader has seen no lag last yet.
+    let receives =
+        |id| (cluster.endpoints.iter()).any(|it| it.member == id && it.snapshot_bytes > 0);
+    let current = up().filter(|it| lasting_lag(cluster, it).is_none() && !receives(it.id));
     current.count() < cluster.quorum() && up().count() >= cluster.quorum()
 }
 

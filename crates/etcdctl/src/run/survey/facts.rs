@@ -70,9 +70,9 @@ fn endpoint_facts(probe: &Probe) -> Option<EndpointFacts> {
     let mut histories = probe.metrics.series("kvorum_history_info", ["history"]);
     let status = probe.status.as_ref();
     let members = probe.members.iter();
-    // A learner checks no password, and so tells such a user no status.
+    // A member that catches up tells no status. Nor does a learner to a user with a password, which it cannot check.
     let applied = (probe.metrics.value("etcd_server_proposals_applied_total"))
-        .filter(|_| probe.is_serving && reports_no_vote(probe));
+        .filter(|_| !probe.is_serving || reports_no_vote(probe));
     let received = probe.metrics.value("kvorum_snapshot_received_bytes");
     Some(EndpointFacts {
         endpoint: probe.endpoint.clone(),
@@ -291,5 +291,12 @@ mod tests {
         ]);
         let learners = Vec::from_iter(cluster.members.iter().map(|it| it.is_learner));
         assert_eq!(learners, [false, true, true]);
+    }
+
+    #[test]
+    fn member_that_serves_nothing_yet_shows_how_far_it_has_come() {
+        let mut starting = probe(1, "etcd_server_proposals_applied_total 7");
+        starting.is_serving = false;
+        assert_eq!(combine(&[starting]).endpoints[0].applied, Some(7));
     }
 }

@@ -1,6 +1,8 @@
 //! Asks each member in every way that might work. Without a quorum, logins fail and a restarted member serves no
 //! gRPC, but its pages still answer.
 
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 use kvorum_cli::CommandError;
 use kvorum_client::{Client, Config, Credentials, Error, fetch_page};
@@ -13,6 +15,9 @@ use kvorum_proto::ids::MemberId;
 use crate::failure::from_client_error;
 use crate::run::report::{cause_paragraph, error_code, error_text, fetch_report};
 use crate::settings::GlobalSettings;
+
+/// Older metrics are read again at the end of a probe.
+const METRICS_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The answers of one endpoint.
 pub(crate) struct Probe {
@@ -151,11 +156,10 @@ async fn probe_all(
 async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Result<Probe, Error> {
     let config = settings.config();
     let read_metrics = || async { fetch_page(config, "/metrics").await.unwrap_or_default() };
-    let has_leader = MetricsPage(read_metrics().await).value("etcd_server_has_leader");
+    let (started, mut metrics) = (Instant::now(), MetricsPage(read_metrics().await));
+    let has_leader = metrics.value("etcd_server_has_leader");
     let client = log_in_if_possible(&settings, has_leader != Some(0.0)).await?;
-    let (metrics, proxy_metrics, versions, status, members, report) = tokio::join!(
-        // The member may have noticed a lost quorum while the login waited for it.
-        read_metrics(),
+    let (proxy_metrics, versions, status, members, report) = tokio::join!(
         fetch_page(config, "/proxy/metrics"),
         fetch_page(config, "/version"),
         client.unless_unreachable(client.status()),
@@ -165,6 +169,10 @@ async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Resul
     let is_answered = |error: &Error| error_code(error) != Code::Unavailable;
     let is_serving = status.as_ref().err().is_none_or(is_answered);
     let status = status.ok();
+    // While the calls waited, the member may have started, caught up further, or noticed a lost quorum.
+    if has_leader.map_or(is_serving, |_| started.elapsed() > METRICS_AGE_MAX) {
+        metrics = MetricsPage(read_metrics().await);
+    }
     let mut members = members.map(|it| it.members).unwrap_or_default();
     let is_proxy = proxy_metrics.is_ok() || members.iter().any(|it| it.id == 0);
     members.retain(|it| it.id != 0);
@@ -178,7 +186,7 @@ async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Resul
         is_given: true,
         is_proxy,
         is_serving,
-        metrics: MetricsPage(metrics),
+        metrics,
         versions: versions
             .ok()
             .and_then(|json| serde_json::from_str(&json).ok()),
