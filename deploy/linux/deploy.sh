@@ -17,7 +17,7 @@ mounts=/etc/kvorum-mounts
 drop_in=/etc/systemd/system/kvorum.service.d/deploy.conf
 settings=/etc/default/kvorum
 [ ! -e /etc/sysconfig/kvorum ] || settings=/etc/sysconfig/kvorum
-has_once=false is_paused=false is_replaced=false outcome=unchanged
+has_once=false is_paused=false is_replaced=false was_healthy=false outcome=unchanged
 
 fail() { printf '%s\n' "$@" && exit 1; }
 property() { systemctl show --value --property="$1" kvorum.service; }
@@ -33,6 +33,7 @@ value() { sed -n "s/^$2=//p" "$stage/$1.variables"; }
 
 # The last assignment of each variable in a file, sorted and without quotes.
 assignments() { text_of "$1" | tr -d "\"'\r" | awk -F = '{ sub(/^[ \t]+/, "") } /^[A-Za-z_0-9]+ *=/ { last[$1] = $0 } END { for (it in last) print last[it] }' | sort; }
+assigned_names() { assignments "$1" | sed 's/ *=.*//' | sort -u; }
 
 # Runs etcdctl with the new certificates.
 client() (
@@ -179,6 +180,16 @@ guard_settings() {
   done
 }
 
+# systemd reads drop-ins in the order of their names, so one from `systemctl edit` comes after ours.
+warn_of_later_drop_ins() {
+  local file keys
+  for file in $(property DropInPaths); do
+    [[ ${file##*/} > "${drop_in##*/}" ]] || continue
+    keys=$(comm -12 <(assigned_names "$stage/drop-in") <(assigned_names "$file") | xargs)
+    [ -z "$keys" ] || echo "warning: $file also sets $keys, and takes precedence over service.conf"
+  done
+}
+
 # Works out the changes, and creates missing folders.
 prepare() {
   # shellcheck source=/dev/null
@@ -192,6 +203,7 @@ prepare() {
   changes=$(comm -3 <(assignments "$settings") <(assignments "$stage/files/kvorum.env") | sed -E 's/^\t//; s/=.*//; /^ETCD_(INITIAL_CLUSTER|KVORUM_JOIN)$/d' | uniq | xargs)
   guard_host
   guard_settings
+  warn_of_later_drop_ins
   [[ $task != update || ! -e $once/kvorum.env ]] || echo "warning: has not finished a restore, recovery or replacement; to give that up, use --cancel"
   provide_folders
   [ "$(text_of "$drop_in")" = "$(text_of "$stage/drop-in")" ] || changes+="${changes:+ }service.conf"
@@ -249,6 +261,9 @@ needs_restart() {
 # Whether the member serves and has to restart, so that the others must be able to spare it.
 needs_turn() { if is_ready && needs_restart; then answer=yes; fi; }
 
+note_health() { if client status &>/dev/null; then was_healthy=true; fi; }
+can_be_spared() { if "$was_healthy" || client status --can-stop "$name" &>/dev/null; then answer=yes; fi; }
+
 wait_until_spared() {
   client status --wait --timeout "${patience}s" --can-stop "$name" >"$stage/status" ||
     fail "$(cat "$stage/status")" "Mend the cluster, or take back the last change, and run this again." \
@@ -256,8 +271,11 @@ wait_until_spared() {
 }
 
 # A member can start with a setting that keeps its peers from reaching it.
-warn_unless_healthy() {
-  client status --wait --timeout 20s &>"$stage/status" || { echo "warning: the cluster is not healthy after the restarts" && cat "$stage/status"; }
+check_health() {
+  ! client status --wait --timeout 20s &>"$stage/status" || return 0
+  cat "$stage/status"
+  ! "$was_healthy" || fail "The cluster was healthy before the restarts. If a new setting is the cause, change it back with --set."
+  echo "warning: the cluster is still not healthy after the restarts"
 }
 
 # Usage: put FILE TARGET MODE

@@ -13,6 +13,8 @@ use crate::settings_file::assignment;
 
 const SETTINGS: &str = "once/kvorum.env";
 const NOT_CONFIRMED: &str = "The data is unchanged. To do this, repeat the command with --yes.\n";
+const RESTORING: &str =
+    "Restoring. If you interrupt this, the hosts go on; repeat it only if they stay down.\n";
 
 /// The settings and local files of a restore, which are the same for all members.
 pub(super) struct Restore {
@@ -84,6 +86,7 @@ impl Restore {
             print_text(NOT_CONFIRMED);
             return Ok(());
         }
+        print_text(RESTORING);
         Host::start_all(hosts)
     }
 }

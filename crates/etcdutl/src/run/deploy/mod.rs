@@ -136,8 +136,12 @@ fn update(
     }
     wanted.edits.write()?;
     // Members that are down come first, so that the cluster can spare the others.
-    let mut serving = Host::take_where(&mut hosts, "needs_turn")?;
+    let mut needed = Host::take_where(&mut hosts, "needs_turn")?;
     Host::start_all(&mut hosts)?;
+    Host::run_on_all(&mut needed, "note_health")?;
+    // The change may be the cure for an unhealthy member, without which no other can stop.
+    let mut serving = Host::take_where(&mut needed, "can_be_spared")?;
+    serving.append(&mut needed);
     let voters = members.iter().filter(|it| !it.is_replica).count();
     for host in &mut serving {
         // One or two voters can never spare one.
@@ -147,7 +151,7 @@ fn update(
         Host::start_all(std::slice::from_mut(host))?;
     }
     if let Some(last) = serving.last_mut() {
-        last.run(&["warn_unless_healthy"])?;
+        last.run(&["check_health"])?;
     }
     // The hosts are done, so a read-only directory is no failure.
     let _ = std::fs::write(&wanted.founded_marker, "");
