@@ -45,6 +45,11 @@ impl CommandError {
         Self::new(BAD_ARGS, message)
     }
 
+    /// Creates an error with the text `Error: MESSAGE` and the exit code [`BAD_FEATURE`].
+    pub fn bad_feature(message: impl Into<String>) -> Self {
+        Self::new(BAD_FEATURE, message)
+    }
+
     /// Creates an error with only an exit code, for failures that were already printed.
     pub fn silent(code: u8) -> Self {
         Self::verbatim(code, String::new())

@@ -1,6 +1,5 @@
 //! The values of `--write-out`.
 
-use crate::failure::BAD_FEATURE;
 use crate::{CommandError, ParsedArgs};
 
 /// How a tool prints its results.
@@ -30,7 +29,7 @@ impl OutputFormat {
             "json" => Ok(Self::Json),
             "protobuf" => Ok(Self::Protobuf),
             "table" => Ok(Self::Table),
-            _ => Err(CommandError::new(BAD_FEATURE, "unsupported output format")),
+            _ => Err(CommandError::bad_feature("unsupported output format")),
         }
     }
 }

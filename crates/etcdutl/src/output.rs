@@ -4,7 +4,7 @@
 
 use kvorum_cli::frame::{render_ascii_table, render_table};
 use kvorum_cli::json::ObjectBuilder;
-use kvorum_cli::{CommandError, OutputFormat, failure, go, print_text};
+use kvorum_cli::{CommandError, OutputFormat, go, print_text};
 use kvorum_mvcc::HashKv;
 
 /// The tool whose output is reproduced.
@@ -46,7 +46,7 @@ fn print_row(
         }
         OutputFormat::Protobuf => {
             let text = "protobuf not supported as output format";
-            return Err(CommandError::new(failure::BAD_FEATURE, text));
+            return Err(CommandError::bad_feature(text));
         }
     };
     print_text(&text);

@@ -29,7 +29,6 @@ use kvorum_proto::ids::MemberId;
 
 use kvorum_cli::CommandError;
 pub(crate) use kvorum_cli::OutputFormat;
-use kvorum_cli::failure::BAD_FEATURE;
 use kvorum_cli::json::escape_invisible;
 use kvorum_cli::print_bytes;
 
@@ -93,8 +92,7 @@ impl Printer {
         match self.format {
             OutputFormat::Simple => Ok(false),
             OutputFormat::Json => Ok(true),
-            _ => Err(CommandError::new(
-                BAD_FEATURE,
+            _ => Err(CommandError::bad_feature(
                 "the output format must be simple or json",
             )),
         }
@@ -131,8 +129,5 @@ impl Printer {
 }
 
 fn unsupported_format_error(format: &str) -> CommandError {
-    CommandError::new(
-        BAD_FEATURE,
-        format!("{format} not supported as output format"),
-    )
+    CommandError::bad_feature(format!("{format} not supported as output format"))
 }

@@ -10,7 +10,6 @@ use prost::Message as _;
 
 use super::{PrintableReply, unsupported_format_error};
 use kvorum_cli::CommandError;
-use kvorum_cli::failure::BAD_FEATURE;
 
 pub(super) fn render_reply(reply: &PrintableReply) -> Result<Vec<u8>, CommandError> {
     let header = |header: &Option<ResponseHeader>| header.unwrap_or_default().encode_to_vec();
@@ -34,7 +33,7 @@ pub(super) fn render_reply(reply: &PrintableReply) -> Result<Vec<u8>, CommandErr
         PrintableReply::Leases(response) => header(&response.header),
         PrintableReply::LeaseRevoke(..) => {
             let text = "marshal unsupported for type *clientv3.LeaseRevokeResponse";
-            return Err(CommandError::new(BAD_FEATURE, text));
+            return Err(CommandError::bad_feature(text));
         }
         PrintableReply::Alarms(response) => response.encode_to_vec(),
         PrintableReply::Members(response) => response.encode_to_vec(),

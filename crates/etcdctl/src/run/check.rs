@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum_cli::failure::{BAD_FEATURE, ERROR, INVALID_INPUT};
+use kvorum_cli::failure::{ERROR, INVALID_INPUT};
 use kvorum_cli::progress::ProgressBar;
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_text};
 use kvorum_client::{Client, FluentClient, fetch_page};
@@ -89,7 +89,7 @@ impl LoadTestContext {
         let load = LOADS
             .iter()
             .find(|load| load.names.contains(&name.as_str()));
-        let unknown = || CommandError::new(BAD_FEATURE, format!("unknown load option {name}"));
+        let unknown = || CommandError::bad_feature(format!("unknown load option {name}"));
         let load = load.ok_or_else(unknown)?;
         let settings = load_settings(line).await?;
         let mut clients = Vec::with_capacity(load.clients);

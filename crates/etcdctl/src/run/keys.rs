@@ -17,7 +17,7 @@ use crate::failure::from_client_error;
 use crate::output::{OutputFormat, PrintableReply};
 use kvorum_cli::CommandError;
 use kvorum_cli::ParsedArgs;
-use kvorum_cli::failure::{BAD_FEATURE, ERROR, refuse};
+use kvorum_cli::failure::{ERROR, refuse};
 use kvorum_cli::go;
 use kvorum_cli::{print_stderr, print_text};
 
@@ -163,10 +163,7 @@ fn parse_sort_order(text: &str) -> Result<SortOrder, CommandError> {
         "" => Ok(SortOrder::None),
         "ASCEND" => Ok(SortOrder::Ascend),
         "DESCEND" => Ok(SortOrder::Descend),
-        _ => Err(CommandError::new(
-            BAD_FEATURE,
-            format!("bad sort order {text}"),
-        )),
+        _ => Err(CommandError::bad_feature(format!("bad sort order {text}"))),
     }
 }
 
@@ -177,10 +174,7 @@ fn parse_sort_target(text: &str) -> Result<SortTarget, CommandError> {
         "MODIFY" => Ok(SortTarget::Mod),
         "VALUE" => Ok(SortTarget::Value),
         "VERSION" => Ok(SortTarget::Version),
-        _ => Err(CommandError::new(
-            BAD_FEATURE,
-            format!("bad sort target {text}"),
-        )),
+        _ => Err(CommandError::bad_feature(format!("bad sort target {text}"))),
     }
 }
 
@@ -194,7 +188,7 @@ fn revision_bounds_from_flags(
     let (min, max) = (line.int_flag(min), line.int_flag(max));
     if max > 0 && min > max {
         let text = format!("getMin{name}Rev(={min}) > getMax{name}Rev(={max})");
-        return Err(CommandError::new(BAD_FEATURE, text));
+        return Err(CommandError::bad_feature(text));
     }
     Ok((min.max(0), max.max(0)))
 }

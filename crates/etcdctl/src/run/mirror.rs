@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_cli::failure::{BAD_FEATURE, refuse};
+use kvorum_cli::failure::refuse;
 use kvorum_cli::progress::ProgressBar;
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 use kvorum_client::{Client, Error, Mirror, Operation, Txn};
@@ -37,7 +37,7 @@ pub(crate) async fn make_mirror(mut line: ParsedArgs) -> Result<(), CommandError
     );
     let max_operations = usize::try_from(line.uint_flag("max-txn-ops"));
     let max_operations =
-        max_operations.map_err(|_| CommandError::new(BAD_FEATURE, "--max-txn-ops is too large"))?;
+        max_operations.map_err(|_| CommandError::bad_feature("--max-txn-ops is too large"))?;
     let (name, password) = (
         line.string_flag("dest-user"),
         line.string_flag("dest-password"),

@@ -76,7 +76,7 @@ fn is_serializable(line: &ParsedArgs) -> Result<bool, CommandError> {
         _ => {
             let quoted = go::quote(text.as_bytes());
             let message = format!("unknown consistency flag {quoted}");
-            Err(CommandError::new(kvorum_cli::failure::BAD_FEATURE, message))
+            Err(CommandError::bad_feature(message))
         }
     }
 }

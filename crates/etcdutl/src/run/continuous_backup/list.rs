@@ -6,7 +6,7 @@ use kvorum_backup::{Catalog, ChainId, Marker, Span, describe_mismatch};
 use kvorum_backup_store::Identities;
 use kvorum_cli::frame::render_table;
 use kvorum_cli::json::{self, ObjectBuilder};
-use kvorum_cli::{CommandError, OutputFormat, ParsedArgs, failure, print_stderr, print_text};
+use kvorum_cli::{CommandError, OutputFormat, ParsedArgs, print_stderr, print_text};
 use kvorum_member::recovery::REVISION_BUMP;
 
 use super::open::open_and_list;
@@ -21,7 +21,7 @@ pub(crate) fn run_list(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError
         OutputFormat::Json => |catalog| json::array(spans(catalog).map(span_to_json)) + "\n",
         OutputFormat::Fields | OutputFormat::Protobuf => {
             let text = "backup list supports the formats simple, table and json";
-            return Err(CommandError::new(failure::BAD_FEATURE, text));
+            return Err(CommandError::bad_feature(text));
         }
     };
     let (_, catalog) = open_and_list(url, Identities::default())?;
