@@ -4,9 +4,16 @@
 //! `FlagUsagesWrapped`.
 
 use crate::command::{CommandSpec, FlagSpec, FlagType, HELP, ToolSpec};
+use crate::go;
 
 /// Minimum width of the command name column.
 const NAME_WIDTH_MIN: usize = 11;
+
+/// The line that `help` prints if `words` name no command.
+pub fn render_unknown_topic(words: &[Vec<u8>]) -> String {
+    let quoted: Vec<String> = words.iter().map(|word| go::backquote(word)).collect();
+    format!("Unknown help topic [{}]", quoted.join(" "))
+}
 
 /// The text that `--help` shows for the last command of the path.
 pub fn render_help<A>(tool: &ToolSpec<A>, path: &[&'static CommandSpec<A>]) -> String {

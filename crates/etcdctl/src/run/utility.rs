@@ -1,7 +1,7 @@
 //! The commands that describe the tool itself.
 
 use kvorum_cli::line::{self, ParsedArgs};
-use kvorum_cli::{CommandError, ToolSpec, completion, go, input, print_stderr, print_text, usage};
+use kvorum_cli::{CommandError, ToolSpec, completion, input, print_stderr, print_text, usage};
 
 use super::VERSION;
 
@@ -33,17 +33,9 @@ pub(crate) async fn print_help<A: 'static>(
     match line::resolve_help_topic(tool, &line.arguments) {
         Some(path) => print_text(&usage::render_help(tool, &path)),
         None => {
-            let topic: Vec<String> = line
-                .arguments
-                .iter()
-                .map(|word| go::backquote(word))
-                .collect();
-            let topic = topic.join(" ");
+            let unknown = usage::render_unknown_topic(&line.arguments);
             let usage = usage::render_usage(tool, &[&tool.root]);
-            print_stderr(&format!(
-                "Unknown help topic [{topic}]\n{}",
-                usage.trim_end()
-            ));
+            print_stderr(&format!("{unknown}\n{}", usage.trim_end()));
         }
     }
     Ok(())

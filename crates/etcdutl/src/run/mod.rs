@@ -16,7 +16,7 @@ mod v2_store;
 
 use kvorum_cli::failure::refuse;
 use kvorum_cli::line::{self, ResolvedCommand};
-use kvorum_cli::{CommandError, ParsedArgs, failure, go, input, print_stderr, print_text, usage};
+use kvorum_cli::{CommandError, ParsedArgs, failure, input, print_stderr, print_text, usage};
 use kvorum_member::cluster::SERVER_VERSION;
 
 use crate::commands::{EtcdutlAction, TOOL};
@@ -99,12 +99,7 @@ pub(crate) fn dispatch_command(
 
 fn print_help(line: &ParsedArgs) -> Result<(), CommandError> {
     let Some(path) = line::resolve_help_topic(&TOOL, &line.arguments) else {
-        let words: Vec<String> = line
-            .arguments
-            .iter()
-            .map(|word| go::backquote(word))
-            .collect();
-        print_stderr(&format!("Unknown help topic [{}]", words.join(" ")));
+        print_stderr(&usage::render_unknown_topic(&line.arguments));
         // In this one case etcd omits `--help` from the flag list.
         let usage = usage::render_usage(&TOOL, &[&TOOL.root]);
         for line in usage.lines().filter(|line| !line.contains("-h, --help")) {
