@@ -3,6 +3,7 @@
 //! Source: v3.7.1 `pkg/cobrautl/error.go`.
 
 use std::io::{self, Write as _};
+use std::process::ExitCode;
 use std::time::SystemTime;
 
 use crate::go;
@@ -71,6 +72,15 @@ impl CommandError {
             print_stderr(&self.text);
         }
     }
+}
+
+/// Prints the error of a command, if any, and returns the exit code of the process.
+pub fn report_outcome(outcome: Result<(), CommandError>) -> ExitCode {
+    let Err(failure) = outcome else {
+        return ExitCode::SUCCESS;
+    };
+    failure.print_to_stderr();
+    ExitCode::from(failure.code)
 }
 
 /// Refuses the command line.

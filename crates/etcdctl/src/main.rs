@@ -23,20 +23,14 @@ mod v2;
 
 use std::process::ExitCode;
 
-use kvorum_cli::failure::log_json;
+use kvorum_cli::failure::{log_json, report_outcome};
 use kvorum_cli::{CommandError, completion, input, line, print_text, process, progress};
 
 fn main() -> ExitCode {
     progress::observe(|it| {
         progress::draw_or_log(it, |step, done| log_json("info", step, &[("done", done)]));
     });
-    match parse_and_run(&input::process_arguments()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            failure.print_to_stderr();
-            ExitCode::from(failure.code)
-        }
-    }
+    report_outcome(parse_and_run(&input::process_arguments()))
 }
 
 fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {

@@ -3,11 +3,6 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    match kvorum_etcdutl::parse_and_run(&kvorum_cli::input::process_arguments()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            failure.print_to_stderr();
-            ExitCode::from(failure.code)
-        }
-    }
+    let outcome = kvorum_etcdutl::parse_and_run(&kvorum_cli::input::process_arguments());
+    kvorum_cli::failure::report_outcome(outcome)
 }
