@@ -113,7 +113,7 @@ pub(crate) async fn bind_all_listeners(
             };
             let same = || urls.iter().filter(|same| same.address() == url.address());
             let listener = ListenerConfig {
-                address: listen_address(url),
+                address: SocketAddress::from(url),
                 port_role: side,
                 reuse_port: config.socket_reuse_port,
                 tls: tls.filter(|_| same().any(Url::is_tls)).cloned(),
@@ -150,14 +150,6 @@ fn chosen_port(url: &Url, listener: &Listener) -> Option<(String, String)> {
     };
     let (_, port) = address.rsplit_once(':')?;
     (url.port() == "0").then(|| (url.host().to_owned(), port.to_owned()))
-}
-
-fn listen_address(url: &Url) -> SocketAddress {
-    if url.is_unix() {
-        SocketAddress::Unix(url.address().into())
-    } else {
-        SocketAddress::Tcp(url.address())
-    }
 }
 
 /// Words a listen error like Go's `net` package, because operators and scripts search for those messages.

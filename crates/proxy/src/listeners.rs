@@ -13,12 +13,7 @@ pub(crate) async fn bind_url(url: &Url, tls: Option<&Arc<TlsServer>>) -> Result<
         tls.is_some() || !url.is_tls(),
         "{url} needs --cert-file and --key-file, or --auto-tls"
     );
-    let address = if url.is_unix() {
-        SocketAddress::Unix(url.address().into())
-    } else {
-        SocketAddress::Tcp(url.address())
-    };
-    bind_address(address, tls.filter(|_| url.is_tls()))
+    bind_address(SocketAddress::from(url), tls.filter(|_| url.is_tls()))
         .await
         .with_context(|| format!("cannot listen on {url}"))
 }

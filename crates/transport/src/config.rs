@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::connection_slots::ConnectionSlots;
 use super::{ClientBudget, ConnectionFiles, HttpHandler, ReadinessGate, Service, TlsServer};
 use kvorum_metrics::Metrics;
+use kvorum_proto::address::Url;
 
 /// An address to listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,6 +16,15 @@ pub enum SocketAddress {
     Tcp(String),
     /// Path of a socket file. `unix://name:port` means the file `name:port` in the working directory.
     Unix(PathBuf),
+}
+
+impl From<&Url> for SocketAddress {
+    fn from(url: &Url) -> Self {
+        match url.is_unix() {
+            true => Self::Unix(url.address().into()),
+            false => Self::Tcp(url.address()),
+        }
+    }
 }
 
 /// Configuration of one listener.
