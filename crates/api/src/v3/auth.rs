@@ -31,8 +31,8 @@ pub(super) fn handle_auth_management(
     message: Bytes,
     reply: ReplySink,
 ) {
-    let (member, bytes_max) = (api.member.clone(), api.limits.request_bytes_max);
-    api.respond_from_task(reply, async move {
+    let bytes_max = api.limits.request_bytes_max;
+    api.respond_from_task(reply, |member| async move {
         let mut request = decode_request(rpc, message)?;
         check::proposal_size(request.encoded_len(), bytes_max).map_err(to_grpc_status)?;
         if matches!(request, Payload::AuthDisable(_)) {
@@ -124,8 +124,7 @@ async fn authorize_and_hash_password(
 
 pub(super) fn authenticate(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply: ReplySink) {
     let request: AuthenticateRequest = decode_or_reject!(message, reply);
-    let member = api.member.clone();
-    api.respond_from_task(reply, async move {
+    api.respond_from_task(reply, |member| async move {
         let token = log_in(&member, &request).await;
         if let Err(error @ (RequestError::AuthFailed | RequestError::NoPasswordUser)) = token {
             // An unknown name may be a password that was typed into the wrong field.

@@ -38,8 +38,7 @@ pub(super) fn member_add(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
         Ok(urls) => urls,
         Err(error) => return reply.send(Err(to_grpc_status(error))),
     };
-    let member = api.member.clone();
-    api.respond_from_task(reply, async move {
+    api.respond_from_task(reply, |member| async move {
         let outcome = reconfigure::add_member(&member, urls, request.is_learner).await;
         let (added, members) = outcome.map_err(to_grpc_status)?;
         ok_response(&MemberAddResponse {
@@ -52,8 +51,7 @@ pub(super) fn member_add(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
 
 pub(super) fn member_remove(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
     let request: MemberRemoveRequest = decode_or_reject!(message, reply);
-    let member = api.member.clone();
-    api.respond_from_task(reply, async move {
+    api.respond_from_task(reply, |member| async move {
         let outcome = reconfigure::remove_member(&member, MemberId(request.id)).await;
         ok_response(&MemberRemoveResponse {
             header: Some(member.response_header(0)),
@@ -69,8 +67,7 @@ pub(super) fn member_update(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink
         Ok(urls) => urls,
         Err(error) => return reply.send(Err(to_grpc_status(error))),
     };
-    let member = api.member.clone();
-    api.respond_from_task(reply, async move {
+    api.respond_from_task(reply, |member| async move {
         let id = MemberId(request.id);
         let outcome = reconfigure::update_peer_urls(&member, id, urls).await;
         ok_response(&MemberUpdateResponse {
@@ -82,8 +79,7 @@ pub(super) fn member_update(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink
 
 pub(super) fn member_promote(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply: ReplySink) {
     let request: MemberPromoteRequest = decode_or_reject!(message, reply);
-    let member = api.member.clone();
-    api.respond_from_task(reply, async move {
+    api.respond_from_task(reply, |member| async move {
         let outcome =
             reconfigure::promote_learner(&member, MemberId(request.id), caller::auth_token(&call))
                 .await;

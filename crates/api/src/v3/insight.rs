@@ -26,8 +26,7 @@ const TOP_MS_MAX: u32 = 60_000;
 
 pub(super) fn usage(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply: ReplySink) {
     let request: UsageRequest = decode_or_reject!(message, reply);
-    let member = api.member.clone();
-    api.respond_from_task(reply, async move {
+    api.respond_from_task(reply, |member| async move {
         member.wait_for_read_index().await.map_err(to_grpc_status)?;
         let scans = member.insight().scans.clone();
         // The view is taken when the step starts, so waiting calls hold none.
@@ -85,8 +84,7 @@ pub(super) fn quotas(api: &GrpcApi, call: &Call, message: Bytes, reply: ReplySin
 
 pub(super) fn history(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply: ReplySink) {
     let request: HistoryRequest = decode_or_reject!(message, reply);
-    let member = api.member.clone();
-    api.respond_from_task(reply, async move {
+    api.respond_from_task(reply, |member| async move {
         let mut range = RangeRequest {
             key: request.key.clone(),
             range_end: request.range_end.clone(),
@@ -145,8 +143,7 @@ async fn times_of(member: &MemberHandle, page: &HistoryResponse) -> Vec<Option<u
 
 pub(super) fn revision_at(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
     let request: RevisionAtRequest = decode_or_reject!(message, reply);
-    let member = api.member.clone();
-    api.respond_from_task(reply, async move {
+    api.respond_from_task(reply, |member| async move {
         let bounds = member.query_core(move |core| core.revision_times().revision_at(request.time));
         let bounds = bounds
             .await
@@ -183,8 +180,7 @@ fn count_requests(api: &Arc<GrpcApi>, filtered: FilteredTopRequest, reply: Reply
             return reply.send(Err(Status::new(Code::InvalidArgument, text)));
         }
     };
-    let member = api.member.clone();
-    api.respond_from_task(reply, async move {
+    api.respond_from_task(reply, |member| async move {
         let recording = member
             .insight()
             .traffic

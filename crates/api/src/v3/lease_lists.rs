@@ -23,8 +23,7 @@ const LISTED_LEASE_BYTES: usize = 32;
 
 pub(super) fn list_leases(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply: ReplySink) {
     let _request: LeaseLeasesRequest = decode_or_reject!(message, reply);
-    let member = api.member.clone();
-    api.respond_from_task(reply, async move {
+    api.respond_from_task(reply, |member| async move {
         let count = member.with_read_view(|view| view.leases.leases);
         let memory = reserve_if_heavy(&member, &call, count * LISTED_LEASE_BYTES).await;
         let user = access::authorize(&member, &call, |_| Ok(())).map_err(to_grpc_status)?;
@@ -61,8 +60,7 @@ pub(super) fn time_to_live_in_task(
     request: LeaseTimeToLiveRequest,
     reply: ReplySink,
 ) {
-    let member = api.member.clone();
-    api.respond_from_task(reply, async move {
+    api.respond_from_task(reply, |member| async move {
         let memory = reserve_if_heavy(&member, &call, key_bytes(&member, request).await?).await;
         let mut response = lease_forwarding::time_to_live(&member, request)
             .await

@@ -134,8 +134,7 @@ pub(super) fn move_leader(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) 
     ) {
         Ok(true) => reply.send(ok_response(&MoveLeaderResponse { header: None })),
         Ok(false) => {
-            let member = member.clone();
-            api.respond_from_task(reply, async move {
+            api.respond_from_task(reply, |member| async move {
                 let limit = member.settings().request_timeout;
                 let target = MemberId(request.target_id);
                 let moved = leader_transfer::transfer_leadership(&member, target);

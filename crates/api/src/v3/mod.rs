@@ -326,11 +326,11 @@ impl GrpcApi {
     }
 
     /// Computes the response in a task, which is canceled if the caller goes away.
-    fn respond_from_task(
-        &self,
-        reply: ReplySink,
-        response: impl Future<Output = Result<ReplyBody, Status>> + Send + 'static,
-    ) {
+    fn respond_from_task<F>(&self, reply: ReplySink, respond: impl FnOnce(MemberHandle) -> F)
+    where
+        F: Future<Output = Result<ReplyBody, Status>> + Send + 'static,
+    {
+        let response = respond(self.member.clone());
         self.respond_from_task_unless_canceled(reply, async move {
             let body = response.await?;
             Ok(move || Ok(body))

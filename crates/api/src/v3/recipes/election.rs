@@ -113,7 +113,7 @@ pub(in crate::v3) fn proclaim(session: RecipeCallContext, message: Bytes, reply:
     let Some(mut leader) = request.leader else {
         return reply.send(Err(missing_leader_field_error()));
     };
-    Arc::clone(&session.api).respond_from_task(reply, async move {
+    Arc::clone(&session.api).respond_from_task(reply, |_| async move {
         // An election leader key without a lease gets a new lease, as in Campaign.
         leader.lease = session
             .use_or_grant_lease(&leader.name, leader.lease)
@@ -131,7 +131,7 @@ pub(in crate::v3) fn resign(session: RecipeCallContext, message: Bytes, reply: R
     let Some(leader) = request.leader else {
         return reply.send(Err(missing_leader_field_error()));
     };
-    Arc::clone(&session.api).respond_from_task(reply, async move {
+    Arc::clone(&session.api).respond_from_task(reply, |_| async move {
         let delete = DeleteRangeRequest::for_key(leader.key.clone());
         let response =
             txn_if_still_leader(&session, &leader, Request::RequestDeleteRange(delete)).await?;
@@ -143,7 +143,7 @@ pub(in crate::v3) fn resign(session: RecipeCallContext, message: Bytes, reply: R
 
 pub(in crate::v3) fn leader(session: RecipeCallContext, message: Bytes, reply: ReplySink) {
     let request: LeaderRequest = decode_or_reject!(message, reply);
-    Arc::clone(&session.api).respond_from_task(reply, async move {
+    Arc::clone(&session.api).respond_from_task(reply, |_| async move {
         let (header, pair) =
             read_current_leader(&session, &lock_queue_key_prefix(&request.name)).await?;
         let kv = Some(pair.ok_or_else(|| Status::new(Code::Unknown, "election: no leader"))?);
