@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kvorum_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
+    WatchCreateRequest,
 };
 pub use kvorum_proto::prefix_end;
 
@@ -56,6 +57,15 @@ impl KeyRange {
         match key.is_empty() {
             true => Self::between(UNBOUNDED, UNBOUNDED),
             false => Self::between(key, UNBOUNDED),
+        }
+    }
+
+    pub(crate) fn into_watch_request(self, start_revision: i64) -> WatchCreateRequest {
+        WatchCreateRequest {
+            key: self.key,
+            range_end: self.range_end,
+            start_revision,
+            ..WatchCreateRequest::default()
         }
     }
 }

@@ -6,7 +6,7 @@
 //! Source: v3.7.1 `client/v3/mirror/syncer.go`.
 
 use bytes::Bytes;
-use kvorum_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
+use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::mvccpb::KeyValue;
 
 use crate::client::Client;
@@ -97,12 +97,7 @@ impl Mirror {
     /// # Errors
     /// See [`Client::watch`].
     pub async fn changes(self) -> Result<Watcher, Error> {
-        let request = WatchCreateRequest {
-            key: self.range.key,
-            range_end: self.range.range_end,
-            start_revision: self.revision + 1,
-            ..WatchCreateRequest::default()
-        };
+        let request = self.range.into_watch_request(self.revision + 1);
         self.client.watch(request).await
     }
 }

@@ -16,7 +16,6 @@ use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_proto::etcdserverpb::response_op::Response;
 use kvorum_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnResponse,
-    WatchCreateRequest,
 };
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::mvccpb::event::EventType;
@@ -434,7 +433,7 @@ impl ElectionObserver {
             let Some(leader) = &mut self.leader else {
                 let (header, leader) = self.wait_for_leader().await?;
                 let range = KeyRange::single(leader.key.clone());
-                let request = watch_request(range, header.revision + 1);
+                let request = range.into_watch_request(header.revision + 1);
                 self.leader = Some(self.client.watch(request).await?);
                 return Ok(RangeResponse {
                     header: Some(header),
@@ -470,7 +469,7 @@ impl ElectionObserver {
         let range = KeyRange::prefix(self.prefix.clone());
         let mut watcher = self
             .client
-            .watch(watch_request(range, header.revision))
+            .watch(range.into_watch_request(header.revision))
             .await?;
         while let Some(response) = watcher.next().await? {
             let put = response.events.into_iter().find(|event| !is_delete(event));
@@ -571,7 +570,7 @@ async fn wait_until_own_key_is_gone(client: &Client, own: &Fence) -> Result<(), 
 
 /// Waits until `key`, which exists at `revision`, may have been deleted. The caller reads it again.
 async fn wait_for_deletion(client: &Client, key: Bytes, revision: i64) -> Result<(), Error> {
-    let request = watch_request(KeyRange::single(key), revision);
+    let request = KeyRange::single(key).into_watch_request(revision);
     let mut watcher = client.watch(request).await?;
     loop {
         match watcher.next().await {
@@ -586,15 +585,6 @@ async fn wait_for_deletion(client: &Client, key: Bytes, revision: i64) -> Result
 
 fn is_delete(event: &Event) -> bool {
     event.r#type() == EventType::Delete
-}
-
-fn watch_request(range: KeyRange, start_revision: i64) -> WatchCreateRequest {
-    WatchCreateRequest {
-        key: range.key,
-        range_end: range.range_end,
-        start_revision,
-        ..WatchCreateRequest::default()
-    }
 }
 
 fn contender_key_prefix(name: &[u8]) -> Bytes {
