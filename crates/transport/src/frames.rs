@@ -122,7 +122,8 @@ pub(super) fn write_goaway(out: &mut Vec<u8>, last_stream: u32, code: ErrorCode,
     write_frame(out, GOAWAY, 0, 0, &payload);
 }
 
-pub(super) fn write_settings(out: &mut Vec<u8>, parameters: &[(u16, u32)]) {
+/// Appends a SETTINGS frame.
+pub fn write_settings(out: &mut Vec<u8>, parameters: &[(u16, u32)]) {
     let mut payload = Vec::with_capacity(6 * parameters.len());
     for (name, value) in parameters {
         payload.extend_from_slice(&name.to_be_bytes());

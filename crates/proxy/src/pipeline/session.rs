@@ -5,11 +5,12 @@
 use std::collections::HashMap;
 
 use anyhow::{Context as _, Result, ensure};
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use kvorum_transport::frames::{
     ACK, CONTINUATION, DATA, ENABLE_PUSH, END_HEADERS, END_STREAM, GOAWAY, HEADER_BYTES,
     HEADER_TABLE_SIZE, HEADERS, INITIAL_WINDOW_SIZE, MAX_CONCURRENT_STREAMS, PADDED,
     PAYLOAD_BYTES_MAX, PING, PREFACE, PRIORITY, RST_STREAM, SETTINGS, WINDOW_UPDATE,
+    write_settings,
 };
 use kvorum_transport::{Code, Status};
 
@@ -62,17 +63,14 @@ pub(super) struct ClientSession<C> {
 
 impl<C> ClientSession<C> {
     pub(super) fn new(response_bytes_max: usize) -> Self {
-        let mut output = BytesMut::from(PREFACE);
-        let mut settings = Vec::new();
-        for (name, value) in [
+        let settings = [
             (HEADER_TABLE_SIZE, 0),
             (ENABLE_PUSH, 0),
             (INITIAL_WINDOW_SIZE, U31_MAX),
-        ] {
-            settings.put_u16(name);
-            settings.put_u32(value);
-        }
-        write_frame(&mut output, SETTINGS, 0, 0, &[&settings]);
+        ];
+        let mut opening = PREFACE.to_vec();
+        write_settings(&mut opening, &settings);
+        let mut output = BytesMut::from(opening.as_slice());
         write_u32_frame(&mut output, WINDOW_UPDATE, 0, U31_MAX - INITIAL_WINDOW);
         Self {
             output,
