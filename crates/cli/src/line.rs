@@ -142,16 +142,10 @@ fn first_positional_index(words: &[Vec<u8>], flags: &[&FlagSpec]) -> Option<usiz
     };
     let mut at = 0;
     while let Some(word) = words.get(at) {
-        if word == b"--" {
-            return None;
-        }
-        if !word.starts_with(b"-") {
-            if !word.is_empty() {
-                return Some(at);
-            }
-            at += 1;
-        } else {
-            at += if takes_value(word) { 2 } else { 1 };
+        match word.as_slice() {
+            b"--" => return None,
+            [] | [b'-', ..] => at += if takes_value(word) { 2 } else { 1 },
+            _ => return Some(at),
         }
     }
     None
@@ -217,13 +211,13 @@ impl<A> ResolvedCommand<A> {
     pub fn parse_args(&self) -> Result<ParsedArgs, CommandError> {
         ParsedArgs::parse(accepted_flags(&self.path), &self.rest)
             .and_then(|line| self.check_argument_is_allowed_value(line))
-            .map_err(|error| {
-                usage_error(
-                    self.tool,
-                    &error,
-                    &usage::render_usage(self.tool, &self.path),
-                )
-            })
+            .map_err(|error| self.usage_error(&error))
+    }
+
+    /// Builds an error that shows the message together with the command's usage text.
+    pub fn usage_error(&self, error: &str) -> CommandError {
+        let usage = usage::render_usage(self.tool, &self.path);
+        usage_error(self.tool, error, &usage)
     }
 
     /// Checks the argument against `valid_args`, if the command has any.
@@ -450,6 +444,16 @@ impl ParsedArgs {
     ) -> Result<[Vec<u8>; N], CommandError> {
         let arguments = self.arguments.clone().try_into();
         arguments.map_err(|_| CommandError::bad_arguments(usage))
+    }
+
+    /// The positional arguments as text.
+    ///
+    /// # Errors
+    ///
+    /// Fails if one of them is not UTF-8.
+    pub fn text_arguments(&self) -> Result<Vec<String>, CommandError> {
+        let to_text = |word: &Vec<u8>| input::require_utf8("argument", word);
+        self.arguments.iter().map(to_text).collect()
     }
 
     /// The values of a flag that takes a path each time.

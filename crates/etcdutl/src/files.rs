@@ -101,10 +101,8 @@ pub(crate) fn has_etcd_database(data_directory: &Path) -> bool {
 }
 
 pub(crate) fn file_size(path: &Path) -> Result<u64, CommandError> {
-    match std::fs::metadata(path) {
-        Ok(metadata) => Ok(metadata.len()),
-        Err(error) => Err(io_error("stat", path, &error)),
-    }
+    let metadata = std::fs::metadata(path).map_err(|error| io_error("stat", path, &error))?;
+    Ok(metadata.len())
 }
 
 /// Atomically replaces a database with a patched copy. Follows symlinks.

@@ -6,7 +6,7 @@ use kvorum_cli::failure::ERROR;
 pub(super) use kvorum_cli::go::url::{
     escape_path as percent_encode_url_path, escape_query as encode_form_value,
 };
-use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
+use kvorum_cli::{CommandError, ParsedArgs, print_text};
 use serde_json::Value;
 
 /// Returns exactly `N` arguments, or fails with `usage`.
@@ -14,12 +14,8 @@ pub(super) fn exact_arguments<const N: usize>(
     line: &ParsedArgs,
     usage: &str,
 ) -> Result<[String; N], CommandError> {
-    let words: Result<Vec<_>, _> = line
-        .arguments
-        .iter()
-        .map(|word| input::require_utf8("argument", word))
-        .collect();
-    words?.try_into().map_err(|_| plain_error(usage))
+    let words = line.text_arguments()?;
+    words.try_into().map_err(|_| plain_error(usage))
 }
 
 /// Makes a path absolute and resolves `.`, `..` and `//`. A trailing slash stays, because it affects permissions.

@@ -1,7 +1,6 @@
 //! Command implementations, one per file.
 
 mod backup;
-mod completion;
 mod continuous_backup;
 mod defrag;
 mod deploy;
@@ -16,7 +15,7 @@ mod v2_store;
 
 use kvorum_cli::failure::refuse;
 use kvorum_cli::line::{self, ResolvedCommand};
-use kvorum_cli::{CommandError, ParsedArgs, failure, input, print_stderr, print_text, usage};
+use kvorum_cli::{CommandError, ParsedArgs, completion, input, print_stderr, print_text, usage};
 use kvorum_member::cluster::SERVER_VERSION;
 
 use crate::commands::{EtcdutlAction, TOOL};
@@ -38,7 +37,7 @@ pub(crate) fn dispatch_command(
         EtcdutlAction::Backup
             if !line.is_flag_set("data-dir") && !line.is_flag_set("backup-dir") =>
         {
-            Err(usage_error(resolved, "expected list, verify or export"))
+            Err(resolved.usage_error("expected list, verify or export"))
         }
         EtcdutlAction::Backup => {
             require_flags(line, resolved, &["backup-dir", "data-dir"])?;
@@ -59,7 +58,13 @@ pub(crate) fn dispatch_command(
             v2_store::run_check_v2store(line)
         }
         EtcdutlAction::Completion => {
-            completion::print_completion_script(single_argument(line, resolved)?, resolved)
+            let shell = input::display_bytes(single_argument(line, resolved)?);
+            let Some(script) = completion::script_for_shell(&shell, TOOL.root.name()) else {
+                let text = format!("invalid argument \"{shell}\" for \"etcdutl completion\"");
+                return Err(resolved.usage_error(&text));
+            };
+            print_text(&script);
+            Ok(())
         }
         EtcdutlAction::Defrag => {
             require_flags(line, resolved, &["data-dir"])?;
@@ -130,7 +135,7 @@ fn single_argument<'a>(
         [only] => Ok(only),
         other => {
             let text = format!("accepts 1 arg(s), received {}", other.len());
-            Err(usage_error(resolved, &text))
+            Err(resolved.usage_error(&text))
         }
     }
 }
@@ -149,12 +154,5 @@ fn require_flags(
         return Ok(());
     }
     let text = format!("required flag(s) {} not set", missing.join(", "));
-    Err(usage_error(resolved, &text))
-}
-
-/// Builds an error that, as in etcd, shows the message both before and after the usage text.
-fn usage_error(resolved: &ResolvedCommand<EtcdutlAction>, error: &str) -> CommandError {
-    let usage = usage::render_usage(&TOOL, &resolved.path);
-    let text = format!("Error: {error}\n{usage}\nError: {error}");
-    CommandError::verbatim(failure::ERROR, text)
+    Err(resolved.usage_error(&text))
 }

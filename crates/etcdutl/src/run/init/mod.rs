@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use kvorum_backup_store::Location;
 use kvorum_cli::failure::refuse;
-use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
+use kvorum_cli::{CommandError, ParsedArgs, print_text};
 
 use crate::files::{file_error, io_error};
 use crate::settings_file::{self, Settings};
@@ -35,11 +35,7 @@ const CLUSTER_SETTINGS_HEADER: &str = "\
 ";
 
 pub(super) fn run_init(line: &ParsedArgs) -> Result<(), CommandError> {
-    let words = line
-        .arguments
-        .iter()
-        .map(|word| input::require_utf8("argument", word));
-    let words = words.collect::<Result<Vec<_>, _>>()?;
+    let words = line.text_arguments()?;
     let modes = ["add", "client", "remove", "renew"].map(|flag| line.bool_flag(flag));
     let run = match modes {
         [false, false, false, false] => Setup::found_cluster,
