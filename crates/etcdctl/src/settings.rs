@@ -11,10 +11,9 @@ use kvorum_client::{Client, Config, Credentials, Error, Tls, TlsOptions, discove
 use crate::failure::{self, connection_failure, from_client_error};
 use crate::output::{OutputFormat, Printer};
 use crate::password::split_or_prompt_password;
-use kvorum_cli::CommandError;
 use kvorum_cli::failure::{BAD_ARGS, BAD_CONNECTION, ERROR, log_json, refuse};
 use kvorum_cli::line::{FlagValue, ParsedArgs};
-use kvorum_cli::{go, input};
+use kvorum_cli::{CommandError, go, input};
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::list;
 

@@ -27,10 +27,9 @@ use kvorum_proto::etcdserverpb::{
 };
 use kvorum_proto::ids::MemberId;
 
-use kvorum_cli::CommandError;
 pub(crate) use kvorum_cli::OutputFormat;
 use kvorum_cli::json::escape_invisible;
-use kvorum_cli::print_bytes;
+use kvorum_cli::{CommandError, print_bytes};
 
 /// Prints replies in the selected format.
 #[derive(Clone, Copy, Debug)]

@@ -10,7 +10,7 @@ use kvorum_proto::authpb::Permission;
 use kvorum_proto::etcdserverpb::response_op::Response;
 use kvorum_proto::etcdserverpb::{
     AlarmType, AuthRoleGetResponse, DeleteRangeResponse, LeaseTimeToLiveResponse, PutResponse,
-    RangeResponse, ResponseHeader, TxnResponse,
+    RangeResponse, TxnResponse,
 };
 use kvorum_proto::mvccpb::KeyValue;
 
@@ -82,11 +82,11 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Vec<u8>
                 out,
                 "Member {:16x} added{role} to cluster {:16x}",
                 member.id,
-                cluster_id(response.header.as_ref())
+                response.header.unwrap_or_default().cluster_id
             );
         }
         PrintableReply::MemberChanged(change, member, response) => {
-            let (member, cluster) = (member.0, cluster_id(response.header.as_ref()));
+            let (member, cluster) = (member.0, response.header.unwrap_or_default().cluster_id);
             line!(out, "Member {member:16x} {change} cluster {cluster:16x}");
         }
         PrintableReply::Health(endpoints) => {
@@ -195,10 +195,6 @@ fn write_permission_range(out: &mut Vec<u8>, permission: &Permission) {
     }
 }
 
-fn cluster_id(header: Option<&ResponseHeader>) -> u64 {
-    header.map_or(0, |header| header.cluster_id)
-}
-
 fn write_comma_separated_rows(out: &mut Vec<u8>, rows: Vec<Vec<String>>) {
     for row in rows {
         line!(out, "{}", row.join(", "));
@@ -226,15 +222,10 @@ fn write_delete(printer: &Printer, out: &mut Vec<u8>, response: &DeleteRangeResp
 }
 
 fn write_txn(printer: &Printer, out: &mut Vec<u8>, response: &TxnResponse) {
-    line!(
-        out,
-        "{}",
-        if response.succeeded {
-            "SUCCESS"
-        } else {
-            "FAILURE"
-        }
-    );
+    match response.succeeded {
+        true => line!(out, "SUCCESS"),
+        false => line!(out, "FAILURE"),
+    }
     for operation in &response.responses {
         line!(out, "");
         match &operation.response {

@@ -82,10 +82,7 @@ pub(super) fn member_rows(response: &MemberListResponse) -> Vec<Vec<String>> {
 
 pub(super) fn status_rows(endpoints: &[(String, StatusResponse)]) -> Vec<Vec<String>> {
     let row = |(endpoint, response): &(String, StatusResponse)| {
-        let member = response
-            .header
-            .as_ref()
-            .map_or(0, |header| header.member_id);
+        let member = response.header.unwrap_or_default().member_id;
         let downgrade = response.downgrade_info.clone().unwrap_or_default();
         let size = |bytes: i64| go::humanize_bytes(bytes.max(0).unsigned_abs());
         // A database size of zero is reported as 0% unused.

@@ -17,10 +17,8 @@ use crate::failure::{
 };
 use crate::output::{EndpointHealth, PrintableReply};
 use crate::settings::{GlobalSettings, configured_endpoints};
-use kvorum_cli::CommandError;
-use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::{BAD_CONNECTION, ERROR};
-use kvorum_cli::{go, print_stderr, print_text};
+use kvorum_cli::{CommandError, ParsedArgs, go, print_stderr, print_text};
 
 /// The configured endpoints or, with `--cluster`, all members' client URLs.
 async fn configured_or_cluster_endpoints(

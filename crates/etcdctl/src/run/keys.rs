@@ -15,11 +15,8 @@ use super::if_lock::{fence_from_flag, from_fence_error};
 use super::{is_serializable, load_settings_and_connect_with_timeout};
 use crate::failure::from_client_error;
 use crate::output::{OutputFormat, PrintableReply};
-use kvorum_cli::CommandError;
-use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::{ERROR, refuse};
-use kvorum_cli::go;
-use kvorum_cli::{print_stderr, print_text};
+use kvorum_cli::{CommandError, ParsedArgs, go, print_stderr, print_text};
 
 /// Gives the user time to cancel a range delete issued without `--range`.
 const DELETE_PAUSE: Duration = Duration::from_secs(2);

@@ -9,10 +9,8 @@ use super::{load_settings, load_settings_and_connect, load_settings_and_connect_
 use crate::failure::{connection_failure, log_timeout_details};
 use crate::output::{OutputFormat, PrintableReply};
 use crate::settings::GlobalSettings;
-use kvorum_cli::CommandError;
-use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::ERROR;
-use kvorum_cli::{go, print_text};
+use kvorum_cli::{CommandError, ParsedArgs, go, print_text};
 
 fn lease_id_argument(line: &ParsedArgs, usage: &str) -> Result<LeaseId, CommandError> {
     let [lease] = &line.exact_arguments(usage)?;

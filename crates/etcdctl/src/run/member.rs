@@ -12,9 +12,7 @@ use super::member_name::resolve_member;
 use super::{is_serializable, load_settings, load_settings_and_connect_with_timeout};
 use crate::failure::from_client_error;
 use crate::output::{OutputFormat, PrintableReply};
-use kvorum_cli::CommandError;
-use kvorum_cli::ParsedArgs;
-use kvorum_cli::{go, input, print_text};
+use kvorum_cli::{CommandError, ParsedArgs, go, input, print_text};
 
 const NO_MEMBER: &str = "member ID is not provided";
 

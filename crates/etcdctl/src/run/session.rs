@@ -17,10 +17,8 @@ use super::{format_exit_status, load_settings, spawn_user_command};
 use crate::failure::from_client_error;
 use crate::output::PrintableReply;
 use crate::settings::GlobalSettings;
-use kvorum_cli::CommandError;
-use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::{ERROR, refuse};
-use kvorum_cli::go;
+use kvorum_cli::{CommandError, ParsedArgs, go};
 
 /// Session TTL in seconds for `elect`, and for `lock` if `--ttl` is not positive.
 const ELECT_TTL: i64 = 60;
@@ -136,11 +134,8 @@ pub(crate) async fn lock(mut line: ParsedArgs) -> Result<(), CommandError> {
     let mut stop = ShutdownSignal::new()?;
     let never = std::future::pending::<Infallible>();
     let queued = tokio::select! {
-        queued = Mutex::lock_bytes_or_cancel(&session, &name, never) => Some(queued),
-        () = stop.wait_for_signal() => None,
-    };
-    let Some(queued) = queued else {
-        return cluster.cancel_wait(session).await;
+        queued = Mutex::lock_bytes_or_cancel(&session, &name, never) => queued,
+        () = stop.wait_for_signal() => return cluster.cancel_wait(session).await,
     };
     let Ok(mutex) =
         queued.map_err(|error| cluster.wait_error(error, "mutex: session is expired"))?;
@@ -259,11 +254,8 @@ async fn campaign_and_hold_leadership(
     let mut session = cluster.open_session(ELECT_TTL).await?;
     let mut stop = ShutdownSignal::new()?;
     let election = tokio::select! {
-        election = Election::campaign_bytes(&session, name, proposal) => Some(election),
-        () = stop.wait_for_signal() => None,
-    };
-    let Some(election) = election else {
-        return cluster.cancel_wait(session).await;
+        election = Election::campaign_bytes(&session, name, proposal) => election,
+        () = stop.wait_for_signal() => return cluster.cancel_wait(session).await,
     };
     let election = election.map_err(|error| cluster.wait_error(error, ELECT_EXPIRED))?;
     cluster

@@ -13,12 +13,11 @@ use kvorum_proto::etcdserverpb::Compare;
 use super::{keys, load_settings};
 use crate::failure::from_client_error;
 use crate::output::PrintableReply;
-use kvorum_cli::CommandError;
-use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::INVALID_INPUT;
 use kvorum_cli::words::{split_comparison, split_quoted_words};
-use kvorum_cli::{CommandSpec, ToolSpec};
-use kvorum_cli::{go, input, print_stderr, print_text, usage};
+use kvorum_cli::{
+    CommandError, CommandSpec, ParsedArgs, ToolSpec, go, input, print_stderr, print_text, usage,
+};
 
 pub(crate) async fn run_txn<A: 'static>(
     tool: &ToolSpec<A>,

@@ -14,39 +14,23 @@ use crate::failure::connection_failure;
 use crate::flags::WATCH_FLAGS;
 use crate::output::{PrintableReply, Printer};
 use crate::settings::GlobalSettings;
-use kvorum_cli::CommandError;
-use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::{ERROR, INTERRUPTED, INVALID_INPUT, refuse};
 use kvorum_cli::words::split_quoted_words;
-use kvorum_cli::{go, input, print_stderr, print_text};
+use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr, print_text};
 
 const BAD_COUNT: &str = "bad number of arguments";
 const CONFLICT: &str = "bad number of arguments (found conflicting environment key)";
 const NO_COMMAND: &str = "bad number of arguments (found separator --, but no commands)";
 
-/// The watch range from `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`. Unset values are empty.
-struct WatchKeysFromEnv {
-    key: Vec<u8>,
-    range_end: Vec<u8>,
-}
-
-/// A watch request and the command to run for each event.
-#[derive(Debug)]
-struct WatchSpec {
-    request: WatchCreateRequest,
-    command: Vec<Vec<u8>>,
-}
-
 pub(crate) async fn run_watch(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let environment = WatchKeysFromEnv {
-        key: input::env_var("ETCDCTL_WATCH_KEY"),
-        range_end: input::env_var("ETCDCTL_WATCH_RANGE_END"),
-    };
-    if environment.key.is_empty() && !environment.range_end.is_empty() {
-        let end = go::quote(&environment.range_end);
+    let key = input::env_var("ETCDCTL_WATCH_KEY");
+    let range_end = input::env_var("ETCDCTL_WATCH_RANGE_END");
+    if key.is_empty() && !range_end.is_empty() {
+        let end = go::quote(&range_end);
         let text = format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={end}");
         return refuse(text);
     }
+    let environment = Vec::from_iter([key, range_end].into_iter().filter(|it| !it.is_empty()));
     if line.bool_flag("interactive") {
         return run_interactive_watch(line, &environment).await;
     }
@@ -90,25 +74,18 @@ fn command_after_dashes(arguments: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, CommandEr
     }
 }
 
-/// `arguments` ends with `command`.
+/// `arguments` ends with `command`. `environment` has the key and the range end from variables, as far as they are set.
 fn keys_from_args_or_env(
     arguments: &[Vec<u8>],
     command: &[Vec<u8>],
-    environment: &WatchKeysFromEnv,
+    environment: &[Vec<u8>],
 ) -> Result<Vec<Vec<u8>>, &'static str> {
     let arguments = &arguments[..arguments.len().saturating_sub(command.len())];
-    if environment.key.is_empty() {
-        return if arguments.is_empty() && command.is_empty() {
-            Err(BAD_COUNT)
-        } else {
-            Ok(arguments.to_vec())
-        };
+    match (arguments, environment) {
+        ([], []) if command.is_empty() => Err(BAD_COUNT),
+        (keys, []) | ([], keys) => Ok(keys.to_vec()),
+        _ => Err(CONFLICT),
     }
-    if !arguments.is_empty() {
-        return Err(CONFLICT);
-    }
-    let both = [environment.key.clone(), environment.range_end.clone()];
-    Ok(both.into_iter().filter(|key| !key.is_empty()).collect())
 }
 
 fn build_watch_request(
@@ -227,7 +204,7 @@ async fn run_command_for_event(
 /// Starts a watch for each line on stdin. EOF is an error.
 async fn run_interactive_watch(
     mut line: ParsedArgs,
-    environment: &WatchKeysFromEnv,
+    environment: &[Vec<u8>],
 ) -> Result<(), CommandError> {
     let settings = GlobalSettings::from_flags_and_env(&mut line, true).await?;
     let client = connect_for_watches(&settings).await?;
@@ -251,22 +228,30 @@ async fn run_interactive_watch(
                 "Invalid command: {shown} (watch and progress supported)"
             )),
             Some(b"progress") => watches.retain(|watch| watch.send(()).is_ok()),
-            Some(b"watch") if words.len() < 2 && environment.key.is_empty() => {
+            Some(b"watch") if words.len() < 2 && environment.is_empty() => {
                 print_stderr(&format!(
                     "Invalid command {shown} (command type or key is not provided)"
                 ));
             }
             Some(b"watch") => {
-                let Some(wanted) = parse_interactive_watch(&shown, &words[1..], environment)?
-                else {
-                    continue;
+                let command = command_after_dashes(&words[1..])?;
+                let typed = ParsedArgs::parse_stdin_command(WATCH_FLAGS, &words[1..])
+                    .map_err(CommandError::bad_arguments)?;
+                let keys = keys_from_args_or_env(&typed.arguments, &command, environment)
+                    .map_err(CommandError::bad_arguments)?;
+                let request = match build_watch_request(&typed, &keys) {
+                    Ok(request) => request,
+                    Err(error) => {
+                        print_stderr(&format!("Invalid command {shown} ({error})"));
+                        continue;
+                    }
                 };
                 let (progress_sender, progress_receiver) = unbounded_channel();
                 watches.push(progress_sender);
-                let watcher = create_watcher(&settings, &client, wanted.request).await?;
+                let watcher = create_watcher(&settings, &client, request).await?;
                 let (printer, failed) = (settings.printer, failed.clone());
                 tokio::spawn(async move {
-                    let (command, progress) = (wanted.command, Some(progress_receiver));
+                    let progress = Some(progress_receiver);
                     let printed =
                         print_events_until_canceled(watcher, &printer, &command, progress);
                     if let Err(failure) = printed.await {
@@ -276,26 +261,6 @@ async fn run_interactive_watch(
                 });
             }
             Some(_) => print_stderr(&format!("Invalid command {shown} (only support watch)")),
-        }
-    }
-}
-
-/// Parses an interactive `watch` command. Returns `None` after printing a non-fatal error.
-fn parse_interactive_watch(
-    text: &str,
-    words: &[Vec<u8>],
-    environment: &WatchKeysFromEnv,
-) -> Result<Option<WatchSpec>, CommandError> {
-    let command = command_after_dashes(words)?;
-    let line =
-        ParsedArgs::parse_stdin_command(WATCH_FLAGS, words).map_err(CommandError::bad_arguments)?;
-    let keys = keys_from_args_or_env(&line.arguments, &command, environment)
-        .map_err(CommandError::bad_arguments)?;
-    match build_watch_request(&line, &keys) {
-        Ok(request) => Ok(Some(WatchSpec { request, command })),
-        Err(error) => {
-            print_stderr(&format!("Invalid command {text} ({error})"));
-            Ok(None)
         }
     }
 }
@@ -325,10 +290,7 @@ mod tests {
         expected: Result<&[&str], &'static str>,
     ) {
         let own: Vec<Vec<u8>> = own.iter().map(|&word| word.into()).collect();
-        let environment = WatchKeysFromEnv {
-            key: key.into(),
-            range_end: Vec::new(),
-        };
+        let environment = Vec::from_iter((!key.is_empty()).then(|| key.as_bytes().to_vec()));
         let command = Vec::from_iter(has_command.then(|| b"echo".to_vec()));
         let keys = keys_from_args_or_env(&[own, command.clone()].concat(), &command, &environment);
         let expected = expected.map(|keys| keys.iter().map(|&key| key.into()).collect());

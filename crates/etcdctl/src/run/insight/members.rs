@@ -83,12 +83,7 @@ impl Target {
         members: &[Member],
     ) -> Result<Vec<Self>, CommandError> {
         let groups: Vec<Vec<String>> = match members {
-            [] => settings
-                .config()
-                .endpoints
-                .chunks(1)
-                .map(Vec::from)
-                .collect(),
+            [] => settings.endpoints().chunks(1).map(Vec::from).collect(),
             _ => members
                 .iter()
                 .map(|member| member.client_ur_ls.clone())
