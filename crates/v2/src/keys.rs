@@ -48,13 +48,7 @@ pub(crate) async fn handle_request(
         handle_watch(state, request, access, http.half_close.clone())
     } else if is_read {
         let client = || ClientKey::new(access.user(), &http.peer);
-        handle_read(
-            state,
-            request.write.path,
-            request.write.is_recursive,
-            client,
-        )
-        .await
+        handle_read(state, &request, client).await
     } else {
         handle_write(state, request).await
     }
@@ -90,15 +84,15 @@ async fn handle_write(
 
 async fn handle_read(
     state: &V2State,
-    path: Bytes,
-    is_recursive: bool,
+    request: &KeyRequest,
     client: impl FnOnce() -> ClientKey,
 ) -> Result<StreamingHttpResponse, Error> {
+    let (path, is_recursive) = (&request.write.path, request.write.is_recursive);
     let view = state.member.keys_view();
-    let found = view.find(&path);
+    let found = view.find(path);
     state.counters.reads(is_recursive).record(found.is_ok());
     let (node, index) = (found?, view.index());
-    let encoder = json::ListingEncoder::new(view, &path, node, is_recursive);
+    let encoder = json::ListingEncoder::new(view, path, node, is_recursive);
     let body = listing_body(encoder, state.member.memory().budget(), client).await;
     Ok(success_response(state, 200, index, body))
 }

@@ -47,15 +47,14 @@ impl V2StatsHandler {
         name: &str,
     ) -> HandlerResult {
         require_method(request, "GET")?;
-        match name {
-            "self" => Ok(json_response(200, &self.self_stats(&state.member))),
-            "store" => Ok(json_response(200, &store_stats(state))),
-            "leader" if state.member.is_leader() => {
-                Ok(json_response(200, &leader_stats(&state.member)))
-            }
-            "leader" => refuse(403, "not current leader"),
-            _ => Err(http_responses::not_found()),
-        }
+        let stats = match name {
+            "self" => self.self_stats(&state.member),
+            "store" => store_stats(state),
+            "leader" if state.member.is_leader() => leader_stats(&state.member),
+            "leader" => return refuse(403, "not current leader"),
+            _ => return Err(http_responses::not_found()),
+        };
+        Ok(json_response(200, &stats))
     }
 
     fn self_stats(&self, member: &MemberHandle) -> Value {

@@ -103,10 +103,7 @@ pub(crate) fn replies(
         Ok(true) => outcomes,
         Ok(false) => Vec::new(),
         // The transaction may still commit, so it is never retried.
-        Err(error) => outcomes
-            .iter()
-            .map(|_| Err(internal_key_error(error)))
-            .collect(),
+        Err(error) => vec![Err(internal_key_error(error)); outcomes.len()],
     }
 }
 

@@ -96,10 +96,7 @@ impl V2Writer {
                 WriteStep::ReadIndex => {}
             }
             if let Err(error) = self.member.wait_for_read_index().await {
-                let errors = waiting
-                    .iter()
-                    .map(|_| Err(internal_key_error(error)))
-                    .collect();
+                let errors = vec![Err(internal_key_error(error)); waiting.len()];
                 return reply_to_batch(waiting, errors);
             }
         };

@@ -74,7 +74,7 @@ pub(super) async fn put(state: &V2State, name: &str, mut change: UserChange) -> 
         change.user.password = Some(hash_password(state, password).await?);
     }
     let view = state.member.keys_view();
-    let (status, user) = match V2User::load(&view, name) {
+    let (status, mut user) = match V2User::load(&view, name) {
         Some(_) if sets_roles => {
             return refuse(409, format!("auth: User {name} already exists."));
         }
@@ -87,13 +87,8 @@ pub(super) async fn put(state: &V2State, name: &str, mut change: UserChange) -> 
         ),
     };
     commit_write(state, user.to_conditional_write(name, &view)).await?;
-    Ok(json_response(
-        status,
-        &V2User {
-            password: None,
-            ..user
-        },
-    ))
+    user.password = None;
+    Ok(json_response(status, &user))
 }
 
 pub(super) async fn delete(state: &V2State, name: &str) -> HandlerResult {
