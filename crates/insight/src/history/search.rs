@@ -1,7 +1,6 @@
 //! Two ways to find the newest revisions that changed a range. Both give the same result.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use kvorum_mvcc::{ChangeMeta, Revision, StoreReadError, View};
@@ -38,21 +37,16 @@ impl Found {
     /// Returns false if the change is too old for the page.
     fn add(&mut self, change: ChangeMeta, key: Option<Bytes>) -> bool {
         let revision = change.mod_revision().main;
-        let found = match self.revisions.entry(revision) {
-            Entry::Vacant(entry) => entry.insert(FoundRevision {
-                first: change,
-                first_key: key.unwrap_or_default(),
-                puts: 0,
-                deletes: 0,
-            }),
-            Entry::Occupied(entry) => {
-                let found = entry.into_mut();
-                if let Some(key) = key.filter(|key| *key <= found.first_key) {
-                    (found.first, found.first_key) = (change, key);
-                }
-                found
-            }
-        };
+        let entry = self.revisions.entry(revision);
+        let found = entry.or_insert_with(|| FoundRevision {
+            first: change,
+            first_key: key.clone().unwrap_or_default(),
+            puts: 0,
+            deletes: 0,
+        });
+        if let Some(key) = key.filter(|key| *key <= found.first_key) {
+            (found.first, found.first_key) = (change, key);
+        }
         found.puts += u64::from(!change.is_tombstone());
         found.deletes += u64::from(change.is_tombstone());
         let is_over = self.revisions.len() > self.limit + 1;
