@@ -165,11 +165,8 @@ fn advertise_default_host(
 pub(super) fn local_ip_of_default_route() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect(ROUTE_PROBE_ADDRESS).ok()?;
-    socket
-        .local_addr()
-        .ok()
-        .map(|address| address.ip())
-        .filter(|ip| !ip.is_loopback())
+    let ip = socket.local_addr().ok()?.ip();
+    (!ip.is_loopback()).then_some(ip)
 }
 
 pub(super) fn deprecated_and_ignored_flag_warnings(

@@ -148,12 +148,8 @@ fn may_matter(key: &str, value: &YamlNode) -> bool {
 }
 
 fn is_off(value: &YamlNode) -> bool {
-    let is_false = |it: &YamlNode| {
-        matches!(
-            it.typed_value_ignoring_quotes(),
-            Some(ScalarValue::Bool(false))
-        )
-    };
+    let is_false =
+        |it: &YamlNode| it.typed_value_ignoring_quotes() == Some(ScalarValue::Bool(false));
     match value {
         YamlNode::List(items) => items.is_empty(),
         YamlNode::Map(entries) => entries

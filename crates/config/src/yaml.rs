@@ -136,10 +136,7 @@ fn parse_yaml_integer(text: &str) -> Option<i128> {
     if let Ok(number) = to_u64(&plain, 0) {
         return Some(number.into());
     }
-    if plain
-        .chars()
-        .any(|c| c.is_ascii_alphabetic() && !matches!(c, 'e' | 'E'))
-    {
+    if plain.contains(|c: char| c.is_ascii_alphabetic() && !matches!(c, 'e' | 'E')) {
         return None;
     }
     // Rust formats integral floats without an exponent or decimal point, so only those parse again.
