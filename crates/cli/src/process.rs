@@ -40,10 +40,8 @@ pub fn exit_with_sigpipe() -> ! {
 /// # Errors
 /// The signal handler cannot be installed.
 pub fn remove_when_interrupted(directory: &Path) -> io::Result<()> {
-    let (mut signals, directory) = (
-        Signals::new([SIGINT, SIGTERM, SIGHUP])?,
-        directory.to_owned(),
-    );
+    let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
+    let directory = directory.to_owned();
     let remove_and_exit = move || {
         for signal in &mut signals {
             // The other threads may add a file meanwhile.
