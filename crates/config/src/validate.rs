@@ -336,10 +336,8 @@ fn check_compaction_tracing_and_feature_gates(
         }
     }
     let gates = &config.feature_gates;
-    let (checkpoint, persist) = (
-        gates.enabled(FeatureGate::LeaseCheckpoint),
-        gates.enabled(FeatureGate::LeaseCheckpointPersist),
-    );
+    let checkpoint = gates.enabled(FeatureGate::LeaseCheckpoint);
+    let persist = gates.enabled(FeatureGate::LeaseCheckpointPersist);
     if checkpoint && !persist {
         lines.push(LogLine::warn(
             "Detected that checkpointing is enabled without persistence. Consider enabling \
@@ -384,10 +382,8 @@ fn check_tls_versions(config: &Config, found: &mut Problems) {
             0
         }
     };
-    let (lowest, highest) = (
-        rank("tls-min-version", &config.tls_min_version),
-        rank("tls-max-version", &config.tls_max_version),
-    );
+    let lowest = rank("tls-min-version", &config.tls_min_version);
+    let highest = rank("tls-max-version", &config.tls_max_version);
     if highest != 0 && lowest > highest {
         let text = format!(
             "min version ({}) is greater than max version ({})",
