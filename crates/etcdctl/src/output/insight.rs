@@ -93,10 +93,8 @@ impl InsightPrinter {
                 name,
             ]
         };
-        let (mut table, mut others) = (
-            vec![headings(["KEYS", "LIVE", "HISTORY", "PREFIX"])],
-            total.clone(),
-        );
+        let mut table = vec![headings(["KEYS", "LIVE", "HISTORY", "PREFIX"])];
+        let mut others = total.clone();
         for row in rows {
             table.push(cells(row, self.0.format_key(&row.prefix)));
             others.keys = others.keys.saturating_sub(row.keys);
@@ -200,10 +198,8 @@ impl InsightPrinter {
     }
 
     fn change_cells(&self, change: &Change, is_prefix: bool) -> Vec<String> {
-        let (kv, author) = (
-            change.kv.clone().unwrap_or_default(),
-            change.author.clone().unwrap_or_default(),
-        );
+        let kv = change.kv.clone().unwrap_or_default();
+        let author = change.author.clone().unwrap_or_default();
         let kind = match (change.puts, change.deletes) {
             (_, 0) => "put",
             (0, _) => "delete",

@@ -31,17 +31,13 @@ const PUTS_MAX: usize = 64;
 pub(crate) async fn make_mirror(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [destination] = &line.exact_arguments("make-mirror takes one destination argument")?;
     let destination = input::require_utf8("destination", destination)?;
-    let (dest_prefix, no_dest_prefix) = (
-        line.bytes_flag("dest-prefix"),
-        line.bool_flag("no-dest-prefix"),
-    );
+    let dest_prefix = line.bytes_flag("dest-prefix");
+    let no_dest_prefix = line.bool_flag("no-dest-prefix");
     let max_operations = usize::try_from(line.uint_flag("max-txn-ops"));
     let max_operations =
         max_operations.map_err(|_| CommandError::bad_feature("--max-txn-ops is too large"))?;
-    let (name, password) = (
-        line.string_flag("dest-user"),
-        line.string_flag("dest-password"),
-    );
+    let name = line.string_flag("dest-user");
+    let password = line.string_flag("dest-password");
     let credentials = password_credentials(&name, &password, "Destination Password: ").await?;
     let mut tls_flags = ClientTlsFlags::default();
     tls_flags.options.ca_file = line.optional_path_flag("dest-cacert");

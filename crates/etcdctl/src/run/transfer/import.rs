@@ -36,10 +36,8 @@ pub(crate) async fn import(mut line: ParsedArgs) -> Result<(), CommandError> {
     // Read before the environment, so that no variable can allow an overwrite.
     let overwrites = line.bool_flag("overwrite");
     let mut counts = Counts::default();
-    let (input, mut writes) = (
-        read_input(&line, overwrites, &mut counts)?,
-        new_queue(&line),
-    );
+    let input = read_input(&line, overwrites, &mut counts)?;
+    let mut writes = new_queue(&line);
     let client = load_settings(&mut line)
         .await?
         .without_default_request_limit(&line)
@@ -96,10 +94,8 @@ fn read_input(
         [] => ("standard input".to_owned(), Box::new(io::stdin())),
         [dash] if dash == b"-" => ("standard input".to_owned(), Box::new(io::stdin())),
         [path] => {
-            let (file, name) = (
-                File::open(input::bytes_to_path(path)),
-                input::display_bytes(path),
-            );
+            let file = File::open(input::bytes_to_path(path));
+            let name = input::display_bytes(path);
             let file = file.map_err(|error| {
                 CommandError::error(format!("open {name}: {}", go::format_os_error(&error)))
             })?;
