@@ -55,11 +55,9 @@ pub fn run_backup(line: &ParsedArgs) -> Result<(), Box<dyn std::error::Error>> {
             return Err(format!("expected {} to be empty", input::display_path(directory)).into());
         }
     }
-    let (with_v3, source_db, target_db) = (
-        line.bool_flag("with-v3"),
-        source_snap.join("db"),
-        target_snap.join("db"),
-    );
+    let with_v3 = line.bool_flag("with-v3");
+    let source_db = source_snap.join("db");
+    let target_db = target_snap.join("db");
     let _lock = with_v3
         .then(|| wait_for_shared_database_lock(&source_db))
         .transpose()
@@ -148,10 +146,8 @@ fn write_database_without_members(
         let reader = BoltReader::open(OsVfs::default().open(source, OpenMode::Read)?)?;
         bolt::rewrite(&reader, &patch, &mut output)?;
     } else {
-        let (key, value) = (
-            schema::meta::CONSISTENT_INDEX,
-            schema::encode_number(applied),
-        );
+        let key = schema::meta::CONSISTENT_INDEX;
+        let value = schema::encode_number(applied);
         output.write_all(&encode_buckets(&schema::BUCKETS, Some((key, &value)))?)?;
     }
     output.flush()?;

@@ -207,10 +207,8 @@ impl Setup {
             ));
         }
         // The member may still run with these files, and no run deletes a key.
-        let (directory, removed) = (
-            self.member_directory(&member),
-            self.directory.join("removed"),
-        );
+        let directory = self.member_directory(&member);
+        let removed = self.directory.join("removed");
         let archive = (1..u32::MAX)
             .map(|number| removed.join(format!("{name}-{number}")))
             .find(|it| !it.exists());
