@@ -106,10 +106,8 @@ impl Traffic {
                 Grouping::Prefix => query.folders.folder_of(key, query.key_prefix.len()),
                 Grouping::Client => &client_name[..],
             };
-            let (name, weight) = (
-                &name[..name.len().min(NAME_BYTES_MAX)],
-                rank(counts, query.sort).0,
-            );
+            let name = &name[..name.len().min(NAME_BYTES_MAX)];
+            let weight = rank(counts, query.sort).0;
             if is_denial {
                 let total = table.total;
                 table.add(&[name, b" (denied)"].concat(), weight, counts);
@@ -198,10 +196,8 @@ impl Drop for Recording<'_> {
 
 /// The weight of a row, and what decides between equal weights.
 fn rank(counts: Counts, sort: Order) -> (u64, u64) {
-    let (requests, bytes) = (
-        counts.reads + counts.writes,
-        counts.received_bytes + counts.sent_bytes,
-    );
+    let requests = counts.reads + counts.writes;
+    let bytes = counts.received_bytes + counts.sent_bytes;
     match sort {
         Order::Requests => (requests, bytes),
         Order::Bytes => (bytes, requests),
