@@ -162,10 +162,8 @@ fn new_forwarder(
     cluster: Arc<UpstreamCluster>,
     listen_address: String,
 ) -> Forwarder {
-    let (namespace, resolver_prefix) = (
-        args.bytes_flag("namespace"),
-        args.bytes_flag("resolver-prefix"),
-    );
+    let namespace = args.bytes_flag("namespace");
+    let resolver_prefix = args.bytes_flag("resolver-prefix");
     let advertised = Some(args.string_flag("advertise-client-url")).filter(|url| !url.is_empty());
     let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname");
     Forwarder {

@@ -120,14 +120,10 @@ impl Service for GrpcProxyService {
     }
 
     fn start_stream(&self, call: Call, sink: StreamSink) -> Box<dyn RequestStream> {
-        let (cluster, watches) = (
-            Arc::clone(&self.forwarder.cluster),
-            Arc::clone(&self.watches),
-        );
-        let (caller, path) = (
-            ForwardedHeaders::from_metadata(&call.metadata),
-            call.method.path,
-        );
+        let cluster = Arc::clone(&self.forwarder.cluster);
+        let watches = Arc::clone(&self.watches);
+        let caller = ForwardedHeaders::from_metadata(&call.metadata);
+        let path = call.method.path;
         streams::spawn_stream_task(
             path,
             &self.forwarder.filter,
