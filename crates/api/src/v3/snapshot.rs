@@ -372,6 +372,7 @@ impl<W: FnMut(Duration)> SnapshotRecipient<W> {
                 return Err(slow_client_error("the pending data", self.stall_max));
             }
             (self.wait)(stall_deadline.min(self.deadline) - now);
+            self.throttle.restart_step();
         }
     }
 }
@@ -506,5 +507,23 @@ mod tests {
             matches!(result, Err(SnapshotSendError::ClientDisconnected)),
             "{result:?}"
         );
+    }
+
+    /// Guards against a download that stalls for a multiple of each pause of its reader.
+    #[test]
+    fn wait_for_the_client_does_not_count_as_work() {
+        let (replies, output) = StreamSink::channel();
+        replies.send(encode_snapshot_response(
+            0,
+            "",
+            vec![0; STREAM_QUEUED_BYTES_MAX].into(),
+        ));
+        let read_at = std::cell::Cell::new(None);
+        let mut reader = test_recipient(replies, STALL_MAX, |_| {
+            drain_and_count_blob_bytes(&output);
+            read_at.set(Some(Instant::now()));
+        });
+        reader.wait_for_capacity().unwrap();
+        assert!(reader.throttle.step_started_at() >= read_at.get().unwrap());
     }
 }

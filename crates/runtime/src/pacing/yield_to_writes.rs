@@ -11,6 +11,8 @@ use kvorum_metrics::Metrics;
 
 /// How long background work sleeps, as a multiple of the preceding step's duration.
 const SLEEP_FACTOR: u32 = 4;
+/// A very long step has mostly waited for a disk, and the reader of its output must not time out in the pause.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// Clients count as writing if an entry was applied within this time.
 const RECENT_WRITE_WINDOW: Duration = Duration::from_millis(20);
 
@@ -55,6 +57,12 @@ impl YieldToWrites {
         self.step_started_at = Instant::now();
     }
 
+    /// The next pause is in proportion to the time since then.
+    #[must_use]
+    pub fn step_started_at(&self) -> Instant {
+        self.step_started_at
+    }
+
     fn compute_sleep_duration(&mut self, applied: f64, now: Instant) -> Duration {
         if applied != self.applied {
             self.applied = applied;
@@ -64,7 +72,7 @@ impl YieldToWrites {
             .last_write_at
             .is_some_and(|since| now - since <= RECENT_WRITE_WINDOW);
         if is_writing {
-            (now - self.step_started_at) * SLEEP_FACTOR
+            ((now - self.step_started_at) * SLEEP_FACTOR).min(SLEEP_MAX)
         } else {
             Duration::ZERO
         }
@@ -93,5 +101,7 @@ mod tests {
         );
         let later = started + step * 2 + RECENT_WRITE_WINDOW;
         assert_eq!(throttle.compute_sleep_duration(1.0, later), Duration::ZERO);
+        let stalled = started + 10 * SLEEP_MAX;
+        assert_eq!(throttle.compute_sleep_duration(2.0, stalled), SLEEP_MAX);
     }
 }
