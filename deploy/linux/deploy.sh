@@ -180,6 +180,17 @@ guard_settings() {
   done
 }
 
+# systemd skips a line such as MemoryMax=4GB, and runs the member without a limit.
+guard_drop_in() {
+  local ignored
+  [ -e "$stage/drop-in" ] || return 0
+  cp "$stage/drop-in" "$stage/lines.service"
+  ignored=$(systemd-analyze verify --man=no "$stage/lines.service" 2>&1 | sed -n "/ignoring/Is|^$stage/lines.service:[0-9]*: ||p") || true
+  [ -n "$ignored" ] || return 0
+  [[ $task != update && $task != restart ]] || fail "systemd rejects a line of service.conf: $ignored" "Write sizes as in 4G or 512M, and comments on lines of their own."
+  echo "warning: systemd rejects a line of service.conf: $ignored"
+}
+
 # systemd reads drop-ins in the order of their names, so one from `systemctl edit` comes after ours.
 warn_of_later_drop_ins() {
   local file keys
@@ -203,6 +214,7 @@ prepare() {
   changes=$(comm -3 <(assignments "$settings") <(assignments "$stage/files/kvorum.env") | sed -E 's/^\t//; s/=.*//; /^ETCD_(INITIAL_CLUSTER|KVORUM_JOIN)$/d' | uniq | xargs)
   guard_host
   guard_settings
+  guard_drop_in
   warn_of_later_drop_ins
   [[ $task != update || ! -e $once/kvorum.env ]] || echo "warning: has not finished a restore, recovery or replacement; to give that up, use --cancel"
   provide_folders
