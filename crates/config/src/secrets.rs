@@ -2,8 +2,6 @@
 
 use std::ffi::OsStr;
 
-use super::changed::join_with_commas;
-
 const REDACTED: &str = "[redacted]";
 
 /// Returns the value of a flag or variable with secrets masked for the log. The name decides, so that
@@ -20,7 +18,11 @@ pub(super) fn redact(name: &str, value: &OsStr) -> String {
     }
     match value.split_once(':') {
         Some((user, _)) if name.ends_with("user") => format!("{user}:{REDACTED}"),
-        _ => join_with_commas(value.split(',').map(mask_url_password)),
+        _ => value
+            .split(',')
+            .map(mask_url_password)
+            .collect::<Vec<_>>()
+            .join(","),
     }
 }
 
