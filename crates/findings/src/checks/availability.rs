@@ -155,8 +155,9 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
             "连接被拒绝：请启动该成员；如果磁盘已丢失，请替换它。"
         ),
         FailureReason::TimedOut => text!(
-            "The connection timed out: check the member's host and the network.",
-            "连接超时：请检查该成员的主机和网络。"
+            "The connection timed out: check the member's host, the network, and its peer URL in `etcdctl member list`. \
+             If it runs, its log says what it waits for.",
+            "连接超时：请检查该成员的主机、网络及其在 `etcdctl member list` 中的对等 URL。如果它正在运行，其日志会说明等待的原因。"
         ),
         FailureReason::Certificate => text!(
             "A certificate is rejected: the members' logs say which one to replace.",
