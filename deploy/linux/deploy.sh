@@ -142,6 +142,13 @@ provide_folders() {
   for folder in "${once%/*}" "$data" "$wal"; do provide "$folder"; done
   for file in "${files[@]}" "$(value new ETCD_KVORUM_AUDIT_LOG)"; do provide "${file%/*}"; done
   (provide "$backup") || { may_lack_backup && text_of "$mounts" >>"$stage/mounts"; }
+  [[ $backup != /?* || $changes != *_BACKUP_URL* ]] || warn_of_local_backup "$backup"
+}
+
+# A mistyped path to a share is just a new folder, and the backup there looks healthy.
+warn_of_local_backup() {
+  [[ " $(stat -Lc %d / "${data:-/}" | xargs) " != *" $(stat -Lc %d "$1") "* ]] ||
+    echo "warning: $1 is on this host's own disk, so the backup would be lost with the host. Is the path right, and the share mounted?"
 }
 
 # A backup that is down must hold up nothing but a change of the backup itself.
