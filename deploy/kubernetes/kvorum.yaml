@@ -24,7 +24,7 @@ metadata:
     app.kubernetes.io/name: kvorum-check
     app.kubernetes.io/instance: "kvorum"
 data:
-  restart-key: "b63a08b3f7fd83ff"
+  restart-key: "5a8738a00c7b627b"
 ---
 # Source: kvorum/templates/bootstrap.yaml
 apiVersion: v1
@@ -88,8 +88,8 @@ metadata:
     app.kubernetes.io/instance: "kvorum"
   annotations:
     kvorum/chart: "kvorum"
-    kvorum/restart-key: "b63a08b3f7fd83ff"
-    kvorum/bootstrap: kvorum-bootstrap-6c175bd6
+    kvorum/restart-key: "5a8738a00c7b627b"
+    kvorum/bootstrap: kvorum-bootstrap-69b77dd5
 spec:
   serviceName: kvorum-headless
   replicas: 3
@@ -263,7 +263,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: kvorum-bootstrap-6c175bd6
+  name: kvorum-bootstrap-69b77dd5
   labels:
     app.kubernetes.io/name: kvorum-bootstrap
     app.kubernetes.io/instance: "kvorum"
