@@ -248,6 +248,11 @@ impl ClusterFacts {
             .filter_map(|member| member.live.as_ref())
     }
 
+    /// Whether one full voter stops the writes of the others, as it does if they are nearly full too.
+    pub(crate) fn is_held_for_memory(&self) -> bool {
+        self.reports().any(|it| it.is_held_for_memory)
+    }
+
     pub(crate) fn leader_report(&self) -> Option<&MemberStatusReport> {
         self.member(self.own.leader?)?.live.as_ref()
     }

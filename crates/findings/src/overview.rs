@@ -62,7 +62,7 @@ pub struct Overview {
     pub members: Vec<MemberOverview>,
     /// The number of voters that writes need.
     pub quorum: usize,
-    /// The healthy voters beyond that; `None` without a quorum.
+    /// The healthy voters beyond that; `None` without a quorum, or while writes wait for a full voter.
     pub can_lose: Option<usize>,
     /// What is wrong, in sentences. It includes all that makes `doctor` fail.
     pub problems: Vec<String>,
@@ -131,17 +131,17 @@ impl Overview {
         let mut problems = Vec::from_iter(problems.map(|it| it.summary.english.clone()));
         let healthy = (members.iter()).filter(|it| it.is_voter() && it.health == Health::Ok);
         let healthy = Vec::from_iter(healthy.map(|it| it.id));
-        let can_lose = cluster.spare_voters(&healthy);
+        let spare = cluster.spare_voters(&healthy);
         if cluster.lacks_member_list {
             problems.push("No member tells its member list.".to_owned());
-        } else if problems.is_empty() && can_lose < healthy.len().checked_sub(cluster.quorum()) {
+        } else if problems.is_empty() && spare < healthy.len().checked_sub(cluster.quorum()) {
             // The check waits for this to last, but after a restart, `--wait` must not end before the links are up.
             problems.push("Some voters do not reach each other.".to_owned());
         }
         let trials = (findings.iter()).filter(|it| it.id == TRIAL && !is_problem(it));
         Self {
             quorum: cluster.quorum(),
-            can_lose,
+            can_lose: spare.filter(|_| !cluster.is_held_for_memory()),
             problems,
             trials: trials.map(|it| it.summary.english.clone()).collect(),
             leader_applied: leader.and_then(|it| it.applied),
@@ -161,7 +161,8 @@ impl Overview {
     /// Whether all members are healthy and have caught up, and no check fails.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        self.problems.is_empty() && self.members.iter().all(|it| it.health == Health::Ok)
+        let are_ok = self.members.iter().all(|it| it.health == Health::Ok);
+        are_ok && self.problems.is_empty() && !self.cluster.is_held_for_memory()
     }
 
     /// Whether there is a quorum if one also counts the voters that may follow the leader, but cannot be relied on.
@@ -176,7 +177,7 @@ impl Overview {
                 .any(|it| it.member == voter.id && it.leader.is_some_and(is_unseen)),
             health => matches!(health, Health::Ok | Health::CutOff | Health::Unseen),
         });
-        following.count() >= self.quorum
+        following.count() >= self.quorum && !self.cluster.is_held_for_memory()
     }
 
     /// Finds the members with this name, or else the one with this ID.
@@ -467,5 +468,17 @@ mod tests {
             problems.contains(&"3 is unreachable.".to_owned()),
             "{problems:?}"
         );
+    }
+
+    #[test]
+    fn writes_that_wait_for_a_full_voter_count_as_stopped() {
+        let mut cluster = healthy();
+        live(&mut cluster, 0).is_held_for_memory = true;
+        let overview = Overview::new(&cluster, None);
+        assert_eq!(
+            (overview.can_lose, overview.may_have_quorum()),
+            (None, false)
+        );
+        assert!(!overview.is_healthy());
     }
 }

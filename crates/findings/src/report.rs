@@ -59,6 +59,8 @@ pub struct MemberStatusReport {
     pub is_disk_stalled: bool,
     /// Whether the disk has no space for more data.
     pub is_disk_full: bool,
+    /// Whether writes that add data wait for a voter whose memory is full.
+    pub is_held_for_memory: bool,
     /// Why the member refuses its clients and falls behind, if it does.
     pub stepped_aside: Option<AsideCause>,
     pub heartbeat_interval: f32,

@@ -146,6 +146,7 @@ impl MemberMetricsSampler {
             slow_for: self.slow_since.map_or(0.0, seconds_since),
             is_disk_stalled: member.disk_condition() >= DiskCondition::Stalled,
             is_disk_full: member.is_disk_low(),
+            is_held_for_memory: member.standing().held_for_memory_of.is_some(),
             stepped_aside: member.stepped_aside().map(|trouble| match trouble {
                 Trouble::HungDisk => AsideCause::HungDisk,
                 Trouble::FullDisk => AsideCause::FullDisk,

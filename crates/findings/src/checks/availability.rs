@@ -57,9 +57,9 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
         false => "--force-new-cluster",
     };
     let remedy = text!(
-        "Start the missing members or repair the network, which loses nothing. Only if they are gone for good, \
-         stop a survivor and run it with {flag}.",
-        "请启动缺失的成员或修复网络，这不会丢失数据。仅当它们永久丢失时，才停止一个幸存成员并以 {flag} 运行。"
+        "Start the missing members or repair the network, which loses nothing. If one runs, its log says what it waits \
+         for, such as a restore. Only if they are gone for good, stop a survivor and run it with {flag}.",
+        "请启动缺失的成员或修复网络，这不会丢失数据。如果成员正在运行，其日志会说明等待的原因，例如恢复操作。仅当它们永久丢失时，才停止一个幸存成员并以 {flag} 运行。"
     );
     Some(Finding::new(Fail, summary, remedy))
 }

@@ -35,6 +35,10 @@ pub(super) fn no_memory(cluster: &ClusterFacts, member: &MemberFacts) -> Option<
             "{member} is out of memory: it has stepped aside, and serves no clients.",
             "{member} 内存不足：该成员已暂停服务，不再处理客户端请求。"
         ),
+        _ if is_memory_full(member) && cluster.is_held_for_memory() && takes_small_writes => text!(
+            "{member} is nearly out of memory: writes that add data wait for a full voter.",
+            "{member} 内存即将耗尽：增加数据的写入正在等待一个内存已满的投票成员。"
+        ),
         _ if is_memory_full(member) && takes_small_writes => text!(
             "{member} is nearly out of memory: it refuses large writes.",
             "{member} 内存即将耗尽：较大的写入被拒绝。"

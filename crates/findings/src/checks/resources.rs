@@ -219,7 +219,8 @@ pub(super) fn low_disk(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding
     // etcd does not report its free space.
     member.upkeep()?;
     let free = member.live.as_ref()?.space.disk_free / MIB;
-    (free < LOW_DISK_MIB && !is_disk_full(member)).then(|| {
+    // A member with 0 that is not full has just started, and has not measured yet.
+    (free > 0.0 && free < LOW_DISK_MIB && !is_disk_full(member)).then(|| {
         let summary = text!("The disk of {member} has {free:.0} MiB left.", "{member} 的磁盘仅剩 {free:.0} MiB。");
         let remedy = text!(
             "Free space or enlarge the volume. Once the disk is full, the member steps aside, or writes stop if the quorum needs it.",
