@@ -178,13 +178,15 @@ guard_host() {
 
 # An old copy of the directory must not quietly turn off a backup or a quota. In an emergency, it may be all there is.
 guard_settings() {
-  local variable
+  local variable lost='' flags=''
   for variable in $changes; do
     [[ " $set_names " != *" $variable "* && ! $variable =~ ^ETCD_KVORUM_(RESTORE|RECOVER|SERVE_AS_LEARNER) ]] || continue
-    ! grep -q "^$variable=" "$stage/files/kvorum.env" || continue
-    [[ $task != update && $task != restart ]] || fail "has $variable, which the directory lacks. Is that an old copy?" "To remove the setting, add --set $variable="
-    echo "warning: loses $variable, which the directory lacks"
+    grep -q "^$variable=" "$stage/files/kvorum.env" || lost+=" $variable," flags+=" --set $variable="
   done
+  [ -n "$lost" ] || return 0
+  [[ $task != update && $task != restart ]] ||
+    fail "has$lost which the directory lacks. Is that an old copy, or has a removal not finished?" "To go on without, add$flags"
+  echo "warning: loses$lost which the directory lacks"
 }
 
 # systemd skips a line such as MemoryMax=4GB, and runs the member without a limit.
@@ -293,7 +295,7 @@ wait_until_spared() {
 check_health() {
   ! client status --wait --timeout 20s &>"$stage/status" || return 0
   cat "$stage/status"
-  ! "$was_healthy" || fail "The cluster was healthy before the restarts. If a new setting is the cause, change it back with --set."
+  ! "$was_healthy" || fail "The cluster was healthy before the restarts, once all members had started. If a new setting is the cause, change it back with --set."
   echo "warning: the cluster is still not healthy after the restarts"
 }
 
@@ -372,7 +374,7 @@ wait_until_ready() {
       # Only a removed member exits (code 1) with the status 0.
       [[ $(property ExecMainCode) != 1 || $(property ExecMainStatus) != 0 ]] ||
         fail "has been removed from the cluster." "Take it out with \`etcdutl init --remove $name\`, or bring it back with \`etcdutl deploy --replace $name\`."
-      fail "does not stay up: $(journalctl --quiet --output=cat --unit=kvorum.service --lines=200 | grep -E '"(fatal|panic|warn)"' | tail -n 1)" "See \`journalctl -u kvorum\` there. If a new setting is the cause, change it back with --set."
+      fail "does not stay up: $(journalctl --quiet --output=cat --unit=kvorum.service --lines=200 | grep -E '"(fatal|panic|warn)"|Main process exited, code=(killed|dumped)' | tail -n 1)" "See \`journalctl -u kvorum\` there. If a new setting is the cause, change it back with --set."
     elif ((patience > 0 && SECONDS - start > patience)); then
       [ ! -e "$once/kvorum.env" ] || status+=$'\n'"To give up what it waits for, run \`etcdutl deploy --cancel\`."
       fail "is not ready after $patience s, and keeps trying: $status"
