@@ -418,7 +418,12 @@ impl Simulation {
     pub(super) fn step_watch_client(&mut self, client: usize) {
         let pause = Duration::from_millis(self.traffic_rng.between(50, 1_500));
         self.schedule(pause, SimEvent::StepWatchClient { client });
-        let member = self.random_member();
+        let mut member = self.random_member();
+        // Among many removed members, chance might not find the last one before the final checks.
+        if self.is_recovering {
+            let current = self.current_members();
+            member = (member.checked_rem(current.len())).map_or(member, |at| current[at]);
+        }
         let Some(boot) = self.boot_if_serving(member) else {
             return;
         };
