@@ -480,6 +480,8 @@ impl Life {
                 .await
             {
                 assert!(clock.elapsed() < Duration::from_secs(10), "{error}");
+                // A refusal comes at once, and a busy loop would take the CPU from the member's snapshot.
+                sleep(Duration::from_millis(50)).await;
             }
         }
         eprintln!("puts work after {:.1?}", clock.elapsed());
