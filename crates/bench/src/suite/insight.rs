@@ -136,8 +136,11 @@ fn with_audit_log(context: &mut ScenarioContext<'_>, load: &LoadConfig) -> Resul
         .add_flag(format!("--kvorum-audit-log={}", path.display()));
     context.servers.restart_and_time_first_read(0)?;
     let run = context.measure_load(load, &context.servers.target_all_members())?;
+    // A new file begins with a gap for the entries from before the restart.
+    let log = std::fs::read_to_string(path)?;
     ensure!(
-        !std::fs::read_to_string(path)?.contains("\"gap\""),
+        log.split_once("\"put\"")
+            .is_some_and(|(_, load)| !load.contains("\"gap\"")),
         "the audit log lost lines"
     );
     Ok(run)
