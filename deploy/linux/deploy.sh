@@ -73,11 +73,27 @@ begin() {
   install -d -m 700 "$stage" "$stage/files"
 }
 
+# Usage: is_on_volume_of PATH OTHER...
+is_on_volume_of() { [[ " $(stat -Lc %d "${@:2}" | xargs) " = *" $(stat -Lc %d "$1") "* ]]; }
+
+# Usage: require_space FOLDER STORE_BYTES
+# A member whose disk runs short compacts its history, and then refuses writes. A restore that is only shown must cause
+# neither, so it leaves twice the member's minimum free (`member::disk_space`).
+require_space() {
+  local free size missing
+  is_running && is_on_volume_of "$1" "${data:-/}" ${wal:+"$wal"} || return 0
+  read -r free size < <(df --block-size=1 --output=avail,size "$1" | tail -n 1)
+  missing=$((2 * $2 + (size < 384 << 20 ? size / 2 : 192 << 20) - free))
+  ((missing <= 0)) || fail "has too little disk space in $1 to prepare the restore beside the running member." \
+    "Free another $((missing / 1000000 + 1)) MB. If that member need not serve meanwhile, you can stop it instead."
+}
+
 # Usage: receive PATH BYTES TIME
 receive() {
   local path=$stage/$1 writer=()
   # A snapshot may not fit into /run.
   [[ $1 != once/* ]] || path=$once.new/${1#*/} writer=(as_member) has_once=true
+  [ "$1" != once/snapshot.db ] || require_space "${once%/*}" "$2"
   head -c "$2" <&3 | "${writer[@]}" tee "$path" >/dev/null
   [ "$(stat -c %s "$path")" = "$2" ] || fail "the copy of ${1#*/} is incomplete"
   "${writer[@]}" touch -d "$3" "$path"
@@ -147,7 +163,7 @@ provide_folders() {
 
 # A mistyped path to a share is just a new folder, and the backup there looks healthy.
 warn_of_local_backup() {
-  [[ " $(stat -Lc %d / "${data:-/}" | xargs) " != *" $(stat -Lc %d "$1") "* ]] ||
+  ! is_on_volume_of "$1" / "${data:-/}" ||
     echo "warning: $1 is on this host's own disk, so the backup would be lost with the host. Is the path right, and the share mounted?"
 }
 
@@ -271,6 +287,16 @@ require_links() {
     error=$(timeout 10 bash -c ': <"/dev/tcp/$0/$1"' "${host%:*}" "${host##*:}" 2>&1) || [[ $error = *refused* ]] ||
       fail "cannot reach $url, so the restore would not finish. Mend the network first."
   done
+}
+
+# The check replays a continuous backup. Its objects are compressed, so the member's store stands in for its size.
+require_space_for_replay() {
+  local folder bytes
+  [[ ! -e $once.new/snapshot.db && -d $data/member/state ]] || return 0
+  folder=$(value new TMPDIR)
+  # The member may remove a file while it is counted.
+  bytes=$(du --summarize --bytes --exclude=reserve "$data/member/state" 2>/dev/null | cut -f 1) || true
+  require_space "${folder:-/tmp}" "$bytes"
 }
 
 needs_restart() {

@@ -81,6 +81,7 @@ impl Restore {
                 .iter()
                 .try_for_each(|(name, path)| host.send_file(name, path))?;
         }
+        Host::run_on_all(hosts, "require_space_for_replay")?;
         Host::run_on_all(hosts, "check")?;
         if !is_confirmed {
             print_text(NOT_CONFIRMED);
