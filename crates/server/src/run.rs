@@ -26,6 +26,7 @@ pub(crate) fn run(arguments: &[OsString], mut variables: Vec<(OsString, OsString
     progress::observe(|it| {
         progress::log_if_due(it, |step, done| {
             LogLine::info(step).display_field("done", done).write();
+            systemd::show_progress(step, done);
         });
     });
     signals::ignore_sigxfsz();

@@ -9,7 +9,7 @@ use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kvorum_logging::{LogLevel, LogLine};
@@ -19,12 +19,20 @@ const BOOT_STATE: &str = "/run/kvorum-boot";
 /// How long a boot, and the units that are ordered after ours, wait for the member.
 const BOOT_WAIT: Duration = Duration::from_secs(15);
 
-static SHOWS_WAITS: AtomicBool = AtomicBool::new(false);
+/// What the member waits for, while its start is shown.
+static WAIT: Mutex<Option<String>> = Mutex::new(None);
+
+/// Sends the status line that `change` returns. The lock keeps a late line from replacing the empty one.
+fn update_status(change: impl FnOnce(&mut Option<String>) -> Option<String>) {
+    let mut wait = WAIT.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(line) = change(&mut wait) {
+        notify(&format!("STATUS={line}"));
+    }
+}
 
 /// Lets `systemctl status` follow the start, and a boot go on without it.
 pub(crate) fn report_start() {
-    SHOWS_WAITS.store(true, Ordering::SeqCst);
-    show_wait("starting");
+    update_status(|wait| Some(wait.insert("starting".to_owned()).clone()));
     kvorum_logging::observe(show_line);
     if std::fs::read(BOOT_STATE).is_ok_and(|it| it.starts_with(b"starting")) {
         // Without this thread, the boot merely waits for the quorum.
@@ -37,16 +45,20 @@ pub(crate) fn report_start() {
 
 /// Sets the status line, unless the start is over.
 pub(crate) fn show_wait(text: &str) {
-    if SHOWS_WAITS.load(Ordering::SeqCst) {
-        notify(&format!("STATUS={text}"));
-    }
+    update_status(|wait| {
+        text.clone_into(wait.as_mut()?);
+        wait.clone()
+    });
+}
+
+/// Adds a long step to the status line. The wait stays there, because it may outlast the step.
+pub(crate) fn show_progress(step: &str, done: &str) {
+    update_status(|wait| Some(format!("{} ({step}: {done})", wait.as_ref()?)));
 }
 
 /// Clears the status line, which `etcdutl deploy` waits for. A word such as "serving" would outlast a lost quorum.
 pub(crate) fn finish_start() {
-    if SHOWS_WAITS.swap(false, Ordering::SeqCst) {
-        notify("STATUS=");
-    }
+    update_status(|wait| wait.take().map(|_| String::new()));
 }
 
 fn show_line(line: &LogLine) {

@@ -9,7 +9,7 @@ impl TestCluster {
     /// Writing is not enough: Kvorum keeps the entries until it has noticed that the follower is gone.
     pub fn wait_until_log_is_shorter(&self, leader: usize, missed_writes: usize) {
         self.poll_until("the leader to trim its log", || {
-            let page = http::get(self.client_port(leader), "/metrics").ok()?;
+            let page = http::get_at(self.client_address(leader), "/metrics").ok()?;
             // etcd has no such metric, and trims by count.
             http::parse_metric_samples(&page.body)
                 .get("kvorum_raft_log_entries")

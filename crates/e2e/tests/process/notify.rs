@@ -1,10 +1,12 @@
-//! Tests systemd readiness notification for each kind of `NOTIFY_SOCKET`. `service_rules` covers file system
-//! sockets.
+//! Tests the notifications for systemd: readiness for each kind of `NOTIFY_SOCKET`, and the status line.
+//! `service_rules` covers readiness on file system sockets.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::hosts::NamespaceHosts;
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::BackgroundProcess;
@@ -58,4 +60,42 @@ fn unusable_notify_socket_does_not_block_startup() {
         assert!(process.is_running(), "{socket}");
         process.kill();
     }
+}
+
+/// Guards against a status that speaks only of a quorum while a snapshot arrives.
+#[test]
+fn service_status_shows_how_much_of_a_snapshot_has_arrived() {
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=5"];
+    let (Some(hosts), Some(mut cluster)) = (
+        NamespaceHosts::new(3),
+        TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &flags),
+    ) else {
+        return;
+    };
+    cluster.assign_network_namespaces(&hosts);
+    cluster.launch_all();
+    cluster.kill(2);
+    let leader = cluster.wait_for_leader();
+    for number in 0..40 {
+        let value = String::from_iter((0..50_000).map(|_| fastrand::alphanumeric()));
+        cluster.put(&number.to_string(), &value);
+    }
+    cluster.wait_until_log_is_shorter(leader, 40);
+    // The snapshot takes four seconds, whichever of the two leads.
+    (0..2).for_each(|from| hosts.throttle(from, 2, 4000));
+
+    let path = cluster.folder().join("notify");
+    let socket = UnixDatagram::bind(&path).expect("a socket");
+    socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    cluster.set_variable(2, "NOTIFY_SOCKET", path);
+    cluster.set_variable(2, "KVORUM_SERVICE", "1");
+    cluster.launch(2);
+    let messages = std::iter::repeat_with(|| {
+        let mut message = [0; 512];
+        let length = socket.recv(&mut message).expect("a message");
+        String::from_utf8_lossy(&message[..length]).into_owned()
+    });
+    let start = Vec::from_iter(messages.take_while(|it| it != "STATUS="));
+    let expected = "STATUS=waiting for a quorum and its log (Receiving a snapshot: ";
+    assert!(start.iter().any(|it| it.starts_with(expected)), "{start:?}");
 }
