@@ -3,7 +3,8 @@
 
 # Usage: systemctl cat kvorum | as_service FLAG [LINE...]
 # Runs the unit's command once with FLAG, in a copy of the unit that also has the LINEs. So systemd itself applies the
-# user, the settings, the sandbox and all drop-ins. Prints the command's output, and fails if it does.
+# user, the settings, the sandbox and all drop-ins. Prints the command's output, and fails if it does. Its progress
+# goes to stderr while it runs.
 as_service() (
   output=$(mktemp /run/kvorum-check-XXXXXXXX) || exit
   unit=${output##*/}.service
@@ -19,9 +20,14 @@ as_service() (
       "StandardOutput=file:$output" StandardError=inherit "$@"
   } >"/run/systemd/system/$unit"
   code=0
-  refusal=$(systemctl start "$unit" 2>&1) || code=1
-  cat "$output"
+  progress='^{"level":"info".*"msg":"\([^"]*\)","done":"\([^"]*\)"}$'
+  refusal=$(
+    systemctl start "$unit" 2>&1 &
+    tail --follow --lines=+1 --sleep-interval=0.05 --pid=$! "$output" | sed -un "s/$progress/\1: \2/p" >&2
+    wait $!
+  ) || code=1
+  sed "/$progress/d" "$output"
   # The command has not run, or was killed.
-  [ -s "$output" ] || { echo "$refusal" && journalctl --quiet --no-pager --output=cat --unit="$unit"; }
+  grep -qv "$progress" "$output" || { echo "$refusal" && journalctl --quiet --no-pager --output=cat --unit="$unit"; }
   exit "$code"
 )

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use kvorum_cli::{CommandError, input, print_text};
+use kvorum_proto::progress::Progress;
 
 use crate::files::io_error;
 use crate::run::init::hosts::Member;
@@ -22,6 +23,8 @@ const SCRIPT: &str = concat!(
 const BOOTSTRAP: &str = r#"sh -c '[ "$(id -u)" = 0 ] || set -- sudo -n "$@"; exec "$@"' sh bash -c 'read -rd "" script; eval "$script"'"#;
 /// Begins the line that ends a step.
 const ANSWER: &str = "kvorum-answer:";
+/// A file is sent in parts of this size, so that a slow link shows progress too.
+const PART_BYTES: u64 = 256 << 10;
 
 pub(super) struct Host<'a> {
     pub(super) member: &'a Member,
@@ -112,10 +115,15 @@ impl<'a> Host<'a> {
         let (about, file) = opened.map_err(|error| io_error("open", path, &error))?;
         let (bytes, time) = (about.len(), format!("@{}", about.mtime()));
         self.begin(&["receive", name, &bytes.to_string(), &time]);
-        if self.write(file.take(bytes)) != bytes {
+        let mut progress = Progress::bytes("Copying to a host", bytes);
+        while let part @ 1.. = self.write((&file).take(PART_BYTES.min(bytes - progress.done))) {
+            progress.add(part as usize);
+        }
+        if progress.done != bytes {
             // The host would wait for the rest.
             self.ssh.stdin = None;
         }
+        drop(progress);
         self.answer().map(drop)
     }
 
