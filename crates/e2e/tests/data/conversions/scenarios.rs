@@ -223,12 +223,18 @@ pub(super) fn restore_backup(contents: Contents) {
 
 pub(super) fn exchange_snapshots_with_etcd(contents: Contents) {
     let short_log = ["--snapshot-count=10", "--snapshot-catchup-entries=10"];
-    let Some(mut site) = start(Official371, &short_log) else {
+    // etcd syncs a received snapshot in one piece. That stalls the disk that all members share, which neither voter may
+    // take for a failure.
+    let Some(mut site) = start(
+        Official371,
+        &[&short_log[..], &["--unsafe-no-fsync"]].concat(),
+    ) else {
         return;
     };
     let hash = site.fill(contents);
     let ours = site.cluster.add_member(Kvorum, true).expect("it is built");
     site.cluster.add_flags(ours, &short_log);
+    site.cluster.add_flags(ours, &["--kvorum-disk-timeout=1m"]);
     site.start_limited("snapshot from an etcd leader", ours);
     let id = site.cluster.member_id_hex(ours);
     site.cluster.change_membership(&["member", "promote", &id]);
