@@ -64,7 +64,7 @@ fn unusable_notify_socket_does_not_block_startup() {
 
 /// Guards against a status that speaks only of a quorum while a snapshot arrives.
 #[test]
-fn service_status_shows_how_much_of_a_snapshot_has_arrived() {
+fn service_status_shows_snapshot_progress() {
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=5"];
     let (Some(hosts), Some(mut cluster)) = (
         NamespaceHosts::new(3),
