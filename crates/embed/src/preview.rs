@@ -167,8 +167,7 @@ impl StartPreview {
                 config.data_dir.display()
             );
             Problem::new(text, remedy)
-        } else if let Some((problem, remedy)) = text.split_once("; ") {
-            // Our own messages name the problem first, and then what to do.
+        } else if let Some((problem, remedy)) = split_off_remedy(&text) {
             Problem::new(problem, remedy)
         } else if is_about_files {
             Problem::new(text, "check the disk, replace the member, or restore")
@@ -181,4 +180,11 @@ impl StartPreview {
             false => self.setting_problems.push(problem),
         }
     }
+}
+
+/// Our own messages name the problem first, and after a semicolon what to do. One in parentheses belongs to the problem.
+fn split_off_remedy(text: &str) -> Option<(&str, &str)> {
+    text.match_indices("; ")
+        .map(|(at, separator)| (&text[..at], &text[at + separator.len()..]))
+        .find(|(problem, _)| problem.matches('(').count() <= problem.matches(')').count())
 }

@@ -35,7 +35,9 @@ fn check_finds_a_damaged_database() {
     server.terminate();
     let database = server.data_directory().join("member/snap/db");
     fs::write(database, vec![0xaa; 32 << 10]).expect("a writable file");
-    Report::run(&mut command).assert_exactly(&[("data", "")]);
+    let report = Report::run(&mut command);
+    report.assert_exactly(&[("data", "no valid meta page")]);
+    assert!(!report.text.contains("remedy: page"), "{}", report.text);
 }
 
 #[test]
