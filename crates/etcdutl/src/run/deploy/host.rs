@@ -23,6 +23,8 @@ const SCRIPT: &str = concat!(
 const BOOTSTRAP: &str = r#"sh -c '[ "$(id -u)" = 0 ] || set -- sudo -n "$@"; exec "$@"' sh bash -c 'read -rd "" script; eval "$script"'"#;
 /// Begins the line that ends a step.
 const ANSWER: &str = "kvorum-answer:";
+/// The exit code of `ssh` for its own errors.
+const SSH_FAILURE: i32 = 255;
 /// A file is sent in parts of this size, so that a slow link shows progress too.
 const PART_BYTES: u64 = 256 << 10;
 
@@ -99,7 +101,12 @@ impl<'a> Host<'a> {
                 None => print_text(&format!("{name}: {line}\n")),
             }
         }
-        Err(CommandError::error(format!("stopped at {name}")))
+        // The script says why it fails, but SSH may end without a word.
+        let cause = match self.ssh.wait().map(|it| it.code()) {
+            Ok(Some(SSH_FAILURE)) => ", because the connection to its host was lost",
+            _ => "",
+        };
+        Err(CommandError::error(format!("stopped at {name}{cause}")))
     }
 
     /// `name` begins with `files/` for the member's directory, or with `once/` for one start.
