@@ -29,8 +29,13 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 const REJECTION_LOG_LINE: &str = "rejected connection on peer endpoint";
 
-/// Errors that mean the peer disconnected on its own.
-const DISCONNECT_ERRORS: [&str; 3] = ["os error", "broken pipe", "connection reset"];
+/// Errors that mean the peer disconnected on its own, or never used a spare connection of its pool.
+const DISCONNECT_ERRORS: [&str; 4] = [
+    "os error",
+    "broken pipe",
+    "connection reset",
+    "timed out waiting for the client's first request",
+];
 
 /// The member presents `CERTIFICATE.pem` and requires peer certificates signed by `AUTHORITY.pem`.
 fn add_peer_tls_flags(
