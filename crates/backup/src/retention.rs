@@ -65,7 +65,7 @@ impl Survey {
     }
 
     /// A chain of an older release names no history, so only a record shows that this one has followed it.
-    fn has_other_history(&self, id: ChainId, chain: &Chain) -> bool {
+    pub(crate) fn has_other_history(&self, id: ChainId, chain: &Chain) -> bool {
         let is_other = |it| id.names_other_history_than(it) && !self.absorbed.contains(&id);
         self.history.is_some_and(is_other) || self.follows(chain)
     }

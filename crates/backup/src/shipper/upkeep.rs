@@ -11,7 +11,7 @@ use super::lane::Lane;
 use super::{Action, Phase, Shipper};
 use crate::catalog::{Catalog, Chain};
 use crate::name::{ChainId, Object};
-use crate::retention::{Standpoint, Survey};
+use crate::retention::{Cleanup, Standpoint, Survey};
 use crate::stamps::Now;
 
 /// A bucket that refuses deletes should not get a survey every few seconds.
@@ -180,11 +180,19 @@ impl Shipper {
         let verdict = self.retention.judge(&survey, &catalog, &standpoint);
         (self.retention.absorbed).retain(|id| catalog.contains_key(id));
         for chain in verdict.kept.difference(&self.upkeep.kept) {
+            // The wrong side of a mix-up marks the right side's chains too, even those that peers still write.
+            let objects = &catalog[chain];
+            let is_marked = objects.is_kept() || verdict.cleanups.contains(&Cleanup::Keep(*chain));
+            let remedy = if is_marked && !survey.has_other_history(*chain, objects) {
+                "it may also have this cluster's own past, so export what you need, and then delete only its \
+                 file base/keep, which lets it expire"
+            } else {
+                "if this member has the right data, export what you need, and then delete its folder"
+            };
             warn!(
                 %chain,
                 folder = chain.folder(),
-                "keeping a backup chain for good, because it may have the only copy of writes; if this member has \
-                 the right data, export what you need, and then delete its folder"
+                "keeping a backup chain for good, because it may have the only copy of writes; {remedy}"
             );
         }
         (self.upkeep.kept, self.upkeep.judged) = (verdict.kept, Some(applied));

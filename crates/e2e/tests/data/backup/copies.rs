@@ -83,6 +83,55 @@ fn member_from_an_old_disk_never_deletes_the_newer_chain() {
 }
 
 #[test]
+fn remedy_after_a_start_with_empty_disks_spares_the_real_backup() {
+    warnings::allow(causes::OTHER_CLUSTER);
+    let Some(mut site) = Site::new(&[Kvorum; 2], None) else {
+        return;
+    };
+    (site.cluster).add_flags(1, &["--kvorum-backup-url", &site.url]);
+    site.launch(&[]);
+    let real = (0..30).fold(0, |_, _| site.put_and_ship("real"));
+    site.wait_for("both chains", || site.spans().len() == 2);
+    let real_chains = Vec::from_iter(site.spans().iter().map(|it| it["chain"].clone()));
+    let folder = site.cluster.folder().to_owned();
+    let volume = |member| folder.join(format!("volume{member}"));
+    (0..2).for_each(|member| site.cluster.kill(member));
+    for member in 0..2 {
+        copy_recursively(&site.cluster.data_directory(member), &volume(member));
+        site.cluster.wipe_data(member);
+    }
+    site.launch(&[]);
+    site.wait_for("two empty chains, and markers in the real ones", || {
+        site.spans().len() == 4 && site.backup("list").stderr.matches("base/keep").count() >= 2
+    });
+
+    (0..2).for_each(|member| site.cluster.kill(member));
+    for member in 0..2 {
+        site.cluster.wipe_data(member);
+        copy_recursively(&volume(member), &site.cluster.data_directory(member));
+    }
+    let earlier = site.cluster.log_lines(0).len();
+    site.launch(&[]);
+    let remedies = site
+        .cluster
+        .poll_until("a remedy for each other chain", || {
+            let lines = site.cluster.log_lines(0).into_iter().skip(earlier);
+            Some(Vec::from_iter(lines.filter(|it| it.contains("for good"))))
+                .filter(|it| it.len() >= 3)
+        });
+    for line in remedies {
+        let fields: serde_json::Value = serde_json::from_str(&line).expect("a log line");
+        let is_real = real_chains.contains(&fields["chain"]);
+        assert_eq!(line.contains("delete its folder"), !is_real, "{line}");
+        if !is_real {
+            let folder = fields["folder"].as_str().expect("a folder");
+            std::fs::remove_dir_all(site.folder().join(folder)).expect("a folder");
+        }
+    }
+    site.assert_restores(&format!("verify --to-revision {}", real - 20), real - 20);
+}
+
+#[test]
 fn original_reports_a_copy_that_has_started_a_chain_of_its_own() {
     warnings::allow(causes::OTHER_CLUSTER);
     warnings::allow(causes::OTHER_SETTINGS);
