@@ -59,7 +59,7 @@ struct PeerFetchState<T> {
 type FetchedReport<T> = Option<(Arc<T>, Instant)>;
 
 impl<T: Clone + Default + DeserializeOwned + Send + Sync + 'static> PeerReportCollector<T> {
-    /// Asks each member for `path` at most once per `interval`, unless it has failed and is connected again.
+    /// Asks each member for `path` at most once per `interval`, unless one has failed and is connected again.
     pub(super) fn new(path: &'static str, interval: Duration) -> Self {
         Self {
             path,
@@ -85,22 +85,26 @@ impl<T: Clone + Default + DeserializeOwned + Send + Sync + 'static> PeerReportCo
             Instant::now(),
         );
         peers.retain(|id, _| cluster.membership.member(id.0).is_some());
+        for peer in peers.values_mut() {
+            if peer.request.as_ref().is_some_and(JoinHandle::is_finished) {
+                peer.wait_for_response(now).await;
+            }
+        }
+        // The leader's last report still calls a peer silent that is back, so all reports are then out of date.
+        let is_any_back = (peers.iter())
+            .any(|(id, it)| it.result.failure.is_some() && member.is_peer_reachable(id.0));
         for listed in cluster.membership.members() {
             if listed.id() == local || listed.peer_urls.is_empty() {
                 continue;
             }
             let peer = peers.entry(HexMemberId(listed.id())).or_default();
-            if peer.request.as_ref().is_some_and(JoinHandle::is_finished) {
-                peer.wait_for_response(now).await;
-            }
             let elapsed = peer
                 .last_requested_at
                 .map_or(Duration::MAX, |requested_at| now - requested_at);
             if elapsed > self.interval + FAILURE_MEMORY {
                 peer.result.failure = None;
             }
-            let is_back = peer.result.failure.is_some() && member.is_peer_reachable(listed.id());
-            if peer.request.is_none() && (elapsed >= self.interval || is_back) {
+            if peer.request.is_none() && (elapsed >= self.interval || is_any_back) {
                 let url = listed.peer_urls[peer.url_index % listed.peer_urls.len()].clone();
                 let fetched = fetch_report(member.clone(), url, self.path);
                 peer.last_requested_at = Some(now);

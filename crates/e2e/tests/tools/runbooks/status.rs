@@ -162,7 +162,7 @@ fn tools_pass_over_an_endpoint_that_is_cut_off() {
     }
 }
 
-/// Guards against peers that repeat an old failure, because they do not wait for the new answer.
+/// Guards against peers that repeat an old failure, their own or the leader's, because they do not wait for a new answer.
 #[test]
 fn distant_member_that_is_back_is_not_called_unreachable() {
     let Some(mut cluster) = TestCluster::new_unstarted(&[Kvorum; 3], &[]) else {
@@ -173,12 +173,12 @@ fn distant_member_that_is_back_is_not_called_unreachable() {
     cluster.kill(2);
     let first = cluster.endpoint(0);
     let doctor = || run(&mut etcdctl(&first, "doctor")).stdout;
+    // Three probes span eight seconds. With one call only, the members still have its reports after a quick restart.
     cluster.poll_until("a failure that has lasted", || {
-        let words = Vec::from_iter(doctor().split_whitespace().map(str::to_owned)).join(" ");
-        let age = words.split_once("No answer for ")?.1;
-        let seconds = age.split(|it: char| !it.is_ascii_digit()).next()?;
-        seconds.parse::<u32>().ok().filter(|it| *it > 5)
+        let log = cluster.log_lines(0).join("\n");
+        log.matches("prober detected unhealthy").nth(2).map(drop)
     });
+    assert!(doctor().contains("[unreachable]"));
     for near in 0..2 {
         let far = LinkFaults {
             delay: Duration::from_millis(60),
