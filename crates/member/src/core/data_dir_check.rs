@@ -98,7 +98,8 @@ impl Core {
             DataDirMismatch::Cloned => mismatch.to_string(),
             DataDirMismatch::OtherCluster { .. } | DataDirMismatch::OtherHistory { .. } => format!(
                 "{mismatch}; the data was left as it is; if it is the right data, stop the other members, and \
-                 give them their data back or recover from this member; if not, {steps}"
+                 give them their data back or recover from this member; if not, {steps}; if `etcdctl member list` \
+                 has another ID for this member, remove that one"
             ),
             DataDirMismatch::Lost => format!("{mismatch}; {}", steps.for_lost_data()),
             DataDirMismatch::Outdated {

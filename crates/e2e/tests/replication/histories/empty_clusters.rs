@@ -60,6 +60,7 @@ fn real_data_outlasts_a_cluster_that_was_founded_without_its_volumes() {
             code == Some(1) && log.contains("different histories"),
             "{log}"
         );
+        assert!(log.contains("has another ID for this member"), "{log}");
     }
     let page = http::get(cluster.client_port(1), "/metrics").expect("a page");
     assert!(http::parse_metric_samples(&page.body)["kvorum_other_history_timestamp_seconds"] > 0.0);
