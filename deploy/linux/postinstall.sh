@@ -29,7 +29,7 @@ if rm /var/lib/kvorum.was-running 2>/dev/null && [ -d /run/systemd/system ] && s
   exit 0
 fi
 if "$upgrade"; then
-  echo "Kvorum was not restarted. Run 'systemctl restart kvorum' on one member at a time."
+  echo "Kvorum was not restarted. If it is running, run 'systemctl restart kvorum' on one member at a time."
   exit 0
 fi
 echo "Kvorum is installed but not running. Edit $settings, then run 'systemctl enable --now kvorum'."
