@@ -60,8 +60,9 @@ pub(super) fn other_history(_: &ClusterFacts, member: &MemberFacts) -> Option<Fi
     );
     let remedy = text!(
         "One side was founded again, restored or recovered, for example while a volume was not mounted. The log \
-         names the peer. Find out which side has the right data before you empty any directory.",
-        "其中一方被重新创建、还原或恢复过，例如在数据卷未挂载时。日志中有该对等成员的信息。清空任何目录之前，请先确认哪一方的数据正确。"
+         names the peer. Find out which side has the right data before you empty any directory. \
+         This finding outlasts its cause by a minute.",
+        "其中一方被重新创建、还原或恢复过，例如在数据卷未挂载时。日志中有该对等成员的信息。清空任何目录之前，请先确认哪一方的数据正确。原因消除后，此项还会保留一分钟。"
     );
     Some(Finding::new(Fail, summary, remedy))
 }

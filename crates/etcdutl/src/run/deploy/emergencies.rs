@@ -43,7 +43,7 @@ impl Restore {
             } else if line.is_flag_set(flag) {
                 return Err(file_error(
                     &path,
-                    &"no such file on this machine\nFor a backup on the hosts, write --restore file:///PATH.",
+                    &"is not a file on this machine\nFor a backup on the hosts, write --restore file:///PATH.",
                 ));
             }
         }
