@@ -5,6 +5,7 @@
 
 use crate::catalog::{Catalog, Chain};
 use crate::forks::find_fork;
+use crate::marker::Marker;
 use crate::name::{ChainId, Position};
 use crate::plan::Target;
 use crate::source::ObjectSource;
@@ -29,9 +30,22 @@ pub fn select_chains(
         count if count == 1 || prefix.is_empty() => catalog.retain(|id, _| is_named(id)),
         count => return Err(format!("{count} chains begin with {prefix:?}")),
     }
-    keep_history_of(catalog, target, source)
-        .map_err(|[one, other]| format!("chains {one} and {other} have different histories"))?;
+    keep_history_of(catalog, target, source).map_err(|it| describe_fork(catalog, it))?;
     Ok(warning)
+}
+
+fn describe_fork(catalog: &Catalog, [one, other]: [ChainId; 2]) -> String {
+    // Members that start with empty disks mark the real chains, whose names are then all that connects them.
+    let is_named_alike = one.has_same_history_as(&other) == Some(true);
+    let is_marked = |it: &ChainId| catalog.get(it).is_some_and(Chain::is_kept);
+    match [one, other].into_iter().find(is_marked) {
+        Some(marked) if is_named_alike => format!(
+            "chains {one} and {other} may have different writes, says the file {} (if its chain has \
+             the cluster's own past, delete only that file)",
+            Marker::Keep.path(marked)
+        ),
+        _ => format!("chains {one} and {other} have different histories"),
+    }
 }
 
 /// The chain of a member that was down or replaced ends before those of its peers.

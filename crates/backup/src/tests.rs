@@ -358,6 +358,28 @@ fn named_chain_that_ends_early_gets_a_warning() {
 }
 
 #[test]
+fn marker_that_separates_chains_of_one_history_is_named() {
+    let [earlier, later, foreign] = [(1, 1), (2, 1), (3, 2)].map(|(random, history)| {
+        let mut id = chain(random * 0x0101_0101_0101_0101);
+        id.name_history(HistoryId::from_random(history));
+        id
+    });
+    let select = |other, markers: &[Marker]| {
+        let backup = Backup::default()
+            .with(earlier, "a", &[10], &[(11, 20)])
+            .with(other, "a", &[25], &[(26, 30)]);
+        let mut catalog = backup.0.clone();
+        catalog.get_mut(&earlier).unwrap().markers.extend(markers);
+        select_chains(&mut catalog, "", Target::Latest, &backup)
+    };
+    assert_eq!(select(later, &[]), Ok(None));
+    let error = select(later, &[Marker::Keep]).unwrap_err();
+    assert!(error.contains(&Marker::Keep.path(earlier)), "{error}");
+    let error = select(foreign, &[Marker::Keep]).unwrap_err();
+    assert!(error.ends_with("have different histories"), "{error}");
+}
+
+#[test]
 fn only_a_valid_record_orders_two_histories() {
     let named = |history, started| {
         let mut id = ChainId {
