@@ -177,8 +177,9 @@ guard_host() {
   [[ ! -e $superseded || $task != update && $task != restart ]] ||
     fail "was stopped for a recovery, and its data could bring the old cluster back. Run \`etcdutl deploy --replace $name\`." \
       "Only if no member has recovered, use --cancel instead."
-  # A restore or a replacement by hand leaves its settings behind.
+  # The member ignores a comment behind a value. A restore or a replacement by hand leaves its settings behind.
   edits=$(assignments "$settings" | comm -23 - <(assignments "$directory/kvorum.env") | comm -23 - <(assignments "$stage/files/kvorum.env") |
+    sed -E 's/[[:blank:]]+(#.*)?$//' | sort | comm -23 - <(assignments "$stage/files/kvorum.env") |
     sed -E '/^ETCD_KVORUM_(RESTORE|RECOVER|JOIN=)/d; s/=.*//' | xargs)
   [ -z "$edits" ] || fail "$settings has been edited on this host: $edits" "To keep a setting, add it with --set NAME=VALUE. To drop it, delete its line there."
   [ -z "$(value new ETCD_CONFIG_FILE)" ] || fail "the service has ETCD_CONFIG_FILE, which turns off all other settings"
