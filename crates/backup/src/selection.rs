@@ -44,19 +44,33 @@ fn describe_fork(catalog: &Catalog, [one, other]: [ChainId; 2]) -> String {
              the cluster's own past, delete only that file)",
             Marker::Keep.path(marked)
         ),
-        _ => format!("chains {one} and {other} have different histories"),
+        _ => {
+            // The user picks one of these two, so neither may lack writes of its history.
+            let longer = |id| find_longer_chain(catalog, id).filter(|_| !is_named_alike);
+            let [one, other] = [one, other].map(|it| longer(it).unwrap_or(it));
+            let [end, other_end] = [one, other].map(|it| restorable_end(catalog, it));
+            format!("chains {one} (to {end}) and {other} (to {other_end}) have different histories")
+        }
     }
 }
 
-/// The chain of a member that was down or replaced ends before those of its peers.
+fn restorable_end(catalog: &Catalog, chain: ChainId) -> Position {
+    catalog[&chain].tip().map(|it| it.end()).unwrap_or_default()
+}
+
+/// The longest chain in the history of `named`, if that is another one. That of a member that was down or replaced ends early.
+fn find_longer_chain(catalog: &Catalog, named: ChainId) -> Option<ChainId> {
+    let end = |id: &ChainId| restorable_end(catalog, *id).revision;
+    let peers = (catalog.keys().copied()).filter(|it| it.has_same_history_as(&named) == Some(true));
+    peers.max_by_key(end).filter(|it| end(it) > end(&named))
+}
+
 fn describe_longer_chain(catalog: &Catalog, named: ChainId) -> Option<String> {
-    let end = |id: &ChainId| catalog[id].tip().map_or(0, |it| it.end().revision);
-    let peers = catalog
-        .keys()
-        .filter(|it| it.has_same_history_as(&named) == Some(true));
-    let (revision, longest) = peers.map(|it| (end(it), it)).max()?;
-    (revision > end(&named))
-        .then(|| format!("chain {longest} of the same history goes on to revision {revision}"))
+    let longest = find_longer_chain(catalog, named)?;
+    let revision = restorable_end(catalog, longest).revision;
+    Some(format!(
+        "chain {named} lacks the newest writes of its history. To get them, name chain {longest}, which goes on to revision {revision}"
+    ))
 }
 
 /// Goes back from the newest history to the one that has `target`. The error has two chains that may both have it.

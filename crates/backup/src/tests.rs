@@ -351,10 +351,32 @@ fn named_chain_that_ends_early_gets_a_warning() {
     let warning = |id: ChainId, target| {
         select_chains(&mut backup.0.clone(), &id.to_string(), target, &backup).unwrap()
     };
-    let expected = format!("chain {long} of the same history goes on to revision 30");
+    let expected = format!(
+        "chain {short} lacks the newest writes of its history. To get them, name chain {long}, which goes on to revision 30"
+    );
     assert_eq!(warning(short, Target::Latest), Some(expected));
     assert_eq!(warning(short, Target::Revision(15)), None);
     assert_eq!(warning(long, Target::Latest), None);
+}
+
+#[test]
+fn choice_between_histories_offers_the_longest_chain_of_each() {
+    let [short, long, foreign_short, foreign_long] =
+        [(1, 1), (2, 1), (3, 2), (4, 2)].map(|(random, history)| {
+            let mut id = chain(random * 0x0101_0101_0101_0101);
+            id.name_history(HistoryId::from_random(history));
+            id
+        });
+    let backup = Backup::default()
+        .with(short, "a", &[10], &[(11, 20)])
+        .with(long, "a", &[10], &[(11, 30)])
+        .with(foreign_short, "b", &[10], &[(11, 40)])
+        .with(foreign_long, "b", &[10], &[(11, 50)]);
+    let error = select_chains(&mut backup.0.clone(), "", Target::Latest, &backup).unwrap_err();
+    for (chain, revision) in [(long, 30), (foreign_long, 50)] {
+        let offer = format!("{chain} (to revision {revision} of ");
+        assert!(error.contains(&offer), "{error}");
+    }
 }
 
 #[test]
