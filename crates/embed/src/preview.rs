@@ -97,7 +97,10 @@ impl StartPreview {
                     let request = request.expect("the settings ask for it");
                     let restore = Restore::new(request, start, runtime)?;
                     let preparation = match restore.preview(runtime, dialer)? {
-                        RestoreEffect::Restores(details) => break format!("{text}: {details}"),
+                        RestoreEffect::Restores(details, doubts) => {
+                            self.warnings.extend(doubts.into_iter().map(LogLine::warn));
+                            break format!("{text}: {details}");
+                        }
                         RestoreEffect::Ignored => Preparation::IgnoreRestore,
                         RestoreEffect::SetsDataAside => Preparation::SetDataAside,
                     };

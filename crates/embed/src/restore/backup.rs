@@ -128,7 +128,7 @@ impl Source for ContinuousBackup<'_> {
         Ok(catalog.keys().map(ToString::to_string).collect())
     }
 
-    fn describe(&self) -> anyhow::Result<String> {
+    fn describe(&self) -> anyhow::Result<(String, Vec<String>)> {
         let scratch =
             tempfile::tempdir().context("cannot create a temporary directory; set TMPDIR")?;
         let (restored, _, doubts) = self.replay(&self.files.vfs, scratch.path())?;
@@ -139,15 +139,13 @@ impl Source for ContinuousBackup<'_> {
             .live_keys(&Interval::all())
             .filter(|(key, _)| !key.to_slice().is_empty())
             .count();
-        let later = match self.target {
-            Target::Latest => ", or a newer state if the backup has one by then",
+        let later = match (self.target, self.config.kvorum_restore_chain.as_str()) {
+            (Target::Latest, "") => ", or a newer state if the backup has one by then",
+            (Target::Latest, _) => ", or a newer state if the named chain has one by then",
             _ => "",
         };
-        let doubts = doubts
-            .iter()
-            .chain(&restored.failures)
-            .map(|it| format!(" ({it})"));
-        Ok(format!("{}, with {keys} keys{later}", restored.position) + &doubts.collect::<String>())
+        let state = format!("{}, with {keys} keys{later}", restored.position);
+        Ok((state, [doubts, restored.failures].concat()))
     }
 
     fn newest_revision(&self) -> anyhow::Result<i64> {

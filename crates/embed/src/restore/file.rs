@@ -114,7 +114,7 @@ impl Source for SnapshotFile {
         Ok(vec![verify_snapshot(&OsVfs::default(), &self.path)?])
     }
 
-    fn describe(&self) -> anyhow::Result<String> {
+    fn describe(&self) -> anyhow::Result<(String, Vec<String>)> {
         let (vfs, path) = (OsVfs::default(), &self.path);
         let snapshot = open_snapshot(&vfs, path)?;
         let read = kvorum_snapshot::read_keys(&snapshot);
@@ -126,10 +126,9 @@ impl Source for SnapshotFile {
         check_space_for_import(&vfs, directory, path, &snapshot, 0)?;
         let time = DateTime::<Utc>::from(path.metadata()?.modified()?);
         let time = time.to_rfc3339_opts(SecondsFormat::Secs, true);
-        Ok(format!(
-            "revision {revision}, from a file written at {time}, with {} keys",
-            keys.len()
-        ))
+        let keys = keys.len();
+        let state = format!("revision {revision}, from a file written at {time}, with {keys} keys");
+        Ok((state, Vec::new()))
     }
 
     fn fetch(&self) -> anyhow::Result<()> {

@@ -39,8 +39,8 @@ pub(crate) enum RestoreEffect {
     Ignored,
     /// The others have restored without this member.
     SetsDataAside,
-    /// With a description for the operator.
-    Restores(String),
+    /// With a description and the doubts about the result, for the operator.
+    Restores(String, Vec<String>),
 }
 
 /// A restore that this member has not finished.
@@ -110,18 +110,20 @@ impl<'a> Restore<'a> {
                 _ => break,
             }
         }
-        let mut text = match founders {
-            0 => "the other members found it, and this one joins them".to_owned(),
-            _ => self.source.describe().context(FAILED)? + &format!(", in a cluster of {founders}"),
-        };
-        for url in self.restorer.unlisted_urls().filter(|_| founders > 0) {
+        if founders == 0 {
+            let text = "the other members found it, and this one joins them";
+            return Ok(RestoreEffect::Restores(text.to_owned(), Vec::new()));
+        }
+        let (state, doubts) = self.source.describe().context(FAILED)?;
+        let mut text = format!("{state}, in a cluster of {founders}");
+        for url in self.restorer.unlisted_urls() {
             let effect = match &answers[url] {
                 Err(silence) if !silence.is_listening => "does not answer, so it is left out",
                 _ => "holds the restore back until it stops or only asks to join",
             };
             let _ = write!(text, "; {url} is not in --initial-cluster, and {effect}");
         }
-        Ok(RestoreEffect::Restores(text))
+        Ok(RestoreEffect::Restores(text, doubts))
     }
 
     fn take_steps(&mut self, context: &StartContext<'_>) -> anyhow::Result<()> {

@@ -11,8 +11,8 @@ pub(super) trait Source {
     /// Names of the content, which outlast a rename. Fails if the source is unusable.
     fn list_contents(&self) -> anyhow::Result<Vec<String>>;
 
-    /// Reads all that a restore would, and says which state that gives. Leaves the data directory alone.
-    fn describe(&self) -> anyhow::Result<String>;
+    /// Reads all that a restore would, and says which state that gives, and the doubts about it. Leaves the data directory alone.
+    fn describe(&self) -> anyhow::Result<(String, Vec<String>)>;
 
     /// Makes the snapshot available.
     fn fetch(&self) -> anyhow::Result<()>;
