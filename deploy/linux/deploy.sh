@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The part of `etcdutl deploy` that runs on each host, as root, after as-service.sh. It is compiled into that tool, whose
-# module `run::deploy` sends the names of the steps below. A step may set `answer`. One that fails ends the session.
+# module `run::deploy` sets `release` and sends the names of the steps below. A step may set `answer`. One that fails ends the session.
 #
 # New files wait in $stage until `apply`. Whatever lies in the service's own folders is handled as its user, so that a
 # link there cannot lead root elsewhere.
@@ -67,6 +67,9 @@ begin() {
   [ "$(property LoadState)" = loaded ] || fail "kvorum.service is $(property LoadState); install the package, or unmask the service"
   [[ $task = update || $task = restart || $(property Environment) = *KVORUM_SERVICE=* ]] ||
     fail "kvorum.service is too old for --$task; install the package of this release"
+  # Otherwise an upgrade would look finished although this host has been forgotten.
+  installed=$(etcd --version 2>/dev/null | sed -n 's/^Kvorum Version: //p') || true
+  [[ -z $installed || $installed = "${release:?}" ]] || echo "warning: this host has Kvorum $installed installed, and your machine has $release"
   user=$(property User) && user=${user:-root} && group=$(id -g "$user")
   trap clean_up EXIT
   clean_up

@@ -15,6 +15,7 @@ use crate::run::init::hosts::Member;
 use crate::settings_file::shell_word;
 
 const SCRIPT: &str = concat!(
+    concat!("release=", env!("CARGO_PKG_VERSION"), "\n"),
     include_str!("../../../../../deploy/linux/as-service.sh"),
     include_str!("../../../../../deploy/linux/deploy.sh"),
     "\0"
