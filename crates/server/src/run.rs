@@ -88,7 +88,9 @@ fn report_exit(config: &config::Config, outcome: anyhow::Result<ExitReason>) -> 
         Ok(ExitReason::Downgrade(target)) => {
             return downgrade::exec_data_directory_conversion(config, target);
         }
-        Ok(ExitReason::Stopped(StopReason::Requested | StopReason::Removed)) => {
+        Ok(ExitReason::Stopped(StopReason::Requested)) => return ExitCode::SUCCESS,
+        Ok(ExitReason::Stopped(StopReason::Removed)) => {
+            systemd::show_wait("has been removed from the cluster");
             return ExitCode::SUCCESS;
         }
         Ok(ExitReason::Stopped(StopReason::Fatal(reason))) => {

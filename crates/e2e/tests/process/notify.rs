@@ -84,18 +84,42 @@ fn service_status_shows_snapshot_progress() {
     // The snapshot takes four seconds, whichever of the two leads.
     (0..2).for_each(|from| hosts.throttle(from, 2, 4000));
 
-    let path = cluster.folder().join("notify");
-    let socket = UnixDatagram::bind(&path).expect("a socket");
-    socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
-    cluster.set_variable(2, "NOTIFY_SOCKET", path);
-    cluster.set_variable(2, "KVORUM_SERVICE", "1");
-    cluster.launch(2);
-    let messages = std::iter::repeat_with(|| {
-        let mut message = [0; 512];
-        let length = socket.recv(&mut message).expect("a message");
-        String::from_utf8_lossy(&message[..length]).into_owned()
-    });
+    let messages = launch_as_service(&mut cluster, 2);
     let start = Vec::from_iter(messages.take_while(|it| it != "STATUS="));
     let expected = "STATUS=waiting for a quorum and its log (Receiving a snapshot: ";
     assert!(start.iter().any(|it| it.starts_with(expected)), "{start:?}");
+}
+
+#[test]
+fn service_status_of_a_removed_member_says_so() {
+    warnings::allow(warnings::causes::MEMBERSHIP_CHANGE);
+    let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &[]) else {
+        return;
+    };
+    cluster.launch_all();
+    let id = cluster.member_id_hex(2);
+    cluster.kill(2);
+    cluster.poll_until("the removal", || {
+        (cluster.etcdctl(&["member", "remove", &id]).code == Some(0)).then_some(())
+    });
+    let mut messages = launch_as_service(&mut cluster, 2);
+    assert!(messages.any(|it| it == "STATUS=has been removed from the cluster"));
+}
+
+/// Returns the member's notifications, which end when none has come in time.
+fn launch_as_service(
+    cluster: &mut TestCluster,
+    member: usize,
+) -> impl Iterator<Item = String> + use<> {
+    let path = cluster.folder().join("notify");
+    let socket = UnixDatagram::bind(&path).expect("a socket");
+    socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    cluster.set_variable(member, "NOTIFY_SOCKET", path);
+    cluster.set_variable(member, "KVORUM_SERVICE", "1");
+    cluster.launch(member);
+    std::iter::from_fn(move || {
+        let mut message = [0; 512];
+        let length = socket.recv(&mut message).ok()?;
+        Some(String::from_utf8_lossy(&message[..length]).into_owned())
+    })
 }
