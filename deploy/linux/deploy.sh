@@ -263,6 +263,8 @@ check() {
   if ! report=$(in_new_unit --kvorum-check "${lines[@]}"); then
     first=$report
     [[ $report != *"already been bootstrapped"* ]] || fail "has no data in $data, but the cluster knows it." "Mount its volume. If the data is lost, run \`etcdutl deploy --replace $name\`."
+    [[ $report != *" /etc/kvorum/"*"No such file"* ]] ||
+      report+=$'\n'"To get a file into /etc/kvorum on all hosts, put it into the folder \`cluster\` of the cluster's directory."
     { [[ $report = *--kvorum-backup-url* ]] && may_lack_backup; } || fail "${report//--kvorum-restore-/--}"
     report=$(in_new_unit --kvorum-check "${lines[@]}" UnsetEnvironment=ETCD_KVORUM_BACKUP_{URL,INTERVAL,KEEP,RECIPIENTS}) || fail "$report"
   fi
@@ -441,7 +443,7 @@ needs_replacement() {
   else
     answer=yes is_replaced=true
     [[ $(journalctl --quiet --output=cat --unit=kvorum.service --lines=200) != *"may lack writes that this member has"* ]] ||
-      echo "warning: has run in the old cluster since a recovery. Keep its old data, which may have writes that the new cluster lacks."
+      echo "warning: was left out of a recovery. Keep its old data, which may have writes that the new cluster lacks."
   fi
 }
 

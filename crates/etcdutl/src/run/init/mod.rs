@@ -50,7 +50,7 @@ pub(super) fn run_init(line: &ParsedArgs) -> Result<(), CommandError> {
         return refuse("--replica needs --add");
     }
     if !is_new && (line.is_flag_set("backup-url") || line.is_flag_set("replace-lost")) {
-        let text = "--backup-url and --replace-lost are for a new cluster; a later member copies them from the others";
+        let text = "--backup-url and --replace-lost are for a new cluster, without --add, --client, --remove or --renew; a later member copies them from the others";
         return refuse(text);
     }
     let mut setup = Setup::open(line, is_new)?;
