@@ -88,7 +88,14 @@ fn remedy_after_a_start_with_empty_disks_spares_the_real_backup() {
     let Some(mut site) = Site::new(&[Kvorum; 2], None) else {
         return;
     };
-    (site.cluster).add_flags(1, &["--kvorum-backup-url", &site.url]);
+    // A chain is marked only if its base lies beyond the end of the empty cluster's log.
+    site.cluster.add_flags(0, &["--kvorum-backup-url="]);
+    site.cluster.launch_all();
+    (0..20).for_each(|_| site.cluster.put("before", "the backup"));
+    for member in 0..2 {
+        site.cluster.kill(member);
+        (site.cluster).add_flags(member, &["--kvorum-backup-url", &site.url]);
+    }
     site.launch(&[]);
     let real = (0..30).fold(0, |_, _| site.put_and_ship("real"));
     site.wait_for("both chains", || site.spans().len() == 2);
