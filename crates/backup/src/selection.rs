@@ -11,7 +11,7 @@ use crate::plan::Target;
 use crate::source::ObjectSource;
 
 /// Keeps the chain whose ID begins with `prefix`. If that is empty, keeps the history that `target` is in. Returns a
-/// warning if the named chain lacks the newest state of its history.
+/// warning if the named chain lacks the newest state.
 ///
 /// # Errors
 /// The reason why the user has to name a chain. The catalog then has the candidates.
@@ -25,7 +25,7 @@ pub fn select_chains(
     let is_named = |id: &ChainId| id.to_string().starts_with(&prefix);
     let named = catalog.keys().copied().find(is_named);
     let named = named.filter(|_| !prefix.is_empty() && matches!(target, Target::Latest));
-    let warning = named.and_then(|it| describe_longer_chain(catalog, it));
+    let warning = named.and_then(|it| describe_newer_chains(catalog, it));
     match catalog.keys().filter(|id| is_named(id)).count() {
         count if count == 1 || prefix.is_empty() => catalog.retain(|id, _| is_named(id)),
         count => return Err(format!("{count} chains begin with {prefix:?}")),
@@ -34,22 +34,28 @@ pub fn select_chains(
     Ok(warning)
 }
 
-fn describe_fork(catalog: &Catalog, [one, other]: [ChainId; 2]) -> String {
+fn describe_fork(catalog: &Catalog, pair @ [one, other]: [ChainId; 2]) -> String {
     // Members that start with empty disks mark the real chains, whose names are then all that connects them.
     let is_named_alike = one.has_same_history_as(&other) == Some(true);
     let is_marked = |it: &ChainId| catalog.get(it).is_some_and(Chain::is_kept);
-    match [one, other].into_iter().find(is_marked) {
+    match pair.into_iter().find(is_marked) {
         Some(marked) if is_named_alike => format!(
             "chains {one} and {other} may have different writes, says the file {} (if its chain has \
              the cluster's own past, delete only that file)",
             Marker::Keep.path(marked)
         ),
         _ => {
-            // The user picks one of these two, so neither may lack writes of its history.
-            let longer = |id| find_longer_chain(catalog, id).filter(|_| !is_named_alike);
-            let [one, other] = [one, other].map(|it| longer(it).unwrap_or(it));
-            let [end, other_end] = [one, other].map(|it| restorable_end(catalog, it));
-            format!("chains {one} (to {end}) and {other} (to {other_end}) have different histories")
+            // The user picks one of these, so no history may be missing, and no chain may lack writes of its own.
+            let has_name = |it: &ChainId| it.has_same_history_as(it).is_some();
+            let named = catalog.keys().copied().filter(has_name);
+            let mut offers = Vec::from_iter(named.map(|it| longest_chain(catalog, it)));
+            offers.retain(|it| !catalog[it].bases.is_empty());
+            offers.extend(pair.iter().filter(|it| is_named_alike || !has_name(it)));
+            offers.sort_by_key(|it| (restorable_end(catalog, *it).time, *it));
+            offers.dedup();
+            let describe = |it| format!("{it} (to {})", restorable_end(catalog, it));
+            let offers = Vec::from_iter(offers.into_iter().map(describe)).join(" and ");
+            format!("chains {offers} have different histories")
         }
     }
 }
@@ -58,18 +64,31 @@ fn restorable_end(catalog: &Catalog, chain: ChainId) -> Position {
     catalog[&chain].tip().map(|it| it.end()).unwrap_or_default()
 }
 
-/// The longest chain in the history of `named`, if that is another one. That of a member that was down or replaced ends early.
-fn find_longer_chain(catalog: &Catalog, named: ChainId) -> Option<ChainId> {
-    let end = |id: &ChainId| restorable_end(catalog, *id).revision;
+/// The longest chain in the history of `named`. That of a member that was down or replaced ends early.
+fn longest_chain(catalog: &Catalog, named: ChainId) -> ChainId {
     let peers = (catalog.keys().copied()).filter(|it| it.has_same_history_as(&named) == Some(true));
-    peers.max_by_key(end).filter(|it| end(it) > end(&named))
+    let longest = peers.max_by_key(|it| restorable_end(catalog, *it).revision);
+    longest.unwrap_or(named)
 }
 
-fn describe_longer_chain(catalog: &Catalog, named: ChainId) -> Option<String> {
-    let longest = find_longer_chain(catalog, named)?;
-    let revision = restorable_end(catalog, longest).revision;
+fn describe_newer_chains(catalog: &Catalog, named: ChainId) -> Option<String> {
+    let end = |it: &ChainId| restorable_end(catalog, *it);
+    let longest = &longest_chain(catalog, named);
+    let own = Some(longest).filter(|it| end(it).revision > end(&named).revision);
+    // Either alone can mislead: an undone restore has higher revisions, and an empty cluster later times.
+    let is_newer =
+        |it: Position| it.revision > end(longest).revision && it.time > end(longest).time;
+    let is_foreign = |it: &ChainId| it.has_same_history_as(&named) == Some(false);
+    let foreign = (catalog.keys()).filter(|it| is_foreign(it) && is_newer(end(it)));
+    let foreign = foreign.max_by_key(|it| end(it).revision);
+    let describe = |it, whose| format!("chain {it} of {whose} history goes on to {}", end(it));
+    let own = own.map(|it| describe(it, "its own"));
+    let newer = own
+        .into_iter()
+        .chain(foreign.map(|it| describe(it, "another")));
+    let newer = newer.reduce(|one, other| format!("{one}, and {other}"))?;
     Some(format!(
-        "chain {named} lacks the newest writes of its history. To get them, name chain {longest}, which goes on to revision {revision}"
+        "chain {named} lacks newer writes, which you get only if you name their chain: {newer}"
     ))
 }
 

@@ -337,46 +337,57 @@ fn live_chain_of_a_restored_peer_expires_as_usual() {
     assert_eq!(kept(&backup), [old, unnamed].into());
 }
 
-#[test]
-fn named_chain_that_ends_early_gets_a_warning() {
-    let [short, long, foreign] = [(1, 1), (2, 1), (3, 2)].map(|(random, history)| {
-        let mut id = chain(random * 0x0101_0101_0101_0101);
-        id.name_history(HistoryId::from_random(history));
+/// A short and a long chain of each of three histories. They end at the revisions 20, 30, and so on.
+fn three_histories() -> (Backup, [ChainId; 6]) {
+    let chains = [1, 2, 3, 4, 5, 6].map(|number: u64| {
+        let mut id = chain(number * 0x0101_0101_0101_0101);
+        id.name_history(HistoryId::from_random(number.div_ceil(2)));
         id
     });
-    let backup = Backup::default()
-        .with(short, "a", &[10], &[(11, 20)])
-        .with(long, "a", &[10], &[(11, 30)])
-        .with(foreign, "b", &[10], &[(11, 40)]);
+    let add = |backup: Backup, (id, end)| backup.with(id, "a", &[10], &[(11, end)]);
+    let ends = chains.into_iter().zip((20..).step_by(10));
+    (ends.fold(Backup::default(), add), chains)
+}
+
+#[test]
+fn named_chain_that_ends_early_gets_a_warning() {
+    let (backup, [short, long, _, _, _, newest]) = three_histories();
     let warning = |id: ChainId, target| {
         select_chains(&mut backup.0.clone(), &id.to_string(), target, &backup).unwrap()
     };
-    let expected = format!(
-        "chain {short} lacks the newest writes of its history. To get them, name chain {long}, which goes on to revision 30"
-    );
-    assert_eq!(warning(short, Target::Latest), Some(expected));
+    let text = warning(short, Target::Latest).unwrap();
+    for expected in [
+        format!("chain {short} lacks newer writes"),
+        format!("chain {long} of its own history goes on to revision 30"),
+        format!("chain {newest} of another history goes on to revision 70"),
+    ] {
+        assert!(text.contains(&expected), "{text}");
+    }
     assert_eq!(warning(short, Target::Revision(15)), None);
-    assert_eq!(warning(long, Target::Latest), None);
+    assert_eq!(warning(newest, Target::Latest), None);
+}
+
+#[test]
+fn history_with_only_higher_revisions_or_later_times_is_not_advised() {
+    let (backup, [_, real, _, _, _, other]) = three_histories();
+    for (revision, time) in [(70, WallTime(25_000)), (25, WallTime(70_000))] {
+        let mut catalog = backup.0.clone();
+        catalog.retain(|id, _| [real, other].contains(id));
+        let logs = &mut catalog.get_mut(&other).unwrap().logs;
+        let mut log = logs.pop_last().unwrap();
+        (log.last.revision, log.last.time) = (revision, time);
+        logs.insert(log);
+        let warning = select_chains(&mut catalog, &real.to_string(), Target::Latest, &backup);
+        assert_eq!(warning, Ok(None));
+    }
 }
 
 #[test]
 fn choice_between_histories_offers_the_longest_chain_of_each() {
-    let [short, long, foreign_short, foreign_long] =
-        [(1, 1), (2, 1), (3, 2), (4, 2)].map(|(random, history)| {
-            let mut id = chain(random * 0x0101_0101_0101_0101);
-            id.name_history(HistoryId::from_random(history));
-            id
-        });
-    let backup = Backup::default()
-        .with(short, "a", &[10], &[(11, 20)])
-        .with(long, "a", &[10], &[(11, 30)])
-        .with(foreign_short, "b", &[10], &[(11, 40)])
-        .with(foreign_long, "b", &[10], &[(11, 50)]);
+    let (backup, chains) = three_histories();
     let error = select_chains(&mut backup.0.clone(), "", Target::Latest, &backup).unwrap_err();
-    for (chain, revision) in [(long, 30), (foreign_long, 50)] {
-        let offer = format!("{chain} (to revision {revision} of ");
-        assert!(error.contains(&offer), "{error}");
-    }
+    let offers = chains.map(|it| error.matches(&format!("{it} (to revision ")).count());
+    assert_eq!(offers, [0, 1, 0, 1, 0, 1], "{error}");
 }
 
 #[test]
