@@ -406,7 +406,7 @@ wait_until_ready() {
       # Only a removed member exits (code 1) with the status 0.
       [[ $(property ExecMainCode) != 1 || $(property ExecMainStatus) != 0 ]] ||
         fail "has been removed from the cluster." "Take it out with \`etcdutl init --remove $name\`, or bring it back with \`etcdutl deploy --replace $name\`."
-      fail "does not stay up: $(journalctl --quiet --output=cat --unit=kvorum.service --lines=200 | grep -E '"(fatal|panic|warn)"|Main process exited, code=(killed|dumped)' | tail -n 1)" "See \`journalctl -u kvorum\` there. If a new setting is the cause, change it back with --set."
+      fail "does not stay up: $(journalctl --quiet --output=cat --unit=kvorum.service --lines=200 | grep -E '"(fatal|panic|warn)"|Main process exited, code=(killed|dumped)' | tail -n 1)" "See \`journalctl -u kvorum\` there. If a new setting is the cause, change it back with --set. If its data is lost, use --replace."
     elif ((patience > 0 && SECONDS - start > patience)); then
       [ ! -e "$once/kvorum.env" ] || status+=$'\n'"To give up what it waits for, run \`etcdutl deploy --cancel\`."
       fail "is not ready after $patience s, and keeps trying: $status"
