@@ -40,9 +40,10 @@ fn wait_for_fatal_error(cluster: &mut TestCluster, member: usize) -> String {
     log.last().expect("a last line").clone()
 }
 
-/// Extracts the commands in backticks and splits each into words.
+/// Extracts the commands in backticks that change the cluster, and splits each into words.
 fn parse_suggested_commands(line: &str) -> Vec<Vec<String>> {
     let quoted = line.split('`').skip(1).step_by(2);
+    let quoted = quoted.filter(|it| *it != "etcdctl member list");
     let words = |command: &str| command.split(' ').map(str::to_owned).collect();
     quoted.map(words).collect()
 }
