@@ -26,6 +26,11 @@ fn start_new_member(
     subject: ServerUnderTest,
     is_learner: bool,
 ) -> Option<usize> {
+    // A newcomer refuses a cluster without a version, and until it has joined there may be no quorum to set one.
+    cluster.poll_until("a cluster version", || {
+        let page = |it| http::get(cluster.client_port(it), "/version").ok();
+        ((0..cluster.size()).filter_map(page)).find(|it| it.body.contains(r#""etcdcluster":"3."#))
+    });
     let member = cluster.add_member(subject, is_learner)?;
     cluster.restart(member);
     Some(member)
