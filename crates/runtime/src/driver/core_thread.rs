@@ -624,7 +624,9 @@ impl CoreThread {
                 error = "the member has been permanently removed from the cluster",
                 "server error"
             );
-            warn!("data-dir used by this member must be removed");
+            // The message is etcd's. Whoever reads only this last line must not delete the only copy of a write.
+            let unless = "a recovery has left this member out, and it may have writes that the cluster lacks";
+            warn!(unless, "data-dir used by this member must be removed");
             self.stop = Some(StopReason::Removed);
         }
     }

@@ -118,4 +118,9 @@ fn forced_cluster_gets_its_own_id_despite_a_crash() {
 
     cluster.launch(1);
     expect_exit(&mut cluster, 1, 0, "may lack writes that this member has");
+    let log = cluster.log_lines(1).join("\n");
+    assert!(
+        log.contains(r#"must be removed","unless":"a recovery"#),
+        "{log}"
+    );
 }
