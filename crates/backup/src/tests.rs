@@ -368,7 +368,7 @@ fn named_chain_that_ends_early_gets_a_warning() {
 }
 
 #[test]
-fn history_with_only_higher_revisions_or_later_times_is_not_advised() {
+fn warning_about_another_history_needs_a_higher_revision_and_a_later_time() {
     let (backup, [_, real, _, _, _, other]) = three_histories();
     for (revision, time) in [(70, WallTime(25_000)), (25, WallTime(70_000))] {
         let mut catalog = backup.0.clone();

@@ -624,7 +624,7 @@ impl CoreThread {
                 error = "the member has been permanently removed from the cluster",
                 "server error"
             );
-            // The message is etcd's. Whoever reads only this last line must not delete the only copy of a write.
+            // Keep etcd's message, but add the exception: operators often read only the last line of a log.
             let unless = "a recovery has left this member out, and it may have writes that the cluster lacks";
             warn!(unless, "data-dir used by this member must be removed");
             self.stop = Some(StopReason::Removed);
