@@ -14,4 +14,4 @@ mod survivor;
 pub use plan::{
     LogPosition, PeerAnswer, PeerPosition, RecoveryObstacle, RecoveryPlan, RecoveryToken,
 };
-pub use survivor::{Purpose, REVISION_BUMP, RecoveryError, Survivor, revision_after_recovery};
+pub use survivor::{Purpose, RecoveryError, Survivor, revision_after_recovery};

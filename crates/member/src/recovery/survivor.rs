@@ -28,7 +28,7 @@ use crate::repair::{Defect, RepairRecords};
 use crate::rescue::{ForceNewClusterError, Learners, plan_single_member};
 
 /// Without a usable clock, a recovery skips at least this many revisions, which the lost members may have given to clients.
-pub const REVISION_BUMP: i64 = 1_000_000_000;
+const REVISION_BUMP: i64 = 1_000_000_000;
 /// A recovery skips this many terms. A lost leader then cannot overwrite the log, and clients that compare terms see no step back.
 const TERM_BUMP: u64 = 1_000_000;
 

@@ -37,6 +37,22 @@ fn restore_from_a_file_is_recorded_unless_it_is_done_by_hand() {
 }
 
 #[test]
+fn revisions_that_two_restores_in_a_row_skip_are_no_gap() {
+    warnings::allow(causes::OTHER_CLUSTER);
+    warnings::allow(causes::OTHER_SETTINGS);
+    let Some(mut site) = start_single_member(&[]) else {
+        return;
+    };
+    for file in ["first.db", "second.db"] {
+        site.assert_restores(&format!("export -o {file}"), site.put_and_ship(file));
+        site.cluster.terminate(0);
+        site.launch(&[&format!("--kvorum-restore={file}")]);
+    }
+    let warnings = (site.assert_restores("verify", site.put_and_ship("restored"))).stderr;
+    assert!(!warnings.contains("no chain can restore"), "{warnings}");
+}
+
+#[test]
 fn recovery_is_recorded() {
     warnings::allow(causes::OTHER_CLUSTER);
     let Some(mut site) = Site::new(&[Kvorum; 2], None) else {

@@ -7,11 +7,12 @@ use kvorum_backup_store::Identities;
 use kvorum_cli::frame::render_table;
 use kvorum_cli::json::{self, ObjectBuilder};
 use kvorum_cli::{CommandError, OutputFormat, ParsedArgs, print_stderr, print_text};
-use kvorum_member::recovery::REVISION_BUMP;
 
 use super::open::open_and_list;
 
 const HEADER: [&str; 6] = ["CHAIN", "CLUSTER", "MEMBER", "FROM", "TO", "REVISIONS"];
+/// A restore or a recovery goes by the clock, so it skips a million revisions for each second since the previous one.
+const SKIPPED_REVISIONS_MIN: u64 = 500_000;
 
 pub(crate) fn run_list(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
     let render: fn(&Catalog) -> String = match OutputFormat::from_flag(line)? {
@@ -42,9 +43,9 @@ fn warn_about_kept_chains(catalog: &Catalog) {
     let markers = String::from_iter(kept.map(|(id, _)| format!("\n  {}", Marker::Keep.path(*id))));
     if !markers.is_empty() {
         print_stderr(&format!(
-            "Warning: a chain with one of these markers never expires, because it may have\n\
-             writes that the cluster lacks. Delete its folder once you do not need them. If\n\
-             it is the cluster's own, delete only the marker.{markers}"
+            "Warning: a chain never expires if it may have writes that the cluster lacks.\n\
+             That holds for every chain from before a restore or a recovery, and for those\n\
+             with the markers below. A member's log names all, and says what to do with each.{markers}"
         ));
     }
 }
@@ -88,20 +89,18 @@ pub(super) fn warn_about_gaps(catalog: &Catalog) {
             ));
         }
     }
-    let mut spans: Vec<_> = spans(catalog)
-        .map(|(_, span)| (span.from.revision, span.to.revision))
-        .collect();
-    spans.sort_unstable();
-    let mut next = None;
-    for (from, to) in spans {
-        // A restore or a recovery skips that many revisions.
-        if let Some(first) = next.filter(|first| (1..REVISION_BUMP / 2).contains(&(from - first))) {
-            print_stderr(&format!(
-                "Warning: no chain can restore revisions {first}-{}.",
-                from - 1
-            ));
+    let mut spans = Vec::from_iter(spans(catalog).map(|(_, span)| span));
+    spans.sort_unstable_by_key(|it| it.from.revision);
+    let mut end = spans.first().map(|it| it.to).unwrap_or_default();
+    for Span { from, to } in spans {
+        let (first, last) = (end.revision.saturating_add(1), from.revision - 1);
+        // Each entry adds at most one revision, so far more revisions than entries were skipped and never existed.
+        let entries = from.index.0.saturating_sub(end.index.0);
+        if first <= last && last.abs_diff(first) < entries.max(SKIPPED_REVISIONS_MIN) {
+            let text = format!("Warning: no chain can restore revisions {first}-{last}.");
+            print_stderr(&text);
         }
-        next = next.max(Some(to.saturating_add(1)));
+        end = std::cmp::max_by_key(end, to, |it| it.revision);
     }
 }
 
