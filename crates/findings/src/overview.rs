@@ -136,7 +136,9 @@ impl Overview {
             problems.push("No member tells its member list.".to_owned());
         } else if problems.is_empty() && spare < healthy.len().checked_sub(cluster.quorum()) {
             // The check waits for this to last, but after a restart, `--wait` must not end before the links are up.
-            problems.push("Some voters do not reach each other.".to_owned());
+            let text = "Some voters do not reach each other, as is normal just after a restart. \
+                        If it lasts, `doctor` names them.";
+            problems.push(text.to_owned());
         }
         let trials = (findings.iter()).filter(|it| it.id == TRIAL && !is_problem(it));
         Self {
@@ -358,6 +360,7 @@ mod tests {
         live(&mut cluster, 1).disconnected.insert(id(3), 1.0);
         let overview = Overview::new(&cluster, None);
         assert_eq!((overview.can_lose, overview.is_healthy()), (Some(0), false));
+        assert!(overview.problems[0].ends_with("If it lasts, `doctor` names them."));
         assert_eq!(
             [1, 2, 3].map(|it| overview.check_stop(id(it)).is_ok()),
             [false, true, true]
