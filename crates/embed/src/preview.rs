@@ -171,7 +171,8 @@ impl StartPreview {
             );
             Problem::new(text, remedy)
         } else if let Some((problem, remedy)) = split_off_remedy(&text) {
-            Problem::new(problem, remedy)
+            // A restore from a backup adds a line for each further chain that it has tried.
+            Problem::new(problem, remedy.lines().next().unwrap_or_default())
         } else if is_about_files {
             Problem::new(text, "check the disk, replace the member, or restore")
         } else {

@@ -8,7 +8,9 @@ use kvorum_e2e::http;
 use kvorum_e2e::peers::third_party_file;
 use kvorum_e2e::process::run_to_completion;
 
-use super::steps::{date, save_snapshot, value_after_restart, value_on, wait_for_backup};
+use super::steps::{
+    date, relaunch_with, save_snapshot, value_after_restart, value_on, wait_for_backup,
+};
 use super::{KEY, TIMEOUT, has_set_data_aside, start_with_data};
 
 /// Checks the settings of the running member 0 with these further `flags`.
@@ -75,7 +77,7 @@ fn check_fails_for_an_encrypted_backup_without_its_key() {
     let Some(keygen) = third_party_file("age", "unpacked/usr/bin/age-keygen") else {
         return;
     };
-    let Some(mut cluster) = start_with_data(1, &["--kvorum-backup-interval=1ms"]) else {
+    let Some(mut cluster) = start_with_data(2, &["--kvorum-backup-interval=1ms"]) else {
         return;
     };
     for arguments in ["-o right", "-o wrong", "-y -o recipients right"] {
@@ -90,16 +92,25 @@ fn check_fails_for_an_encrypted_backup_without_its_key() {
         format!("--kvorum-backup-url={url}"),
         format!("--kvorum-restore={url}"),
     );
-    value_after_restart(
-        &mut cluster,
-        &[&backup, "--kvorum-backup-recipients=recipients"],
-    );
-    cluster.poll_until("the backup", || {
-        let page = http::get(cluster.client_port(0), "/metrics").ok()?;
-        (*http::parse_metric_samples(&page.body).get("kvorum_backup_revision")? >= 2.0)
-            .then_some(())
-    });
-    assert_check(&cluster, &[&restore], 1, "--kvorum-restore-identity");
+    for member in 0..2 {
+        relaunch_with(
+            &mut cluster,
+            member,
+            &[&backup, "--kvorum-backup-recipients=recipients"],
+        );
+        cluster.wait_ready(member);
+    }
+    cluster.put(KEY, "in both chains");
+    for member in 0..2 {
+        cluster.poll_until("the backup", || {
+            let page = http::get(cluster.client_port(member), "/metrics").ok()?;
+            (*http::parse_metric_samples(&page.body).get("kvorum_backup_revision")? >= 3.0)
+                .then_some(())
+        });
+    }
+    // Both chains fail, and the remedy is given once.
+    let remedy = "remedy: pass the private key's file with --kvorum-restore-identity\n";
+    assert_check(&cluster, &[&restore], 1, remedy);
     assert_check(
         &cluster,
         &[&restore, "--kvorum-restore-identity=wrong"],
@@ -110,6 +121,6 @@ fn check_fails_for_an_encrypted_backup_without_its_key() {
         &cluster,
         &[&restore, "--kvorum-restore-identity=right"],
         0,
-        "cluster: revision 2 of",
+        "cluster: revision 3 of",
     );
 }
