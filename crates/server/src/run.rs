@@ -90,7 +90,7 @@ fn report_exit(config: &config::Config, outcome: anyhow::Result<ExitReason>) -> 
         }
         Ok(ExitReason::Stopped(StopReason::Requested)) => return ExitCode::SUCCESS,
         Ok(ExitReason::Stopped(StopReason::Removed)) => {
-            systemd::show_wait("has been removed from the cluster");
+            systemd::show_removal();
             return ExitCode::SUCCESS;
         }
         Ok(ExitReason::Stopped(StopReason::Fatal(reason))) => {

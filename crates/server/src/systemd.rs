@@ -61,6 +61,13 @@ pub(crate) fn finish_start() {
     update_status(|wait| wait.take().map(|_| String::new()));
 }
 
+/// Says why the service has ended, which its exit status of 0 does not.
+pub(crate) fn show_removal() {
+    if crate::service::is_service() {
+        notify("STATUS=has been removed from the cluster");
+    }
+}
+
 fn show_line(line: &LogLine) {
     let message = match line.message() {
         // The log has etcd's words for any failed start.

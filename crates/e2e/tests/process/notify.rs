@@ -91,19 +91,25 @@ fn service_status_shows_snapshot_progress() {
 }
 
 #[test]
-fn service_status_of_a_removed_member_says_so() {
+fn service_status_says_that_a_member_is_removed_while_it_runs_and_at_its_next_start() {
     warnings::allow(warnings::causes::MEMBERSHIP_CHANGE);
     let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &[]) else {
         return;
     };
     cluster.launch_all();
     let id = cluster.member_id_hex(2);
+    let is_removal = |it: String| it == "STATUS=has been removed from the cluster";
     cluster.kill(2);
-    cluster.poll_until("the removal", || {
-        (cluster.etcdctl(&["member", "remove", &id]).code == Some(0)).then_some(())
-    });
     let mut messages = launch_as_service(&mut cluster, 2);
-    assert!(messages.any(|it| it == "STATUS=has been removed from the cluster"));
+    assert!(messages.any(|it| it == "STATUS="), "the start did not end");
+    cluster.poll_until("the removal", || {
+        (cluster.etcdctl_on(0, &["member", "remove", &id]).code == Some(0)).then_some(())
+    });
+    assert!(messages.any(is_removal));
+
+    cluster.wait_exit(2);
+    std::fs::remove_file(cluster.folder().join("notify")).expect("the first socket");
+    assert!(launch_as_service(&mut cluster, 2).any(is_removal));
 }
 
 /// Returns the member's notifications, which end when none has come in time.
