@@ -48,7 +48,9 @@ fn revisions_that_two_restores_in_a_row_skip_are_no_gap() {
         site.cluster.terminate(0);
         site.launch(&[&format!("--kvorum-restore={file}")]);
     }
-    let warnings = (site.assert_restores("verify", site.put_and_ship("restored"))).stderr;
+    site.put_and_ship("restored");
+    assert_eq!(site.spans().len(), 3);
+    let warnings = site.backup("list").stderr;
     assert!(!warnings.contains("no chain can restore"), "{warnings}");
 }
 

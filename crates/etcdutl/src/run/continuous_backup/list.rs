@@ -11,8 +11,6 @@ use kvorum_cli::{CommandError, OutputFormat, ParsedArgs, print_stderr, print_tex
 use super::open::open_and_list;
 
 const HEADER: [&str; 6] = ["CHAIN", "CLUSTER", "MEMBER", "FROM", "TO", "REVISIONS"];
-/// A restore or a recovery goes by the clock, so it skips a million revisions for each second since the previous one.
-const SKIPPED_REVISIONS_MIN: u64 = 500_000;
 
 pub(crate) fn run_list(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
     let render: fn(&Catalog) -> String = match OutputFormat::from_flag(line)? {
@@ -94,9 +92,9 @@ pub(super) fn warn_about_gaps(catalog: &Catalog) {
     let mut end = spans.first().map(|it| it.to).unwrap_or_default();
     for Span { from, to } in spans {
         let (first, last) = (end.revision.saturating_add(1), from.revision - 1);
-        // Each entry adds at most one revision, so far more revisions than entries were skipped and never existed.
+        // Each entry adds at most one revision. If there are more, a restore or a recovery has skipped them.
         let entries = from.index.0.saturating_sub(end.index.0);
-        if first <= last && last.abs_diff(first) < entries.max(SKIPPED_REVISIONS_MIN) {
+        if first <= last && last.abs_diff(first) < entries {
             let text = format!("Warning: no chain can restore revisions {first}-{last}.");
             print_stderr(&text);
         }
