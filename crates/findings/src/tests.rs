@@ -209,7 +209,7 @@ const CASES: &[Case] = &[
     (|c| cut(c, &[(0, 1)]), "Fail m0 cannot reach m1."),
     (|c| cut(c, &[(0, 1), (0, 2)]), "Fail m0 cannot reach m1, m2."),
     (|c| { cut(c, &[(0, 1), (0, 2)]); c.members[1..].iter_mut().for_each(|it| it.live = None); }, "Fail m0 cannot reach m1, m2."),
-    (|c| cut(c, &[(1, 0), (2, 0)]), "Fail m0 is unreachable. One more loss stops writes."),
+    (|c| cut(c, &[(1, 0), (2, 0)]), "Fail m0 is unreachable. It is the leader, so writes may stall."),
     (|c| { cut(c, &[(0, 2), (1, 2), (2, 0), (2, 1)]); live(c, 2).leader = None; }, "Fail m2 is unreachable. One more loss stops writes."),
     (|c| { c.members[1..].iter_mut().for_each(|it| it.is_learner = true); (1..3).for_each(|it| gauges(c, it, "is_replica 1;replica_serving 1")); cut(c, &[(1, 2)]); },
         "Warn m1 cannot reach m2."),
@@ -346,6 +346,16 @@ fn compaction_is_advised_only_if_it_helps() {
             "case {number}"
         );
     }
+}
+
+#[test]
+fn silent_endpoint_is_not_to_be_started_after_a_recovery() {
+    let mut cluster = healthy_cluster();
+    cluster.silent_endpoints = vec![("a:1".into(), "Start it.".into())];
+    let remedy = |cluster: &ClusterFacts| examine(cluster).remove(0).remedy.english;
+    assert_eq!(remedy(&cluster), "Start it.");
+    gauges(&mut cluster, 0, "recovery_last_timestamp_seconds 99990");
+    assert!(remedy(&cluster).contains("do not start it, but replace it"));
 }
 
 #[test]

@@ -18,8 +18,8 @@ pub(super) fn recovered(_: &ClusterFacts, member: &MemberFacts) -> Option<Findin
         "{member} 于 {age:#}前恢复了失去法定人数的集群。"
     );
     let remedy = text!(
-        "Keep the lost members from starting, and add new ones. Remove --kvorum-recover if it is still set.",
-        "请确保丢失的成员不再启动，并添加新成员。如仍设置了 --kvorum-recover，请将其移除。"
+        "Start no lost member with its old data. Replace those that are still missing; with the package, run `etcdutl deploy --replace NAME`. Remove --kvorum-recover if it is still set.",
+        "请勿让丢失的成员以旧数据启动。请替换仍然缺失的成员；若使用软件包，请运行 `etcdutl deploy --replace NAME`。如仍设置了 --kvorum-recover，请将其移除。"
     );
     let severity = if member.has_flag("kvorum-recover") {
         Warn

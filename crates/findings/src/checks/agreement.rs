@@ -1,5 +1,6 @@
 //! Checks that all endpoints belong to one cluster.
 
+use super::actions::recovered;
 use crate::Severity::{Fail, Note, Warn};
 use crate::finding::text;
 use crate::{ClusterFacts, EndpointFacts, Finding, MemberFacts, Text};
@@ -69,9 +70,18 @@ pub(super) fn other_history(_: &ClusterFacts, member: &MemberFacts) -> Option<Fi
 
 /// Endpoints that give no answer, serve nothing, or are not in the cluster.
 pub(super) fn endpoints(cluster: &ClusterFacts) -> Vec<Finding> {
+    let has_recovered = (cluster.members.iter()).any(|it| recovered(cluster, it).is_some());
     let silent = cluster.silent_endpoints.iter().map(|(endpoint, error)| {
         let summary = text!("Cannot examine {endpoint}.", "无法检查 {endpoint}。");
-        Finding::new(Warn, summary, text!("{error}", "{error}"))
+        let remedy = match has_recovered {
+            // Two lost members that start would form a second cluster.
+            true => text!(
+                "If this member was lost before the recovery, do not start it, but replace it. Otherwise: {error}",
+                "如果该成员在恢复之前已丢失，请勿启动，而应替换它。否则：{error}"
+            ),
+            false => text!("{error}", "{error}"),
+        };
+        Finding::new(Warn, summary, remedy)
     });
     let answering = cluster.endpoints.iter().filter(|it| it.is_given);
     silent

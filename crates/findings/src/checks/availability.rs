@@ -142,12 +142,17 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
     };
     let (left, needed) = (cluster.voters().filter(is_up).count(), cluster.quorum());
     let can_write = no_quorum(cluster).is_none() && !waits_for_catch_up(cluster);
-    let summary = match !member.is_learner && left == needed && can_write {
-        true => text!(
+    let summary = match cluster.own.leader {
+        // Over a slow link its heartbeats still arrive, so the others elect no new one.
+        Some(leader) if leader == member.id => text!(
+            "{member} is unreachable. It is the leader, so writes may stall.",
+            "{member} 不可达。它是领导者，因此写入可能停滞。"
+        ),
+        Some(_) if !member.is_learner && left == needed && can_write => text!(
             "{member} is unreachable. One more loss stops writes.",
             "{member} 不可达。再失去一个成员将无法写入。"
         ),
-        false => text!("{member} is unreachable.", "{member} 不可达。"),
+        _ => text!("{member} is unreachable.", "{member} 不可达。"),
     };
     let mut remedy = match failure.reason {
         FailureReason::Refused => text!(

@@ -35,9 +35,7 @@ pub(crate) fn run_list(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError
 }
 
 fn warn_about_kept_chains(catalog: &Catalog) {
-    let kept = catalog
-        .iter()
-        .filter(|(id, chain)| chain.is_kept() && id.branch.is_none());
+    let kept = (catalog.iter()).filter(|(id, chain)| chain.is_kept() && id.branch.is_none());
     let markers = String::from_iter(kept.map(|(id, _)| format!("\n  {}", Marker::Keep.path(*id))));
     if !markers.is_empty() {
         print_stderr(&format!(
@@ -52,10 +50,7 @@ pub(super) fn render_columns(catalog: &Catalog) -> String {
     let rows = std::iter::once(HEADER.map(String::from).to_vec()).chain(rows(catalog));
     let render = |row: Vec<String>| {
         let cells = row.iter().zip([18, 18, 18, 26, 26, 0]);
-        cells
-            .map(|(cell, width)| format!("{cell:width$}"))
-            .collect::<String>()
-            + "\n"
+        String::from_iter(cells.map(|(cell, width)| format!("{cell:width$}"))) + "\n"
     };
     rows.map(render).collect()
 }
@@ -103,9 +98,7 @@ pub(super) fn warn_about_gaps(catalog: &Catalog) {
 }
 
 fn spans(catalog: &Catalog) -> impl Iterator<Item = (ChainId, Span)> {
-    catalog
-        .iter()
-        .flat_map(|(id, chain)| chain.spans().into_iter().map(|span| (*id, span)))
+    (catalog.iter()).flat_map(|(id, chain)| chain.spans().into_iter().map(|span| (*id, span)))
 }
 
 fn rows(catalog: &Catalog) -> Vec<Vec<String>> {
