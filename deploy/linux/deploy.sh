@@ -383,6 +383,8 @@ set_data_aside() {
 apply() {
   local action=
   if ! is_running; then action=started; elif needs_restart; then action="restarted${changes:+ for $changes}"; fi
+  [[ -n $action || $(readlink "/proc/$(property MainPID)/exe") != *" (deleted)" ]] ||
+    echo "warning: still runs the program from before the last installation. To change that, use --restart."
   [ -z "$action" ] || pause
   [[ $task != cancel || ! -e $once/kvorum.env ]] || echo "canceled its task"
   install_files
