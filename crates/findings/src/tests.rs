@@ -359,6 +359,21 @@ fn silent_endpoint_is_not_to_be_started_after_a_recovery() {
 }
 
 #[test]
+fn member_is_blamed_for_its_links_only_if_its_peers_are_seen_to_work() {
+    let mut cluster = healthy_cluster();
+    cut(&mut cluster, &[(0, 1), (0, 2)]);
+    let remedy = |mut cluster: ClusterFacts| {
+        cluster.update_failures_from_raft_heartbeats();
+        cluster.members[0].unreached = Some(cluster.failures());
+        cluster.assign_blame();
+        examine(&cluster).remove(0).remedy.english
+    };
+    assert!(remedy(cluster.clone()).starts_with("Read the log of m0."));
+    (1..3).for_each(|it| cluster.members[it].live = None);
+    assert!(remedy(cluster).contains("Check them first"));
+}
+
+#[test]
 fn manual_lists_every_check() {
     let manual = include_str!("../../../docs/design/checks.md");
     for check in CHECKS {

@@ -45,10 +45,7 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
         "No quorum: {reached} of {voters} voters reached, {needed} needed. Writes fail.",
         "未达法定人数：{voters} 个投票成员中 {reached} 个可达，需要 {needed} 个。写入失败。"
     );
-    if cluster.members.iter().any(|it| {
-        it.failure
-            .is_some_and(|it| it.reason == FailureReason::Restoring)
-    }) {
+    if (cluster.failures().values()).any(|it| it.reason == FailureReason::Restoring) {
         return Some(Finding::new(Fail, summary, restore_remedy()));
     }
     let can_recover = |it: &MemberFacts| it.upkeep().is_some() && it.trial().is_none();
@@ -58,8 +55,9 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
     };
     let remedy = text!(
         "Start the missing members or repair the network, which loses nothing. If one runs, its log says what it waits \
-         for, such as a restore. Only if they are gone for good, stop a survivor and run it with {flag}.",
-        "请启动缺失的成员或修复网络，这不会丢失数据。如果成员正在运行，其日志会说明等待的原因，例如恢复操作。仅当它们永久丢失时，才停止一个幸存成员并以 {flag} 运行。"
+         for, such as a restore. Only if they are gone for good, stop a survivor and run it with {flag}. \
+         With Kvorum's package, use `etcdutl deploy --recover NAME` for that.",
+        "请启动缺失的成员或修复网络，这不会丢失数据。如果成员正在运行，其日志会说明等待的原因，例如恢复操作。仅当它们永久丢失时，才停止一个幸存成员并以 {flag} 运行。若使用 Kvorum 的软件包，请改用 `etcdutl deploy --recover NAME`。"
     );
     Some(Finding::new(Fail, summary, remedy))
 }
@@ -205,11 +203,8 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
             "{chinese}已 {age:#}无响应。"
         );
     }
-    let severity = if member.is_learner || left > needed {
-        Warn
-    } else {
-        Fail
-    };
+    let can_be_spared = member.is_learner || left > needed;
+    let severity = if can_be_spared { Warn } else { Fail };
     Some(Finding::new(severity, summary, remedy))
 }
 
@@ -244,6 +239,11 @@ pub(super) fn cut_link(cluster: &ClusterFacts, member: &MemberFacts) -> Option<F
         FailureReason::UnknownName => text!(
             "Check the name resolution on the host of {member}.",
             "请检查 {member} 所在主机的域名解析。"
+        ),
+        // A leader on a saturated link keeps its follower, although nothing else gets through.
+        _ if missed.iter().all(|it| it.0.live.is_none()) => text!(
+            "Nothing shows that those work: they may be down or on a saturated link, and then writes may fail. Check them first, and then the log, routes and firewall of {member}.",
+            "没有迹象表明这些成员在工作：它们可能已停机或链路已饱和，此时写入可能失败。请先检查它们，再检查 {member} 的日志、路由和防火墙。"
         ),
         _ => text!(
             "Read the log of {member}. Check its peer certificates, and the routes and firewalls from its host to their peer ports.",
