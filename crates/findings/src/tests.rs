@@ -349,7 +349,7 @@ fn compaction_is_advised_only_if_it_helps() {
 }
 
 #[test]
-fn silent_endpoint_is_not_to_be_started_after_a_recovery() {
+fn remedy_after_recovery_advises_replacing_a_silent_member() {
     let mut cluster = healthy_cluster();
     cluster.silent_endpoints = vec![("a:1".into(), "Start it.".into())];
     let remedy = |cluster: &ClusterFacts| examine(cluster).remove(0).remedy.english;
@@ -359,7 +359,7 @@ fn silent_endpoint_is_not_to_be_started_after_a_recovery() {
 }
 
 #[test]
-fn member_is_blamed_for_its_links_only_if_its_peers_are_seen_to_work() {
+fn cut_link_remedy_points_to_silent_peers_first() {
     let mut cluster = healthy_cluster();
     cut(&mut cluster, &[(0, 1), (0, 2)]);
     let remedy = |mut cluster: ClusterFacts| {

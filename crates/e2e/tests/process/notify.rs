@@ -91,7 +91,7 @@ fn service_status_shows_snapshot_progress() {
 }
 
 #[test]
-fn service_status_says_that_a_member_is_removed_while_it_runs_and_at_its_next_start() {
+fn service_status_reports_removal_while_running_and_after_restart() {
     warnings::allow(warnings::causes::MEMBERSHIP_CHANGE);
     let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &[]) else {
         return;

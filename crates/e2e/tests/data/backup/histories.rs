@@ -37,7 +37,7 @@ fn restore_from_a_file_is_recorded_unless_it_is_done_by_hand() {
 }
 
 #[test]
-fn revisions_that_two_restores_in_a_row_skip_are_no_gap() {
+fn list_reports_no_gap_after_two_restores() {
     warnings::allow(causes::OTHER_CLUSTER);
     warnings::allow(causes::OTHER_SETTINGS);
     let Some(mut site) = start_single_member(&[]) else {
