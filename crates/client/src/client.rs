@@ -147,7 +147,7 @@ impl Client {
         tokio::select! {
             // The wait must begin before the call dials.
             biased;
-            () = self.pool.wait_for_failed_dial() => Err(self.deadline_error("", None)),
+            () = self.pool.wait_for_failed_dial() => Err(self.deadline_error("")),
             result = call => result,
         }
     }
@@ -175,7 +175,7 @@ impl Client {
         };
         timeout(limit, call)
             .await
-            .unwrap_or_else(|_| Err(self.deadline_error(method, None)))
+            .unwrap_or_else(|_| Err(self.deadline_error(method)))
     }
 
     /// Calls any unary method by its path, such as `/grpc.health.v1.Health/Check`. Like a write, the request is sent
@@ -213,31 +213,23 @@ impl Client {
         retry: RetryPolicy,
         request: &impl Message,
     ) -> Result<A, Error> {
-        let mut reason = None;
-        let attempts = self.call_with_token_refresh(path, retry, request, &mut reason);
-        let Some(limit) = self.timeout else {
-            return Ok(attempts.await?);
-        };
-        match timeout(limit, attempts).await {
-            Ok(Err(status))
-                if status.code == Code::DEADLINE_EXCEEDED && !status.is_etcd_error() =>
-            {
-                Err(self.deadline_error(path, reason))
+        let attempts = async { Ok(self.call_with_token_refresh(path, retry, request).await) };
+        let response = self.within_timeout(path, attempts).await?;
+        response.map_err(|status| {
+            // The server applies the timeout too, and may be the first to notice it.
+            let is_timeout = status.code == Code::DEADLINE_EXCEEDED && !status.is_etcd_error();
+            match is_timeout && self.timeout.is_some() {
+                true => self.deadline_error(path),
+                false => status.into(),
             }
-            Ok(response) => Ok(response?),
-            Err(_) => Err(self.deadline_error(path, reason)),
-        }
+        })
     }
 
-    fn deadline_error(&self, method: &'static str, last_error: Option<String>) -> Error {
+    fn deadline_error(&self, method: &'static str) -> Error {
         Error::DeadlineExceeded {
             method,
             endpoints: self.pool.comma_separated_endpoints(),
-            // A refusal is followed by a new connection attempt, which explains less unless it has failed.
-            reason: match self.pool.has_failed_dial() {
-                true => self.connection_error().or(last_error),
-                false => last_error.or_else(|| self.connection_error()),
-            },
+            reason: self.pool.timeout_reason(),
         }
     }
 
@@ -246,16 +238,12 @@ impl Client {
         path: &'static str,
         retry: RetryPolicy,
         request: &impl Message,
-        last_error: &mut Option<String>,
     ) -> Result<A, Status> {
         let mut refreshes = 0;
         loop {
-            let token = self.get_or_fetch_token(last_error).await?;
+            let token = self.auth_token().await?;
             let headers = self.request_headers(token.as_ref());
-            let status = match self
-                .call_with_retries(&headers, path, retry, request, last_error)
-                .await
-            {
+            let status = match self.call_with_retries(&headers, path, retry, request).await {
                 Ok(response) => return Ok(response),
                 Err(status) => status,
             };
@@ -277,7 +265,6 @@ impl Client {
         path: &'static str,
         retry: RetryPolicy,
         request: &impl Message,
-        last_error: &mut Option<String>,
     ) -> Result<A, Status> {
         // A member that is cut off would keep the call until its timeout, so the call first looks for one with a leader.
         // Other calls, such as Lock, would pass the header on to their watchers, and fail in an election.
@@ -288,7 +275,6 @@ impl Client {
         };
         loop {
             let pooled = self.pool.get_connection().await;
-            *last_error = None;
             let mut headers = Cow::Borrowed(headers);
             if matches!(path, AUTHENTICATE | MEMBER_LIST) && self.pool.len() == 1 {
                 (headers.to_mut()).insert(SOLE_ENDPOINT_KEY, HeaderValue::from_static("true"));
@@ -322,7 +308,7 @@ impl Client {
             if !should_retry {
                 return Err(status);
             }
-            *last_error = Some(status.to_string());
+            self.pool.record_refusal(status);
             sleep(RETRY_DELAY).await;
         }
     }
@@ -339,13 +325,6 @@ impl Client {
 
     /// Returns the auth token for the next call, or `None` if none is needed.
     pub(crate) async fn auth_token(&self) -> Result<Option<HeaderValue>, Status> {
-        self.get_or_fetch_token(&mut None).await
-    }
-
-    async fn get_or_fetch_token(
-        &self,
-        last_error: &mut Option<String>,
-    ) -> Result<Option<HeaderValue>, Status> {
         let fetch_token = async |user: &str, password: &str| {
             let request = AuthenticateRequest {
                 name: user.to_owned(),
@@ -353,7 +332,7 @@ impl Client {
             };
             let headers = self.request_headers(None);
             let retry = RetryPolicy::Repeatable;
-            let call = self.call_with_retries(&headers, AUTHENTICATE, retry, &request, last_error);
+            let call = self.call_with_retries(&headers, AUTHENTICATE, retry, &request);
             let response: AuthenticateResponse = call.await?;
             Ok(response.token)
         };
@@ -396,8 +375,9 @@ impl Client {
             let pooled = self.pool.get_connection().await;
             let mut call = match pooled.connection.start_call(path, &headers).await {
                 Ok(call) => call,
-                Err(CallError::NotSent(_)) => {
+                Err(CallError::NotSent(status)) => {
                     self.pool.discard_connection(&pooled);
+                    self.pool.record_refusal(status);
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
@@ -433,6 +413,7 @@ impl Client {
                     return Err(status.into());
                 }
             }
+            self.pool.record_refusal(status);
             sleep(RETRY_DELAY).await;
         }
     }

@@ -170,7 +170,7 @@ pub enum Error {
         method: &'static str,
         /// The endpoints that were tried, separated by commas.
         endpoints: String,
-        /// The last connection error, or `None` if an endpoint was reached but did not respond.
+        /// The last connection error or refusal, or `None` if an endpoint was reached but did not respond.
         reason: Option<String>,
     },
     /// The list of endpoints is empty.

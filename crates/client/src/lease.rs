@@ -119,6 +119,7 @@ impl Client {
                             return Err(status.into());
                         }
                     }
+                    self.pool.record_refusal(status);
                     tokio::time::sleep(RECONNECT_DELAY).await;
                 }
             }

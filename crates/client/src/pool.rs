@@ -14,12 +14,15 @@ use tokio::time::{Instant, timeout_at};
 use crate::config::Config;
 use crate::connection::EndpointConnection;
 use crate::endpoint::Endpoint;
+use crate::error::Status;
 
 /// Delay before an endpoint is dialed again. It doubles with each failure, up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// How long calls wait for a connection attempt before they also try the next endpoint.
 const DIAL_HEAD_START: Duration = Duration::from_millis(100);
+/// A server that keeps refusing does so more often than this. After an older refusal, it has fallen silent.
+const REFUSAL_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// Connections to the client's endpoints, of which there is at least one.
 pub(crate) struct ConnectionPool {
@@ -30,6 +33,8 @@ pub(crate) struct ConnectionPool {
     dial_ended: Notify,
     /// Round-robin counter that picks the next endpoint, taken modulo the number of slots.
     next_slot: AtomicUsize,
+    /// The last failure after which a call was repeated, and its time.
+    refusal: Mutex<Option<(Instant, Status)>>,
 }
 
 #[derive(Clone, Default)]
@@ -62,6 +67,7 @@ impl ConnectionPool {
             config: Arc::new(config),
             dial_ended: Notify::new(),
             next_slot: AtomicUsize::new(0),
+            refusal: Mutex::default(),
         }
     }
 
@@ -107,8 +113,23 @@ impl ConnectionPool {
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 
-    pub(crate) fn has_failed_dial(&self) -> bool {
-        self.lock().iter().any(|it| it.failure.is_some())
+    /// Notes why a call is about to be repeated. The pool keeps this, because any clone's timeout may end the call.
+    pub(crate) fn record_refusal(&self, status: Status) {
+        let mut last = self.refusal.lock().unwrap_or_else(PoisonError::into_inner);
+        *last = Some((Instant::now(), status));
+    }
+
+    /// Explains a timeout. Returns `None` if an endpoint was reached, but did not respond.
+    pub(crate) fn timeout_reason(&self) -> Option<String> {
+        let last = self.refusal.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = last.as_ref().filter(|it| it.0.elapsed() < REFUSAL_AGE_MAX);
+        let refusal = recent.map(|(_, status)| status.to_string());
+        // A refusal is followed by a new connection attempt, which explains less unless it has failed.
+        let has_failed_dial = self.lock().iter().any(|it| it.failure.is_some());
+        match has_failed_dial {
+            true => self.connection_error().or(refusal),
+            false => refusal.or_else(|| self.connection_error()),
+        }
     }
 
     /// Waits until a connection attempt ends and leaves no endpoint connected.

@@ -168,6 +168,7 @@ impl Watcher {
                 self.ended = true;
                 return Err(status.into());
             }
+            self.client.pool.record_refusal(status);
         }
         self.stream = None;
         sleep(RECONNECT_DELAY).await;

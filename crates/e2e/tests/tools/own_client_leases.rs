@@ -6,7 +6,7 @@ use kvorum_client::{Client, Config, Error, Session};
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::SingleMemberServer;
-use kvorum_proto::etcdserverpb::WatchCreateRequest;
+use kvorum_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use kvorum_proto::ids::LeaseId;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -35,15 +35,19 @@ async fn reject_calls_and_record_headers(
     while let Some(Ok((request, mut respond))) = connection.accept().await {
         requests.push(request.headers().clone());
         bodies.push(request.into_body());
-        let response = http::Response::builder()
-            .header("content-type", "application/grpc")
-            .header("grpc-status", "3")
-            .header("grpc-message", message)
-            .body(());
         respond
-            .send_response(response.expect("valid headers"), true)
+            .send_response(refusal("3", message), true)
             .expect("an open stream");
     }
+}
+
+fn refusal(code: &str, message: &str) -> http::Response<()> {
+    let response = http::Response::builder()
+        .header("content-type", "application/grpc")
+        .header("grpc-status", code)
+        .header("grpc-message", message)
+        .body(());
+    response.expect("valid headers")
 }
 
 /// Guards against a panic from polling the finished keep-alive task a second time.
@@ -74,6 +78,42 @@ fn single_keep_alive_times_out_on_a_silent_server() {
             "{result:?}"
         );
     });
+}
+
+/// Refuses the first call as unavailable, and answers no later one.
+async fn refuse_once_and_fall_silent(listener: TcpListener) {
+    let mut is_first = true;
+    while let Ok((stream, _)) = listener.accept().await {
+        let mut refuses = std::mem::take(&mut is_first);
+        tokio::spawn(async move {
+            let mut connection = h2::server::handshake(stream).await.expect("a handshake");
+            let mut open_calls = Vec::new();
+            while let Some(Ok((request, mut respond))) = connection.accept().await {
+                if std::mem::take(&mut refuses) {
+                    let response = refusal("14", "not now");
+                    (respond.send_response(response, true)).expect("an open stream");
+                }
+                open_calls.push((request, respond));
+            }
+        });
+    }
+}
+
+#[test]
+fn timeout_names_a_recent_refusal_but_not_an_old_one() {
+    let reason_after = async |limit| {
+        let (listener, client) = listener_with_client().await;
+        tokio::spawn(refuse_once_and_fall_silent(listener));
+        client.connect().await.expect("a connection");
+        let client = client.with_timeout(Duration::from_millis(limit));
+        match client.range(&RangeRequest::default()).await {
+            Err(Error::DeadlineExceeded { reason, .. }) => reason,
+            other => panic!("{other:?}"),
+        }
+    };
+    let (recent, old) = block_on(async { tokio::join!(reason_after(1000), reason_after(4000)) });
+    assert!(recent.is_some_and(|it| it.ends_with("not now")));
+    assert_eq!(old, None);
 }
 
 #[test]

@@ -85,7 +85,7 @@ fn mismatch_outlasts_the_flag_and_a_promotion() {
                 .then_some(())
         });
         wait_for_gauge(&cluster, "digest_diverged_index", 1);
-        expect(&cluster, LEARNER, "get key", "corrupt");
+        expect(&cluster, LEARNER, "get key --command-timeout=5s", "corrupt");
         write(&cluster);
         assert_eq!(cluster.etcdctl_ok_on(0, &["alarm", "list"]), "");
         cluster.kill(LEARNER);

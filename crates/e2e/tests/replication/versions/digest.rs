@@ -1,9 +1,14 @@
 //! Comparing digests of applied entries finds the entry at which a member diverges, without any flag.
 
+use std::process::Command;
+use std::thread;
+
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::http;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371};
+use kvorum_e2e::peers::kvorum_etcdctl_binary;
+use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::warnings::{self, causes};
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -40,16 +45,16 @@ fn applied_index(cluster: &TestCluster) -> u64 {
         .applied
 }
 
-fn assert_refused_as_diverged(cluster: &TestCluster, arguments: &[&str]) {
-    cluster.poll_until("the refusal", || {
-        let outcome =
-            cluster.kvorum_etcdctl_on(0, &[arguments, &["--command-timeout=1s"]].concat());
-        assert_ne!(outcome.code, Some(0), "{arguments:?}");
-        outcome
-            .stderr
-            .contains("this member has diverged")
-            .then_some(())
-    });
+fn assert_refused_as_diverged(cluster: &TestCluster, words: &str) {
+    let mut command = Command::new(kvorum_etcdctl_binary());
+    command.env_clear().current_dir(cluster.folder());
+    command.args(["--endpoints", &cluster.endpoint(0)]);
+    let outcome = run_to_completion(command.args(words.split(' ')), "", TIMEOUT);
+    let names_cause = outcome.stderr.contains("this member has diverged");
+    assert!(
+        matches!(outcome.code, Some(1..)) && names_cause,
+        "{words}: {outcome:?}"
+    );
 }
 
 /// Commits an entry whose result depends on the wrong value, and checks that member 0 is blamed for it.
@@ -99,7 +104,7 @@ fn diverged_member_reports_first_differing_entry_and_stops_serving() {
 
     retry_etcdctl(&cluster, 1, &["alarm", "disarm"]);
     cluster.etcdctl_ok_on(1, &["put", "after", "disarm"]);
-    assert_refused_as_diverged(&cluster, &["put", "k", "v"]);
+    assert_refused_as_diverged(&cluster, "put k v");
     assert_eq!(get_page(&cluster, 0, "/readyz/data_corruption").status, 503);
     assert_eq!(get_page(&cluster, 1, "/readyz/data_corruption").status, 200);
     let request = b"POST /dashboard/api/keys HTTP/1.0\r\nHost: localhost\r\nX-Kvorum-Dashboard: 1\r\nContent-Length: 2\r\n\r\n{}";
@@ -111,6 +116,33 @@ fn diverged_member_reports_first_differing_entry_and_stops_serving() {
         assert!(cluster.etcdctl_ok(&["get", "k"]).contains(GENUINE));
         cluster.etcdctl_ok(&["put", "after", "failover"]);
     }
+}
+
+#[test]
+fn commands_on_a_diverged_member_end_and_name_the_cause() {
+    let Some(cluster) = &start_with_latent_corruption(Kvorum) else {
+        return;
+    };
+    trigger_and_verify_divergence(cluster);
+    thread::scope(|scope| {
+        for command in [
+            "get k",
+            "get k --stream",
+            "watch k",
+            "lease keep-alive 1",
+            "lease keep-alive --once 1",
+            "lock l",
+            "elect -l e",
+            "export k",
+            "history k",
+            "snapshot save first",
+        ] {
+            let words = format!("{command} --command-timeout=5s");
+            scope.spawn(move || assert_refused_as_diverged(cluster, &words));
+        }
+        // Without a timeout, it keeps waiting for a member that only needs long to prepare the snapshot.
+        assert_refused_as_diverged(cluster, "snapshot save second");
+    });
 }
 
 #[test]
@@ -127,7 +159,7 @@ fn diverged_member_serves_again_only_after_a_repair() {
     };
     trigger_and_verify_divergence(&cluster);
     cluster.restart(0);
-    assert_refused_as_diverged(&cluster, &["get", "k", "--consistency=s"]);
+    assert_refused_as_diverged(&cluster, "get k --consistency=s");
     cluster.add_flags(0, &["--kvorum-repair=true"]);
     cluster.restart(0);
     assert!(cluster.etcdctl_ok_on(0, &["get", "k"]).contains(GENUINE));

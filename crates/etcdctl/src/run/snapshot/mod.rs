@@ -46,20 +46,16 @@ pub(crate) async fn save(mut line: ParsedArgs) -> Result<(), CommandError> {
         .map_err(failure::connection_failure)?;
     let mut stop = ShutdownSignal::new()?;
     let target = SnapshotDestination::resolve_path(input::bytes_to_path(&name))?;
-    let saving = save_to_target(&settings, &client, endpoint, &target);
+    let saving = async { Ok(save_to_target(&settings, &client, endpoint, &target).await) };
     // A download may take hours, so only a timeout that the user chose limits the whole of it.
     let limit = settings.explicit_command_timeout();
+    let limited = limit.map_or(client.clone(), |it| client.with_timeout(it));
     let saved = tokio::select! {
         biased;
-        saved = saving => saved,
-        () = tokio::time::sleep(limit.unwrap_or_default()), if limit.is_some() => {
-            failure::log_timeout_details(&Error::DeadlineExceeded {
-                method: SNAPSHOT_METHOD,
-                endpoints: endpoint.clone(),
-                reason: client.connection_error(),
-            });
-            Err(snapshot_save_error("could not write snapshot: context deadline exceeded"))
-        }
+        saved = limited.within_timeout(SNAPSHOT_METHOD, saving) => saved.unwrap_or_else(|error| {
+            failure::log_timeout_details(&error);
+            Err(snapshot_save_error(format!("could not write snapshot: {error}")))
+        }),
         () = stop.wait_for_signal() => Err(snapshot_save_error("interrupted; no snapshot was saved")),
     };
     let version = saved?;
@@ -153,7 +149,7 @@ async fn save_to_target(
 }
 
 /// Kvorum sizes a snapshot before its first byte, which takes 2.6 s for five million keys. So this waits for
-/// as long as the member answers other calls.
+/// as long as the member answers other calls, and does not refuse this one.
 async fn open_snapshot(settings: &GlobalSettings, client: &Client) -> Result<Snapshot, Error> {
     let mut first = std::pin::pin!(client.snapshot());
     let probe = client.with_timeout(settings.connect_timeout());
