@@ -389,17 +389,18 @@ impl Client {
         }
     }
 
-    /// Opens a server stream and waits for its first response, if any. Retrying is safe until then, because
+    /// Like [`Self::open_stream`], but waits for the first response, if any. Retrying is safe until then, because
     /// the caller has received nothing.
-    pub(crate) async fn open_server_stream<A: Message + Default>(
+    pub(crate) async fn open_and_receive_first<A: Message + Default>(
         &self,
         path: &'static str,
         retry: RetryPolicy,
         request: &impl Message,
+        last: bool,
     ) -> Result<(GrpcCall, Option<A>), Error> {
         let mut refreshes = 0;
         loop {
-            let mut call = self.open_stream(path, request, true).await?;
+            let mut call = self.open_stream(path, request, last).await?;
             let status = match call.receive::<A>().await {
                 Ok(first) => return Ok((call, first)),
                 Err(failure) => failure.into_status(),

@@ -90,10 +90,11 @@ impl Client {
     }
 
     async fn merge_streamed_range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        let opening = self.open_server_stream::<RangeStreamResponse>(
+        let opening = self.open_and_receive_first::<RangeStreamResponse>(
             RANGE_STREAM,
             RetryPolicy::AtMostOnce,
             request,
+            true,
         );
         let (mut stream, mut next) = opening.await?;
         let mut merged = RangeResponse::default();

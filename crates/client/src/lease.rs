@@ -10,7 +10,7 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::ids::LeaseId;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::client::{Client, TOKEN_REFRESHES_MAX};
+use crate::client::{Client, RetryPolicy};
 use crate::connection::GrpcCall;
 use crate::error::{Code, Error, Status};
 
@@ -84,45 +84,21 @@ impl Client {
         &self,
         lease: LeaseId,
     ) -> Result<LeaseKeepAliveResponse, Error> {
-        self.within_timeout(KEEP_ALIVE, self.renew_lease_with_retries(lease))
-            .await
-    }
-
-    async fn renew_lease_with_retries(
-        &self,
-        lease: LeaseId,
-    ) -> Result<LeaseKeepAliveResponse, Error> {
-        let mut refreshes = 0;
-        loop {
-            let mut stream = self
-                .open_bidi_stream(KEEP_ALIVE, &LeaseKeepAliveRequest { id: lease.0 })
-                .await?;
-            match stream.receive::<LeaseKeepAliveResponse>().await {
-                Ok(Some(response)) if response.ttl > 0 => return Ok(response),
-                Ok(Some(_)) => {
-                    let text = "etcdserver: requested lease not found";
-                    return Err(Status::new(Code::NOT_FOUND, text).into());
-                }
-                Ok(None) => {
-                    return Err(Error::Protocol(
-                        "lease keep-alive stream closed without a response",
-                    ));
-                }
-                Err(failure) => {
-                    let status = failure.into_status();
-                    let used = stream.token.as_ref();
-                    if status.code != Code::UNAVAILABLE {
-                        refreshes += 1;
-                        if refreshes > TOKEN_REFRESHES_MAX
-                            || !self.should_retry_with_new_token(used, &status).await
-                        {
-                            return Err(status.into());
-                        }
-                    }
-                    self.pool.record_refusal(status);
-                    tokio::time::sleep(RECONNECT_DELAY).await;
-                }
+        let request = LeaseKeepAliveRequest { id: lease.0 };
+        // As in etcd's client, the stream stays open until the response has come.
+        let renewal =
+            self.open_and_receive_first(KEEP_ALIVE, RetryPolicy::Repeatable, &request, false);
+        let (_, first): (_, Option<LeaseKeepAliveResponse>) =
+            self.within_timeout(KEEP_ALIVE, renewal).await?;
+        match first {
+            Some(response) if response.ttl > 0 => Ok(response),
+            Some(_) => {
+                let text = "etcdserver: requested lease not found";
+                Err(Status::new(Code::NOT_FOUND, text).into())
             }
+            None => Err(Error::Protocol(
+                "lease keep-alive stream closed without a response",
+            )),
         }
     }
 

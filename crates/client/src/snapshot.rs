@@ -29,10 +29,11 @@ impl Client {
     /// The server rejects the request, or [`Error::DeadlineExceeded`]. The call is retried
     /// while the server is unavailable.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
-        let opening = self.open_server_stream::<SnapshotResponse>(
+        let opening = self.open_and_receive_first::<SnapshotResponse>(
             SNAPSHOT,
             RetryPolicy::Repeatable,
             &SnapshotRequest {},
+            true,
         );
         let (stream, first) = self.within_timeout(SNAPSHOT, opening).await?;
         let head = first.as_ref();
