@@ -63,7 +63,7 @@ fn stderr_is_terminal() -> bool {
 }
 
 /// Hints for the user, keyed by a substring of the connection error.
-const CONNECTION_ERROR_HINTS: [(&str, &str); 13] = [
+const CONNECTION_ERROR_HINTS: [(&str, &str); 14] = [
     (
         "proxyconnect",
         "Check the proxy in HTTPS_PROXY, or add the endpoint's host to NO_PROXY.",
@@ -108,6 +108,10 @@ const CONNECTION_ERROR_HINTS: [(&str, &str); 13] = [
     (
         "no response",
         "The server may be frozen, overloaded, at its open file limit, or waiting to start, join or restore; see its log.\n--dial-timeout sets how long to wait.",
+    ),
+    (
+        "no connection available",
+        "The member is starting or cannot serve; see `status`.",
     ),
     (
         "server preface",
@@ -228,6 +232,10 @@ mod tests {
         assert_hint_contains(
             Some("node:1: x509: certificate signed by unknown authority"),
             "--cacert",
+        );
+        assert_hint_contains(
+            Some("node:1: there is no connection available"),
+            "is starting",
         );
         assert_hint_contains(Some("node:1: something new"), "something new");
     }
