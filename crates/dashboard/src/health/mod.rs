@@ -224,10 +224,9 @@ impl ClusterHealthMonitor {
                     age: since.elapsed().as_secs_f32(),
                     is_confirmed: false,
                 }),
-                versions: versions
-                    .get(id)
-                    .and_then(MemberReportResult::report_if_reachable)
-                    .cloned(),
+                // This report is older, and a member that is down may have been upgraded since.
+                versions: (versions.get(id).filter(|_| result.failure.is_none()))
+                    .and_then(|it| it.report_if_reachable().cloned()),
                 ..MemberFacts::default()
             };
             if with_names {

@@ -54,6 +54,12 @@ fn status_says_which_member_may_stop(subject: ServerUnderTest) {
     assert_eq!(run(&mut etcdctl(&with_stranger, "status")).code, Some(1));
 
     cluster.kill(2);
+    // It may come back with another release, so a remembered one would mislead.
+    let lost = cluster.poll_until("n0 to miss n2", || {
+        let json: Value = serde_json::from_str(&run(&mut status("-w json")).stdout).ok()?;
+        Some(json["members"][2].clone()).filter(|it| it["size_bytes"].is_null())
+    });
+    assert!(lost["name"] == "n2" && lost["release"].is_null(), "{lost}");
     succeed(&mut status("--wait --can-stop n2"));
     let refused = run(&mut status("--can-stop n1"));
     assert!(
