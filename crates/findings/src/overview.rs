@@ -89,6 +89,8 @@ impl Overview {
     pub fn new(cluster: &ClusterFacts, goal: Option<u64>) -> Self {
         let leaders = own_answers(cluster).filter(|it| it.leader == Some(it.member));
         let leader = leaders.max_by_key(|it| it.term);
+        // A leader that does not answer this tool may still lead.
+        let leader_id = leader.map(|it| it.member).or(cluster.own.leader);
         let findings = examine(cluster);
         let describe = |member: &MemberFacts| {
             let answer = own_answers(cluster).find(|it| it.member == member.id);
@@ -107,7 +109,7 @@ impl Overview {
                     _ if cluster.lacks_member_list => Role::Unknown,
                     true if cluster.is_replica(member) => Role::Replica,
                     true => Role::Learner,
-                    false if leader.is_some_and(|it| it.member == member.id) => Role::Leader,
+                    false if leader_id == Some(member.id) => Role::Leader,
                     false => Role::Follower,
                 },
                 health: found.unwrap_or(answered),
@@ -383,6 +385,16 @@ mod tests {
             endpoint.leader = None;
         }
         assert!(!Overview::new(&cluster, None).may_have_quorum());
+    }
+
+    #[test]
+    fn silent_leader_keeps_its_role_while_its_peers_follow_it() {
+        let mut cluster = healthy();
+        cluster.endpoints.remove(0);
+        let role = |cluster: &ClusterFacts| Overview::new(cluster, None).members[0].role;
+        assert_eq!(role(&cluster), super::Role::Leader);
+        cluster.own.leader = None;
+        assert_eq!(role(&cluster), super::Role::Follower);
     }
 
     #[test]

@@ -286,31 +286,44 @@ fn waits_for_catch_up(cluster: &ClusterFacts) -> bool {
     current.count() < cluster.quorum() && up().count() >= cluster.quorum()
 }
 
-pub(super) fn behind(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
-    let lag = lasting_lag(cluster, member)?;
-    // The others have findings of their own.
-    let is_following = member
-        .live
-        .as_ref()
-        .is_some_and(|it| it.leader.is_some() && !it.is_disk_stalled)
+/// The lasting lag of a member that follows the leader. The others have findings of their own.
+fn follower_lag(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Seconds> {
+    let is_following = member.has_leader()
+        && !member.live.as_ref()?.is_disk_stalled
         && member.failure.is_none()
         && member.stepped_aside().is_none()
         && !member.upkeep().is_some_and(|it| it.is_joining);
-    is_following.then(|| {
-        let remedy = text!(
+    lasting_lag(cluster, member).filter(|_| is_following)
+}
+
+pub(super) fn behind(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    let lag = follower_lag(cluster, member)?;
+    let leader = cluster.member(cluster.own.leader?)?;
+    let lagging = cluster.voters().filter_map(|it| follower_lag(cluster, it));
+    // What they share is the leader. They are a majority, so one of them has every committed entry.
+    let remedy = match lagging.count() >= cluster.quorum() {
+        true => text!(
+            "Most voters are behind, so the link of the leader {leader} may be saturated. End the heavy traffic, or stop \
+             {leader} until the others have elected a new one. That loses no write, although `status --can-stop` refuses it.",
+            "多数投票成员都已落后，领导者 {leader} 的链路可能已饱和。请终止大流量，或停止 {leader}，直到其他成员选出新的领导者。尽管 `status --can-stop` 会拒绝，这样做不会丢失写入。"
+        ),
+        false => text!(
             "Stop no other member until it has caught up. If it does not, its link or disk is slower than the writes.",
             "在它追上之前，请勿停止其他成员。如果一直追不上，说明其网络或磁盘慢于写入速度。"
+        ),
+    };
+    if !member.is_learner && waits_for_catch_up(cluster) {
+        let summary = text!(
+            "Writes wait for {member}, which is {lag} behind the leader.",
+            "写入正在等待 {member}，它落后领导者 {lag:#}。"
         );
-        if !member.is_learner && waits_for_catch_up(cluster) {
-            let summary = text!(
-                "Writes wait for {member}, which is {lag} behind the leader.",
-                "写入正在等待 {member}，它落后领导者 {lag:#}。"
-            );
-            return Finding::new(Fail, summary, remedy).with_health(Health::Behind);
-        }
-        let summary = text!("{member} is {lag} behind the leader.", "{member} 落后领导者 {lag:#}。");
-        Finding::new(Warn, summary, remedy)
-    })
+        return Some(Finding::new(Fail, summary, remedy).with_health(Health::Behind));
+    }
+    let summary = text!(
+        "{member} is {lag} behind the leader.",
+        "{member} 落后领导者 {lag:#}。"
+    );
+    Some(Finding::new(Warn, summary, remedy))
 }
 
 pub(super) fn unstable(cluster: &ClusterFacts) -> Option<Finding> {
