@@ -308,8 +308,9 @@ pub(super) fn behind(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Fin
             "多数投票成员都已落后，领导者 {leader} 的链路可能已饱和。请终止大流量，或停止 {leader}，直到其他成员选出新的领导者。尽管 `status --can-stop` 会拒绝，这样做不会丢失写入。"
         ),
         false => text!(
-            "Stop no other member until it has caught up. If it does not, its link or disk is slower than the writes.",
-            "在它追上之前，请勿停止其他成员。如果一直追不上，说明其网络或磁盘慢于写入速度。"
+            "Stop no other member until it has caught up. If it does not, its disk, its link or the leader's link is too slow. \
+             Look for heavy traffic at both members.",
+            "在它追上之前，请勿停止其他成员。如果一直追不上，说明其磁盘、其链路或领导者的链路太慢。请检查这两个成员上是否有大流量。"
         ),
     };
     if !member.is_learner && waits_for_catch_up(cluster) {

@@ -127,13 +127,15 @@ pub(super) fn stalled_disk(_: &ClusterFacts, member: &MemberFacts) -> Option<Fin
 /// Blames slow commits on the disk or network of the slowest member of the fastest majority, which is the
 /// one that writes wait for.
 pub(super) fn slow_writes(cluster: &ClusterFacts) -> Option<Finding> {
-    let leader = &cluster
-        .leader_report()
-        .filter(|live| live.slow_for >= SLOW_SECONDS)?
-        .latency;
-    let follower = |id| leader.followers.iter().find(|it| it.id == id);
+    let leader = (cluster.leader_report()).filter(|live| live.slow_for >= SLOW_SECONDS)?;
+    let follower = |id| leader.latency.followers.iter().find(|it| it.id == id);
+    // A disk that has no sample, and has not stalled, got nothing to write.
+    let disk_latency = |live: &MemberStatusReport| match live.is_disk_stalled {
+        true => f32::MAX,
+        false => live.latency.disk.unwrap_or(0.0),
+    };
     let wait = |id| match Some(id) == cluster.own.leader {
-        true => leader.disk.unwrap_or(f32::MAX),
+        true => disk_latency(leader),
         false => follower(id).and_then(|it| it.append).unwrap_or(f32::MAX),
     };
     let mut voters: Vec<_> = cluster.voters().collect();
@@ -145,11 +147,11 @@ pub(super) fn slow_writes(cluster: &ClusterFacts) -> Option<Finding> {
     }
     // Prefer the disk latency that the member reports. Otherwise estimate it as append latency minus
     // heartbeat latency.
-    let measured = member.live.as_ref().and_then(|live| live.latency.disk);
+    let report = member.live.as_ref().filter(|_| !member.is_partial);
     let network = follower(member.id)
         .and_then(|it| it.heartbeat)
         .unwrap_or(0.0);
-    let disk = measured.unwrap_or(wait(member.id) - network);
+    let disk = report.map_or(wait(member.id) - network, disk_latency);
     // An append may wait for the follower's disk write in progress and then for its own.
     let (summary, remedy) = match disk >= wait(member.id) / 3.0 {
         true => (
@@ -168,8 +170,8 @@ pub(super) fn slow_writes(cluster: &ClusterFacts) -> Option<Finding> {
                 "缓慢：写入在等待通往 {member} 的网络。"
             ),
             text!(
-                "Check that link for packet loss and congestion.",
-                "请检查该链路是否丢包或拥塞。"
+                "Check for packet loss and congestion at both ends: there and at the leader.",
+                "请检查链路两端（该成员与领导者）是否丢包或拥塞。"
             ),
         ),
     };
