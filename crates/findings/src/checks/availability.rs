@@ -304,8 +304,8 @@ pub(super) fn behind(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Fin
     let remedy = match lagging.count() >= cluster.quorum() {
         true => text!(
             "Most voters are behind, so the link of the leader {leader} may be saturated. End the heavy traffic, or stop \
-             {leader} until the others have elected a new one. That loses no write, although `status --can-stop` refuses it.",
-            "多数投票成员都已落后，领导者 {leader} 的链路可能已饱和。请终止大流量，或停止 {leader}，直到其他成员选出新的领导者。尽管 `status --can-stop` 会拒绝，这样做不会丢失写入。"
+             {leader} until the others have elected a new one. That loses no acknowledged write, although `status --can-stop` refuses it.",
+            "多数投票成员都已落后，领导者 {leader} 的链路可能已饱和。请终止大流量，或停止 {leader}，直到其他成员选出新的领导者。尽管 `status --can-stop` 会拒绝，这样做不会丢失已确认的写入。"
         ),
         false => text!(
             "Stop no other member until it has caught up. If it does not, its disk, its link or the leader's link is too slow. \
