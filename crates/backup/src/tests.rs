@@ -368,7 +368,7 @@ fn named_chain_that_ends_early_gets_a_warning() {
 }
 
 #[test]
-fn other_history_must_lead_in_revision_and_time_to_cause_a_warning() {
+fn no_warning_unless_other_history_is_newer_by_revision_and_time() {
     let (backup, [_, real, _, _, _, other]) = three_histories();
     for (revision, time) in [(70, WallTime(25_000)), (25, WallTime(70_000))] {
         let mut catalog = backup.0.clone();

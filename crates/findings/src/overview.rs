@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_leader_keeps_its_role_while_its_peers_follow_it() {
+    fn unreachable_leader_is_still_shown_as_leader() {
         let mut cluster = healthy();
         cluster.endpoints.remove(0);
         let role = |cluster: &ClusterFacts| Overview::new(cluster, None).members[0].role;

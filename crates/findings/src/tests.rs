@@ -377,7 +377,7 @@ fn cut_link_remedy_points_to_silent_peers_first() {
 }
 
 #[test]
-fn remedy_blames_the_leader_only_if_the_lagging_followers_can_elect_another() {
+fn doctor_suggests_stopping_the_leader_when_a_majority_lags() {
     let mut cluster = healthy_cluster();
     live(&mut cluster, 0).lags = [(id(1), 12.0), (id(2), 12.0)].into();
     let remedy = |cluster: &ClusterFacts| {

@@ -100,7 +100,7 @@ async fn refuse_once_and_fall_silent(listener: TcpListener) {
 }
 
 #[test]
-fn timeout_names_a_recent_refusal_but_not_an_old_one() {
+fn timeout_error_reports_only_recent_refusals() {
     let reason_after = async |limit| {
         let (listener, client) = listener_with_client().await;
         tokio::spawn(refuse_once_and_fall_silent(listener));

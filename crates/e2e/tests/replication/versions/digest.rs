@@ -119,7 +119,7 @@ fn diverged_member_reports_first_differing_entry_and_stops_serving() {
 }
 
 #[test]
-fn commands_on_a_diverged_member_end_and_name_the_cause() {
+fn commands_fail_with_a_clear_error_on_a_diverged_member() {
     let Some(cluster) = &start_with_latent_corruption(Kvorum) else {
         return;
     };
@@ -140,7 +140,7 @@ fn commands_on_a_diverged_member_end_and_name_the_cause() {
             let words = format!("{command} --command-timeout=5s");
             scope.spawn(move || assert_refused_as_diverged(cluster, &words));
         }
-        // Without a timeout, it keeps waiting for a member that only needs long to prepare the snapshot.
+        // Without a timeout, this command waits for a slow member. It must not mistake a refusal for slowness.
         assert_refused_as_diverged(cluster, "snapshot save second");
     });
 }
