@@ -330,7 +330,10 @@ const ALLOWED_EXTERNAL: &[(&str, &[&str])] = &[
         "kvorum-backup",
         &["bytes", "chrono", "crc32c", "prost", "thiserror", "tracing"],
     ),
-    ("kvorum-proto", &["percent-encoding", "bytes", "prost"]),
+    (
+        "kvorum-proto",
+        &["percent-encoding", "bytes", "idna", "prost"],
+    ),
     (
         "kvorum-v2-store",
         &["bytes", "chrono", "prost", "serde", "serde_json"],
