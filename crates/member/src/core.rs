@@ -130,7 +130,6 @@ pub struct ReplayProgress {
 }
 
 /// All state machines of one member; see the module documentation.
-#[derive(Debug)]
 pub struct Core {
     consensus: Consensus,
     log: wal::WriteAheadLog,

@@ -34,11 +34,9 @@ pub(super) fn member_list(api: &Arc<GrpcApi>, turn: &mut Turn, message: Bytes, r
 
 pub(super) fn member_add(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
     let request: MemberAddRequest = decode_or_reject!(message, reply);
-    let urls = match reconfigure::validate_and_normalize_urls(&request.peer_ur_ls) {
-        Ok(urls) => urls,
-        Err(error) => return reply.send(Err(to_grpc_status(error))),
-    };
+    let urls = reconfigure::validate_and_normalize_urls(&request.peer_ur_ls);
     api.respond_from_task(reply, |member| async move {
+        let urls = urls.map_err(to_grpc_status)?;
         let outcome = reconfigure::add_member(&member, urls, request.is_learner).await;
         let (added, members) = outcome.map_err(to_grpc_status)?;
         ok_response(&MemberAddResponse {
@@ -63,11 +61,9 @@ pub(super) fn member_remove(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink
 pub(super) fn member_update(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
     let request: MemberUpdateRequest = decode_or_reject!(message, reply);
     // etcd commits invalid peer URLs here, and its peers then crash on them.
-    let urls = match reconfigure::validate_and_normalize_urls(&request.peer_ur_ls) {
-        Ok(urls) => urls,
-        Err(error) => return reply.send(Err(to_grpc_status(error))),
-    };
+    let urls = reconfigure::validate_and_normalize_urls(&request.peer_ur_ls);
     api.respond_from_task(reply, |member| async move {
+        let urls = urls.map_err(to_grpc_status)?;
         let id = MemberId(request.id);
         let outcome = reconfigure::update_peer_urls(&member, id, urls).await;
         ok_response(&MemberUpdateResponse {

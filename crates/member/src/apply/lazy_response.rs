@@ -6,7 +6,6 @@
 use bytes::{Bytes, BytesMut};
 use kvorum_mvcc::range::{LazyRangeReply, PendingRange, RangeReplyChunks};
 use kvorum_mvcc::{KvRecord, RangeReply, StoreReadError};
-use kvorum_proto::FieldBuffer;
 use kvorum_proto::etcdserverpb::ResponseHeader;
 use kvorum_storage::segment::SegmentDamage;
 
@@ -173,9 +172,7 @@ impl PartSink {
 }
 
 fn length_prefix(field: u32, length: usize) -> Bytes {
-    let mut prefix = FieldBuffer::default();
-    prefix.put_length_prefix(field, length);
-    Bytes::copy_from_slice(&prefix)
+    Bytes::copy_from_slice(&super::wire::length_prefix(field, length))
 }
 
 impl ProtoSink for PartSink {

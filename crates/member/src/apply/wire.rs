@@ -94,12 +94,10 @@ impl ProtoSink for ByteCounter {
 
 pub(super) struct BufferSink<'a, B>(pub(super) &'a mut B);
 
-impl<B: BufMut> BufferSink<'_, B> {
-    fn write_length_prefix(&mut self, field: u32, length: usize) {
-        let mut prefix = FieldBuffer::default();
-        prefix.put_length_prefix(field, length);
-        self.0.put_slice(&prefix);
-    }
+pub(super) fn length_prefix(field: u32, length: usize) -> FieldBuffer {
+    let mut prefix = FieldBuffer::default();
+    prefix.put_length_prefix(field, length);
+    prefix
 }
 
 impl<B: BufMut> ProtoSink for BufferSink<'_, B> {
@@ -110,12 +108,13 @@ impl<B: BufMut> ProtoSink for BufferSink<'_, B> {
     }
 
     fn write_bytes_field(&mut self, field: u32, bytes: &[u8]) {
-        self.write_length_prefix(field, bytes.len());
+        self.0.put_slice(&length_prefix(field, bytes.len()));
         self.0.put_slice(bytes);
     }
 
     fn write_message_field(&mut self, field: u32, message: &impl NestedMessage) {
-        self.write_length_prefix(field, ByteCounter::measure(message));
+        self.0
+            .put_slice(&length_prefix(field, ByteCounter::measure(message)));
         message.write_fields(self);
     }
 
