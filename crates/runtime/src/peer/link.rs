@@ -3,11 +3,10 @@
 //! A message takes the first available route: the append stream (appends only), the message stream, or the
 //! pipeline. Outgoing streams are opened by the peer, so a peer that is down has none.
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvorum_member::{consensus, core};
 use kvorum_proto::ids::MemberId;
@@ -15,11 +14,13 @@ use kvorum_proto::raftpb;
 use kvorum_threads::Mutex;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::dialing::PeerUrlPicker;
 use super::outbox::{
     OUTBOX_BYTES_MAX, OutboundStreamBody, OutboxPushError, PeerOutbox, PendingFlush,
+    QueuedMessages, UNSENT_AGE_MAX,
 };
 use super::status::PeerReachabilityTracker;
 use super::wire::StreamKind;
@@ -37,14 +38,6 @@ fn inbound_bytes_max(local: &LocalMemberContext) -> usize {
 
 /// Charged against [`INBOUND_BYTES_MAX`] per message, in addition to its entries.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
-
-/// How long a proposal may wait for a connection to the peer. Shorter than the request timeout, so that it is
-/// not sent after the client has given up.
-const UNSENT_AGE_MAX: Duration = Duration::from_secs(5);
-
-/// Proposals that could not be forwarded because the peer had no connection, each with the time of the
-/// attempt.
-type UnsentProposals = VecDeque<(Instant, Box<raftpb::Message>)>;
 
 /// A connection and its URL. If a request on it fails, the peer's next URL is tried: this one may accept connections
 /// without leading to the peer.
@@ -66,8 +59,8 @@ pub(super) struct PeerLink {
     pub(super) sent_failures: Arc<Counter>,
     local: Arc<LocalMemberContext>,
     streams: [Mutex<Option<PeerOutbox>>; 2],
-    /// Lock order: the message stream first, then this queue of unsent proposals.
-    unsent: Mutex<UnsentProposals>,
+    /// Proposals that could not be forwarded because the peer had no connection. Lock the message stream first.
+    unsent: Mutex<QueuedMessages>,
     pipeline: mpsc::Sender<Box<raftpb::Message>>,
     inbound_stream_count: AtomicUsize,
     inbound_capacity: Arc<Semaphore>,
@@ -193,8 +186,9 @@ impl PeerLink {
             // Raft repeats a dropped append, but a dropped proposal fails its request.
             StreamKind::Messages => OUTBOX_BYTES_MAX,
         };
-        let (outbox, body) =
-            PeerOutbox::new(kind, heartbeat, bytes_max, Arc::clone(&self.sent_bytes));
+        let (sent_bytes, local) = (Arc::clone(&self.sent_bytes), Arc::clone(&self.local));
+        let leads = move |term| local.published.is_leader() && local.published.term() == term;
+        let (outbox, body) = PeerOutbox::new(kind, heartbeat, bytes_max, sent_bytes, leads);
         let mut slot = self.lock_outbox(kind);
         if kind == StreamKind::Messages {
             for (since, message) in std::mem::take(&mut *self.unsent.lock()) {

@@ -10,6 +10,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_proto::ids::Term;
 use kvorum_proto::raftpb;
 use kvorum_threads::Mutex;
 use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval, sleep};
@@ -25,6 +26,13 @@ const QUEUED_MESSAGES_MAX: usize = 4096;
 /// The default limit on the bytes of log entries queued per stream.
 pub const OUTBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
 
+/// How long a proposal may wait for a connection to the peer, or in its queue. Shorter than the request timeout, so that
+/// it is not sent after the client has given up.
+pub(super) const UNSENT_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Messages with the time at which they were queued.
+pub(super) type QueuedMessages = VecDeque<(Instant, Box<raftpb::Message>)>;
+
 /// A chunk of the Raft stream's HTTP body is sent once it reaches this size.
 const CHUNK_BYTES: usize = 256 * 1024;
 
@@ -34,7 +42,7 @@ pub(super) struct PeerOutbox(Arc<Mutex<OutboxQueue>>);
 
 #[derive(Debug, Default)]
 struct OutboxQueue {
-    messages: VecDeque<Box<raftpb::Message>>,
+    messages: QueuedMessages,
     bytes: usize,
     bytes_max: usize,
     notices: CommitNoticeHolder,
@@ -46,7 +54,7 @@ struct OutboxQueue {
 impl OutboxQueue {
     /// Extends the burst of appends if entries are about to be sent, and ends it when `timer` fires.
     fn track_burst(&mut self, mut timer: Pin<&mut Sleep>, cx: &mut Context<'_>) {
-        if self.messages.iter().any(|it| !it.entries.is_empty()) {
+        if self.messages.iter().any(|(_, it)| !it.entries.is_empty()) {
             self.notices.on_entries_sent(Instant::now());
         }
         let Some(deadline) = self.notices.deadline() else {
@@ -56,7 +64,8 @@ impl OutboxQueue {
             timer.as_mut().reset(deadline);
         }
         if timer.poll(cx).is_ready() {
-            self.messages.extend(self.notices.end_burst());
+            let notice = self.notices.end_burst();
+            self.messages.extend(notice.map(|it| (deadline, it)));
         }
     }
 }
@@ -90,12 +99,13 @@ impl Drop for PendingFlush {
 
 impl PeerOutbox {
     /// Creates a message queue and the HTTP body that drains it. The body emits a link heartbeat every
-    /// `heartbeat`.
+    /// `heartbeat`, and asks `leads` whether this member leads a term.
     pub(super) fn new(
         kind: StreamKind,
         heartbeat: Duration,
         bytes_max: usize,
         sent_bytes: Arc<Counter>,
+        leads: impl Fn(Term) -> bool + Send + Sync + 'static,
     ) -> (Self, OutboundStreamBody) {
         let outbox = Self(Arc::default());
         outbox.0.lock().bytes_max = bytes_max;
@@ -110,6 +120,7 @@ impl PeerOutbox {
             ticks,
             burst_timer: Box::pin(sleep(Duration::ZERO)),
             sent_bytes,
+            leads: Box::new(leads),
         };
         (outbox, body)
     }
@@ -137,7 +148,7 @@ impl PeerOutbox {
             return Ok(PendingFlush::default());
         };
         queue.bytes += entry_data_bytes(&message);
-        queue.messages.push_back(message);
+        queue.messages.push_back((Instant::now(), message));
         Ok(PendingFlush {
             task: queue.reader.take(),
             flusher: queue.flusher.clone(),
@@ -148,7 +159,7 @@ impl PeerOutbox {
     pub(super) fn release_commit_notices(&self) {
         let mut queue = self.0.lock();
         if let Some(notice) = queue.notices.end_burst() {
-            queue.messages.push_back(notice);
+            queue.messages.push_back((Instant::now(), notice));
             let reader = queue.reader.take();
             drop(queue);
             reader.into_iter().for_each(Waker::wake);
@@ -186,11 +197,12 @@ pub(super) struct OutboundStreamBody {
     kind: StreamKind,
     encoder: RaftStreamEncoder,
     /// Messages that were dequeued but not yet encoded.
-    dequeued: VecDeque<Box<raftpb::Message>>,
+    dequeued: QueuedMessages,
     ticks: Interval,
     /// Fires when a held commit notice is due.
     burst_timer: Pin<Box<Sleep>>,
     sent_bytes: Arc<Counter>,
+    leads: Box<dyn Fn(Term) -> bool + Send + Sync>,
 }
 
 impl BodyChunkSource for OutboundStreamBody {
@@ -223,9 +235,16 @@ impl BodyChunkSource for OutboundStreamBody {
         }
         // Encode the messages outside the lock: the core thread must not wait for it.
         while chunk.len() < CHUNK_BYTES
-            && let Some(message) = self.dequeued.pop_front()
+            && let Some((since, message)) = self.dequeued.pop_front()
         {
-            self.encoder.encode_message(&message, &mut chunk);
+            // On a saturated link, such a backlog would hold up votes and new entries for minutes.
+            let may_expire = match message.r#type() {
+                raftpb::MessageType::MsgApp => !(self.leads)(Term(message.term())),
+                kind => kind == raftpb::MessageType::MsgProp,
+            };
+            if !may_expire || since.elapsed() < UNSENT_AGE_MAX {
+                self.encoder.encode_message(&message, &mut chunk);
+            }
         }
         self.sent_bytes.add(chunk.len() as u64);
         Poll::Ready(Some(chunk.into()))
@@ -243,10 +262,13 @@ mod tests {
     use std::future::poll_fn;
     use std::time::Duration;
 
+    use kvorum_proto::ids::Term;
     use kvorum_proto::raftpb;
     use tokio::time::{Instant, timeout};
 
-    use super::{OUTBOX_BYTES_MAX, OutboxPushError, PeerOutbox, QUEUED_MESSAGES_MAX};
+    use super::{
+        OUTBOX_BYTES_MAX, OutboxPushError, PeerOutbox, QUEUED_MESSAGES_MAX, UNSENT_AGE_MAX,
+    };
     use crate::peer::wire::{Frame, RaftStreamDecoder, StreamKind};
     use kvorum_transport::BodyChunkSource as _;
 
@@ -266,6 +288,7 @@ mod tests {
             Duration::from_secs(3600),
             OUTBOX_BYTES_MAX,
             Default::default(),
+            |_| true,
         );
         for index in 0..10 {
             outbox
@@ -291,6 +314,7 @@ mod tests {
             Duration::from_secs(3600),
             OUTBOX_BYTES_MAX,
             Default::default(),
+            |_| true,
         );
         for index in 0..QUEUED_MESSAGES_MAX as u64 {
             outbox
@@ -315,6 +339,7 @@ mod tests {
             Duration::from_secs(1),
             3,
             Default::default(),
+            |_| true,
         );
         let mut large = vote_message(0);
         large.entries.push(raftpb::Entry {
@@ -326,6 +351,37 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn old_proposals_and_old_appends_of_a_former_leader_are_dropped() {
+        use raftpb::MessageType::{MsgApp, MsgProp, MsgVote};
+        for (kind, term, age, is_sent) in [
+            (MsgProp, 0, UNSENT_AGE_MAX, false),
+            (MsgProp, 0, Duration::ZERO, true),
+            (MsgApp, 2, UNSENT_AGE_MAX, false),
+            (MsgApp, 2, Duration::ZERO, true),
+            (MsgApp, 3, UNSENT_AGE_MAX, true),
+            (MsgVote, 2, UNSENT_AGE_MAX, true),
+        ] {
+            let (outbox, mut body) = PeerOutbox::new(
+                StreamKind::Messages,
+                Duration::from_secs(3600),
+                OUTBOX_BYTES_MAX,
+                Default::default(),
+                |term| term == Term(3),
+            );
+            let message = Box::new(raftpb::Message {
+                r#type: Some(kind as i32),
+                term: Some(term),
+                ..raftpb::Message::default()
+            });
+            outbox.push(message).expect("queue should have capacity");
+            outbox.0.lock().messages[0].0 -= age;
+            let chunk = poll_fn(|cx| body.poll_chunk(cx)).await;
+            let chunk = chunk.expect("stream should be open");
+            assert_eq!(!chunk.is_empty(), is_sent, "{kind:?} {term} {age:?}");
+        }
+    }
+
+    #[tokio::test]
     async fn held_commit_notice_is_sent_when_no_append_follows() {
         for is_released in [false, true] {
             let (outbox, mut body) = PeerOutbox::new(
@@ -333,6 +389,7 @@ mod tests {
                 Duration::from_secs(3600),
                 OUTBOX_BYTES_MAX,
                 Default::default(),
+                |_| true,
             );
             // A released notice must not wait for the timer.
             let delay = Duration::from_secs(if is_released { 3600 } else { 0 });
