@@ -169,6 +169,19 @@ impl NamespaceHosts {
         }
     }
 
+    /// Like [`Self::throttle`], but excess packets are dropped, so that small messages are hardly delayed.
+    ///
+    /// # Panics
+    /// If `tc` fails.
+    pub fn throttle_with_short_queue(&self, from: usize, to: usize, kilobits_per_second: u32) {
+        self.throttle(from, to, kilobits_per_second);
+        let line = format!(
+            "qdisc add dev eth0 parent 1:{} tbf rate {kilobits_per_second}kbit burst 32kbit latency 200ms",
+            to + 1
+        );
+        assert!(self.run_tc_command(from, &line), "tc {line} failed");
+    }
+
     /// Ends all throttling.
     pub fn unthrottle(&self) {
         for index in 0..self.size {

@@ -377,19 +377,6 @@ fn cut_link_remedy_points_to_silent_peers_first() {
 }
 
 #[test]
-fn doctor_suggests_stopping_the_leader_when_a_majority_lags() {
-    let mut cluster = healthy_cluster();
-    live(&mut cluster, 0).lags = [(id(1), 12.0), (id(2), 12.0)].into();
-    let remedy = |cluster: &ClusterFacts| {
-        let found = examine(cluster).into_iter().find(|it| it.id == "behind");
-        found.expect("a lag").remedy.english
-    };
-    assert!(remedy(&cluster).contains("stop m0"), "{}", remedy(&cluster));
-    silence(&mut cluster, 1, 12.0);
-    assert!(remedy(&cluster).starts_with("Stop no other member"));
-}
-
-#[test]
 fn manual_lists_every_check() {
     let manual = include_str!("../../../docs/design/checks.md");
     for check in CHECKS {

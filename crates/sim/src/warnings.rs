@@ -44,6 +44,7 @@ pub(crate) enum Cause {
 /// A part of each line that has a cause.
 const CAUSES: &[(&str, Cause)] = &[
     ("since quorum is not active", Cause::SilentVoters),
+    ("link is too slow", Cause::SilentVoters),
     ("not enough healthy members", Cause::UnhealthyMembers),
     ("not been connected to all peers", Cause::UnhealthyMembers),
     ("disk is hung or much slower", Cause::SlowDisk),

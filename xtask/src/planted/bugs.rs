@@ -467,6 +467,21 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
+        name: "a leader with a saturated link stays",
+        file: "member/src/consensus/link_health.rs",
+        drill: Some("liveness"),
+        change: ("|_| is_full)", "|_| !BUG && is_full)"),
+    },
+    Bug {
+        name: "a leader takes hung disks for a saturated link",
+        file: "member/src/consensus/link_health.rs",
+        drill: Some("liveness"),
+        change: (
+            "self.troubled_at.contains_key",
+            "!BUG && self.troubled_at.contains_key",
+        ),
+    },
+    Bug {
         name: "a watch skips its first revision",
         file: "mvcc/src/watch/hub.rs",
         drill: None,

@@ -286,33 +286,19 @@ fn waits_for_catch_up(cluster: &ClusterFacts) -> bool {
     current.count() < cluster.quorum() && up().count() >= cluster.quorum()
 }
 
-/// The lasting lag of a member that follows the leader. The others have findings of their own.
-fn follower_lag(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Seconds> {
+pub(super) fn behind(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    // The others have findings of their own.
     let is_following = member.has_leader()
         && !member.live.as_ref()?.is_disk_stalled
         && member.failure.is_none()
         && member.stepped_aside().is_none()
         && !member.upkeep().is_some_and(|it| it.is_joining);
-    lasting_lag(cluster, member).filter(|_| is_following)
-}
-
-pub(super) fn behind(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
-    let lag = follower_lag(cluster, member)?;
-    let leader = cluster.member(cluster.own.leader?)?;
-    let lagging = cluster.voters().filter_map(|it| follower_lag(cluster, it));
-    // What they share is the leader. They are a majority, so one of them has every committed entry.
-    let remedy = match lagging.count() >= cluster.quorum() {
-        true => text!(
-            "Most voters are behind, so the link of the leader {leader} may be saturated. End the heavy traffic, or stop \
-             {leader} until the others have elected a new one. That loses no acknowledged write, although `status --can-stop` refuses it.",
-            "多数投票成员都已落后，领导者 {leader} 的链路可能已饱和。请终止大流量，或停止 {leader}，直到其他成员选出新的领导者。尽管 `status --can-stop` 会拒绝，这样做不会丢失已确认的写入。"
-        ),
-        false => text!(
-            "Stop no other member until it has caught up. If it does not, its disk, its link or the leader's link is too slow. \
-             Look for heavy traffic at both members.",
-            "在它追上之前，请勿停止其他成员。如果一直追不上，说明其磁盘、其链路或领导者的链路太慢。请检查这两个成员上是否有大流量。"
-        ),
-    };
+    let lag = lasting_lag(cluster, member).filter(|_| is_following)?;
+    let remedy = text!(
+        "Stop no other member until it has caught up. If it does not, its disk, its link or the leader's link is too slow. \
+         Look for heavy traffic at both members.",
+        "在它追上之前，请勿停止其他成员。如果一直追不上，说明其磁盘、其链路或领导者的链路太慢。请检查这两个成员上是否有大流量。"
+    );
     if !member.is_learner && waits_for_catch_up(cluster) {
         let summary = text!(
             "Writes wait for {member}, which is {lag} behind the leader.",

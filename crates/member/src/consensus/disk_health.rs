@@ -15,9 +15,9 @@ use super::{RaftConfig, RaftRole, RaftStatus};
 /// Election timeouts between two handovers by one member, unless its disk is [`DiskCondition::Bypassed`].
 const HANDOVER_PAUSE_ELECTIONS: u64 = 60;
 /// Election timeouts before a bypassed leader tries again. A failed attempt delays writes by one.
-const HANDOVER_RETRY_ELECTIONS: u64 = 3;
-/// Election timeouts for which a member gives up its leader priority after a handover because of a slow disk.
-const SLOW_PAUSE_ELECTIONS: u64 = 600;
+pub(super) const HANDOVER_RETRY_ELECTIONS: u64 = 3;
+/// Election timeouts for which a member gives up its leader priority after a handover because it was slow.
+pub(super) const SLOW_PAUSE_ELECTIONS: u64 = 600;
 /// A slow disk is judged over this many ticks.
 const SLOW_WINDOW_TICKS: u64 = 100;
 /// Fewer writes in a window could be a single stall.
@@ -126,6 +126,11 @@ impl DiskHealth {
     pub(super) fn are_commits_stalled(&self) -> bool {
         self.timeout_ticks > 0
             && self.uncommitted.1 / 2 >= self.timeout_ticks.max(self.election_ticks)
+    }
+
+    /// Whether the running write is so slow that it, and not the leader's link, may be why entries are overdue.
+    pub(super) fn delays_entries(&self) -> bool {
+        self.write.ticks > self.election_ticks / 2
     }
 
     /// A follower cannot tell whether its disk is still slow, so it does not ask for the leadership for a while.

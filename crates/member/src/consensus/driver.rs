@@ -29,6 +29,7 @@ use super::disk_health::DiskHealth;
 use super::fast_election::FastElection;
 use super::first_start::FirstStartGuard;
 use super::leader_priority::LeaderPreference;
+use super::link_health::LinkHealth;
 use super::memory::MemoryLog;
 use super::pending_appends::PendingAppends;
 use super::reads::PendingReads;
@@ -73,6 +74,7 @@ pub struct Consensus {
     has_diverged: bool,
     preference: LeaderPreference,
     disk: DiskHealth,
+    link: LinkHealth,
     shortage: ShortageRule,
     /// The member that was last asked to take over because this one cannot keep up.
     last_successor: Option<MemberId>,
@@ -282,6 +284,7 @@ impl Consensus {
             has_diverged: false,
             preference: LeaderPreference::default(),
             disk: DiskHealth::new(&config),
+            link: LinkHealth::default(),
             shortage: ShortageRule::new(config.election_ticks as u64),
             last_successor: None,
             leader_support: LeaderSupport::default(),
@@ -745,7 +748,8 @@ impl Consensus {
     }
 
     fn ticks_until_campaign(&self) -> usize {
-        let delay = usize::from(self.config.leader_priority == 0) * ARBITER_DELAY_TIMEOUTS;
+        let is_last = self.config.leader_priority == 0 || self.link.holds_back();
+        let delay = usize::from(is_last) * ARBITER_DELAY_TIMEOUTS;
         self.seeded_election_timeout() + delay * self.config.election_ticks
     }
 
@@ -775,12 +779,4 @@ fn election_timeout(seed: u64, member: MemberId, term: Term, ticks: usize) -> us
         hash ^= hash >> 31;
     }
     ticks + (hash % ticks as u64) as usize
-}
-
-impl std::fmt::Debug for Consensus {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Consensus")
-            .field("status", &self.status())
-            .finish_non_exhaustive()
-    }
 }

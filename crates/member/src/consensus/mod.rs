@@ -32,7 +32,7 @@
 //!
 //! When the leader's connections close ([`ConsensusInput::PeerDisconnected`]), the others start pre-votes one at a time without
 //! waiting for the election timeout; see `fast_election`. A leader that loses its quorum steps down, and one
-//! whose disk hangs (`disk_health`), that is full (`shortage`) or that is about to be removed hands over. `leader_priority` moves the leadership to a preferred member.
+//! whose disk hangs (`disk_health`), whose link is saturated (`link_health`), that is full (`shortage`) or that is about to be removed hands over. `leader_priority` moves the leadership to a preferred member.
 //! `submitted` reports the proposals that were lost with a leader.
 //!
 //! # Invariants
@@ -54,6 +54,7 @@ mod fast_election;
 mod first_start;
 pub mod fuzzing;
 mod leader_priority;
+mod link_health;
 mod link_probe;
 mod log_comparison;
 mod memory;

@@ -12,6 +12,7 @@ mod peer_reads;
 mod random_disks;
 mod render;
 mod replicas;
+mod saturated_leader;
 mod scripts;
 mod slow_links;
 

@@ -205,7 +205,7 @@ impl Simulation {
         }
     }
 
-    /// Delays one link, usually from the leader. Sometimes isolates the leader instead.
+    /// Delays one link, usually from the leader. Sometimes isolates the leader instead, or saturates its link.
     fn lag_link_or_isolate_leader(&mut self) {
         let places = self.nodes.len() as u64;
         let leader = self
@@ -223,6 +223,9 @@ impl Simulation {
         }
         let late = self.drill_state.random_millis(50, 1_800);
         let until = self.now + self.drill_state.random_millis(500, 5_000);
+        if Some(from) == leader && late < Duration::from_millis(150) {
+            return self.saturate_link(from);
+        }
         self.log_and_count_fault(from, "has a lagging link to one peer", "lagging links");
         self.log.write_line(self.now, || {
             format!(

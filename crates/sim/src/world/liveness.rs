@@ -11,7 +11,9 @@ use kvorum_member::core::Core;
 use kvorum_proto::ids::{LeaseId, Moment, RequestId, Term};
 
 use super::client::SimClient;
+use super::network::SATURATION_LENGTH;
 use super::node::NodeIndex;
+use super::traffic::REQUEST_TIMEOUT;
 use super::{FaultDrill, OperationId, Simulation};
 use crate::checkers::Violation;
 use crate::history::ClientRequest;
@@ -96,7 +98,7 @@ impl LivenessDrill<'_> {
         self.next_renewal = Some(self.world.now);
         while self.world.now < end {
             self.await_healthy_cluster()?;
-            match self.world.fault_rng.below(9) {
+            match self.world.fault_rng.below(11) {
                 0 => self.hang_one_disk(self.leader),
                 1 => self.hang_one_disk(self.follower(1)),
                 2 => self.hang_all_disks(),
@@ -105,6 +107,8 @@ impl LivenessDrill<'_> {
                 5 => self.stall_leader_apply(),
                 6 => self.isolate_leader(),
                 7 => self.outvote_leader(),
+                8 => self.saturate_leader(),
+                9 => self.hang_disks_of_followers(),
                 _ => self.isolate_follower(),
             }?;
             self.world.count_event("liveness faults survived");
@@ -143,6 +147,25 @@ impl LivenessDrill<'_> {
         self.expect_nobody_steps_aside(FAULT_LENGTH + SECOND)
     }
 
+    /// To the leader, this looks almost like its own saturated link.
+    fn hang_disks_of_followers(&mut self) -> Verdict {
+        for offset in 1..self.world.nodes.len() {
+            self.hang_disk(self.follower(offset), SATURATION_LENGTH);
+        }
+        self.expect_nobody_steps_aside(SATURATION_LENGTH + SECOND)
+    }
+
+    fn saturate_leader(&mut self) -> Verdict {
+        let term = self.term();
+        self.world.saturate_link(self.leader);
+        self.await_state(
+            "a leader with a saturated link must be replaced",
+            REQUEST_TIMEOUT + HANDOVER_MAX,
+            |it| it.has_leader_after(term),
+        )?;
+        self.run_for(SATURATION_LENGTH - REQUEST_TIMEOUT)
+    }
+
     fn hang_leader_disk_briefly_twice(&mut self) -> Verdict {
         self.hang_disk(self.leader, HICCUP);
         self.run_for(2 * SECOND)?;
@@ -168,8 +191,7 @@ impl LivenessDrill<'_> {
         let first = self.next_request_id();
         self.isolate(self.leader, RECOVERY_MAX);
         self.await_state("a majority must elect a leader", RECOVERY_MAX, |it| {
-            let mut leaderships = it.cores().map(|core| core.status().leadership);
-            leaderships.any(|it| it.settled && it.term > term)
+            it.has_leader_after(term)
         })?;
         let last = self.next_request_id();
         self.await_state(
@@ -369,6 +391,11 @@ impl LivenessDrill<'_> {
     fn term(&self) -> Term {
         let terms = self.cores().map(|core| core.status().leadership.term);
         terms.max().unwrap_or_default()
+    }
+
+    fn has_leader_after(&self, term: Term) -> bool {
+        let mut leaderships = self.cores().map(|core| core.status().leadership);
+        leaderships.any(|it| it.settled && it.term > term)
     }
 
     fn refuses_clients(&self, member: NodeIndex) -> bool {

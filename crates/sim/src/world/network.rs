@@ -19,6 +19,8 @@ use super::{SimEvent, Simulation};
 pub(super) const SLOWDOWN_FACTOR: u32 = 40;
 /// Messages with a higher latency are counted as delayed.
 const LATE: Duration = Duration::from_millis(5);
+/// Longer than the request timeout and a handover.
+pub(super) const SATURATION_LENGTH: Duration = Duration::from_secs(10);
 
 impl Simulation {
     pub(super) fn is_link_cut(&self, from: NodeIndex, to: NodeIndex) -> bool {
@@ -35,6 +37,11 @@ impl Simulation {
         let end = self.cuts.entry((from, to)).or_default();
         *end = until.max(*end);
         self.note_trouble(to, until);
+    }
+
+    pub(super) fn saturate_link(&mut self, from: NodeIndex) {
+        self.log_and_count_fault(from, "has a saturated link", "lagging links");
+        self.nodes[from].saturated_until = self.now + SATURATION_LENGTH;
     }
 
     pub(super) fn node_index_by_id(&self, id: MemberId) -> Option<NodeIndex> {
@@ -90,14 +97,21 @@ impl Simulation {
             return self.maybe_report_unreachable(from, peer);
         }
         self.cut_link_after_old_entries(from, to, &message);
+        let wait = match message.r#type() {
+            MessageType::MsgApp => self.nodes[from]
+                .saturated_until
+                .0
+                .saturating_sub(self.now.0),
+            _ => Duration::ZERO,
+        };
         let again = self.config.duplicated_per_mille;
         if message.r#type() != MessageType::MsgProp && self.network_rng.chance(again, 1_000) {
             self.count_fault("messages duplicated");
-            let delay = self.random_peer_latency(from, to) * 3;
+            let delay = self.random_peer_latency(from, to) * 3 + wait;
             let message = message.clone();
             self.schedule(delay, SimEvent::Deliver { to, message });
         }
-        let delay = self.random_peer_latency(from, to);
+        let delay = self.random_peer_latency(from, to) + wait;
         if delay > LATE {
             self.count_fault("messages delayed");
         }

@@ -30,6 +30,8 @@ pub(super) struct SimNode {
     pub(super) paused_until: Moment,
     /// Disk and network are slow until this time.
     pub(super) slow_until: Moment,
+    /// Until then, its appends wait on the link, while its other messages pass.
+    pub(super) saturated_until: Moment,
     /// The member applies no log entries until this time.
     pub(super) stalled_until: Moment,
     /// No disk job starts before this time.
@@ -62,6 +64,7 @@ impl SimNode {
             is_gone: false,
             paused_until: Moment::default(),
             slow_until: Moment::default(),
+            saturated_until: Moment::default(),
             stalled_until: Moment::default(),
             disk_hung_until: Moment::default(),
             troubled_until: Moment::default(),

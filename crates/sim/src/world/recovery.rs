@@ -48,6 +48,7 @@ impl Simulation {
         for node in &mut self.nodes {
             node.hang = None;
             node.slow_until = self.now;
+            node.saturated_until = self.now;
             node.stalled_until = self.now;
             node.disk.clear_scheduled_faults();
             node.disk.set_capacity(u64::MAX);

@@ -19,7 +19,7 @@ use super::watcher::SimWatchStream;
 use super::{SimEvent, Simulation, client, wire};
 use crate::history::{ClientRequest, ClientResponse, RefusalReason, RequestOutcome};
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// Delay before a client retries after finding a member down.
 const RETRY: Duration = Duration::from_millis(100);
 

@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_e2e::hosts::NamespaceHosts;
 use kvorum_e2e::network::{FaultInjectingProxy, LinkFaults};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::warnings;
 
 use crate::faults::trial::{ClusterUnderLoad, FaultyMember};
 use crate::faults::{fault_repetitions, servers_under_test};
@@ -106,6 +111,39 @@ fn cluster_tolerates_packet_loss_between_hosts() {
             trial.assert_available("healed", &[]);
         }
         trial.stop_and_check_history();
+    }
+}
+
+/// Heartbeats pass such a link, so no follower calls an election by itself.
+#[test]
+fn leader_with_saturated_link_is_replaced() {
+    warnings::allow(&["transferring leadership because this member's *link is too slow"]);
+    for &follower in &[ServerUnderTest::Kvorum, ServerUnderTest::Official371] {
+        let subjects = [ServerUnderTest::Kvorum, follower, follower];
+        let (Some(hosts), Some(mut cluster)) = (
+            NamespaceHosts::new(3),
+            TestCluster::new_unstarted(&subjects, &[]),
+        ) else {
+            return;
+        };
+        cluster.assign_network_namespaces(&hosts);
+        cluster.launch_all();
+        cluster.move_leader_to(0);
+        // The entry takes 45 s to reach a follower.
+        (1..3).for_each(|to| hosts.throttle_with_short_queue(0, to, 250));
+        let large = block_on(async {
+            let leader = RawGrpcConnection::open_at(cluster.client_address(0)).await?;
+            leader.put_value_of_size("large", 1_400_000).await
+        });
+        assert!(large.is_err(), "{large:?}");
+        let successor = cluster.wait_for_leader_among(&[1, 2]);
+        cluster.etcdctl_ok_on(successor, &["put", "small", "x"]);
+        let keys = cluster.etcdctl_ok_on(successor, &["get", "", "--prefix", "--keys-only"]);
+        assert_eq!(keys.trim(), "small");
+        let handed_over = cluster.wait_for_log_line(0, "link is too slow", Duration::from_secs(60));
+        assert!(handed_over, "the leader was lost for another reason");
+        hosts.unthrottle();
+        cluster.wait_for_equal_hashes();
     }
 }
 

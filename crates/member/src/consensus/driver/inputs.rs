@@ -31,6 +31,7 @@ impl Consensus {
         self.advance_fast_election();
         self.check_disk();
         self.check_shortage();
+        self.check_link();
         self.announce_replica_if_due();
         self.follow_leader_priorities();
         self.abandon_proposals_of_former_leaders();
@@ -265,6 +266,9 @@ impl Consensus {
         if message.msg_type == MessageType::MsgHeartbeatResponse && self.is_leader() {
             self.retention.on_heartbeat_response(self.now, from.0);
             self.preference.on_heartbeat_response(from);
+            if message.reject {
+                self.link.on_trouble_of(self.now, from);
+            }
         }
         if link_probe::is_response(&message) {
             self.on_link_probe_answered(from);

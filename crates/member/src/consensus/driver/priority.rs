@@ -98,7 +98,8 @@ impl Consensus {
             || !self.may_campaign()
             || log.committed - log.applied > PENDING_APPLY_ENTRIES_MAX
             || self.disk.condition() != DiskCondition::Working
-            || self.disk.was_too_slow_to_lead(self.now);
+            || self.disk.was_too_slow_to_lead(self.now)
+            || self.link.was_too_slow_to_lead();
         let priority = if is_unfit {
             0
         } else {

@@ -6,6 +6,7 @@ use raft::Ready;
 use raft::eraftpb::{self, MessageType};
 
 use super::super::append_merging::merge_appends;
+use super::super::notice::REPLICA_MARK;
 use super::super::refusals::{self, Proposer};
 use super::super::retention::LogRetention;
 use super::super::{ConsensusOutput, RejectReason, SnapshotRecord, convert};
@@ -257,7 +258,7 @@ impl Consensus {
         // A leader that has just stepped down may have left one here. It would go out without its data.
         messages.retain(|it| it.msg_type != MessageType::MsgSnapshot);
         restore_read_contexts(&mut messages);
-        self.mark_responses_of_replica(&mut messages);
+        messages.iter_mut().for_each(|it| self.mark_response(it));
         self.withhold_responses_if_short(&mut messages);
         let progress = progress || !messages.is_empty();
         let (gated, sendable): (Vec<_>, Vec<_>) =
@@ -270,6 +271,18 @@ impl Consensus {
                 .extend(sendable.into_iter().map(to_send_output));
         }
         progress
+    }
+
+    /// Tells the leader more about this member, in fields that etcd ignores.
+    fn mark_response(&self, message: &mut eraftpb::Message) {
+        match message.msg_type {
+            MessageType::MsgAppendResponse if self.is_replica() => {
+                message.context = REPLICA_MARK.into();
+            }
+            // For `link_health`. An etcd member needs no such flag, because it falls silent with its disk.
+            MessageType::MsgHeartbeatResponse => message.reject = self.disk.delays_entries(),
+            _ => {}
+        }
     }
 
     pub(super) fn report_leadership_change(&mut self) {

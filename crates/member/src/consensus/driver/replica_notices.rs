@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use kvorum_proto::ids::{MemberId, Term};
 use raft::eraftpb::{Message, MessageType};
 
@@ -41,14 +40,6 @@ impl Consensus {
         for id in members.voters.into_iter().chain(members.learners) {
             if id != self.config.member.0 {
                 self.send_notice(Notice::Announcement, MemberId(id));
-            }
-        }
-    }
-
-    pub(super) fn mark_responses_of_replica(&self, messages: &mut [Message]) {
-        for message in messages {
-            if self.is_replica() && message.msg_type == MessageType::MsgAppendResponse {
-                message.context = Bytes::from_static(REPLICA_MARK);
             }
         }
     }
@@ -123,7 +114,7 @@ impl Consensus {
         self.outputs.push_back(to_send_output(message));
     }
 
-    fn is_replica(&self) -> bool {
+    pub(super) fn is_replica(&self) -> bool {
         self.config.serves_as_learner && !self.node.raft.promotable()
     }
 }

@@ -1,8 +1,8 @@
-//! Carries out the decisions of `disk_health` and `shortage`, for a member that cannot keep up.
+//! Carries out the decisions of `disk_health`, `shortage` and `link_health`, for a member that cannot keep up.
 
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{AlarmRequest, InternalRaftRequest, RequestHeader};
-use kvorum_proto::ids::{MemberId, RequestId};
+use kvorum_proto::ids::{LogIndex, MemberId, RequestId};
 use prost::Message as _;
 use raft::ProgressState;
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -94,6 +94,40 @@ impl Consensus {
         }
         let notice = self.shortage.take_notice();
         self.outputs.extend(notice.map(ConsensusOutput::Shortage));
+    }
+
+    pub(super) fn check_link(&mut self) {
+        let (raft, now) = (&self.node.raft, self.now);
+        for (&id, progress) in raft.prs().iter() {
+            // The next leader would have to begin a snapshot anew.
+            if progress.pending_snapshot != 0 || self.shortage.is_peer_short(MemberId(id)) {
+                self.link.on_trouble_of(now, MemberId(id));
+            }
+        }
+        let last = LogIndex(raft.raft_log.last_index());
+        let last = self.is_leader().then_some(last);
+        let overdue = self.link.tick(now, last, &self.config);
+        let Some(overdue) = overdue.filter(|it| it.0 > raft.raft_log.committed) else {
+            return;
+        };
+        let mut starved = Vec::from_iter(self.other_voters().filter(|it| {
+            it.matched < overdue
+                && !self.link.had_trouble(it.member)
+                && self.retention.is_present(now, it.member.0, &self.config)
+        }));
+        if !(raft.prs()).has_quorum(&starved.iter().map(|it| it.member.0).collect()) {
+            return;
+        }
+        // Only the longest of their logs gets all their votes.
+        let longest = starved.iter().map(|it| it.matched).max();
+        starved.retain(|it| Some(it.matched) == longest);
+        let is_fit = |_: &Self, id| starved.iter().any(|it| it.member == id);
+        if let Some(successor) = self.choose_successor("link is too slow for its entries", is_fit) {
+            self.link.on_handover();
+            // A transfer would first send the overdue entries. Stepping down would not do either: each append that is still
+            // on its way would put off the election.
+            self.node.raft.send_timeout_now(successor.0);
+        }
     }
 
     pub(super) fn on_shortage_of_peer(&mut self, peer: MemberId, notice: ShortageNotice) {
@@ -190,23 +224,29 @@ impl Consensus {
         self.queue_proposal(RequestId(0), entry);
     }
 
-    /// Transfers the leadership to the voter that has stored the most. Among equals, a retry picks another one.
     fn hand_over(&mut self, reason: &str, may_succeed: impl Fn(&Self, MemberId) -> bool) {
+        if let Some(successor) = self.choose_successor(reason, may_succeed) {
+            self.node.transfer_leader(successor.0);
+        }
+    }
+
+    /// Picks the voter that has stored the most. Among equals, a retry picks another one.
+    fn choose_successor(
+        &mut self,
+        reason: &str,
+        may_succeed: impl Fn(&Self, MemberId) -> bool,
+    ) -> Option<MemberId> {
         let voters = self
             .other_voters()
             .filter(|it| may_succeed(self, it.member));
         let is_untried = |member: MemberId| Some(member) != self.last_successor;
-        let Some(successor) =
-            voters.max_by_key(|it| (it.rank_as_successor(), is_untried(it.member)))
-        else {
-            return;
-        };
+        let successor = voters.max_by_key(|it| (it.rank_as_successor(), is_untried(it.member)))?;
         tracing::warn!(
             to = %successor.member,
             "transferring leadership because this member's {reason}"
         );
         self.last_successor = Some(successor.member);
-        self.node.transfer_leader(successor.member.0);
+        self.last_successor
     }
 }
 
