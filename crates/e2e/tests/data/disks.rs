@@ -318,6 +318,9 @@ fn member_without_inodes_writes_until_it_needs_a_file() {
     let Some(cluster) = start_on_tmpfs(test, "", "size=1G,nr_inodes=400", &[]) else {
         return;
     };
+    // The member writes this file in the background, possibly after it has begun to serve.
+    let history = path_in_mount_namespace(&cluster, "member/history");
+    cluster.poll_until("the history file", || history.exists().then_some(()));
     let folder = path_in_mount_namespace(&cluster, "other");
     block_on(async {
         let connection = connect(&cluster, 0).await;
