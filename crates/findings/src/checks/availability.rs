@@ -158,9 +158,9 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
             "连接被拒绝：请启动该成员；如果磁盘已丢失，请替换它。"
         ),
         FailureReason::TimedOut => text!(
-            "The connection timed out: check the member's host, the network, and its peer URL in `etcdctl member list`. \
+            "The connection timed out: check the member's host, its peer URL in `etcdctl member list`, and whether its link is cut or saturated. \
              If it runs, its log says what it waits for.",
-            "连接超时：请检查该成员的主机、网络及其在 `etcdctl member list` 中的对等 URL。如果它正在运行，其日志会说明等待的原因。"
+            "连接超时：请检查该成员的主机、其在 `etcdctl member list` 中的对等 URL，以及其链路是否中断或饱和。如果它正在运行，其日志会说明等待的原因。"
         ),
         FailureReason::Certificate => text!(
             "A certificate is rejected: the members' logs say which one to replace.",
@@ -331,8 +331,8 @@ pub(super) fn unstable(cluster: &ClusterFacts) -> Option<Finding> {
         "领导者不稳定：{period:#}内变更 {changes} 次。"
     );
     let remedy = text!(
-        "Unless members were restarted, check their disks and CPU, then raise --heartbeat-interval and --election-timeout.",
-        "如果成员没有重启过，请检查磁盘和 CPU，然后调高 --heartbeat-interval 和 --election-timeout。"
+        "Unless members were restarted, read the logs of the former leaders, and check their disks, CPU and links. Only then raise --heartbeat-interval and --election-timeout.",
+        "如果成员没有重启过，请查看前任领导者的日志，并检查其磁盘、CPU 和链路；之后再调高 --heartbeat-interval 和 --election-timeout。"
     );
     Some(Finding::new(Warn, summary, remedy))
 }
