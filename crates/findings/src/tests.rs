@@ -179,6 +179,7 @@ const CASES: &[Case] = &[
     (|c| live(c, 1).leader = None, "Fail m1 is running, but cut off from the leader."),
     (|c| live(c, 0).lags = [(id(1), 4.0), (id(2), 12.0)].into(), "Warn m2 is 12 s behind the leader."),
     (|c| { silence(c, 1, 5.0); live(c, 0).lags = [(id(2), 12.0)].into(); }, "Fail m1 is unreachable. Fail Writes wait for m2, which is 12 s behind the leader."),
+    (|c| { silence(c, 1, 5.0); live(c, 0).lags = [(id(2), 2.0)].into(); }, "Fail m1 is unreachable."),
     (|c| { live(c, 0).lags.insert(id(2), 12.0); silence(c, 2, 4.0); }, ""),
     (|c| c.silent_endpoints.push(("a:1".into(), "refused".into())), "Warn Cannot examine a:1."),
     (|c| endpoint_b(c).history = None, ""),

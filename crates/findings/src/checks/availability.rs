@@ -139,7 +139,8 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
         !it.is_confirmed_down() && it.stepped_aside().is_none() && !is_disk_full(it)
     };
     let (left, needed) = (cluster.voters().filter(is_up).count(), cluster.quorum());
-    let can_write = no_quorum(cluster).is_none() && !waits_for_catch_up(cluster);
+    // A shorter lag is no finding yet, but under a new leader it may be all that shows of a long stall.
+    let can_write = no_quorum(cluster).is_none() && !waits_for_catch_up(cluster, 1.0);
     let summary = match cluster.own.leader {
         // Over a slow link its heartbeats still arrive, so the others elect no new one.
         Some(leader) if leader == member.id => text!(
@@ -271,18 +272,18 @@ pub(super) fn cut_link(cluster: &ClusterFacts, member: &MemberFacts) -> Option<F
     )
 }
 
-fn lasting_lag(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Seconds> {
+fn lasting_lag(cluster: &ClusterFacts, member: &MemberFacts, seconds: f32) -> Option<Seconds> {
     let lag = *cluster.leader_report()?.lags.get(&member.id)?;
-    (lag >= UNREACHABLE_SECONDS).then(|| Seconds(lag.into()))
+    (lag >= seconds).then(|| Seconds(lag.into()))
 }
 
-/// Whether the voters that are up make a quorum only with one that is behind.
-fn waits_for_catch_up(cluster: &ClusterFacts) -> bool {
+/// Whether the voters that are up make a quorum only with one that is at least `seconds` behind.
+fn waits_for_catch_up(cluster: &ClusterFacts, seconds: f32) -> bool {
     let up = || cluster.voters().filter(|it| !it.is_confirmed_down());
     // A new leader has seen no lag last yet.
     let receives =
         |id| (cluster.endpoints.iter()).any(|it| it.member == id && it.snapshot_bytes > 0);
-    let current = up().filter(|it| lasting_lag(cluster, it).is_none() && !receives(it.id));
+    let current = up().filter(|it| lasting_lag(cluster, it, seconds).is_none() && !receives(it.id));
     current.count() < cluster.quorum() && up().count() >= cluster.quorum()
 }
 
@@ -293,13 +294,13 @@ pub(super) fn behind(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Fin
         && member.failure.is_none()
         && member.stepped_aside().is_none()
         && !member.upkeep().is_some_and(|it| it.is_joining);
-    let lag = lasting_lag(cluster, member).filter(|_| is_following)?;
+    let lag = lasting_lag(cluster, member, UNREACHABLE_SECONDS).filter(|_| is_following)?;
     let remedy = text!(
         "Stop no other member until it has caught up. If it does not, its disk, its link or the leader's link is too slow. \
          Look for heavy traffic at both members.",
         "在它追上之前，请勿停止其他成员。如果一直追不上，说明其磁盘、其链路或领导者的链路太慢。请检查这两个成员上是否有大流量。"
     );
-    if !member.is_learner && waits_for_catch_up(cluster) {
+    if !member.is_learner && waits_for_catch_up(cluster, UNREACHABLE_SECONDS) {
         let summary = text!(
             "Writes wait for {member}, which is {lag} behind the leader.",
             "写入正在等待 {member}，它落后领导者 {lag:#}。"
