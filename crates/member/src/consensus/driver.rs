@@ -50,7 +50,8 @@ use peer_reads::PeerReads;
 
 /// The committed entries in one `Ready` are limited to apply's byte budget divided by this.
 const READIES_PER_CREDIT: u64 = 4;
-/// A member with priority 0 campaigns this many election timeouts late, when every other voter has had its turn.
+/// A member with priority 0, or one that `link_health` has just replaced, campaigns this many election timeouts late.
+/// By then every other voter has had its turn.
 const ARBITER_DELAY_TIMEOUTS: usize = 2;
 
 /// The Raft state machine of one member. Call [`input`](Self::input), then [`poll`](Self::poll), then drain

@@ -5,7 +5,7 @@
 //!
 //! An entry is *overdue* once it is older than the request timeout. A follower is *starved* if it answers heartbeats, lacks
 //! an overdue entry, and has had no trouble of its own for that long. If the starved voters are a quorum, all writes time
-//! out, so an election costs little. It drops the entries that they lack, so it helps even if all links are slow.
+//! out, so an election costs little. If all links are too slow for the writes, each new leader is replaced in turn.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn old_proposals_and_old_appends_of_a_former_leader_are_dropped() {
+    async fn stale_proposals_and_appends_are_dropped() {
         use raftpb::MessageType::{MsgApp, MsgProp, MsgVote};
         for (kind, term, age, is_sent) in [
             (MsgProp, 0, UNSENT_AGE_MAX, false),

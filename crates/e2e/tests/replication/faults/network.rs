@@ -114,7 +114,7 @@ fn cluster_tolerates_packet_loss_between_hosts() {
     }
 }
 
-/// Heartbeats pass such a link, so no follower calls an election by itself.
+/// Heartbeats still get through, so the followers' election timers never fire.
 #[test]
 fn leader_with_saturated_link_is_replaced() {
     warnings::allow(&["transferring leadership because this member's *link is too slow"]);

@@ -124,8 +124,8 @@ impl Consensus {
         let is_fit = |_: &Self, id| starved.iter().any(|it| it.member == id);
         if let Some(successor) = self.choose_successor("link is too slow for its entries", is_fit) {
             self.link.on_handover();
-            // A transfer would first send the overdue entries. Stepping down would not do either: each append that is still
-            // on its way would put off the election.
+            // A transfer would first send the overdue entries. Stepping down is too slow as well, because each
+            // late append resets the followers' election timers.
             self.node.raft.send_timeout_now(successor.0);
         }
     }
