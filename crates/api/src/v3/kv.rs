@@ -75,12 +75,8 @@ pub(super) fn put(
     reply: ReplySink,
 ) {
     let request: PutRequest = decode_or_reject!(message.clone(), reply);
-    traffic::count(
-        &api.member,
-        &call,
-        &request.key,
-        Counts::write(message.len()),
-    );
+    let counts = Counts::write(message.len());
+    traffic::count(&api.member, &call, &request.key, counts);
     // Any other reply is only a header.
     if request.prev_kv {
         traffic::count_reply(&api.member, &call, &request.key, &reply);
@@ -100,12 +96,8 @@ pub(super) fn delete_range(
     reply: ReplySink,
 ) {
     let request: DeleteRangeRequest = decode_or_reject!(message.clone(), reply);
-    traffic::count(
-        &api.member,
-        &call,
-        &request.key,
-        Counts::write(message.len()),
-    );
+    let counts = Counts::write(message.len());
+    traffic::count(&api.member, &call, &request.key, counts);
     traffic::count_reply(&api.member, &call, &request.key, &reply);
     if let Err(error) = check::delete_range(&request) {
         return reply.send(Err(to_grpc_status(error)));

@@ -248,12 +248,8 @@ impl LeaseResultSink for KeepAliveProcessor {
 
 impl RequestStream for KeepAliveStream {
     fn on_message(&mut self, turn: &mut Turn, message: Bytes, credit: RequestPermit) {
-        traffic::count(
-            &self.shared.api.member,
-            &self.shared.call,
-            &[],
-            Counts::write(message.len()),
-        );
+        let counts = Counts::write(message.len());
+        traffic::count(&self.shared.api.member, &self.shared.call, &[], counts);
         let request: Result<LeaseKeepAliveRequest, Status> = decode(message);
         match request {
             Ok(request) => {

@@ -7,7 +7,7 @@ use crate::vfs::VfsFile;
 
 use super::cursor::{PairCursor, TreeCursor};
 use super::error::{BoltReadError, MetaDamage, PageDamage};
-use super::meta::{META_PAGE_BYTES, MetaPage, NO_FREELIST, PAGE_SIZES};
+use super::meta::{META_PAGE_BYTES, MetaPage, PAGE_SIZES};
 use super::page::{
     BUCKET_HEADER_BYTES, FIRST_PAGE, HEADER_BYTES, PageHeader, PageId, PageKind, ValidatedPage,
 };
@@ -128,8 +128,8 @@ impl<S: ReadAt> BoltReader<S> {
     }
 
     /// ID of the last committed transaction.
-    #[must_use]
-    pub fn transaction_id(&self) -> u64 {
+    #[cfg(test)]
+    pub(super) fn transaction_id(&self) -> u64 {
         self.meta.transaction
     }
 
@@ -140,9 +140,9 @@ impl<S: ReadAt> BoltReader<S> {
     }
 
     /// The page that lists the free pages, if one is stored. Reading does not need it.
-    #[must_use]
-    pub fn freelist(&self) -> Option<PageId> {
-        (self.meta.freelist != NO_FREELIST).then_some(PageId(self.meta.freelist))
+    #[cfg(test)]
+    pub(super) fn freelist(&self) -> Option<PageId> {
+        (self.meta.freelist != super::meta::NO_FREELIST).then_some(PageId(self.meta.freelist))
     }
 
     /// All buckets, ascending by name.
