@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb;
 use prost::Message as _;
-use raft::eraftpb;
+use raft::eraftpb::{self, ConfState, Entry};
 
 use super::convert::{self, ConvertError};
 
@@ -77,6 +77,14 @@ fn add_member_entry(index: u64, member: &InitialMember) -> raftpb::Entry {
     }
 }
 
+/// Whether a log that has only founding entries lists `member`. Those of a restored cluster are in its `conf_state`.
+pub(super) fn is_founder(member: MemberId, conf_state: &ConfState, entries: &[Entry]) -> bool {
+    // `convert` keeps the change in the context.
+    let changes = entries.iter().map(|it| &it.context[..]);
+    let mut changes = changes.flat_map(raftpb::ConfChange::decode);
+    conf_state.voters.contains(&member.0) || changes.any(|it| it.node_id() == member.0)
+}
+
 /// Converts entries and hard state to raft-rs types, rejecting anything that would make it panic.
 ///
 /// # Errors
@@ -85,7 +93,7 @@ pub(super) fn validate_and_convert_log(
     trimmed: (u64, u64),
     entries: Vec<raftpb::Entry>,
     hard_state: raftpb::HardState,
-) -> Result<(Vec<eraftpb::Entry>, eraftpb::HardState), RaftRestoreError> {
+) -> Result<(Vec<Entry>, eraftpb::HardState), RaftRestoreError> {
     if hard_state.term() == 0 {
         return Err(RaftRestoreError::BootstrapUnfinished);
     }

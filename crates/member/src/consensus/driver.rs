@@ -268,6 +268,7 @@ impl Consensus {
         };
         let commit = LogIndex(hard_state.commit);
         let credit = config.apply_credit_bytes;
+        let is_founder = bootstrap::is_founder(config.member, &conf_state, &entries);
         let log = MemoryLog::new(trimmed, entries, hard_state, conf_state);
         let node = RawNode::new(&settings, log, &raft_logger::logger())
             .map_err(|error| RaftRestoreError::Raft(error.to_string()))?;
@@ -312,7 +313,8 @@ impl Consensus {
             replay_end: commit,
             bootstrap_ticket: None,
             starting: true,
-            first_start,
+            // A member that has joined can crash when it has stored only the founding entries.
+            first_start: first_start.filter(|_| is_founder),
             history: HistoryTracker::default(),
             verified_peers: None,
             proven_peers: BTreeSet::new(),

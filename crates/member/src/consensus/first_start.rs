@@ -104,7 +104,7 @@ pub(super) enum MessageVerdict {
 }
 
 impl FirstStartGuard {
-    /// Creates the first-start guard, or returns `None` if the member is joining or has participated before.
+    /// Creates the first-start guard, or returns `None` if the log is empty or goes beyond the founding entries.
     pub(super) fn from_last_entry(last_index: u64, last_term: u64) -> Option<Self> {
         (last_index > 0 && last_term <= FOUNDING_TERM).then_some(Self {
             last_founding_index: last_index,
