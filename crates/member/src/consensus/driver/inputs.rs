@@ -267,7 +267,7 @@ impl Consensus {
             self.retention.on_heartbeat_response(self.now, from.0);
             self.preference.on_heartbeat_response(from);
             if message.reject {
-                self.link.on_trouble_of(self.now, from);
+                self.on_slow_disk_of(from.0);
             }
         }
         if link_probe::is_response(&message) {

@@ -4,6 +4,7 @@
 //! message it sends everything again, so a slow link would carry little but duplicates. While a follower lacks more than
 //! [`RaftConfig::in_flight_bytes_max`](super::RaftConfig), raft-rs therefore has no window for it, and this module sends.
 
+use kvorum_proto::ids::MemberId;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, ProgressState};
 
@@ -124,8 +125,22 @@ impl Consensus {
             }
         }
         stalled.sort_unstable();
+        (stalled.into_iter()).for_each(|id| self.send_empty_append(id));
+    }
+
+    /// Only appends show that the others commit without it, and a follower whose disk hangs soon has no room for them.
+    pub(super) fn on_slow_disk_of(&mut self, id: u64) {
+        self.link.on_trouble_of(self.now, MemberId(id));
+        let is_full =
+            |it: &Progress| it.state == ProgressState::Replicate && !self.has_room_for(it);
+        if self.node.raft.prs().get(id).is_some_and(is_full) {
+            self.send_empty_append(id);
+        }
+    }
+
+    fn send_empty_append(&mut self, id: u64) {
         self.node.mut_store().lend(Some(Vec::new()));
-        stalled.into_iter().for_each(|id| self.send_one_append(id));
+        self.send_one_append(id);
         self.node.mut_store().lend(None);
     }
 

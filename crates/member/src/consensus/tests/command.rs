@@ -69,6 +69,7 @@ impl<'a> ScriptCommand<'a> {
                 "catch-up-bytes" => config.catch_up_bytes_max = parse_number(value),
                 "keeps-log-for-absent" => config.keeps_log_for_absent = value.parse().unwrap(),
                 "unapplied-bytes" => config.unapplied_bytes_max = parse_number(value),
+                "in-flight-bytes" => config.in_flight_bytes_max = parse_number(value),
                 "disk-timeout" => config.disk_timeout_ticks = parse_number(value),
                 "unsafe-disk" => config.unsafe_disk = value.parse().unwrap(),
                 other => panic!("no such option: {other}"),
