@@ -11,7 +11,8 @@ use kvorum_member::cluster::{self, Membership, MembershipChange};
 use kvorum_member::consensus::Proposal;
 use kvorum_member::core::{Core, CoreInput};
 use kvorum_member::reconfiguration::ChangeRules;
-use kvorum_proto::ids::{MemberId, Moment};
+use kvorum_proto::ids::{LogIndex, MemberId, Moment};
+use kvorum_proto::raftpb::EntryType;
 
 use super::node::{NodeIndex, SimNode};
 use super::process::{SimProposalWaiter, member_record};
@@ -25,8 +26,7 @@ const NODES_MAX: usize = 14;
 /// Maximum number of members in a run whose drill changes the membership often.
 const DRILLED_NODES_MAX: usize = 24;
 
-/// A requested membership change applies within this time or never: the time a member may hold a proposal,
-/// plus time to commit it.
+/// A requested membership change is in a log within this time or never.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -37,7 +37,7 @@ pub(super) struct OperatorState {
     needs_replacement: bool,
     /// The event counter's name for the last successful membership change.
     last_change: Option<&'static str>,
-    /// A requested removal, or addition of a voter, may still apply until this time.
+    /// A requested removal, or addition of a voter, may still enter a log until this time.
     change_pending_until: Moment,
 }
 
@@ -366,7 +366,8 @@ impl Simulation {
         let Some(node_index) = self.node_index_by_id(id) else {
             return;
         };
-        let is_reconfiguring = self.operator.change_pending_until > self.now;
+        let is_reconfiguring =
+            self.operator.change_pending_until > self.now || self.may_log_hold_a_change();
         let is_one_lost = self.operator.wiped.is_some() || is_reconfiguring;
         if voters.len() < 3 || !self.has_quorum_without(membership, id) || is_one_lost {
             return;
@@ -387,6 +388,22 @@ impl Simulation {
         self.log_and_count_fault(node_index, "loses its disk", "members wiped");
         self.nodes[node_index].is_gone = true;
         self.kill_process(node_index);
+    }
+
+    /// An entry can wait for its commit for any time. Only a leader that has committed in its own term rules that out.
+    fn may_log_hold_a_change(&self) -> bool {
+        let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
+        let newest = processes.map(|it| &it.core).max_by_key(|core| {
+            let leadership = core.status().leadership;
+            (leadership.term, leadership.settled)
+        });
+        let leader = newest.filter(|core| core.status().leadership.settled);
+        leader.is_none_or(|core| {
+            let status = core.status();
+            (status.applied.0 + 1..=status.last.0)
+                .filter_map(|index| core.entry(LogIndex(index)))
+                .any(|entry| entry.r#type() == EntryType::EntryConfChange)
+        })
     }
 
     /// Whether the healthy voters would form a quorum after removing `id`.

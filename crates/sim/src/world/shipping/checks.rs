@@ -200,7 +200,19 @@ impl Simulation {
                 ..ChainId::default()
             })
         };
-        if let Some(chains) = find_fork(catalog, bucket).filter(|it| it.iter().all(is_named)) {
+        // A late listing makes a restart branch off. If neither log has the other's end, one could be from a copy.
+        let has_end_of = |one: &ChainId, other: &ChainId| {
+            let end = catalog[other].logs.last().map(|log| log.last.index);
+            let mut logs = catalog[one].logs.iter();
+            end.is_some_and(|end| logs.any(|log| (log.first..=log.last.index).contains(&end)))
+        };
+        let is_provably_one = |[one, other]: &[ChainId; 2]| {
+            let are_branches = one.folder() == other.folder();
+            is_named(one)
+                && is_named(other)
+                && (!are_branches || has_end_of(one, other) || has_end_of(other, one))
+        };
+        if let Some(chains) = find_fork(catalog, bucket).filter(is_provably_one) {
             return Err(format!("{chains:?} are taken for different histories"));
         }
         let scratch = CheckpointDir::new(Disk::new(self.backups.random.clone()), "/".into());
