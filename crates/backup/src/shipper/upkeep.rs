@@ -187,8 +187,8 @@ impl Shipper {
                 "it may also have this cluster's own past, so export what you need, and then delete only its \
                  file base/keep, which lets it expire"
             } else {
-                "it has the real data if this member has started with an empty disk by mistake; otherwise, export \
-                 what you need, and then delete its folder"
+                "it has the real data if this member has started with an empty disk by mistake; otherwise, as after a \
+                 restore, export what you need, and then delete its folder"
             };
             warn!(
                 %chain,

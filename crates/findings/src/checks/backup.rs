@@ -104,8 +104,8 @@ pub(super) fn kept(cluster: &ClusterFacts) -> Option<Finding> {
         "永不过期的备份链：{count} 条。"
     );
     let remedy = text!(
-        "They may have the only copy of writes, as after a recovery or a start from an old disk. Others may \
-         have this cluster's own past: of those, delete only the file base/keep. A member's log says what to do with each; use only the lines since its last start. Until then, a restore may ask for --chain.",
+        "They may have the only copy of writes, as after a restore, a recovery or a start from an old disk. Others \
+         may have this cluster's own past: of those, delete only the file base/keep. A member's log says what to do with each; use only the lines since its last start. Until then, a restore may ask for --chain.",
         "它们可能包含某些写入的唯一副本，例如在恢复或从旧磁盘启动之后。其中一些可能包含本集群自己的历史，对这些备份链只应删除文件 base/keep。成员的日志说明了每条备份链的处理方法，请只看其最近一次启动之后的行。在处理之前，恢复时可能需要指定 --chain。"
     );
     Some(Finding::new(Note, summary, remedy))
