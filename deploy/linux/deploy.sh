@@ -441,11 +441,17 @@ is_serving() { if serves; then answer=yes; fi; }
 
 needs_replacement() {
   if serves; then
-    echo "serves, so it is not replaced. To replace it all the same, stop its service first."
+    echo "serves, so it is not replaced. To replace it all the same, ask \`etcdctl status --can-stop\` whether the others can spare it, and only then stop its service."
   else
     answer=yes is_replaced=true
-    [[ $(journalctl --quiet --output=cat --unit=kvorum.service --lines=200) != *"may lack writes that this member has"* ]] ||
+    case $(journalctl --quiet --output=cat --unit=kvorum.service --lines=200) in
+    *"may lack writes that this member has"*)
       echo "warning: was left out of a recovery. Keep its old data, which may have writes that the new cluster lacks."
+      ;;
+    *"the cluster have different histories"*)
+      echo "warning: has another history than the cluster. Keep its old data, which may have writes that the cluster lacks."
+      ;;
+    esac
   fi
 }
 

@@ -155,8 +155,8 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
     };
     let mut remedy = match failure.reason {
         FailureReason::Refused => text!(
-            "The connection is refused: start the member, or replace it if its disk is lost.",
-            "连接被拒绝：请启动该成员；如果磁盘已丢失，请替换它。"
+            "The connection is refused: read why the member stopped, in its log, and start it. Replace it if its disk is lost.",
+            "连接被拒绝：请先在日志中查看该成员停止的原因，再启动它；如果磁盘已丢失，请替换它。"
         ),
         FailureReason::TimedOut => text!(
             "The connection timed out: check the member's host, its peer URL in `etcdctl member list`, and whether its link is cut or saturated. \
