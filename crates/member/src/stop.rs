@@ -27,6 +27,18 @@ impl StopCause {
             | CheckpointFileError::SegmentMismatch { .. } => None,
         }
     }
+
+    /// Whether the data directory must never start again. A supervisor keeps restarting the member, which would vote as
+    /// soon as the witness is silent: the original of a clone, or the leader that knows what an old copy lacks.
+    pub fn proves_copy(self) -> bool {
+        match self {
+            // Data of another history may be the only good copy.
+            Self::Mismatch(DataDirMismatch::Outdated {
+                is_same_history, ..
+            }) => is_same_history,
+            _ => self == Self::Mismatch(DataDirMismatch::Cloned),
+        }
+    }
 }
 
 /// An error that stops the member.

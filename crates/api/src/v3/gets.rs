@@ -103,12 +103,8 @@ fn read_and_reply(
         };
         let length = found.encoded_len(&header);
         let body = ReplyBody::encode_in_arena(length, |out| found.encode_into(&header, out));
-        traffic::count(
-            member,
-            &get.call,
-            &get.request.key,
-            Counts::sent(body.wire_len()),
-        );
+        let counts = Counts::sent(body.wire_len());
+        traffic::count(member, &get.call, &get.request.key, counts);
         get.reply.send_inline(turn, Ok(body));
         answered += 1;
     }

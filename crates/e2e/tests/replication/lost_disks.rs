@@ -177,6 +177,12 @@ fn member_with_stale_disk_copy_exits() {
         if is_refused {
             let error = wait_for_fatal_error(&mut cluster, 2);
             assert!(error.contains(old), "{error}");
+            // The next leader cannot tell, and the member's vote could elect one that lacks acknowledged writes.
+            let other = 1 - cluster.wait_for_leader();
+            cluster.move_leader_to(other);
+            cluster.launch(2);
+            let refusal = wait_for_fatal_error(&mut cluster, 2);
+            assert!(refusal.contains("if the disk was rolled back"), "{refusal}");
             return replace_member_as_suggested(&mut cluster, 2, &error);
         }
         put_numbered_keys(&cluster, "again", 5);

@@ -80,8 +80,7 @@ fn add_member_entry(index: u64, member: &InitialMember) -> raftpb::Entry {
 /// Whether a log that has only founding entries lists `member`. Those of a restored cluster are in its `conf_state`.
 pub(super) fn is_founder(member: MemberId, conf_state: &ConfState, entries: &[Entry]) -> bool {
     // `convert` keeps the change in the context.
-    let changes = entries.iter().map(|it| &it.context[..]);
-    let mut changes = changes.flat_map(raftpb::ConfChange::decode);
+    let mut changes = (entries.iter()).flat_map(|it| raftpb::ConfChange::decode(&it.context[..]));
     conf_state.voters.contains(&member.0) || changes.any(|it| it.node_id() == member.0)
 }
 

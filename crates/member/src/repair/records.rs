@@ -13,7 +13,7 @@ use crate::official::{ConversionError, exists, list_if_present, sync_directory, 
 
 /// The file that records [`Defect::Damage`].
 pub const DAMAGE_MARKER: &str = "damaged";
-/// Marks a data directory whose member was found running elsewhere.
+/// Marks a data directory whose member was found running elsewhere, or has acknowledged more than it holds.
 pub const COPY_MARKER: &str = "is-a-copy";
 /// Followed by the log index.
 const DIVERGENCE_PREFIX: &str = "diverged-";

@@ -61,10 +61,10 @@ pub enum Refusal {
          missing; nothing was changed; put the whole restored `member` directory in place, not only snap and wal"
     )]
     RestoredLogWithoutState,
-    /// An earlier process found this member running elsewhere.
+    /// An earlier process found this member running elsewhere, or its log cut short.
     #[error(
-        "this data directory is a copy: its member was found running elsewhere; if this host is a clone, empty the \
-         directory; to recover a lost cluster from it, first delete member/state/is-a-copy"
+        "this data directory is a copy: its member was found running elsewhere, or had acknowledged writes that it lacks; if this host is a \
+         clone, empty the directory; if the disk was rolled back or has lost writes, empty it and replace the member; to recover a lost cluster from it, first delete member/state/is-a-copy"
     )]
     Copy,
     /// The checkpoint cannot be opened, and no peer has replaced it.

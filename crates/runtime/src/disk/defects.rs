@@ -7,7 +7,6 @@ use std::time::UNIX_EPOCH;
 
 use kvorum_config::Config;
 use kvorum_logging::format_error_chain;
-use kvorum_member::consensus::DataDirMismatch;
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::official::ConversionError;
 use kvorum_member::repair::{
@@ -64,8 +63,7 @@ impl DefectRecorder {
 
     /// Records the cause of a stop, if the next start must know it.
     pub fn record_stop(&self, cause: Option<StopCause>) {
-        // A supervisor keeps restarting the clone, which would take the original's place as soon as that is silent.
-        if cause == Some(StopCause::Mismatch(DataDirMismatch::Cloned))
+        if cause.is_some_and(StopCause::proves_copy)
             && let Err(error) = create_marker(&self.vfs, &self.state, COPY_MARKER)
         {
             warn!(%error, "cannot record that this data directory is a copy");

@@ -349,13 +349,13 @@ impl Site {
             StopCause::Mismatch(DataDirMismatch::OtherCluster { .. }) => {
                 self.count("members that yielded to another history");
             }
-            StopCause::Mismatch(DataDirMismatch::Cloned) => {
-                let files = self.hosts[index].files();
-                repair::create_marker(&files.vfs, &files.member.join("state"), COPY_MARKER)
-                    .expect("this drill has no disk faults");
-                self.count("clones noticed");
-            }
+            StopCause::Mismatch(DataDirMismatch::Cloned) => self.count("clones noticed"),
             _ => {}
+        }
+        if cause.proves_copy() {
+            let files = self.hosts[index].files();
+            repair::create_marker(&files.vfs, &files.member.join("state"), COPY_MARKER)
+                .expect("this drill has no disk faults");
         }
         self.kill(index);
         // A removed member exits with status 0, which is final.
