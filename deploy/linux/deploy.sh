@@ -412,7 +412,7 @@ wait_until_ready() {
     elif ((patience > 0 && SECONDS - start > patience)); then
       [ ! -e "$once/kvorum.env" ] || status+=$'\n'"To give up what it waits for, run \`etcdutl deploy --cancel\`."
       fail "is not ready after $patience s, and keeps trying: $status"
-    elif ((SECONDS - start > 15)) && [ "$status" != "$reported" ]; then
+    elif ((SECONDS - start > 15)) && [[ -n $status && $status != "$reported" ]]; then
       echo "$status" && reported=$status
     fi
     # Input can only mean that the operator has left.

@@ -222,10 +222,10 @@ fn open_and_serve(
         }
     });
     let member = running.member.clone();
-    let reason = running.stop();
+    let reason = admission.after_stop(&member, running.stop());
+    // Second: an old copy that is killed with only this mark would no longer replace itself.
     defects.record_stop(member.stop_cause());
     drop(backup);
-    let reason = admission.after_stop(&member, reason);
     info!("closed etcd server");
     if let Some(tracer) = tracer {
         clients.block_on(tracer.finish());
