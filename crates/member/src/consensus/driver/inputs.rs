@@ -18,6 +18,13 @@ use super::super::{
 use super::{Consensus, QueuedProposal, to_send_output};
 use crate::history::HistoryStamp;
 
+fn entry_with(data: Bytes) -> eraftpb::Entry {
+    eraftpb::Entry {
+        data,
+        ..Default::default()
+    }
+}
+
 impl Consensus {
     pub(super) fn tick(&mut self) {
         self.now += 1;
@@ -40,10 +47,8 @@ impl Consensus {
         self.probe_stalled_followers();
         let oldest = self.now.saturating_sub(self.config.request_timeout_ticks);
         for token in self.reads.expire_reads(self.now, oldest) {
-            self.outputs.push_back(ConsensusOutput::ReadRefused {
-                token,
-                reason: RejectReason::NoLeader,
-            });
+            let reason = RejectReason::NoLeader;
+            (self.outputs).push_back(ConsensusOutput::ReadRefused { token, reason });
         }
         while let Some((_, proposal)) = self.queued.pop_front_if(|(arrived, _)| *arrived < oldest) {
             self.queued_bytes -= proposal.size_bytes();
@@ -53,23 +58,14 @@ impl Consensus {
 
     pub(super) fn propose(&mut self, mut proposals: Vec<Proposal>) {
         for Proposal { id, data } in proposals.drain(..) {
-            self.queue_proposal(
-                id,
-                eraftpb::Entry {
-                    data,
-                    ..Default::default()
-                },
-            );
+            self.queue_proposal(id, entry_with(data));
         }
         self.spare_proposals.put_back(proposals);
     }
 
     pub(super) fn propose_as_leader(&mut self, data: Bytes) {
         if self.is_leader() {
-            let entry = eraftpb::Entry {
-                data,
-                ..Default::default()
-            };
+            let entry = entry_with(data);
             let (proposer, term) = (Proposer::Local(RequestId(0)), Some(self.node.raft.term));
             self.queue_proposal_unless_overloaded(PENDING_APPLY_ENTRIES_MAX, proposer, entry, term);
         }
@@ -205,16 +201,11 @@ impl Consensus {
             return;
         }
         let is_append = message.msg_type == MessageType::MsgAppend;
-        let is_vote = matches!(
-            message.msg_type,
-            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-        );
-        if (is_append || is_vote) && !self.is_peer_history_verified(from) {
-            // The peer will ask again.
-            return;
-        }
-        if self.is_append_too_far_ahead_of_apply(&message) {
-            // The leader will send it again.
+        let votes = [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote];
+        let is_vote = votes.contains(&message.msg_type);
+        let is_unverified = (is_append || is_vote) && !self.is_peer_history_verified(from);
+        if is_unverified || self.is_append_too_far_ahead_of_apply(&message) {
+            // The peer will send it again.
             return;
         }
         if !self.enforce_first_start_rules(&message, sender_history)
@@ -263,7 +254,8 @@ impl Consensus {
     fn step_peer_message(&mut self, message: eraftpb::Message) {
         let from = MemberId(message.from);
         let is_append = message.msg_type == MessageType::MsgAppend;
-        if message.msg_type == MessageType::MsgHeartbeatResponse && self.is_leader() {
+        let is_heartbeat_response = message.msg_type == MessageType::MsgHeartbeatResponse;
+        if is_heartbeat_response && self.is_leader() {
             self.retention.on_heartbeat_response(self.now, from.0);
             self.preference.on_heartbeat_response(from);
             if message.reject {
@@ -285,6 +277,8 @@ impl Consensus {
         if is_append && self.node.raft.msgs.len() > queued {
             let is_commit_notice = is_empty && self.node.raft.raft_log.committed > committed;
             self.drop_repeated_acknowledgement(is_commit_notice);
+        } else if is_heartbeat_response {
+            self.drop_repeated_append();
         }
     }
 

@@ -76,10 +76,9 @@ impl Consensus {
     }
 
     fn send_one_append(&mut self, id: u64) {
-        self.node
-            .raft
-            .adjust_max_inflight_msgs(id, MESSAGES_IN_FLIGHT_MAX);
-        self.node.raft.send_append(id);
+        let raft = &mut self.node.raft;
+        raft.adjust_max_inflight_msgs(id, MESSAGES_IN_FLIGHT_MAX);
+        raft.send_append(id);
         self.restore_window(id);
     }
 
@@ -157,6 +156,16 @@ impl Consensus {
             && self.node.raft.prs().get(message.from).is_some_and(is_overtaken)
     }
 
+    /// A follower that resumes answers thousands of old heartbeats at once, and raft-rs builds a whole probe for each.
+    pub(super) fn drop_repeated_append(&mut self) {
+        let key = |it: &Message| (it.msg_type, it.to, it.term, it.index, it.entries.len());
+        let queue = &mut self.node.raft.msgs;
+        let last =
+            queue.pop_if(|it| it.msg_type == MessageType::MsgAppend && !it.entries.is_empty());
+        let new = last.filter(|last| queue.iter().all(|it| key(it) != key(last)));
+        queue.extend(new);
+    }
+
     /// raft-rs repeats a probe after every heartbeat and read index round, even if the first is still on its way. On a slow
     /// link the copies would hold up new entries, so a repeat keeps only one entry. If even that is large, the pauses
     /// double, up to an election timeout. Returns whether to send the message.
@@ -172,8 +181,8 @@ impl Consensus {
         let probe = &mut self.paces.entry(message.to).or_default().probe;
         let earlier = probe.filter(|it| it.term_and_index == term_and_index);
         if let Some(earlier) = earlier {
-            // Without any entry, the response might show no progress, and raft-rs would keep probing.
-            message.entries.truncate(1);
+            // Without any entry, the response might show no progress, and raft-rs would keep probing. A new list frees the old one.
+            message.entries = vec![message.entries[0].clone()].into();
             if self.now < earlier.next_at {
                 return message.entries[0].data.len() <= CHEAP_PROBE_BYTES;
             }

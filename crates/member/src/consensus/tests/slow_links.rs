@@ -46,6 +46,17 @@ impl SlowLink {
         link
     }
 
+    fn after_small_writes(writes: u64) -> Self {
+        let mut link = Self::after_absence(0);
+        link.cluster.members[link.follower].pause(PausableComponent::Network);
+        for number in 1..=writes {
+            link.cluster.members[link.leader].propose(number, b"small");
+            link.cluster.run_until_idle();
+        }
+        link.cluster.members[link.follower].resume(PausableComponent::Network);
+        link
+    }
+
     fn report_unreachable(&mut self) {
         let follower = MemberId(self.follower as u64 + 1);
         self.cluster.members[self.leader].input(ConsensusInput::Unreachable(follower));
@@ -118,16 +129,36 @@ fn stalled_link_gets_few_copies_of_a_large_probe() {
 }
 
 #[test]
+fn old_heartbeats_that_are_answered_at_once_cause_one_probe() {
+    let mut link = SlowLink::after_small_writes(30);
+    link.tick(0);
+    let (cluster, leader, follower) = (&mut link.cluster, link.leader, link.follower);
+    cluster.members[leader].input(ConsensusInput::Tick);
+    let sent = cluster.take_sent_messages().into_iter();
+    sent.chain(link.queue).for_each(|it| cluster.deliver(it));
+    cluster.members[follower].sync_until_idle();
+    let responses = std::mem::take(&mut cluster.members[follower].sent);
+    let heartbeat_response = &responses[0];
+    assert_eq!(heartbeat_response.r#type(), MessageType::MsgHeartbeatResp);
+    cluster.members[leader].pause(PausableComponent::Poll);
+    (0..100).for_each(|_| cluster.deliver(heartbeat_response.clone()));
+    // The acknowledgement ends the probing, so all that the leader has built is sent.
+    responses.into_iter().for_each(|it| cluster.deliver(it));
+    cluster.members[leader].resume(PausableComponent::Poll);
+    cluster.members[leader].input(ConsensusInput::Tick);
+    let sent = cluster.take_sent_messages();
+    let entries: usize = sent.iter().map(|it| it.entries.len()).sum();
+    assert!((29..=60).contains(&entries), "{entries}");
+}
+
+#[test]
 fn stalled_link_gets_no_copies_of_a_small_backlog() {
-    let mut link = SlowLink::after_absence(0);
-    link.cluster.members[link.follower].pause(PausableComponent::Network);
-    for number in 1..=30 {
-        link.cluster.members[link.leader].propose(number, b"small");
-        link.cluster.run_until_idle();
-    }
-    link.cluster.members[link.follower].resume(PausableComponent::Network);
+    let mut link = SlowLink::after_small_writes(30);
     (0..10).for_each(|_| link.tick(0));
     assert!((1..=40).contains(&link.queued_entries()));
+    // The queue to a peer counts only the entries, not the room for more.
+    let room: usize = link.queue.iter().map(|it| it.entries.capacity()).sum();
+    assert!(room <= 60, "{room}");
     assert_eq!((link.lag(), link.dropped), (30, 0));
     link.queue.clear();
     (0..4).for_each(|_| link.tick(30));
