@@ -14,12 +14,12 @@ use super::{MIB, WATCH, connect, metric, wait_for_finding, watch_prefix};
 const QUOTA_BYTES: usize = 16 << 20;
 const QUOTA_FLAG: &str = "--quota-backend-bytes=16777216";
 const VALUE_BYTES: usize = 100_000;
+/// At 20 MB/s, the history of 250 ms takes a third of the quota, and a checkpoint can free a small disk in time.
+const PUT_INTERVAL: Duration = Duration::from_millis(5);
 
 #[test]
 fn client_overwrites_twenty_times_the_quota() {
     const AGE_MIN: Duration = Duration::from_millis(250);
-    /// The history of the minimum age must fit: at this pace it takes a third of the quota.
-    const PUT_INTERVAL: Duration = Duration::from_millis(5);
     let flags = [
         QUOTA_FLAG,
         "--kvorum-compact-when-full=250ms",
@@ -150,7 +150,9 @@ fn history_gives_way_on_a_small_disk() {
     block_on(async {
         let client = connect(&cluster, 0).await;
         for _ in 0..2 * DISK_BYTES as usize / VALUE_BYTES {
+            let started = Instant::now();
             client.put_value_of_size("/key", VALUE_BYTES).await.unwrap();
+            sleep(PUT_INTERVAL.saturating_sub(started.elapsed())).await;
         }
     });
     assert!(
