@@ -7,7 +7,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use kvorum_storage::segment::{MergedKeyTables, Segment, SegmentDamage};
+use kvorum_storage::segment::{MergedKeyTables, Segment, SegmentDamage, SegmentScrubber};
 
 use crate::record_log::RecordLog;
 use crate::{ChangeMeta, Revision};
@@ -15,8 +15,11 @@ use crate::{ChangeMeta, Revision};
 /// This many key tables are read together. Each doubling costs one more comparison per change.
 const MERGED_TABLES_MAX: usize = 64;
 
-/// Verifying the tables of this many changes takes about as long as visiting one.
-const VERIFIED_CHANGES_PER_COST: usize = 64;
+/// Verifying this much of the tables takes about as long as visiting one change.
+const VERIFIED_BYTES_PER_COST: usize = 2560;
+
+/// Reading a record costs one more change for each multiple of this size, because it may have to come from the disk.
+pub(crate) const READ_BYTES_PER_COST: usize = 32 << 10;
 
 /// A batch ends once its keys have this size.
 const BATCH_KEY_BYTES: usize = 256 << 10;
@@ -24,9 +27,11 @@ const BATCH_KEY_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 pub(crate) struct ChangeScan {
     revisions: RangeInclusive<i64>,
-    /// The changes before this one have been listed, or are in `verified` or `tables`.
+    /// The changes before this one have been listed, or are in `whole` or `tables`.
     next: Revision,
-    verified: Vec<Segment>,
+    whole: Vec<Segment>,
+    /// Verifies the last of `whole`. Rows have no checksums of their own, and a wrong one could remove a live change.
+    scrubber: Option<SegmentScrubber>,
     tables: Option<MergedKeyTables>,
 }
 
@@ -62,7 +67,8 @@ impl ChangeScan {
         Self {
             next: Revision::start_of(*revisions.start()),
             revisions,
-            verified: Vec::new(),
+            whole: Vec::new(),
+            scrubber: None,
             tables: None,
         }
     }
@@ -85,16 +91,19 @@ impl ChangeScan {
                     Some(row) => batch.push(tables.key(), ChangeMeta::from_key_row(&row)),
                     None => self.tables = None,
                 }
+            } else if let Some(scrubber) = &mut self.scrubber {
+                match scrubber.verify_tables_step(budget.saturating_mul(VERIFIED_BYTES_PER_COST))? {
+                    0 => self.scrubber = None,
+                    bytes => batch.cost += bytes / VERIFIED_BYTES_PER_COST,
+                }
             } else if let Some(segment) = self.next_whole_segment(log) {
-                // Rows have no checksums of their own, and a wrong one could remove a live change.
-                segment.verify_table_checksum()?;
-                batch.cost += segment.change_count() / VERIFIED_CHANGES_PER_COST;
+                self.scrubber = Some(SegmentScrubber::new(segment.clone()));
                 self.next = segment.last_revision().next_sub();
-                self.verified.push(segment.clone());
-            } else if self.verified.is_empty() {
+                self.whole.push(segment.clone());
+            } else if self.whole.is_empty() {
                 self.list_records(log, budget, &mut batch)?;
             } else {
-                self.tables = Some(MergedKeyTables::new(&std::mem::take(&mut self.verified))?);
+                self.tables = Some(MergedKeyTables::new(&std::mem::take(&mut self.whole))?);
             }
         }
         Ok(batch)
@@ -103,7 +112,7 @@ impl ChangeScan {
     fn next_whole_segment<'a>(&self, log: &'a RecordLog) -> Option<&'a Segment> {
         log.first_segment_from(self.next).filter(|segment| {
             let first = segment.first_revision();
-            self.verified.len() < MERGED_TABLES_MAX
+            self.whole.len() < MERGED_TABLES_MAX
                 && first >= self.next
                 && first.main > *self.revisions.start()
                 && segment.last_revision().main <= *self.revisions.end()
@@ -126,6 +135,7 @@ impl ChangeScan {
                 break;
             }
             batch.push(record.key(), record.change_meta());
+            batch.cost += record.encoded().len() / READ_BYTES_PER_COST;
             self.next = at.next_sub();
             if batch.is_full(budget) || Some(at) == segment_end {
                 return Ok(());

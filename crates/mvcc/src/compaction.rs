@@ -24,7 +24,7 @@ use std::ops::Range;
 use kvorum_storage::segment::{Segment, SegmentDamage};
 
 use crate::block_hashes::{BLOCK_BYTES_MAX, Block, BlockHashes};
-use crate::change_scan::{ChangeBatch, ChangeScan};
+use crate::change_scan::{ChangeBatch, ChangeScan, READ_BYTES_PER_COST};
 use crate::compaction_pass::{CompactionPass, CompactionStage};
 use crate::hash::{HashKvBuilder, SegmentHash, revision_key};
 use crate::index::KeyHistory;
@@ -274,8 +274,8 @@ impl Store {
                 break;
             }
             hasher.add_record(&record, &self.view.index);
-            visited += 1;
-            if visited == budget {
+            visited += 1 + record.encoded().len() / READ_BYTES_PER_COST;
+            if visited >= budget {
                 *next = record.mod_revision().next_sub();
                 self.view.compaction_hashes.record_progress(hasher, *next);
                 return Ok(visited);
@@ -406,11 +406,13 @@ fn hash_block(
     hasher: &mut HashKvBuilder,
 ) -> Result<(usize, u64), SegmentDamage> {
     let read = |row| decode_record(segment, segment.read_row(row)?);
+    let row_bytes = segment.stored_bytes() as usize / segment.change_count();
+    let read_cost = rows.len() * RECORD_COST * (1 + row_bytes / READ_BYTES_PER_COST);
     let Some(block) = block.filter(|_| !hasher.needs_every_record()) else {
         for row in rows.clone() {
             hasher.add_record(&read(row)?, &view.index);
         }
-        return Ok((rows.len() * RECORD_COST, 0));
+        return Ok((read_cost, 0));
     };
     if let Some(hash) = block.hash() {
         hasher.add_block(hash);
@@ -446,7 +448,7 @@ fn hash_block(
     *block = Block::hashed(hash, dead);
     hasher.add_block(hash);
     Ok(match known {
-        None => (rows.len() * RECORD_COST, bytes),
+        None => (read_cost, bytes),
         Some(_) => (rows.len() + (bytes / BYTES_PER_COST) as usize, bytes),
     })
 }

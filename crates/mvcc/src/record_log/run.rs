@@ -191,7 +191,8 @@ impl<'a> SegmentRows<'a> {
         if self.next == self.segment.change_count() {
             return None;
         }
-        self.read_ahead.prefetch_from(self.segment, self.next);
+        self.segment
+            .prefetch_for_scan(&mut self.read_ahead, self.next);
         self.next += 1;
         Some((self.segment, self.next - 1))
     }

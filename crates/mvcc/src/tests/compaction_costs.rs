@@ -1,5 +1,6 @@
 //! The cost of a compaction, measured in steps.
 
+use kvorum_proto::ids::LeaseId;
 use kvorum_storage::segment::SegmentId;
 
 use super::disk::{FakeSegmentDisk, encode_segment, open_segment};
@@ -188,4 +189,48 @@ fn whole_segments_are_scanned_by_key_without_their_values() {
     let batch = batch.expect("no value is read");
     let revisions = Vec::from_iter(batch.iter().map(|it| it.1.mod_revision().main));
     assert_eq!((revisions, batch.is_last), (vec![2, 4, 6, 3, 5, 7], true));
+}
+
+/// A store with one segment of 100 keys, which takes 10 MB.
+fn store_of_large_records(key_bytes: usize, value_bytes: usize) -> Store {
+    let (mut disk, mut store) = (FakeSegmentDisk::default(), Store::new());
+    store.set_flush_threshold_bytes(u64::MAX);
+    for number in 0..100 {
+        let mut txn = store.begin();
+        txn.put(&vec![number; key_bytes], &vec![7; value_bytes], LeaseId(0));
+        assert!(txn.finish().is_some());
+    }
+    store.seal_active_run();
+    disk.run_all_jobs(&mut store);
+    store
+}
+
+/// The thread that compacts also sends the heartbeats, and the tables of one large delete can take seconds to read.
+#[test]
+fn large_tables_are_verified_in_many_batches() {
+    let store = store_of_large_records(100_000, 0);
+    let mut scan = ChangeScan::new(1..=101);
+    let batches = std::iter::repeat_with(|| scan.next_batch(&store.view.log, 100).unwrap());
+    let before_first_change = batches.take_while(|it| it.iter().count() == 0).count();
+    assert!(
+        (30..50).contains(&before_first_change),
+        "{before_first_change}"
+    );
+}
+
+#[test]
+fn large_values_shorten_a_batch_of_changes() {
+    let store = store_of_large_records(10, 100_000);
+    let batch = ChangeScan::new(2..=101).next_batch(&store.view.log, 100);
+    assert_eq!(batch.unwrap().iter().count(), 25);
+}
+
+#[test]
+fn large_values_are_hashed_in_many_steps() {
+    let mut store = store_of_large_records(10, 100_000);
+    // The first compaction hashes records, and the second one blocks.
+    for compaction in 1..=2 {
+        let steps = steps_to_compact_overwrite(&mut store, 0);
+        assert!(steps >= 400 / STEP_RECORDS, "{compaction}: {steps} steps");
+    }
 }

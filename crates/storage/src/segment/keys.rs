@@ -4,13 +4,14 @@
 //! table is only read sequentially.
 
 use std::cmp::Ordering;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
-use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::error::{SegmentDamage, SegmentDamageKind};
+use super::read_ahead::ReadAhead;
 use super::{ChangeRevision, SegmentId};
+use crate::vfs::MappedFile;
 
 /// A row of the key table, without the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,9 +91,10 @@ pub struct KeyTableCursor {
     segment: SegmentId,
     /// From the segment's first change to its last.
     revisions: RangeInclusive<ChangeRevision>,
-    /// Offset in the segment file at which the key table ends.
-    end: u64,
-    rest: Bytes,
+    file: MappedFile,
+    /// The part of the file with the rows that are still to be read.
+    rest: Range<usize>,
+    ahead: ReadAhead,
     key: Vec<u8>,
     row: Option<KeyTableRow>,
 }
@@ -101,14 +103,15 @@ impl KeyTableCursor {
     pub(super) fn new(
         segment: SegmentId,
         revisions: RangeInclusive<ChangeRevision>,
-        end: u64,
-        table: Bytes,
+        file: MappedFile,
+        table: Range<usize>,
     ) -> Self {
         KeyTableCursor {
             segment,
             revisions,
-            end,
+            file,
             rest: table,
+            ahead: ReadAhead::default(),
             key: Vec::new(),
             row: None,
         }
@@ -124,7 +127,10 @@ impl KeyTableCursor {
         if self.rest.is_empty() {
             return Ok(None);
         }
-        let mut rest: &[u8] = &self.rest;
+        if let Some(ahead) = self.ahead.advance_to(self.rest.start) {
+            self.file.prefetch(ahead);
+        }
+        let mut rest = &self.file.bytes()[self.rest.clone()];
         let row = decode_row(
             &mut rest,
             &mut self.key,
@@ -134,12 +140,11 @@ impl KeyTableCursor {
         let Some(row) = row.filter(|row| self.revisions.contains(&row.revision)) else {
             return Err(SegmentDamage {
                 segment: self.segment,
-                offset: self.end - self.rest.len() as u64,
+                offset: self.rest.start as u64,
                 fault: SegmentDamageKind::KeyTable,
             });
         };
-        let used = self.rest.len() - rest.len();
-        self.rest = self.rest.slice(used..);
+        self.rest.start = self.rest.end - rest.len();
         self.row = Some(row);
         Ok(self.row)
     }
@@ -218,9 +223,9 @@ mod tests {
             };
             writer.push(key.as_bytes(), &row);
         }
-        let table = Bytes::from(writer.take());
+        let (table, file) = (0..writer.len(), bytes::Bytes::from(writer.take()));
         let [first, last] = [1, 3].map(|main| ChangeRevision { main, sub: 0 });
-        let mut cursor = KeyTableCursor::new(SegmentId(1), first..=last, table.len() as u64, table);
+        let mut cursor = KeyTableCursor::new(SegmentId(1), first..=last, file.into(), table);
         cursor.advance().and_then(|_| cursor.advance()).is_ok()
     }
 

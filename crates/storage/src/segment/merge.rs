@@ -109,9 +109,6 @@ impl SegmentMerger {
         if has_rows_left || !self.out.is_empty() {
             return Ok(SegmentChunk::Chunk(self.out.split().freeze()));
         }
-        for source in &self.sources {
-            source.prefetch(source.tables_byte_range());
-        }
         let (footer, revisions) =
             SegmentFooter::begin(self.id, self.offset, std::mem::take(&mut self.rows));
         self.keys = Some((MergedKeyTables::new(&self.sources)?, footer));
@@ -135,7 +132,7 @@ impl SegmentMerger {
         let revision = source.revision_at(row);
         let mut cost = layout::ROW_BYTES;
         if keep(revision) {
-            self.read_ahead.prefetch_from(source, row);
+            source.prefetch_for_scan(&mut self.read_ahead, row);
             // Verify the checksum before copying the raw frame.
             let change = source.read_row(row)?;
             let frame = source.raw_frame(row)?;

@@ -11,6 +11,7 @@ use super::layout::{
     CHECKSUM_BYTES, END_MAGIC, HEADER_BYTES, MAGIC, ROW_BYTES, ROWS_PER_SUM, SUM_BYTES,
     TRAILER_BYTES, VERSION, frame_checksum, freed_bytes_table_len,
 };
+use super::read_ahead::{AHEAD_BYTES, ReadAhead};
 use super::{ChangeRevision, SegmentId, StoredChange};
 use crate::cpu_cache;
 use crate::vfs::MappedFile;
@@ -243,10 +244,8 @@ impl Segment {
         if row == self.rows || self.revision_at(row) != revision {
             return Ok(None);
         }
-        let bytes = self.raw_frame(row)?.len();
-        if bytes > PREFETCH_BYTES_MIN {
-            let start = self.frame_offset(row);
-            self.prefetch(start..start + bytes);
+        if self.raw_frame(row)?.len() > PREFETCH_BYTES_MIN {
+            self.prefetch_rows(row..row + 1);
         }
         Ok(Some(row))
     }
@@ -256,19 +255,13 @@ impl Segment {
     #[must_use]
     pub fn prefetch_neighbours(&self, revision: ChangeRevision) -> usize {
         let row = self.lower_bound(revision).min(self.rows - 1);
-        let start = self.frame_offset(row);
-        let bytes = self.raw_frame(row).map_or(0, <[u8]>::len);
-        self.file
-            .prefetch_blocks_unless_recent(start..start + bytes)
+        let frame = self.frames_of(row..row + 1);
+        self.file.prefetch_blocks_unless_recent(frame)
     }
 
     /// Prefetches the changes in `rows`, which must exist, and nothing else.
     pub fn prefetch_rows(&self, rows: Range<usize>) {
-        let end = match rows.end < self.rows {
-            true => self.frame_offset(rows.end),
-            false => self.rows_offset,
-        };
-        self.prefetch(self.frame_offset(rows.start)..end);
+        self.prefetch(self.frames_of(rows));
     }
 
     /// Reads and verifies the change in `row`.
@@ -310,6 +303,10 @@ impl Segment {
         let revision = self.revision_at(row);
         let ChangeRevision { main, sub } = revision;
         let frame = self.raw_frame(row)?;
+        // A scan's read-ahead covers only the start of such a change.
+        if frame.len() > AHEAD_BYTES {
+            self.prefetch_rows(row..row + 1);
+        }
         let (checksum, content) = frame.split_at(CHECKSUM_BYTES);
         let expected = u32_at(checksum, 0);
         let actual = frame_checksum(revision, content);
@@ -428,72 +425,49 @@ impl Segment {
     /// Returns a cursor over the key table.
     #[must_use]
     pub fn key_table(&self) -> KeyTableCursor {
-        let end = self.bytes().len() - TRAILER_BYTES;
-        let table = self.bytes().slice(self.keys_offset..end);
-        KeyTableCursor::new(self.id, self.first..=self.last, end as u64, table)
-    }
-
-    /// Verifies the checksum of the header, tables and trailer.
-    ///
-    /// # Errors
-    ///
-    /// [`SegmentDamage`] on a checksum mismatch.
-    pub fn verify_table_checksum(&self) -> Result<(), SegmentDamage> {
-        self.prefetch(self.tables_byte_range());
-        let end = self.bytes().len() - TRAILER_BYTES + 32;
-        let header = crc32c::crc32c(&self.bytes()[..HEADER_BYTES]);
-        let actual = crc32c::crc32c_append(header, &self.bytes()[self.rows_offset..end]);
-        if actual != self.checksum {
-            let expected = self.checksum;
-            let fault = SegmentDamageKind::TableChecksum { expected, actual };
-            return Err(self.damage_at(self.rows_offset, fault));
-        }
-        Ok(())
+        let table = self.keys_offset..self.bytes().len() - TRAILER_BYTES;
+        KeyTableCursor::new(self.id, self.first..=self.last, self.file.clone(), table)
     }
 
     pub(super) fn bytes(&self) -> &Bytes {
         self.file.bytes()
     }
 
-    pub(super) fn tables_byte_range(&self) -> Range<usize> {
-        self.rows_offset..self.bytes().len()
-    }
-
     pub(super) fn prefetch(&self, bytes: Range<usize>) {
         self.file.prefetch(bytes);
     }
 
-    /// Prefetches `frames`, and as many bytes of the revision table from `row` on.
-    pub(super) fn prefetch_frames_and_rows(&self, row: usize, frames: Range<usize>) {
-        let rows = self.row_offset(row);
-        let rows = rows..self.keys_offset.min(rows + frames.len());
-        self.file
-            .prefetch(frames.start..frames.end.min(self.rows_offset));
-        self.file.prefetch(rows);
+    /// Prefetches the changes for a scan that has come to `row`, which must exist, and as many bytes of the revision table.
+    pub fn prefetch_for_scan(&self, ahead: &mut ReadAhead, row: usize) {
+        if let Some(frames) = ahead.advance_to(self.frame_offset(row)) {
+            let rows = self.row_offset(row);
+            self.prefetch(frames.start..frames.end.min(self.rows_offset));
+            self.prefetch(rows..self.keys_offset.min(rows + frames.len()));
+        }
     }
 
-    pub(super) fn revision_table_offset(&self) -> usize {
-        self.rows_offset
+    /// The bytes that the table checksum covers besides the header. The checksum follows them.
+    pub(super) fn checksummed_tables(&self) -> Range<usize> {
+        self.rows_offset..self.bytes().len() - TRAILER_BYTES + 32
     }
 
     /// Returns a row's checksum and content without verifying them.
     pub(super) fn raw_frame(&self, row: usize) -> Result<&[u8], SegmentDamage> {
-        let start = self.frame_offset(row);
-        let end = if row + 1 == self.rows {
-            self.rows_offset
-        } else {
-            self.frame_offset(row + 1)
-        };
         // The offsets were checked on open, but a mapped file can be corrupted later.
-        match self.bytes().get(start..end) {
+        match self.bytes().get(self.frames_of(row..row + 1)) {
             Some(frame) if frame.len() >= CHECKSUM_BYTES => Ok(frame),
             _ => Err(self.damage_at(self.row_offset(row), SegmentDamageKind::RowOrder)),
         }
     }
 
     #[cfg(test)]
+    pub(super) fn replace_file(&mut self, file: MappedFile) {
+        self.file = file;
+    }
+
+    #[cfg(test)]
     pub(super) fn replace_bytes(&mut self, file: Bytes) {
-        self.file = file.into();
+        self.replace_file(file.into());
     }
 
     fn check_revision_table_order(&self) -> Result<(), SegmentDamage> {
@@ -515,7 +489,9 @@ impl Segment {
 
     fn bytes_freed_before_row(&self, row: usize) -> Result<u64, SegmentDamage> {
         let mut sum = self.bytes_freed_before_block(row / ROWS_PER_SUM);
-        for before in row / ROWS_PER_SUM * ROWS_PER_SUM..row {
+        let rows = row / ROWS_PER_SUM * ROWS_PER_SUM..row;
+        self.prefetch_rows(rows.clone());
+        for before in rows {
             sum = sum.saturating_add(self.read_row(before)?.frees_bytes);
         }
         Ok(sum)
@@ -534,6 +510,15 @@ impl Segment {
             "row index is beyond the segment's revision table"
         );
         self.rows_offset + row * ROW_BYTES
+    }
+
+    /// The bytes of the file that hold the changes in `rows`.
+    fn frames_of(&self, rows: Range<usize>) -> Range<usize> {
+        let offset = |row| match row == self.rows {
+            true => self.rows_offset,
+            false => self.frame_offset(row),
+        };
+        offset(rows.start)..offset(rows.end)
     }
 
     pub(super) fn frame_offset(&self, row: usize) -> usize {

@@ -6,11 +6,8 @@
 use bytes::Bytes;
 
 use super::SegmentId;
-use super::layout::{END_MAGIC, HEADER_BYTES, TRAILER_BYTES, encode_header};
+use super::layout::{END_MAGIC, HEADER_BYTES, encode_header};
 use super::read::Segment;
-
-/// Offset of the checksum within the trailer.
-const CHECKSUM_AT: usize = 32;
 
 impl Segment {
     /// Returns the file under a new ID in three parts: new header, shared body and new end.
@@ -18,13 +15,12 @@ impl Segment {
     /// Reads nothing, because a snapshot renumbers all segments before it sends its first byte.
     #[must_use]
     pub fn file_parts_with_id(&self, id: SegmentId) -> [Bytes; 3] {
-        let file = self.bytes();
         let header = encode_header(id);
-        let checksum_at = file.len() - TRAILER_BYTES + CHECKSUM_AT;
+        let checksum_at = self.checksummed_tables().end;
         let end = [&self.checksum_with_id(id).to_le_bytes()[..], &END_MAGIC].concat();
         [
             Bytes::copy_from_slice(&header),
-            file.slice(HEADER_BYTES..checksum_at),
+            self.bytes().slice(HEADER_BYTES..checksum_at),
             end.into(),
         ]
     }
@@ -34,7 +30,7 @@ impl Segment {
     pub fn checksum_with_id(&self, id: SegmentId) -> u32 {
         // A CRC is linear: it changes by the difference between the headers, shifted past the tables.
         let [new, old] = [id, self.id()].map(|it| crc32c::crc32c(&encode_header(it)));
-        let table_bytes = self.tables_byte_range().len() - TRAILER_BYTES + CHECKSUM_AT;
+        let table_bytes = self.checksummed_tables().len();
         crc32c::crc32c_combine(new ^ old, self.checksum(), table_bytes)
     }
 }

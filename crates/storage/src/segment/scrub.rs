@@ -6,9 +6,18 @@
 use std::ops::Range;
 
 use super::error::{SegmentDamage, SegmentDamageKind};
-use super::layout::{END_MAGIC, HEADER_BYTES, TRAILER_BYTES};
+use super::layout::{END_MAGIC, HEADER_BYTES};
 use super::read::{Segment, u32_at};
-use super::read_ahead::ReadAhead;
+use super::read_ahead::{AHEAD_BYTES, ReadAhead};
+
+impl Segment {
+    /// Verifies the checksum of the header, tables and trailer.
+    pub(super) fn verify_table_checksum(&self) -> Result<(), SegmentDamage> {
+        let mut scrubber = SegmentScrubber::new(self.clone());
+        while scrubber.verify_tables_step(usize::MAX)? > 0 {}
+        Ok(())
+    }
+}
 
 /// Verifies one segment incrementally.
 #[derive(Debug)]
@@ -27,7 +36,7 @@ impl SegmentScrubber {
     #[must_use]
     pub fn new(segment: Segment) -> Self {
         SegmentScrubber {
-            tables: segment.revision_table_offset()..segment.bytes().len() - TRAILER_BYTES + 32,
+            tables: segment.checksummed_tables(),
             checksum: crc32c::crc32c(&segment.bytes()[..HEADER_BYTES]),
             row: 0,
             ahead: ReadAhead::default(),
@@ -48,23 +57,27 @@ impl SegmentScrubber {
     ///
     /// The first [`SegmentDamage`] found.
     pub fn step(&mut self, budget_bytes: usize) -> Result<(usize, bool), SegmentDamage> {
-        let budget_bytes = budget_bytes.max(1);
         if !self.tables.is_empty() {
             return Ok((self.verify_tables_step(budget_bytes)?, false));
         }
         let mut bytes = 0;
-        while self.row < self.segment.change_count() && bytes < budget_bytes {
-            self.ahead.prefetch_from(&self.segment, self.row);
+        while self.row < self.segment.change_count() && bytes < budget_bytes.max(1) {
+            self.segment.prefetch_for_scan(&mut self.ahead, self.row);
             bytes += self.segment.read_row(self.row)?.encoded.len();
             self.row += 1;
         }
         Ok((bytes, self.row == self.segment.change_count()))
     }
 
-    fn verify_tables_step(&mut self, budget_bytes: usize) -> Result<usize, SegmentDamage> {
+    /// Verifies up to `budget_bytes` of the tables. Returns the bytes verified, which are 0 once none are left.
+    ///
+    /// # Errors
+    ///
+    /// [`SegmentDamage`] from the step that reaches their end.
+    pub fn verify_tables_step(&mut self, budget_bytes: usize) -> Result<usize, SegmentDamage> {
         let Range { start, end } = self.tables;
-        let until = end.min(start.saturating_add(budget_bytes));
-        self.segment.prefetch(start..until);
+        let until = end.min(start + budget_bytes.clamp(1, AHEAD_BYTES));
+        self.segment.prefetch(start..until + AHEAD_BYTES);
         let checksum = crc32c::crc32c_append(self.checksum, &self.segment.bytes()[start..until]);
         if until == end {
             self.verify_trailer(checksum)?;
@@ -78,7 +91,8 @@ impl SegmentScrubber {
     fn verify_trailer(&self, computed: u32) -> Result<(), SegmentDamage> {
         let (segment, end) = (&self.segment, self.tables.end);
         let (stored, expected) = (u32_at(segment.bytes(), end), segment.checksum());
-        for (offset, actual) in [(segment.revision_table_offset(), computed), (end, stored)] {
+        let start = segment.checksummed_tables().start;
+        for (offset, actual) in [(start, computed), (end, stored)] {
             if actual != expected {
                 let fault = SegmentDamageKind::TableChecksum { expected, actual };
                 return Err(segment.damage_at(offset, fault));

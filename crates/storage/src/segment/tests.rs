@@ -1,5 +1,8 @@
 //! Round-trip, merge and corruption tests for segments.
 
+#[cfg(target_os = "linux")]
+mod uncached;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -495,7 +498,7 @@ fn read_ahead_issues_few_prefetches_from_any_start() {
         let (mut ahead, mut prefetches) = (ReadAhead::default(), 0);
         for row in first..changes.len() {
             let before = ahead;
-            ahead.prefetch_from(&segment, row);
+            segment.prefetch_for_scan(&mut ahead, row);
             prefetches += u64::from(before != ahead);
         }
         // The scan covers up to 3 MB, and each prefetch should cover 256 to 512 KiB of it.

@@ -18,6 +18,12 @@ use super::recent_prefetches::RecentPrefetches;
 /// The unit in which large lists read a mapped file ahead.
 const BLOCK_BYTES: usize = 256 << 10;
 
+/// Linux cuts a hint to the disk's read-ahead or largest request, which can be this small, and reports no error.
+const HINT_BYTES_MAX: usize = 128 << 10;
+
+/// A hint waits once the disk's queue is full.
+const PREFETCH_BYTES_MAX: usize = 16 << 20;
+
 /// The bytes of an immutable file. Clones share them.
 #[derive(Clone, Debug)]
 pub struct MappedFile {
@@ -62,12 +68,11 @@ impl MappedFile {
 
     /// Asks the kernel to read a range in the background. Only a hint; the range is clamped to the file.
     pub fn prefetch(&self, range: Range<usize>) {
-        let end = range.end.min(self.bytes.len());
-        if let Some((map, _)) = &self.map
-            && range.start < end
-        {
+        let Some((map, _)) = &self.map else { return };
+        let end = (range.end.min(map.len())).min(range.start + PREFETCH_BYTES_MAX);
+        for start in (range.start..end).step_by(HINT_BYTES_MAX) {
             // If the prefetch hint fails, pages are simply read on first access.
-            let _ = map.advise_range(Advice::WillNeed, range.start, end - range.start);
+            let _ = map.advise_range(Advice::WillNeed, start, HINT_BYTES_MAX.min(end - start));
         }
     }
 }
