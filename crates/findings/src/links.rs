@@ -90,6 +90,8 @@ fn add_broken_raft_links(member: &mut MemberFacts) {
         return;
     };
     let unreached = member.unreached.get_or_insert_default();
+    // A member's report has the leader's complaint about the member itself too, which is no link of its own.
+    unreached.remove(&member.id);
     for (&peer, &age) in &live.disconnected {
         unreached.entry(peer).or_insert(ContactFailure {
             reason: FailureReason::Disconnected,

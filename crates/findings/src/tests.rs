@@ -362,6 +362,19 @@ fn remedy_after_recovery_advises_replacing_a_silent_member() {
     assert!(remedy(&cluster).contains("do not start it, but replace it"));
 }
 
+/// A follower that was frozen finds its own silence in the leader's report.
+#[test]
+fn member_never_fails_to_reach_itself() {
+    let mut its_report = healthy_cluster();
+    live(&mut its_report, 0).silences.insert(id(1), 20.0);
+    its_report.update_failures_from_raft_heartbeats();
+    let mut cluster = healthy_cluster();
+    cluster.members[1].unreached = Some(its_report.failures());
+    cluster.assign_blame();
+    let summaries = examine(&cluster).into_iter().map(|it| it.summary.english);
+    assert_eq!(Vec::from_iter(summaries), [""; 0]);
+}
+
 #[test]
 fn cut_link_remedy_points_to_silent_peers_first() {
     let mut cluster = healthy_cluster();
