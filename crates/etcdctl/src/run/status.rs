@@ -22,10 +22,8 @@ const QUIET_WAIT: Duration = Duration::from_secs(10);
 const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) async fn run_status(line: ParsedArgs) -> Result<(), CommandError> {
-    match print_when_ready(line)
-        .await
-        .map_err(super::as_doctor_error)?
-    {
+    let is_well = print_when_ready(line).await;
+    match is_well.map_err(super::as_doctor_error)? {
         true => Ok(()),
         false => Err(CommandError::silent(NOT_WELL)),
     }
@@ -55,7 +53,7 @@ async fn print_when_ready(mut line: ParsedArgs) -> Result<bool, CommandError> {
             Err(nobody) if !may_wait => return Err(nobody),
             Err(_) => {
                 goal = None;
-                "no member answers".to_owned()
+                "no member tells its status".to_owned()
             }
             Ok((overview, skipped)) => {
                 let verdict = name
@@ -82,7 +80,7 @@ async fn print_when_ready(mut line: ParsedArgs) -> Result<bool, CommandError> {
     }
 }
 
-/// The inner error says that no member answers, which may change.
+/// The inner error says that no member answers or can check the password, which may change.
 async fn look(
     settings: &GlobalSettings,
     goal: Option<u64>,
@@ -93,7 +91,11 @@ async fn look(
         return Ok(Err(nobody));
     }
     let probes = probe::probe_other_members(settings, given, "doctor").await?;
-    require_own_answers(&probes)?;
+    match require_own_answers(&probes) {
+        // A member can name a leader before logins work again, or just after this probe's has failed.
+        Err(refusal) if probes.iter().any(|it| it.lacks_login) => return Ok(Err(refusal)),
+        answered => answered?,
+    }
     let mut cluster = facts::combine(&probes);
     if needs_proof {
         let ask = |it: &EndpointFacts| {
@@ -152,10 +154,8 @@ async fn reaches_quorum(settings: GlobalSettings, has_leader: bool) -> bool {
 }
 
 fn judge_stop(overview: &Overview, name: &str) -> Result<StopVerdict, CommandError> {
-    let (found, quoted) = (
-        Vec::from_iter(overview.find(name.trim())),
-        go::quote(name.as_bytes()),
-    );
+    let found = Vec::from_iter(overview.find(name.trim()));
+    let quoted = go::quote(name.as_bytes());
     match found[..] {
         [member] => Ok(StopVerdict {
             name: member.name.clone(),

@@ -10,6 +10,7 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371};
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::free_port;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::runbooks::tools::{assert_fails_with, etcdctl, run, succeed, wait_for_line};
@@ -71,6 +72,34 @@ fn status_says_which_member_may_stop(subject: ServerUnderTest) {
     wait_for_line(&waiting, "Waiting: n2 (down)");
     cluster.restart(2);
     wait_for_line(&waiting, "The cluster can lose 1 voter.");
+}
+
+#[test]
+fn status_waits_until_the_password_can_be_checked() {
+    // The followers still name the frozen leader when the first login has timed out.
+    let Some(cluster) = TestCluster::start(&[Kvorum; 3], &["--election-timeout=6000"]) else {
+        return;
+    };
+    let leader = cluster.wait_for_leader();
+    let follower = cluster.endpoint((leader + 1) % 3);
+    for setup in [
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        succeed(&mut etcdctl(&follower, setup));
+    }
+    // Waiting cannot help without the right password.
+    assert_fails_with(&mut etcdctl(&follower, "status --wait"), "after a login");
+    assert_fails_with(
+        &mut etcdctl(&follower, "status --wait --user root:wrong"),
+        "authentication failed",
+    );
+
+    cluster.signal(leader, Signal::STOP);
+    let impatient = "--user root:secret --dial-timeout=2s --command-timeout=2s";
+    let wait = format!("status --wait --can-stop n{leader} {impatient}");
+    succeed(&mut etcdctl(&follower, &wait));
 }
 
 #[test]

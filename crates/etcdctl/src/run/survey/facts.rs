@@ -273,6 +273,7 @@ mod tests {
             is_given: true,
             is_proxy: false,
             is_serving: true,
+            lacks_login: false,
             metrics: MetricsPage(format!("etcd_server_id{{server_id=\"{id}\"}} 1\n{gauge}\n")),
             versions: None,
             status: None,

@@ -28,6 +28,8 @@ pub(crate) struct Probe {
     pub(crate) is_proxy: bool,
     /// Whether a gRPC call got an answer, even a refusal.
     pub(crate) is_serving: bool,
+    /// Whether the user gave a password that the member could not check.
+    pub(crate) lacks_login: bool,
     /// Empty without an answer.
     pub(crate) metrics: MetricsPage,
     pub(crate) versions: Option<VersionReport>,
@@ -89,11 +91,8 @@ pub(crate) async fn probe_other_members(
             .cloned(),
     );
     let ids = Vec::from_iter(listed.iter().map(|it| hex_id(it.id)));
-    for probe in probe_all(settings, &urls, report)
-        .await
-        .into_iter()
-        .flatten()
-    {
+    let others = probe_all(settings, &urls, report).await;
+    for probe in others.into_iter().flatten() {
         // An advertised `localhost` may lead to another cluster.
         if probe.id().is_none_or(|id| ids.contains(&id)) {
             probes.push(Probe {
@@ -158,7 +157,7 @@ async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Resul
     let read_metrics = || async { fetch_page(config, "/metrics").await.unwrap_or_default() };
     let (started, mut metrics) = (Instant::now(), MetricsPage(read_metrics().await));
     let has_leader = metrics.value("etcd_server_has_leader");
-    let client = log_in_if_possible(&settings, has_leader != Some(0.0)).await?;
+    let (client, lacks_login) = log_in_if_possible(&settings, has_leader != Some(0.0)).await?;
     let (proxy_metrics, versions, status, members, report) = tokio::join!(
         fetch_page(config, "/proxy/metrics"),
         fetch_page(config, "/version"),
@@ -186,6 +185,7 @@ async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Resul
         is_given: true,
         is_proxy,
         is_serving,
+        lacks_login,
         metrics,
         versions: versions
             .ok()
@@ -197,25 +197,25 @@ async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Resul
     })
 }
 
-/// Goes on without the password where it cannot be checked: on a learner, or without a quorum.
+/// Goes on without the password where it cannot be checked: on a learner, or without a quorum. Also returns whether it did so.
 async fn log_in_if_possible(
     settings: &GlobalSettings,
     may_have_leader: bool,
-) -> Result<Client, Error> {
+) -> Result<(Client, bool), Error> {
     let config = settings.config();
-    if may_have_leader || !matches!(config.credentials, Some(Credentials::Password { .. })) {
+    let has_password = matches!(config.credentials, Some(Credentials::Password { .. }));
+    if may_have_leader || !has_password {
         let client = Client::new(config)?;
         match client.unless_unreachable(settings.log_in(&client)).await {
             Err(error) if error_code(&error) != Code::InvalidArgument => {}
-            result => return result,
+            result => return Ok((result?, false)),
         }
     }
-    settings
-        .log_in(&Client::new(&Config {
-            credentials: None,
-            ..config.clone()
-        })?)
-        .await
+    let anonymous = Client::new(&Config {
+        credentials: None,
+        ..config.clone()
+    })?;
+    Ok((settings.log_in(&anonymous).await?, has_password))
 }
 
 impl Probe {
