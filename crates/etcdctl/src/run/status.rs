@@ -53,7 +53,7 @@ async fn print_when_ready(mut line: ParsedArgs) -> Result<bool, CommandError> {
             Err(nobody) if !may_wait => return Err(nobody),
             Err(_) => {
                 goal = None;
-                "no member tells its status".to_owned()
+                "no member answers, or none can check the password".to_owned()
             }
             Ok((overview, skipped)) => {
                 let verdict = name
@@ -129,7 +129,7 @@ fn require_own_answers(probes: &[Probe]) -> Result<(), CommandError> {
         ))
     } else if answering().all(is_refused) {
         Err(CommandError::error(
-            "the members tell their status only after a login with --user or --cert; if you gave one, the cluster may be at fault: a password works only while a quorum stores writes, and not on a member that has stepped aside; `etcdctl doctor` finds such faults without a login",
+            "the members tell their status only after a login with --user or --cert; if you gave one, the cluster may be at fault: a password works only while a quorum stores writes, and not on a learner or a member that has stepped aside; `etcdctl doctor` finds such faults without a login",
         ))
     } else {
         Ok(())

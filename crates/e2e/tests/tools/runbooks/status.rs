@@ -74,6 +74,16 @@ fn status_says_which_member_may_stop(subject: ServerUnderTest) {
     wait_for_line(&waiting, "The cluster can lose 1 voter.");
 }
 
+fn enable_users(endpoint: &str) {
+    for setup in [
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        succeed(&mut etcdctl(endpoint, setup));
+    }
+}
+
 #[test]
 fn status_waits_until_the_password_can_be_checked() {
     // The followers still name the frozen leader when the first login has timed out.
@@ -82,13 +92,7 @@ fn status_waits_until_the_password_can_be_checked() {
     };
     let leader = cluster.wait_for_leader();
     let follower = cluster.endpoint((leader + 1) % 3);
-    for setup in [
-        "user add root:secret",
-        "user grant-role root root",
-        "auth enable",
-    ] {
-        succeed(&mut etcdctl(&follower, setup));
-    }
+    enable_users(&follower);
     // Waiting cannot help without the right password.
     assert_fails_with(&mut etcdctl(&follower, "status --wait"), "after a login");
     assert_fails_with(
@@ -100,6 +104,24 @@ fn status_waits_until_the_password_can_be_checked() {
     let impatient = "--user root:secret --dial-timeout=2s --command-timeout=2s";
     let wait = format!("status --wait --can-stop n{leader} {impatient}");
     succeed(&mut etcdctl(&follower, &wait));
+}
+
+#[test]
+fn status_says_that_a_learner_checks_no_password() {
+    let Some(mut cluster) = TestCluster::start(&[Kvorum], &[]) else {
+        return;
+    };
+    let learner = cluster.add_member(Kvorum, true).expect("our own binary");
+    cluster.restart(learner);
+    enable_users(&cluster.endpoint(0));
+    let learner = cluster.endpoint(learner);
+    let status = |words: &str| etcdctl(&learner, &format!("status --user root:secret {words}"));
+    let refusal = cluster.poll_until("the learner to ask for a login", || {
+        Some(run(&mut status("--wait --timeout 1s")).stderr).filter(|it| it.contains("login"))
+    });
+    assert!(refusal.contains("not on a learner"), "{refusal}");
+    let waiting = BackgroundProcess::spawn(&mut status("--wait"));
+    wait_for_line(&waiting, "none can check the password");
 }
 
 #[test]
