@@ -75,11 +75,7 @@ fn status_says_which_member_may_stop(subject: ServerUnderTest) {
 }
 
 fn enable_users(endpoint: &str) {
-    for setup in [
-        "user add root:secret",
-        "user grant-role root root",
-        "auth enable",
-    ] {
+    for setup in ["user add root:secret", "auth enable"] {
         succeed(&mut etcdctl(endpoint, setup));
     }
 }
