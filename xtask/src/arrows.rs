@@ -79,6 +79,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("kvorum-threads", &[]),
+    ("kvorum-kubernetes", &[]),
     (
         "kvorum-insight",
         &[
@@ -173,6 +174,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-dashboard",
         &[
+            "kvorum-kubernetes",
             "kvorum-findings",
             "kvorum-insight",
             "kvorum-auth",
@@ -266,6 +268,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-etcdctl",
         &[
+            "kvorum-kubernetes",
             "kvorum-cli",
             "kvorum-client",
             "kvorum-etcdutl",
