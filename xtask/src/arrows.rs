@@ -79,7 +79,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("kvorum-threads", &[]),
-    ("kvorum-kubernetes", &[]),
+    ("kvorum-kubernetes", &["kvorum-go"]),
     (
         "kvorum-insight",
         &[
@@ -304,6 +304,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-fuzz",
         &[
+            "kvorum-kubernetes",
             "kvorum-backup",
             "kvorum-auth",
             "kvorum-cli",

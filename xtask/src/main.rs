@@ -31,7 +31,7 @@ use crate::test::Tier;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  codegen [--check]   generate code and OpenAPI files from proto/*.proto, or check that they are up to date
+  codegen [--check]   generate code from proto/*.proto and Kubernetes' types, or check that the former is up to date
   dashboard           lint and type-check the dashboard, and check that its built files are up to date and small
   dist [--target TRIPLE] [--output DIR] [--revision N] [--binaries DIR | --pgo FILE] [--fast]
                       build all packages into target/dist; --revision numbers the .deb and .rpm,

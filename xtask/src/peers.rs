@@ -242,18 +242,23 @@ pub(crate) fn build_newest_etcd() -> Result<Vec<(&'static str, PathBuf)>> {
     Ok(vec![("etcd_official", server)])
 }
 
-/// Builds and vets the client on Kubernetes' libraries. They take minutes to compile, so only the full tier does this.
+/// Builds and vets the programs on Kubernetes' libraries. They take minutes to compile, so only the full tier does this.
 pub(crate) fn build_apiserver_client() -> Result<()> {
     let program = ThirdPartyProgram {
         name: "client-apiserver",
         sources: &["apiserver"],
         build: |directory| {
-            let unoptimized = "-gcflags=k8s.io/...=-N -l -dwarf=false";
-            go_build("apiserver", &[&directory.join(""), Path::new(unoptimized)])?;
-            run(go_command("apiserver", "vet")?.arg(unoptimized))
+            go_build("apiserver", &[&directory.join(""), Path::new("./...")])?;
+            run(go_command("apiserver", "vet")?.arg("./..."))
         },
     };
     program.install_if_outdated().map(drop)
+}
+
+/// Returns the table of Kubernetes' types, as its Go libraries have them.
+pub(crate) fn kubernetes_types() -> Result<String> {
+    build_apiserver_client()?;
+    output(Command::new(peers_directory().join("client-apiserver/objects")).arg("table"))
 }
 
 impl ThirdPartyProgram {

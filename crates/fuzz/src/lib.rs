@@ -9,6 +9,7 @@
 mod backup;
 mod checkpoint;
 mod json;
+mod kubernetes;
 mod network;
 mod random;
 mod seeds;

@@ -13,7 +13,7 @@ use kvorum_storage::segment::{MergedKeyTables, Segment, SegmentDamage, SegmentSc
 use kvorum_transport::fuzzing;
 
 use crate::checkpoint::{self, CHUNK_HEADER_BYTES};
-use crate::{backup, json, network, seeds, text, tls, wal};
+use crate::{backup, json, kubernetes, network, seeds, text, tls, wal};
 
 /// A parser of files or network input that can be fuzzed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,11 +68,13 @@ pub enum FuzzTarget {
     Cli,
     /// Fuzzes the paths and forms of v2 requests.
     V2,
+    /// Fuzzes the decoder of Kubernetes' objects, and what is made of them.
+    Kubernetes,
 }
 
 impl FuzzTarget {
     /// All fuzz targets.
-    pub const ALL: [FuzzTarget; 25] = [
+    pub const ALL: [FuzzTarget; 26] = [
         FuzzTarget::Segment,
         FuzzTarget::Manifest,
         FuzzTarget::Checkpoint,
@@ -98,6 +100,7 @@ impl FuzzTarget {
         FuzzTarget::Go,
         FuzzTarget::Cli,
         FuzzTarget::V2,
+        FuzzTarget::Kubernetes,
     ];
 
     /// Looks up a target by name, ignoring case.
@@ -139,6 +142,7 @@ impl FuzzTarget {
             FuzzTarget::Go => text::fuzz_go_values(bytes),
             FuzzTarget::Cli => text::fuzz_command_line(bytes),
             FuzzTarget::V2 => kvorum_v2::fuzzing::fuzz_key_requests(bytes),
+            FuzzTarget::Kubernetes => kubernetes::fuzz_stored_value(bytes),
         }
     }
 
@@ -178,6 +182,7 @@ impl FuzzTarget {
             FuzzTarget::Go => text::to_seeds(text::GO_VALUES),
             FuzzTarget::Cli => text::to_seeds(text::COMMAND_LINES),
             FuzzTarget::V2 => text::to_seeds(text::V2_FORMS),
+            FuzzTarget::Kubernetes => kubernetes::seed_inputs(),
         }
     }
 

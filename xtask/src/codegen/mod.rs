@@ -1,7 +1,9 @@
-//! Generates the wire types of `crates/proto`, and the tables and OpenAPI files of `crates/gateway`, from `proto/*.proto`.
+//! Generates the wire types of `crates/proto`, and the tables and OpenAPI files of `crates/gateway`, from `proto/*.proto`,
+//! and the table of `crates/kubernetes` from Kubernetes' Go types.
 //!
 //! The generated files are committed, so that a build needs neither a protobuf compiler nor the
-//! generator; `check` fails where they differ from what the generator writes.
+//! generator; `check` fails where they differ from what the generator writes. Kubernetes' libraries take minutes to
+//! compile, so their table is checked by a test of the full tier instead.
 
 mod api;
 mod openapi;
@@ -13,14 +15,17 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use protox::prost_reflect::DescriptorPool;
 
-use crate::root;
+use crate::{peers, root};
 
 const TYPES: &str = "crates/proto/src/generated";
 const GATEWAY: &str = "crates/gateway/src/generated";
+const KUBERNETES_TYPES: &str = "crates/kubernetes/src/generated/types.txt";
 
 /// Writes the generated files into the source tree.
 pub(crate) fn write_generated_files() -> Result<()> {
-    generate(&root())
+    generate(&root())?;
+    let table = peers::kubernetes_types()?;
+    Ok(fs::write(root().join(KUBERNETES_TYPES), table)?)
 }
 
 /// Fails when the committed files are not what the generator writes.

@@ -5,6 +5,7 @@ mod bad_input;
 mod gateway;
 mod go_clients;
 mod hostile_connections;
+mod kubernetes_types;
 mod oracle;
 mod other_clients;
 mod overload;
