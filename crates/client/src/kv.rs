@@ -60,6 +60,14 @@ impl KeyRange {
         }
     }
 
+    /// Whether `key` is in the range.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        match &self.range_end[..] {
+            [] => *key == self.key,
+            end => *key >= *self.key && (end == UNBOUNDED || key < end),
+        }
+    }
+
     pub(crate) fn into_watch_request(self, start_revision: i64) -> WatchCreateRequest {
         WatchCreateRequest {
             key: self.key,

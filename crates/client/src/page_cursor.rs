@@ -15,8 +15,8 @@ use crate::kv::{KeyRange, UNBOUNDED, prefix_end};
 /// Kvorum keeps v2 data under this prefix and hides it, but official members of a mixed cluster list it.
 pub(crate) const RESERVED_PREFIX: &[u8] = &[0xff; 16];
 /// Pages grow until they are about this large. One of twice the size is dropped unread.
-const PAGE_BYTES: usize = 4 << 20;
-const FIRST_PAGE_KEYS: usize = 16;
+pub(crate) const PAGE_BYTES: usize = 4 << 20;
+pub(crate) const FIRST_PAGE_KEYS: usize = 16;
 /// Tiny in tests, so that short lists have many windows.
 const PAGE_KEYS_MAX: usize = if cfg!(test) { 32 } else { 4096 };
 /// A window with more keys is narrowed.
@@ -40,6 +40,11 @@ impl PageCursor {
             depth: 0,
             keys: FIRST_PAGE_KEYS,
         }
+    }
+
+    /// For a caller that knows about how many keys fit into a page.
+    pub(crate) fn with_first_page(self, keys: usize) -> Self {
+        Self { keys, ..self }
     }
 
     pub(crate) fn request(&self) -> Option<RangeRequest> {

@@ -1,10 +1,13 @@
 //! A key range at a fixed revision, in a cluster or in saved data.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum_proto::mvccpb::KeyValue;
+use prost::Message as _;
 
 use crate::client::Client;
 use crate::error::{Code, Error, NOT_FOR_LEARNER, Status};
@@ -13,7 +16,8 @@ use crate::page_cursor::{PageCursor, RESERVED_PREFIX};
 
 /// Keys that no cluster serves, such as those in a snapshot.
 pub trait RangeSource: Send + Sync {
-    /// Answers as a member would, with the newest revision in the header.
+    /// Answers as a member would, with the newest revision in the header. A page may end before its limit, and its
+    /// count need not include the keys after it.
     ///
     /// # Errors
     /// The text for the user.
@@ -26,12 +30,22 @@ enum Origin {
     Saved(Arc<dyn RangeSource>),
 }
 
+/// Neighbouring keys that one request can read.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyRun {
+    pub(crate) first: Bytes,
+    pub(crate) last: Bytes,
+    /// The number of keys from the first to the last, as far as it is known.
+    pub(crate) keys: usize,
+}
+
 /// A key range at a fixed revision.
 #[derive(Clone)]
 pub struct RangeAt {
     origin: Origin,
     range: KeyRange,
     revision: i64,
+    is_serializable: bool,
 }
 
 /// The keys and values of a [`RangeAt`], in key order.
@@ -47,7 +61,19 @@ impl RangeAt {
     /// # Errors
     /// The revision is compacted or in the future, or the call fails.
     pub async fn open(client: &Client, range: KeyRange, revision: i64) -> Result<Self, Error> {
-        Self::check(Origin::Cluster(client.clone()), range, revision).await
+        Self::check(Origin::Cluster(client.clone()), range, revision, false).await
+    }
+
+    /// Like [`open`](Self::open), but needs no quorum. The current revision is that of the member that answers.
+    ///
+    /// # Errors
+    /// See [`open`](Self::open).
+    pub async fn open_serializable(
+        client: &Client,
+        range: KeyRange,
+        revision: i64,
+    ) -> Result<Self, Error> {
+        Self::check(Origin::Cluster(client.clone()), range, revision, true).await
     }
 
     /// Like [`open`](Self::open), for saved keys. Such a range can be either side of a diff, but not the base of an undo.
@@ -59,7 +85,7 @@ impl RangeAt {
         range: KeyRange,
         revision: i64,
     ) -> Result<Self, Error> {
-        Self::check(Origin::Saved(source), range, revision).await
+        Self::check(Origin::Saved(source), range, revision, false).await
     }
 
     /// The same keys at another revision.
@@ -67,7 +93,25 @@ impl RangeAt {
     /// # Errors
     /// See [`open`](Self::open).
     pub async fn at(&self, revision: i64) -> Result<Self, Error> {
-        Self::check(self.origin.clone(), self.range.clone(), revision).await
+        let (origin, range) = (self.origin.clone(), self.range.clone());
+        Self::check(origin, range, revision, self.is_serializable).await
+    }
+
+    /// Other keys at the same revision.
+    #[must_use]
+    pub fn with_range(&self, range: KeyRange) -> Self {
+        Self {
+            range,
+            ..self.clone()
+        }
+    }
+
+    /// Sends one request at this revision. The request names its own keys.
+    ///
+    /// # Errors
+    /// The revision was compacted meanwhile, or the call fails.
+    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        self.read(request, usize::MAX).await
     }
 
     /// The revision, which is never zero.
@@ -84,7 +128,12 @@ impl RangeAt {
         }
     }
 
-    async fn check(origin: Origin, range: KeyRange, revision: i64) -> Result<Self, Error> {
+    async fn check(
+        origin: Origin,
+        range: KeyRange,
+        revision: i64,
+        is_serializable: bool,
+    ) -> Result<Self, Error> {
         let probe = RangeRequest {
             key: range.key.clone(),
             count_only: true,
@@ -94,6 +143,7 @@ impl RangeAt {
             origin,
             range,
             revision,
+            is_serializable,
         };
         let header = opened.read(probe, usize::MAX).await?.header;
         let header = header.ok_or(Error::Protocol("the range response has no header"))?;
@@ -119,9 +169,30 @@ impl RangeAt {
         }
     }
 
-    pub(crate) async fn get(&self, key: &Bytes) -> Result<Option<KeyValue>, Error> {
-        let request = RangeRequest::for_key(key.clone());
-        Ok(self.read(request, usize::MAX).await?.kvs.pop())
+    /// Reads all `runs` at once, and returns the pairs that are wanted. Also returns the bytes of all pairs that were read.
+    pub(crate) async fn read_runs(
+        &self,
+        runs: &[KeyRun],
+        is_wanted: impl Fn(&Bytes) -> bool,
+    ) -> Result<(HashMap<Bytes, KeyValue>, usize), Error> {
+        let read_run = async |run: &KeyRun| {
+            let range = match run.first == run.last {
+                true => KeyRange::single(run.first.clone()),
+                false => KeyRange::between(run.first.clone(), [&run.last[..], b"\0"].concat()),
+            };
+            let mut pages = self.with_range(range).into_pages();
+            pages.cursor = pages.cursor.with_first_page(run.keys);
+            let (mut pairs, mut bytes) = (Vec::new(), 0);
+            while let Some(page) = pages.next().await? {
+                bytes += page.iter().map(KeyValue::encoded_len).sum::<usize>();
+                pairs.extend(page.into_iter().filter(|pair| is_wanted(&pair.key)));
+            }
+            Ok::<_, Error>((pairs, bytes))
+        };
+        let read = try_join_all(runs.iter().map(read_run)).await?;
+        let bytes = read.iter().map(|(_, bytes)| bytes).sum();
+        let pairs = read.into_iter().flat_map(|(pairs, _)| pairs);
+        Ok((pairs.map(|pair| (pair.key.clone(), pair)).collect(), bytes))
     }
 
     async fn read(
@@ -130,6 +201,7 @@ impl RangeAt {
         bytes_max: usize,
     ) -> Result<RangeResponse, Error> {
         request.revision = self.revision;
+        request.serializable = self.is_serializable;
         match &self.origin {
             Origin::Cluster(client) => {
                 let mut client = client.clone();
@@ -153,6 +225,21 @@ impl RangeAt {
 }
 
 impl RangePages {
+    /// Leaves the values out.
+    #[must_use]
+    pub fn keys_only(mut self) -> Self {
+        self.is_keys_only = true;
+        self
+    }
+
+    /// Reads each page at the revision that is current then. The pages may not fit together, but no compaction can end
+    /// a long scan.
+    #[must_use]
+    pub fn following_writes(mut self) -> Self {
+        self.source.revision = 0;
+        self
+    }
+
     /// Returns the next page, which may be empty, or `None` at the end. Cancel safe.
     ///
     /// # Errors

@@ -9,7 +9,6 @@
 
 use std::io;
 
-use futures_util::future::try_join_all;
 use kvorum_proto::mvccpb::KeyValue;
 
 use crate::bulk::{self, BulkError, KeyWrite, Oversized, WriteOutcome, WriteQueue};
@@ -140,12 +139,15 @@ impl UndoPlan {
         };
         let ends_at_base = new.revision() == base.revision() && new.client().is_some();
         let mut diff = Diff::new(old, new);
-        while let Some(changes) = diff.next().await? {
-            let at_base = match ends_at_base {
-                true => changes.iter().map(|change| change.new.clone()).collect(),
-                false => try_join_all(changes.iter().map(|change| base.get(&change.key))).await?,
-            };
-            for (change, at_base) in changes.into_iter().zip(at_base) {
+        while let Some((changes, runs)) = diff.next_with_runs().await? {
+            let runs = if ends_at_base { &[] } else { &runs[..] };
+            let is_changed = |key: &_| changes.binary_search_by(|it| it.key.cmp(key)).is_ok();
+            let (mut in_base, _) = base.read_runs(runs, is_changed).await?;
+            for change in changes {
+                let at_base = match ends_at_base {
+                    true => change.new.clone(),
+                    false => in_base.remove(&change.key),
+                };
                 // Already reverted, for example by an undo in batches that was interrupted.
                 if has_same_content(&change.old, &at_base)
                     || (options.only_deletes && change.new.is_some())
