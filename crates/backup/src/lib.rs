@@ -36,7 +36,7 @@ pub use forks::find_fork;
 pub use marker::{Marker, Succession};
 pub use name::{ChainId, LogRange, Object, ObjectName, Position, Run, WallTime};
 pub use plan::{Target, Unreachable};
-pub use restore::{RestoreError, Restored, restore};
+pub use restore::{ReplayObserver, RestoreError, Restored, restore, restore_observed};
 pub use retention::{Cleanup, Survey};
 pub use selection::select_chains;
 pub use shipper::{Action, BackupStatus, Outcome, Policy, Shipper, StartingMember};

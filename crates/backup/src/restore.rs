@@ -67,6 +67,32 @@ pub fn restore<V: Vfs>(
     source: &impl ObjectSource,
     scratch: &CheckpointDir<V>,
 ) -> Result<Restored, RestoreError> {
+    restore_observed(catalog, target, source, scratch, None)
+}
+
+/// Sees every state of a replay that a later compaction would change.
+pub trait ReplayObserver {
+    /// A replay begins with this base. If another has begun before, that one has failed.
+    fn begin(&mut self, base: &Apply);
+
+    /// `records` were applied and verified. No compaction has yet touched the revisions that they created.
+    ///
+    /// # Errors
+    /// The state cannot be read, which ends this replay.
+    fn applied(&mut self, state: &Apply, records: &[Record]) -> Result<(), Box<dyn Error>>;
+}
+
+/// Like [`restore`], but shows the states on the way to an `observer`.
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn restore_observed<V: Vfs>(
+    catalog: &Catalog,
+    target: Target,
+    source: &impl ObjectSource,
+    scratch: &CheckpointDir<V>,
+    mut observer: Option<&mut (dyn ReplayObserver + '_)>,
+) -> Result<Restored, RestoreError> {
     let (mut routes, stop) = plan(catalog, target)?;
     routes.sort_by_key(|it| describe_mismatch(catalog, it.chain, it.end.revision).is_some());
     let (mut unusable, mut failures) = (Vec::new(), Vec::new());
@@ -88,13 +114,16 @@ pub fn restore<V: Vfs>(
                 continue;
             }
         };
+        if let Some(observer) = &mut observer {
+            observer.begin(replay.state.state());
+        }
         let replayed = logs
             .iter()
             .zip(source.read_logs(&logs))
             .try_for_each(|(name, content)| {
                 let content = content.map_err(Cause::from);
                 content
-                    .and_then(|it| replay.apply_object(name, &it))
+                    .and_then(|it| replay.apply_object(name, &it, observer.as_deref_mut()))
                     .map_err(|cause| (name, cause))
             });
         let position = replay.position;
@@ -162,7 +191,12 @@ struct Replay<V> {
 }
 
 impl<V: Vfs> Replay<V> {
-    fn apply_object(&mut self, name: &ObjectName, content: &Bytes) -> Result<(), Cause> {
+    fn apply_object(
+        &mut self,
+        name: &ObjectName,
+        content: &Bytes,
+        mut observer: Option<&mut (dyn ReplayObserver + '_)>,
+    ) -> Result<(), Cause> {
         let log = decode_log(name, content)?;
         let repeated = log
             .records
@@ -184,7 +218,15 @@ impl<V: Vfs> Replay<V> {
                 && !self.stop.excludes(next)
         });
         for batch in new[..wanted.count()].chunks(BATCH_ENTRIES) {
-            self.apply_and_verify(batch, log.has_current_digests)?;
+            let Some(observer) = &mut observer else {
+                self.apply_and_verify(batch, log.has_current_digests)?;
+                continue;
+            };
+            // A compaction creates no revision, so it can only be the first entry of such a part.
+            for part in batch.chunk_by(|one, next| one.applied.revision < next.applied.revision) {
+                self.apply_and_verify(part, log.has_current_digests)?;
+                observer.applied(self.state.state(), part)?;
+            }
         }
         Ok(())
     }

@@ -31,7 +31,9 @@ pub use run::{
     RestoreReceipt, defragment_directory, run_backup, run_etcdctl_snapshot_status,
     run_migrate_v2_keys, run_snapshot_restore,
 };
-pub use saved_keys::{SavedKeys, SavedMoment};
+pub use saved_keys::{
+    ChangeQuery, ChangeSink, SavedChange, SavedKeys, SavedMoment, SavedReach, list_saved_changes,
+};
 
 /// Runs etcdutl with the arguments that follow the program's name.
 ///

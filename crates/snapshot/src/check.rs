@@ -98,7 +98,7 @@ pub fn verify_checksum(vfs: &OsVfs, path: &Path) -> Result<Checksum, CheckError>
     check_head(&file)?;
     file.rewind()?;
     let length = file.metadata()?.len();
-    let is_appended = length % SECTOR_BYTES == SHA256_OUTPUT_LEN as u64;
+    let is_appended = has_appended_checksum(length);
     let total = length - u64::from(is_appended) * SHA256_OUTPUT_LEN as u64;
     let (mut hash, mut buffer) = (Context::new(&SHA256), vec![0; READ_BYTES]);
     let mut progress = Progress::bytes("Checking the snapshot", total);
@@ -121,6 +121,21 @@ pub fn verify_checksum(vfs: &OsVfs, path: &Path) -> Result<Checksum, CheckError>
         bytes: found,
         is_appended,
     })
+}
+
+/// Like [`verify_checksum`], but does not hash a file that has no checksum to compare with.
+///
+/// # Errors
+/// See [`CheckError`].
+pub fn verify_appended_checksum(path: &Path) -> Result<(), CheckError> {
+    match has_appended_checksum(std::fs::metadata(path)?.len()) {
+        true => verify_checksum(&OsVfs::default(), path).map(drop),
+        false => check_format(path),
+    }
+}
+
+fn has_appended_checksum(file_bytes: u64) -> bool {
+    file_bytes % SECTOR_BYTES == SHA256_OUTPUT_LEN as u64
 }
 
 /// The revision of the last change, or 0 without one. Reads all of them.

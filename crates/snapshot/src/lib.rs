@@ -4,6 +4,9 @@ mod check;
 mod version;
 mod write;
 
-pub use check::{CheckError, Checksum, check_format, newest_revision, read_keys, verify_checksum};
+pub use check::{
+    CheckError, Checksum, check_format, newest_revision, read_keys, verify_appended_checksum,
+    verify_checksum,
+};
 pub use version::FileVersion;
 pub use write::{save, write};

@@ -22,7 +22,9 @@ use crate::commands::{EtcdutlAction, TOOL};
 
 pub use backup::run_backup;
 pub use continuous_backup::RestoreReceipt;
-pub(crate) use continuous_backup::restore_backup;
+pub(crate) use continuous_backup::{
+    open_and_list, read_identities, replay, restore_backup, select_history,
+};
 pub use defrag::defragment_directory;
 pub use restore::run_snapshot_restore;
 pub use status::run_etcdctl_snapshot_status;

@@ -308,24 +308,59 @@ impl<'r, S: ReadAt> KeyBucketReader<'r, S> {
         reason = "each step may fail, which for loops would hide"
     )]
     pub fn next(&mut self) -> Result<Option<ImportedRecord>, BackendImportError> {
-        let Some((key, value)) = self.pairs.next()? else {
-            return Ok(None);
-        };
-        match decode_record(key, value, self.last) {
-            Ok(change) => {
-                self.last = Some(change.revision);
-                self.number += 1;
-                self.progress.add(change.stored.len());
-                Ok(Some(change))
-            }
-            Err(damage) => Err(BackendImportError::Pair {
+        self.next_wanted(|_| true)
+    }
+
+    /// Like [`Self::next`], but skips the records whose key is not wanted, without copying or checking their values.
+    ///
+    /// # Errors
+    ///
+    /// [`BackendImportError`]. The reader must not be used afterwards.
+    pub fn next_wanted(
+        &mut self,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Result<Option<ImportedRecord>, BackendImportError> {
+        while let Some((key, value)) = self.pairs.next()? {
+            self.progress.add(value.len());
+            let read = match (leading_key(value), RevisionKey::decode(key)) {
+                (Some(name), Ok(RevisionKey { main, sub, .. })) if !is_wanted(name) => {
+                    Ok((Revision { main, sub }, None))
+                }
+                _ => decode_record(key, value, self.last).map(|it| (it.revision, Some(it))),
+            };
+            let (revision, record) = read.map_err(|damage| BackendImportError::Pair {
                 bucket: display_name(schema::KEY),
                 number: self.number,
                 offset: self.pairs.page_offset(),
                 damage,
-            }),
+            })?;
+            (self.last, self.number) = (Some(revision), self.number + 1);
+            if let Some(record) = record.filter(|it| is_wanted(&it.pair.key)) {
+                return Ok(Some(record));
+            }
         }
+        Ok(None)
     }
+
+    /// The revision of the last record that was returned or skipped, or 0 before the first.
+    #[must_use]
+    pub fn last_revision(&self) -> i64 {
+        self.last.map_or(0, |revision| revision.main)
+    }
+
+    /// Where [`ImportedRecord::stored`] of the last record is in the file; see [`PairCursor::value_offset`].
+    #[must_use]
+    pub fn stored_offset(&self) -> Option<u64> {
+        self.pairs.value_offset()
+    }
+}
+
+/// The key of an encoded pair, if it is the first field. Every encoder puts it there.
+fn leading_key(pair: &[u8]) -> Option<&[u8]> {
+    const KEY_TAG: u8 = 0x0a;
+    let mut rest = pair.strip_prefix(&[KEY_TAG])?;
+    let length = prost::decode_length_delimiter(&mut rest).ok()?;
+    rest.get(..length)
 }
 
 fn decode_record(

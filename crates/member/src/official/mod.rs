@@ -31,6 +31,7 @@
 mod database;
 mod directory_history;
 pub mod fuzzing;
+mod inspect;
 mod lineage;
 mod marker;
 mod membership;
@@ -64,14 +65,15 @@ pub use directory_history::{
     committed_membership, founding_stamp, is_unused_and_empty, read_history,
 };
 pub(crate) use directory_history::{is_state_just_restored, is_used};
+pub use inspect::{StoppedKeys, read_stopped_keys};
 pub use lineage::has_own_state;
 pub(crate) use lineage::is_swapped_in;
 pub use marker::{MARKER_FIRST_LINE, has_etcd_database, has_marker, set_marker};
 pub use membership::correct_membership_from_snapshot;
 pub(crate) use plan::plan_takeover;
 pub use restore::{
-    RestoreClusterConfig, RestorePaths, UNFINISHED_RESTORE, import_keys, is_empty_for_restore,
-    restore_member, restore_member_if,
+    RestoreClusterConfig, RestorePaths, UNFINISHED_RESTORE, is_empty_for_restore, restore_member,
+    restore_member_if,
 };
 pub use snap::SnapFileError;
 pub(crate) use snap_directory::BACKUP_PREFIX;

@@ -12,16 +12,14 @@ use std::path::{Path, PathBuf};
 use kvorum_proto::ids::{LogIndex, MemberId, Term};
 use kvorum_proto::raftpb::HardState;
 use kvorum_storage::bolt::BoltReader;
-use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{self, AppendTicket, WalMetadata};
 
 use super::database::EtcdDatabase;
 use super::directory_history::founding_stamp;
 use super::{
-    ConversionError, OFFLINE_IDENTITY, STATE, exists, list_if_present, offline_identity,
-    recreate_directory, remove_directory, rename, snap_directory, space, sync_directory, sync_wal,
-    write_format_file,
+    ConversionError, STATE, exists, list_if_present, offline_identity, recreate_directory,
+    remove_directory, rename, snap_directory, space, sync_directory, sync_wal, write_format_file,
 };
 use crate::cluster::identity::cluster_id;
 use crate::cluster::{ClusterMember, Membership, MembershipChange};
@@ -120,23 +118,6 @@ pub fn restore_member_if<V: Vfs>(
     rename_into_place(vfs, paths).inspect_err(|_| {
         let _ = roll_back_restore(vfs, paths);
     })
-}
-
-/// Loads the keys of a database file, with their values in the empty directory `scratch`.
-///
-/// # Errors
-///
-/// [`ConversionError`].
-pub fn import_keys<V: Vfs>(
-    vfs: &V,
-    path: &Path,
-    reader: BoltReader<V::File>,
-    scratch: &Path,
-) -> Result<kvorum_mvcc::View, ConversionError> {
-    let database = EtcdDatabase::from_reader(path.to_owned(), reader)?;
-    let directory = CheckpointDir::new(vfs.clone(), scratch.to_owned());
-    let (state, _) = database.import(directory, OFFLINE_IDENTITY, 0)?;
-    Ok(state.state().read_view().keys)
 }
 
 fn remove_staging_dirs<V: Vfs>(vfs: &V, paths: RestorePaths<'_>) -> Result<(), ConversionError> {

@@ -151,11 +151,12 @@ pub type KeyValueRef<'a> = (&'a [u8], &'a [u8]);
 #[derive(Debug)]
 pub struct PairCursor<'r, S> {
     cursor: TreeCursor<'r, S>,
+    is_inline: bool,
 }
 
 impl<'r, S: ReadAt> PairCursor<'r, S> {
-    pub(super) fn new(cursor: TreeCursor<'r, S>) -> Self {
-        Self { cursor }
+    pub(super) fn new(cursor: TreeCursor<'r, S>, is_inline: bool) -> Self {
+        Self { cursor, is_inline }
     }
 
     /// Returns the next pair, or `None` at the end.
@@ -176,6 +177,15 @@ impl<'r, S: ReadAt> PairCursor<'r, S> {
             return Err(reader.damaged_page_error(page, PageDamage::NestedBucket(index)));
         }
         Ok(Some((leaf.key(index), leaf.value(index))))
+    }
+
+    /// File offset of the last returned value, so that a caller can read it again instead of keeping it. `None` in an
+    /// inline bucket, which is smaller than a page.
+    #[must_use]
+    pub fn value_offset(&self) -> Option<u64> {
+        let leaf = self.cursor.path.last().filter(|_| !self.is_inline)?;
+        let in_page = leaf.page.value_offset(leaf.next.checked_sub(1)?);
+        Some(self.page_offset() + in_page as u64)
     }
 
     /// File offset of the page that contains the last returned pair; 0 if there is none.

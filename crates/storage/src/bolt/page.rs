@@ -163,6 +163,11 @@ impl ValidatedPage {
         &self.bytes[offsets.value..offsets.end]
     }
 
+    /// Where the value of a leaf's element begins in the page.
+    pub(super) fn value_offset(&self, index: usize) -> usize {
+        self.element_offsets(index).value
+    }
+
     /// Whether a leaf's element is a bucket.
     pub(super) fn is_bucket(&self, index: usize) -> bool {
         self.element_offsets(index).flags & BUCKET_FLAG != 0

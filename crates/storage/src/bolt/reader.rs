@@ -188,7 +188,8 @@ impl<S: ReadAt> BoltReader<S> {
                 TreeCursor::from_parsed_page(self, bucket.page, page)
             }
         };
-        Ok(PairCursor::new(cursor))
+        let is_inline = matches!(bucket.root, BucketRoot::Inline(_));
+        Ok(PairCursor::new(cursor, is_inline))
     }
 
     /// Reads the page run that `parent` points to. Checks for cycles before reading the overflow pages.

@@ -6,8 +6,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use chrono::Local;
 use kvorum_backup::{
-    Catalog, Chain, Restored, Target, TimeDoubt, WallTime, find_time_doubts, restore, select_chains,
+    Catalog, Chain, ReplayObserver, Restored, Target, TimeDoubt, WallTime, find_time_doubts,
+    restore_observed, select_chains,
 };
+use kvorum_backup_store::BackupReader;
 use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr, print_text, time};
 use kvorum_member::recovery::revision_after_recovery;
@@ -103,22 +105,14 @@ pub(crate) fn restore_backup(
     scratch: &Path,
     on_doubt: fn(TimeDoubt, i64) -> Result<(), CommandError>,
 ) -> Result<(Restored, i64, WallTime), CommandError> {
-    let identities = read_identities(line)?;
-    let (reader, mut catalog) = open_and_list(url, identities)?;
+    let (reader, mut catalog) = open_and_list(url, read_identities(line)?)?;
     let newest_revision = catalog
         .values()
         .flat_map(Chain::positions)
         .map(|at| at.revision)
         .max();
-    let selected = select_chains(&mut catalog, &line.string_flag("chain"), target, &reader);
-    list::warn_about_gaps(&catalog);
-    let warning = selected.map_err(|problem| choice_error(&problem, &catalog))?;
-    let scratch = CheckpointDir::new(OsVfs::new(SyncMode::Never), scratch.to_owned());
-    let restored = restore(&catalog, target, &reader, &scratch)
-        .map_err(|error| CommandError::error(error.to_string()))?;
-    for failure in restored.failures.iter().chain(&warning) {
-        print_stderr(&format!("Warning: {failure}."));
-    }
+    select_history(&mut catalog, &reader, target, line)?;
+    let restored = replay(&catalog, &reader, target, scratch, None)?;
     if let Target::Time(time) = target {
         let route = (restored.chain, restored.base, restored.position);
         for doubt in find_time_doubts((&catalog, &reader), route, (time, now())) {
@@ -133,6 +127,38 @@ pub(crate) fn restore_backup(
         newest_revision.unwrap_or_default(),
         newest.unwrap_or_default().time,
     ))
+}
+
+/// Keeps the chains that `--chain` names, or else those of the history that has `target`.
+pub(crate) fn select_history(
+    catalog: &mut Catalog,
+    reader: &BackupReader,
+    target: Target,
+    line: &ParsedArgs,
+) -> Result<(), CommandError> {
+    let selected = select_chains(catalog, &line.string_flag("chain"), target, reader);
+    list::warn_about_gaps(catalog);
+    if let Some(warning) = selected.map_err(|problem| choice_error(&problem, catalog))? {
+        print_stderr(&format!("Warning: {warning}."));
+    }
+    Ok(())
+}
+
+/// Restores `target` from the chains of one history, and warns of the objects that were unusable.
+pub(crate) fn replay(
+    catalog: &Catalog,
+    reader: &BackupReader,
+    target: Target,
+    scratch: &Path,
+    observer: Option<&mut (dyn ReplayObserver + '_)>,
+) -> Result<Restored, CommandError> {
+    let scratch = CheckpointDir::new(OsVfs::new(SyncMode::Never), scratch.to_owned());
+    let restored = restore_observed(catalog, target, reader, &scratch, observer)
+        .map_err(|error| CommandError::error(error.to_string()))?;
+    for failure in &restored.failures {
+        print_stderr(&format!("Warning: {failure}."));
+    }
+    Ok(restored)
 }
 
 /// After a disaster, the closest state is better than none.

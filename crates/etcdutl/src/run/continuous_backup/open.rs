@@ -10,7 +10,7 @@ use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
 use crate::files;
 
 /// Returns a reader, and the chains, of which there is at least one.
-pub(super) fn open_and_list(
+pub(crate) fn open_and_list(
     url: &[u8],
     identities: Identities,
 ) -> Result<(BackupReader, Catalog), CommandError> {
@@ -50,7 +50,7 @@ pub(super) fn open_backup(
 }
 
 /// Reads the files in `--identity`.
-pub(super) fn read_identities(line: &ParsedArgs) -> Result<Identities, CommandError> {
+pub(crate) fn read_identities(line: &ParsedArgs) -> Result<Identities, CommandError> {
     let mut identities = Identities::default();
     for path in line.path_flags("identity") {
         let mut content = Vec::new();

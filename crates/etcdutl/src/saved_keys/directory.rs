@@ -1,0 +1,52 @@
+//! Loads the keys in the data directory of a stopped member, ours or etcd's.
+
+use std::path::Path;
+
+use kvorum_cli::CommandError;
+use kvorum_member::official::{self, StoppedKeys};
+use kvorum_member::recovery::{Purpose, Survivor};
+use kvorum_mvcc::Interval;
+use kvorum_storage::checkpoint::CheckpointDir;
+use kvorum_storage::vfs::{OsVfs, SyncMode};
+use kvorum_storage::wal;
+
+use super::Keys;
+use super::database::{DatabaseKeys, lock_against_etcd};
+use crate::files;
+use crate::scratch::ScratchDirectory;
+
+/// Applies the member's whole log, as `snapshot save --data-dir` does.
+pub(super) fn load(member: &Path, wanted: &Interval) -> Result<Keys, CommandError> {
+    let (directories, _lock) = files::lock_member_directory(member, &member.join("wal"))?;
+    let (vfs, database) = (&directories.vfs, member.join("snap").join("db"));
+    let has_database =
+        official::has_etcd_database(vfs, member).map_err(files::error_with_causes)?;
+    let _etcd_lock = has_database
+        .then(|| lock_against_etcd(&database))
+        .transpose()?;
+    if !wal::exists(vfs, &directories.wal).map_err(files::error_with_causes)? {
+        let remedy = match has_database {
+            true => "name member/snap/db instead, which may lack the last writes",
+            false => "take a snapshot with `etcdutl snapshot save --data-dir --wal-dir`",
+        };
+        let problem = format!("no write-ahead log; if it is on another disk, {remedy}");
+        return Err(files::file_error(&directories.wal, &problem));
+    }
+    let log = wal::read(vfs, &directories.wal).map_err(files::error_with_causes)?;
+    // The data directory may be read-only or full.
+    let scratch = ScratchDirectory::create(&std::env::temp_dir())?;
+    let segments = CheckpointDir::new(OsVfs::new(SyncMode::Never), scratch.path().to_owned());
+    if has_database {
+        let found = official::read_stopped_keys(vfs, member, log.clone(), segments.clone());
+        match found.map_err(files::error_with_causes)? {
+            StoppedKeys::Database(path) => {
+                return DatabaseKeys::open(&path, wanted).map(Keys::Database);
+            }
+            StoppedKeys::Replayed(view) => return Ok(Keys::State(view)),
+            StoppedKeys::OwnState => {}
+        }
+    }
+    let survivor = Survivor::load(&directories, log, Purpose::Inspect(Some(segments)));
+    let state = survivor.map_err(files::error_with_causes)?.into_state();
+    Ok(Keys::State(state.read_view().keys))
+}

@@ -1,0 +1,143 @@
+//! Reads the keys in a snapshot, a stopped member's data directory or a continuous backup, without a server.
+//!
+//! A database file is read in place ([`database`]). Everything else has a log to apply, and becomes a state of our own,
+//! whose new values are in a scratch directory. No source is ever changed.
+
+mod backup_changes;
+mod changes;
+mod database;
+mod directory;
+mod source;
+
+use bytes::Bytes;
+use chrono::{DateTime, FixedOffset};
+use kvorum_backup::{Target, TimeDoubt, WallTime};
+use kvorum_cli::{CommandError, ParsedArgs};
+use kvorum_mvcc::{Interval, View};
+use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+
+use crate::files;
+use crate::run::restore_backup;
+use crate::scratch::ScratchDirectory;
+pub use changes::{ChangeQuery, ChangeSink, SavedChange, SavedReach, list_saved_changes};
+use database::DatabaseKeys;
+use source::Source;
+
+const PAGE_BYTES_MAX: usize = 8 << 20;
+
+/// The state to read.
+#[derive(Clone, Copy, Debug)]
+pub enum SavedMoment {
+    /// The newest.
+    Latest,
+    /// One that has this revision.
+    Revision(i64),
+    /// That of a continuous backup at this time.
+    Time(DateTime<FixedOffset>),
+}
+
+/// The keys of a saved state, with their history.
+pub struct SavedKeys(Keys);
+
+enum Keys {
+    Database(DatabaseKeys),
+    /// The values are in files that may have no name any more.
+    State(View),
+}
+
+impl SavedKeys {
+    /// Opens a snapshot file, a data directory, or the backup at a URL or in a folder. `line` has `--identity` and
+    /// `--chain`. Only the keys from `key` to `range_end` can be read afterwards.
+    ///
+    /// A backup needs as much space in `$TMPDIR` as its state takes, and so does the directory of an etcd that was killed.
+    ///
+    /// # Errors
+    /// The source is unusable, or does not have that state.
+    pub fn load(
+        source: &[u8],
+        (key, range_end): (Bytes, Bytes),
+        moment: SavedMoment,
+        line: &ParsedArgs,
+    ) -> Result<Self, CommandError> {
+        let wanted = Interval::from_wire(key, range_end);
+        let keys = match (Source::find(source)?, moment) {
+            (Source::Backup, _) => load_backup(source, moment, line)?,
+            (Source::Database(path) | Source::Member(path), SavedMoment::Time(_)) => {
+                let problem =
+                    "only a continuous backup has times; leave the time out, or give a revision";
+                return Err(files::file_error(&path, &problem));
+            }
+            (Source::Database(path), _) => Keys::Database(DatabaseKeys::open(&path, &wanted)?),
+            (Source::Member(path), _) => directory::load(&path, &wanted)?,
+        };
+        Ok(Self(keys))
+    }
+
+    /// Answers a request for keys in their order, without bounds on their revisions. Unlike a member's, a page of large
+    /// values may end before its limit, and its count may leave out the keys after it.
+    ///
+    /// # Errors
+    /// The state does not have the revision, or a file is damaged.
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, String> {
+        let (compacted, revision) = self.revisions();
+        let first = compacted.max(1);
+        if request.revision > 0 && !(first..=revision).contains(&request.revision) {
+            return Err(format!(
+                "the saved state has revisions {first} to {revision}, but not {}",
+                request.revision
+            ));
+        }
+        let response = match &self.0 {
+            Keys::Database(keys) => keys.range(request, PAGE_BYTES_MAX)?,
+            Keys::State(view) => read_page(view, request.clone())?,
+        };
+        let header = Some(ResponseHeader {
+            revision,
+            ..ResponseHeader::default()
+        });
+        Ok(RangeResponse { header, ..response })
+    }
+
+    /// The compacted revision, which is negative before the first compaction, and the newest one.
+    fn revisions(&self) -> (i64, i64) {
+        match &self.0 {
+            Keys::Database(keys) => (keys.compacted, keys.revision),
+            Keys::State(view) => (view.compact_revision(), view.current_revision()),
+        }
+    }
+}
+
+fn load_backup(url: &[u8], moment: SavedMoment, line: &ParsedArgs) -> Result<Keys, CommandError> {
+    let target = match moment {
+        SavedMoment::Latest => Target::Latest,
+        SavedMoment::Revision(revision) => Target::Revision(revision),
+        SavedMoment::Time(time) => Target::Time(wall_time(time)),
+    };
+    let scratch = ScratchDirectory::create(&std::env::temp_dir())?;
+    let (restored, ..) = restore_backup(url, target, line, scratch.path(), refuse_doubt)?;
+    Ok(Keys::State(restored.state.read_view().keys))
+}
+
+fn wall_time(time: DateTime<FixedOffset>) -> WallTime {
+    WallTime(time.timestamp_millis().max(0) as u64)
+}
+
+fn read_page(view: &View, mut request: RangeRequest) -> Result<RangeResponse, String> {
+    loop {
+        let reply = view.range_with_byte_limit(&request, usize::MAX);
+        let reply = reply.map_err(|error| error.to_string())?;
+        // The caller has chosen the limit by the sizes of earlier values.
+        if request.limit <= 1 || request.keys_only || reply.pairs_len() <= PAGE_BYTES_MAX {
+            let reply = reply.read_all().map_err(|error| error.to_string())?;
+            return Ok(reply.to_message(None));
+        }
+        request.limit /= 2;
+    }
+}
+
+/// An undo to a state that is too early would delete good keys.
+fn refuse_doubt(doubt: TimeDoubt, revision: i64) -> Result<(), CommandError> {
+    Err(CommandError::error(format!(
+        "the backup cannot vouch for that time: {doubt}\nName a revision instead. Its stamps point to {revision}."
+    )))
+}
