@@ -112,3 +112,15 @@ pub(crate) const WATCH_FLAGS: &[FlagSpec] = &[
     ),
     FlagSpec::int("rev", "0", "Revision to start watching"),
 ];
+
+/// Our flags that choose the keys to read and their source. They have no environment variables: an `ETCDCTL_NAMESPACE`
+/// that was set for another purpose must not change what `get` prints.
+pub(crate) const READ_FLAGS: [&str; 7] = [
+    "at",
+    "chain",
+    "for-create",
+    "from",
+    "identity",
+    "kind",
+    "namespace",
+];

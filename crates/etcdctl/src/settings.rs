@@ -45,6 +45,23 @@ impl GlobalSettings {
         line: &mut ParsedArgs,
         is_watch: bool,
     ) -> Result<Self, CommandError> {
+        Self::load(line, is_watch, false).await
+    }
+
+    /// Like [`Self::from_flags_and_env`], for the commands that also take `-w yaml`. All others refuse that format before
+    /// they do anything, as etcd's do.
+    pub(crate) async fn allowing_yaml(
+        line: &mut ParsedArgs,
+        is_watch: bool,
+    ) -> Result<Self, CommandError> {
+        Self::load(line, is_watch, true).await
+    }
+
+    async fn load(
+        line: &mut ParsedArgs,
+        is_watch: bool,
+        allows_yaml: bool,
+    ) -> Result<Self, CommandError> {
         set_flags_from_env_vars(line, is_watch)?;
         if line.bool_flag("debug") {
             print_global_flags(line);
@@ -61,7 +78,11 @@ impl GlobalSettings {
         config.response_bytes_max = limit("max-recv-bytes", config.response_bytes_max);
         let secure = ClientTlsFlags::from_flags(line)?;
         config.credentials = credentials_from_flags(line).await?;
-        let format = OutputFormat::from_flag(line)?;
+        let is_yaml = allows_yaml && line.string_flag("write-out") == "yaml";
+        let format = match is_yaml {
+            true => OutputFormat::Simple,
+            false => OutputFormat::from_flag(line)?,
+        };
         // An invalid output format is reported before TLS errors.
         config.tls = secure.load_tls_config()?;
         Ok(Self {
@@ -70,6 +91,7 @@ impl GlobalSettings {
             is_command_timeout_set: line.is_flag_set("command-timeout"),
             printer: Printer {
                 format,
+                is_yaml,
                 hex: line.bool_flag("hex"),
                 values_only: false,
             },
@@ -251,6 +273,9 @@ fn set_flags_from_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), 
     let mut known: Vec<String> = Vec::new();
     let mut shadowed = Vec::new();
     for flag in line.known_flags().to_vec() {
+        if crate::flags::READ_FLAGS.contains(&flag.name) {
+            continue;
+        }
         let name = env_var_name(flag.name);
         // Passwords may be any text, and so may the keys in a command's own flags.
         let is_global = crate::flags::GLOBAL_FLAGS

@@ -6,6 +6,7 @@
 mod artifacts;
 mod consumers;
 mod control_plane;
+mod objects;
 mod sandbox;
 mod transcript;
 

@@ -50,12 +50,33 @@ pub(crate) fn to_script(steps: &[Step]) -> String {
 
 /// Checks the output of the script from [`to_script`].
 pub(crate) fn verify(steps: &[Step], output: &str) -> Result<()> {
+    verify_lines(steps, output, |expected, actual| expected == actual)
+}
+
+/// Like [`verify`], for real output with revisions, sizes and times, and the columns that they move.
+pub(crate) fn verify_ignoring_numbers(steps: &[Step], output: &str) -> Result<()> {
+    fn words(line: &str) -> impl Iterator<Item = &str> {
+        let is_number = |word: &str| {
+            word.chars()
+                .all(|it| matches!(it, '0'..='9' | ',' | '.' | ':'))
+        };
+        let words = line.split_whitespace();
+        words.map(move |word| if is_number(word) { "0" } else { word })
+    }
+    verify_lines(steps, output, |expected, actual| {
+        words(expected).eq(words(actual))
+    })
+}
+
+type IsSame = fn(&str, &str) -> bool;
+
+fn verify_lines(steps: &[Step], output: &str, is_same: IsSame) -> Result<()> {
     let mut parts = output.split(SEPARATOR);
     let mut failures = String::new();
     for Step { command, expected } in steps {
         let actual: Vec<&str> = non_blank_lines(parts.next().unwrap_or_default()).collect();
         let status = parts.next().unwrap_or("none");
-        if status != "0" || !lines_match(expected, &actual) {
+        if status != "0" || !lines_match(expected, &actual, is_same) {
             let (actual, expected) = (actual.join("\n"), expected.join("\n"));
             failures += &format!(
                 "$ {command}\n{actual}\n-- exit status {status}; expected output:\n{expected}\n\n"
@@ -75,11 +96,16 @@ fn non_blank_lines(text: &str) -> impl Iterator<Item = &str> {
         .filter(|line| !line.is_empty())
 }
 
-fn lines_match(expected: &[&str], actual: &[&str]) -> bool {
+fn lines_match(expected: &[&str], actual: &[&str], is_same: IsSame) -> bool {
     match expected {
         [] => actual.is_empty(),
-        ["...", rest @ ..] => (0..=actual.len()).any(|skip| lines_match(rest, &actual[skip..])),
-        [line, rest @ ..] => actual.first() == Some(line) && lines_match(rest, &actual[1..]),
+        ["...", rest @ ..] => {
+            (0..=actual.len()).any(|skip| lines_match(rest, &actual[skip..], is_same))
+        }
+        [line, rest @ ..] => {
+            actual.first().is_some_and(|first| is_same(line, first))
+                && lines_match(rest, &actual[1..], is_same)
+        }
     }
 }
 

@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const RELEASE: (u32, u32) = (3, 7);
 
 /// The commands and flags that only our etcdctl has.
-const EXTENSIONS: [&str; 11] = [
+const EXTENSIONS: [&str; 18] = [
     "export",
     "import",
     "status",
@@ -38,7 +38,14 @@ const EXTENSIONS: [&str; 11] = [
     "history",
     "top",
     "undo",
+    "--at",
+    "--chain",
+    "--for-create",
+    "--from",
+    "--identity",
     "--if-lock",
+    "--kind",
+    "-n, --namespace",
 ];
 
 const CLI_SCRIPT: &str = include_str!("../testdata/own_etcdctl.txt");

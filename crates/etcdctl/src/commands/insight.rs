@@ -1,7 +1,9 @@
 //! Command definitions for `du`, `history` and `top`, which etcd's tool does not have.
 
 use kvorum_cli::{CommandSpec, FlagSpec};
+use kvorum_etcdutl::{CHAIN, IDENTITY};
 
+use super::selection::{AT, FROM, KIND, NAMESPACE};
 use super::{EtcdctlAction, KEYS, MAINTENANCE};
 use crate::run::insight;
 
@@ -19,14 +21,31 @@ current versions. HISTORY is that of older versions and deleted keys, which a
 compaction frees. Sizes are exact, and counted as for the quota. Only keys that
 you may read are counted, in at most 10,000 rows.
 
-etcd reports no sizes, so there it counts keys, unless you add --scan.
+For Kubernetes, --by gives the total of each namespace or kind below /registry.
+With --namespace the rows are kinds, and with --kind they are namespaces.
+
+etcd reports no sizes, so there it counts the keys of folders, unless you add
+--scan. For namespaces and kinds it downloads the values, as kubectl would.
 The output formats are simple and json.",
     example: "  etcdctl du
-  etcdctl du /registry/ --depth 2",
+  etcdctl du /app/ --depth 2
+  etcdctl du --by namespace
+  etcdctl du --namespace shop --from snapshot.db",
     group: KEYS,
     flags: &[
+        AT,
+        FlagSpec::text("by", "", "folder, namespace or kind").choices(&[
+            "folder",
+            "namespace",
+            "kind",
+        ]),
+        CHAIN,
         DEPTH,
+        FROM,
+        IDENTITY,
+        KIND,
         LIMIT,
+        NAMESPACE,
         // People type it from habit.
         FlagSpec::switch("prefix", "the argument is always a prefix").hidden(),
         FlagSpec::switch("scan", "on etcd, download the values to measure them"),
@@ -50,22 +69,34 @@ know the address; --cluster asks it.
 
 --user NAME does what --by does, if a certificate or another --user logs you in.
 
-etcd records no authors. There it searches 10,000 revisions, and follows a
-single key back to its creation. The output formats are simple and json.",
+Kubernetes objects are shown with their changed fields and the field manager.
+With --namespace or --kind, the argument is the name of an object or a prefix,
+and defaults to /registry.
+
+etcd records no authors and times. A continuous backup in --from has the times
+of all writes, also of compacted ones. The output formats are simple and json.",
     example: "  etcdctl history /app/db
   etcdctl history --prefix /app/ --deletes --since '2h ago' --cluster
+  etcdctl history --namespace shop --kind deployment web
+  etcdctl history --prefix /app/ --from s3://backups/prod --since '2h ago'
   etcdctl undo --prefix /app/ --revision 9120",
     group: KEYS,
     flags: &[
+        CHAIN,
         CLUSTER,
         FlagSpec::switch("deletes", "list only revisions that deleted keys"),
+        FROM,
+        IDENTITY,
+        KIND,
         LIMIT,
+        NAMESPACE,
         FlagSpec::switch("prefix", "select all keys that start with <key>"),
         FlagSpec::bytes("rev", "", "start at this revision, not the current one")
             .placeholder(" rev"),
         FlagSpec::bytes("since", "", "list only changes since, such as '2h ago'")
             .placeholder(" time"),
         FlagSpec::text("by", "", "list only the changes of this user").placeholder(" user"),
+        FlagSpec::switch("values", "show whole fields, and the values of Secrets"),
     ],
     is_extension: true,
     action: Some(|line| Box::pin(insight::history(line))),

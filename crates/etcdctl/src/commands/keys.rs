@@ -1,10 +1,12 @@
 //! Command definitions for keys, transactions, watches and leases.
 
 use kvorum_cli::{CommandSpec, FlagSpec};
+use kvorum_etcdutl::{CHAIN, IDENTITY};
 
+use super::selection::{AT, FOR_CREATE, FROM, KIND, NAMESPACE};
 use super::{EtcdctlAction, KEYS, TOOL};
 use crate::flags::WATCH_FLAGS;
-use crate::run::{keys, lease, txn, watch};
+use crate::run::{keys, lease, objects, txn, watch};
 
 const IF_LOCK: FlagSpec = FlagSpec::bytes(
     "if-lock",
@@ -48,18 +50,25 @@ pub(super) const GET: CommandSpec<EtcdctlAction> = CommandSpec {
     short: "Gets the key or a range of keys",
     group: KEYS,
     flags: &[
+        AT,
+        CHAIN,
         FlagSpec::text("consistency", "l", "Linearizable(l) or Serializable(s)"),
         FlagSpec::switch("count-only", "Get only the count"),
+        FOR_CREATE,
+        FROM,
         FlagSpec::switch(
             "from-key",
             "Get keys that are greater than or equal to the given key using byte compare",
         ),
+        IDENTITY,
         FlagSpec::switch("keys-only", "Get only the keys"),
+        KIND,
         FlagSpec::int("limit", "0", "Maximum number of results"),
         FlagSpec::int("max-create-rev", "0", "Maximum create revision"),
         FlagSpec::int("max-mod-rev", "0", "Maximum modification revision"),
         FlagSpec::int("min-create-rev", "0", "Minimum create revision"),
         FlagSpec::int("min-mod-rev", "0", "Minimum modification revision"),
+        NAMESPACE,
         FlagSpec::text(
             "order",
             "",
@@ -78,7 +87,7 @@ pub(super) const GET: CommandSpec<EtcdctlAction> = CommandSpec {
         ),
         FlagSpec::switch("stream", "Use the RangeStream RPC"),
     ],
-    action: Some(|line| Box::pin(keys::get(line))),
+    action: Some(|line| Box::pin(objects::get(line))),
     ..CommandSpec::NONE
 };
 

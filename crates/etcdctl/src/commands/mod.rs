@@ -12,6 +12,7 @@ mod insight;
 mod keys;
 mod maintenance;
 mod revisions;
+mod selection;
 mod statefulset;
 mod transfer;
 mod utility;

@@ -3,14 +3,18 @@
 use kvorum_cli::{CommandSpec, FlagSpec};
 use kvorum_etcdutl::{CHAIN, IDENTITY};
 
+use super::selection::{KIND, NAMESPACE};
 use super::{EtcdctlAction, KEYS};
 use crate::run::revisions;
 
 const PREFIX: FlagSpec = FlagSpec::bytes("prefix", "", "select the keys with this prefix");
 const ONLY: FlagSpec = FlagSpec::bytes("only", "", "select just this key").placeholder(" key");
-pub(super) const FROM: FlagSpec =
-    FlagSpec::bytes("from", "", "read the old keys from a snapshot or backup")
-        .placeholder(" file|url");
+const FROM: FlagSpec = FlagSpec::bytes(
+    "from",
+    "",
+    "take old keys from a snapshot, directory or backup",
+)
+.placeholder(" path|url");
 pub(super) const MAX_TXN_OPS: FlagSpec =
     FlagSpec::uint("max-txn-ops", "128", "maximum keys per transaction");
 pub(super) const FROM_ENDPOINTS: FlagSpec = FlagSpec::list(
@@ -26,23 +30,33 @@ pub(super) const DIFF: CommandSpec<EtcdctlAction> = CommandSpec {
     long: "\
 Lists the keys that were added (+), deleted (-) or changed (~) between two
 revisions or times. The new one defaults to now. With --from, the old one
-defaults to the newest state there. `history` lists revisions.
+defaults to the newest state there, and so does the new one with --new-from.
+`history` lists revisions. Kubernetes objects are compared field by field.
 
 Exits with 0 if nothing differs, 1 if something does, and 2 after an error.
 The output formats are simple and json.",
     example: "  etcdctl diff 9119 --prefix /app/
   etcdctl diff 9119 9125 --only /app/config --values
   etcdctl diff '10m ago' --prefix /app/
-  etcdctl diff --from snapshot.db --prefix /app/",
+  etcdctl diff --from snapshot.db --prefix /app/
+  etcdctl diff --from monday.db --new-from friday.db --namespace shop --values",
     group: KEYS,
     flags: &[
         CHAIN,
         FROM,
         FROM_ENDPOINTS,
         IDENTITY,
+        KIND,
+        NAMESPACE,
+        FlagSpec::bytes(
+            "new-from",
+            "",
+            "read the new keys from there, without a server",
+        )
+        .placeholder(" path|url"),
         ONLY,
         PREFIX,
-        FlagSpec::switch("values", "also show how the values differ"),
+        FlagSpec::switch("values", "also show how the values differ, also of Secrets"),
     ],
     is_extension: true,
     action: Some(|line| Box::pin(revisions::diff(line))),

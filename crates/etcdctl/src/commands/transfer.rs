@@ -3,26 +3,35 @@
 use kvorum_cli::{CommandSpec, FlagSpec};
 use kvorum_etcdutl::{CHAIN, IDENTITY};
 
-use super::revisions::{FROM, FROM_ENDPOINTS, MAX_TXN_OPS};
+use super::revisions::{FROM_ENDPOINTS, MAX_TXN_OPS};
+use super::selection::{AT, FOR_CREATE, FROM, KIND, NAMESPACE};
 use super::{EtcdctlAction, KEYS};
 use crate::run::transfer;
 
 pub(super) const EXPORT: CommandSpec<EtcdctlAction> = CommandSpec {
     usage: "export <prefix>",
-    short: "Prints the keys with a prefix as JSON lines",
+    short: "Prints the keys with a prefix as JSON lines or YAML",
     long: "\
 Prints the keys with a prefix, all at one revision, as one JSON object per line:
 {\"key\":\"/a\",\"value\":\"b\"}. Bytes that are not text are in \"key_base64\" or
-\"value_base64\" instead. A key with a lease has \"leased\":true.",
+\"value_base64\" instead. A key with a lease has \"leased\":true.
+
+With -w yaml, it prints Kubernetes objects as kubectl does. `import` reads only
+JSON lines; for `kubectl create -f`, add --for-create. With --namespace or
+--kind, the prefix defaults to /registry.",
     example: "  etcdctl export /app/ > app.jsonl
-  etcdctl export /app/ --from s3://backups/prod --at yesterday",
+  etcdctl export /app/ --from s3://backups/prod --at yesterday
+  etcdctl export --namespace shop -w yaml --for-create --from snapshot.db",
     group: KEYS,
     flags: &[
-        FlagSpec::bytes("at", "", "export an earlier state").placeholder(" rev|time"),
+        AT,
         CHAIN,
+        FOR_CREATE,
         FROM,
         FROM_ENDPOINTS.hidden(),
         IDENTITY,
+        KIND,
+        NAMESPACE,
         FlagSpec::switch("prefix", "the argument is always a prefix").hidden(),
     ],
     is_extension: true,

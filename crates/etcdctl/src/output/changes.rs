@@ -6,11 +6,16 @@ use std::time::{Duration, Instant};
 use kvorum_cli::json::ObjectBuilder;
 use kvorum_cli::{CommandError, go, print_text};
 use kvorum_client::{KeyChange, UndoAction, UndoPlan};
+use kvorum_kubernetes::{
+    DecodeError, FieldChange, Secrets, Stored, Value, compare, decode, write_yaml,
+};
+use kvorum_proto::mvccpb::KeyValue;
 use similar::{Algorithm, capture_diff_slices_deadline, group_diff_ops};
 
 use super::Printer;
 use super::columns::escape;
 use super::json::key_value_json;
+use super::objects::{ONLY_BOOKKEEPING, field_line, fields_to_json};
 
 const CONTEXT_LINES: usize = 3;
 /// After this time, the comparison of two values settles for a longer diff.
@@ -45,7 +50,11 @@ impl ChangePrinter {
                 .bytes_field("key", &change.key)
                 .string_field("change", name)
                 .optional_field("old", shown(&change.old))
-                .optional_field("new", shown(&change.new));
+                .optional_field("new", shown(&change.new))
+                .optional_field(
+                    "fields",
+                    with_values.then(|| changed_fields_json(change)).flatten(),
+                );
             return self.print_json_item(item);
         }
         print_text(&format!("{sign} {}\n", self.format_key(&change.key)));
@@ -112,12 +121,53 @@ impl ChangePrinter {
         if old_lease != new_lease {
             text += &format!("    lease: {old_lease} -> {new_lease}\n");
         }
-        let [old, new]: [Vec<&[u8]>; 2] = sides.map(|pair| {
-            let is_line_break = |byte: &u8| *byte == b'\n' && !self.hex;
-            pair.iter()
-                .flat_map(|pair| pair.value.split(is_line_break))
-                .collect()
+        let values = sides.map(|pair| pair.as_ref().map(|pair| &pair.value[..]));
+        if self.hex {
+            return text + &self.format_lines(values);
+        }
+        text + &match sides.map(decode_side) {
+            [Some(Ok(Stored::Object(old))), Some(Ok(Stored::Object(new)))] => {
+                self.format_fields(&compare(&old, &new, Secrets::Shown))
+            }
+            stored => {
+                let [old, new] = stored.map(|side| side.and_then(describe_value));
+                let [old, new] = [old.as_deref(), new.as_deref()].map(|it| it.map(str::as_bytes));
+                match self.format_lines([old.or(values[0]), new.or(values[1])]) {
+                    // Both sides are encrypted, or damaged, in the same way.
+                    lines if lines.is_empty() && old.is_some() => {
+                        format!("    cannot compare: {}\n", escape(old.unwrap_or_default()))
+                    }
+                    lines => lines,
+                }
+            }
+        }
+    }
+
+    fn format_fields(&self, changes: &[FieldChange<'_>]) -> String {
+        if changes.is_empty() {
+            return format!("    {ONLY_BOOKKEEPING}\n");
+        }
+        let lines = changes.iter().map(|change| {
+            let texts = [change.old, change.new].map(|side| side.and_then(Value::as_str));
+            match texts {
+                // A file in a ConfigMap is compared line by line.
+                [Some(old), Some(new)] if old.contains('\n') && new.contains('\n') => {
+                    let lines = self.format_lines(texts.map(|it| it.map(str::as_bytes)));
+                    format!("    {}:\n{lines}", escape(change.path.as_bytes()))
+                }
+                _ => format!("    {}\n", field_line(change, usize::MAX)),
+            }
         });
+        lines.collect()
+    }
+
+    fn format_lines(&self, sides: [Option<&[u8]>; 2]) -> String {
+        let [old, new]: [Vec<&[u8]>; 2] = sides.map(|value| {
+            let is_line_break = |byte: &u8| *byte == b'\n' && !self.hex;
+            let lines = value.into_iter().flat_map(|it| it.split(is_line_break));
+            lines.collect()
+        });
+        let mut text = String::new();
         let deadline = Instant::now() + LINE_DIFF_TIME_MAX;
         let edits = capture_diff_slices_deadline(Algorithm::Myers, &old, &new, Some(deadline));
         for hunk in group_diff_ops(edits, CONTEXT_LINES) {
@@ -129,6 +179,35 @@ impl ChangePrinter {
             }
         }
         text
+    }
+}
+
+fn decode_side(pair: &Option<KeyValue>) -> Option<Result<Stored<'_>, DecodeError>> {
+    pair.as_ref().map(|it| decode(&it.value, it.mod_revision))
+}
+
+/// The text that stands for a value of Kubernetes, or `None` for any other value.
+fn describe_value(stored: Result<Stored<'_>, DecodeError>) -> Option<String> {
+    match stored {
+        Ok(Stored::Object(mut object)) => {
+            object.remove_bookkeeping();
+            let mut yaml = String::new();
+            write_yaml(&mut yaml, object.tree());
+            yaml.pop();
+            Some(yaml)
+        }
+        Ok(Stored::Encrypted(encryption)) => Some(encryption.to_string()),
+        Ok(Stored::Other) => None,
+        Err(error) => Some(error.to_string()),
+    }
+}
+
+fn changed_fields_json(change: &KeyChange) -> Option<String> {
+    match [&change.old, &change.new].map(decode_side) {
+        [Some(Ok(Stored::Object(old))), Some(Ok(Stored::Object(new)))] => {
+            Some(fields_to_json(&compare(&old, &new, Secrets::Shown)))
+        }
+        _ => None,
     }
 }
 

@@ -8,14 +8,18 @@ pub(crate) mod changes;
 pub(crate) mod columns;
 mod fields;
 pub(crate) mod findings;
+pub(crate) mod history;
 pub(crate) mod insight;
 mod json;
-mod kubernetes;
+pub(crate) mod objects;
 mod protobuf;
 mod simple;
 pub(crate) mod slow_requests;
 pub(crate) mod status;
+mod story;
 mod table;
+pub(crate) mod usage;
+pub(crate) mod yaml;
 
 use kvorum_proto::etcdserverpb::{
     AlarmResponse, AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse,
@@ -35,6 +39,8 @@ use kvorum_cli::{CommandError, print_bytes};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Printer {
     pub(crate) format: OutputFormat,
+    /// Print YAML instead, which only `get`, `watch` and `export` offer. They call [`yaml`] themselves.
+    pub(crate) is_yaml: bool,
     /// Print bytes and some IDs in hex.
     pub(crate) hex: bool,
     /// Print values without their keys.

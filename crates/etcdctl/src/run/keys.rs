@@ -14,7 +14,8 @@ use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use super::if_lock::{fence_from_flag, from_fence_error};
 use super::{is_serializable, load_settings_and_connect_with_timeout};
 use crate::failure::from_client_error;
-use crate::output::{OutputFormat, PrintableReply};
+use crate::output::{OutputFormat, PrintableReply, Printer};
+use crate::settings::GlobalSettings;
 use kvorum_cli::failure::{ERROR, refuse};
 use kvorum_cli::{CommandError, ParsedArgs, go, print_stderr, print_text};
 
@@ -71,24 +72,36 @@ pub(crate) fn read_stdin() -> Option<Vec<u8>> {
     (!bytes.is_empty()).then_some(bytes)
 }
 
-pub(crate) async fn get(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let request = range_request_from_args(&line)?;
-    let (mut printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+/// Reads with one request, as etcd's tool does.
+pub(super) async fn get_at_once(
+    line: &ParsedArgs,
+    settings: &GlobalSettings,
+    request: &RangeRequest,
+) -> Result<(), CommandError> {
+    let client = settings.connect_with_timeout().await?;
     let response = match line.bool_flag("stream") {
-        true => client.range_stream(&request).await,
-        false => client.range(&request).await,
+        true => client.range_stream(request).await,
+        false => client.range(request).await,
     }
     .map_err(from_client_error)?;
+    range_printer(line, settings.printer)?.print(&PrintableReply::Range(response))
+}
+
+/// Checks the flags of `get` that need a certain output format.
+pub(super) fn range_printer(
+    line: &ParsedArgs,
+    mut printer: Printer,
+) -> Result<Printer, CommandError> {
     if line.bool_flag("count-only") && printer.format != OutputFormat::Fields {
         return refuse("--count-only is only for `--write-out=fields`");
     }
     if line.bool_flag("print-value-only") {
-        if printer.format != OutputFormat::Simple {
+        if printer.format != OutputFormat::Simple || printer.is_yaml {
             return refuse("print-value-only is only for `--write-out=simple`");
         }
         printer.values_only = true;
     }
-    printer.print(&PrintableReply::Range(response))
+    Ok(printer)
 }
 
 pub(super) fn range_request_from_args(line: &ParsedArgs) -> Result<RangeRequest, CommandError> {
@@ -96,6 +109,11 @@ pub(super) fn range_request_from_args(line: &ParsedArgs) -> Result<RangeRequest,
         let text = "get command needs one argument as key and an optional argument as range_end";
         return refuse(text);
     }
+    range_request_from_flags(line)
+}
+
+/// Without an argument, the key is empty.
+pub(super) fn range_request_from_flags(line: &ParsedArgs) -> Result<RangeRequest, CommandError> {
     reject_conflicting_flags(line, "prefix", "from-key")?;
     reject_conflicting_flags(line, "keys-only", "count-only")?;
     let serializable = is_serializable(line)?;

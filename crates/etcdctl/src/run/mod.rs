@@ -15,6 +15,7 @@ pub(crate) mod member;
 mod member_name;
 pub(crate) mod mirror;
 mod moments;
+pub(crate) mod objects;
 mod report;
 pub(crate) mod revisions;
 pub(crate) mod session;

@@ -12,6 +12,7 @@ use kvorum_proto::etcdserverpb::Compare;
 
 use super::{keys, load_settings};
 use crate::failure::from_client_error;
+use crate::flags::READ_FLAGS;
 use crate::output::PrintableReply;
 use kvorum_cli::failure::INVALID_INPUT;
 use kvorum_cli::words::{split_comparison, split_quoted_words};
@@ -144,6 +145,11 @@ async fn parse_operation<A: 'static>(
     if line.is_flag_set("if-lock") {
         let text = "--if-lock does not work in txn; compare the lock key's create revision instead";
         return Err(invalid_input_error(text.to_owned()));
+    }
+    if let Some(name) = READ_FLAGS.iter().find(|it| line.is_flag_set(it)) {
+        return Err(invalid_input_error(format!(
+            "--{name} does not work in txn"
+        )));
     }
     match command.name() {
         // Stdin holds the transaction, so it cannot supply the put's value.

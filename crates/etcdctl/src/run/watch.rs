@@ -12,7 +12,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use super::{format_exit_status, spawn_user_command};
 use crate::failure::connection_failure;
 use crate::flags::WATCH_FLAGS;
-use crate::output::{PrintableReply, Printer};
+use crate::output::{PrintableReply, Printer, yaml};
 use crate::settings::GlobalSettings;
 use kvorum_cli::failure::{ERROR, INTERRUPTED, INVALID_INPUT, refuse};
 use kvorum_cli::words::split_quoted_words;
@@ -37,7 +37,7 @@ pub(crate) async fn run_watch(mut line: ParsedArgs) -> Result<(), CommandError> 
     let command = command_after_dashes(&input::process_arguments())?;
     let keys = keys_from_args_or_env(&line.arguments, &command, &environment)
         .map_err(CommandError::bad_arguments)?;
-    let settings = GlobalSettings::from_flags_and_env(&mut line, true).await?;
+    let settings = GlobalSettings::allowing_yaml(&mut line, true).await?;
     let request = build_watch_request(&line, &keys).map_err(CommandError::bad_arguments)?;
     let client = connect_for_watches(&settings).await?;
     let watcher = create_watcher(&settings, &client, request).await?;
@@ -158,7 +158,7 @@ async fn print_response_and_run_command(
     command: &[Vec<u8>],
 ) -> Result<(), CommandError> {
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
-    if response.events.is_empty() {
+    if response.events.is_empty() && !printer.is_yaml {
         print_text(&format!("progress notify: {revision}\n"));
     }
     let events = if command.is_empty() {
@@ -166,7 +166,10 @@ async fn print_response_and_run_command(
     } else {
         response.events.clone()
     };
-    printer.print(&PrintableReply::Watch(response))?;
+    match printer.is_yaml {
+        true => yaml::print_watch_response(&response),
+        false => printer.print(&PrintableReply::Watch(response))?,
+    }
     for event in events {
         run_command_for_event(&event, revision, command).await?;
     }
@@ -206,7 +209,7 @@ async fn run_interactive_watch(
     mut line: ParsedArgs,
     environment: &[Vec<u8>],
 ) -> Result<(), CommandError> {
-    let settings = GlobalSettings::from_flags_and_env(&mut line, true).await?;
+    let settings = GlobalSettings::allowing_yaml(&mut line, true).await?;
     let client = connect_for_watches(&settings).await?;
     let mut watches: Vec<UnboundedSender<()>> = Vec::new();
     let (failed, mut failures) = unbounded_channel();

@@ -74,9 +74,13 @@ fn every_command_of_the_manual_is_on_a_route() {
     let manual = fs::read_dir(repository_root().join("docs/manual"));
     let manual = manual.expect("the manual exists").flatten();
     let readmes = ["README.md", "README.zh-CN.md"].map(Into::into);
-    // The package tests run these two.
+    // The package tests run these.
+    let is_elsewhere = |page: &Path| {
+        let others = ["bitnami.md", "install.md", "objects.md"];
+        others.iter().any(|name| page.ends_with(name))
+    };
     let pages = manual.map(|entry| entry.path()).chain(readmes);
-    let pages = pages.filter(|it| !it.ends_with("bitnami.md") && !it.ends_with("install.md"));
+    let pages = pages.filter(|it| !is_elsewhere(it));
     for page in pages {
         for (heading, block) in transcript::console_blocks(&read_repository_file(&page)) {
             let page = page.display();

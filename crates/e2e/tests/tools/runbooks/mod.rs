@@ -11,6 +11,7 @@ mod init;
 mod inspect;
 mod lost_keys;
 mod member_names;
+mod objects;
 mod offline;
 mod outcomes;
 mod slow_stages;

@@ -1,8 +1,8 @@
 //! The commands that use Kvorum's Insight service, and their fallbacks for servers without it.
 
 mod du;
+mod du_objects;
 mod history;
-mod history_fallback;
 mod members;
 mod times;
 mod top;

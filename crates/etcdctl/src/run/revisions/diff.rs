@@ -9,6 +9,7 @@ use super::selection::selected_keys;
 use crate::failure::from_client_error;
 use crate::output::changes::ChangePrinter;
 use crate::run::load_settings;
+use crate::run::objects::{ObjectFilter, Scope};
 
 /// Exit codes, as in diff(1).
 const DIFFERENT: u8 = 1;
@@ -28,9 +29,15 @@ pub(crate) fn as_diff_error(error: CommandError) -> CommandError {
 
 /// Returns the number of keys that differ.
 async fn print_differences(mut line: ParsedArgs) -> Result<usize, CommandError> {
-    let past = Past::from_flags(&line)?;
+    let old_source = Past::from_flags(&line)?;
+    let new_source = match line.is_flag_set("new-from") {
+        true => Past::saved(&line, "new-from")?,
+        false => Past::OwnCluster,
+    };
     let (old, new) = match line.arguments.as_slice() {
-        [] if !past.is_own_cluster() => (Moment::Latest, Moment::Latest),
+        [] if !old_source.is_own_cluster() || !new_source.is_own_cluster() => {
+            (Moment::Latest, Moment::Latest)
+        }
         [old] => (parse_moment(old)?, Moment::Latest),
         [old, new] => (parse_moment(old)?, parse_moment(new)?),
         _ => {
@@ -38,27 +45,51 @@ async fn print_differences(mut line: ParsedArgs) -> Result<usize, CommandError> 
             return refuse(text);
         }
     };
-    let range = selected_keys(&line, None)?.unwrap_or_else(|| KeyRange::prefix(""));
+    let mut scope = selected_scope(&line)?;
     let with_values = line.bool_flag("values");
     let settings = load_settings(&mut line).await?;
     let mut printer = ChangePrinter::new(settings.printer)?;
-    let client = settings.connect_with_response_timeout().await?;
-    let new = Past::OwnCluster
-        .open(&settings, Some(&client), &range, new)
-        .await?;
-    let old = past.open(&settings, Some(&client), &range, old).await?;
-    let revisions = (old.revision(), new.revision());
-    let mut diff = Diff::new(old, new);
-    if !with_values {
-        diff = diff.keys_only();
+    let client = match old_source.is_own_cluster() || new_source.is_own_cluster() {
+        true => Some(settings.connect_with_response_timeout().await?),
+        false => None,
+    };
+    let (client, range) = (client.as_ref(), scope.range());
+    let new = new_source.open(&settings, client, &range, new).await?;
+    let old = old_source.open(&settings, client, &range, old).await?;
+    let states = [old, new];
+    scope.resolve(&states).await?;
+    let ranges = scope.occupied_ranges(&states).await;
+    let ranges = ranges.map_err(from_client_error)?;
+    if let Some(filter) = scope.filter().filter(|_| ranges.is_empty()) {
+        filter.explain_empty_result();
     }
-    let mut count = 0;
-    while let Some(changes) = diff.next().await.map_err(from_client_error)? {
-        count += changes.len();
-        for change in &changes {
-            printer.print_change(change, with_values);
+    let ([old, new], mut count) = (states, 0);
+    for range in ranges {
+        let mut diff = Diff::new(old.with_range(range.clone()), new.with_range(range));
+        if !with_values {
+            diff = diff.keys_only();
+        }
+        while let Some(changes) = diff.next().await.map_err(from_client_error)? {
+            for change in changes.iter().filter(|it| scope.keeps(&it.key)) {
+                count += 1;
+                printer.print_change(change, with_values);
+            }
         }
     }
-    printer.finish_diff(revisions.0, revisions.1);
+    printer.finish_diff(old.revision(), new.revision());
     Ok(count)
+}
+
+fn selected_scope(line: &ParsedArgs) -> Result<Scope, CommandError> {
+    let range = selected_keys(line, None)?.unwrap_or_else(|| KeyRange::prefix(""));
+    // Beside `--namespace` or `--kind`, `--only` takes the name of an object.
+    let (prefix, only) = (line.bytes_flag("prefix"), line.bytes_flag("only"));
+    let argument = if only.is_empty() { &prefix } else { &only };
+    match ObjectFilter::from_flags(line, argument)? {
+        Some(_) if only.contains(&b'/') => {
+            refuse("with --namespace or --kind, --only takes the name of an object")
+        }
+        Some(filter) => Ok(Scope::Objects(filter)),
+        None => Ok(Scope::Range(range)),
+    }
 }

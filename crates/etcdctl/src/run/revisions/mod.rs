@@ -6,5 +6,5 @@ mod selection;
 mod undo;
 
 pub(crate) use diff::{as_diff_error, diff};
-pub(super) use past::{Moment, Past, parse_moment};
+pub(super) use past::{Moment, Past, explain, moment_from_flag};
 pub(crate) use undo::undo;

@@ -33,12 +33,20 @@ pub(crate) fn parse_moment(text: &[u8]) -> Result<Moment, CommandError> {
     }
 }
 
+/// Reads `--at`.
+pub(crate) fn moment_from_flag(line: &ParsedArgs) -> Result<Moment, CommandError> {
+    match line.is_flag_set("at") {
+        true => parse_moment(&line.bytes_flag("at")),
+        false => Ok(Moment::Latest),
+    }
+}
+
 /// Where the earlier state is.
 pub(crate) enum Past {
     OwnCluster,
     OtherCluster(Vec<String>),
-    /// The command line has `--from`, `--identity` and `--chain`.
-    Saved(Box<ParsedArgs>),
+    /// A path or URL, and the command line, which has `--identity` and `--chain`.
+    Saved(Vec<u8>, Box<ParsedArgs>),
 }
 
 struct SavedRange(SavedKeys);
@@ -53,9 +61,11 @@ impl Past {
     pub(crate) fn from_flags(line: &ParsedArgs) -> Result<Self, CommandError> {
         match (line.is_flag_set("from"), line.is_flag_set("from-endpoints")) {
             (true, true) => refuse("give either --from or --from-endpoints"),
-            (true, false) if line.bytes_flag("from").is_empty() => refuse("--from is empty"),
-            (true, false) => Ok(Self::Saved(Box::new(line.clone()))),
-            (false, _) if line.is_flag_set("identity") || line.is_flag_set("chain") => {
+            (true, false) => Self::saved(line, "from"),
+            (false, _)
+                if (line.is_flag_set("identity") || line.is_flag_set("chain"))
+                    && !line.is_flag_set("new-from") =>
+            {
                 refuse("--identity and --chain need --from")
             }
             (false, true) => match endpoints_in_flag(line, "from-endpoints") {
@@ -65,6 +75,14 @@ impl Past {
                 endpoints => Ok(Self::OtherCluster(endpoints)),
             },
             (false, false) => Ok(Self::OwnCluster),
+        }
+    }
+
+    /// The saved state that a flag names.
+    pub(super) fn saved(line: &ParsedArgs, flag: &str) -> Result<Self, CommandError> {
+        match line.bytes_flag(flag) {
+            source if source.is_empty() => refuse(format!("--{flag} is empty")),
+            source => Ok(Self::Saved(source, Box::new(line.clone()))),
         }
     }
 
@@ -81,7 +99,7 @@ impl Past {
         moment: Moment,
     ) -> Result<RangeAt, CommandError> {
         let (settings, client) = match self {
-            Self::Saved(line) => return open_saved(line, range, moment).await,
+            Self::Saved(source, line) => return open_saved(source, line, range, moment).await,
             Self::OwnCluster => (settings.clone(), own.cloned()),
             Self::OtherCluster(endpoints) => (settings.for_endpoints(endpoints.clone()), None),
         };
@@ -100,6 +118,7 @@ impl Past {
 }
 
 async fn open_saved(
+    source: &[u8],
     line: &ParsedArgs,
     range: &KeyRange,
     moment: Moment,
@@ -108,10 +127,10 @@ async fn open_saved(
         Moment::Revision(revision) => revision,
         Moment::Latest | Moment::Time(_) => 0,
     };
-    let line = line.clone();
-    let loading = tokio::task::spawn_blocking(move || {
-        SavedKeys::load(&line.bytes_flag("from"), moment, &line)
-    });
+    let (source, line) = (source.to_vec(), line.clone());
+    let wanted = (range.key.clone(), range.range_end.clone());
+    let loading =
+        tokio::task::spawn_blocking(move || SavedKeys::load(&source, wanted, moment, &line));
     let keys = loading
         .await
         .map_err(|error| CommandError::error(error.to_string()))??;
@@ -119,7 +138,7 @@ async fn open_saved(
     opened.map_err(from_client_error)
 }
 
-pub(super) fn explain(error: Error, revision: i64) -> CommandError {
+pub(crate) fn explain(error: Error, revision: i64) -> CommandError {
     match error.status().map(|status| status.message.as_str()) {
         Some("etcdserver: mvcc: required revision has been compacted") => {
             CommandError::error(format!(

@@ -1,0 +1,85 @@
+//! Reads the values that the rows of a history are described by.
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use kvorum_cli::CommandError;
+use kvorum_client::{Client, Error};
+use kvorum_proto::etcdserverpb::RangeRequest;
+use kvorum_proto::kvorumpb::HistoryRequest;
+use kvorum_proto::mvccpb::KeyValue;
+
+use super::member::ask_member;
+use crate::failure::{from_client_error, is_compacted};
+use crate::output::history::{History, HistoryPrinter, Row};
+
+/// Each row may need two values of 1.5 MiB.
+const CONCURRENT_ROWS: usize = 16;
+
+/// A server that has old values.
+#[derive(Clone, Copy)]
+pub(super) enum Versions<'a> {
+    /// A Kvorum member. It tells them also as a learner, and also from before its compacted revision.
+    Member(&'a Client),
+    /// Any server, with its compacted revision.
+    Ranges(&'a Client, i64),
+}
+
+impl Versions<'_> {
+    pub(super) async fn describe(
+        self,
+        history: &mut History,
+        printer: &HistoryPrinter,
+    ) -> Result<(), CommandError> {
+        let rows = stream::iter(&mut history.rows).map(Ok);
+        let described =
+            rows.try_for_each_concurrent(CONCURRENT_ROWS, |row| self.describe_row(row, printer));
+        described.await.map_err(from_client_error)
+    }
+
+    async fn describe_row(self, row: &mut Row, printer: &HistoryPrinter) -> Result<(), Error> {
+        let (key, revision) = (Bytes::copy_from_slice(row.key()), row.change.revision);
+        let mut previous = None;
+        if printer.needs_value(row) {
+            let pair = self.last_put(&key, revision).await?;
+            let pair = pair.ok_or(Error::Protocol(
+                "a compaction has removed a listed change; try again",
+            ))?;
+            if printer.needs_previous(&pair) {
+                previous = self.last_put(&key, revision - 1).await?;
+            }
+            row.change.kv = Some(pair);
+        }
+        printer.describe(row, previous.as_ref());
+        Ok(())
+    }
+
+    /// The key as it was at a revision, unless a compaction has removed that version.
+    async fn last_put(self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, Error> {
+        let pair = match self {
+            Self::Member(client) => {
+                let request = HistoryRequest {
+                    key: key.clone(),
+                    revision,
+                    limit: 1,
+                    ..HistoryRequest::default()
+                };
+                ask_member(client, &request)
+                    .await?
+                    .changes
+                    .pop()
+                    .and_then(|it| it.kv)
+            }
+            Self::Ranges(client, compacted) => {
+                let request = RangeRequest {
+                    revision: revision.max(compacted),
+                    ..RangeRequest::for_key(key.clone())
+                };
+                match client.range(&request).await {
+                    Err(error) if is_compacted(&error) => None,
+                    response => response?.kvs.pop(),
+                }
+            }
+        };
+        Ok(pair.filter(|it| it.version > 0 && it.mod_revision <= revision))
+    }
+}
