@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kvorum_kubernetes::{Stored, decode, write_yaml};
 use kvorum_mvcc::KvRecord;
 use kvorum_proto::ids::LeaseId;
 use serde::Deserialize;
@@ -38,13 +39,44 @@ pub(super) fn format_lease_id(id: LeaseId) -> String {
     )
 }
 
-/// A put or delete, with its value truncated to `bytes_max`.
+/// A put or delete, with its value truncated to `bytes_max`. A value of Kubernetes is replaced by its text.
 pub(super) fn record_to_json(record: &KvRecord, bytes_max: usize) -> Value {
-    let value = record.value();
+    match describe_object(record) {
+        Some(text) => pair_to_json(record, text.as_bytes(), bytes_max, true),
+        None => pair_to_json(record, record.value(), bytes_max, false),
+    }
+}
+
+/// A put with its value as it is stored.
+pub(super) fn whole_record_to_json(record: &KvRecord) -> Value {
+    pair_to_json(record, record.value(), usize::MAX, false)
+}
+
+/// Returns `None` for a value that has nothing to do with Kubernetes.
+fn describe_object(record: &KvRecord) -> Option<String> {
+    match decode(record.value(), record.mod_revision().main) {
+        Ok(Stored::Object(mut object)) => {
+            // An excerpt would otherwise consist of `managedFields`.
+            object.remove_bookkeeping();
+            object.hide_secret_values("(hidden)");
+            let mut yaml = String::new();
+            write_yaml(&mut yaml, object.tree());
+            yaml.pop();
+            Some(yaml)
+        }
+        Ok(Stored::Encrypted(encryption)) => Some(encryption.to_string()),
+        Ok(Stored::Other) => None,
+        Err(error) => Some(error.to_string()),
+    }
+}
+
+fn pair_to_json(record: &KvRecord, shown: &[u8], bytes_max: usize, is_kubernetes: bool) -> Value {
     json!({
         "key": to_base64(record.key()),
-        "value": to_base64(&value[..value.len().min(bytes_max)]),
-        "size": value.len(),
+        "value": to_base64(&shown[..shown.len().min(bytes_max)]),
+        "isTruncated": shown.len() > bytes_max,
+        "isKubernetes": is_kubernetes,
+        "size": record.value().len(),
         "created": record.create_revision(),
         "modified": record.mod_revision().main,
         "version": record.version(),

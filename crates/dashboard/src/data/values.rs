@@ -9,7 +9,9 @@ use kvorum_transport::Status;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::encoding::{Base64Bytes, EXCERPT_BYTES_MAX, LIST_BYTES_MAX, record_to_json};
+use super::encoding::{
+    Base64Bytes, EXCERPT_BYTES_MAX, LIST_BYTES_MAX, record_to_json, whole_record_to_json,
+};
 use crate::viewer::{DashboardUserContext, to_dashboard_status};
 
 /// Value previews are truncated to this size; downloads are not.
@@ -44,12 +46,11 @@ pub(crate) fn read_value(
     let record = view
         .get_at(key, if is_kept { compacted } else { query.revision })
         .map_err(to_dashboard_status)?;
-    let bytes_max = if query.whole {
-        usize::MAX
-    } else {
-        PREVIEW_BYTES_MAX
-    };
-    Ok(json!({ "pair": record.map(|record| record_to_json(&record, bytes_max)) }))
+    let pair = record.map(|record| match query.whole {
+        true => whole_record_to_json(&record),
+        false => record_to_json(&record, PREVIEW_BYTES_MAX),
+    });
+    Ok(json!({ "pair": pair }))
 }
 
 /// One page of a key's changes, from a revision backwards.

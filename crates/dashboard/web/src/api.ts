@@ -101,7 +101,10 @@ export interface Sample {
 /** Version 0 is a delete. */
 export interface Pair {
   key: string;
+  /** The start of the value. For a value of Kubernetes, that of the text which the member has made of it. */
   value: string;
+  isTruncated: boolean;
+  isKubernetes: boolean;
   size: number;
   created: number;
   modified: number;

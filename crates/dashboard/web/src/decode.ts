@@ -7,8 +7,6 @@ const DEPTH_MAX = 16;
 type Field = [number: bigint, value: bigint | Bytes];
 
 export function decode(bytes: Bytes, isTruncated = false): { format: string; text: string } {
-  const object = bytes.startsWith("k8s\0") && kubernetes(bytes.slice(4));
-  if (object) return { format: "Kubernetes", text: object };
   const text = plainText(isTruncated ? bytes.replace(/[\xc0-\xff][\x80-\xbf]*$/, "") : bytes);
   if (text !== undefined) {
     const json = indentJson(text);
@@ -77,9 +75,9 @@ function protobuf(bytes: Bytes): Field[] | undefined {
   return offset === bytes.length ? fields : undefined;
 }
 
-function printFields(fields: Field[], depth: number, names: Record<string, string> = {}): string {
+function printFields(fields: Field[], depth: number): string {
   const lines = fields.map(([number, value]) => {
-    const label = `${"  ".repeat(depth)}${names[`${number}`] ?? number}:`;
+    const label = `${"  ".repeat(depth)}${number}:`;
     if (typeof value === "bigint") return `${label} ${value}`;
     // A message that starts with field 1 starts with a line feed.
     const isText = !value.startsWith("\n") && plainText(value) !== undefined;
@@ -87,40 +85,4 @@ function printFields(fields: Field[], depth: number, names: Record<string, strin
     return nested ? `${label}\n${printFields(nested, depth + 1)}` : `${label} "${show(value)}"`;
   });
   return lines.join("\n");
-}
-
-const OBJECT_META = {
-  1: "name",
-  2: "generateName",
-  3: "namespace",
-  5: "uid",
-  7: "generation",
-  8: "creationTimestamp",
-  9: "deletionTimestamp",
-  11: "labels",
-  12: "annotations",
-  13: "ownerReferences",
-  14: "finalizers",
-  17: "managedFields",
-};
-
-/** Type and metadata are the same in all objects. Other fields would need each kind's schema, so they keep their numbers. */
-function kubernetes(bytes: Bytes): string | undefined {
-  const message = (fields: Field[] | undefined, wanted: bigint) => {
-    const value = fields?.find(([number]) => number === wanted)?.[1];
-    return typeof value === "string" ? protobuf(value)?.filter(([, inner]) => inner !== "") : undefined;
-  };
-  const envelope = protobuf(bytes);
-  const [type, object] = [message(envelope, 1n), message(envelope, 2n)];
-  const metadata = message(object, 1n);
-  if (!type || !object || !metadata) return undefined;
-  const rest = object.filter(([number]) => number !== 1n);
-  return [
-    printFields(type, 0, { 1: "apiVersion", 2: "kind" }),
-    "metadata:",
-    printFields(metadata, 1, OBJECT_META),
-    printFields(rest, 0),
-  ]
-    .join("\n")
-    .trimEnd();
 }

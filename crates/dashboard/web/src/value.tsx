@@ -5,8 +5,11 @@ import { decode } from "./decode";
 import { diff } from "./diff";
 import { t } from "./texts";
 
-const isTruncated = (pair?: Pair | null) => !!pair && atob(pair.value).length < pair.size;
-const decoded = (pair: Pair) => decode(atob(pair.value), isTruncated(pair));
+function decoded(pair: Pair) {
+  const { format, text } = decode(atob(pair.value), pair.isTruncated);
+  return { format: pair.isKubernetes ? "Kubernetes" : format, text };
+}
+
 const linesOf = (pair: Pair | null) => (pair?.version ? decoded(pair).text.split("\n") : []);
 const TAGS = { " ": "span", "+": "ins", "-": "del" } as const;
 
@@ -18,7 +21,7 @@ export function Value({ pair }: { pair: Pair }) {
         <span class="badge">{format}</span>
         {text}
       </pre>
-      {isTruncated(pair) && <p class="muted">{t("truncated")}</p>}
+      {pair.isTruncated && <p class="muted">{t("truncated")}</p>}
     </>
   );
 }
@@ -33,7 +36,7 @@ export function Diff({ before, after }: { before: Pair | null; after: Pair | nul
           return <Tag>{`${mark} ${text}`}</Tag>;
         })}
       </pre>
-      {[before, after].some(isTruncated) && <p class="muted">{t("truncated")}</p>}
+      {(before?.isTruncated || after?.isTruncated) && <p class="muted">{t("truncated")}</p>}
     </>
   );
 }

@@ -52,7 +52,7 @@ export const STEPS: Record<string, (session: Session, argument: string) => unkno
     await session.open("keys?key=/config/checkout&revision=2");
     await session.see("has been compacted");
     await session.open("keys?key=/registry/pods/web&substring=api");
-    await session.see('namespace: "shop"');
+    await session.see("namespace: shop");
     await session.see("Searched 10 of 10 keys, found 2.");
     await session.audit("kubernetes");
   },
