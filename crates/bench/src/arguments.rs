@@ -457,7 +457,7 @@ pub(crate) struct ComparisonOptions {
     /// Waits suite: the official etcd to switch from and back to, with its etcdctl next to it
     #[arg(long, default_value = NEWEST_ETCD)]
     etcd: PathBuf,
-    /// Clientv3 suite: directory of the Go programs that `cargo xtask peers` builds
+    /// Clientv3 and objects suites: directory of the Go programs that `cargo xtask peers` builds
     #[arg(long, default_value = "target/peers/client-go")]
     go_programs: PathBuf,
     /// Extra flag for all servers; can be repeated

@@ -15,10 +15,13 @@ mod insight;
 mod kubernetes;
 pub(crate) mod lease;
 mod matrix;
+mod objects;
 mod overload;
 mod repair;
 mod scale;
+mod silence;
 mod single_member;
+mod stopwatch;
 mod store;
 mod v2;
 mod waits;
@@ -70,6 +73,8 @@ pub(crate) enum Suite {
     Kubernetes,
     /// What an operator waits for: save, restore, restart, a new member, the switch from etcd and back
     Waits,
+    /// `etcdctl` on Kubernetes' objects, beside Go's libraries: speed, memory, and the burden on the server
+    Objects,
 }
 
 /// Scales the duration and data volume of scenarios.
@@ -332,6 +337,7 @@ pub(crate) fn scenario_groups(suite: Suite, size: SuiteSize) -> Vec<ScenarioGrou
         Suite::Scale => scale::scenario_groups(size),
         Suite::Kubernetes => kubernetes::scenario_groups(size),
         Suite::Waits => waits::scenario_groups(),
+        Suite::Objects => objects::scenario_groups(size),
         Suite::V2 => v2::scenario_groups(size),
         Suite::Gateway => gateway::scenario_groups(size),
     }

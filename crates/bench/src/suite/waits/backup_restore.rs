@@ -12,11 +12,11 @@ use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use prost::bytes::Bytes;
 
 use super::contents::{Contents, HEARTBEATS};
-use super::stopwatch::Stopwatch;
 use crate::api;
 use crate::endpoint::ServerEndpoint;
 use crate::load::LoadConfig;
 use crate::measure::{self, RunDurations};
+use crate::suite::stopwatch::Stopwatch;
 use crate::suite::{ScenarioContext, backup, ensure_no_failed_calls, fixed_rate_puts};
 use crate::target::TargetServers;
 

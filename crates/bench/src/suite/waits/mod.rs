@@ -5,8 +5,6 @@
 
 mod backup_restore;
 mod contents;
-mod silence;
-mod stopwatch;
 
 use std::fs;
 use std::path::Path;
@@ -15,12 +13,12 @@ use std::process::Command;
 use anyhow::Result;
 
 use super::scale::pods;
+use super::stopwatch::Stopwatch;
 use super::{ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec};
 use crate::load;
 use crate::results::RoundOutcome;
 use crate::servers::{self, LocalClusterConfig};
 use contents::{Contents, Fingerprint, HEARTBEATS};
-use stopwatch::Stopwatch;
 
 #[derive(Clone, Copy)]
 struct Procedure {
