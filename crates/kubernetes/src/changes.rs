@@ -73,11 +73,10 @@ pub fn what_happened<'a>(
     new: Option<&'a Object<'a>>,
     secrets: Secrets,
 ) -> Event<'a> {
-    let is_terminating = |it: &Object<'_>| !it.text(&["metadata", "deletionTimestamp"]).is_empty();
     match (old, new) {
         (_, None) => Event::Deleted,
         (None, _) => Event::Created,
-        (Some(old), Some(new)) if is_terminating(new) && !is_terminating(old) => {
+        (Some(old), Some(new)) if new.is_terminating() && !old.is_terminating() => {
             Event::DeletionRequested
         }
         (Some(old), Some(new)) => Event::Changed(compare(old, new, secrets)),
@@ -304,7 +303,7 @@ fn pair_items<'a>(old: &'a [Value<'a>], new: &'a [Value<'a>]) -> Option<Vec<Item
 }
 
 /// Works if each item has its own value in the field `name`. The order can matter, as that of init containers does, so
-/// items that have changed places are left to a comparison by position.
+/// items that have changed places are left to a comparison by position. Conditions have no order.
 fn pair_by_name<'a>(
     old: &'a [Value<'a>],
     new: &'a [Value<'a>],
@@ -326,11 +325,9 @@ fn pair_by_name<'a>(
     let (in_old, in_new) = (positions(old)?, positions(new)?);
     let labels = |items: &[Value<'_>]| Vec::from_iter(items.iter().filter_map(label));
     let (old_labels, new_labels) = (labels(old), labels(new));
-    if !new_labels
-        .iter()
-        .filter_map(|it| in_old.get(it))
-        .is_sorted()
-    {
+    let are_conditions = name == "type" && new.iter().all(|it| it.get(&["status"]).is_some());
+    let old_positions = new_labels.iter().filter_map(|it| in_old.get(it));
+    if !are_conditions && !old_positions.is_sorted() {
         return None;
     }
     let removed = old_labels.into_iter().filter(|it| !in_new.contains_key(it));

@@ -65,6 +65,11 @@ impl Root {
         [&self.0, folder, b"/"].concat()
     }
 
+    /// The key of an object. The `path` is its name, after its namespace if it has one.
+    pub(crate) fn key(&self, folder: &str, path: &[u8]) -> Vec<u8> {
+        [&self.0, folder.as_bytes(), b"/", path].concat()
+    }
+
     /// Splits a key, or a prefix that has a whole folder. Returns `None` for anything else.
     pub fn locate<'a>(&self, key: &'a [u8]) -> Option<Location<'a>> {
         let below = key.strip_prefix(&self.0[..])?;

@@ -3,6 +3,7 @@
 //! - [`decode`] turns a stored value into the [`Object`] that `kubectl` shows, and [`write_yaml`] prints it.
 //! - [`compare`], [`what_happened`] and [`manager_of`] explain a write.
 //! - A [`Selection`] chooses keys by namespace, kind and name.
+//! - [`undo`] plans the return of a deleted namespace or definition.
 //!
 //! ```
 //! use kvorum_kubernetes::{Stored, decode, write_yaml};
@@ -17,6 +18,7 @@
 
 mod cbor;
 mod changes;
+mod describe;
 mod error;
 mod json;
 mod keys;
@@ -25,17 +27,20 @@ mod protobuf;
 mod recreate;
 mod resources;
 mod selection;
+mod served;
 mod table;
 #[cfg(test)]
 mod tests;
+pub mod undo;
 mod value;
 mod wire;
 mod yaml;
 
 pub use changes::{Event, FieldChange, Secrets, compare, manager_of, what_happened};
+pub use describe::describe;
 pub use error::{DecodeError, NESTING_MAX};
 pub use keys::{Location, Root, resource_name};
-pub use object::{Encryption, Object, Stored, decode};
+pub use object::{Encryption, Object, Stored, decode, decode_as_stored};
 pub use selection::{Selection, SelectionError};
 pub use value::{Field, Value};
 pub use yaml::write_yaml;

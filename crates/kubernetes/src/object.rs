@@ -32,7 +32,7 @@ pub struct Encryption<'a> {
     pub key_name: &'a str,
 }
 
-/// An object as `kubectl get -o yaml --show-managed-fields` shows it, in the version in which it is stored.
+/// An object as `kubectl get -o yaml --show-managed-fields` shows it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Object<'a>(pub(crate) Value<'a>);
 
@@ -41,6 +41,18 @@ pub struct Object<'a>(pub(crate) Value<'a>);
 /// # Errors
 /// The value begins like an object, but is damaged or nests too deep.
 pub fn decode(value: &[u8], revision: i64) -> Result<Stored<'_>, DecodeError> {
+    let mut stored = decode_as_stored(value, revision)?;
+    if let Stored::Object(object) = &mut stored {
+        object.convert_to_served();
+    }
+    Ok(stored)
+}
+
+/// Like [`decode`], but without the API server's conversions. The result is that of Go's own decoder.
+///
+/// # Errors
+/// See [`decode`].
+pub fn decode_as_stored(value: &[u8], revision: i64) -> Result<Stored<'_>, DecodeError> {
     let mut tree = if let Some(rest) = value.strip_prefix(ENCRYPTION_MAGIC) {
         return parse_encryption(rest).map(Stored::Encrypted);
     } else if let Some(envelope) = value.strip_prefix(PROTOBUF_MAGIC) {
@@ -72,6 +84,11 @@ impl<'a> Object<'a> {
     /// The string at `path`, which is empty if there is none.
     pub fn text(&self, path: &[&str]) -> &str {
         self.get(path).and_then(Value::as_str).unwrap_or_default()
+    }
+
+    /// Whether its deletion has begun.
+    pub fn is_terminating(&self) -> bool {
+        !self.text(&["metadata", "deletionTimestamp"]).is_empty()
     }
 
     /// The API group and the kind. The core group has the empty name.

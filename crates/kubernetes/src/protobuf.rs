@@ -204,10 +204,7 @@ fn decode_strings(message: &[u8]) -> Result<Value<'_>, DecodeError> {
     while let Some((_, item)) = input.read()? {
         strings.push(text(item.bytes()?));
     }
-    Ok(match strings.is_empty() {
-        true => Value::Null,
-        false => Value::List(strings),
-    })
+    Ok(Value::List(strings))
 }
 
 fn decode_time(message: &[u8], format: SecondsFormat) -> Result<Value<'static>, DecodeError> {

@@ -65,7 +65,10 @@ fn envelope(api_version: &str, kind: &str, fields: &[Vec<u8>]) -> Vec<u8> {
 fn all_three_formats_decode_to_the_json_of_go() {
     let mut formats = Vec::new();
     for (stored, expected) in samples() {
-        assert_eq!(to_json(&object(&stored)), expected);
+        let Ok(Stored::Object(object)) = crate::decode_as_stored(&stored, 77) else {
+            panic!("not an object: {expected}");
+        };
+        assert_eq!(to_json(&object), expected);
         formats.push(stored[0]);
     }
     assert!(b"{k\xd9".iter().all(|first| formats.contains(first)));
@@ -330,4 +333,40 @@ fn only_what_a_client_has_chosen_survives_for_create() {
     let owned = json!({"metadata": {"ownerReferences": [{"controller": true}]}});
     assert!(parse("Pod", owned.clone()).is_generated());
     assert!(!parse("Secret", owned).is_generated() && !parse("Pod", json!({})).is_generated());
+}
+
+#[test]
+fn conditions_that_change_places_are_still_compared_by_type() {
+    let with = |conditions: [(&str, &str); 2]| {
+        let conditions = conditions.map(|(name, status)| json!({"type": name, "status": status}));
+        parse("Pod", json!({"status": {"conditions": conditions}}))
+    };
+    let (old, new) = (
+        with([("A", "True"), ("B", "True")]),
+        with([("B", "False"), ("A", "True")]),
+    );
+    let paths = compare(&old, &new, Secrets::Shown)
+        .into_iter()
+        .map(|it| it.path);
+    assert_eq!(Vec::from_iter(paths), ["status.conditions[B].status"]);
+}
+
+#[test]
+fn definition_appears_in_the_version_that_kubectl_takes() {
+    let stored = json!({
+        "version": "v1", "versions": [{"name": "v1"}], "preserveUnknownFields": false, "validation": {"a": 1},
+        "additionalPrinterColumns": [{"JSONPath": ".a"}], "conversion": {"webhookClientConfig": {"url": "u"}},
+    });
+    let served = json!({
+        "versions": [{"name": "v1", "schema": {"a": 1}, "additionalPrinterColumns": [{"jsonPath": ".a"}]}],
+        "conversion": {"webhook": {"clientConfig": {"url": "u"}}},
+    });
+    let definition = to_json(&parse(
+        "apiextensions.k8s.io/v1beta1/CustomResourceDefinition",
+        json!({"spec": stored}),
+    ));
+    assert_eq!(
+        (&definition["apiVersion"], &definition["spec"]),
+        (&json!("apiextensions.k8s.io/v1"), &served)
+    );
 }

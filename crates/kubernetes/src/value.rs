@@ -98,6 +98,12 @@ impl<'a> Value<'a> {
         }
     }
 
+    /// Removes a field, if this is a map that has it.
+    pub(crate) fn take(&mut self, name: &str) -> Option<Self> {
+        let Self::Map(fields) = self else { return None };
+        Some(fields.remove(find(fields, name).ok()?).1)
+    }
+
     /// Removes the fields with these names from the map at `path`, if there is one.
     pub(crate) fn remove(&mut self, path: &[&str], names: &[&str]) {
         if let Some(Self::Map(fields)) = self.get_mut(path) {

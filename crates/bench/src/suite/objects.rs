@@ -151,7 +151,7 @@ fn measure_burdens(context: &mut ScenarioContext<'_>, objects: u64) -> Result<Ro
         let (run, (seconds, peak)) =
             measure_load_during(&puts, &target, context.times, |window| {
                 let sleep_until = |time: Instant| {
-                    std::thread::sleep(time.saturating_duration_since(Instant::now()))
+                    std::thread::sleep(time.saturating_duration_since(Instant::now()));
                 };
                 sleep_until(window.from);
                 let mut seconds = 0.0;

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kvorum_kubernetes::{Stored, decode, write_yaml};
+use kvorum_kubernetes::{Secrets, decode, describe};
 use kvorum_mvcc::KvRecord;
 use kvorum_proto::ids::LeaseId;
 use serde::Deserialize;
@@ -41,7 +41,8 @@ pub(super) fn format_lease_id(id: LeaseId) -> String {
 
 /// A put or delete, with its value truncated to `bytes_max`. A value of Kubernetes is replaced by its text.
 pub(super) fn record_to_json(record: &KvRecord, bytes_max: usize) -> Value {
-    match describe_object(record) {
+    let stored = decode(record.value(), record.mod_revision().main);
+    match describe(stored, Secrets::Hidden) {
         Some(text) => pair_to_json(record, text.as_bytes(), bytes_max, true),
         None => pair_to_json(record, record.value(), bytes_max, false),
     }
@@ -50,24 +51,6 @@ pub(super) fn record_to_json(record: &KvRecord, bytes_max: usize) -> Value {
 /// A put with its value as it is stored.
 pub(super) fn whole_record_to_json(record: &KvRecord) -> Value {
     pair_to_json(record, record.value(), usize::MAX, false)
-}
-
-/// Returns `None` for a value that has nothing to do with Kubernetes.
-fn describe_object(record: &KvRecord) -> Option<String> {
-    match decode(record.value(), record.mod_revision().main) {
-        Ok(Stored::Object(mut object)) => {
-            // An excerpt would otherwise consist of `managedFields`.
-            object.remove_bookkeeping();
-            object.hide_secret_values("(hidden)");
-            let mut yaml = String::new();
-            write_yaml(&mut yaml, object.tree());
-            yaml.pop();
-            Some(yaml)
-        }
-        Ok(Stored::Encrypted(encryption)) => Some(encryption.to_string()),
-        Ok(Stored::Other) => None,
-        Err(error) => Some(error.to_string()),
-    }
 }
 
 fn pair_to_json(record: &KvRecord, shown: &[u8], bytes_max: usize, is_kubernetes: bool) -> Value {

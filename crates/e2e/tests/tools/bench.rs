@@ -309,6 +309,32 @@ fn smoke_test_with_flags(
     Some((raw, page))
 }
 
+mod full_tier {
+    use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
+
+    #[test]
+    fn bench_compare_reads_objects_beside_go() {
+        let Some(program) = third_party_file("client-apiserver", "objects") else {
+            return;
+        };
+        let flag = format!("--go-programs={}", program.with_file_name("").display());
+        let scenarios = "objects-small,objects-burden";
+        let found =
+            super::smoke_test_with_flags(ServerUnderTest::Kvorum, None, scenarios, &[&flag]);
+        let (raw, _) = found.expect("Kvorum is built");
+        for (turn, name) in [
+            (0, "yaml"),
+            (0, "go"),
+            (0, "key"),
+            (1, "history"),
+            (1, "list_memory"),
+        ] {
+            let figures = &raw["turns"][turn]["outcome"]["figures"];
+            assert!(figures[name].as_f64() > Some(0.0), "{name}: {figures}");
+        }
+    }
+}
+
 #[test]
 fn bench_compare_times_every_wait_at_two_sizes() {
     let official = ServerUnderTest::Official371;

@@ -44,6 +44,19 @@ pub enum SelectionError {
     /// A namespace was combined with a cluster-scoped kind.
     #[error("a {0} belongs to no namespace")]
     NotNamespaced(&'static str),
+    /// The text is not a plural with its group.
+    #[error("{0:?} is not the full name of a CRD, such as widgets.example.com")]
+    InvalidDefinition(String),
+}
+
+impl SelectionError {
+    pub(crate) fn check_namespace(name: &str) -> Result<(), Self> {
+        let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+        match !name.is_empty() && name.bytes().all(is_allowed) {
+            true => Ok(()),
+            false => Err(Self::InvalidNamespace(name.to_owned())),
+        }
+    }
 }
 
 impl Selection {
@@ -59,10 +72,8 @@ impl Selection {
         namespaces: &[String],
         kinds: &[String],
     ) -> Result<Self, SelectionError> {
-        let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
-        let is_invalid = |it: &&String| it.is_empty() || !it.bytes().all(is_allowed);
-        if let Some(namespace) = namespaces.iter().find(is_invalid) {
-            return Err(SelectionError::InvalidNamespace(namespace.clone()));
+        for namespace in namespaces {
+            SelectionError::check_namespace(namespace)?;
         }
         let kinds = Vec::from_iter(kinds.iter().map(|it| Kind::new(it)));
         let mut built_in = kinds.iter().filter_map(Kind::built_in);

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"time"
 
+	schedulingalpha "k8s.io/api/scheduling/v1alpha3"
+	schedulingbeta "k8s.io/api/scheduling/v1beta1"
 	extensions "k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1"
 	extensionsbeta "k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1beta1"
 	"k8s.io/apimachinery/pkg/api/meta"
@@ -71,9 +73,9 @@ func withRevision(object runtime.Object) []byte {
 
 func newFiller(seed int64, nilChance float64) *randfill.Filler {
 	document := func(c randfill.Continue) []byte { return []byte(documents[c.Intn(len(documents))]) }
-	// Schemas nest without end.
+	// Schemas and templates nest without end.
 	depth := 0
-	schema := func(value any, c randfill.Continue) {
+	nested := func(value any, c randfill.Continue) {
 		if depth++; depth < 3 {
 			c.FillNoCustom(value)
 		}
@@ -96,8 +98,10 @@ func newFiller(seed int64, nilChance float64) *randfill.Filler {
 		func(it *runtime.RawExtension, c randfill.Continue) { it.Raw = document(c) },
 		func(it *extensions.JSON, c randfill.Continue) { it.Raw = document(c) },
 		func(it *extensionsbeta.JSON, c randfill.Continue) { it.Raw = document(c) },
-		func(it *extensions.JSONSchemaProps, c randfill.Continue) { schema(it, c) },
-		func(it *extensionsbeta.JSONSchemaProps, c randfill.Continue) { schema(it, c) },
+		func(it *extensions.JSONSchemaProps, c randfill.Continue) { nested(it, c) },
+		func(it *extensionsbeta.JSONSchemaProps, c randfill.Continue) { nested(it, c) },
+		func(it *schedulingalpha.CompositePodGroupTemplate, c randfill.Continue) { nested(it, c) },
+		func(it *schedulingbeta.CompositePodGroupTemplate, c randfill.Continue) { nested(it, c) },
 	)
 }
 

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::{LIMIT, RawGrpcConnection, block_on};
 use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
@@ -115,6 +116,33 @@ fn dashboard_counts_keys_per_folder_exactly_among_a_million() {
     );
     assert_eq!(page.matches(r#""count":4000"#).count(), 200, "{page}");
     assert!(page.contains(r#""total":1000000"#) && page.contains(r#""remaining":200000"#));
+}
+
+#[test]
+fn secret_appears_as_yaml_without_its_values_until_it_is_downloaded() {
+    let cluster = TestCluster::start(&[ServerUnderTest::Kvorum], &[]).expect("Kvorum is built");
+    let secret = r#"{"apiVersion":"v1","kind":"Secret","data":{"password":"aHVudGVyMg=="}}"#;
+    cluster.put("key", secret);
+    let shown = |call: &str, query: &str, pointer: &str| {
+        let target = format!("POST /dashboard/api/{call}");
+        let query = format!(r#"{{"key":"a2V5",{query}}}"#);
+        let response =
+            send_http_request(cluster.client_port(0), &target, DASHBOARD_HEADERS, &query);
+        let page = http::parse_response(response.as_bytes()).expect("a response");
+        let reply: serde_json::Value = serde_json::from_str(&page.body).expect("valid JSON");
+        let value = reply
+            .pointer(pointer)
+            .and_then(|it| it.as_str())
+            .expect("a value");
+        String::from_utf8(BASE64_STANDARD.decode(value).expect("base64")).expect("text")
+    };
+    let hidden = "apiVersion: v1\ndata:\n  password: (hidden)\nkind: Secret";
+    assert_eq!(shown("value", r#""revision":2"#, "/pair/value"), hidden);
+    assert_eq!(
+        shown("watch", r#""revision":2"#, "/events/0/pair/value"),
+        hidden
+    );
+    assert_eq!(shown("value", r#""whole":true"#, "/pair/value"), secret);
 }
 
 #[test]
