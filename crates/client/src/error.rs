@@ -221,6 +221,11 @@ impl Error {
         }
     }
 
+    /// Whether a read has named a revision that is compacted.
+    pub fn is_compacted(&self) -> bool {
+        self.has_status_message("etcdserver: mvcc: required revision has been compacted")
+    }
+
     /// Whether this is a gRPC status with exactly this message.
     pub fn has_status_message(&self, text: &str) -> bool {
         self.status().is_some_and(|status| status.message == text)

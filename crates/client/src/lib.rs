@@ -99,5 +99,5 @@ pub use txn::{
     Operation, Txn, compare_create_revision, compare_lease, compare_mod_revision, compare_value,
     compare_version,
 };
-pub use undo::{UndoAction, UndoError, UndoOptions, UndoPlan};
+pub use undo::{UndoAction, UndoError, UndoOptions, UndoPlan, UndoReview, UndoRules};
 pub use watch::Watcher;

@@ -22,6 +22,11 @@ pub trait RangeSource: Send + Sync {
     /// # Errors
     /// The text for the user.
     fn range(&self, request: &RangeRequest) -> Result<RangeResponse, String>;
+
+    /// The oldest revision that can be read.
+    fn oldest_revision(&self) -> i64 {
+        1
+    }
 }
 
 #[derive(Clone)]
@@ -95,6 +100,20 @@ impl RangeAt {
     pub async fn at(&self, revision: i64) -> Result<Self, Error> {
         let (origin, range) = (self.origin.clone(), self.range.clone());
         Self::check(origin, range, revision, self.is_serializable).await
+    }
+
+    /// Like [`at`](Self::at), but returns `None` if a compaction has removed the revision.
+    ///
+    /// # Errors
+    /// The revision is in the future, or the call fails.
+    pub async fn at_unless_compacted(&self, revision: i64) -> Result<Option<Self>, Error> {
+        if matches!(&self.origin, Origin::Saved(source) if revision < source.oldest_revision()) {
+            return Ok(None);
+        }
+        match self.at(revision).await {
+            Err(error) if error.is_compacted() => Ok(None),
+            opened => opened.map(Some),
+        }
     }
 
     /// Other keys at the same revision.

@@ -45,6 +45,14 @@ impl Default for UndoOptions {
     }
 }
 
+impl UndoOptions {
+    /// An empty queue whose batches keep these limits.
+    pub fn new_queue(&self) -> WriteQueue {
+        let bytes_max = self.request_bytes_max.saturating_sub(REQUEST_HEADER_BYTES);
+        WriteQueue::new(self.txn_ops_max, bytes_max)
+    }
+}
+
 /// What an undo does with one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UndoAction {
@@ -98,6 +106,41 @@ impl From<BulkError> for UndoError {
     }
 }
 
+/// Knows what the values mean, and so what reverts a change of them.
+pub trait UndoRules {
+    /// May replace either side of a change. `at_base` is the key at the base revision.
+    fn review(
+        &mut self,
+        change: &mut KeyChange,
+        at_base: Option<&KeyValue>,
+    ) -> impl Future<Output = Result<UndoReview, Error>> + Send;
+}
+
+/// What [`UndoRules`] make of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum UndoReview {
+    /// It is what it looks like.
+    Plain,
+    /// It counts as a delete, even if the key still exists.
+    Deletion,
+    /// It cannot be reverted, and is not reported.
+    Skip,
+}
+
+/// Takes all values for plain bytes.
+struct NoRules;
+
+impl UndoRules for NoRules {
+    async fn review(
+        &mut self,
+        _: &mut KeyChange,
+        _: Option<&KeyValue>,
+    ) -> Result<UndoReview, Error> {
+        Ok(UndoReview::Plain)
+    }
+}
+
 /// The transactions that revert a set of changes. Plans above 4 MiB use a temporary file, with blocking calls.
 pub struct UndoPlan {
     client: Client,
@@ -120,6 +163,19 @@ impl UndoPlan {
         new: RangeAt,
         base: RangeAt,
         options: UndoOptions,
+        report: impl FnMut(&[u8], UndoAction),
+    ) -> Result<Self, UndoError> {
+        Self::prepare_with_rules([old, new, base], options, &mut NoRules, report).await
+    }
+
+    /// Like [`UndoPlan::prepare`], but `rules` review each change first.
+    ///
+    /// # Errors
+    /// A read or the temporary file fails.
+    pub async fn prepare_with_rules(
+        [old, new, base]: [RangeAt; 3],
+        options: UndoOptions,
+        rules: &mut impl UndoRules,
         mut report: impl FnMut(&[u8], UndoAction),
     ) -> Result<Self, UndoError> {
         let mut plan = Self {
@@ -128,12 +184,7 @@ impl UndoPlan {
                 .cloned()
                 .ok_or(Error::Protocol("the base of an undo must be a cluster"))?,
             base_revision: base.revision(),
-            writes: WriteQueue::new(
-                options.txn_ops_max,
-                options
-                    .request_bytes_max
-                    .saturating_sub(REQUEST_HEADER_BYTES),
-            ),
+            writes: options.new_queue(),
             keys_written: 0,
             revision: base.revision(),
         };
@@ -143,15 +194,18 @@ impl UndoPlan {
             let runs = if ends_at_base { &[] } else { &runs[..] };
             let is_changed = |key: &_| changes.binary_search_by(|it| it.key.cmp(key)).is_ok();
             let (mut in_base, _) = base.read_runs(runs, is_changed).await?;
-            for change in changes {
+            for mut change in changes {
                 let at_base = match ends_at_base {
                     true => change.new.clone(),
                     false => in_base.remove(&change.key),
                 };
-                // Already reverted, for example by an undo in batches that was interrupted.
-                if has_same_content(&change.old, &at_base)
-                    || (options.only_deletes && change.new.is_some())
-                {
+                let is_wanted = match rules.review(&mut change, at_base.as_ref()).await? {
+                    UndoReview::Plain => change.new.is_none() || !options.only_deletes,
+                    UndoReview::Deletion => true,
+                    UndoReview::Skip => false,
+                };
+                // It may already be reverted, for example by an undo in batches that was interrupted.
+                if !is_wanted || has_same_content(&change.old, &at_base) {
                     continue;
                 }
                 let action = choose_action(&change, &at_base, options.drop_leases);

@@ -22,10 +22,6 @@ pub(crate) fn from_client_error(error: Error) -> CommandError {
     client_error_with_code(ERROR, &error)
 }
 
-pub(crate) fn is_compacted(error: &Error) -> bool {
-    error.has_status_message("etcdserver: mvcc: required revision has been compacted")
-}
-
 pub(crate) fn connection_failure(error: Error) -> CommandError {
     client_error_with_code(BAD_CONNECTION, &error)
 }

@@ -64,20 +64,25 @@ The output formats are simple and json.",
 };
 
 pub(super) const UNDO: CommandSpec<EtcdctlAction> = CommandSpec {
-    usage: "undo (--to <rev|time> | --revision <rev>) [key]",
+    usage: "undo (--to <rev|time> | --revision <rev> | -n <name>) [key]",
     short: "Reverts keys to an earlier revision",
     long: "\
 Reverts keys by writing their old values as a new revision. Use `history` to
 find the revision. If it has been compacted, name a snapshot file or a backup in
---from; that needs as much space in $TMPDIR as the store takes.
+--from; a backup needs as much space in $TMPDIR as the store takes.
 
 Without --confirm, it only prints a plan of the keys that it would restore (+),
 change (~), delete (-) or skip (!). It skips keys with leases, such as locks,
 and never overwrites a value that was written after the plan.
+
+--namespace and --crd bring back a deleted Kubernetes namespace or CRD with all
+its objects, and find the deletion themselves. Their plan saves the objects in
+~/.local/state/kvorum. If such an undo is interrupted, run it again.
 The output formats are simple and json.",
     example: "  etcdctl undo --prefix /app/ --to 9119
   etcdctl undo --prefix /app/ --to '10m ago'
   etcdctl undo --all --revision 9120
+  etcdctl undo --namespace shop
   etcdctl undo --prefix /app/ --deletes --from s3://backups/prod --to yesterday",
     group: KEYS,
     flags: &[
@@ -85,15 +90,25 @@ The output formats are simple and json.",
         FlagSpec::switch("batches", "allow several transactions; not atomic"),
         CHAIN,
         FlagSpec::bytes("confirm", "", "apply the plan that printed this").placeholder(" token"),
+        FlagSpec::list("crd", "", "bring back this CRD and its resources").placeholder(" name"),
         FlagSpec::switch("deletes", "only bring deleted keys back"),
         FlagSpec::switch(
             "drop-leases",
             "restore deleted leased keys; they never expire",
         ),
+        FlagSpec::list(
+            "except",
+            "",
+            "with --namespace or --crd, leave out these keys",
+        )
+        .placeholder(" keys"),
         FROM,
         FROM_ENDPOINTS,
         IDENTITY,
         MAX_TXN_OPS,
+        FlagSpec::list("namespace", "", "bring back this Kubernetes namespace")
+            .short('n')
+            .placeholder(" name"),
         ONLY,
         PREFIX,
         // As `history` and `etcdutl backup export` spell them.

@@ -7,7 +7,7 @@ use kvorum_cli::json::ObjectBuilder;
 use kvorum_cli::{CommandError, go, print_text};
 use kvorum_client::{KeyChange, UndoAction, UndoPlan};
 use kvorum_kubernetes::{
-    DecodeError, FieldChange, Secrets, Stored, Value, compare, decode, write_yaml,
+    DecodeError, FieldChange, Secrets, Stored, Value, compare, decode, describe,
 };
 use kvorum_proto::mvccpb::KeyValue;
 use similar::{Algorithm, capture_diff_slices_deadline, group_diff_ops};
@@ -130,7 +130,7 @@ impl ChangePrinter {
                 self.format_fields(&compare(&old, &new, Secrets::Shown))
             }
             stored => {
-                let [old, new] = stored.map(|side| side.and_then(describe_value));
+                let [old, new] = stored.map(|side| describe(side?, Secrets::Shown));
                 let [old, new] = [old.as_deref(), new.as_deref()].map(|it| it.map(str::as_bytes));
                 match self.format_lines([old.or(values[0]), new.or(values[1])]) {
                     // Both sides are encrypted, or damaged, in the same way.
@@ -186,22 +186,6 @@ fn decode_side(pair: &Option<KeyValue>) -> Option<Result<Stored<'_>, DecodeError
     pair.as_ref().map(|it| decode(&it.value, it.mod_revision))
 }
 
-/// The text that stands for a value of Kubernetes, or `None` for any other value.
-fn describe_value(stored: Result<Stored<'_>, DecodeError>) -> Option<String> {
-    match stored {
-        Ok(Stored::Object(mut object)) => {
-            object.remove_bookkeeping();
-            let mut yaml = String::new();
-            write_yaml(&mut yaml, object.tree());
-            yaml.pop();
-            Some(yaml)
-        }
-        Ok(Stored::Encrypted(encryption)) => Some(encryption.to_string()),
-        Ok(Stored::Other) => None,
-        Err(error) => Some(error.to_string()),
-    }
-}
-
 fn changed_fields_json(change: &KeyChange) -> Option<String> {
     match [&change.old, &change.new].map(decode_side) {
         [Some(Ok(Stored::Object(old))), Some(Ok(Stored::Object(new)))] => {
@@ -215,6 +199,7 @@ fn changed_fields_json(change: &KeyChange) -> Option<String> {
 pub(crate) struct UndoPrinter {
     list: ChangePrinter,
     counts: BTreeMap<UndoAction, usize>,
+    terminating: usize,
     /// The old revision, if it was found from a time or in a backup.
     pub(crate) found_revision: Option<i64>,
     /// The value of `--to`, if that is a revision of this cluster.
@@ -226,6 +211,7 @@ impl UndoPrinter {
         Ok(Self {
             list: ChangePrinter::new(printer)?,
             counts: BTreeMap::new(),
+            terminating: 0,
             found_revision: None,
             kept_revision: None,
         })
@@ -240,6 +226,16 @@ impl UndoPrinter {
             UndoAction::SkipLeased => ('!', "skip_leased", " (leased)"),
             UndoAction::SkipChanged => ('!', "skip_changed", " (changed since)"),
         };
+        self.print_line(key, sign, name, note);
+    }
+
+    /// Prints a Kubernetes object that is skipped, because its versions from before its deletion are compacted.
+    pub(crate) fn print_terminating_key(&mut self, key: &[u8]) {
+        self.terminating += 1;
+        self.print_line(key, '!', "skip_terminating", " (already terminating)");
+    }
+
+    fn print_line(&mut self, key: &[u8], sign: char, name: &str, note: &str) {
         if self.list.is_json {
             self.list.print_json_item(
                 ObjectBuilder::new()
@@ -264,7 +260,7 @@ impl UndoPrinter {
             0 => {
                 if let Some(to) = self
                     .kept_revision
-                    .filter(|to| self.counts.is_empty() && *to > 1)
+                    .filter(|to| self.counts.is_empty() && self.terminating == 0 && *to > 1)
                 {
                     print_text(&format!(
                         "--to {to} keeps what that revision did. To revert it, use --revision {to}.\n"
@@ -308,7 +304,9 @@ impl UndoPrinter {
                 count(UndoAction::Delete)
             ),
         };
-        if let skipped @ 1.. = count(UndoAction::SkipLeased) + count(UndoAction::SkipChanged) {
+        if let skipped @ 1.. =
+            count(UndoAction::SkipLeased) + count(UndoAction::SkipChanged) + self.terminating
+        {
             text += &format!(" {skip} {}.", count_keys(skipped));
         }
         print_text(&(text + "\n"));

@@ -18,6 +18,7 @@ pub(crate) mod slow_requests;
 pub(crate) mod status;
 mod story;
 mod table;
+pub(crate) mod undo_objects;
 pub(crate) mod usage;
 pub(crate) mod yaml;
 

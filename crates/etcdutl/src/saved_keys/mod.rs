@@ -79,8 +79,7 @@ impl SavedKeys {
     /// # Errors
     /// The state does not have the revision, or a file is damaged.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, String> {
-        let (compacted, revision) = self.revisions();
-        let first = compacted.max(1);
+        let (first, (_, revision)) = (self.oldest_revision(), self.revisions());
         if request.revision > 0 && !(first..=revision).contains(&request.revision) {
             return Err(format!(
                 "the saved state has revisions {first} to {revision}, but not {}",
@@ -96,6 +95,11 @@ impl SavedKeys {
             ..ResponseHeader::default()
         });
         Ok(RangeResponse { header, ..response })
+    }
+
+    /// The oldest revision that can be read.
+    pub fn oldest_revision(&self) -> i64 {
+        self.revisions().0.max(1)
     }
 
     /// The compacted revision, which is negative before the first compaction, and the newest one.

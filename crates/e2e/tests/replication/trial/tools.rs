@@ -1,8 +1,11 @@
 //! The tools work on the learner with the cluster's users, and its backup restores etcd.
 
+use std::process::Command;
+
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::http;
-use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
+use kvorum_e2e::peers::{ServerUnderTest, kvorum_etcdctl_binary, third_party_file};
+use kvorum_e2e::process::run_to_completion;
 use serde_json::Value;
 
 use super::{
@@ -73,6 +76,40 @@ fn backup_with_a_gap_verifies_without_chain_flag() {
         printed(&report).contains("no chain can restore"),
         "{report:?}"
     );
+}
+
+#[test]
+fn deleted_namespace_is_found_on_the_learner_and_in_its_backup() {
+    let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Official371], &[]) else {
+        return;
+    };
+    attach(&mut cluster, &[]);
+    let key = "/registry/namespaces/shop";
+    for time in ["null", r#""2027-01-02T03:04:05Z""#] {
+        let value = format!(
+            r#"{{"apiVersion":"v1","kind":"Namespace","metadata":{{"deletionTimestamp":{time}}}}}"#
+        );
+        cluster.etcdctl_ok_on(0, &["put", key, &value]);
+    }
+    cluster.etcdctl_ok_on(0, &["del", key]);
+    wait_for_gauge(&cluster, "backup_revision", write(&cluster));
+    let sources = [
+        ("--from-endpoints", cluster.endpoint(LEARNER)),
+        ("--from", backup_url(&cluster)),
+    ];
+    for (flag, source) in sources {
+        let mut undo = Command::new(kvorum_etcdctl_binary());
+        undo.args([
+            "--endpoints",
+            &cluster.endpoint(0),
+            "undo",
+            "--namespace=shop",
+            flag,
+            &source,
+        ]);
+        let plan = run_to_completion(undo.env("XDG_STATE_HOME", cluster.folder()), "", TIMEOUT);
+        assert!(plan.stdout.contains("as it was at revision 2."), "{plan:?}");
+    }
 }
 
 fn check_inspection(cluster: &TestCluster) {

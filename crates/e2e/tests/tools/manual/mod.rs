@@ -76,7 +76,12 @@ fn every_command_of_the_manual_is_on_a_route() {
     let readmes = ["README.md", "README.zh-CN.md"].map(Into::into);
     // The package tests run these.
     let is_elsewhere = |page: &Path| {
-        let others = ["bitnami.md", "install.md", "objects.md"];
+        let others = [
+            "bitnami.md",
+            "install.md",
+            "objects.md",
+            "undo-namespace.md",
+        ];
         others.iter().any(|name| page.ends_with(name))
     };
     let pages = manual.map(|entry| entry.path()).chain(readmes);

@@ -8,7 +8,7 @@ mod times;
 mod top;
 
 pub(crate) use du::du;
-pub(crate) use history::{history, with_author_flag};
+pub(crate) use history::{find_in_versions, history, with_author_flag};
 pub(super) use times::revision_at;
 pub(crate) use top::top;
 

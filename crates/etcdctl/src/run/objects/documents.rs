@@ -78,7 +78,7 @@ impl Documents {
     pub(crate) fn finish(self) -> Result<(), CommandError> {
         if self.left_out > 0 {
             print_stderr(&format!(
-                "Left out {} that Kubernetes makes itself, or that hold no object. --kind includes the former.",
+                "Left out {}: what Kubernetes makes itself unless you name it, and what is no object.",
                 count_keys(self.left_out)
             ));
         }
@@ -129,7 +129,7 @@ impl Documents {
     }
 }
 
-/// Returns whether the user has named the objects, by their key, name or kind.
+/// Returns whether the user has named the objects, by their key or name.
 fn order_for_create(line: &ParsedArgs, scope: &mut Scope) -> Result<bool, CommandError> {
     let mut filter = match (&*scope, line.arguments.as_slice()) {
         (Scope::Objects(filter), _) => filter.clone(),
@@ -139,7 +139,7 @@ fn order_for_create(line: &ParsedArgs, scope: &mut Scope) -> Result<bool, Comman
         (Scope::Range(range), _) => return Ok(range.range_end.is_empty()),
     };
     filter.0.put_prerequisites_first();
-    let is_named = filter.0.has_kinds() || filter.0.has_name();
+    let is_named = filter.0.has_name();
     *scope = Scope::Objects(filter);
     Ok(is_named)
 }

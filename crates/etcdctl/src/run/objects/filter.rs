@@ -19,7 +19,10 @@ impl ObjectFilter {
         line: &ParsedArgs,
         argument: &[u8],
     ) -> Result<Option<Self>, CommandError> {
-        let (namespaces, kinds) = (names(line, "namespace")?, names(line, "kind")?);
+        let (namespaces, kinds) = (
+            listed_names(line, "namespace")?,
+            listed_names(line, "kind")?,
+        );
         if namespaces.is_empty() && kinds.is_empty() {
             return Ok(None);
         }
@@ -99,7 +102,8 @@ impl ObjectFilter {
     }
 }
 
-fn names(line: &ParsedArgs, flag: &str) -> Result<Vec<String>, CommandError> {
+/// The items of a list flag.
+pub(crate) fn listed_names(line: &ParsedArgs, flag: &str) -> Result<Vec<String>, CommandError> {
     let given = line.list_flag(flag).join(",");
     let items = list::items(&given).into_iter();
     let names = Vec::from_iter(items.map(str::to_owned));

@@ -6,6 +6,6 @@ mod get;
 mod listing;
 
 pub(super) use documents::Documents;
-pub(crate) use filter::ObjectFilter;
+pub(crate) use filter::{ObjectFilter, listed_names};
 pub(crate) use get::get;
 pub(crate) use listing::{Listing, Scope};

@@ -55,6 +55,10 @@ impl RangeSource for SavedRange {
     fn range(&self, request: &RangeRequest) -> Result<RangeResponse, String> {
         self.0.range(request)
     }
+
+    fn oldest_revision(&self) -> i64 {
+        self.0.oldest_revision()
+    }
 }
 
 impl Past {

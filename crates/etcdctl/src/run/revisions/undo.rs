@@ -5,8 +5,10 @@ use kvorum_cli::failure::{INTERRUPTED, refuse};
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::{Code, KeyRange, RangeAt, UndoError, UndoOptions, UndoPlan};
 
+use super::object_rules::{ObjectRules, WrittenNamespaces};
 use super::past::{Moment, Past, explain, parse_moment};
 use super::selection::selected_keys;
+use super::undo_objects::{is_about_objects, undo_objects};
 use crate::failure::from_client_error;
 use crate::output::changes::{UndoPrinter, count_keys};
 use crate::run::moments::{parse_revision, parse_typed_time};
@@ -25,10 +27,30 @@ enum Changes {
 }
 
 /// The value of `--confirm`.
-struct Confirmation {
-    revision: i64,
+pub(super) struct Confirmation {
+    pub(super) revision: i64,
     /// Ties it to the keys and revisions of its plan. Scripts may leave it out.
     check: Option<String>,
+}
+
+impl Confirmation {
+    pub(super) fn from_flags(line: &ParsedArgs) -> Result<Option<Self>, CommandError> {
+        if !line.is_flag_set("confirm") {
+            return Ok(None);
+        }
+        let typed = line.bytes_flag("confirm");
+        let text = typed.trim_ascii();
+        let dash = text.iter().rposition(|it| *it == b'-').filter(|at| *at > 0);
+        Ok(Some(Self {
+            revision: parse_revision(&text[..dash.unwrap_or(text.len())])?,
+            check: dash.map(|at| String::from_utf8_lossy(&text[at + 1..]).to_lowercase()),
+        }))
+    }
+
+    /// Whether it belongs to the plan with these check digits.
+    pub(super) fn allows(&self, check: &str) -> bool {
+        self.check.as_ref().is_none_or(|it| it == check)
+    }
 }
 
 /// The validated arguments.
@@ -57,25 +79,19 @@ impl UndoArguments {
             (Some(range), false) => range,
             (None, true) => KeyRange::prefix(""),
             (Some(_), true) => return refuse("--all cannot be combined with --prefix or --only"),
-            (None, false) => return refuse("undo needs a non-empty --prefix, or --only or --all"),
+            (None, false) => {
+                return refuse(
+                    "undo needs a non-empty --prefix, or --only, --all, --namespace or --crd",
+                );
+            }
         };
-        let mut options = UndoOptions::default();
-        options.drop_leases = line.bool_flag("drop-leases");
-        options.only_deletes = line.bool_flag("deletes");
-        options.txn_ops_max = match line.uint_flag("max-txn-ops") {
-            0 => return refuse("--max-txn-ops must be at least 1"),
-            limit => limit as usize,
-        };
-        let confirmation = line
-            .is_flag_set("confirm")
-            .then(|| parse_confirmation(line.bytes_flag("confirm").trim_ascii()));
         Ok(Self {
             range,
             past,
             changes,
-            confirmation: confirmation.transpose()?,
+            confirmation: Confirmation::from_flags(line)?,
             allows_batches: line.bool_flag("batches"),
-            options,
+            options: options_from_flags(line)?,
         })
     }
 
@@ -95,20 +111,60 @@ impl UndoArguments {
             drop_leases,
             only_deletes,
         );
-        let hash = digest(&SHA256, format!("{plan:?}").as_bytes());
-        format!("{:02x}{:02x}", hash.as_ref()[0], hash.as_ref()[1])
+        check_digits(format!("{plan:?}").as_bytes())
     }
+}
+
+/// Enough to notice the token of another plan.
+pub(super) fn check_digits(plan: &[u8]) -> String {
+    let hash = digest(&SHA256, plan);
+    format!("{:02x}{:02x}", hash.as_ref()[0], hash.as_ref()[1])
+}
+
+pub(super) fn options_from_flags(line: &ParsedArgs) -> Result<UndoOptions, CommandError> {
+    let mut options = UndoOptions::default();
+    options.drop_leases = line.bool_flag("drop-leases");
+    options.only_deletes = line.bool_flag("deletes");
+    options.txn_ops_max = match line.uint_flag("max-txn-ops") {
+        0 => return refuse("--max-txn-ops must be at least 1"),
+        limit => limit as usize,
+    };
+    Ok(options)
+}
+
+/// Reads `--to`.
+pub(super) fn moment_to_revert_to(line: &ParsedArgs) -> Result<Option<Moment>, CommandError> {
+    // The plan for a time says to add the revision that it has found.
+    match (line.is_flag_set("to"), line.is_flag_set("to-time")) {
+        (true, _) => parse_moment(&line.bytes_flag("to")).map(Some),
+        (false, true) => {
+            parse_typed_time(&line.bytes_flag("to-time")).map(|it| Some(Moment::Time(it)))
+        }
+        (false, false) => Ok(None),
+    }
+}
+
+/// Reads the environment. The arguments must be parsed before, so that no variable can confirm or widen an undo.
+pub(super) async fn settings_for_undo(
+    line: &mut ParsedArgs,
+    is_confirmed: bool,
+    options: &mut UndoOptions,
+) -> Result<GlobalSettings, CommandError> {
+    if is_confirmed {
+        if_lock::refuse_guard("undo")?;
+    }
+    let settings = load_settings(line)
+        .await?
+        .without_default_request_limit(line);
+    if line.int_flag("max-request-bytes") > 0 {
+        options.request_bytes_max = settings.config().request_bytes_max;
+    }
+    Ok(settings)
 }
 
 fn parse_changes(line: &ParsedArgs, past: &Past) -> Result<Changes, CommandError> {
     let value = |flag| line.is_flag_set(flag).then(|| line.bytes_flag(flag));
-    // The plan for a time says to add the revision that it has found.
-    let to = match (value("to"), value("to-time")) {
-        (Some(to), _) => Some(parse_moment(&to)?),
-        (None, time) => time
-            .map(|it| parse_typed_time(&it).map(Moment::Time))
-            .transpose()?,
-    };
+    let to = moment_to_revert_to(line)?;
     let revision = value("revision")
         .or(value("rev"))
         .map(|it| parse_revision(&it));
@@ -128,33 +184,20 @@ fn parse_changes(line: &ParsedArgs, past: &Past) -> Result<Changes, CommandError
     Ok(Changes::After(moment))
 }
 
-fn parse_confirmation(text: &[u8]) -> Result<Confirmation, CommandError> {
-    let dash = text.iter().rposition(|it| *it == b'-').filter(|at| *at > 0);
-    Ok(Confirmation {
-        revision: parse_revision(&text[..dash.unwrap_or(text.len())])?,
-        check: dash.map(|at| String::from_utf8_lossy(&text[at + 1..]).to_lowercase()),
-    })
-}
-
 pub(crate) async fn undo(mut line: ParsedArgs) -> Result<(), CommandError> {
-    // Parsed before the environment is read, so that no variable can confirm or widen an undo.
+    if is_about_objects(&line) {
+        return undo_objects(line).await;
+    }
     let mut arguments = UndoArguments::parse(&line)?;
-    if arguments.confirmation.is_some() {
-        if_lock::refuse_guard("undo")?;
-    }
-    let settings = load_settings(&mut line)
-        .await?
-        .without_default_request_limit(&line);
-    if line.int_flag("max-request-bytes") > 0 {
-        arguments.options.request_bytes_max = settings.config().request_bytes_max;
-    }
+    let is_confirmed = arguments.confirmation.is_some();
+    let settings = settings_for_undo(&mut line, is_confirmed, &mut arguments.options).await?;
     let mut printer = UndoPrinter::new(settings.printer)?;
     let (old, new, base) = open_ranges(&settings, &arguments).await?;
     let check = arguments.check_digits(&old, &new);
     if arguments
         .confirmation
         .as_ref()
-        .is_some_and(|it| it.check.as_ref().is_some_and(|it| *it != check))
+        .is_some_and(|it| !it.allows(&check))
     {
         return refuse(
             "--confirm belongs to a plan with other keys or flags; run without it for a new plan",
@@ -168,16 +211,39 @@ pub(crate) async fn undo(mut line: ParsedArgs) -> Result<(), CommandError> {
         (Changes::Of(_), _) => {}
     }
     let base_revision = base.revision();
-    let report = |key: &[u8], action| printer.print_key(key, action);
-    let plan = UndoPlan::prepare(old, new, base, arguments.options, report).await;
-    let mut plan = plan.map_err(from_undo_error)?;
-    if arguments.confirmation.is_none() {
+    let mut plan = make_plan([old, new, base], arguments.options, &mut printer).await?;
+    if !is_confirmed {
         printer.finish_preview(&plan, base_revision, &check);
         return Ok(());
     }
     let applied = apply_until_interrupted(&mut plan, arguments.allows_batches).await;
     printer.finish_undo(&plan, base_revision, applied.as_ref().ok().copied());
     applied.map(drop)
+}
+
+/// Prints the keys of the plan.
+async fn make_plan(
+    [old, new, base]: [RangeAt; 3],
+    options: UndoOptions,
+    printer: &mut UndoPrinter,
+) -> Result<UndoPlan, CommandError> {
+    let mut namespaces = WrittenNamespaces::default();
+    let mut rules = ObjectRules {
+        old: old.clone(),
+        skipped: Vec::new(),
+    };
+    let report = |key: &[u8], action| {
+        namespaces.add(key, action);
+        printer.print_key(key, action);
+    };
+    let plan =
+        UndoPlan::prepare_with_rules([old, new, base.clone()], options, &mut rules, report).await;
+    let plan = plan.map_err(from_undo_error)?;
+    for key in &rules.skipped {
+        printer.print_terminating_key(key);
+    }
+    namespaces.check(&base).await?;
+    Ok(plan)
 }
 
 async fn apply_until_interrupted(
@@ -241,7 +307,7 @@ async fn open_ranges(
     Ok((old, new, base))
 }
 
-fn from_undo_error(error: UndoError) -> CommandError {
+pub(super) fn from_undo_error(error: UndoError) -> CommandError {
     match error {
         UndoError::Client(error) => from_client_error(error),
         error => CommandError::error(error.to_string()),

@@ -5,7 +5,7 @@ use kvorum_cli::{CommandError, ParsedArgs, print_stderr, print_text};
 use kvorum_client::Error;
 
 use super::line;
-use crate::failure::{from_client_error, is_compacted};
+use crate::failure::from_client_error;
 use crate::output::changes::count_keys;
 use crate::run::objects::{Documents, Listing, Scope};
 use crate::run::revisions::{Moment, Past, moment_from_flag};
@@ -31,7 +31,7 @@ pub(crate) async fn export(mut line: ParsedArgs) -> Result<(), CommandError> {
     scope.resolve(std::slice::from_ref(&keys)).await?;
     let (revision, mut pages, mut count) = (keys.revision(), Listing::pairs(&keys, &scope), 0);
     let incomplete = |error: Error, count: usize| {
-        let advice = match (is_compacted(&error), moment) {
+        let advice = match (error.is_compacted(), moment) {
             (false, _) => "",
             (true, Moment::Latest) => USE_NEW_SNAPSHOT,
             (true, _) => USE_OLD_SNAPSHOT,

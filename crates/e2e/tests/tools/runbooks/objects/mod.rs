@@ -7,6 +7,10 @@ mod history_model;
 mod reading;
 mod saved;
 mod stories;
+mod undo;
+
+use std::path::PathBuf;
+use std::process::Command;
 
 use kvorum_e2e::grpc::LIMIT;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371, Official3536, Official3614};
@@ -58,7 +62,9 @@ impl Store {
     fn put(&self, key: &str, kind: &str, mut object: Value) {
         (object["apiVersion"], object["kind"]) = ("v1".into(), kind.into());
         object["metadata"]["name"] = key.rsplit('/').next().into();
-        object["metadata"]["uid"] = "7".into();
+        if object["metadata"]["uid"].is_null() {
+            object["metadata"]["uid"] = key.into();
+        }
         self.put_text(&format!("/registry/{key}"), &object.to_string());
     }
 
@@ -67,14 +73,25 @@ impl Store {
         assert_eq!(run_to_completion(&mut put, value, LIMIT).code, Some(0));
     }
 
+    /// Where an undo saves its objects.
+    fn state_folder(&self) -> PathBuf {
+        self.0.data_directory().with_file_name("state")
+    }
+
+    fn command(&self, words: &str) -> Command {
+        let mut command = etcdctl(&self.0.endpoint(), words);
+        command.env("XDG_STATE_HOME", self.state_folder());
+        command
+    }
+
     #[track_caller]
     fn run(&self, words: &str) -> String {
-        succeed(&mut etcdctl(&self.0.endpoint(), words))
+        succeed(&mut self.command(words))
     }
 
     #[track_caller]
     fn fails(&self, words: &str, text: &str) {
-        assert_fails_with(&mut etcdctl(&self.0.endpoint(), words), text);
+        assert_fails_with(&mut self.command(words), text);
     }
 
     #[track_caller]

@@ -66,7 +66,7 @@ fn yaml_has_one_document_per_value_whatever_it_holds() {
     assert_eq!(
         store.run("get /registry/configmaps/shop/settings -w yaml"),
         "apiVersion: v1\ndata:\n  discount: \"010\"\n  open: \"yes\"\nkind: ConfigMap\n\
-         metadata:\n  name: settings\n  resourceVersion: \"2\"\n  uid: \"7\"\n"
+         metadata:\n  name: settings\n  resourceVersion: \"2\"\n  uid: configmaps/shop/settings\n"
     );
     store.put_text("/x/damaged", "k8s\0\n\x7f");
     store.put_text("/x/encrypted", "k8s:enc:aescbc:v1:key1:\0\0");
@@ -103,7 +103,7 @@ fn export_for_create_begins_with_the_namespace_and_has_no_server_fields() {
     assert_eq!(kinds.join(" "), expected);
     assert!(!output.stdout.contains("uid") && !output.stdout.contains("resourceVersion"));
     assert!(output.stderr.contains("Left out 1 "), "{output:?}");
-    assert!(store.run(&format!("{words} --kind pod")).contains("web-1"));
+    assert!(store.run(&format!("{words} web-1")).contains("web-1"));
 
     store.put_text("/registry/secrets/shop/db", "k8s:enc:aescbc:v1:key1:\0");
     store.fails(words, "/registry/secrets/shop/db is encrypted");

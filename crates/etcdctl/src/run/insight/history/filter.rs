@@ -9,6 +9,7 @@ use crate::run::moments::parse_typed_time;
 use crate::settings::GlobalSettings;
 
 /// The changes that the user wants to see.
+#[derive(Default)]
 pub(super) struct Filter {
     pub(super) only_deletes: bool,
     since: Option<Dating>,

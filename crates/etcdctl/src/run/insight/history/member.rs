@@ -70,7 +70,7 @@ pub(super) async fn search(
             match question.layout {
                 _ if !filter.accepts(&change) => {}
                 Layout::Objects => {
-                    add_each_key(client, question, (range, change), &mut rows).await?
+                    add_each_key(client, question, (range, change), &mut rows).await?;
                 }
                 Layout::Key | Layout::Prefix => rows.add(change.into()),
             }

@@ -4,6 +4,7 @@
 //! in [saved data](saved). Values are read only for the rows that are printed, and are not kept.
 
 mod filter;
+mod key_versions;
 mod member;
 mod question;
 mod saved;
@@ -24,6 +25,7 @@ use crate::run::revisions::Past;
 use crate::settings::GlobalSettings;
 use filter::Filter;
 pub(crate) use filter::with_author_flag;
+pub(crate) use key_versions::find_in_versions;
 use member::{complete_authors, has_time, has_time_and_address};
 use question::Question;
 use versions::Versions;

@@ -9,7 +9,7 @@ use kvorum_proto::kvorumpb::HistoryRequest;
 use kvorum_proto::mvccpb::KeyValue;
 
 use super::member::ask_member;
-use crate::failure::{from_client_error, is_compacted};
+use crate::failure::from_client_error;
 use crate::output::history::{History, HistoryPrinter, Row};
 
 /// Each row may need two values of 1.5 MiB.
@@ -40,10 +40,7 @@ impl Versions<'_> {
         let (key, revision) = (Bytes::copy_from_slice(row.key()), row.change.revision);
         let mut previous = None;
         if printer.needs_value(row) {
-            let pair = self.last_put(&key, revision).await?;
-            let pair = pair.ok_or(Error::Protocol(
-                "a compaction has removed a listed change; try again",
-            ))?;
+            let pair = self.listed_put(&key, revision).await?;
             if printer.needs_previous(&pair) {
                 previous = self.last_put(&key, revision - 1).await?;
             }
@@ -51,6 +48,12 @@ impl Versions<'_> {
         }
         printer.describe(row, previous.as_ref());
         Ok(())
+    }
+
+    /// The put that a search has found at this revision.
+    pub(super) async fn listed_put(self, key: &Bytes, revision: i64) -> Result<KeyValue, Error> {
+        let removed = Error::Protocol("a compaction has removed a listed change; try again");
+        self.last_put(key, revision).await?.ok_or(removed)
     }
 
     /// The key as it was at a revision, unless a compaction has removed that version.
@@ -75,7 +78,7 @@ impl Versions<'_> {
                     ..RangeRequest::for_key(key.clone())
                 };
                 match client.range(&request).await {
-                    Err(error) if is_compacted(&error) => None,
+                    Err(error) if error.is_compacted() => None,
                     response => response?.kvs.pop(),
                 }
             }

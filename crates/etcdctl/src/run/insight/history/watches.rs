@@ -18,7 +18,6 @@ use tokio::time::timeout;
 
 use super::question::{NewestRows, Question};
 use super::states;
-use crate::failure::is_compacted;
 use crate::output::history::{History, Layout};
 
 const FIRST_WATCH_REVISIONS: i64 = 32;
@@ -95,7 +94,7 @@ impl Search<'_> {
     /// Returns 0 without a compaction. A watch from the first revision would tell it too, but only if there was one.
     async fn find_compacted_revision(&self, current: i64) -> Result<i64, Error> {
         let is_readable = async |revision| match self.probe(revision).await {
-            Err(error) if is_compacted(&error) => Ok(false),
+            Err(error) if error.is_compacted() => Ok(false),
             result => result.map(|_| true),
         };
         if is_readable(1).await? {
