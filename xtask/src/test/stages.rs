@@ -98,12 +98,13 @@ pub(super) const STAGES: &[Stage] = &[
     full_tier_tests("hosts", "test(/^manual::full_tier::/)"),
     full_tier_tests(
         "packages",
-        "binary_id(xtask::packages) and not test(/^control_plane::/)",
+        "binary_id(xtask::packages) and not test(/^(control_plane|undo)::/)",
     ),
     full_tier_tests(
         "kubernetes",
         "binary_id(xtask::packages) and test(/^control_plane::/)",
     ),
+    full_tier_tests("undo", "binary_id(xtask::packages) and test(/^undo::/)"),
     full_tier_tests("upgrades", "package(kvorum-e2e) and test(previous_release)"),
     full_tier_tests(
         "soak",

@@ -73,6 +73,23 @@ fn trial_brings_back_config_maps_under_kubeadm_on_etcd() -> Result<()> {
     }
 }
 
+fn bring_back_namespace(store: Store) -> Result<()> {
+    match Cluster::start_or_skip(1, store)? {
+        Some(cluster) => cluster.run_transcript("undo", &read_scenario("undo")?),
+        None => Ok(()),
+    }
+}
+
+#[test]
+fn workloads_of_a_deleted_namespace_serve_again_on_etcd() -> Result<()> {
+    bring_back_namespace(Store::Etcd)
+}
+
+#[test]
+fn workloads_of_a_deleted_namespace_serve_again_on_kvorum() -> Result<()> {
+    bring_back_namespace(Store::Kvorum)
+}
+
 /// Runs a scenario, and prints its outcome.
 fn passes(cluster: &Cluster, name: &str) -> bool {
     let start = Instant::now();

@@ -9,6 +9,7 @@ mod control_plane;
 mod objects;
 mod sandbox;
 mod transcript;
+mod undo;
 
 use std::fs;
 

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use crate::artifacts::{DIST_ENVIRONMENT, REPOSITORY};
 
-const TIMEOUT: &str = "10m";
+const TIMEOUT: &str = "20m";
 
 pub(crate) enum System {
     /// This machine's file system, with the test tools on `PATH`.

@@ -53,7 +53,8 @@ pub(crate) fn verify(steps: &[Step], output: &str) -> Result<()> {
     verify_lines(steps, output, |expected, actual| expected == actual)
 }
 
-/// Like [`verify`], for real output with revisions, sizes and times, and the columns that they move.
+/// Like [`verify`], for real output with revisions, sizes and times, and the columns that they move. A word such
+/// as `<token>` stands for any word.
 pub(crate) fn verify_ignoring_numbers(steps: &[Step], output: &str) -> Result<()> {
     fn words(line: &str) -> impl Iterator<Item = &str> {
         let is_number = |word: &str| {
@@ -64,7 +65,10 @@ pub(crate) fn verify_ignoring_numbers(steps: &[Step], output: &str) -> Result<()
         words.map(move |word| if is_number(word) { "0" } else { word })
     }
     verify_lines(steps, output, |expected, actual| {
-        words(expected).eq(words(actual))
+        let is_same =
+            |(expected, actual): (&str, &str)| expected == actual || expected.starts_with('<');
+        words(expected).count() == words(actual).count()
+            && words(expected).zip(words(actual)).all(is_same)
     })
 }
 

@@ -17,6 +17,9 @@ spec:
     - name: v1
       served: true
       storage: true
+      subresources: {status: {}}
+      additionalPrinterColumns: [{name: Size, type: integer, jsonPath: .spec.size}]
+      selectableFields: [{jsonPath: .spec.size}]
       schema:
         openAPIV3Schema:
           type: object
