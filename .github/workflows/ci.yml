@@ -31,7 +31,7 @@ jobs:
     timeout-minutes: 300
     container:
       # The tests take etcd 3.4 from Debian 12, and create namespaces and loop devices.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     env:
       # The checkout belongs to the runner's user, and the container runs as root.

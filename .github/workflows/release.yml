@@ -19,7 +19,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     # The packages contain the builder's glibc, and the tests use that of Debian 12.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     env:
       # The checkout belongs to the runner's user, and the container runs as root.
       GIT_CONFIG_COUNT: 1

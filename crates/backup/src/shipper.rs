@@ -454,7 +454,7 @@ impl Shipper {
         self.is_unsaved = false;
         let can_continue = self.phase == Phase::Resuming || self.evidence.base().is_some();
         Some(Action::Save(Bookmark {
-            chain: Some(self.chain).filter(|_| can_continue && self.phase != Phase::Ended),
+            chain: (can_continue && self.phase != Phase::Ended).then_some(self.chain),
             uptime: self.uptime(now.moment),
             age: Some((self.status(now.moment).age, now.wall)),
             absorbed: self.retention.absorbed.clone(),

@@ -71,9 +71,7 @@ impl Gauge {
     pub fn add(&self, delta: f64) {
         let add = |bits| Some((f64::from_bits(bits) + delta).to_bits());
         // The atomic update cannot fail: the closure always returns `Some`.
-        let _ = self
-            .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
     /// The gauge's current value.

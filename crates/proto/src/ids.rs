@@ -19,27 +19,33 @@ macro_rules! number {
 
 number!(
     /// A member ID; 0 means none. Shown as lower-case hex without leading zeros.
-    MemberId(u64), "{:x}"
+    MemberId(u64),
+    "{:x}"
 );
 number!(
     /// A cluster ID. Shown as lower-case hex without leading zeros.
-    ClusterId(u64), "{:x}"
+    ClusterId(u64),
+    "{:x}"
 );
 number!(
     /// A lease ID; 0 means none. Clients may choose negative numbers. Shown as lower-case hex.
-    LeaseId(i64), "{:x}"
+    LeaseId(i64),
+    "{:x}"
 );
 number!(
     /// A position in the Raft log. The first entry has index 1.
-    LogIndex(u64), "{}"
+    LogIndex(u64),
+    "{}"
 );
 number!(
     /// A raft term; 0 before the first election.
-    Term(u64), "{}"
+    Term(u64),
+    "{}"
 );
 number!(
     /// The ID of a request proposed by a member; 0 means that nobody waits for the response.
-    RequestId(u64), "{:x}"
+    RequestId(u64),
+    "{:x}"
 );
 
 /// A monotonic timestamp, relative to the start of the process or simulation. State machines receive it as an

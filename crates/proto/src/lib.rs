@@ -33,49 +33,61 @@ macro_rules! package {
 
 package!(
     /// Protobuf types for users, roles and permissions.
-    authpb, "authpb"
+    authpb,
+    "authpb"
 );
 package!(
     /// Protobuf types for the client API and the requests inside log entries.
-    etcdserverpb, "etcdserverpb"
+    etcdserverpb,
+    "etcdserverpb"
 );
 package!(
     /// Protobuf types of Kvorum's own Insight service.
-    kvorumpb, "kvorumpb"
+    kvorumpb,
+    "kvorumpb"
 );
 package!(
     /// Protobuf types for leases as etcd stores them.
-    leasepb, "leasepb"
+    leasepb,
+    "leasepb"
 );
 package!(
     /// Protobuf types for membership changes inside normal log entries.
-    membershippb, "membershippb"
+    membershippb,
+    "membershippb"
 );
 package!(
     /// Protobuf types for key-value pairs and watch events.
-    mvccpb, "mvccpb"
+    mvccpb,
+    "mvccpb"
 );
 package!(
     /// Protobuf types for Raft's state on disk and its messages between members.
-    raftpb, "raftpb"
+    raftpb,
+    "raftpb"
 );
 package!(
     /// The envelope of a raft snapshot file.
-    snappb, "snappb"
+    snappb,
+    "snappb"
 );
 package!(
     /// Protobuf types of the election service.
-    v3electionpb, "v3electionpb"
+    v3electionpb,
+    "v3electionpb"
 );
 package!(
     /// Protobuf types of the lock service.
-    v3lockpb, "v3lockpb"
+    v3lockpb,
+    "v3lockpb"
 );
 package!(
     /// Records of the write-ahead log.
-    walpb, "walpb"
+    walpb,
+    "walpb"
 );
 package!(
     /// The health service of gRPC.
-    health, "grpc.health.v1"
+    health,
+    "grpc.health.v1"
 );

@@ -11,18 +11,17 @@ use std::time::Duration;
 use std::{io, thread};
 
 use libmimalloc_sys::{
-    mi_block_visit_fun, mi_collect, mi_heap_area_t, mi_heap_t, mi_option_set_default, mi_option_t,
-    mi_thread_init,
+    mi_block_visit_fun, mi_collect, mi_heap_area_t, mi_heap_t, mi_option_purge_delay,
+    mi_option_set_default, mi_theap_get_default, mi_theap_t, mi_thread_init,
 };
 use rustix::mm::{Advice, madvise};
 use rustix::param::page_size;
 use rustix::thread::transparent_huge_pages_are_disabled;
 
-// The bindings lack the functions for one thread's heap.
+// The bindings lack this function.
 unsafe extern "C" {
-    fn mi_theap_get_default() -> *mut c_void;
     fn mi_theap_visit_blocks(
-        heap: *const c_void,
+        heap: *const mi_theap_t,
         visit_blocks: bool,
         visitor: mi_block_visit_fun,
         argument: *mut c_void,
@@ -34,9 +33,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A purge also takes memory that a busy server is about to reuse, and faulting it back in is slow.
 const PURGE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// `mi_option_purge_delay` in `mimalloc.h`, which the bindings do not name.
-const PURGE_DELAY_OPTION: mi_option_t = 15;
 
 /// Long enough that the purge thread always comes first. A negative delay would disable its purges too.
 const PURGE_DELAY_MILLISECONDS: c_long = 3_600_000;
@@ -51,7 +47,7 @@ pub(crate) fn purge_in_background() -> io::Result<()> {
 
 fn postpone_automatic_purges() {
     // SAFETY: The call stores one integer without synchronization, and no other thread is allocating yet.
-    unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MILLISECONDS) };
+    unsafe { mi_option_set_default(mi_option_purge_delay, PURGE_DELAY_MILLISECONDS) };
 }
 
 /// Hands the calling thread's empty pages to the next purge, and returns the unused ends of the others.
@@ -62,12 +58,7 @@ fn release_thread_memory() {
     if transparent_huge_pages_are_disabled() == Ok(true) {
         // SAFETY: The heap is the caller's own, and the visitor neither allocates nor frees.
         unsafe {
-            mi_theap_visit_blocks(
-                mi_theap_get_default(),
-                false,
-                Some(release_page_end),
-                null_mut(),
-            )
+            mi_theap_visit_blocks(mi_theap_get_default(), false, release_page_end, null_mut())
         };
     }
 }

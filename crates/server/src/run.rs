@@ -18,7 +18,6 @@ use kvorum_runtime::StopReason;
 use kvorum_runtime::bootstrap::describe_directory_failure;
 
 /// Runs the server until it stops.
-#[must_use]
 pub(crate) fn run(arguments: &[OsString], mut variables: Vec<(OsString, OsString)>) -> ExitCode {
     // Disable huge pages first, because memory already backed by huge pages keeps them.
     let deferred_huge_pages = DeferredHugePages::disable_for_now();

@@ -60,10 +60,7 @@ pub(crate) fn build(target: &str, binaries: &[&str], rust_flags: &[String]) -> R
                 .join("\x1f"),
             )
             .env("CARGO_PROFILE_RELEASE_DEBUG", "line-tables-only")
-            .env(
-                "CFLAGS",
-                format!("{} {}", env!("CFLAGS"), c_flags.join(" ")),
-            )
+            .env("CFLAGS", c_flags.join(" "))
             .env("CC_SHELL_ESCAPED_FLAGS", "1")
             .env("KVORUM_GIT_SHA", &last_commit("%H")?[..12])
             .env("SOURCE_DATE_EPOCH", source_date()?.timestamp().to_string()),

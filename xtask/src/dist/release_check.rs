@@ -43,9 +43,8 @@ fn check_install(source: &str, arguments: &[&str], binaries: &[&str]) -> Result<
     run_verbose(
         Command::new(env!("CARGO"))
             .current_dir("/")
-            // `cargo xtask` has set these, and a user's shell has not.
+            // `cargo xtask` has set this, and a user's shell has not.
             .env_remove("AWS_LC_SYS_NO_JITTER_ENTROPY")
-            .env_remove("CFLAGS")
             .env(
                 "CARGO_TARGET_DIR",
                 root().join("target/install-check").join(source),

@@ -52,7 +52,7 @@ impl S3Settings {
         settings.adapt_to_endpoint(bucket);
         let bundle = read_variable("AWS_CA_BUNDLE").unwrap_or_default();
         let bundle: &std::ffi::OsStr = OsStrExt::from_bytes(bundle.as_bytes().trim_ascii());
-        let bundle = Some(Path::new(bundle)).filter(|_| !bundle.is_empty());
+        let bundle = (!bundle.is_empty()).then_some(Path::new(bundle));
         let trust = Trust::open(bundle, AllowedCertNames::default())
             .map_err(|error| io::Error::other(format!("AWS_CA_BUNDLE: {error}")))?;
         settings.change(|it| {

@@ -243,7 +243,7 @@ impl FrameReader {
     }
 
     fn handle_settings(&mut self, payload: &[u8], outbox: &mut FrameWriter) -> Result<()> {
-        for setting in payload.chunks_exact(6) {
+        for setting in payload.as_chunks::<6>().0 {
             let name = u16::from_be_bytes([setting[0], setting[1]]);
             let value = read_u32(&setting[2..])?;
             match name {

@@ -1,6 +1,9 @@
 module kvorum/e2e/etcd-newest
 
-go 1.26.0
+go 1.27.0
+
+// The official binaries that are built from here must behave like the released ones.
+godebug default=go1.26
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

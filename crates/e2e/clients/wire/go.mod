@@ -1,6 +1,6 @@
 module kvorum/e2e/wire
 
-go 1.26.0
+go 1.27.0
 
 require (
 	go.opentelemetry.io/collector/component v1.64.0

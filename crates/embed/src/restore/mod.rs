@@ -166,7 +166,7 @@ impl<'a> Restore<'a> {
         let contents = self.source.list_contents();
         for content in contents.iter().flatten() {
             identity.add_content(content, &request.terms);
-            self.checksum = Some(content.clone()).filter(|_| !self.source.is_live());
+            self.checksum = (!self.source.is_live()).then(|| content.clone());
         }
         // A member that only joins needs no copy of the source.
         let needs_source = !self.restorer.settings().founders.is_empty()

@@ -34,8 +34,8 @@ pub(super) fn probe(from: MemberId, to: MemberId, onward: &[MemberId]) -> Messag
 
 /// Whether the recipient of `probe` should probe `member` in turn.
 pub(super) fn lists(probe: &Message, member: MemberId) -> bool {
-    let mut ids = probe.context[MARK.len()..].chunks_exact(size_of::<MemberId>());
-    ids.any(|id| id == member.0.to_be_bytes())
+    let (ids, _) = probe.context[MARK.len()..].as_chunks();
+    ids.contains(&member.0.to_be_bytes())
 }
 
 pub(super) fn is_response(message: &Message) -> bool {

@@ -122,8 +122,8 @@ impl PendingReads {
     fn context(&self, counter: u64, term: Term) -> ReadContext {
         let mut context = ReadContext::default();
         let words = [self.member.0, self.nonce, counter, term.0];
-        for (slot, word) in context.chunks_exact_mut(8).zip(words) {
-            slot.copy_from_slice(&word.to_be_bytes());
+        for (slot, word) in context.as_chunks_mut().0.iter_mut().zip(words) {
+            *slot = word.to_be_bytes();
         }
         context
     }

@@ -116,8 +116,8 @@ impl Inode {
         for sector in &self.failed_sync_sectors {
             let start = sector * SECTOR_BYTES;
             let end = (start + SECTOR_BYTES).min(self.durable.len());
-            for at in start..end {
-                self.durable[at] = before.get(at).copied().unwrap_or(0);
+            for (at, byte) in self.durable[..end].iter_mut().enumerate().skip(start) {
+                *byte = before.get(at).copied().unwrap_or(0);
             }
         }
         self.dirty.clear();

@@ -61,7 +61,7 @@ impl Site {
         self.run_for_random(20, 30);
         self.move_leadership_to(hosts[0]);
         self.run_for_random(1, 30);
-        self.priorities.lagging = Some(hosts[2]).filter(|_| self.random.chance(1, 4));
+        self.priorities.lagging = self.random.chance(1, 4).then_some(hosts[2]);
         for _ in 0..self.random.below(self.founders as u64) {
             let spare = self.spare() as u64;
             let [from, to] = [(); 2].map(|()| self.random.between(0, spare) as HostIndex);

@@ -255,7 +255,9 @@ impl Site {
 
     fn restore_answers(&self, index: HostIndex, restorer: &Restorer) -> RestoreAnswers {
         let report = |peer: HostIndex| {
-            let host = Some(&self.hosts[peer]).filter(|_| self.is_connected(index, peer))?;
+            let host = self
+                .is_connected(index, peer)
+                .then_some(&self.hosts[peer])?;
             Some(match (&host.process, &host.starting) {
                 (Some(process), _) => RestoreReport {
                     cluster: Some(process.owner.cluster.0),

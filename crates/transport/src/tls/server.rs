@@ -36,7 +36,7 @@ pub(crate) struct SecuredConnection<S> {
 #[derive(Debug)]
 pub(crate) struct HandshakeFailure {
     /// The server name (SNI), or empty.
-    pub(crate) server_name: String,
+    pub(crate) server_name: Box<str>,
     /// IP addresses and DNS names of the client certificate, if its chain was valid.
     pub(crate) names: Option<(Vec<IpAddr>, Vec<String>)>,
     pub(crate) problem: Problem,
@@ -82,13 +82,13 @@ impl TlsServer {
         )
         .await
         .map_err(|_| HandshakeFailure {
-            server_name: String::new(),
+            server_name: Box::default(),
             names: None,
             problem: Problem::new("i/o timeout", "check the network between the two sides"),
             client_closed: false,
         })?
         .map_err(|error| HandshakeFailure {
-            server_name: error.server_name,
+            server_name: error.server_name.into(),
             names: None,
             problem: error.problem,
             client_closed: error.client_closed,
@@ -98,7 +98,7 @@ impl TlsServer {
             let leaf = chain.leaf();
             let checked = self.check_address_and_revocation(chain, address).await;
             revocation = checked.map_err(|problem| HandshakeFailure {
-                server_name: accepted.server_name,
+                server_name: accepted.server_name.into(),
                 names: Some((leaf.addresses().to_vec(), leaf.hosts().to_vec())),
                 problem,
                 client_closed: false,

@@ -107,13 +107,13 @@ fn cluster_tolerates_peer_sending_invalid_frames(subject: ServerUnderTest) {
     for member_index in 0..2 {
         cluster.launch(member_index);
     }
-    for member_index in 0..2 {
+    for (member_index, id) in state.members[..2].iter().enumerate() {
         cluster.wait_ready(member_index);
         let member = cluster
             .endpoint_status(member_index)
             .expect("the member reports its status")
             .member;
-        state.members[member_index].store(member, Ordering::Relaxed);
+        id.store(member, Ordering::Relaxed);
     }
     let from = state.frames_sent.load(Ordering::Relaxed);
     cluster.poll_until("delivery of all invalid frames", || {

@@ -95,7 +95,7 @@ pub(crate) async fn send_watch_request_on_new_stream(
     token: &str,
     start_revision: i64,
 ) -> RawGrpcStream {
-    let headers = Some(("token", token)).filter(|_| !token.is_empty());
+    let headers = (!token.is_empty()).then_some(("token", token));
     let mut stream = connection
         .start_call("etcdserverpb.Watch/Watch", headers.as_slice())
         .await

@@ -141,7 +141,7 @@ impl Search<'_> {
                 }
             }
         }
-        Ok(Some(older).filter(|_| !self.rows.is_full()))
+        Ok((!self.rows.is_full()).then_some(older))
     }
 
     fn queue_puts<'s>(
