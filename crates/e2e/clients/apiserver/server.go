@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"strings"
 	"sync/atomic"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -53,9 +54,14 @@ func connect(endpoint string) *apiServer {
 	s := &apiServer{inMidStream: make(chan func(), 1)}
 	options := []grpc.DialOption{grpc.WithChainStreamInterceptor(s.intercept), grpc.WithStaticStreamWindowSize(windowBytes)}
 	s.client = must(kubernetes.New(clientv3.Config{Endpoints: []string{endpoint}, DialOptions: options}))
-	s.Interface = must(etcd3.New(s.client, nil, codec, newObject, newList, "/registry", resourcePrefix, resource,
+	s.Interface = must(etcd3.New(s.client, nil, codec, newObject, newList, nameOf, "/registry", resourcePrefix, resource,
 		identity.NewEncryptCheckTransformer(), etcd3.NewDefaultLeaseManagerConfig(), etcd3.NewDefaultDecoder(codec, versioner), versioner))
 	return s
+}
+
+// nameOf lets the watch cache do without the previous values of deleted objects.
+func nameOf(key string) (name, namespace string, err error) {
+	return strings.TrimPrefix(key, resourcePrefix), "", nil
 }
 
 // fillCache starts a watch cache, and waits until it is ready.

@@ -1,4 +1,4 @@
-//! The storage layer and watch cache of Kubernetes 1.37, which list with RangeStream. `clients/apiserver` has the steps.
+//! The storage layer and watch cache of Kubernetes 1.38, which list with RangeStream. `clients/apiserver` has the steps.
 
 mod full_tier {
     use std::process::Command;

@@ -21,7 +21,6 @@ import (
 	admission "k8s.io/api/admission/v1"
 	admissionbeta "k8s.io/api/admission/v1beta1"
 	discovery "k8s.io/api/apidiscovery/v2"
-	discoverybeta "k8s.io/api/apidiscovery/v2beta1"
 	imagepolicy "k8s.io/api/imagepolicy/v1alpha1"
 	extensions "k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1"
 	extensionsbeta "k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1beta1"
@@ -37,7 +36,7 @@ var out = bufio.NewWriterSize(os.Stdout, 1<<20)
 func main() {
 	// The scheme of client-go has the groups that a client can reach.
 	others := runtime.NewSchemeBuilder(
-		admission.AddToScheme, admissionbeta.AddToScheme, discovery.AddToScheme, discoverybeta.AddToScheme,
+		admission.AddToScheme, admissionbeta.AddToScheme, discovery.AddToScheme,
 		imagepolicy.AddToScheme, extensions.AddToScheme, extensionsbeta.AddToScheme,
 		registration.AddToScheme, registrationbeta.AddToScheme,
 	)

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	authorization "k8s.io/api/authorization/v1"
 	schedulingalpha "k8s.io/api/scheduling/v1alpha3"
 	schedulingbeta "k8s.io/api/scheduling/v1beta1"
 	extensions "k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1"
@@ -73,7 +74,7 @@ func withRevision(object runtime.Object) []byte {
 
 func newFiller(seed int64, nilChance float64) *randfill.Filler {
 	document := func(c randfill.Continue) []byte { return []byte(documents[c.Intn(len(documents))]) }
-	// Schemas and templates nest without end.
+	// Schemas, decisions and templates nest without end.
 	depth := 0
 	nested := func(value any, c randfill.Continue) {
 		if depth++; depth < 3 {
@@ -100,6 +101,7 @@ func newFiller(seed int64, nilChance float64) *randfill.Filler {
 		func(it *extensionsbeta.JSON, c randfill.Continue) { it.Raw = document(c) },
 		func(it *extensions.JSONSchemaProps, c randfill.Continue) { nested(it, c) },
 		func(it *extensionsbeta.JSONSchemaProps, c randfill.Continue) { nested(it, c) },
+		func(it *authorization.ConditionsAwareDecision, c randfill.Continue) { nested(it, c) },
 		func(it *schedulingalpha.CompositePodGroupTemplate, c randfill.Continue) { nested(it, c) },
 		func(it *schedulingbeta.CompositePodGroupTemplate, c randfill.Continue) { nested(it, c) },
 	)
