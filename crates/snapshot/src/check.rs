@@ -58,6 +58,9 @@ pub enum CheckError {
          take backups with `etcdctl snapshot save`, or with `etcdutl snapshot save --data-dir`"
     )]
     Marker,
+    /// Its length is that of no database, with or without a checksum.
+    #[error("invalid database: the file is cut short, or is no snapshot")]
+    Length,
     /// The content has changed since it was saved.
     #[error("the snapshot is damaged: its sha256 checksum does not match")]
     Mismatch {
@@ -128,9 +131,15 @@ pub fn verify_checksum(vfs: &OsVfs, path: &Path) -> Result<Checksum, CheckError>
 /// # Errors
 /// See [`CheckError`].
 pub fn verify_appended_checksum(path: &Path) -> Result<(), CheckError> {
-    match has_appended_checksum(std::fs::metadata(path)?.len()) {
-        true => verify_checksum(&OsVfs::default(), path).map(drop),
-        false => check_format(path),
+    let length = std::fs::metadata(path)?.len();
+    if has_appended_checksum(length) {
+        return verify_checksum(&OsVfs::default(), path).map(drop);
+    }
+    check_format(path)?;
+    // A shorter file is no database at all, which its reader says.
+    match length < SECTOR_BYTES || length.is_multiple_of(SECTOR_BYTES) {
+        true => Ok(()),
+        false => Err(CheckError::Length),
     }
 }
 

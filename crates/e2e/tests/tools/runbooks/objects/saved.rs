@@ -98,8 +98,10 @@ fn snapshot_is_read_without_scratch_space_unless_it_is_damaged() {
     let mut file = fs::read(&path).expect("the snapshot exists");
     let value = file.windows(5).position(|it| it == br#""010""#);
     file[value.expect("the value is in the file") + 1] = b'9';
-    fs::write(&path, file).expect("the snapshot is writable");
+    fs::write(&path, &file).expect("the snapshot is writable");
     assert_fails_with(&mut get, "checksum");
+    fs::write(&path, &file[..file.len() - 10]).expect("the snapshot is writable");
+    assert_fails_with(&mut get, "cut short");
 }
 
 /// A member without its list of uploads makes a base at once.
