@@ -63,7 +63,7 @@ impl Selection {
     /// Selects the objects with one of `namespaces` and one of `kinds`, where an empty list allows all.
     ///
     /// `argument` is a prefix of their keys if it has a slash, and otherwise their name. No name has a slash, and every
-    /// root begins with one. If it is empty, the root is `/registry`.
+    /// root begins with one. If it is empty, the root is `/registry`. As for `kubectl`, `deploy/web` is a kind and a name.
     ///
     /// # Errors
     /// No object can match.
@@ -75,7 +75,15 @@ impl Selection {
         for namespace in namespaces {
             SelectionError::check_namespace(namespace)?;
         }
-        let kinds = Vec::from_iter(kinds.iter().map(|it| Kind::new(it)));
+        let mut kinds = Vec::from_iter(kinds.iter().map(|it| Kind::new(it)));
+        let typed = str::from_utf8(argument).ok().filter(|_| kinds.is_empty());
+        let argument = match typed.and_then(|it| it.split_once('/')) {
+            Some((kind, name)) if !kind.is_empty() && !name.is_empty() && !name.contains('/') => {
+                kinds.push(Kind::new(kind));
+                name.as_bytes()
+            }
+            _ => argument,
+        };
         let mut built_in = kinds.iter().filter_map(Kind::built_in);
         if !namespaces.is_empty()
             && let Some(resource) =
@@ -183,6 +191,19 @@ impl Selection {
                 ..self.clone()
             };
             (kind.typed.as_str(), anywhere)
+        })
+    }
+
+    /// A selection of all objects of each namespace that the user has named.
+    pub fn whole_namespaces(&self) -> impl Iterator<Item = (&str, Self)> {
+        self.namespaces.iter().map(|namespace| {
+            let whole = Self {
+                namespaces: vec![namespace.clone()],
+                kinds: Vec::new(),
+                name: None,
+                ..self.clone()
+            };
+            (namespace.as_str(), whole)
         })
     }
 

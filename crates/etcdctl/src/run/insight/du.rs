@@ -92,13 +92,6 @@ pub(crate) async fn du(mut line: ParsedArgs) -> Result<(), CommandError> {
     let settings = load_settings(&mut line).await?;
     let mut question = Question::from_flags(&line, argument, filter)?;
     let printer = UsagePrinter::new(settings.printer, question.grouping.map(Grouping::label))?;
-    let filter = question.scope.filter().cloned();
-    let print = |usage: &Usage| {
-        printer.print(usage);
-        if let Some(filter) = filter.as_ref().filter(|_| usage.rows.is_empty()) {
-            filter.explain_empty_result();
-        }
-    };
 
     let is_present = past.is_own_cluster() && matches!(moment, Moment::Latest);
     let mut state = None;
@@ -112,7 +105,10 @@ pub(crate) async fn du(mut line: ParsedArgs) -> Result<(), CommandError> {
         state = Some(open(&settings, &past, &mut question.scope, moment).await?);
     }
     if is_present && let Some(usage) = ask_members(&settings, &question).await? {
-        print(&usage);
+        printer.print(&usage);
+        if usage.rows.is_empty() {
+            question.scope.explain_empty_present(&settings).await?;
+        }
         return Ok(());
     }
     let state = match state {
@@ -139,7 +135,10 @@ pub(crate) async fn du(mut line: ParsedArgs) -> Result<(), CommandError> {
         (true, true) => (KnownSizes::Live, UsageAdvice::ServerHasNoHistory),
         (true, false) => (KnownSizes::Live, UsageAdvice::OneState(state.revision())),
     };
-    print(&Usage {
+    if rows.is_empty() {
+        question.scope.explain_empty_result(&[state]).await?;
+    }
+    printer.print(&Usage {
         rows,
         total,
         quotas: Vec::new(),

@@ -47,7 +47,11 @@ impl Documents {
             (true, true, false) => Content::ForCreate {
                 keeps_generated: order_for_create(line, scope)?,
             },
-            (true, ..) => return refuse("--for-create needs -w yaml, and the values"),
+            (true, ..) => {
+                return refuse(
+                    "--for-create needs -w yaml, and cannot be combined with --keys-only",
+                );
+            }
         };
         Ok(Some(Self {
             content,

@@ -1,13 +1,12 @@
 //! `--namespace` and `--kind`.
 
 use kvorum_cli::failure::refuse;
-use kvorum_cli::{CommandError, ParsedArgs, print_stderr};
+use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::{Code, Error, KeyRange, RangeAt};
 use kvorum_kubernetes::{Selection, Stored, decode};
 use kvorum_proto::list;
 
 use crate::failure::from_client_error;
-use crate::output::columns::escape;
 
 /// The Kubernetes objects that a command is about.
 #[derive(Clone)]
@@ -65,14 +64,6 @@ impl ObjectFilter {
             }
         }
         Ok(())
-    }
-
-    /// An empty answer is more often a wrong root or namespace than the truth.
-    pub(crate) fn explain_empty_result(&self) {
-        print_stderr(&format!(
-            "No objects found below {}. If the API server has another --etcd-prefix, give that as the prefix.",
-            escape(self.0.prefix())
-        ));
     }
 
     async fn learn_definitions(&mut self, state: &RangeAt) -> Result<(), Error> {

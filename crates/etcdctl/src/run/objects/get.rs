@@ -37,7 +37,11 @@ pub(crate) async fn get(mut line: ParsedArgs) -> Result<(), CommandError> {
     // The other formats are one response, whose header and count come with its keys.
     if printer.format != OutputFormat::Simple {
         let response = pairs.into_response(&state, &scope).await;
-        return printer.print(&PrintableReply::Range(response.map_err(from_client_error)?));
+        let response = response.map_err(from_client_error)?;
+        if response.count == 0 {
+            scope.explain_empty_result(&[state]).await?;
+        }
+        return printer.print(&PrintableReply::Range(response));
     }
     while let Some(kvs) = pairs.next().await.map_err(from_client_error)? {
         match &mut documents {
@@ -48,8 +52,8 @@ pub(crate) async fn get(mut line: ParsedArgs) -> Result<(), CommandError> {
             }))?,
         }
     }
-    if let Some(filter) = scope.filter().filter(|_| pairs.taken == 0) {
-        filter.explain_empty_result();
+    if pairs.taken == 0 {
+        scope.explain_empty_result(&[state]).await?;
     }
     documents.map_or(Ok(()), Documents::finish)
 }

@@ -1,7 +1,7 @@
 //! Lists a key range, or the objects of a filter, in pages.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use kvorum_cli::{CommandError, ParsedArgs, go};
+use kvorum_cli::{CommandError, ParsedArgs, go, print_stderr};
 use kvorum_client::{Error, KeyRange, RangeAt, RangePages};
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::mvccpb::KeyValue;
@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 use super::ObjectFilter;
 use crate::failure::from_client_error;
 use crate::output::columns::escape;
+use crate::settings::GlobalSettings;
 
 /// A namespace has two ranges for each resource, and most are empty. This many are counted in one round trip.
 const CONCURRENT_COUNTS: usize = 32;
@@ -58,13 +59,10 @@ impl Scope {
             return Ok(());
         };
         filter.resolve(states).await?;
-        'kinds: for (name, anywhere) in filter.0.undefined_kinds() {
+        for (name, anywhere) in filter.0.undefined_kinds() {
             let scope = Self::Objects(ObjectFilter(anywhere));
-            for state in states {
-                let mut keys = Listing::keys(state, &scope);
-                if keys.next().await.map_err(from_client_error)?.is_some() {
-                    continue 'kinds;
-                }
+            if scope.has_keys(states).await.map_err(from_client_error)? {
+                continue;
             }
             return Err(CommandError::error(format!(
                 "there is no kind {} below {}\n`etcdctl du --by kind` lists the kinds that have objects.",
@@ -73,6 +71,65 @@ impl Scope {
             )));
         }
         Ok(())
+    }
+
+    /// For a command that has printed nothing. That is more often a wrong root, namespace or name than the truth, and
+    /// must not pass for "nothing has changed".
+    pub(crate) async fn explain_empty_result(
+        &self,
+        states: &[RangeAt],
+    ) -> Result<(), CommandError> {
+        let Some(ObjectFilter(selection)) = self.filter() else {
+            return Ok(());
+        };
+        // The answer itself is complete, so a failed read, as for lack of permission, only loses the explanation.
+        let is_empty = async |scope: &Self| matches!(scope.has_keys(states).await, Ok(false));
+        if !is_empty(self).await {
+            return Ok(());
+        }
+        let prefix = escape(selection.prefix());
+        if selection.prefix() == selection.root().as_bytes() {
+            if is_empty(&Self::Range(self.range())).await {
+                return Err(CommandError::error(format!(
+                    "there are no objects below {prefix}\nIf the API server has another --etcd-prefix, give that as the prefix."
+                )));
+            }
+            for (name, whole) in selection.whole_namespaces() {
+                if is_empty(&Self::Objects(ObjectFilter(whole))).await {
+                    return Err(CommandError::error(format!(
+                        "there is no namespace {name} below {prefix}\n`etcdctl du --by namespace` lists those that exist."
+                    )));
+                }
+            }
+        }
+        print_stderr(&format!(
+            "No object below {prefix} has this kind, name and namespace."
+        ));
+        Ok(())
+    }
+
+    /// The same, for an answer from a member's index or history.
+    pub(crate) async fn explain_empty_present(
+        &self,
+        settings: &GlobalSettings,
+    ) -> Result<(), CommandError> {
+        if self.filter().is_none() {
+            return Ok(());
+        }
+        let client = settings.connect_with_response_timeout().await?;
+        match RangeAt::open_serializable(&client, self.range(), 0).await {
+            Ok(state) => self.explain_empty_result(&[state]).await,
+            Err(_) => Ok(()),
+        }
+    }
+
+    async fn has_keys(&self, states: &[RangeAt]) -> Result<bool, Error> {
+        for state in states {
+            if Listing::keys(state, self).next().await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Disjoint ranges that cover the scope.

@@ -34,7 +34,12 @@ async fn print_differences(mut line: ParsedArgs) -> Result<usize, CommandError> 
         true => Past::saved(&line, "new-from")?,
         false => Past::OwnCluster,
     };
-    let (old, new) = match line.arguments.as_slice() {
+    let selects_objects = line.is_flag_set("namespace") || line.is_flag_set("kind");
+    let (name, moments) = match line.arguments.split_last() {
+        Some((last, moments)) if selects_objects && is_object_name(last) => (Some(last), moments),
+        _ => (None, &line.arguments[..]),
+    };
+    let (old, new) = match moments {
         [] if !old_source.is_own_cluster() || !new_source.is_own_cluster() => {
             (Moment::Latest, Moment::Latest)
         }
@@ -45,7 +50,7 @@ async fn print_differences(mut line: ParsedArgs) -> Result<usize, CommandError> 
             return refuse(text);
         }
     };
-    let mut scope = selected_scope(&line)?;
+    let mut scope = selected_scope(&line, name)?;
     let with_values = line.bool_flag("values");
     let settings = load_settings(&mut line).await?;
     let mut printer = ChangePrinter::new(settings.printer)?;
@@ -60,10 +65,7 @@ async fn print_differences(mut line: ParsedArgs) -> Result<usize, CommandError> 
     scope.resolve(&states).await?;
     let ranges = scope.occupied_ranges(&states).await;
     let ranges = ranges.map_err(from_client_error)?;
-    if let Some(filter) = scope.filter().filter(|_| ranges.is_empty()) {
-        filter.explain_empty_result();
-    }
-    let ([old, new], mut count) = (states, 0);
+    let ([old, new], mut count) = (&states, 0);
     for range in ranges {
         let mut diff = Diff::new(old.with_range(range.clone()), new.with_range(range));
         if !with_values {
@@ -76,15 +78,30 @@ async fn print_differences(mut line: ParsedArgs) -> Result<usize, CommandError> 
             }
         }
     }
+    if count == 0 {
+        scope.explain_empty_result(&states).await?;
+    }
     printer.finish_diff(old.revision(), new.revision());
     Ok(count)
 }
 
-fn selected_scope(line: &ParsedArgs) -> Result<Scope, CommandError> {
+/// Kubernetes allows names such as `today` too. Those need `--only`.
+fn is_object_name(argument: &[u8]) -> bool {
+    argument.first().is_some_and(|it| !it.is_ascii_digit()) && parse_moment(argument).is_err()
+}
+
+fn selected_scope(line: &ParsedArgs, name: Option<&Vec<u8>>) -> Result<Scope, CommandError> {
     let range = selected_keys(line, None)?.unwrap_or_else(|| KeyRange::prefix(""));
     // Beside `--namespace` or `--kind`, `--only` takes the name of an object.
     let (prefix, only) = (line.bytes_flag("prefix"), line.bytes_flag("only"));
-    let argument = if only.is_empty() { &prefix } else { &only };
+    let argument = match name {
+        Some(_) if !only.is_empty() || !prefix.is_empty() => {
+            return refuse("diff takes only one of a name, --only and --prefix");
+        }
+        Some(name) => name,
+        None if only.is_empty() => &prefix,
+        None => &only,
+    };
     match ObjectFilter::from_flags(line, argument)? {
         Some(_) if only.contains(&b'/') => {
             refuse("with --namespace or --kind, --only takes the name of an object")

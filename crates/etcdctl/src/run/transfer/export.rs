@@ -52,6 +52,9 @@ pub(crate) async fn export(mut line: ParsedArgs) -> Result<(), CommandError> {
             }
         };
     }
+    if count == 0 {
+        scope.explain_empty_result(&[keys]).await?;
+    }
     documents.map_or(Ok(()), Documents::finish)?;
     print_stderr(&format!(
         "Exported {} at revision {revision}.",

@@ -29,6 +29,7 @@ fn check_selection(store: &Store, source: &str) {
     assert_eq!(keys("-n shop --rev 2"), SHOP[1..2]);
     assert_eq!(keys("--kind mo --kind Route"), [SHOP[0], SHOP[4]]);
     assert_eq!(keys("-n shop web"), [SHOP[4], SHOP[6]]);
+    assert_eq!(keys("-n shop svc/web"), [SHOP[6]]);
     let both = ["configmaps/shop-two/settings", SHOP[1]];
     assert_eq!(keys("/registry/configmaps/ -n shop,shop-two"), both);
     let counted = store.run(&format!("get -n shop --limit 1 -w json {source}"));
@@ -57,6 +58,33 @@ fn objects_are_selected_alike_on_every_server_and_in_its_snapshot() {
         };
         check_selection(&store, "");
         check_selection(&store, &format!("--from {}", store.save("saved.db")));
+    }
+}
+
+#[test]
+fn mistyped_name_does_not_pass_for_an_empty_answer() {
+    for store in [ServerUnderTest::Kvorum, ServerUnderTest::Official3614]
+        .into_iter()
+        .filter_map(Store::start)
+    {
+        let saved = format!("--from {}", store.save("saved.db"));
+        for command in ["get", "get -w json", "du", "export", "history", "diff 12"] {
+            for source in ["", &saved] {
+                store.fails(
+                    &format!("{command} -n shpo {source}"),
+                    "there is no namespace shpo",
+                );
+                store.fails(
+                    &format!("{command} -n shop /other/ {source}"),
+                    "--etcd-prefix",
+                );
+                let unnamed = run(&mut store.command(&format!("{command} -n shop wbe {source}")));
+                assert_eq!(unnamed.code, Some(0), "{unnamed:?}");
+                assert!(unnamed.stderr.contains("No object below"), "{unnamed:?}");
+            }
+        }
+        let unchanged = run(&mut store.command("diff 12 -n shop --kind cm settings"));
+        assert_eq!((unchanged.code, &unchanged.stderr[..]), (Some(0), ""));
     }
 }
 

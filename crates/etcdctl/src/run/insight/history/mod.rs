@@ -48,7 +48,14 @@ pub(crate) async fn history(mut line: ParsedArgs) -> Result<(), CommandError> {
             let state = past.open(&settings, None, &filter.range(), start).await?;
             filter.resolve(&[state]).await?;
         }
-        return saved::print_history(source, &question, &line, &printer);
+        let rows = saved::print_history(source, &question, &line, &printer)?;
+        if rows == 0 && question.scope.filter().is_some() {
+            let state = past
+                .open(&settings, None, &question.scope.range(), start)
+                .await?;
+            question.scope.explain_empty_result(&[state]).await?;
+        }
+        return Ok(());
     }
     if let Scope::Objects(filter) = &mut question.scope {
         // A learner answers only such reads.
@@ -56,15 +63,19 @@ pub(crate) async fn history(mut line: ParsedArgs) -> Result<(), CommandError> {
         let state = RangeAt::open_serializable(&client, filter.range(), 0).await;
         filter.resolve(&[state.map_err(from_client_error)?]).await?;
     }
-    print_from_cluster(&line, &settings, &question, &printer).await
+    if print_from_cluster(&line, &settings, &question, &printer).await? == 0 {
+        question.scope.explain_empty_present(&settings).await?;
+    }
+    Ok(())
 }
 
+/// Returns the number of rows.
 async fn print_from_cluster(
     line: &ParsedArgs,
     settings: &GlobalSettings,
     question: &Question,
     printer: &HistoryPrinter,
-) -> Result<(), CommandError> {
+) -> Result<usize, CommandError> {
     let filter = Filter::from_flags(line, settings).await?;
     let cluster = match line.bool_flag("cluster") {
         true => list_members(settings).await?,
@@ -87,7 +98,7 @@ async fn print_from_cluster(
         let versions = Versions::Ranges(&client, found.compact_revision);
         versions.describe(&mut found, printer).await?;
         printer.print(&found, Origin::Etcd { searched_from });
-        return Ok(());
+        return Ok(found.rows.len());
     };
     let asked = (question, &filter);
     complete_authors(&mut members, asked, &mut answer, has_time_and_address).await;
@@ -114,5 +125,5 @@ async fn print_from_cluster(
     if filter.only_deletes && found.rows.is_empty() && found.compact_revision > 0 {
         print_stderr("For earlier deletes, add --from with the URL of a continuous backup.");
     }
-    Ok(())
+    Ok(found.rows.len())
 }

@@ -38,6 +38,11 @@ impl Question {
             (None, [key]) if !key.is_empty() => {
                 (Scope::Range(KeyRange::single(key.clone())), Layout::Key)
             }
+            (Some(_), _) => {
+                return refuse(
+                    "history takes one name, as in `history -n shop --kind deployment web`",
+                );
+            }
             _ => return refuse("history needs one key or prefix, as in `history --prefix /app/`"),
         };
         Ok(Self {

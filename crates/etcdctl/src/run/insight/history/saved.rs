@@ -41,12 +41,13 @@ impl ChangeSink for Sink<'_> {
     }
 }
 
+/// Returns the number of rows.
 pub(super) fn print_history(
     source: &[u8],
     question: &Question,
     line: &ParsedArgs,
     printer: &HistoryPrinter,
-) -> Result<(), CommandError> {
+) -> Result<usize, CommandError> {
     let KeyRange { key, range_end } = question.scope.range();
     let since = line
         .is_flag_set("since")
@@ -66,9 +67,10 @@ pub(super) fn print_history(
     // The reader of a backup has a runtime of its own.
     let reach =
         tokio::task::block_in_place(|| list_saved_changes(source, &query, line, &mut sink))?;
-    printer.print(&sink.rows.into_history(reach.compacted), Origin::Saved);
+    let history = sink.rows.into_history(reach.compacted);
+    printer.print(&history, Origin::Saved);
     for gap in reach.gaps {
         print_stderr(&gap);
     }
-    Ok(())
+    Ok(history.rows.len())
 }
