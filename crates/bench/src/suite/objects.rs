@@ -24,12 +24,12 @@ const BURDENS: [(&str, &str); 11] = [
     ("list", "list /registry/"),
     ("export", "export /registry/ -w yaml"),
     ("du", "du --by namespace"),
-    ("diff", "diff 2 --prefix /registry/"),
+    ("diff", "diff 1 --prefix /registry/"),
     ("history", "history --prefix /registry/"),
     ("list-pods", "list /registry/pods/team-1/"),
     ("get-pods", "get -n team-1 --kind pods -w yaml"),
     ("du-pods", "du -n team-1 --kind pods"),
-    ("diff-pods", "diff 2 -n team-1 --kind pods --values"),
+    ("diff-pods", "diff 1 -n team-1 --kind pods --values"),
     ("history-pods", "history -n team-1 --kind pods"),
 ];
 
