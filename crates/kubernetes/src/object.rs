@@ -8,7 +8,7 @@ use crate::value::Value;
 use crate::wire::{bytes_of, first_fields};
 use crate::{cbor, json, protobuf};
 
-const PROTOBUF_MAGIC: &[u8] = b"k8s\0";
+pub(crate) const PROTOBUF_MAGIC: &[u8] = b"k8s\0";
 /// Followed by `PROVIDER:VERSION:KEY_NAME:`.
 const ENCRYPTION_MAGIC: &[u8] = b"k8s:enc:";
 

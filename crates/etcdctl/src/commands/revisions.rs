@@ -39,6 +39,7 @@ The output formats are simple and json.",
   etcdctl diff 9119 9125 --only /app/config --values
   etcdctl diff '10m ago' --prefix /app/
   etcdctl diff --from snapshot.db --prefix /app/
+  etcdctl diff --from snapshot.db --namespace shop --kind configmap settings
   etcdctl diff --from monday.db --new-from friday.db --namespace shop --values",
     group: KEYS,
     flags: &[
@@ -99,7 +100,7 @@ The output formats are simple and json.",
         FlagSpec::list(
             "except",
             "",
-            "with --namespace or --crd, leave out these keys",
+            "with -n or --crd, leave out these keys or prefixes/",
         )
         .placeholder(" keys"),
         FROM,

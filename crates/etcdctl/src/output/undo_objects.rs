@@ -39,6 +39,9 @@ impl<'a> ObjectUndoPrinter<'a> {
         if !plan.restores.is_empty() {
             text += &self.count_by_kind(plan);
             text += "Kubernetes makes the Pods of controllers and the endpoints of Services anew. Events do not come back.\n";
+            if !plan.stuck.is_empty() && !plan.kept.is_empty() {
+                text += "The deletion still runs. If it reaches an object under KEEP, that is restored too.\n";
+            }
         }
         for group in plan.caveats.chunk_by(|one, next| one.0 == next.0) {
             text.extend([
@@ -98,8 +101,9 @@ impl<'a> ObjectUndoPrinter<'a> {
             None => "The file is removed.",
         };
         print_text(&format!(
-            "Restored {}, and Kubernetes has kept them. {file}\n",
-            count_objects(written)
+            "Restored {}, and Kubernetes has kept {}. {file}\n",
+            count_objects(written),
+            if written == 1 { "it" } else { "them" }
         ));
     }
 
@@ -129,7 +133,11 @@ pub(crate) fn describe_conflicts(plan: &Plan<'_>, target: &Target, revision: i64
                 "{target} was created again, with another UID\n\
                  `kubectl delete {target}` deletes the new one with all that is in it. Once it is gone, run this undo with --to {revision}."
             ),
-            Conflict::Name => format!("{key} is now another object\nDelete that one, or keep it with --except {key}"),
+            Conflict::Original if is_target => format!(
+                "{target} is the original, and the one at revision {revision} had only taken its name for a while\n\
+                 To bring back objects of the original, name one of its states in --to."
+            ),
+            Conflict::Name | Conflict::Original => format!("{key} is now another object\nDelete that one, or keep it with --except {key}"),
             Conflict::Address { address, holder } => format!(
                 "the {address} of {key} now belongs to {}\n\
                  Delete that Service and create it again after the undo, or leave the old one out with --except {key}",
@@ -189,7 +197,7 @@ fn describe_caveat(caveat: Caveat) -> (&'static str, &'static str) {
         ),
         Caveat::Opaque => (
             "encrypted",
-            "These are encrypted or damaged. They are copied as they are, because their keys are absent:",
+            "These are encrypted or damaged. They are missing from the cluster, and are copied as they were stored:",
         ),
         Caveat::Unselected => (
             "unselected",

@@ -102,9 +102,9 @@ impl Loss {
         keys
     }
 
-    /// Whether the object with this key is one to restore.
-    pub fn selects(&self, key: &[u8]) -> bool {
-        self.selected().any(|(_, it)| it.key == key)
+    /// Whether a key, or a prefix that ends with a slash, names an object to restore.
+    pub fn selects(&self, name: &[u8]) -> bool {
+        self.selected().any(|(_, it)| is_named_by(&it.key, name))
     }
 
     pub(super) fn selected(&self) -> impl Iterator<Item = (usize, &Node)> {
@@ -127,6 +127,10 @@ impl Loss {
             .locate(&node.key)
             .is_some_and(|it| it.folder == folder.as_bytes())
     }
+}
+
+pub(super) fn is_named_by(key: &[u8], name: &[u8]) -> bool {
+    key == name || name.ends_with(b"/") && key.starts_with(name)
 }
 
 fn link(nodes: &mut [Node], root: &Root) {

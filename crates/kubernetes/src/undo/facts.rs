@@ -35,6 +35,8 @@ pub(super) enum Address {
 #[derive(Clone, Debug)]
 pub(super) struct Facts {
     pub(super) identity: Identity,
+    /// Its `creationTimestamp`, which is in UTC and so sorts as text.
+    pub(super) created_at: String,
     pub(super) is_terminating: bool,
     pub(super) durability: Durability,
     /// The UIDs of the owners, in order.
@@ -76,6 +78,7 @@ impl Facts {
     fn new(identity: Identity) -> Self {
         Self {
             identity,
+            created_at: String::new(),
             is_terminating: false,
             durability: Durability::Lasting,
             owners: Vec::new(),
@@ -89,6 +92,7 @@ impl Facts {
         let owners = items(object, &["metadata", "ownerReferences"]).iter();
         let owners = owners.filter_map(|it| it.get(&["uid"])?.as_str());
         let mut facts = Self {
+            created_at: object.text(&["metadata", "creationTimestamp"]).to_owned(),
             is_terminating: object.is_terminating(),
             durability: durability_of(object),
             owners: owners.map(str::to_owned).collect(),

@@ -8,11 +8,13 @@
 //!
 //! The controllers keep running meanwhile, so the caller plans again before each phase.
 
+mod allocation;
 mod census;
 mod facts;
 mod order;
 mod plan;
 mod present;
+mod readability;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -21,4 +23,5 @@ pub use census::{Census, Loss};
 pub use facts::is_terminating;
 pub use plan::{Caveat, Conflict, Plan};
 pub use present::Present;
+pub use readability::{KindStorage, Readability, Unreadable};
 pub use target::{DeletionSearch, Found, Target};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::census::{Loss, Node};
+use super::census::{Loss, Node, is_named_by};
 use super::facts::{Durability, Facts};
 use super::present::Present;
 
@@ -30,6 +30,8 @@ pub struct Plan<'a> {
 pub enum Conflict {
     /// Another object has its name.
     Name,
+    /// An older object has its name. So that one has been restored, and this one had only taken its place.
+    Original,
     /// Another Service has one of its addresses.
     Address {
         /// Such as `node port 30080`.
@@ -75,11 +77,13 @@ enum Fate {
 }
 
 impl Loss {
-    /// Plans to restore all selected objects but those with a key in `excluded`.
+    /// Plans to restore all selected objects but the `excluded` ones, which are given as for [`Loss::selects`].
     pub fn plan(&self, present: &Present, excluded: &[Vec<u8>]) -> Plan<'_> {
         let mut fates = Vec::from_iter(self.nodes.iter().enumerate().map(|(position, node)| {
             match self.fate_alone(node, present.objects.get(&node.key)) {
-                Fate::Restore | Fate::Refuse(_) if excluded.contains(&node.key) => {
+                Fate::Restore | Fate::Refuse(_)
+                    if excluded.iter().any(|it| is_named_by(&node.key, it)) =>
+                {
                     Fate::LeaveOut(position)
                 }
                 fate => fate,
@@ -101,7 +105,11 @@ impl Loss {
         for (node, fate) in self.nodes.iter().zip(&fates) {
             let key = &node.key[..];
             match fate {
-                Fate::Gone if node.facts.is_opaque() => {
+                // If its namespace is gone, that explains the loss.
+                Fate::Gone
+                    if node.facts.is_opaque()
+                        && node.namespace.is_none_or(|it| fates[it] != Fate::Gone) =>
+                {
                     plan.caveats.push((Caveat::Unselected, key));
                 }
                 Fate::Gone => {}
@@ -155,6 +163,9 @@ impl Loss {
             }
             // An administrator may have made a new volume for the old disk. Asking to delete it could destroy the disk.
             (false, false) if old.claim.is_some() => Fate::Replaced,
+            (false, false) if is_container && now.created_at < old.created_at => {
+                Fate::Refuse(Conflict::Original)
+            }
             (false, _) => Fate::Refuse(Conflict::Name),
         }
     }

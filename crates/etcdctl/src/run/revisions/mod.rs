@@ -3,6 +3,7 @@
 mod diff;
 mod object_rules;
 mod past;
+mod readability;
 mod selection;
 mod undo;
 mod undo_objects;

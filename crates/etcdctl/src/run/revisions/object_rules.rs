@@ -8,7 +8,7 @@ use kvorum_cli::CommandError;
 use kvorum_client::{
     Code, Error, KeyChange, RangeAt, UndoAction, UndoReview, UndoRules, prefix_end,
 };
-use kvorum_kubernetes::undo::{Target, is_terminating};
+use kvorum_kubernetes::undo::{Readability, Target, is_terminating};
 use kvorum_kubernetes::{Root, Stored, decode};
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::mvccpb::KeyValue;
@@ -22,6 +22,8 @@ pub(super) struct ObjectRules {
     pub(super) old: RangeAt,
     /// The keys of which the source has only terminating versions.
     pub(super) skipped: Vec<Bytes>,
+    pub(super) only_deletes: bool,
+    pub(super) written: Readability,
 }
 
 impl UndoRules for ObjectRules {
@@ -49,9 +51,12 @@ impl UndoRules for ObjectRules {
             change.new = at_base.cloned();
         }
         change.old = self.before_deletion(old).await?;
-        if change.old.is_none() {
+        let Some(old) = &change.old else {
             self.skipped.push(change.key.clone());
             return Ok(UndoReview::Skip);
+        };
+        if old.lease == 0 && (is_being_deleted || change.new.is_none() || !self.only_deletes) {
+            self.written.add(&old.key, &old.value);
         }
         Ok(if is_being_deleted {
             UndoReview::Deletion

@@ -4,9 +4,11 @@ use aws_lc_rs::digest::{SHA256, digest};
 use kvorum_cli::failure::{INTERRUPTED, refuse};
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::{Code, KeyRange, RangeAt, UndoError, UndoOptions, UndoPlan};
+use kvorum_kubernetes::undo::Readability;
 
 use super::object_rules::{ObjectRules, WrittenNamespaces};
 use super::past::{Moment, Past, explain, parse_moment};
+use super::readability::check_readability;
 use super::selection::selected_keys;
 use super::undo_objects::{is_about_objects, undo_objects};
 use crate::failure::from_client_error;
@@ -42,7 +44,10 @@ impl Confirmation {
         let text = typed.trim_ascii();
         let dash = text.iter().rposition(|it| *it == b'-').filter(|at| *at > 0);
         Ok(Some(Self {
-            revision: parse_revision(&text[..dash.unwrap_or(text.len())])?,
+            revision: parse_revision(&text[..dash.unwrap_or(text.len())]).map_err(|mut error| {
+                error.text += "\nRun the command without --confirm. Its plan ends with the value to give.";
+                error
+            })?,
             check: dash.map(|at| String::from_utf8_lossy(&text[at + 1..]).to_lowercase()),
         }))
     }
@@ -174,7 +179,9 @@ fn parse_changes(line: &ParsedArgs, past: &Past) -> Result<Changes, CommandError
         }
         (None, Some(1), _) => return refuse("revision 1 is the empty store; it changed nothing"),
         (None, Some(revision), _) => return Ok(Changes::Of(revision)),
-        (None, None, Past::OwnCluster) => return refuse("undo needs --to, --revision or --from"),
+        (None, None, Past::OwnCluster) => {
+            return refuse("undo needs --to, --revision or --from, or else --namespace or --crd");
+        }
         (to, None, _) => to.unwrap_or(Moment::Latest),
     };
     // A backup changes too: its leases expire, which would turn a skipped key into a deleted one. And so does "1h ago".
@@ -231,6 +238,8 @@ async fn make_plan(
     let mut rules = ObjectRules {
         old: old.clone(),
         skipped: Vec::new(),
+        only_deletes: options.only_deletes,
+        written: Readability::default(),
     };
     let report = |key: &[u8], action| {
         namespaces.add(key, action);
@@ -243,6 +252,7 @@ async fn make_plan(
         printer.print_terminating_key(key);
     }
     namespaces.check(&base).await?;
+    check_readability(rules.written, &base).await?;
     Ok(plan)
 }
 

@@ -210,7 +210,7 @@ fn saved_plan_is_not_offered_to_another_cluster_with_the_same_id() {
             "namespaces/kube-system",
             "Namespace",
             json!({"metadata": {"uid": uid}}),
-        )
+        );
     };
     found("first");
     begin_deletion(&store);
@@ -220,6 +220,83 @@ fn saved_plan_is_not_offered_to_another_cluster_with_the_same_id() {
     found("second");
     store.fails("undo -n shop", "you need a snapshot or backup in --from");
     store.fails(&confirm, "has been compacted");
+}
+
+#[test]
+fn source_of_another_cluster_is_refused() {
+    let store = Store::start(Kvorum).expect("Kvorum is built");
+    store.put("namespaces/kube-system", "Namespace", json!({}));
+    let foreign = store.save("foreign.db");
+    store.put(
+        "namespaces/kube-system",
+        "Namespace",
+        json!({"metadata": {"uid": "own"}}),
+    );
+    begin_deletion(&store);
+    store.fails(
+        &format!("undo -n shop --from {foreign}"),
+        "another Kubernetes cluster",
+    );
+}
+
+#[test]
+fn no_undo_writes_a_value_that_the_api_server_may_not_decrypt() {
+    let store = Store::start(Kvorum).expect("Kvorum is built");
+    let encrypt = |name: &str, key: &str| {
+        store.put_text(
+            &format!("/registry/secrets/{name}"),
+            &format!("k8s:enc:aescbc:v1:{key}:x"),
+        );
+    };
+    encrypt("shop-two/new", "new");
+    store.run("del /registry/secrets/shop/db");
+    let plain = "was not encrypted, but its kind is now encrypted by aescbc with the key new";
+    store.fails("undo /registry/secrets/shop/db --to 12", plain);
+    store.fails("undo --all --to 12 --deletes --confirm 14", plain);
+
+    encrypt("shop/db", "old");
+    begin_deletion(&store);
+    let before = contents(&store);
+    store.fails(
+        "undo -n shop --confirm 15",
+        "was encrypted by aescbc with the key old, but",
+    );
+    assert_eq!(contents(&store), before);
+    // Both remedies work.
+    assert!(
+        store
+            .run("undo -n shop --except /registry/secrets/")
+            .contains("Would restore 5 objects")
+    );
+    encrypt("shop-two/proof", "old");
+    assert!(
+        store
+            .run("undo -n shop")
+            .contains("Would restore 6 objects")
+    );
+}
+
+#[test]
+fn namespace_that_took_the_name_for_a_while_does_not_replace_the_original() {
+    let store = Store::start(Kvorum).expect("Kvorum is built");
+    let create = |time: &str| {
+        let metadata = json!({"metadata": {"uid": time, "creationTimestamp": time}});
+        store.put("namespaces/shop", "Namespace", metadata);
+    };
+    let delete = || store.run("del /registry/namespaces/shop");
+    create("2026-01-01T00:00:00Z");
+    delete();
+    create("2027-01-01T00:00:00Z");
+    delete();
+    let stale = store.run("undo -n shop");
+    let undone = run(&mut store.command(&plan(&store, "undo -n shop --to 13")));
+    assert!(undone.stderr.contains(saved_file_in(&stale)), "{undone:?}");
+    store.fails("undo -n shop", "namespace shop is the original");
+
+    delete();
+    compact(&store);
+    store.fails("undo -n shop", "you need a snapshot or backup in --from");
+    assert!(store.run("undo -n shop --to 15").contains("To apply"));
 }
 
 #[test]

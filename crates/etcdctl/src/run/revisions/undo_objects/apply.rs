@@ -110,6 +110,8 @@ impl<'a> Undo<'a> {
                 }
                 missing_before_pause = plan.restores;
                 tokio::time::sleep(PAUSE).await;
+            } else if !self.reserve_addresses(&keys, &look).await? {
+                lost_races += 1;
             } else {
                 let queue = self.queue(keys.iter().map(|key| self.put(key, &look)))?;
                 let mut unwritten = keys.into_iter();
@@ -127,6 +129,18 @@ impl<'a> Undo<'a> {
         Err(CommandError::error(
             "a controller keeps changing the objects that are being deleted; stop it first",
         ))
+    }
+
+    /// Returns `false` if an API server has allocated or released an address since the look.
+    async fn reserve_addresses(&self, keys: &[&[u8]], look: &Look) -> Result<bool, CommandError> {
+        let bitmaps = self.loss.reservations(&look.objects, keys).into_iter();
+        let writes = bitmaps.map(|(key, value)| KeyWrite {
+            key: key.to_vec().into(),
+            value: Some(value.into()),
+            guard: Some(look.mod_revision(key)),
+            is_new: false,
+        });
+        write(self.client, self.queue(writes)?, |_| {}).await
     }
 
     /// Fails if nothing may be written any more.

@@ -11,15 +11,16 @@ mod source;
 
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use kvorum_cli::failure::refuse;
-use kvorum_cli::{CommandError, ParsedArgs};
-use kvorum_client::Client;
-use kvorum_kubernetes::undo::Target;
-use kvorum_kubernetes::{Stored, decode};
+use kvorum_cli::input::display_path;
+use kvorum_cli::{CommandError, ParsedArgs, print_stderr};
+use kvorum_client::{Client, Error, KeyRange, RangeAt};
+use kvorum_kubernetes::undo::{Readability, Target, is_terminating};
 use kvorum_proto::etcdserverpb::RangeRequest;
-use kvorum_proto::mvccpb::KeyValue;
 
 use super::past::Moment;
+use super::readability::check_readability;
 use super::undo::settings_for_undo;
 use crate::failure::from_client_error;
 use crate::output::columns::escape;
@@ -29,6 +30,16 @@ use arguments::Arguments;
 pub(super) use arguments::is_about_objects;
 use old_objects::{OldObjects, SavedPlans};
 
+/// The cluster that is to be repaired.
+struct Cluster {
+    /// etcd's ID. A cluster that is set up again on the same hosts has the old one.
+    id: u64,
+    /// Kubernetes' ID, which tells those two apart.
+    uid: String,
+    /// The value of the target.
+    target: Option<Bytes>,
+}
+
 pub(super) async fn undo_objects(mut line: ParsedArgs) -> Result<(), CommandError> {
     let mut arguments = Arguments::parse(&line)?;
     let is_confirmed = arguments.confirmation.is_some();
@@ -36,10 +47,12 @@ pub(super) async fn undo_objects(mut line: ParsedArgs) -> Result<(), CommandErro
     let (target, excluded) = (&arguments.target, &arguments.excluded);
     let printer = ObjectUndoPrinter::new(settings.printer, target)?;
     let client = settings.connect_with_response_timeout().await?;
-    let (saved, current) = identify_cluster(&client, target).await?;
-    let present = current.as_ref().map(|pair| &pair.value[..]);
+    let cluster = identify_cluster(&client, target)
+        .await
+        .map_err(from_client_error)?;
+    let saved = SavedPlans::new(&format!("{:x} {}", cluster.id, cluster.uid), target)?;
 
-    let (old, mut file) = find_old_objects(&settings, &arguments, &saved, present).await?;
+    let (old, mut file) = find_old_objects(&settings, &arguments, &saved, &cluster).await?;
     let token = old.token(excluded);
     if !arguments.confirms(&token) {
         return refuse(
@@ -49,7 +62,7 @@ pub(super) async fn undo_objects(mut line: ParsedArgs) -> Result<(), CommandErro
     let loss = old.to_loss(target)?;
     if let Some(key) = excluded.iter().find(|key| !loss.selects(key)) {
         return refuse(format!(
-            "--except needs the key of an object to restore, and {} is none",
+            "--except needs the key of an object to restore, or a prefix that ends with a slash, and {} is none",
             escape(key)
         ));
     }
@@ -70,6 +83,11 @@ pub(super) async fn undo_objects(mut line: ParsedArgs) -> Result<(), CommandErro
         let text = describe_conflicts(&plan, target, old.revision);
         return Err(CommandError::error(format!("{text}\nNothing was written.")));
     }
+    let mut values = Readability::default();
+    for key in &plan.restores {
+        values.add(key, &old.pair(key).value);
+    }
+    check_readability(values, &now.state).await?;
     if !is_confirmed || file.is_none() {
         printer.finish_preview(&plan, old.revision, &token);
         return Ok(());
@@ -81,27 +99,26 @@ pub(super) async fn undo_objects(mut line: ParsedArgs) -> Result<(), CommandErro
         saved.remove(old.revision)?;
     }
     printer.finish_undo(&plan, old.revision, written, kept.as_deref());
+    for path in saved.set_others_aside(old.revision)? {
+        print_stderr(&format!(
+            "The plan for another state is still in {}. It holds Secrets, so remove it unless you need it.",
+            display_path(&path)
+        ));
+    }
     Ok(())
 }
 
-/// Returns the folder for this cluster's plans, and the target as it is now.
-///
-/// A cluster that is set up again on the same hosts has the old ID in etcd, and must not get the old one's objects. The
-/// UID of `kube-system`, which cannot be deleted, tells them apart.
-async fn identify_cluster(
-    client: &Client,
-    target: &Target,
-) -> Result<(SavedPlans, Option<KeyValue>), CommandError> {
-    let read = async |key: Vec<u8>| client.range(&RangeRequest::for_key(key.into())).await;
-    let system = [target.root().as_bytes(), b"namespaces/kube-system"].concat();
-    let (mut current, system) =
-        tokio::try_join!(read(target.key()), read(system)).map_err(from_client_error)?;
-    let uid = match system.kvs.first().map(|pair| decode(&pair.value, 0)) {
-        Some(Ok(Stored::Object(namespace))) => namespace.text(&["metadata", "uid"]).to_owned(),
-        _ => String::new(),
-    };
-    let cluster = format!("{:x} {uid}", current.header.unwrap_or_default().cluster_id);
-    Ok((SavedPlans::new(&cluster, target)?, current.kvs.pop()))
+async fn identify_cluster(client: &Client, target: &Target) -> Result<Cluster, Error> {
+    let key = target.key();
+    let mut found = client
+        .range(&RangeRequest::for_key(key.clone().into()))
+        .await?;
+    let state = RangeAt::open(client, KeyRange::single(key), 0).await?;
+    Ok(Cluster {
+        id: found.header.unwrap_or_default().cluster_id,
+        uid: reading::read_cluster_uid(&state, target.root()).await?,
+        target: found.kvs.pop().map(|pair| pair.value),
+    })
 }
 
 /// Also returns the file that the objects have come from, if it is not the source.
@@ -109,7 +126,7 @@ async fn find_old_objects(
     settings: &GlobalSettings,
     arguments: &Arguments,
     saved: &SavedPlans,
-    present: Option<&[u8]>,
+    cluster: &Cluster,
 ) -> Result<(OldObjects, Option<PathBuf>), CommandError> {
     let mut moment = arguments.moment;
     if let Some(confirmation) = &arguments.confirmation {
@@ -121,7 +138,7 @@ async fn find_old_objects(
         }
         moment = Moment::Revision(confirmation.revision);
     }
-    let error = match source::read_old_objects(settings, arguments, moment, present).await {
+    let mut error = match source::read_old_objects(settings, arguments, moment, cluster).await {
         Ok(old) => return Ok((old, None)),
         Err(error) => error,
     };
@@ -132,9 +149,23 @@ async fn find_old_objects(
         Moment::Revision(revision) => saved.load(Some(revision))?,
         Moment::Time(_) => None,
     };
-    let (old, file) = found.ok_or(error)?;
-    kvorum_cli::print_stderr(
-        "The history no longer has the objects. This is what an earlier plan has saved.",
-    );
+    let Some((old, file)) = found else {
+        let exists = cluster
+            .target
+            .as_ref()
+            .is_some_and(|it| !is_terminating(it));
+        if exists && arguments.confirmation.is_some() {
+            error.text += &format!(
+                "\nBut {} exists, and this plan is not saved here. If this undo has finished before, nothing is left to do.",
+                arguments.target
+            );
+        }
+        return Err(error);
+    };
+    print_stderr(&format!(
+        "The history no longer has the objects. This is what a plan has saved at {}.\n\
+         For a later deletion, name a snapshot or backup in --from.",
+        old_objects::time_of_saving(&file)?
+    ));
     Ok((old, Some(file)))
 }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use bytes::Bytes;
+use chrono::{DateTime, Local};
 use kvorum_cli::CommandError;
 use kvorum_cli::input::display_path;
 use kvorum_kubernetes::undo::{Census, Loss, Target};
@@ -18,6 +19,8 @@ use prost::Message;
 use crate::run::revisions::undo::check_digits;
 
 const HEADER: &[u8] = b"kvorum-undo 1\n";
+/// The extension of a file that is offered only if the user names its revision.
+const SET_ASIDE: &str = "aside";
 
 /// The pairs at the [keys of a loss](Loss::keys).
 #[derive(Clone, PartialEq, Message)]
@@ -135,7 +138,7 @@ impl SavedPlans {
         revision: Option<i64>,
     ) -> Result<Option<(OldObjects, PathBuf)>, CommandError> {
         let Some(path) = revision
-            .or_else(|| self.newest_revision())
+            .or_else(|| self.revisions().into_iter().max())
             .map(|it| self.path_of(it))
         else {
             return Ok(None);
@@ -157,16 +160,38 @@ impl SavedPlans {
         }
     }
 
-    fn newest_revision(&self) -> Option<i64> {
-        let entries = fs::read_dir(&self.0).ok()?.flatten();
+    /// After an undo to `revision`, no other state may pass for the latest loss. The files may be the only copies of
+    /// their objects, so they stay. Returns their paths.
+    pub(super) fn set_others_aside(&self, revision: i64) -> Result<Vec<PathBuf>, CommandError> {
+        let others = self.revisions().into_iter().filter(|it| *it != revision);
+        let set_aside = |other| {
+            let path = self.path_of(other);
+            let aside = path.with_extension(SET_ASIDE);
+            fs::rename(&path, &aside).map_err(|error| failure("rename", &path, &error))?;
+            Ok(aside)
+        };
+        others.map(set_aside).collect()
+    }
+
+    /// Those of the files that are not set aside.
+    fn revisions(&self) -> Vec<i64> {
+        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
         entries
             .filter_map(|it| it.file_name().to_str()?.parse().ok())
-            .max()
+            .collect()
     }
 
     fn path_of(&self, revision: i64) -> PathBuf {
-        self.0.join(revision.to_string())
+        let path = self.0.join(revision.to_string());
+        let aside = path.with_extension(SET_ASIDE);
+        if aside.exists() { aside } else { path }
     }
+}
+
+pub(super) fn time_of_saving(file: &Path) -> Result<String, CommandError> {
+    let time = fs::metadata(file).and_then(|it| it.modified());
+    let time = DateTime::<Local>::from(time.map_err(|error| failure("read", file, &error))?);
+    Ok(time.format("%Y-%m-%d %H:%M:%S").to_string())
 }
 
 fn failure(action: &str, path: &Path, error: &io::Error) -> CommandError {

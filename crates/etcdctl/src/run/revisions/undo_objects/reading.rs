@@ -7,6 +7,8 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvorum_cli::CommandError;
 use kvorum_client::{Client, Error, KeyRange, RangeAt};
 use kvorum_kubernetes::undo::{Loss, Present};
+use kvorum_kubernetes::{Root, Stored, decode};
+use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::mvccpb::KeyValue;
 
 use crate::failure::from_client_error;
@@ -17,6 +19,7 @@ const CONCURRENT_READS: usize = 32;
 
 /// The cluster at one revision.
 pub(super) struct Look {
+    pub(super) state: RangeAt,
     pub(super) objects: Present,
     mod_revisions: HashMap<Bytes, i64>,
 }
@@ -42,10 +45,12 @@ pub(super) async fn read_present(client: &Client, loss: &Loss) -> Result<Look, C
             while let Some(page) = pages.next().await? {
                 for pair in page {
                     objects.add_addresses(loss, &pair.key, &pair.value);
+                    mod_revisions.insert(Bytes::copy_from_slice(&pair.key), pair.mod_revision);
                 }
             }
         }
         Ok(Look {
+            state,
             objects,
             mod_revisions,
         })
@@ -79,6 +84,16 @@ pub(super) async fn read_keys(state: &RangeAt, keys: &[&[u8]]) -> Result<Vec<Key
         .buffered(CONCURRENT_READS)
         .try_concat()
         .await
+}
+
+/// The UID of `kube-system`, which cannot be deleted, and so identifies a cluster. It is empty if it cannot be read.
+pub(super) async fn read_cluster_uid(state: &RangeAt, root: &Root) -> Result<String, Error> {
+    let key = [root.as_bytes(), b"namespaces/kube-system"].concat();
+    let found = state.range(RangeRequest::for_key(key.into())).await?;
+    Ok(match found.kvs.first().map(|pair| decode(&pair.value, 0)) {
+        Some(Ok(Stored::Object(namespace))) => namespace.text(&["metadata", "uid"]).to_owned(),
+        _ => String::new(),
+    })
 }
 
 fn folder_of(key: &[u8]) -> &[u8] {

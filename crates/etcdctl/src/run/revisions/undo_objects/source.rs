@@ -5,9 +5,10 @@ use kvorum_client::{KeyRange, RangeAt, prefix_end};
 use kvorum_kubernetes::undo::{Census, DeletionSearch, Found, is_terminating};
 use kvorum_proto::etcdserverpb::RangeRequest;
 
+use super::Cluster;
 use super::arguments::Arguments;
 use super::old_objects::{OldObjects, loss_in};
-use super::reading::read_keys;
+use super::reading::{read_cluster_uid, read_keys};
 use crate::failure::from_client_error;
 use crate::output::columns::escape;
 use crate::run::insight::find_in_versions;
@@ -15,16 +16,26 @@ use crate::run::objects::{Listing, Scope};
 use crate::run::revisions::past::{Moment, Past, explain};
 use crate::settings::GlobalSettings;
 
-/// `present` is the target's value in the cluster that is to be repaired.
 pub(super) async fn read_old_objects(
     settings: &GlobalSettings,
     arguments: &Arguments,
     moment: Moment,
-    present: Option<&[u8]>,
+    cluster: &Cluster,
 ) -> Result<OldObjects, CommandError> {
+    let present = cluster.target.as_deref();
     let state = open_state(settings, arguments, moment, present).await?;
     let (target, revision) = (&arguments.target, state.revision());
     let explain = |error| explain(error, revision);
+    // Its nodes, volumes and tokens are foreign, and an encryption key of the same name may be another one.
+    let uid = read_cluster_uid(&state, target.root())
+        .await
+        .map_err(explain)?;
+    if !uid.is_empty() && !cluster.uid.is_empty() && uid != cluster.uid {
+        return Err(CommandError::error(
+            "the source is of another Kubernetes cluster: its namespace kube-system has another UID\n\
+             To copy objects between clusters, give the output of `etcdctl export -w yaml --for-create` to `kubectl create`.",
+        ));
+    }
     // Any object of the cluster may be a dependent, except for the many events.
     let (root, mut census) = (target.root().as_bytes(), Census::default());
     let events = target.root().folder_prefix(b"events");
@@ -44,6 +55,7 @@ pub(super) async fn read_old_objects(
     Ok(OldObjects { revision, pairs })
 }
 
+/// `present` is the target's value in the cluster that is to be repaired.
 async fn open_state(
     settings: &GlobalSettings,
     arguments: &Arguments,
