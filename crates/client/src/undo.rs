@@ -114,6 +114,9 @@ pub trait UndoRules {
         change: &mut KeyChange,
         at_base: Option<&KeyValue>,
     ) -> impl Future<Output = Result<UndoReview, Error>> + Send;
+
+    /// Learns of each write of the plan. A delete has no value.
+    fn note_write(&mut self, key: &[u8], value: Option<&[u8]>);
 }
 
 /// What [`UndoRules`] make of a change.
@@ -139,6 +142,8 @@ impl UndoRules for NoRules {
     ) -> Result<UndoReview, Error> {
         Ok(UndoReview::Plain)
     }
+
+    fn note_write(&mut self, _: &[u8], _: Option<&[u8]>) {}
 }
 
 /// The transactions that revert a set of changes. Plans above 4 MiB use a temporary file, with blocking calls.
@@ -211,7 +216,9 @@ impl UndoPlan {
                 let action = choose_action(&change, &at_base, options.drop_leases);
                 report(&change.key, action);
                 if !matches!(action, UndoAction::SkipLeased | UndoAction::SkipChanged) {
-                    plan.writes.push(&reverting_write(change))?;
+                    let write = reverting_write(change);
+                    rules.note_write(&write.key, write.value.as_deref());
+                    plan.writes.push(&write)?;
                 }
             }
         }

@@ -22,7 +22,7 @@ const USUAL_ROOT_NAMES: [&[u8]; 3] = [b"registry", b"kubernetes.io", b"openshift
 const OPENSHIFT_PARENTS: [&[u8]; 2] = [b"oauth", b"registry"];
 
 /// The prefix of all keys of one Kubernetes cluster. It ends with a slash.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Root(Vec<u8>);
 
 /// The parts of a key below a [`Root`].

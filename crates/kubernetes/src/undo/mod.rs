@@ -8,6 +8,7 @@
 //!
 //! The controllers keep running meanwhile, so the caller plans again before each phase.
 
+mod addresses;
 mod allocation;
 mod census;
 mod facts;
@@ -19,6 +20,7 @@ mod target;
 #[cfg(test)]
 mod tests;
 
+pub use addresses::{AddressBook, Bitmap, WrittenServices};
 pub use census::{Census, Loss};
 pub use facts::is_terminating;
 pub use plan::{Caveat, Conflict, Plan};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::addresses::is_service;
 use super::census::{Loss, Node, is_named_by};
 use super::facts::{Durability, Facts};
 use super::present::Present;
@@ -217,22 +218,21 @@ impl Loss {
             plan.stuck.push(key);
         }
         for address in &facts.addresses {
-            let mut holders = present.holders.get(address).into_iter().flatten();
-            if let Some(holder) = holders.find(|it| *it != key) {
-                let (address, holder) = (address.to_string(), holder.clone());
+            if let Some(holder) = present.addresses.rival(address, |it| it == key) {
+                let (address, holder) = (address.to_string(), holder.to_vec());
                 plan.conflicts
                     .push((key, Conflict::Address { address, holder }));
             }
         }
-        let is_unchecked =
-            facts.is_opaque() || present.has_opaque_service && !facts.addresses.is_empty();
+        let is_unchecked = facts.is_opaque()
+            || present.addresses.has_opaque_service && !facts.addresses.is_empty();
         let has_live_namespace = node.namespace.is_some_and(|it| fates[it] == Fate::Keep);
         let caveats = [
             (Caveat::Volume, facts.claim.is_some()),
             (Caveat::LoadBalancer, facts.has_load_balancer),
             (
                 Caveat::UncheckedAddress,
-                is_unchecked && self.is_service(key),
+                is_unchecked && is_service(&self.root, key),
             ),
             (
                 Caveat::Replaceable,

@@ -1,6 +1,6 @@
 use serde_json::{Value as Json, json};
 
-use super::{Caveat, Census, Conflict, DeletionSearch, Found, Loss, Present, Target};
+use super::{AddressBook, Caveat, Census, Conflict, DeletionSearch, Found, Loss, Present, Target};
 use crate::Root;
 
 const DEFINITION: &str = "apiextensions.k8s.io/customresourcedefinitions/widgets.a.io";
@@ -102,9 +102,13 @@ impl Cluster {
         for (key, value) in pairs.clone().filter(|it| loss.keys().contains(&&it.0[..])) {
             present.add(&key, value);
         }
-        for prefix in loss.address_prefixes(&present) {
+        let is_needed = loss.needs_addresses(&present);
+        for prefix in AddressBook::prefixes(loss.root())
+            .into_iter()
+            .filter(|_| is_needed)
+        {
             for (key, value) in pairs.clone().filter(|it| it.0.starts_with(&prefix)) {
-                present.add_addresses(loss, &key, value);
+                present.addresses.add(loss.root(), &key, value, 1);
             }
         }
         present

@@ -1,5 +1,6 @@
 //! The commands that compare the present with an earlier state.
 
+mod addresses;
 mod diff;
 mod object_rules;
 mod past;

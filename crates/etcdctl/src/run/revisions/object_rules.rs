@@ -1,29 +1,30 @@
-//! Keeps a plain `undo` from writing objects that Kubernetes would delete again at once.
+//! Keeps a plain `undo` from writing objects that Kubernetes would delete again at once, or that would harm it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvorum_cli::CommandError;
-use kvorum_client::{
-    Code, Error, KeyChange, RangeAt, UndoAction, UndoReview, UndoRules, prefix_end,
-};
-use kvorum_kubernetes::undo::{Readability, Target, is_terminating};
+use kvorum_client::{Code, Error, KeyChange, RangeAt, UndoReview, UndoRules, prefix_end};
+use kvorum_kubernetes::undo::{Readability, Target, WrittenServices, is_terminating};
 use kvorum_kubernetes::{Root, Stored, decode};
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::mvccpb::KeyValue;
 
+use super::addresses::check_addresses;
+use super::readability::check_readability;
 use crate::failure::from_client_error;
 
 const CONCURRENT_READS: usize = 32;
 
 /// Takes each object as it was before its deletion began, and takes a deletion that has begun for a delete.
 pub(super) struct ObjectRules {
-    pub(super) old: RangeAt,
+    old: RangeAt,
     /// The keys of which the source has only terminating versions.
     pub(super) skipped: Vec<Bytes>,
-    pub(super) only_deletes: bool,
-    pub(super) written: Readability,
+    namespaces: WrittenNamespaces,
+    values: Readability,
+    services: WrittenServices,
 }
 
 impl UndoRules for ObjectRules {
@@ -51,12 +52,9 @@ impl UndoRules for ObjectRules {
             change.new = at_base.cloned();
         }
         change.old = self.before_deletion(old).await?;
-        let Some(old) = &change.old else {
+        if change.old.is_none() {
             self.skipped.push(change.key.clone());
             return Ok(UndoReview::Skip);
-        };
-        if old.lease == 0 && (is_being_deleted || change.new.is_none() || !self.only_deletes) {
-            self.written.add(&old.key, &old.value);
         }
         Ok(if is_being_deleted {
             UndoReview::Deletion
@@ -64,9 +62,35 @@ impl UndoRules for ObjectRules {
             UndoReview::Plain
         })
     }
+
+    fn note_write(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.services.add(key, value);
+        if let Some(value) = value {
+            self.namespaces.add(key);
+            self.values.add(key, value);
+        }
+    }
 }
 
 impl ObjectRules {
+    pub(super) fn new(old: RangeAt) -> Self {
+        Self {
+            old,
+            skipped: Vec::new(),
+            namespaces: WrittenNamespaces::default(),
+            values: Readability::default(),
+            services: WrittenServices::default(),
+        }
+    }
+
+    /// Fails if the plan must not be written to `base`. Returns its Services, whose addresses must be reserved.
+    pub(super) async fn check(self, base: &RangeAt) -> Result<WrittenServices, CommandError> {
+        self.namespaces.check(base).await?;
+        check_readability(self.values, base).await?;
+        check_addresses(&self.services, base).await?;
+        Ok(self.services)
+    }
+
     /// Returns `None` if a compaction has removed that version.
     async fn before_deletion(&self, mut pair: KeyValue) -> Result<Option<KeyValue>, Error> {
         while is_terminating(&pair.value) {
@@ -89,17 +113,14 @@ impl ObjectRules {
 
 /// The Namespaces that a plan writes into.
 #[derive(Default)]
-pub(super) struct WrittenNamespaces {
+struct WrittenNamespaces {
     by_key: BTreeMap<Vec<u8>, Target>,
     /// The keys of those that the plan creates.
     restored: BTreeSet<Vec<u8>>,
 }
 
 impl WrittenNamespaces {
-    pub(super) fn add(&mut self, key: &[u8], action: UndoAction) {
-        if !matches!(action, UndoAction::Restore | UndoAction::Change) {
-            return;
-        }
+    fn add(&mut self, key: &[u8]) {
         let root = Root::of_prefix(key);
         let name = root
             .locate(key)
@@ -114,11 +135,9 @@ impl WrittenNamespaces {
     }
 
     /// Fails if one of them is terminating or gone at `base`.
-    pub(super) async fn check(&self, base: &RangeAt) -> Result<(), CommandError> {
+    async fn check(&self, base: &RangeAt) -> Result<(), CommandError> {
         let checks = stream::iter(&self.by_key).map(async |(key, namespace)| {
-            match self.find_problem(key, namespace, base).await {
-                // An undo needs permission for the selected keys only.
-                Err(Error::Status(status)) if status.code == Code::PERMISSION_DENIED => Ok(()),
+            match unless_denied(self.find_problem(key, namespace, base).await) {
                 Err(error) => Err(from_client_error(error)),
                 Ok(None) => Ok(()),
                 Ok(Some(problem)) => Err(CommandError::error(format!(
@@ -156,5 +175,13 @@ impl WrittenNamespaces {
         let is_gone = !self.restored.contains(key)
             && base.range(others).await?.kvs.pop().is_some_and(is_object);
         Ok(is_gone.then_some("is gone"))
+    }
+}
+
+/// An undo needs permission for the selected keys only, so a check that may not read others finds nothing.
+pub(super) fn unless_denied<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
+    match result {
+        Err(Error::Status(status)) if status.code == Code::PERMISSION_DENIED => Ok(T::default()),
+        result => result,
     }
 }

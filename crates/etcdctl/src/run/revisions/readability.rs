@@ -2,9 +2,10 @@
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvorum_cli::CommandError;
-use kvorum_client::{Code, Error, KeyRange, RangeAt};
+use kvorum_client::{Error, KeyRange, RangeAt};
 use kvorum_kubernetes::undo::{KindStorage, Readability, Unreadable};
 
+use super::object_rules::unless_denied;
 use crate::failure::from_client_error;
 use crate::output::columns::escape;
 
@@ -17,11 +18,7 @@ pub(super) async fn check_readability(
 ) -> Result<(), CommandError> {
     let checks = stream::iter(values.into_kinds()).map(async |(prefix, mut kind)| {
         let current = present.with_range(KeyRange::prefix(prefix.clone()));
-        match show_values(current, &mut kind).await {
-            // An undo needs permission for the selected keys only.
-            Err(Error::Status(status)) if status.code == Code::PERMISSION_DENIED => return Ok(()),
-            shown => shown.map_err(from_client_error)?,
-        }
+        unless_denied(show_values(current, &mut kind).await).map_err(from_client_error)?;
         let Some(Unreadable { key, old, current }) = kind.unreadable() else {
             return Ok(());
         };

@@ -3,12 +3,12 @@
 use aws_lc_rs::digest::{SHA256, digest};
 use kvorum_cli::failure::{INTERRUPTED, refuse};
 use kvorum_cli::{CommandError, ParsedArgs};
-use kvorum_client::{Code, KeyRange, RangeAt, UndoError, UndoOptions, UndoPlan};
-use kvorum_kubernetes::undo::Readability;
+use kvorum_client::{Client, Code, KeyRange, RangeAt, UndoError, UndoOptions, UndoPlan};
+use kvorum_kubernetes::undo::WrittenServices;
 
-use super::object_rules::{ObjectRules, WrittenNamespaces};
+use super::addresses::reserve_addresses;
+use super::object_rules::ObjectRules;
 use super::past::{Moment, Past, explain, parse_moment};
-use super::readability::check_readability;
 use super::selection::selected_keys;
 use super::undo_objects::{is_about_objects, undo_objects};
 use crate::failure::from_client_error;
@@ -199,7 +199,8 @@ pub(crate) async fn undo(mut line: ParsedArgs) -> Result<(), CommandError> {
     let is_confirmed = arguments.confirmation.is_some();
     let settings = settings_for_undo(&mut line, is_confirmed, &mut arguments.options).await?;
     let mut printer = UndoPrinter::new(settings.printer)?;
-    let (old, new, base) = open_ranges(&settings, &arguments).await?;
+    let client = settings.connect_with_response_timeout().await?;
+    let (old, new, base) = open_ranges(&settings, &client, &arguments).await?;
     let check = arguments.check_digits(&old, &new);
     if arguments
         .confirmation
@@ -218,14 +219,19 @@ pub(crate) async fn undo(mut line: ParsedArgs) -> Result<(), CommandError> {
         (Changes::Of(_), _) => {}
     }
     let base_revision = base.revision();
-    let mut plan = make_plan([old, new, base], arguments.options, &mut printer).await?;
+    let (mut plan, services) = make_plan([old, new, base], arguments.options, &mut printer).await?;
     if !is_confirmed {
         printer.finish_preview(&plan, base_revision, &check);
         return Ok(());
     }
     let applied = apply_until_interrupted(&mut plan, arguments.allows_batches).await;
     printer.finish_undo(&plan, base_revision, applied.as_ref().ok().copied());
-    applied.map(drop)
+    // An undo in batches may have written Services before it failed.
+    let reserved = match plan.keys_written() {
+        0 => Ok(()),
+        _ => reserve_addresses(&services, &client).await,
+    };
+    applied.and(reserved)
 }
 
 /// Prints the keys of the plan.
@@ -233,27 +239,16 @@ async fn make_plan(
     [old, new, base]: [RangeAt; 3],
     options: UndoOptions,
     printer: &mut UndoPrinter,
-) -> Result<UndoPlan, CommandError> {
-    let mut namespaces = WrittenNamespaces::default();
-    let mut rules = ObjectRules {
-        old: old.clone(),
-        skipped: Vec::new(),
-        only_deletes: options.only_deletes,
-        written: Readability::default(),
-    };
-    let report = |key: &[u8], action| {
-        namespaces.add(key, action);
-        printer.print_key(key, action);
-    };
+) -> Result<(UndoPlan, WrittenServices), CommandError> {
+    let mut rules = ObjectRules::new(old.clone());
+    let report = |key: &[u8], action| printer.print_key(key, action);
     let plan =
         UndoPlan::prepare_with_rules([old, new, base.clone()], options, &mut rules, report).await;
     let plan = plan.map_err(from_undo_error)?;
     for key in &rules.skipped {
         printer.print_terminating_key(key);
     }
-    namespaces.check(&base).await?;
-    check_readability(rules.written, &base).await?;
-    Ok(plan)
+    Ok((plan, rules.check(&base).await?))
 }
 
 async fn apply_until_interrupted(
@@ -284,19 +279,19 @@ async fn apply_until_interrupted(
 /// Opens the old side, the new side and the base of a plan.
 async fn open_ranges(
     settings: &GlobalSettings,
+    client: &Client,
     arguments: &UndoArguments,
 ) -> Result<(RangeAt, RangeAt, RangeAt), CommandError> {
     let (range, past) = (&arguments.range, &arguments.past);
-    let client = settings.connect_with_response_timeout().await?;
     // The base comes last: loading a backup may outlast a compaction.
     let (old, new) = match arguments.changes {
         Changes::After(moment) => (
-            past.open(settings, Some(&client), range, moment).await?,
+            past.open(settings, Some(client), range, moment).await?,
             None,
         ),
         Changes::Of(revision) => {
             let new = past
-                .open(settings, Some(&client), range, Moment::Revision(revision))
+                .open(settings, Some(client), range, Moment::Revision(revision))
                 .await?;
             let old = new.at(revision - 1).await;
             (
@@ -308,7 +303,7 @@ async fn open_ranges(
     let confirmed = arguments.confirmation.as_ref();
     let confirmed = confirmed.map_or(Moment::Latest, |it| Moment::Revision(it.revision));
     let base = Past::OwnCluster
-        .open(settings, Some(&client), range, confirmed)
+        .open(settings, Some(client), range, confirmed)
         .await?;
     let new = new.unwrap_or_else(|| base.clone());
     if past.is_own_cluster() && old.revision().max(new.revision()) > base.revision() {

@@ -223,6 +223,30 @@ fn saved_plan_is_not_offered_to_another_cluster_with_the_same_id() {
 }
 
 #[test]
+fn plain_undo_gives_no_address_to_two_services() {
+    let store = Store::start(Kvorum).expect("Kvorum is built");
+    let service = json!({"spec": {"ports": [{"nodePort": 30001}]}});
+    // The API server's record of a range of ports, of which only the first is taken.
+    let bitmap = "k8s\0\n\x15\n\x02v1\x12\x0fRangeAllocation\x12\x12\n\0\x12\x0b30000-32767\x1a\x01\x01\x1a\0\"\0";
+    let (ports, undo) = (
+        "/registry/ranges/servicenodeports",
+        "undo /registry/services/specs/shop/web --to 14",
+    );
+    store.put_text(ports, bitmap);
+    store.put("services/specs/shop/web", "Service", service.clone());
+    store.run("del /registry/services/specs/shop/web");
+    store.put("services/specs/shop-two/rival", "Service", service);
+    let conflict = "node port 30001 of /registry/services/specs/shop/web now belongs to /registry/services/specs/shop-two/rival";
+    store.fails(undo, conflict);
+    store.fails("undo --all --to 14 --deletes --confirm 16", conflict);
+
+    // This one also deletes the rival.
+    store.run(&plan(&store, "undo --prefix /registry/services/ --to 14"));
+    let reserved = store.run(&format!("get {ports} --print-value-only"));
+    assert_eq!(reserved, bitmap.replace("\x01\x01", "\x01\x03") + "\n");
+}
+
+#[test]
 fn source_of_another_cluster_is_refused() {
     let store = Store::start(Kvorum).expect("Kvorum is built");
     store.put("namespaces/kube-system", "Namespace", json!({}));

@@ -15,7 +15,9 @@ use kvorum_kubernetes::undo::{Loss, Plan};
 use super::arguments::Arguments;
 use super::old_objects::OldObjects;
 use super::reading::{Look, read_present};
+use crate::failure::from_client_error;
 use crate::output::undo_objects::{count_objects, describe_conflicts, list_keys};
+use crate::run::revisions::addresses::write_bitmaps;
 use crate::run::revisions::undo::from_undo_error;
 use crate::run::session::ShutdownSignal;
 
@@ -133,14 +135,10 @@ impl<'a> Undo<'a> {
 
     /// Returns `false` if an API server has allocated or released an address since the look.
     async fn reserve_addresses(&self, keys: &[&[u8]], look: &Look) -> Result<bool, CommandError> {
-        let bitmaps = self.loss.reservations(&look.objects, keys).into_iter();
-        let writes = bitmaps.map(|(key, value)| KeyWrite {
-            key: key.to_vec().into(),
-            value: Some(value.into()),
-            guard: Some(look.mod_revision(key)),
-            is_new: false,
-        });
-        write(self.client, self.queue(writes)?, |_| {}).await
+        let bitmaps = self.loss.reservations(&look.objects, keys);
+        write_bitmaps(self.client, bitmaps)
+            .await
+            .map_err(from_client_error)
     }
 
     /// Fails if nothing may be written any more.

@@ -12,6 +12,7 @@ use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::mvccpb::KeyValue;
 
 use crate::failure::from_client_error;
+use crate::run::revisions::addresses::read_addresses;
 
 /// Up to this many keys of a folder are read one by one. For more, the range that they span is read.
 const SINGLE_READS_MAX: usize = 16;
@@ -40,14 +41,8 @@ pub(super) async fn read_present(client: &Client, loss: &Loss) -> Result<Look, C
             objects.add(&pair.key, &pair.value);
             mod_revisions.insert(Bytes::copy_from_slice(&pair.key), pair.mod_revision);
         }
-        for prefix in loss.address_prefixes(&objects) {
-            let mut pages = state.with_range(KeyRange::prefix(prefix)).into_pages();
-            while let Some(page) = pages.next().await? {
-                for pair in page {
-                    objects.add_addresses(loss, &pair.key, &pair.value);
-                    mod_revisions.insert(Bytes::copy_from_slice(&pair.key), pair.mod_revision);
-                }
-            }
+        if loss.needs_addresses(&objects) {
+            objects.addresses = read_addresses(&state, loss.root()).await?;
         }
         Ok(Look {
             state,
