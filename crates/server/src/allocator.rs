@@ -11,8 +11,8 @@ use std::time::Duration;
 use std::{io, thread};
 
 use libmimalloc_sys::{
-    mi_block_visit_fun, mi_collect, mi_heap_area_t, mi_heap_t, mi_option_purge_delay,
-    mi_option_set_default, mi_theap_get_default, mi_theap_t, mi_thread_init,
+    mi_block_visit_fun, mi_collect, mi_heap_area_t, mi_heap_t, mi_option_allow_thp,
+    mi_option_purge_delay, mi_option_set_default, mi_theap_get_default, mi_theap_t, mi_thread_init,
 };
 use rustix::mm::{Advice, madvise};
 use rustix::param::page_size;
@@ -37,17 +37,23 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(5);
 /// Long enough that the purge thread always comes first. A negative delay would disable its purges too.
 const PURGE_DELAY_MILLISECONDS: c_long = 3_600_000;
 
+/// Huge pages are allowed, and a purge may split them. By default it would keep 2 MiB resident for any one block.
+const SPLIT_HUGE_PAGES: c_long = 1;
+
 /// Moves purging to a thread of its own. Call it before starting any other thread.
 pub(crate) fn purge_in_background() -> io::Result<()> {
-    postpone_automatic_purges();
+    configure_purges();
     kvorum_runtime::memory_monitor::set_release_hook(purge);
     kvorum_runtime::memory_monitor::set_thread_release_hook(release_thread_memory);
     spawn_purge_thread(PURGE_INTERVAL)
 }
 
-fn postpone_automatic_purges() {
-    // SAFETY: The call stores one integer without synchronization, and no other thread is allocating yet.
-    unsafe { mi_option_set_default(mi_option_purge_delay, PURGE_DELAY_MILLISECONDS) };
+fn configure_purges() {
+    // SAFETY: Each call stores one integer without synchronization, and no other thread is allocating yet.
+    unsafe {
+        mi_option_set_default(mi_option_purge_delay, PURGE_DELAY_MILLISECONDS);
+        mi_option_set_default(mi_option_allow_thp, SPLIT_HUGE_PAGES);
+    }
 }
 
 /// Hands the calling thread's empty pages to the next purge, and returns the unused ends of the others.
@@ -107,7 +113,7 @@ mod tests {
     use std::thread;
     use std::time::{Duration, Instant};
 
-    use super::{postpone_automatic_purges, spawn_purge_thread};
+    use super::{configure_purges, spawn_purge_thread};
 
     const BURST_MIB: u64 = 256;
     const RETAINED_MIB_MAX: u64 = 64;
@@ -119,7 +125,7 @@ mod tests {
     /// Measures the whole process, so it must stay the only test of this binary.
     #[test]
     fn only_the_purge_thread_returns_freed_memory() {
-        postpone_automatic_purges();
+        configure_purges();
         let burst = || drop(black_box(vec![vec![1_u8; 1 << 20]; BURST_MIB as usize]));
         thread::spawn(burst).join().unwrap();
 
