@@ -329,7 +329,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
 
 /// The external crates that each pure crate may depend on.
 const ALLOWED_EXTERNAL: &[(&str, &[&str])] = &[
-    ("kvorum-go", &["percent-encoding"]),
+    ("kvorum-go", &["icu_properties", "percent-encoding"]),
     (
         "kvorum-backup",
         &["bytes", "chrono", "crc32c", "prost", "thiserror", "tracing"],

@@ -1,5 +1,8 @@
 //! Go-compatible quoting and unquoting of strings.
 
+use icu_properties::CodePointMapData;
+use icu_properties::props::{GeneralCategory, GeneralCategoryGroup};
+
 /// Go's `%q`: double quotes, with non-printable characters escaped.
 pub fn quote(bytes: &[u8]) -> String {
     let mut text = String::from('"');
@@ -50,11 +53,11 @@ fn push_escaped(text: &mut String, character: char) {
     text.push_str(escape);
 }
 
-/// `escape_debug` escapes the characters that Go considers non-printable. It also escapes a leading combining
-/// mark, hence the `a` prefix.
+/// Go prints letters, marks, numbers, punctuation and symbols, and of all spaces only that of ASCII.
 fn is_printable(character: char) -> bool {
-    let shown: String = format!("a{character}").escape_debug().collect();
-    character == '\'' || shown.chars().count() == 2
+    let hidden = GeneralCategoryGroup::Other.union(GeneralCategoryGroup::Separator);
+    let category = CodePointMapData::<GeneralCategory>::new().get(character);
+    character == ' ' || !hidden.contains(category)
 }
 
 /// Parses a double-quoted or backquoted string at the start of `text`. Returns its value and the remaining
