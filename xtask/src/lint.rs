@@ -42,13 +42,8 @@ pub(crate) fn run() -> Result<()> {
         "Go files are not formatted; run gofmt -w on:\n{unformatted}"
     );
     // Run `go vet` with the same options as the build, to reuse its cache.
-    for module in ["crates/e2e/clients/go", "examples/go"] {
-        run_verbose(
-            Command::new(&go)
-                .current_dir(root().join(module))
-                .envs([("GOTOOLCHAIN", "local"), ("CGO_ENABLED", "0")])
-                .args(["vet", "-trimpath", "./..."]),
-        )?;
+    for module in ["go", peers::GO_EXAMPLES] {
+        run_verbose(peers::go_command(module, "vet")?.arg("./..."))?;
     }
     Ok(())
 }

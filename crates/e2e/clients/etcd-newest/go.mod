@@ -1,9 +1,7 @@
 module kvorum/e2e/etcd-newest
 
-go 1.27.0
-
-// The official binaries that are built from here must behave like the released ones.
-godebug default=go1.26
+// This is the Go of etcd's releases. See `ETCD_TOOLCHAIN` in xtask.
+go 1.26.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3
