@@ -42,7 +42,7 @@ const EXTENSIONS: [&str; 18] = [
     "--chain",
     "--for-create",
     "--from",
-    "--identity",
+    "-i, --identity",
     "--if-lock",
     "--kind",
     "-n, --namespace",

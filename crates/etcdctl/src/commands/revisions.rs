@@ -100,7 +100,7 @@ The output formats are simple and json.",
         FlagSpec::list(
             "except",
             "",
-            "with -n or --crd, leave out these keys or prefixes/",
+            "with -n or --crd, leave out keys or prefixes/",
         )
         .placeholder(" keys"),
         FROM,

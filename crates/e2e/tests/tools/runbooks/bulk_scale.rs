@@ -70,7 +70,7 @@ fn export_holds_few_of_the_large_values_that_follow_small_ones() {
 
 #[test]
 fn export_that_a_compaction_ends_names_a_remedy_that_works() {
-    let (server, input) = (start_kvorum(&[NO_FSYNC]), input_file(20, 70_000));
+    let (server, input) = (start_kvorum(&[NO_FSYNC]), input_file(100, 70_000));
     let folder = tempfile::tempdir().expect("a folder");
     let tool = |words: &str| etcdctl(&server.endpoint(), words);
     succeed(tool("import").arg(input.path()));
@@ -79,15 +79,16 @@ fn export_that_a_compaction_ends_names_a_remedy_that_works() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // The first page does not fit into the pipe, so the second is not requested yet.
+    // The first page does not fit into the pipe, and the export reads only one ahead. So the third is not requested yet.
     export
         .stdout
         .as_mut()
         .unwrap()
         .read_exact(&mut [0])
         .unwrap();
-    succeed(&mut tool("put other v"));
-    succeed(&mut tool("compact 4"));
+    let put: serde_json::Value =
+        serde_json::from_str(&succeed(&mut tool("put other v -w json"))).unwrap();
+    succeed(&mut tool(&format!("compact {}", put["header"]["revision"])));
     let ended = export.wait_with_output().unwrap();
     let advice = String::from_utf8_lossy(&ended.stderr);
     assert!(
