@@ -43,4 +43,13 @@ jobs:
         with:
           # The full tier builds the previous release from the history.
           fetch-depth: 0
+      # Debian 12's own versions are too old.
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
+      - uses: actions/setup-python@v6
       - run: ./run test ${{ github.event_name == 'schedule' && '--full' || '' }}
