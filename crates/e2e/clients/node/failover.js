@@ -15,6 +15,8 @@ const OPTIONS = {
     certChain: readFileSync('client.pem'),
     privateKey: readFileSync('client.key'),
   },
+  // gRPC would send the member's IP address as the server name, which Node refuses to do.
+  grpcOptions: { 'grpc.ssl_target_name_override': 'localhost' },
   auth: { username: 'app', password: 'secret' },
 };
 const client = new Etcd3(OPTIONS);

@@ -59,7 +59,7 @@ fn client_libraries_survive_token_invalidation_and_failover() {
     let folder = cluster.folder().to_owned();
     let ca = TestCa::new(&folder, "ca");
     for name in ["server", "client", "root"] {
-        ca.issue_certificate(name, name, &["127.0.0.1"]);
+        ca.issue_certificate(name, name, &["127.0.0.1", "localhost"]);
     }
     cluster.enable_client_tls(split_command_line(&folder, ROOT));
     let flags = split_command_line(
