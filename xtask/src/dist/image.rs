@@ -88,11 +88,17 @@ fn minimal_file_system(release: &Release, debian: &Path) -> Result<Vec<Entry>> {
             ["libc6", "libgcc-s1"].map(|package| copyright_notice(Path::new("/"), package)),
         );
     }
-    entries.extend(
-        libraries
-            .iter()
-            .map(|path| Entry::file(path.trim_start_matches('/'), path, 0o755)),
-    );
+    // Without its cache, the loader searches only the system's folders, and a newer compiler's library may be elsewhere.
+    let libc = libraries.iter().find(|it| it.ends_with("/libc.so.6"));
+    for path in &libraries {
+        let target = match (libc, path.rsplit_once('/')) {
+            (Some(libc), Some((_, name))) if name.starts_with("lib") => {
+                libc.replace("libc.so.6", name)
+            }
+            _ => path.clone(),
+        };
+        entries.push(Entry::file(target.trim_start_matches('/'), path, 0o755));
+    }
     Ok(entries)
 }
 
