@@ -9,14 +9,13 @@ const { Etcd3 } = require('etcd3');
 const LOCK = '/locks/node';
 
 const OPTIONS = {
-  hosts: process.argv.slice(2),
+  // gRPC would send an IP address as the server name of TLS, which Node refuses to do.
+  hosts: process.argv.slice(2).map((host) => host.replace('127.0.0.1', 'localhost')),
   credentials: {
     rootCertificate: readFileSync('ca.pem'),
     certChain: readFileSync('client.pem'),
     privateKey: readFileSync('client.key'),
   },
-  // gRPC would send the member's IP address as the server name, which Node refuses to do.
-  grpcOptions: { 'grpc.ssl_target_name_override': 'localhost' },
   auth: { username: 'app', password: 'secret' },
 };
 const client = new Etcd3(OPTIONS);
