@@ -64,8 +64,7 @@ impl RevisionBounds {
     };
 
     /// What two members know together.
-    #[must_use]
-    pub fn narrow(self, other: Self) -> Self {
+    fn narrow(self, other: Self) -> Self {
         Self {
             min: self.min.max(other.min),
             max: self.max.min(other.max),
@@ -75,6 +74,46 @@ impl RevisionBounds {
     /// The revision that has no change from that time on, and all that are [`LATENESS_SECONDS_MAX`] older.
     pub fn revision(self) -> Option<i64> {
         (self.min >= self.max).then_some(self.min)
+    }
+}
+
+/// What one member says about a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Testimony {
+    /// Its bounds for that time.
+    pub bounds: RevisionBounds,
+    /// The `max` of its bounds for [`Self::LATER_SECONDS`] later: no later revision existed a second after the time.
+    pub later_max: i64,
+}
+
+/// One member dates a revision before a time, and another well after it. So a clock was wrong, and no member can tell which.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Contradiction {
+    /// By each of the two clocks, this revision has no change from that time on.
+    pub earlier: i64,
+    /// By each of them, this revision has all changes that are [`LATENESS_SECONDS_MAX`] older than the time.
+    pub later: i64,
+}
+
+impl Testimony {
+    /// The second that this leaves keeps clocks that differ by less from contradicting each other.
+    pub const LATER_SECONDS: i64 = LATENESS_SECONDS_MAX + 1;
+
+    /// What members know together.
+    ///
+    /// # Errors
+    /// They contradict each other.
+    pub fn combine(all: &[Self]) -> Result<RevisionBounds, Contradiction> {
+        let bounds = all.iter().map(|it| it.bounds);
+        let bounds = bounds.fold(RevisionBounds::UNKNOWN, RevisionBounds::narrow);
+        let deniers = all.iter().filter(|it| it.later_max < bounds.min);
+        match deniers.map(|it| it.bounds.min).min() {
+            None => Ok(bounds),
+            Some(earlier) => Err(Contradiction {
+                earlier,
+                later: bounds.min,
+            }),
+        }
     }
 }
 

@@ -1,4 +1,6 @@
-use super::{Duration, LogIndex, Moment, RevisionBounds, RevisionTimes, SPANS_MAX};
+use super::{
+    Contradiction, Duration, LogIndex, Moment, RevisionBounds, RevisionTimes, SPANS_MAX, Testimony,
+};
 
 /// A member whose log indexes equal its revisions.
 struct Member(RevisionTimes);
@@ -55,6 +57,29 @@ fn paused_member_does_not_vouch_for_its_pause() {
     assert_eq!([8, 9].map(|it| member.0.time_of(it)), [None, Some(20)]);
     let other = RevisionBounds { min: 8, max: 99 };
     assert_eq!(member.0.revision_at(15).narrow(other).revision(), Some(8));
+}
+
+/// A clock that was slow and was then slewed has made no step, and is right by the time that a tool compares it.
+#[test]
+fn members_whose_clocks_differed_contradict_each_other() {
+    // Revision 2 is written at second 20, and revision 3 at second 26.
+    let testimony = |slow: u64, second: i64| {
+        let mut member = Member::start(10 - slow, 1);
+        member.at(20 - slow).probe(1).apply(2);
+        member.at(26 - slow).probe(2).apply(3).at(60).probe(3);
+        Testimony {
+            bounds: member.0.revision_at(second),
+            later_max: member.0.revision_at(second + Testimony::LATER_SECONDS).max,
+        }
+    };
+    let combine = |slow, second| {
+        let all = [0, 0, slow].map(|it| testimony(it, second));
+        Testimony::combine(&all).map(RevisionBounds::revision)
+    };
+    let (earlier, later) = (2, 3);
+    assert_eq!(combine(8, 23), Err(Contradiction { earlier, later }));
+    assert_eq!(combine(8, 40), Ok(Some(3)));
+    assert!((10..40).all(|second| combine(1, second).is_ok()));
 }
 
 #[test]

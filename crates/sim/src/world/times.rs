@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use kvorum_member::times::{RevisionBounds, RevisionTimes};
+use kvorum_member::times::{RevisionBounds, RevisionTimes, Testimony};
 use kvorum_proto::ids::Moment;
 
 use super::Simulation;
@@ -28,12 +28,22 @@ impl Simulation {
             return;
         }
         let second = (wall_clock(self.now).as_secs() - self.tasks_run % AGE_SECONDS_MAX) as i64;
-        let bounds_at = |node| Some(self.times_of(node)?.revision_at(second));
-        let Some(own) = bounds_at(node_index) else {
+        let testimony_of = |node| {
+            let times = self.times_of(node)?;
+            Some(Testimony {
+                bounds: times.revision_at(second),
+                later_max: times.revision_at(second + Testimony::LATER_SECONDS).max,
+            })
+        };
+        let Some(Testimony { bounds: own, .. }) = testimony_of(node_index) else {
             return;
         };
-        let all = (0..self.nodes.len()).filter_map(bounds_at);
-        let all = all.fold(RevisionBounds::UNKNOWN, RevisionBounds::narrow);
+        let all = Vec::from_iter((0..self.nodes.len()).filter_map(testimony_of));
+        let Ok(all) = Testimony::combine(&all) else {
+            let details =
+                format!("members with right clocks contradict each other about {second}: {all:?}");
+            return self.report_violation(TRUE_TIME, details);
+        };
         self.count_event(match (own.revision(), all.revision()) {
             (Some(_), _) => "times known",
             (None, Some(_)) => "times known only to other members",

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chrono::{DateTime, FixedOffset, Utc};
 use kvorum_cli::{CommandError, print_stderr};
 use kvorum_client::{Client, Code, Error};
-use kvorum_member::times::RevisionBounds;
+use kvorum_member::times::{Contradiction, RevisionBounds, Testimony};
 use kvorum_proto::kvorumpb::{RevisionAtRequest, RevisionAtResponse};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -17,7 +17,7 @@ use crate::settings::GlobalSettings;
 /// A member whose clock differs more from this machine's would take the time for another one.
 const CLOCK_DIFFERENCE_MS_MAX: i64 = 2_000;
 
-/// Once the revision is known, another member gets this long to give a more exact one.
+/// Once two members agree on the revision, another gets this long to give a more exact one, or to contradict them.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
 
 const LATE: &str = "A member knows recent times only, and none from before its start, from while it\n\
@@ -37,8 +37,14 @@ pub(crate) async fn revision_at(
 ) -> Result<i64, CommandError> {
     let Dating { bounds, causes } = ask_all_members(settings, time).await?;
     bounds.revision().ok_or_else(|| {
+        let RevisionBounds { min, max } = bounds;
+        let nearest = match max == RevisionBounds::UNKNOWN.max {
+            true => String::new(),
+            false => format!(", and revision {max} lacks no earlier one"),
+        };
         CommandError::error(format!(
             "no member knows which revision was current at that time\n{}\n\
+             Revision {min} has no later write{nearest}.\n\
              Name a backup in --from, or find the revision with `history`.",
             causes.join("\n")
         ))
@@ -53,14 +59,17 @@ pub(super) async fn ask_all_members(
     let is_only_one = targets.len() == 1;
     let ask = |target| ask_member(target, id, time.timestamp());
     let mut calls = JoinSet::from_iter(targets.into_iter().map(ask));
-    let (mut bounds, mut causes) = (RevisionBounds::UNKNOWN, Vec::new());
+    let (mut bounds, mut testimonies, mut causes) =
+        (RevisionBounds::UNKNOWN, Vec::new(), Vec::new());
     loop {
-        let next = match bounds.revision() {
+        // The first member to answer may be the one whose clock was wrong.
+        let next = match bounds.revision().filter(|_| testimonies.len() > 1) {
             Some(_) => (timeout(STRAGGLER_WAIT, calls.join_next()).await).unwrap_or_default(),
             None => calls.join_next().await,
         };
         let Some(Ok(answer)) = next else { break };
-        bounds = bounds.narrow(*answer.as_ref().unwrap_or(&RevisionBounds::UNKNOWN));
+        testimonies.extend(answer.as_ref().ok());
+        bounds = Testimony::combine(&testimonies).map_err(refuse_contradiction)?;
         causes.push(answer.err().unwrap_or_else(|| LATE.to_owned()));
     }
     causes.sort();
@@ -73,11 +82,15 @@ pub(super) async fn ask_all_members(
     Ok(Dating { bounds, causes })
 }
 
-async fn ask_member(
-    target: Target,
-    cluster: Option<u64>,
-    time: i64,
-) -> Result<RevisionBounds, String> {
+fn refuse_contradiction(Contradiction { earlier, later }: Contradiction) -> CommandError {
+    CommandError::error(format!(
+        "the members contradict each other about that time, so a clock was wrong then\n\
+         Revision {earlier} has no later write, and revision {later} lacks no earlier one.\n\
+         Name one of these, or find the revision with `history`."
+    ))
+}
+
+async fn ask_member(target: Target, cluster: Option<u64>, time: i64) -> Result<Testimony, String> {
     let name = target.endpoint.escape_debug().to_string();
     let explain = |error: Error| match error.status().map(|it| it.code) {
         _ if is_unimplemented(&error) => format!("{name} runs a server that vouches for no times."),
@@ -99,9 +112,13 @@ async fn ask_member(
             "The clock of {name} differs from this machine's by {seconds} s."
         ));
     }
-    Ok(RevisionBounds {
-        min: answer.revision_min,
-        max: answer.revision_max,
+    let later = call_and_compare_clocks(&client, time + Testimony::LATER_SECONDS).await;
+    Ok(Testimony {
+        bounds: RevisionBounds {
+            min: answer.revision_min,
+            max: answer.revision_max,
+        },
+        later_max: later.map_err(explain)?.0.revision_max,
     })
 }
 
