@@ -1,6 +1,7 @@
 //! Turns failed requests into errors that name the likely cause, and repeat no secret.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 
 use kvorum_proto::comment::read_variable;
 
@@ -15,9 +16,17 @@ const SECRET_VARIABLES: [&str; 4] = [
 /// Shorter values are not secret, and occur in any text.
 const SECRET_BYTES_MIN: usize = 8;
 
+/// The beginnings of errors that we hand to the S3 client, which returns only their text.
+pub(crate) const OTHER_REGION: &str = "the bucket is in the region";
+pub(crate) const NO_CREDENTIALS: &str = "there is no other source of credentials";
+
 /// What the errors of S3 and its client contain, and what that means.
 #[rustfmt::skip]
-const SIGNS: [(&str, FailureCause, &str); 12] = [
+const SIGNS: [(&str, FailureCause, &str); 16] = [
+    (OTHER_REGION, FailureCause::Region, "AWS_REGION is wrong"),
+    ("AuthorizationHeaderMalformed", FailureCause::Region, "AWS_REGION is probably not the bucket's region"),
+    ("redirect without LOCATION", FailureCause::Region, "AWS_REGION is probably not the bucket's region"),
+    (NO_CREDENTIALS, FailureCause::Credentials, "AWS_ACCESS_KEY_ID is not set"),
     ("SignatureDoesNotMatch", FailureCause::Credentials, "AWS_SECRET_ACCESS_KEY is wrong"),
     ("InvalidAccessKeyId", FailureCause::Credentials, "AWS_ACCESS_KEY_ID is unknown to the server"),
     ("InvalidToken", FailureCause::Credentials, "AWS_SESSION_TOKEN is wrong"),
@@ -43,6 +52,8 @@ pub enum FailureCause {
     Clock,
     /// The bucket does not exist.
     NoBucket,
+    /// The bucket is in another region.
+    Region,
     /// The folder is missing, not mounted, or no folder.
     Folder,
     /// There is no space.
@@ -69,6 +80,7 @@ impl FailureCause {
             Self::Permission => "permission",
             Self::Clock => "clock",
             Self::NoBucket => "no-bucket",
+            Self::Region => "region",
             Self::Folder => "folder",
             Self::NoSpace => "no-space",
             Self::Certificate => "certificate",
@@ -96,7 +108,21 @@ impl FailureCause {
 struct Failure(FailureCause, String);
 
 pub(crate) fn describe_file_error(path: &std::path::Path, error: &io::Error) -> io::Error {
-    FailureCause::of_file_error(error).error(format!("{}: {error}", path.display()))
+    let text = format!("{}: {error}{}", path.display(), describe_owner(path, error));
+    FailureCause::of_file_error(error).error(text)
+}
+
+/// Names the user who may use a path that was denied. On NFS, root usually has no more rights than any other user.
+fn describe_owner(path: &std::path::Path, error: &io::Error) -> String {
+    let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+    let found = path.ancestors().find_map(|it| it.metadata().ok());
+    match found.map(|it| it.uid()) {
+        Some(owner) if is_denied && owner != rustix::process::geteuid().as_raw() => format!(
+            ", because it belongs to the user ID {owner}; use that ID, as with `sudo -u '#{owner}'`, or let that \
+             user open it to this one"
+        ),
+        _ => String::new(),
+    }
 }
 
 /// Puts the likely cause first, and appends the causes that the client leaves out, such as a refused connection.

@@ -3,41 +3,10 @@
 //! S3 allows any key, such as `a//b` or `a/../b`. The client refuses a whole page of a listing for one of them, and has
 //! no option against that. None of them is ours, so they are removed from the response before the client reads it.
 
-use async_trait::async_trait;
-use object_store::ClientOptions;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
-};
 use object_store::path::Path;
 
-/// Wraps a connector, and the clients that it makes.
-#[derive(Debug)]
-pub(super) struct WithoutForeignKeys<T>(pub(super) T);
-
-impl<T: HttpConnector> HttpConnector for WithoutForeignKeys<T> {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let client = self.0.connect(options)?;
-        Ok(HttpClient::new(WithoutForeignKeys(client)))
-    }
-}
-
-#[async_trait]
-impl HttpService for WithoutForeignKeys<HttpClient> {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let query = request.uri().query().unwrap_or_default();
-        let is_listing = query.split('&').any(|it| it == "list-type=2");
-        let response = self.0.execute(request).await?;
-        if !is_listing {
-            return Ok(response);
-        }
-        let (head, body) = response.into_parts();
-        let page = filter_page(&String::from_utf8_lossy(&body.bytes().await?));
-        Ok(HttpResponse::from_parts(head, page.into()))
-    }
-}
-
 /// No XML parser is used, because a key with a control character makes the page invalid XML.
-fn filter_page(page: &str) -> String {
+pub(super) fn filter_page(page: &str) -> String {
     let page = filter_entries(page, ["<Contents>", "<Key>", "</Key>", "</Contents>"]);
     let tags = [
         "<CommonPrefixes>",

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::stream::try_unfold;
-use http::header::{CONTENT_RANGE, HOST, LOCATION, USER_AGENT};
+use http::header::{AUTHORIZATION, CONTENT_RANGE, HOST, LOCATION, USER_AGENT};
 use http::{HeaderValue, Response, StatusCode};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Incoming;
@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout};
 use url::{Position, Url};
 
 use super::connections::{ConnectionPool, connection_error, request_error};
+use crate::failure::OTHER_REGION;
 
 /// An older connection is not used again, because a firewall may have forgotten it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -130,6 +131,10 @@ impl DialingClient {
         let mut url = Url::parse(&request.uri().to_string()).map_err(invalid)?;
         for _ in 0..=REDIRECTS_MAX {
             let response = self.send(&url, request.clone()).await?;
+            if let Some(region) = find_other_region(&request, &response) {
+                let text = format!("{OTHER_REGION} {region}; set AWS_REGION={region}");
+                return Err(invalid(text));
+            }
             let follows = response.status().is_redirection() && request.method().is_safe();
             let location = response.headers().get(LOCATION).filter(|_| follows);
             let Some(next) = location.and_then(|it| url.join(it.to_str().ok()?).ok()) else {
@@ -165,6 +170,20 @@ impl DialingClient {
         headers.insert(USER_AGENT, self.user_agent.clone());
         self.pool.send(url, request).await
     }
+}
+
+/// The bucket's region, if the request was turned away and was signed for another one.
+fn find_other_region<'a, T>(request: &HttpRequest, response: &'a Response<T>) -> Option<&'a str> {
+    let status = response.status();
+    let region = response
+        .headers()
+        .get("x-amz-bucket-region")?
+        .to_str()
+        .ok()?;
+    let signature = request.headers().get(AUTHORIZATION)?.to_str().ok()?;
+    let is_turned_away = status.is_redirection() || status == StatusCode::BAD_REQUEST;
+    let is_other = !region.is_empty() && !signature.contains(&format!("/{region}/"));
+    (is_turned_away && is_other).then_some(region)
 }
 
 fn invalid(cause: impl Into<Box<dyn Error + Send + Sync>>) -> HttpError {

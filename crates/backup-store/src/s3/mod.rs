@@ -1,9 +1,11 @@
 //! A client for S3 that does without the features that a server lacks.
 
 mod connections;
+mod credentials;
 mod deletion;
 mod foreign_keys;
 mod http;
+mod pages;
 mod settings;
 
 use std::io;
