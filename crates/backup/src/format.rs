@@ -11,6 +11,7 @@ use kvorum_proto::raftpb::Entry;
 use prost::Message as _;
 
 use crate::name::{Object, ObjectName, Position, WallTime};
+use crate::redaction::redact;
 use crate::stamps::Stamp;
 
 /// The format that this release writes. It also reads all older ones.
@@ -163,7 +164,7 @@ pub(crate) fn position_after(applied: &AppliedEntry, time: WallTime) -> Position
     }
 }
 
-/// Appends one record of a log object.
+/// Appends one record of a log object, without the secret of a login.
 pub fn encode_record(applied: &AppliedEntry, stamp: Stamp, output: &mut Vec<u8>) {
     output.put_u64_le(stamp.time.0);
     output.put_u64_le(stamp.time.0.saturating_sub(stamp.earliest.0));
@@ -172,6 +173,9 @@ pub fn encode_record(applied: &AppliedEntry, stamp: Stamp, output: &mut Vec<u8>)
     output.put_u32_le(applied.checksums.state);
     output.put_u32_le(applied.entry.encoded_len() as u32);
     applied.entry.encode_raw(output);
+    // An entry ends with its data.
+    let data_start = output.len() - applied.entry.data().len();
+    redact(&mut output[data_start..]);
 }
 
 pub(crate) fn decode_records(mut bytes: Bytes, version: u32) -> Option<Vec<Record>> {

@@ -18,6 +18,7 @@ mod marker;
 mod name;
 mod plan;
 mod queue;
+mod redaction;
 mod restore;
 mod retention;
 mod selection;
