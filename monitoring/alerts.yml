@@ -184,6 +184,20 @@ groups:
           severity: critical
         annotations:
           summary: "The backup of {{ $labels.instance }} is over 5 minutes behind."
+      - alert: KvorumBackupDamaged
+        expr: max without (request, cause) (kvorum_backup_failing_seconds{cause="missing"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The backup of {{ $labels.instance }} has lost or damaged objects, and no new base yet."
+      - alert: KvorumEmptyBesideBackup
+        expr: kvorum_backup_earlier_cluster == 1
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "The cluster of {{ $labels.instance }} was founded empty, but its backup has earlier data."
       - alert: KvorumBackupBaseOld
         expr: kvorum_backup_base_age_seconds > 2 * 86400
         for: 15m

@@ -59,3 +59,18 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: m1 }
             exp_annotations: { summary: Backup requests of m1 have been failing for 30 minutes. }
+      - alertname: KvorumBackupDamaged
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: m1 }
+            exp_annotations: { summary: "The backup of m1 has lost or damaged objects, and no new base yet." }
+  - interval: 1m
+    input_series:
+      - { series: 'kvorum_backup_earlier_cluster{instance="healthy"}', values: 0+0x5 }
+      - { series: 'kvorum_backup_earlier_cluster{instance="m1"}', values: 1+0x5 }
+    alert_rule_test:
+      - alertname: KvorumEmptyBesideBackup
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: m1 }
+            exp_annotations: { summary: "The cluster of m1 was founded empty, but its backup has earlier data." }

@@ -12,8 +12,8 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use tokio::sync::mpsc;
 
-use crate::failure::describe_error;
-use crate::folder::Folder;
+use crate::failure::{FailureCause, describe_error, describe_file_error};
+use crate::folder::{Folder, FolderAccess};
 use crate::location::Location;
 use crate::s3::S3;
 use crate::uploads::Uploads;
@@ -86,6 +86,14 @@ impl Bucket {
         }
     }
 
+    /// What the last [survey](Self::survey) has found out about the members with other user IDs.
+    pub fn folder_access(&self) -> FolderAccess {
+        match &self.kind {
+            BucketKind::S3(_) => FolderAccess::default(),
+            BucketKind::Folder(folder) => folder.access(),
+        }
+    }
+
     /// The settings that are probably a mistake.
     pub fn warnings(&self) -> &[String] {
         match &self.kind {
@@ -94,12 +102,11 @@ impl Bucket {
         }
     }
 
-    /// Stores a log object.
+    /// Stores a log object, which the [`uploads`](Self::uploads) must know.
     ///
     /// # Errors
     /// The request failed or timed out. The object may be stored all the same.
     pub async fn put(&self, name: ObjectName, stored: Bytes) -> io::Result<()> {
-        self.uploads.note(name, stored.len() as u64);
         self.put_small(name.chain, &name.to_string(), stored).await
     }
 
@@ -139,10 +146,13 @@ impl Bucket {
         name: ObjectName,
         parts: impl Stream<Item = io::Result<Bytes>>,
     ) -> io::Result<()> {
-        let mut bytes = 0;
-        let parts = parts.inspect_ok(|part| bytes += part.len() as u64);
+        let (mut bytes, mut checksum) = (0, 0);
+        let parts = parts.inspect_ok(|part| {
+            bytes += part.len() as u64;
+            checksum = crc32c::crc32c_append(checksum, part);
+        });
         self.put_base(name, parts).await?;
-        self.uploads.note(name, bytes);
+        self.uploads.note(name, bytes, checksum);
         Ok(())
     }
 
@@ -164,6 +174,18 @@ impl Bucket {
                 let parts = stream::iter([Ok(first), Ok(second)]).chain(parts);
                 learn_from(s3, put_in_parts(s3, &path, parts)).await
             }
+        }
+    }
+
+    /// In a folder, a denial names the owner of the file.
+    pub(crate) fn describe_read_error(&self, path: &Path, error: object_store::Error) -> io::Error {
+        let error = describe_error(error);
+        match (&self.kind, FailureCause::of(&error)) {
+            (BucketKind::Folder(_), FailureCause::Permission) => {
+                let file = std::path::PathBuf::from(format!("/{path}"));
+                describe_file_error(&file, &io::ErrorKind::PermissionDenied.into())
+            }
+            _ => error,
         }
     }
 

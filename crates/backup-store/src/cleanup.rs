@@ -2,7 +2,7 @@
 
 use std::io;
 
-use kvorum_backup::{ChainId, Cleanup, Marker, Object};
+use kvorum_backup::{ChainId, Cleanup, Marker, Object, Obstacle, Position};
 use kvorum_proto::ids::LogIndex;
 
 use crate::bucket::{Bucket, BucketKind, run_blocking};
@@ -18,8 +18,14 @@ impl Bucket {
     /// # Errors
     /// A request failed.
     pub async fn clean_up(&self, cleanup: Cleanup) -> io::Result<()> {
+        let (Cleanup::Keep(chain) | Cleanup::Outlive(chain, _) | Cleanup::Delete { chain, .. }) =
+            cleanup;
+        if self.is_other_users_chain(chain).await? {
+            return Ok(());
+        }
         match cleanup {
             Cleanup::Keep(chain) => self.put_marker(chain, Marker::Keep).await,
+            Cleanup::Outlive(chain, by) => self.put_marker(chain, Marker::Outlived(by)).await,
             Cleanup::Delete {
                 chain,
                 bases,
@@ -27,15 +33,11 @@ impl Bucket {
                 markers,
                 is_whole,
             } => {
-                if let Some(newest) = bases.last().filter(|_| !is_whole) {
-                    let intact = self.list_bases(chain, Show::Intact).await?.bases;
-                    // The base that replaces them is damaged. They expire together with it.
-                    if !intact
-                        .iter()
-                        .any(|it| it > newest && it.index == log_before)
-                    {
-                        return Ok(());
-                    }
+                // If the base that replaces them is damaged, they expire together with it.
+                if let Some(newest) = bases.last().filter(|_| !is_whole)
+                    && !self.has_sound_base(chain, *newest, log_before).await?
+                {
+                    return Ok(());
                 }
                 for base in bases {
                     self.delete(chain, vec![chain.name(Object::Base(base)).to_string()])
@@ -50,6 +52,26 @@ impl Bucket {
                 Ok(())
             }
         }
+    }
+
+    /// Whether a base at `index` can take the place of those up to `newest`. Without its checksum, or the permission to read
+    /// it, its size and its ends have to do.
+    async fn has_sound_base(
+        &self,
+        chain: ChainId,
+        newest: Position,
+        index: LogIndex,
+    ) -> io::Result<bool> {
+        let bases = self.list_bases(chain, Show::Intact).await?.bases;
+        for base in bases.iter().filter(|it| **it > newest && it.index == index) {
+            let reading = self
+                .read_back(chain, &[Object::Base(*base)], || false)
+                .await?;
+            if reading.obstacle != Some(Obstacle::Damaged) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn delete_log(&self, chain: ChainId, before: LogIndex) -> io::Result<()> {

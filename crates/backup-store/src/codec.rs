@@ -73,6 +73,11 @@ pub(crate) fn are_valid_ends(head: [u8; 4], tail: [u8; 32]) -> bool {
     [AGE_MAGIC, ZSTD_MAGIC].contains(&head) && tail != [0; 32]
 }
 
+/// Whether an object that begins with these bytes is encrypted.
+pub(crate) fn is_encrypted(head: &[u8]) -> bool {
+    head.starts_with(&AGE_MAGIC)
+}
+
 /// Returns the content of an object.
 pub(crate) fn decode<'a>(
     mut stored: impl Read + 'a,
@@ -83,7 +88,7 @@ pub(crate) fn decode<'a>(
         .by_ref()
         .take(AGE_MAGIC.len() as u64)
         .read_to_end(&mut magic)?;
-    let is_encrypted = magic == AGE_MAGIC;
+    let is_encrypted = is_encrypted(&magic);
     let stored = io::Cursor::new(magic).chain(stored);
     if !is_encrypted {
         return Ok(Box::new(zstd::Decoder::new(stored)?));

@@ -6,23 +6,32 @@
 mod directory;
 mod identity;
 pub(crate) mod mounts;
+mod sharing;
 
+use std::fs::File;
+use std::num::NonZero;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{io, iter, mem};
 
 use bytes::Bytes;
 use kvorum_backup::{Chain, ChainId, Object, ObjectName};
 use kvorum_threads::Mutex;
-use rustix::fs::{Access, OFlags, access};
+use rustix::fs::{Access, Advice, OFlags, access, fadvise};
 use rustix::io::Errno;
 
 use crate::codec::are_valid_ends;
+use crate::digest::Digest;
 use crate::failure::{FailureCause, describe_file_error};
 use crate::uploads::Uploads;
 use directory::{Directory, Privacy};
 use identity::KnownDirectory;
+pub use sharing::FolderAccess;
+use sharing::Writers;
+
+const READ_BUFFER_BYTES: u64 = 256 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Folder {
@@ -30,6 +39,9 @@ pub(crate) struct Folder {
     /// Locked from the opening of the folder until the request is judged, so that both concern the same directory.
     known: Mutex<KnownDirectory>,
     uploads: Arc<Uploads>,
+    is_open_to_everyone: AtomicBool,
+    /// The chains that the last survey has found unreadable, until a check can read them.
+    unreadable_chains: Mutex<Vec<ChainId>>,
 }
 
 impl Folder {
@@ -39,6 +51,8 @@ impl Folder {
             root,
             known,
             uploads,
+            is_open_to_everyone: AtomicBool::default(),
+            unreadable_chains: Mutex::default(),
         }
     }
 
@@ -117,6 +131,12 @@ impl Folder {
             return Ok(found);
         };
         drop(known);
+        // The other members open their chains at their own surveys, and the next one of this member may be an hour away.
+        let mut opened = self.unreadable_chains.lock().clone();
+        opened.retain(|chain| !sharing::is_unreadable(&directory, *chain));
+        self.unreadable_chains
+            .lock()
+            .retain(|it| !opened.contains(it));
         let bases = id.base_folder();
         let listed = directory.list(&bases, |name| {
             found.add_path(id, &format!("{bases}/{name}"));
@@ -165,6 +185,58 @@ impl Folder {
         Ok(self.uploads.accepts(name, bytes) && are_valid_ends(head, tail))
     }
 
+    /// Adds the next range of an object to `digest`. Returns `None` if the object is gone, or the disk cannot read it.
+    pub(crate) fn read_range(
+        &self,
+        name: ObjectName,
+        digest: Digest,
+    ) -> io::Result<Option<Digest>> {
+        let Some(directory) = self.open_if_present(&mut self.known.lock())? else {
+            return Ok(None);
+        };
+        let path = name.to_string();
+        let file = directory.open_with(Path::new(&path), OFlags::NONBLOCK);
+        match file.and_then(|it| read_from_disk(&it, digest)) {
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => Ok(None),
+            read => allow_absent(&directory, &path, read),
+        }
+    }
+
+    /// Opens this user's `chains` to the folder's other writers, and notes those that this user cannot read.
+    pub(crate) fn share_chains(&self, chains: &[ChainId]) -> io::Result<()> {
+        let mut known = self.known.lock();
+        let Some(directory) = self.open_if_present(&mut known)? else {
+            return Ok(());
+        };
+        let owned = Vec::from_iter(chains.iter().copied().filter(|it| known.owns(*it)));
+        drop(known);
+        for chain in owned {
+            // Both fail for another user's directory, which that user's survey opens.
+            let _ = directory.pass_on_mode(Path::new(&ChainId::cluster_folder(chain.cluster)));
+            let _ = sharing::open_chain(&directory, chain);
+        }
+        let writers = directory
+            .writers()
+            .map_err(|it| directory.describe("", &it))?;
+        (self.is_open_to_everyone).store(writers == Writers::Everyone, Ordering::Relaxed);
+        let mut unreadable = chains.to_vec();
+        unreadable.retain(|chain| sharing::is_unreadable(&directory, *chain));
+        *self.unreadable_chains.lock() = unreadable;
+        Ok(())
+    }
+
+    pub(crate) fn access(&self) -> FolderAccess {
+        FolderAccess {
+            is_open_to_everyone: self.is_open_to_everyone.load(Ordering::Relaxed),
+            unreadable_chains: self.unreadable_chains.lock().len(),
+        }
+    }
+
+    pub(crate) fn is_other_users_chain(&self, chain: ChainId) -> io::Result<bool> {
+        let directory = self.open_if_present(&mut self.known.lock())?;
+        Ok(directory.is_some_and(|it| it.denies_writing(&chain.folder())))
+    }
+
     /// Deletes objects of a chain. Accepts that another member was faster.
     pub(crate) fn delete(&self, chain: ChainId, names: &[String]) -> io::Result<()> {
         let directory = self.open_to_delete(chain)?;
@@ -190,7 +262,7 @@ impl Folder {
         name: String,
         parts: impl Iterator<Item = io::Result<Bytes>>,
     ) -> io::Result<()> {
-        directory.write(&name, Privacy::Default, parts)?;
+        directory.write(&name, Privacy::Chain, parts)?;
         let stored = directory.stat(&name).ok();
         self.known.lock().newest_object = stored.map(|file| (name, file));
         Ok(())
@@ -216,7 +288,7 @@ impl Folder {
         } else if may_create {
             let cluster = ChainId::cluster_folder(chain.cluster);
             (directory.create_directory(Path::new(&cluster), Privacy::Inherited))
-                .and_then(|_| directory.create_directory(Path::new(&folder), Privacy::Private))
+                .and_then(|_| directory.create_directory(Path::new(&folder), Privacy::Chain))
         } else {
             directory.stat(&folder).map(|_| false)
         };
@@ -260,6 +332,27 @@ impl Folder {
         known.recognize(&self.root, &directory).map_err(failed)?;
         Ok(directory)
     }
+}
+
+/// The page cache would answer in place of the disk, and would count against the member's memory afterwards.
+fn read_from_disk(file: &File, mut digest: Digest) -> io::Result<Digest> {
+    let range = digest.next_range();
+    let length = NonZero::new(range.end - range.start);
+    // It is only advice, which not every file system takes.
+    let drop_cache = || _ = fadvise(file, range.start, length, Advice::DontNeed);
+    drop_cache();
+    digest.size = file.metadata()?.len();
+    let end = range.end.min(digest.size);
+    let mut buffer = vec![0; READ_BUFFER_BYTES.min(end.saturating_sub(range.start)) as usize];
+    while digest.bytes < end {
+        let wanted = buffer.len().min((end - digest.bytes) as usize);
+        match file.read_at(&mut buffer[..wanted], digest.bytes)? {
+            0 => break,
+            count => digest.append(&buffer[..count]),
+        }
+    }
+    drop_cache();
+    Ok(digest)
 }
 
 /// A killed member leaves its upload behind.

@@ -1,5 +1,6 @@
 //! Lists chains. A week has over a million objects per chain, so a member lists only what it needs.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
@@ -8,7 +9,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvorum_backup::{
     Catalog, Chain, ChainId, LogRange, Object, ObjectName, Survey, split_branches,
 };
-use kvorum_proto::ids::LogIndex;
+use kvorum_proto::ids::{ClusterId, LogIndex, MemberId};
 use kvorum_proto::progress::Progress;
 
 use crate::bucket::{Bucket, BucketKind, run_blocking};
@@ -45,7 +46,51 @@ impl Bucket {
     /// # Errors
     /// A request failed.
     pub async fn list_to_continue(&self, id: ChainId) -> io::Result<Chain> {
-        self.skip_other_users(self.list_recent(id).await)
+        match self.is_other_users_chain(id).await? {
+            true => Ok(Chain::default()),
+            false => self.list_recent(id).await,
+        }
+    }
+
+    /// Whether only another user may change this chain in a folder.
+    pub(crate) async fn is_other_users_chain(&self, id: ChainId) -> io::Result<bool> {
+        match &self.kind {
+            BucketKind::S3(_) => Ok(false),
+            BucketKind::Folder(folder) => {
+                run_blocking(folder, move |it| it.is_other_users_chain(id)).await
+            }
+        }
+    }
+
+    /// Looks for a chain that has a base, and that the cluster of these `founders`, or one of them, has written. The list of
+    /// founders, and so the cluster's ID, changes when an operator adds the members that have joined since.
+    ///
+    /// # Errors
+    /// A request failed.
+    pub async fn find_chain_of(
+        &self,
+        cluster: ClusterId,
+        founders: &[MemberId],
+    ) -> io::Result<Option<ChainId>> {
+        let mut ids = self.list_chain_ids_of_all_clusters().await?;
+        ids.retain(|id| id.cluster == cluster || founders.contains(&id.member));
+        ids.sort_by_key(|id| Reverse(id.started));
+        for id in ids {
+            match self.list_bases(id, Show::All).await {
+                Ok(chain) if chain.bases.is_empty() => {}
+                // Another user's private folder shows by its name alone that the cluster has run.
+                Err(error) if !self.is_other_users(&error) => return Err(error),
+                _ => return Ok(Some(id)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the file `name` is in the folder `parent`. A server may deny a request for a missing object, if the
+    /// permission to list is limited to a prefix. So this lists the folder.
+    pub(crate) async fn has_file(&self, parent: &str, name: &str) -> io::Result<bool> {
+        let (files, _) = self.list_entries(parent).await?;
+        Ok(files.contains(&format!("{parent}/{name}")))
     }
 
     /// Other users' chains are not continued and get no record. They must not hold up this member's backup.
@@ -98,7 +143,12 @@ impl Bucket {
         let mut ids = self
             .list_chain_ids(&ChainId::cluster_folder(survey.own.cluster))
             .await?;
-        ids.retain(|id| *id != survey.own);
+        if let BucketKind::Folder(folder) = &self.kind {
+            let ids = ids.clone();
+            run_blocking(folder, move |it| it.share_chains(&ids)).await?;
+        }
+        ids.retain(|id| *id != survey.own && !survey.claimants.contains(id));
+        ids.extend(&survey.claimants);
         let mut catalog = Catalog::new();
         for id in std::iter::once(survey.own).chain(ids) {
             let logs = if id == survey.own {
@@ -118,13 +168,7 @@ impl Bucket {
     }
 
     pub(crate) async fn list_all(&self) -> io::Result<Catalog> {
-        let mut ids = Vec::new();
-        for folder in self.list_folders("").await? {
-            // Others, such as `lost+found`, may be unreadable.
-            if folder.len() == 16 && u64::from_str_radix(&folder, 16).is_ok() {
-                ids.extend(self.list_chain_ids(&folder).await?);
-            }
-        }
+        let ids = self.list_chain_ids_of_all_clusters().await?;
         let chains =
             stream::iter(ids).map(async |id| io::Result::Ok((id, self.list_chain(id).await?)));
         let mut folders: Catalog = chains
@@ -193,12 +237,28 @@ impl Bucket {
         Ok(chain)
     }
 
+    async fn list_chain_ids_of_all_clusters(&self) -> io::Result<Vec<ChainId>> {
+        let mut ids = Vec::new();
+        for folder in self.list_folders("").await? {
+            // Others, such as `lost+found`, may be unreadable.
+            if folder.len() == 16 && u64::from_str_radix(&folder, 16).is_ok() {
+                ids.extend(self.list_chain_ids(&folder).await?);
+            }
+        }
+        Ok(ids)
+    }
+
     pub(crate) async fn list_chain_ids(&self, cluster_folder: &str) -> io::Result<Vec<ChainId>> {
         let folders = self.list_folders(cluster_folder).await?;
         Ok(folders.iter().filter_map(|it| ChainId::parse(it)).collect())
     }
 
     async fn list_folders(&self, parent: &str) -> io::Result<Vec<String>> {
+        Ok(self.list_entries(parent).await?.1)
+    }
+
+    /// The paths of the files and of the folders in `parent`. In a directory, each entry counts as both.
+    async fn list_entries(&self, parent: &str) -> io::Result<(Vec<String>, Vec<String>)> {
         if let BucketKind::Folder(folder) = &self.kind {
             let relative = parent.to_owned();
             let names = run_blocking(folder, move |folder| {
@@ -207,7 +267,7 @@ impl Bucket {
                     names.push(name);
                     true
                 })?;
-                Ok(names)
+                Ok((names.clone(), names))
             });
             return names.await;
         }
@@ -215,11 +275,11 @@ impl Bucket {
             .store
             .list_with_delimiter(Some(&self.path(parent)))
             .await;
-        let folders = listed.map_err(describe_error)?.common_prefixes;
-        Ok(folders
-            .iter()
-            .map(|it| self.relative(it).to_owned())
-            .collect())
+        let listed = listed.map_err(describe_error)?;
+        let relative = |path| self.relative(path).to_owned();
+        let files = listed.objects.iter().map(|it| relative(&it.location));
+        let folders = listed.common_prefixes.iter().map(relative);
+        Ok((files.collect(), folders.collect()))
     }
 
     pub(crate) async fn list_bases(&self, id: ChainId, show: Show) -> io::Result<Chain> {

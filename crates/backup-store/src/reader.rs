@@ -19,6 +19,7 @@ use crate::codec;
 use crate::failure::describe_error;
 use crate::keys::Identities;
 
+const RECEIPTS: &str = "restores";
 /// A base is fetched in ranges, each with its own timeout and retries. One more range is being read.
 const CONCURRENT_RANGES: usize = 4;
 const CONCURRENT_LOGS: usize = 32;
@@ -77,13 +78,7 @@ impl BackupReader {
     /// # Errors
     /// The request failed.
     pub fn has_receipt(&self, name: &str) -> io::Result<bool> {
-        match self
-            .runtime
-            .block_on(self.bucket.store.head(&self.receipt_path(name)))
-        {
-            Err(object_store::Error::NotFound { .. }) => Ok(false),
-            found => found.map(|_| true).map_err(describe_error),
-        }
+        self.runtime.block_on(self.bucket.has_file(RECEIPTS, name))
     }
 
     /// Stores the receipt `name`. Retention never deletes it.
@@ -96,7 +91,7 @@ impl BackupReader {
     }
 
     fn receipt_path(&self, name: &str) -> Path {
-        self.bucket.path(&format!("restores/{name}"))
+        self.bucket.path(&format!("{RECEIPTS}/{name}"))
     }
 
     fn fetch_ahead(
@@ -115,7 +110,7 @@ impl ObjectSource for BackupReader {
         let size = self
             .runtime
             .block_on(self.bucket.store.head(&path))
-            .map_err(describe_error)?
+            .map_err(|error| self.bucket.describe_read_error(&path, error))?
             .size;
         let range_bytes = self.download_bytes_max / (CONCURRENT_RANGES as u64 + 1);
         let offsets = (0..size).step_by(range_bytes as usize);

@@ -77,7 +77,7 @@ impl Chain {
     pub(crate) fn claims(&self) -> impl Iterator<Item = Run> {
         self.markers.iter().filter_map(|marker| match marker {
             Marker::Claim(run) => Some(*run),
-            Marker::Keep | Marker::Followed(_) | Marker::Trial | Marker::Mismatch(_) => None,
+            _ => None,
         })
     }
 

@@ -37,11 +37,14 @@ pub use forks::find_fork;
 pub use marker::{Marker, Succession};
 pub use name::{ChainId, LogRange, Object, ObjectName, Position, Run, WallTime};
 pub use plan::{Target, Unreachable};
-pub use restore::{ReplayObserver, RestoreError, Restored, restore, restore_observed};
+pub use restore::{ReplayObserver, RestoreError, Restored, check_time, restore, restore_observed};
 pub use retention::{Cleanup, Survey};
 pub use selection::select_chains;
-pub use shipper::{Action, BackupStatus, Outcome, Policy, Shipper, StartingMember};
+pub use shipper::{
+    Action, BackupStatus, Obstacle, Outcome, Policy, READ_BYTES_PER_REQUEST, Reading, Shipper,
+    StartingMember,
+};
 pub use source::ObjectSource;
 pub use stamps::{Now, Stamp};
-pub use succession::Predecessors;
-pub use time_doubts::{TimeDoubt, find_time_doubts};
+pub use succession::{Predecessors, heirs_of};
+pub use time_doubts::{DoubtfulTime, TimeDoubt};

@@ -5,6 +5,7 @@ use kvorum_proto::ids::LogIndex;
 use crate::name::{ChainId, Run, WallTime};
 
 const KEEP: &str = "keep";
+const OUTLIVED: &str = "outlived-";
 
 /// A note in a chain's folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,6 +16,9 @@ pub enum Marker {
     Keep,
     /// A restore or a recovery has ended the chain.
     Followed(Succession),
+    /// The chain's cluster still had a quorum after the history that began with this other chain had claimed to follow it.
+    /// That was a drill or a clone, so its record is void.
+    Outlived(ChainId),
     /// The member was a learner on trial. No restore gives a member its ID, so all such chains of it have one history.
     Trial,
     /// The member was on trial, and has differed from the voters after this revision.
@@ -44,21 +48,23 @@ impl Marker {
             Self::Mismatch(revision) => format!("{folder}/mismatch-{revision}"),
             Self::Keep => format!("{folder}/{KEEP}"),
             Self::Followed(Succession { end, by }) => {
-                let by = by.folder().replace('/', "-");
-                format!("{folder}/followed-{}-{}-{by}", end.0.0, end.1.0)
+                format!("{folder}/followed-{}-{}-{}", end.0.0, end.1.0, flatten(by))
             }
+            Self::Outlived(by) => format!("{folder}/{OUTLIVED}{}", flatten(by)),
         }
     }
 
     /// The reverse of [`path`](Self::path).
     pub fn parse(chain: ChainId, path: &str) -> Option<Self> {
-        let marker = match path.rsplit_once('/')?.1.splitn(4, '-').collect::<Vec<_>>()[..] {
+        let name = path.rsplit_once('/')?.1;
+        let marker = match name.splitn(4, '-').collect::<Vec<_>>()[..] {
+            _ if let Some(by) = name.strip_prefix(OUTLIVED) => Self::Outlived(unflatten(by)?),
             [KEEP] => Self::Keep,
             ["trial"] => Self::Trial,
             ["mismatch", revision] => Self::Mismatch(revision.parse().ok()?),
             ["followed", index, time, by] => Self::Followed(Succession {
                 end: (LogIndex(index.parse().ok()?), WallTime(time.parse().ok()?)),
-                by: ChainId::parse(&by.replacen('-', "/", 1))?,
+                by: unflatten(by)?,
             }),
             [next, "0", parent, id] => Self::Claim(Run {
                 id: id.parse().ok()?,
@@ -69,4 +75,13 @@ impl Marker {
         };
         (marker.path(chain) == path).then_some(marker)
     }
+}
+
+/// A chain's folder as a part of one name.
+fn flatten(chain: ChainId) -> String {
+    chain.folder().replace('/', "-")
+}
+
+fn unflatten(text: &str) -> Option<ChainId> {
+    ChainId::parse(&text.replacen('-', "/", 1))
 }

@@ -30,6 +30,18 @@ pub enum Unreachable {
     /// The revision is newer than all objects.
     #[error("the backup ends earlier, with {0}")]
     TooNew(Position),
+    /// The writes before the target are in a chain whose base is gone, or was never finished.
+    #[error(
+        "chain {chain} has no base, so its log up to revision {end} cannot be restored; the last state before this gap is {before}"
+    )]
+    Stranded {
+        /// The chain without a base.
+        chain: ChainId,
+        /// Its last revision up to the target.
+        end: i64,
+        /// How far the other chains get.
+        before: Position,
+    },
     /// Entries before the target were never shipped, or their object is gone.
     #[error(
         "the object with log entry {} is missing from {}; the last state before this gap is {before}",
@@ -125,6 +137,9 @@ pub(crate) fn plan(catalog: &Catalog, target: Target) -> Result<(Vec<Route>, Sto
             let stays = |end: Position| {
                 end.time >= time || next.is_none_or(|next| next.revision == end.revision)
             };
+            if let Some(error) = find_stranded_writes(catalog, closest, stop) {
+                return Err(error);
+            }
             routes
                 .retain(|it| stop.excludes(it.end) || (it.end.index == index_min && stays(it.end)));
             // The member that shipped the next entries first has the most exact stamps.
@@ -148,4 +163,17 @@ pub(crate) fn plan(catalog: &Catalog, target: Target) -> Result<(Vec<Route>, Sto
     } else {
         Err(Unreachable::TooNew(closest.end))
     }
+}
+
+/// Looks for writes before `stop` that the `closest` route lacks, in the chains that have no base. A selection keeps those of
+/// every history.
+fn find_stranded_writes(catalog: &Catalog, closest: Route, stop: Stop) -> Option<Unreachable> {
+    let is_stranded = |(id, chain): &(&ChainId, &Chain)| {
+        chain.bases.is_empty() && id.is_in_history_of(&closest.chain)
+    };
+    let chains = catalog.iter().filter(is_stranded);
+    let ends = chains.flat_map(|(id, chain)| chain.positions().map(|at| (at, *id)));
+    let (end, chain) = ends.filter(|(at, _)| !stop.excludes(*at)).max()?;
+    let (end, before) = (end.revision, closest.end);
+    (end > before.revision).then_some(Unreachable::Stranded { chain, end, before })
 }

@@ -14,9 +14,10 @@ use kvorum_storage::vfs::Vfs;
 
 use crate::catalog::{Catalog, describe_mismatch};
 use crate::format::{Record, decode_log, read_header};
-use crate::name::{ChainId, Object, ObjectName, Position};
+use crate::name::{ChainId, Object, ObjectName, Position, WallTime};
 use crate::plan::{Route, Stop, Target, Unreachable, plan};
-use crate::source::ObjectSource;
+use crate::source::{ObjectSource, read_records};
+use crate::time_doubts::{DoubtfulTime, ReplayToTime};
 
 const READ_BYTES: usize = 256 << 10;
 /// Entries that are applied before their results are verified.
@@ -51,23 +52,77 @@ pub enum RestoreError {
     /// The listed objects do not lead to the target.
     #[error(transparent)]
     Unreachable(#[from] Unreachable),
+    /// The target is a time, and the stamps do not prove which state that is.
+    #[error(transparent)]
+    DoubtfulTime(#[from] DoubtfulTime),
     /// Every route has an unusable object. There is a message for each.
     #[error("{}", .0.join("\n"))]
     Objects(Vec<String>),
 }
 
+impl RestoreError {
+    /// Whether it offers a revision in place of the target.
+    pub fn names_a_revision(&self) -> bool {
+        use Unreachable::{Gap, Stranded};
+        matches!(
+            self,
+            Self::DoubtfulTime(_) | Self::Unreachable(Gap { .. } | Stranded { .. })
+        )
+    }
+}
+
 /// Restores `target` into the empty directory `scratch`. The chains must share a history; see
-/// [`find_fork`](crate::find_fork).
+/// [`find_fork`](crate::find_fork). Stamps after `now` count as wrong.
 ///
 /// # Errors
 /// See [`RestoreError`].
 pub fn restore<V: Vfs>(
     catalog: &Catalog,
-    target: Target,
+    (target, now): (Target, WallTime),
     source: &impl ObjectSource,
     scratch: &CheckpointDir<V>,
 ) -> Result<Restored, RestoreError> {
-    restore_observed(catalog, target, source, scratch, None)
+    restore_observed(catalog, (target, now), source, scratch, None)
+}
+
+/// Refuses a doubtful time as a restore would, but reads only the few log objects around it.
+///
+/// # Errors
+/// The refusal. Other obstacles are left for the restore to find.
+pub fn check_time(
+    catalog: &Catalog,
+    (target, now): (Target, WallTime),
+    source: &impl ObjectSource,
+) -> Result<(), DoubtfulTime> {
+    let (Target::Time(time), Ok((routes, stop))) = (target, rank_routes(catalog, target)) else {
+        return Ok(());
+    };
+    let route @ Route { chain, base, .. } = routes[0];
+    let logs = needed_logs(catalog, route, stop);
+    let mut end = base;
+    if let Some((last, others)) = logs.split_last() {
+        let Some(records) = read_records(source, *last) else {
+            return Ok(());
+        };
+        let before = others.last().map_or(base, |it| it.object.end());
+        let positions = records.iter().map(Record::position);
+        let new = positions.filter(|at| at.index > before.index);
+        end = (new.take_while(|at| !stop.excludes(*at)).last()).unwrap_or(before);
+    }
+    let replay = ReplayToTime {
+        time,
+        chain,
+        base,
+        end,
+    };
+    replay.vouch(catalog, source, now)
+}
+
+/// There is at least one route. Those of a member that has differed from the voters come last.
+fn rank_routes(catalog: &Catalog, target: Target) -> Result<(Vec<Route>, Stop), Unreachable> {
+    let (mut routes, stop) = plan(catalog, target)?;
+    routes.sort_by_key(|it| describe_mismatch(catalog, it.chain, it.end.revision).is_some());
+    Ok((routes, stop))
 }
 
 /// Sees every state of a replay that a later compaction would change.
@@ -88,13 +143,14 @@ pub trait ReplayObserver {
 /// See [`RestoreError`].
 pub fn restore_observed<V: Vfs>(
     catalog: &Catalog,
-    target: Target,
+    (target, now): (Target, WallTime),
     source: &impl ObjectSource,
     scratch: &CheckpointDir<V>,
     mut observer: Option<&mut (dyn ReplayObserver + '_)>,
 ) -> Result<Restored, RestoreError> {
-    let (mut routes, stop) = plan(catalog, target)?;
-    routes.sort_by_key(|it| describe_mismatch(catalog, it.chain, it.end.revision).is_some());
+    let (routes, stop) = rank_routes(catalog, target)?;
+    // A replay can take many minutes.
+    check_time(catalog, (target, now), source)?;
     let (mut unusable, mut failures) = (Vec::new(), Vec::new());
     for route @ Route { chain, base, .. } in routes {
         let logs = needed_logs(catalog, route, stop);
@@ -128,6 +184,16 @@ pub fn restore_observed<V: Vfs>(
             });
         let position = replay.position;
         let Err((name, cause)) = replayed else {
+            // A damaged object may have led to another route than the one that was checked.
+            if let Target::Time(time) = target {
+                let replay = ReplayToTime {
+                    time,
+                    chain,
+                    base,
+                    end: position,
+                };
+                replay.vouch(catalog, source, now)?;
+            }
             let state = replay.state.into_state();
             failures.extend(describe_mismatch(catalog, chain, position.revision));
             return Ok(Restored {

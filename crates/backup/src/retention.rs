@@ -34,6 +34,9 @@ pub(crate) struct Milestone {
 pub struct Survey {
     /// The member's own chain, which must be listed even if its folder is not.
     pub own: ChainId,
+    /// The first chains of drills and clones that claim to have followed it. They may have another cluster ID, and must be
+    /// listed too.
+    pub claimants: BTreeSet<ChainId>,
     history: Option<HistoryId>,
     absorbed: BTreeSet<ChainId>,
     /// Entries up to here have been judged, or are in this member's past.
@@ -51,7 +54,7 @@ impl Survey {
             Some(LogIndex(0))
         } else if id == self.own {
             Some(newest)
-        } else if self.is_foreign(id, chain) {
+        } else if self.is_foreign(id, chain) || self.claimants.contains(&id) {
             None
         } else if self.old.is_some_and(|old| newest <= old.index) {
             Some(newest)
@@ -70,6 +73,22 @@ impl Survey {
         self.history.is_some_and(is_other) || self.follows(chain)
     }
 
+    /// Whether this history began empty, although one of the `kept` chains had the data of another. Both may have begun
+    /// empty, so only their times can tell which one is the mistake.
+    fn shows_earlier_cluster(&self, catalog: &Catalog, kept: &BTreeSet<ChainId>) -> bool {
+        let is_own = |id: &&ChainId| id.has_same_history_as(&self.own) == Some(true);
+        let starts = catalog.keys().filter(is_own).map(|it| it.started);
+        let began = starts.fold(self.own.started, Ord::min);
+        let is_earlier = |id: &ChainId| {
+            let chain = &catalog[id];
+            id.started < began
+                && !chain.bases.is_empty()
+                && !self.claimants.contains(id)
+                && !self.follows(chain)
+        };
+        self.history.is_some_and(HistoryId::began_empty) && kept.iter().any(is_earlier)
+    }
+
     fn follows(&self, chain: &Chain) -> bool {
         (chain.successions()).any(|it| it.by.is_in_history_of(&self.own))
     }
@@ -80,6 +99,8 @@ impl Survey {
 pub enum Cleanup {
     /// Store [`Marker::Keep`].
     Keep(ChainId),
+    /// Store [`Marker::Outlived`] with the second chain on the first.
+    Outlive(ChainId, ChainId),
     /// Delete objects in the order of the fields, so that an interruption leaves no base without its log.
     Delete {
         /// The chain.
@@ -118,6 +139,8 @@ pub(crate) struct Verdict {
     pub(crate) kept: BTreeSet<ChainId>,
     /// Another process has written to the member's chain.
     pub(crate) has_rival: bool,
+    /// See [`BackupStatus::has_earlier_cluster`](crate::BackupStatus::has_earlier_cluster).
+    pub(crate) has_earlier_cluster: bool,
 }
 
 impl Verdict {
@@ -175,6 +198,7 @@ impl Retention {
         let old = self.milestones[..self.count_old_milestones(uptime)].last();
         Survey {
             own,
+            claimants: BTreeSet::new(),
             history: self.history,
             absorbed: self.absorbed.clone(),
             judged,
@@ -186,6 +210,14 @@ impl Retention {
         let mut verdict = Verdict::default();
         for (&id, chain) in catalog {
             let is_own = id == survey.own;
+            if survey.claimants.contains(&id) {
+                // Its indexes say nothing about this member's log. While it has a base, an export asks for a chain.
+                verdict.kept.extend(chain.bases.first().map(|_| id));
+                continue;
+            }
+            // The read index of the standpoint proves that the cluster has had a quorum after these records were made.
+            let records = chain.uncontested_successions().filter(|_| is_own);
+            (verdict.cleanups).extend(records.map(|it| Cleanup::Outlive(id, it.by)));
             let has_diverged = self.has_diverged(id, survey, catalog, at);
             if has_diverged && !chain.is_kept() && !survey.follows(chain) {
                 verdict.cleanups.push(Cleanup::Keep(id));
@@ -205,6 +237,7 @@ impl Retention {
                 verdict.cleanups.extend(self.trim(id, chain, survey, at));
             }
         }
+        verdict.has_earlier_cluster = survey.shows_earlier_cluster(catalog, &verdict.kept);
         verdict.assert_only_expired_objects_are_deleted(survey.own, catalog);
         verdict
     }

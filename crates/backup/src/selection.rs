@@ -133,6 +133,6 @@ fn keep_history_of(
 /// The chains that have followed `chain` as it is now, if their history is that of one `among` these.
 fn successors(chain: &Chain, among: &[ChainId]) -> impl Iterator<Item = ChainId> {
     let end = chain.end().map(|it| (it.index, it.time));
-    let valid = chain.successions().filter(move |it| end <= Some(it.end));
+    let valid = (chain.uncontested_successions()).filter(move |it| end <= Some(it.end));
     (valid.map(|it| it.by)).filter(move |by| among.iter().any(|it| by.is_in_history_of(it)))
 }

@@ -18,6 +18,7 @@
 mod evidence;
 mod lane;
 mod messages;
+mod readback;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -38,9 +39,13 @@ use crate::retention::Retention;
 use crate::stamps::{Now, Stamper, stamp_after};
 use evidence::Evidence;
 use lane::Lane;
+use readback::Readback;
 use upkeep::Upkeep;
 
-pub use messages::{Action, BackupStatus, Outcome, Policy, StartingMember};
+pub use messages::{
+    Action, BackupStatus, Obstacle, Outcome, Policy, READ_BYTES_PER_REQUEST, Reading,
+    StartingMember,
+};
 
 const SNAPSHOT_INSTALLED: &str = "the member has installed a snapshot";
 /// The longest pause between two bases. Until its base is complete, a new chain restores nothing.
@@ -88,6 +93,7 @@ pub struct Shipper {
     attempt: Option<ObjectName>,
     stamper: Stamper,
     evidence: Evidence,
+    readback: Readback,
     retention: Retention,
     upkeep: Upkeep,
     base_time: Option<WallTime>,
@@ -155,6 +161,7 @@ impl Shipper {
             attempt: None,
             stamper: Stamper::default(),
             evidence: Evidence::default(),
+            readback: Readback::new(),
             retention: Retention {
                 keep: policy.keep,
                 history: member.history,
@@ -165,7 +172,7 @@ impl Shipper {
             },
             upkeep: Upkeep::new(),
             base_time: None,
-            log_bytes_since_base: if member.needs_base { u64::MAX / 2 } else { 0 },
+            log_bytes_since_base: 0,
             store_bytes: 0,
             read_asked: Now::default(),
             first_read: None,
@@ -197,6 +204,8 @@ impl Shipper {
             gaps: self.gaps,
             losses: self.losses,
             is_missing_objects: self.evidence.is_missing_objects(),
+            is_unverified: self.readback.is_denied,
+            has_earlier_cluster: self.upkeep.has_earlier_cluster,
             kept_chains: self.upkeep.kept.len(),
         }
     }
@@ -256,6 +265,7 @@ impl Shipper {
                 self.chain.name_history(history);
             }
             self.evidence.start_chain(now.moment);
+            self.readback.forget_chain();
             self.begin_run(Phase::Shipping, Run::default(), captured.index);
             info!(chain = %self.chain, revision = captured.revision, "started a backup chain");
         }
@@ -297,6 +307,7 @@ impl Shipper {
         }
         self.poll_base(now)
             .or_else(|| self.poll_check(now.moment))
+            .or_else(|| self.poll_readback(now.moment))
             .or_else(|| self.poll_survey(now))
     }
 
@@ -324,6 +335,7 @@ impl Shipper {
             Outcome::Log(stored) => self.on_log_stored(stored, now),
             Outcome::Base(stored) => self.on_base_stored(stored, now),
             Outcome::Checked(found) => self.on_checked(found, now),
+            Outcome::ReadBack(reading) => self.on_read_back(reading, now),
             Outcome::Surveyed(found) => self.on_surveyed(found, now),
             Outcome::CleanedUp(is_done) => self.end_survey(is_done, now),
         }
@@ -368,6 +380,11 @@ impl Shipper {
                 self.shipped = name.object.end().index;
                 self.queue.remove_through(self.shipped);
                 self.evidence.note_stored(name.object, now);
+                // An upload that has taken longer than the next base may end before that.
+                let base = self.evidence.base();
+                if base.is_none_or(|base| base.index < self.shipped) {
+                    self.readback.note_stored(name.object);
+                }
             }
         }
     }
@@ -380,6 +397,7 @@ impl Shipper {
         if let Some(name) = stored.filter(|_| !is_abandoned) {
             assert_eq!(name.chain, self.chain, "a chain must wait for all uploads");
             self.note_base(name.object.end(), now);
+            self.readback.note_stored(name.object);
             self.log_bytes_since_base = 0;
         }
     }
@@ -437,6 +455,7 @@ impl Shipper {
                 // A base from the future, taken while the clock was wrong, must not put off the next one.
                 Duration::from_millis(stamp.0.abs_diff(base.time.0)) >= self.policy.base_interval
                     || self.log_bytes_since_base > self.policy.base_log_bytes.max(self.store_bytes)
+                    || self.readback.needs_base()
             }
         };
         let is_up_to_date = now.moment.since(read.asked.moment) <= BASE_READ_AGE_MAX;
@@ -502,15 +521,16 @@ impl Shipper {
             (self.phase, self.is_unsaved) = (Phase::Ended, true);
             return self.drop_queue();
         }
-        let logs: Vec<_> = listed.log_after(base).collect();
+        let logs = Vec::from_iter(listed.log_after(base).map(Object::Log));
         self.queue.remove_through(end.index);
         // The queued entries were stamped before the tip was known.
         (self.queue).restamp_sealed(|time| stamp_after(end.time, time));
         self.stamper.continue_from(end.time);
         self.note_base(base, now);
-        for log in logs {
-            self.evidence.note_stored(Object::Log(log), now);
+        for log in &logs {
+            self.evidence.note_stored(*log, now);
         }
+        (self.readback).note_resumed([Object::Base(base)].into_iter().chain(logs));
         let run = Run {
             id: (self.take_random() >> 32).max(1) as u32,
             parent: end.run.id,

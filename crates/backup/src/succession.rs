@@ -2,16 +2,34 @@
 //!
 //! A restore or a recovery notes its [`Predecessors`] in the data directory. Before the new history's first base, the
 //! member puts a [`Succession`] on each of their chains. The record names the chain's last object, so it is void as soon
-//! as the chain goes on: then the restore was undone, or was only a copy.
+//! as the chain goes on: then the restore was undone, or was only a copy. An idle chain does not go on, so its member
+//! answers the record with [`Marker::Outlived`].
 
-use kvorum_proto::ids::LogIndex;
+use std::collections::BTreeSet;
 
-use crate::catalog::Chain;
+use kvorum_proto::ids::{ClusterId, LogIndex};
+
+use crate::catalog::{Catalog, Chain};
 use crate::marker::{Marker, Succession};
 use crate::name::ChainId;
 
 /// The histories that a member's own has replaced: a chain of each, and the index that it had not passed by then.
 pub type Predecessors = Vec<(ChainId, LogIndex)>;
+
+/// The clusters whose past is in the chains of `cluster`: that one, and those that were restored from it, also in several
+/// steps. A restore on other hosts changes the cluster's ID.
+pub fn heirs_of(cluster: ClusterId, catalog: &Catalog) -> BTreeSet<ClusterId> {
+    let mut clusters = BTreeSet::from([cluster]);
+    loop {
+        let reached = catalog.iter().filter(|it| clusters.contains(&it.0.cluster));
+        let records = reached.flat_map(|it| it.1.successions());
+        let next = BTreeSet::from_iter(records.map(|it| it.by.cluster));
+        if next.is_subset(&clusters) {
+            return clusters;
+        }
+        clusters.extend(next);
+    }
+}
 
 impl Chain {
     /// The record that the chain `id` gets from the writer of `by`, if any.
@@ -24,11 +42,17 @@ impl Chain {
         (is_new && !by.is_in_history_of(&id) && former.iter().any(is_former)).then_some(marker)
     }
 
+    /// The records that the chain's member has not contradicted.
+    pub(crate) fn uncontested_successions(&self) -> impl Iterator<Item = Succession> {
+        let is_contested = |it: &Succession| self.markers.contains(&Marker::Outlived(it.by));
+        self.successions().filter(move |it| !is_contested(it))
+    }
+
     /// All records, also those that are void.
     pub(crate) fn successions(&self) -> impl Iterator<Item = Succession> {
         self.markers.iter().filter_map(|marker| match marker {
             Marker::Followed(succession) => Some(*succession),
-            Marker::Claim(_) | Marker::Keep | Marker::Trial | Marker::Mismatch(_) => None,
+            _ => None,
         })
     }
 }

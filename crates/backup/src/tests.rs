@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kvorum_member::apply::AppliedEntry;
 use kvorum_member::divergence::EntryChecksums;
 use kvorum_member::history::HistoryId;
-use kvorum_proto::ids::{LogIndex, MemberId, Moment, Term};
+use kvorum_proto::ids::{ClusterId, LogIndex, MemberId, Moment, Term};
 use kvorum_proto::raftpb::Entry;
 
 use crate::format::{FormatError, decode_log, encode_log};
@@ -17,7 +17,8 @@ use crate::queue::LogQueue;
 use crate::retention::{Retention, Standpoint};
 use crate::{
     Catalog, Chain, ChainId, Marker, Object, ObjectName, ObjectSource, Position, Run, Stamp,
-    Target, Unreachable, WallTime, find_fork, select_chains, split_branches,
+    Target, TimeDoubt, Unreachable, WallTime, check_time, find_fork, heirs_of, select_chains,
+    split_branches,
 };
 
 /// Entry N creates revision N at second N.
@@ -53,19 +54,17 @@ pub(crate) fn chain(random: u64) -> ChainId {
     }
 }
 
+/// The history `late` has been cut off from second 14 until it has caught up at second 17.
 fn log_object(id: ChainId, history: &str, first: u64, last: u64) -> (ObjectName, Bytes) {
     let mut queue = LogQueue::default();
     for index in first..=last {
-        let time = at(index).time;
+        let (time, earliest) = match (history, index) {
+            ("late", 15..=17) => (at(17).time, at(14).time),
+            _ => (at(index).time, at(index).time),
+        };
         queue.push(
             &entry(index, history),
-            (
-                Moment::default(),
-                Stamp {
-                    time,
-                    earliest: time,
-                },
-            ),
+            (Moment::default(), Stamp { time, earliest }),
             usize::MAX,
         );
     }
@@ -463,4 +462,80 @@ fn name_of_a_record_stays_readable() {
     };
     assert_eq!((it.end, it.by.random), ((at(20).index, at(20).time), 2));
     assert_eq!(ObjectName::parse(&path), None);
+}
+
+#[test]
+fn doubtful_time_is_refused_with_the_revisions_around_it() {
+    let mut backup =
+        Backup::default().with(chain(1), "late", &[10], &[(11, 14), (15, 16), (17, 20)]);
+    let check = |backup: &Backup, millis| {
+        let target = Target::Time(WallTime(millis));
+        let refusal = check_time(&backup.0, (target, at(99).time), backup).err();
+        refusal.map(|it| (it.doubt, it.earlier, it.later))
+    };
+    let (revision, applied) = (15, at(17).time);
+    for (millis, refusal) in [
+        (13_500, None),
+        (
+            15_500,
+            Some((TimeDoubt::AppliedLate { revision, applied }, Some(14), 17)),
+        ),
+        (17_500, None),
+        (20_500, Some((TimeDoubt::EndsEarlier, Some(20), 20))),
+    ] {
+        assert_eq!(check(&backup, millis), refusal, "{millis}");
+    }
+    let (name, _) = log_object(chain(1), "late", 17, 20);
+    backup.1.insert(name, Bytes::new());
+    assert_eq!(check(&backup, 15_500).map(|it| it.2), Some(20));
+}
+
+/// The export gave the older state of the other chain as the newest one.
+#[test]
+fn writes_in_a_chain_without_a_base_are_not_passed_over() {
+    let [old, new, foreign] = [(1, 1), (2, 1), (3, 2)].map(|(random, history)| {
+        let mut id = chain(random << 56);
+        id.name_history(HistoryId::from_random(history));
+        id
+    });
+    let beside = |id, target| {
+        let backup = Backup::default().with(old, "a", &[10], &[(11, 20)]);
+        plan(&backup.with(id, "a", &[], &[(26, 30)]).0, target).err()
+    };
+    let (chain, end, before) = (new, 30, at(20));
+    assert_eq!(
+        beside(new, Target::Latest),
+        Some(Unreachable::Stranded { chain, end, before })
+    );
+    assert_eq!(beside(new, Target::Revision(20)), None);
+    assert_eq!(beside(new, Target::Time(at(15).time)), None);
+    assert_eq!(beside(foreign, Target::Latest), None);
+}
+
+#[test]
+fn record_that_the_cluster_has_outlived_orders_nothing() {
+    let [real, drill] = [1, 2].map(|number| {
+        let mut id = ChainId {
+            cluster: ClusterId(number),
+            ..chain(0)
+        };
+        id.name_history(HistoryId::from_random(number));
+        id
+    });
+    let mut backup = Backup::default()
+        .with(real, "a", &[10], &[])
+        .with(drill, "b", &[70], &[]);
+    backup.record(real, drill);
+    let select = |backup: &Backup| select_chains(&mut backup.0.clone(), "", Target::Latest, backup);
+    assert_eq!(select(&backup), Ok(None));
+    let heirs = [real, drill].map(|it| heirs_of(it.cluster, &backup.0).len());
+    assert_eq!(heirs, [2, 1]);
+
+    let path = format!(
+        "{}/outlived-{}",
+        real.base_folder(),
+        drill.folder().replace('/', "-")
+    );
+    backup.0.get_mut(&real).unwrap().add_path(real, &path);
+    assert!(select(&backup).is_err());
 }

@@ -26,6 +26,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 pub use settings::BackupSettings;
+pub(crate) use settings::find_earlier_chain;
 use shared::SharedBackup;
 
 /// How long a stopping member keeps uploading. The next start ships the rest.
@@ -63,7 +64,6 @@ impl Backup {
             member: member.identity.member,
             history: member.core.history().id(),
             is_forced: settings.is_forced,
-            needs_base: !settings.bucket.uploads().has_base(),
             checkpoint: Position::of_view(&member.core.applied_state().read_view()),
             bookmark: settings.bookmark.read(vfs).unwrap_or_default(),
             random: fastrand::u64(..),

@@ -3,6 +3,7 @@
 use std::io;
 
 use kvorum_config::Config;
+use kvorum_member::start::NewMember;
 use kvorum_runtime::bootstrap::BootstrappedMember;
 use kvorum_runtime::{EntrySink, MemberHandle};
 
@@ -21,6 +22,10 @@ impl BackupSettings {
         );
         Ok(None)
     }
+}
+
+pub(crate) fn find_earlier_chain(_: &Config, _: &NewMember) -> Option<String> {
+    None
 }
 
 pub(crate) struct Backup(BackupSettings);

@@ -10,6 +10,7 @@ use kvorum_runtime::disk::data_directory::{self, DirectoryError, unlocked_files}
 use kvorum_runtime::disk::defects::unix_seconds;
 use kvorum_storage::vfs::OsVfs;
 
+use crate::backup::find_earlier_chain;
 use crate::restore::{Restore, RestoreEffect, RestoreRequest, find_unused_restore_flags};
 use crate::security::dialer_for_check;
 
@@ -91,6 +92,12 @@ impl StartPreview {
                 Step::AskPeers(question) => {
                     let answers = runtime.block_on(ask_peers(config, dialer, question))?;
                     start.answers.peers = Some(answers);
+                }
+                Step::AskBackup(founder) => {
+                    let chain = find_earlier_chain(config, &founder);
+                    if let Some(question) = start.on_backup_listed(&founder, chain) {
+                        start.add_lists(runtime.block_on(ask_peers(config, dialer, question))?);
+                    }
                 }
                 Step::Prepare(preparation) if start.assume(preparation) => self.steps.push(text),
                 Step::Restore => {

@@ -4,12 +4,13 @@ use kvorum_member::history::HistoryFiles;
 use kvorum_member::start::{Launch, Step};
 use kvorum_runtime::admission::{self, Admission};
 use kvorum_runtime::bootstrap::{
-    self, BootstrappedMember, StartContext, check_version_compatibility,
+    self, BootstrappedMember, StartContext, ask_peers, check_version_compatibility,
 };
 use kvorum_runtime::cluster::corruption::begin_trial;
 use kvorum_storage::vfs::OsVfs;
 use tracing::{info, warn};
 
+use crate::backup::find_earlier_chain;
 use crate::error::unusable;
 use crate::restore::{Restore, RestoreRequest, find_unused_restore_flags};
 
@@ -33,6 +34,13 @@ pub(crate) fn bootstrap_member(
         match step {
             Step::ReadData => bootstrap::read_data(config, &mut start)?,
             Step::AskPeers(question) => bootstrap::consult_peers(&mut start, context, question)?,
+            Step::AskBackup(founder) => {
+                let chain = find_earlier_chain(config, &founder);
+                let question = start.on_backup_listed(&founder, chain);
+                if let Some(question) = question {
+                    start.add_lists(context.wait_for(ask_peers(config, dialer, question))??);
+                }
+            }
             Step::Prepare(preparation) => start.prepare(preparation)?,
             Step::Restore => {
                 let request = request.as_ref().expect("the settings ask for it");

@@ -182,6 +182,9 @@ AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.",
 /// `--chain`, which selects a part of a continuous backup.
 pub const CHAIN: FlagSpec =
     FlagSpec::text("chain", "", "use only the chain whose ID begins with this");
+/// `--other-cluster`, which lets a command compare a cluster with the saved state of another.
+pub const OTHER_CLUSTER: FlagSpec =
+    FlagSpec::switch("other-cluster", "allow saved keys from another cluster");
 /// `--identity`, which decrypts a continuous backup.
 pub const IDENTITY: FlagSpec = FlagSpec::new(
     "identity",
@@ -191,9 +194,10 @@ pub const IDENTITY: FlagSpec = FlagSpec::new(
 )
 .short('i')
 .placeholder(" path");
+/// Even an idle member uploads a base every 24 h, so a backup of twice that age has stopped.
 const MAX_AGE: FlagSpec = FlagSpec::duration(
     "max-age",
-    "0s",
+    "48h0m0s",
     "fail if the newest state is older; an idle cluster adds one every 24h",
 );
 const TO_REVISION: FlagSpec = FlagSpec::int("to-revision", "0", "stop at this revision");

@@ -25,14 +25,15 @@ mod settings_file;
 
 use kvorum_cli::{CommandError, completion, line, print_text, process, progress};
 
-pub use commands::{CHAIN, IDENTITY, RESTORE_FLAGS};
+pub use commands::{CHAIN, IDENTITY, OTHER_CLUSTER, RESTORE_FLAGS};
 pub use empty_database::empty_database;
 pub use run::{
-    RestoreReceipt, defragment_directory, run_backup, run_etcdctl_snapshot_status,
-    run_migrate_v2_keys, run_snapshot_restore,
+    RestoreReceipt, defragment_directory, find_earlier_chain, run_backup,
+    run_etcdctl_snapshot_status, run_migrate_v2_keys, run_snapshot_restore,
 };
 pub use saved_keys::{
-    ChangeQuery, ChangeSink, SavedChange, SavedKeys, SavedMoment, SavedReach, list_saved_changes,
+    ChangeQuery, ChangeSink, LiveCluster, SavedChange, SavedKeys, SavedMoment, SavedReach,
+    list_saved_changes,
 };
 
 /// Runs etcdutl with the arguments that follow the program's name.

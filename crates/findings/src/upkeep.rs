@@ -113,12 +113,17 @@ impl PrefixUse {
 
 /// How far a continuous backup has come.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub struct BackupState {
     /// Writes older than this many seconds can be restored.
     pub(crate) age: f64,
     /// The newest restorable revision; 0 if there is none.
     pub(crate) revision: i64,
+    pub(crate) is_unverified: bool,
+    pub(crate) has_earlier_cluster: bool,
+    /// Other user IDs may write to the folder, but cannot read this member's chain.
+    pub(crate) is_private: bool,
+    pub(crate) unreadable_chains: usize,
 }
 
 /// The kind of backup request that matters most of those that fail.
@@ -134,7 +139,10 @@ impl BackupFailure {
     fn from_metrics(page: &MetricsPage) -> Option<Self> {
         let failing = page.series("kvorum_backup_failing_seconds", ["request", "cause"]);
         let weight = |([request, _], seconds): &([&str; 2], f64)| {
-            (!matches!(*request, "cleanup" | "survey"), *seconds as u64)
+            (
+                !matches!(*request, "cleanup" | "survey" | "read"),
+                *seconds as u64,
+            )
         };
         let ([request, cause], seconds) = failing.max_by_key(weight)?;
         Some(Self {
@@ -177,6 +185,11 @@ impl Upkeep {
             backup: positive("kvorum_backup_enabled").map(|_| BackupState {
                 age: positive("kvorum_backup_age_seconds").unwrap_or(0.0),
                 revision: positive("kvorum_backup_revision").unwrap_or(0.0) as i64,
+                is_unverified: positive("kvorum_backup_unverified").is_some(),
+                has_earlier_cluster: positive("kvorum_backup_earlier_cluster").is_some(),
+                is_private: positive("kvorum_backup_private").is_some(),
+                unreadable_chains: positive("kvorum_backup_unreadable_chains").unwrap_or(0.0)
+                    as usize,
             }),
             backup_failure: BackupFailure::from_metrics(page),
             backup_loss_age: since("kvorum_backup_loss_timestamp_seconds"),
@@ -221,6 +234,10 @@ mod tests {
             (&metrics.backup_enabled, 1.0),
             (&metrics.backup_age, 6.0),
             (&metrics.backup_revision, 7.0),
+            (&metrics.backup_unverified, 1.0),
+            (&metrics.backup_earlier_cluster, 1.0),
+            (&metrics.backup_private, 1.0),
+            (&metrics.backup_unreadable_chains, 29.0),
             (&metrics.backup_loss_time, 8.0),
             (&metrics.backup_kept_chains, 9.0),
             (&metrics.recovery_last, 10.0),
@@ -278,6 +295,10 @@ mod tests {
             backup: Some(super::BackupState {
                 age: 6.0,
                 revision: 7,
+                is_unverified: true,
+                has_earlier_cluster: true,
+                is_private: true,
+                unreadable_chains: 29,
             }),
             backup_failure: Some(super::BackupFailure {
                 request: "log".to_owned(),

@@ -1,12 +1,12 @@
 //! A bucket in memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 
 use bytes::Bytes;
 use kvorum_backup::{
-    Catalog, Chain, ChainId, Cleanup, Marker, Object, ObjectName, ObjectSource, Outcome,
-    Predecessors, Run, Survey, split_branches,
+    Catalog, Chain, ChainId, Cleanup, Marker, Object, ObjectName, ObjectSource, Obstacle, Outcome,
+    Predecessors, Reading, Run, Survey, split_branches,
 };
 use kvorum_proto::ids::{LogIndex, Moment};
 
@@ -16,6 +16,7 @@ pub(crate) enum BucketCall {
     Claim(ChainId, Run),
     List(ChainId),
     Check(ChainId),
+    ReadBack(ChainId, Vec<Object>),
     Survey(Survey),
     CleanUp(Vec<Cleanup>),
 }
@@ -27,6 +28,7 @@ impl BucketCall {
             Self::Claim(..) => Outcome::Claimed(false),
             Self::List(_) => Outcome::Listed(None),
             Self::Check(_) => Outcome::Checked(None),
+            Self::ReadBack(..) => Outcome::ReadBack(None),
             Self::Survey(_) => Outcome::Surveyed(None),
             Self::CleanUp(_) => Outcome::CleanedUp(false),
         }
@@ -47,12 +49,29 @@ pub(crate) struct SimBucket {
     pub(crate) ever_stored: Catalog,
     /// Each object, and when it was stored.
     contents: BTreeMap<ObjectName, (Bytes, Moment)>,
+    /// The objects that keep their name and their size, and have lost their content.
+    pub(crate) damaged: BTreeSet<ObjectName>,
 }
 
 impl SimBucket {
     /// The chains as a tool lists them.
     pub(crate) fn catalog(&self) -> Catalog {
         split_branches(self.folders.clone())
+    }
+
+    /// The same without the damaged objects.
+    pub(crate) fn intact_catalog(&self) -> Catalog {
+        let mut catalog = self.catalog();
+        for (id, chain) in catalog.iter_mut().filter(|_| !self.damaged.is_empty()) {
+            let folder = ChainId {
+                branch: None,
+                ..*id
+            };
+            let is_intact = |object| !self.damaged.contains(&folder.name(object));
+            chain.bases.retain(|it| is_intact(Object::Base(*it)));
+            chain.logs.retain(|it| is_intact(Object::Log(*it)));
+        }
+        catalog
     }
 
     /// Listings show the objects that were stored by `listed_until`.
@@ -79,6 +98,18 @@ impl SimBucket {
             BucketCall::Check(id) => {
                 Outcome::Checked(Some(self.list(id, listed_until, |_| Some(LogIndex(0)))))
             }
+            BucketCall::ReadBack(id, objects) => {
+                let names = objects.iter().map(|it| id.name(*it));
+                let intact = names.take_while(|it| !self.damaged.contains(it));
+                let sizes = Vec::from_iter(
+                    intact.map_while(|it| Some(self.contents.get(&it)?.0.len() as u64)),
+                );
+                Outcome::ReadBack(Some(Reading {
+                    intact: sizes.len(),
+                    bytes: sizes.iter().sum(),
+                    obstacle: (sizes.len() < objects.len()).then_some(Obstacle::Damaged),
+                }))
+            }
             BucketCall::Survey(survey) => {
                 let ids = self.folders.keys().copied().chain([survey.own]);
                 let list = |id| {
@@ -100,6 +131,7 @@ impl SimBucket {
     pub(crate) fn clean_up(&mut self, cleanup: &Cleanup, objects_max: usize) {
         let (id, bases, log_before, markers) = match cleanup {
             Cleanup::Keep(id) => return self.mark(*id, Marker::Keep),
+            Cleanup::Outlive(id, by) => return self.mark(*id, Marker::Outlived(*by)),
             Cleanup::Delete {
                 chain,
                 bases,

@@ -10,7 +10,7 @@ fn backup_keeps_what_it_must_and_tells_its_true_age() {
         ..RunOptions::default()
     };
     let mut counts = EventCounts::new();
-    for seed in 0..260 {
+    for seed in 0..300 {
         let report = run_with_options(seed, &options, false);
         assert_eq!(report.violations, [], "seed {seed}");
         for (event, times) in report.counts {
@@ -26,6 +26,7 @@ fn backup_keeps_what_it_must_and_tells_its_true_age() {
         ("folders filled", 20),
         ("histories abandoned", 20),
         ("folders unmounted", 20),
+        ("objects damaged", 20),
         ("starts from old disks", 20),
         ("wrong clocks", 20),
     ] {

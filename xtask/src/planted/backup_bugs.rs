@@ -178,4 +178,37 @@ pub(super) const BUGS: &[Bug] = &[
         drill: Some("backups"),
         change: ("at.is_failing", "!BUG && at.is_failing"),
     },
+    Bug {
+        name: "a backup object is read back only once",
+        file: "backup/src/shipper/readback.rs",
+        drill: Some("backups"),
+        change: (
+            "self.rotation.push_back(object);",
+            "if !BUG { self.rotation.push_back(object); }",
+        ),
+    },
+    Bug {
+        name: "a backup's log is never read back",
+        file: "backup/src/shipper/readback.rs",
+        drill: Some("backups"),
+        change: (
+            "Object::Log(log) => found.logs",
+            "Object::Log(log) => !BUG && found.logs",
+        ),
+    },
+    Bug {
+        name: "a damaged backup object does not end its chain",
+        file: "backup/src/shipper/readback.rs",
+        drill: Some("backups"),
+        change: (
+            "Obstacle::Damaged if self.suspect",
+            "Obstacle::Damaged if !BUG && self.suspect",
+        ),
+    },
+    Bug {
+        name: "an idle cluster leaves its backup to a drill",
+        file: "backup/src/retention.rs",
+        drill: Some("backups"),
+        change: ("filter(|_| is_own);", "filter(|_| !BUG && is_own);"),
+    },
 ];

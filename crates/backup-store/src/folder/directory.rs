@@ -2,29 +2,26 @@
 
 use std::fs::{File, Metadata};
 use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, Stat};
+use rustix::fs::{Access, AtFlags, CWD, Dir, Mode, OFlags, Stat};
 use rustix::io::{Errno, retry_on_intr};
 
+use super::sharing::{PRIVATE_DIRECTORY, PRIVATE_FILE, Writers};
 use crate::failure::describe_file_error;
 
-/// Objects have all values and password hashes, but their files are created readable for everyone.
-const PRIVATE: u32 = 0o700;
-const SHARED_WRITE: u32 = 0o022;
 /// Unlike reading, this needs no permission to list the directory.
 const HOLD: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
 /// Who may use a new directory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Privacy {
-    /// Only this user.
-    Private,
+    /// Those who may use a chain; see [`Writers`].
+    Chain,
     /// As open as a shared folder that it is in, because other members may run under another user ID.
     Inherited,
-    /// The umask decides, because a private directory is above it.
-    Default,
 }
 
 /// Except for [`Self::write`], its methods return the system's errors; see [`Self::describe`].
@@ -65,6 +62,28 @@ impl Directory {
         self.file.metadata()
     }
 
+    pub(super) fn writers(&self) -> io::Result<Writers> {
+        Ok(Writers::of(&self.metadata()?))
+    }
+
+    /// Whether the modes of a directory keep this user from changing it.
+    pub(super) fn denies_writing(&self, relative: &str) -> bool {
+        let wanted = Access::WRITE_OK | Access::EXEC_OK;
+        rustix::fs::accessat(&self.file, relative, wanted, AtFlags::empty()) == Err(Errno::ACCESS)
+    }
+
+    /// Makes a directory in this one as open as this one, if that is shared.
+    pub(super) fn pass_on_mode(&self, relative: &Path) -> io::Result<()> {
+        let own = self.metadata()?;
+        match Writers::of(&own) {
+            Writers::Owner => Ok(()),
+            writers => {
+                let directory = self.open_with(relative, OFlags::DIRECTORY | OFlags::NOFOLLOW)?;
+                writers.set_mode(&directory, own.mode() | PRIVATE_DIRECTORY)
+            }
+        }
+    }
+
     pub(super) fn stat(&self, relative: &str) -> io::Result<Stat> {
         Ok(rustix::fs::statat(&self.file, relative, AtFlags::empty())?)
     }
@@ -89,23 +108,18 @@ impl Directory {
 
     /// Durably creates one directory. Returns `false` if the name is taken.
     pub(super) fn create_directory(&self, relative: &Path, privacy: Privacy) -> io::Result<bool> {
-        let mode = if privacy == Privacy::Default {
-            0o777
-        } else {
-            PRIVATE
-        };
-        match rustix::fs::mkdirat(&self.file, relative, Mode::from_raw_mode(mode)) {
+        let mode = Mode::from_raw_mode(PRIVATE_DIRECTORY);
+        match rustix::fs::mkdirat(&self.file, relative, mode) {
             Err(Errno::EXIST) => return Ok(false),
             created => created?,
         }
-        let parent = self.open_parent(relative)?;
-        let mode = rustix::fs::fstat(&parent)?.st_mode;
-        if privacy == Privacy::Inherited && mode & SHARED_WRITE != 0 {
-            // Some network disks have no modes.
-            let mode = Mode::from_raw_mode(mode | PRIVATE);
-            let _ = rustix::fs::chmodat(&self.file, relative, mode, AtFlags::empty());
-        }
-        parent.sync_all().map(|()| true)
+        // Some network disks have no modes. Elsewhere the directory stays private, which the others' surveys report.
+        let _ = match privacy {
+            Privacy::Inherited => self.pass_on_mode(relative),
+            Privacy::Chain => (self.open_with(relative, OFlags::DIRECTORY | OFlags::NOFOLLOW))
+                .and_then(|directory| self.writers()?.open_directory(&directory)),
+        };
+        self.open_parent(relative)?.sync_all().map(|()| true)
     }
 
     /// Writes a file as `NAME#1`, which listings do not show, and names it once it is durable. Creates the directory that
@@ -122,6 +136,8 @@ impl Directory {
             .map_err(failed)?;
         let (unfinished, mut file) = self.create_unfinished_file(name).map_err(failed)?;
         let publish = |file: &File| {
+            // As for a directory.
+            let _ = self.writers().and_then(|it| it.open_file(file));
             file.sync_all()?;
             rustix::fs::renameat(&self.file, &unfinished, &self.file, name)?;
             self.open_parent(Path::new(name))?.sync_all()
@@ -152,7 +168,7 @@ impl Directory {
     }
 
     fn create_unfinished_file(&self, name: &str) -> io::Result<(String, File)> {
-        let (flags, mut number) = (OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL, 1);
+        let (flags, mut number) = (OFlags::RDWR | OFlags::CREATE | OFlags::EXCL, 1);
         loop {
             let unfinished = format!("{name}#{number}");
             match self.open_with(Path::new(&unfinished), flags) {
@@ -168,7 +184,7 @@ impl Directory {
     }
 
     pub(super) fn open_with(&self, relative: &Path, flags: OFlags) -> io::Result<File> {
-        let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o666));
+        let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::from_raw_mode(PRIVATE_FILE));
         Ok(retry_on_intr(|| rustix::fs::openat(&self.file, relative, flags, mode))?.into())
     }
 }

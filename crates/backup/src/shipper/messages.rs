@@ -11,6 +11,10 @@ use crate::catalog::{Catalog, Chain};
 use crate::name::{ChainId, Object, ObjectName, Position, Run, WallTime};
 use crate::retention::{Cleanup, Survey};
 
+/// An object is read back in ranges of this size, and an [`Action::ReadBack`] may end once it has read as much. The parts
+/// of an upload are smaller, so reading an object takes fewer requests than uploading it.
+pub const READ_BYTES_PER_REQUEST: u64 = 8 << 20;
+
 /// When and how much a member ships.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
@@ -30,10 +34,16 @@ pub struct Policy {
     pub check_interval: Duration,
     /// The time between surveys of all chains.
     pub survey_interval: Duration,
+    /// The old objects that are read back per `check_interval`, at most.
+    pub rotation_objects: usize,
+    /// The average rate at which old objects are read back, at most.
+    pub rotation_bytes_per_second: u64,
+    /// Whether requests cost money.
+    pub is_metered: bool,
 }
 
 impl Policy {
-    /// The server's policy for these two flags.
+    /// The server's policy for a bucket, with these two flags.
     pub fn new(interval: Duration, keep: Duration) -> Self {
         let period = if keep.is_zero() { Duration::MAX } else { keep };
         Self {
@@ -46,6 +56,21 @@ impl Policy {
             base_log_bytes: 1 << 30,
             check_interval: Duration::from_secs(20),
             survey_interval: Duration::from_hours(1).min(period / 4),
+            rotation_objects: 64,
+            rotation_bytes_per_second: 32 << 10,
+            is_metered: true,
+        }
+    }
+
+    /// The same for a folder, which is free to look at, and more likely to damage a file.
+    #[must_use]
+    pub fn for_folder(self) -> Self {
+        Self {
+            check_interval: Duration::from_secs(5),
+            rotation_objects: 256,
+            rotation_bytes_per_second: 1 << 20,
+            is_metered: false,
+            ..self
         }
     }
 }
@@ -61,8 +86,6 @@ pub struct StartingMember {
     pub history: Option<HistoryId>,
     /// Whether it has just forced a new cluster.
     pub is_forced: bool,
-    /// Whether damage to the bookmarked chain could go unnoticed, so that a new base is due at once.
-    pub needs_base: bool,
     /// Where the replay begins.
     pub checkpoint: Position,
     /// What its directory remembers.
@@ -88,6 +111,8 @@ pub enum Action {
     PutBase,
     /// List the chain's markers, and at least these objects, which are in order; then [`Outcome::Checked`].
     Check(ChainId, Vec<Object>),
+    /// Read these objects in order, and compare each with the checksum of its upload; then [`Outcome::ReadBack`].
+    ReadBack(ChainId, Vec<Object>),
     /// Carry out the survey; then [`Outcome::Surveyed`].
     Survey(Survey),
     /// Make these changes; then [`Outcome::CleanedUp`].
@@ -111,10 +136,34 @@ pub enum Outcome {
     Base(Option<ObjectName>),
     /// The objects that the check has found.
     Checked(Option<Chain>),
+    /// How far the reading has come.
+    ReadBack(Option<Reading>),
     /// The folders that the survey has found.
     Surveyed(Option<Catalog>),
     /// Whether all changes were made.
     CleanedUp(bool),
+}
+
+/// The result of an [`Action::ReadBack`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Reading {
+    /// This many objects, from the first on, have the bytes that were uploaded.
+    pub intact: usize,
+    /// The bytes that were read.
+    pub bytes: u64,
+    /// What is wrong with the next object; `None` if it was not read.
+    pub obstacle: Option<Obstacle>,
+}
+
+/// Why an object is not proven intact.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// It is gone, or has other bytes than those that were uploaded.
+    Damaged,
+    /// The member does not remember its upload, as after a power failure or an upgrade.
+    NoChecksum,
+    /// The credentials may not read it.
+    Denied,
 }
 
 /// What a member knows about its backup.
@@ -131,8 +180,12 @@ pub struct BackupStatus {
     pub gaps: u64,
     /// How many of them had lost objects, or had another writer.
     pub losses: u64,
-    /// Whether objects that were stored are not in the bucket.
+    /// Whether objects that were stored are damaged, or not in the bucket.
     pub is_missing_objects: bool,
+    /// Whether the credentials may not read objects back.
+    pub is_unverified: bool,
+    /// Whether the cluster was founded empty, although the backup had the data of an earlier one with its ID.
+    pub has_earlier_cluster: bool,
     /// The number of other chains that retention leaves alone.
     pub kept_chains: usize,
 }

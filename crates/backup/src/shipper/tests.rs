@@ -5,10 +5,10 @@ use std::time::Duration;
 use kvorum_member::history::HistoryStamp;
 use kvorum_proto::ids::{LogIndex, Moment};
 
-use super::{Action, Outcome, Policy, Shipper, StartingMember};
+use super::{Action, Obstacle, Outcome, Policy, Reading, Shipper, StartingMember};
 use crate::format::{VERSION, decode_records};
 use crate::tests::{at, chain, entry, stored_chain};
-use crate::{Bookmark, Chain, Now, WallTime};
+use crate::{Bookmark, Chain, Now, Object, WallTime};
 
 /// A shipper with a bucket that stores everything at once.
 struct Bench {
@@ -16,8 +16,12 @@ struct Bench {
     applied: u64,
     has_quorum: bool,
     folder: Chain,
-    /// The requests to the bucket.
+    /// The requests to the bucket, without the reads.
     requests: usize,
+    uploads: usize,
+    reads: usize,
+    /// What the reading of an object runs into.
+    obstacle: fn(Object) -> Option<Obstacle>,
     /// The stamps of all shipped entries in seconds, and the earliest times.
     stamps: Vec<(u64, u64)>,
 }
@@ -36,7 +40,6 @@ impl Bench {
             member: chain(1).member,
             history: None,
             is_forced: false,
-            needs_base: false,
             checkpoint: at(checkpoint),
             bookmark: Bookmark {
                 chain: folder.bases.first().map(|_| chain(1)),
@@ -51,6 +54,9 @@ impl Bench {
             has_quorum: true,
             folder,
             requests: 0,
+            uploads: 0,
+            reads: 0,
+            obstacle: |_| None,
             stamps: Vec::new(),
         }
     }
@@ -62,9 +68,25 @@ impl Bench {
 
     fn run(&mut self, now: Now) {
         while let Some(action) = self.shipper.poll(now) {
+            let is_upload = matches!(
+                action,
+                Action::PutLog(..) | Action::PutBase | Action::Claim(..)
+            );
+            self.uploads += usize::from(is_upload);
             let (outcome, requests) = self.execute(action, now);
             self.requests += requests;
             self.shipper.finish(outcome, now.moment);
+        }
+    }
+
+    /// Writes at every second that is a multiple of `write_interval`, which 0 is not.
+    fn run_seconds(&mut self, seconds: std::ops::Range<u64>, write_interval: u64) {
+        for second in seconds {
+            let now = time(second, 20 + second);
+            if second > 0 && second % write_interval == 0 {
+                self.apply("a", now);
+            }
+            self.run(now);
         }
     }
 
@@ -81,6 +103,18 @@ impl Bench {
                 let mut found = Chain::default();
                 found.extend(expected);
                 (Outcome::Checked(Some(found)), 2)
+            }
+            Action::ReadBack(_, objects) => {
+                let mut obstacles = objects.iter().map(|it| (self.obstacle)(*it)).enumerate();
+                let found = obstacles.find(|(_, it)| it.is_some());
+                let (intact, obstacle) = found.unwrap_or((objects.len(), None));
+                self.reads += intact + usize::from(obstacle.is_some());
+                let reading = Reading {
+                    intact,
+                    bytes: 0,
+                    obstacle,
+                };
+                (Outcome::ReadBack(Some(reading)), 0)
             }
             Action::Survey(survey) => (
                 Outcome::Surveyed(Some([(survey.own, self.folder.clone())].into())),
@@ -194,4 +228,78 @@ fn slow_failed_base_is_retried_after_a_minute() {
         bench.run(time(second, second));
         assert_eq!(bench.folder.bases.len(), bases);
     }
+}
+
+const IDLE: u64 = u64::MAX;
+
+/// At S3's prices, an upload costs as much as 12.5 reads.
+#[test]
+fn reading_back_costs_less_than_uploading_at_any_rate_of_writes() {
+    for write_interval in [1, 7, 60, 3_600, IDLE] {
+        let mut bench = Bench::start(10, Chain::default());
+        bench.run_seconds(0..86_000, write_interval);
+        let (reads, uploads) = (bench.reads, bench.uploads);
+        assert!(
+            (2 * uploads..=12 * uploads).contains(&reads),
+            "{reads} reads for {uploads} uploads, one every {write_interval} s"
+        );
+    }
+}
+
+#[test]
+fn damage_is_reported_until_a_new_base_is_complete() {
+    let mut bench = Bench::start(10, Chain::default());
+    bench.run_seconds(0..100, 1);
+    // Without a quorum, there is no base.
+    bench.has_quorum = false;
+    bench.run_seconds(100..111, IDLE);
+    bench.obstacle = |it| (it.end().index == LogIndex(50)).then_some(Obstacle::Damaged);
+    bench.run_seconds(111..170, IDLE);
+    let status = bench.shipper.status(time(170, 0).moment);
+    assert_eq!(status.restorable.map(|it| it.index), Some(LogIndex(49)));
+    assert!(status.is_missing_objects && status.age >= Duration::from_secs(130));
+
+    bench.has_quorum = true;
+    bench.run_seconds(170..175, IDLE);
+    let status = bench.shipper.status(time(175, 0).moment);
+    assert_eq!(
+        (status.restorable.map(|it| it.index.0), status.losses),
+        (Some(109), 1)
+    );
+    assert!(!status.is_missing_objects && status.age <= Duration::from_secs(2));
+}
+
+#[test]
+fn storage_that_spoils_every_object_gets_few_bases() {
+    let mut bench = Bench::start(10, Chain::default());
+    bench.obstacle = |_| Some(Obstacle::Damaged);
+    bench.run_seconds(0..86_400, IDLE);
+    assert!((24..40).contains(&bench.uploads), "{}", bench.uploads);
+}
+
+#[test]
+fn denied_reads_leave_the_backup_working_and_unverified() {
+    let mut bench = Bench::start(10, Chain::default());
+    bench.obstacle = |_| Some(Obstacle::Denied);
+    bench.run_seconds(0..600, 1);
+    let status = bench.shipper.status(time(600, 0).moment);
+    assert!(status.is_unverified && status.age <= Duration::from_secs(2));
+    assert!(
+        bench.reads <= 31 && bench.folder.bases.len() == 1,
+        "{}",
+        bench.reads
+    );
+
+    bench.obstacle = |_| None;
+    bench.run_seconds(600..621, 1);
+    assert!(!bench.shipper.status(time(621, 0).moment).is_unverified);
+}
+
+#[test]
+fn chain_with_unknown_checksums_gets_one_new_base() {
+    let mut bench = Bench::start(20, stored_chain());
+    bench.obstacle = |it| (it.end().time <= at(20).time).then_some(Obstacle::NoChecksum);
+    bench.run_seconds(1..600, 1);
+    let gaps = bench.shipper.status(time(600, 0).moment).gaps;
+    assert_eq!((bench.folder.bases.len(), gaps), (2, 0));
 }

@@ -1,4 +1,4 @@
-//! Schedules the checks of the member's chain, the surveys of all chains, and what follows from them.
+//! Schedules the checks and readings of the member's chain, the surveys of all chains, and what follows from them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tracing::warn;
 
 use super::evidence::{Finding, Reach, SECOND_LOOK_DELAY};
 use super::lane::Lane;
-use super::{Action, Phase, Shipper};
+use super::{Action, Phase, Reading, Shipper};
 use crate::catalog::{Catalog, Chain};
 use crate::name::{ChainId, Object};
 use crate::retention::{Cleanup, Standpoint, Survey};
@@ -16,6 +16,8 @@ use crate::stamps::Now;
 
 /// A bucket that refuses deletes should not get a survey every few seconds.
 const SURVEY_RETRY_DELAY_MAX: Duration = Duration::from_mins(2);
+/// `doctor` fails while the backup has an earlier cluster, and should pass soon after the operator has moved that away.
+const SURVEY_INTERVAL_WITH_EARLIER_CLUSTER: Duration = Duration::from_mins(5);
 
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
@@ -34,7 +36,10 @@ pub(super) struct Upkeep {
     is_marked: bool,
     /// The chain that the last survey has taken for the member's own.
     surveyed: Option<ChainId>,
+    /// The first chains of the histories that claim to have followed the member's.
+    claimants: BTreeSet<ChainId>,
     pub(super) kept: BTreeSet<ChainId>,
+    pub(super) has_earlier_cluster: bool,
 }
 
 #[derive(Debug)]
@@ -95,6 +100,13 @@ impl Shipper {
             _ => self.policy.check_interval,
         };
         self.upkeep.checks.pause_until(asked + pause);
+        self.readback.note_listed(&found);
+        for record in found.successions() {
+            // Until a survey has contradicted the record, an export takes a drill for the cluster.
+            if self.upkeep.claimants.insert(record.by) {
+                self.upkeep.surveyed = None;
+            }
+        }
         if finding == Finding::Lost {
             self.give_up_lost_chain();
         } else if found.claims().any(|it| it.parent == self.run.id) {
@@ -103,6 +115,22 @@ impl Shipper {
             // Whoever has marked this chain has another, which needs a marker too.
             self.upkeep.judged = None;
             self.upkeep.surveys.hasten_to(now);
+        }
+    }
+
+    pub(super) fn poll_readback(&mut self, now: Moment) -> Option<Action> {
+        self.evidence.base()?;
+        let objects = self.readback.poll(&self.policy, now)?;
+        Some(Action::ReadBack(self.chain, objects))
+    }
+
+    pub(super) fn on_read_back(&mut self, reading: Option<Reading>, now: Moment) {
+        if let Some(damage) = self.readback.finish(reading, &self.policy, now) {
+            let (position, covered) = (damage.left, None);
+            (self.evidence).note_missing(Reach { position, covered }, now);
+            self.base_time.take_if(|_| position.is_none());
+            self.bases.pause_until(damage.next_base);
+            self.give_up_lost_chain();
         }
     }
 
@@ -122,7 +150,8 @@ impl Shipper {
         upkeep.surveys.start(now.moment);
         upkeep.surveyed = Some(self.chain);
         let judged = upkeep.judged.unwrap_or(started_at);
-        let survey = (self.retention).survey(self.chain, judged, self.uptime(now.moment));
+        let mut survey = (self.retention).survey(self.chain, judged, self.uptime(now.moment));
+        survey.claimants.clone_from(&self.upkeep.claimants);
         self.upkeep.survey = Some(RunningSurvey {
             survey: survey.clone(),
             applied: self.applied,
@@ -149,7 +178,11 @@ impl Shipper {
         if upkeep.has_seen_hole {
             upkeep.surveys.pause_until(now + SECOND_LOOK_DELAY);
         } else if has_succeeded {
-            (upkeep.surveys).pause_until(now + self.policy.survey_interval);
+            let mut pause = self.policy.survey_interval;
+            if upkeep.has_earlier_cluster {
+                pause = pause.min(SURVEY_INTERVAL_WITH_EARLIER_CLUSTER);
+            }
+            upkeep.surveys.pause_until(now + pause);
         } else {
             // What it has found must be found again.
             upkeep.judged = None;
@@ -197,6 +230,7 @@ impl Shipper {
             );
         }
         (self.upkeep.kept, self.upkeep.judged) = (verdict.kept, Some(applied));
+        self.upkeep.has_earlier_cluster = verdict.has_earlier_cluster;
         if has_hole && self.upkeep.has_seen_hole {
             let (position, covered) = (tip, None);
             let left = Reach { position, covered };
@@ -221,6 +255,7 @@ impl Shipper {
 
     fn give_up_lost_chain(&mut self) {
         self.evidence.give_up_chain();
+        self.readback.forget_chain();
         self.abandon_chain("objects have disappeared from the bucket, or lost their content");
     }
 

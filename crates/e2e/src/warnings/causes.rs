@@ -350,6 +350,7 @@ pub const OPEN_DIRECTORY: Cause = &["check file permission"];
 
 /// A member has a continuous backup. Its server may be slow, and it or the folder may be gone before the member.
 pub const BACKUP: Cause = &[
+    "a backup object is gone, or differs from its upload",
     "backup request failed",
     "cannot continue the backup chain",
     "stopping with unfinished backup requests",

@@ -43,7 +43,7 @@ pub(super) async fn run_action(action: Action, shared: Arc<SharedBackup>, member
             Outcome::Claimed(failures.watch(Request::Log, metrics, put).await.is_some())
         }
         Action::PutLog(name, records) => {
-            let stored = failures.watch(Request::Log, metrics, put_log(settings, name, records));
+            let stored = failures.watch(Request::Log, metrics, put_log(&shared, name, records));
             Outcome::Log(stored.await.map(|()| name))
         }
         Action::PutBase => {
@@ -53,6 +53,12 @@ pub(super) async fn run_action(action: Action, shared: Arc<SharedBackup>, member
         Action::Check(id, expected) => Outcome::Checked(
             (failures.watch(Request::Check, metrics, bucket.check(id, expected))).await,
         ),
+        Action::ReadBack(id, objects) => {
+            let read = bucket.read_back(id, &objects, || member.is_stopping());
+            let reading = failures.watch(Request::Read, metrics, read).await;
+            (metrics.backup_read_bytes).add(reading.map_or(0, |it| it.bytes));
+            Outcome::ReadBack(reading)
+        }
         Action::Survey(survey) => Outcome::Surveyed(
             (failures.watch(Request::Survey, metrics, bucket.survey(survey))).await,
         ),
@@ -61,21 +67,24 @@ pub(super) async fn run_action(action: Action, shared: Arc<SharedBackup>, member
             Outcome::CleanedUp(done.await.is_some())
         }
     };
-    if matches!(outcome, Outcome::Log(Some(_)) | Outcome::Base(Some(_))) {
-        let shared = Arc::clone(&shared);
-        let save = move || {
-            let (settings, vfs) = (&shared.settings, &shared.vfs);
-            settings
-                .uploads
-                .write_unless_failing(vfs, settings.bucket.uploads());
-        };
-        // Before the object counts, so that a restart knows its size.
-        let _ = tokio::task::spawn_blocking(save).await;
+    if matches!(outcome, Outcome::Base(Some(_))) {
+        save_uploads(&shared).await;
     }
     shared.with_shipper(|shipper, now| shipper.finish(outcome, now.moment));
 }
 
-async fn put_log(settings: &BackupSettings, name: ObjectName, records: Bytes) -> io::Result<()> {
+/// An object counts only after this, so that a restarted member knows its size and its checksum.
+async fn save_uploads(shared: &Arc<SharedBackup>) {
+    let shared = Arc::clone(shared);
+    let save = move || {
+        let (settings, vfs) = (&shared.settings, &shared.vfs);
+        (settings.uploads).write_unless_failing(vfs, settings.bucket.uploads());
+    };
+    let _ = tokio::task::spawn_blocking(save).await;
+}
+
+async fn put_log(shared: &Arc<SharedBackup>, name: ObjectName, records: Bytes) -> io::Result<()> {
+    let settings = &shared.settings;
     let mut encoder = ObjectEncoder::new(
         name.object,
         Vec::with_capacity(records.len()),
@@ -84,7 +93,10 @@ async fn put_log(settings: &BackupSettings, name: ObjectName, records: Bytes) ->
     for part in format::encode_log(&name, records) {
         encoder.append(&part)?;
     }
-    settings.bucket.put(name, encoder.finish()?.into()).await
+    let stored = Bytes::from(encoder.finish()?);
+    settings.bucket.uploads().note_log(name, &stored);
+    save_uploads(shared).await;
+    settings.bucket.put(name, stored).await
 }
 
 /// A delete that is denied must not keep a chain from getting its marker.

@@ -17,6 +17,7 @@ pub(super) enum Request {
     Log,
     Base,
     Check,
+    Read,
     Survey,
     CleanUp,
     Save,
@@ -29,6 +30,7 @@ impl Request {
             Self::Log => ("log", "upload the log"),
             Self::Base => ("base", "upload a base"),
             Self::Check => ("check", "list the chain"),
+            Self::Read => ("read", "read objects back"),
             Self::Survey => ("survey", "list all chains"),
             Self::CleanUp => ("cleanup", "delete old objects"),
             Self::Save => ("bookmark", "write member/state/backup"),
@@ -39,7 +41,9 @@ impl Request {
     fn retry_time(self) -> Duration {
         match self {
             Self::Log | Self::Check => Duration::from_secs(12),
-            Self::Base | Self::Survey | Self::CleanUp | Self::Save => Duration::from_mins(5),
+            Self::Base | Self::Read | Self::Survey | Self::CleanUp | Self::Save => {
+                Duration::from_mins(5)
+            }
         }
     }
 

@@ -4,13 +4,14 @@
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use kvorum_backup::ChainId;
+use kvorum_backup::{ChainId, Predecessors};
 use kvorum_backup_store::Bucket;
-use kvorum_backup_store::predecessors::{FILE_NAME, note_for_history};
+use kvorum_backup_store::predecessors::{FILE_NAME, decode, encode};
 use kvorum_member::history::{HistoryFiles, HistoryRecord, HistoryStamp};
 use kvorum_proto::ids::LogIndex;
 use kvorum_runtime::bootstrap::BootstrappedMember;
 use kvorum_storage::vfs::{OpenMode, OsVfs, Vfs as _};
+use tracing::warn;
 
 use super::uploads::UploadsFile;
 
@@ -34,15 +35,17 @@ impl PredecessorsFile {
         Self { vfs, path }
     }
 
-    pub(crate) fn write(&self, note: &str) -> io::Result<()> {
+    pub(crate) fn write(&self, note: &Predecessors) -> io::Result<()> {
         let mut file = self.vfs.create_file(&self.path)?;
-        file.write_all(note.as_bytes())?;
+        file.write_all(encode(note).as_bytes())?;
         file.sync_all()
     }
 
-    fn read(&self) -> String {
+    fn read(&self) -> Predecessors {
         let file = self.vfs.open_file(&self.path, OpenMode::Read);
-        file.and_then(io::read_to_string).unwrap_or_default()
+        let note = decode(&file.and_then(io::read_to_string).unwrap_or_default());
+        let warn = |error: &_| warn!(%error, "ignoring the note of a restore or a recovery");
+        note.inspect_err(warn).unwrap_or_default()
     }
 
     /// Moves the note into the bucket, if there is one.
@@ -65,7 +68,7 @@ pub(crate) fn note_restore(files: &HistoryFiles<OsVfs>, has_backup: bool) -> io:
     let mut note = PredecessorsFile::of_source(files).read();
     // Nothing says where this history has ended, so its note must not wait for a backup that is turned on later.
     if has_backup && let Some(former) = files.load().ok().and_then(|it| it.best()) {
-        note += &note_for_data(files, former);
+        note.extend(note_for_data(files, former));
     }
     if note.is_empty() {
         return Ok(());
@@ -83,7 +86,7 @@ pub(super) fn note_recovery(member: &BootstrappedMember) -> io::Result<()> {
 }
 
 /// Names the `former` history, and those of its own predecessors that it has not recorded yet.
-fn note_for_data(files: &HistoryFiles<OsVfs>, former: HistoryRecord) -> String {
+fn note_for_data(files: &HistoryFiles<OsVfs>, former: HistoryRecord) -> Predecessors {
     let mut chain = ChainId {
         cluster: former.owner.cluster,
         ..ChainId::default()
@@ -91,5 +94,7 @@ fn note_for_data(files: &HistoryFiles<OsVfs>, former: HistoryRecord) -> String {
     if let Some(history) = former.stamp.id() {
         chain.name_history(history);
     }
-    note_for_history(chain, LogIndex(u64::MAX)) + &PredecessorsFile::of_member(files).read()
+    let mut note = vec![(chain, LogIndex(u64::MAX))];
+    note.extend(PredecessorsFile::of_member(files).read());
+    note
 }

@@ -8,8 +8,9 @@ use anyhow::{Context as _, anyhow, ensure};
 use kvorum_backup::Policy;
 use kvorum_backup_store::{Bucket, Location, Recipients, describe_key_path};
 use kvorum_config::Config;
+use kvorum_member::start::NewMember;
 use kvorum_runtime::memory::MemoryPlan;
-use tokio::time::timeout;
+use tracing::warn;
 
 use super::bookmark::BookmarkFile;
 use super::uploads::UploadsFile;
@@ -19,8 +20,6 @@ const OBJECTS_PER_QUEUE: usize = 8;
 
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 const KEEP_MIN: Duration = Duration::from_secs(1);
-/// Nobody charges for looking at a folder.
-const FOLDER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const ACCESS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The settings of a continuous backup.
@@ -77,7 +76,7 @@ impl BackupSettings {
             .object_bytes
             .min(policy.queue_bytes_max / OBJECTS_PER_QUEUE);
         if matches!(location, Location::Folder(_)) {
-            policy.check_interval = FOLDER_CHECK_INTERVAL;
+            policy = policy.for_folder();
         }
         Ok(Some(Self {
             bucket: Bucket::new(&location).context("cannot use --kvorum-backup-url")?,
@@ -99,12 +98,18 @@ impl BackupSettings {
     /// # Errors
     /// The backup would fail.
     pub fn check_access(&self) -> io::Result<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let result =
-            runtime.block_on(async { timeout(ACCESS_TIMEOUT, self.bucket.check_access()).await });
-        runtime.shutdown_background();
-        result.map_err(|_| io::Error::other(format!("no answer within {ACCESS_TIMEOUT:?}")))?
+        (self.bucket).run_once(ACCESS_TIMEOUT, self.bucket.check_access())
     }
+}
+
+/// Carries out the first half of [`Step::AskBackup`](kvorum_member::start::Step::AskBackup), and returns the folder of the
+/// chain. A wrong setting is reported where the backup is set up.
+pub(crate) fn find_earlier_chain(config: &Config, founder: &NewMember) -> Option<String> {
+    let bucket = BackupSettings::from_config(config).ok()??.bucket;
+    let founders = Vec::from_iter(founder.members.iter().map(|it| it.id()));
+    let found = bucket.find_earlier_chain(founder.owner.cluster, &founders);
+    let warn = |error: &_| {
+        warn!(action = "look for this cluster's data", %error, "backup request failed");
+    };
+    Some(found.inspect_err(warn).ok()??.folder())
 }

@@ -15,7 +15,7 @@ use super::failures::Failures;
 use super::predecessors::PredecessorsFile;
 use super::settings::BackupSettings;
 
-/// The labels for objects that were stored, and are not in the bucket.
+/// The labels for objects that were stored, and are damaged or not in the bucket.
 const MISSING: [&str; 2] = ["missing", "check"];
 
 pub(super) struct SharedBackup {
@@ -68,6 +68,16 @@ impl SharedBackup {
         metrics.backup_base_age.set(base_age.as_secs_f64());
         metrics.backup_gaps.raise_to(status.gaps);
         metrics.backup_kept_chains.set(status.kept_chains as f64);
+        let access = self.settings.bucket.folder_access();
+        let is_private = access.is_open_to_everyone && self.settings.recipients.texts().is_empty();
+        (metrics.backup_unreadable_chains).set(access.unreadable_chains as f64);
+        for (gauge, is_set) in [
+            (&metrics.backup_earlier_cluster, status.has_earlier_cluster),
+            (&metrics.backup_private, is_private),
+            (&metrics.backup_unverified, status.is_unverified),
+        ] {
+            gauge.set(is_set.into());
+        }
         metrics
             .backup_revision
             .set(status.restorable.unwrap_or_default().revision as f64);

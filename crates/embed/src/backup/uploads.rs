@@ -30,11 +30,11 @@ impl UploadsFile {
     pub(super) fn copy_mount_point(&self, vfs: &OsVfs, to: &Self) -> io::Result<()> {
         let uploads = Uploads::default();
         self.read(vfs, &uploads);
-        uploads.forget_sizes();
+        uploads.forget_objects();
         to.write(vfs, &uploads)
     }
 
-    /// Appended lines need no sync: without its line, an object is only checked less closely.
+    /// Appended lines need no sync: a lost line only costs a new base.
     pub(super) fn write(&self, vfs: &OsVfs, uploads: &Uploads) -> io::Result<()> {
         let mut is_saved = self.is_saved.lock();
         let (text, is_appended) = uploads.take_unsaved(std::mem::take(&mut *is_saved));

@@ -6,7 +6,8 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, anyhow, ensure};
 use kvorum_backup::{
-    Catalog, Chain, Restored, Target, WallTime, find_time_doubts, restore, select_chains,
+    Catalog, Chain, Predecessors, RestoreError, Restored, Target, WallTime, check_time, restore,
+    select_chains,
 };
 use kvorum_backup_store::predecessors::note_for_source;
 use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, describe_key_path};
@@ -72,13 +73,13 @@ impl<'a> ContinuousBackup<'a> {
         Ok(catalog)
     }
 
-    /// Replays the backup into the empty directory `scratch`. Also returns the note for the backup's next history, and the
-    /// doubts about the result.
+    /// Replays the backup into the empty directory `scratch`. Also returns the note for the backup's next history, and a
+    /// warning about the chosen chain.
     fn replay(
         &self,
         vfs: &OsVfs,
         scratch: &Path,
-    ) -> anyhow::Result<(Restored, String, Vec<String>)> {
+    ) -> anyhow::Result<(Restored, Predecessors, Option<String>)> {
         let reader = self.open(self.read_identities()?)?;
         let (mut catalog, chain) = (self.list(&reader)?, &self.config.kvorum_restore_chain);
         let note = note_for_source(&catalog, chain);
@@ -86,18 +87,8 @@ impl<'a> ContinuousBackup<'a> {
             anyhow!("{problem}; find one with `etcdutl backup list`, and name it in --kvorum-restore-chain")
         })?;
         let directory = CheckpointDir::new(vfs.with_sync(SyncMode::Never), scratch.to_owned());
-        let restored = restore(&catalog, self.target, &reader, &directory).map_err(|error| {
-            let text = error.to_string();
-            anyhow!(text.replace("--identity", "--kvorum-restore-identity"))
-        })?;
-        let mut doubts = Vec::from_iter(warning);
-        if let Target::Time(time) = self.target {
-            let now = WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
-            let route = (restored.chain, restored.base, restored.position);
-            let found = find_time_doubts((&catalog, &reader), route, (time, now));
-            doubts.extend(found.iter().map(ToString::to_string));
-        }
-        Ok((restored, note, doubts))
+        let restored = restore(&catalog, (self.target, now()), &reader, &directory);
+        Ok((restored.map_err(|it| explain(&it))?, note, warning))
     }
 
     /// Not read before it is needed: the private key should be deleted after a restore.
@@ -113,6 +104,19 @@ impl<'a> ContinuousBackup<'a> {
     }
 }
 
+fn now() -> WallTime {
+    WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64)
+}
+
+/// Words an error with the server's flags.
+fn explain(error: &RestoreError) -> anyhow::Error {
+    let text = error.to_string();
+    match error.names_a_revision() {
+        true => anyhow!("{text} (use --kvorum-restore-to-revision)"),
+        false => anyhow!(text.replace("--identity", "--kvorum-restore-identity")),
+    }
+}
+
 impl Source for ContinuousBackup<'_> {
     fn is_live(&self) -> bool {
         true
@@ -120,18 +124,28 @@ impl Source for ContinuousBackup<'_> {
 
     fn list_contents(&self) -> anyhow::Result<Vec<String>> {
         // The export comes only after all members have stopped, which is too late for a typing error to show.
-        let catalog = self.list(&self.open(self.read_identities()?)?)?;
+        let reader = self.open(self.read_identities()?)?;
+        let mut catalog = self.list(&reader)?;
         ensure!(
             !catalog.is_empty(),
             "there is no backup; use the URL of the members' --kvorum-backup-url"
         );
-        Ok(catalog.keys().map(ToString::to_string).collect())
+        let chains = catalog.keys().map(ToString::to_string).collect();
+        // So would a doubtful time. Other obstacles may pass, while the old members still upload.
+        let chain = &self.config.kvorum_restore_chain;
+        if matches!(self.target, Target::Time(_))
+            && select_chains(&mut catalog, chain, self.target, &reader).is_ok()
+        {
+            check_time(&catalog, (self.target, now()), &reader)
+                .map_err(|it| explain(&it.into()))?;
+        }
+        Ok(chains)
     }
 
     fn describe(&self) -> anyhow::Result<(String, Vec<String>)> {
         let scratch =
             tempfile::tempdir().context("cannot create a temporary directory; set TMPDIR")?;
-        let (restored, _, doubts) = self.replay(&self.files.vfs, scratch.path())?;
+        let (restored, _, warning) = self.replay(&self.files.vfs, scratch.path())?;
         let keys = restored
             .state
             .read_view()
@@ -145,7 +159,10 @@ impl Source for ContinuousBackup<'_> {
             _ => "",
         };
         let state = format!("{}, with {keys} keys{later}", restored.position);
-        Ok((state, [doubts, restored.failures].concat()))
+        Ok((
+            state,
+            warning.into_iter().chain(restored.failures).collect(),
+        ))
     }
 
     fn newest_revision(&self) -> anyhow::Result<i64> {
@@ -158,12 +175,12 @@ impl Source for ContinuousBackup<'_> {
     fn fetch(&self) -> anyhow::Result<()> {
         let (vfs, state) = (&self.files.vfs, self.snapshot.with_file_name("export"));
         self.files.create_directory(&state)?;
-        let (restored, note, doubts) = self.replay(vfs, &state)?;
+        let (restored, note, warning) = self.replay(vfs, &state)?;
         PredecessorsFile::of_source(self.files).write(&note)?;
         for failure in &restored.failures {
             warn!(failure, "a part of the backup is unusable");
         }
-        for doubt in doubts {
+        if let Some(doubt) = warning {
             warn!(doubt, "the restored state may not be the one that you want");
         }
         let unfinished = state.join("snapshot");

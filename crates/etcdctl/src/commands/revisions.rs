@@ -1,7 +1,7 @@
 //! Command definitions for `diff` and `undo`, which etcd's tool does not have.
 
 use kvorum_cli::{CommandSpec, FlagSpec};
-use kvorum_etcdutl::{CHAIN, IDENTITY};
+use kvorum_etcdutl::{CHAIN, IDENTITY, OTHER_CLUSTER};
 
 use super::selection::{KIND, NAMESPACE};
 use super::{EtcdctlAction, KEYS};
@@ -56,6 +56,7 @@ The output formats are simple and json.",
         )
         .placeholder(" path|url"),
         ONLY,
+        OTHER_CLUSTER,
         PREFIX,
         FlagSpec::switch("values", "also show how the values differ, also of Secrets"),
     ],
@@ -111,6 +112,7 @@ The output formats are simple and json.",
             .short('n')
             .placeholder(" name"),
         ONLY,
+        OTHER_CLUSTER,
         PREFIX,
         // As `history` and `etcdutl backup export` spell them.
         revision_flag("rev", "").hidden(),

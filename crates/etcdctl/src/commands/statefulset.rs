@@ -48,6 +48,11 @@ pub(super) const STATEFULSET: CommandSpec<EtcdctlAction> = CommandSpec {
             short: "Waits until this pod has data or a cluster to join",
             flags: &[
                 FlagSpec::text("attempt", "", "A new text allows the same restore again"),
+                FlagSpec::text(
+                    "backup-url",
+                    "",
+                    "Backup that must not have the cluster's data",
+                ),
                 FlagSpec::bytes("data-dir", "", "Data directory of the member"),
                 FlagSpec::text("initial-advertise-peer-urls", "", "Peer URL of the member"),
                 FlagSpec::text(

@@ -21,10 +21,8 @@ use kvorum_member::cluster::SERVER_VERSION;
 use crate::commands::{EtcdutlAction, TOOL};
 
 pub use backup::run_backup;
-pub use continuous_backup::RestoreReceipt;
-pub(crate) use continuous_backup::{
-    open_and_list, read_identities, replay, restore_backup, select_history,
-};
+pub use continuous_backup::{RestoreReceipt, find_earlier_chain};
+pub(crate) use continuous_backup::{open_and_list, read_identities, replay, select_history};
 pub use defrag::defragment_directory;
 pub use restore::run_snapshot_restore;
 pub use status::run_etcdctl_snapshot_status;

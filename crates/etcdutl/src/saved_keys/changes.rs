@@ -71,7 +71,7 @@ pub fn list_saved_changes(
         return backup_changes::list(source, query, line, sink);
     }
     let moment = query.since.map_or(SavedMoment::Latest, SavedMoment::Time);
-    let keys = SavedKeys::load(source, query.range.clone(), moment, line)?;
+    let keys = SavedKeys::load(source, query.range.clone(), moment, line, None)?;
     let (compacted, newest) = keys.revisions();
     if query.up_to > newest {
         let text = format!("the saved state ends with revision {newest}");

@@ -3,6 +3,7 @@
 //! The file is ordered by revision, so one pass has to visit every record. It notes where those of the wanted keys are,
 //! and their values are read when they are asked for.
 
+use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -12,6 +13,7 @@ use kvorum_cli::CommandError;
 use kvorum_member::backend::import::{BackendImportError, BackendMetadata, KeyBucketReader};
 use kvorum_mvcc::Interval;
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use kvorum_proto::ids::MemberId;
 use kvorum_proto::mvccpb::KeyValue;
 use kvorum_snapshot::FileVersion;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
@@ -30,6 +32,7 @@ pub(super) struct DatabaseKeys {
     records: Vec<Record>,
     pub(super) compacted: i64,
     pub(super) revision: i64,
+    pub(super) members: BTreeSet<MemberId>,
 }
 
 /// One put or delete.
@@ -84,14 +87,20 @@ impl DatabaseKeys {
         let checked = checked.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         // A wrong checksum explains any damage that the scan has met.
         checked.map_err(|error| files::file_error(path, &error))?;
-        let (records, compacted, revision) = scanned?;
+        let (records, metadata, revision) = scanned?;
         let keys = Self {
             path: path.to_owned(),
             file,
             version,
             records,
-            compacted,
+            compacted: metadata.compact_revision(),
             revision,
+            members: metadata
+                .cluster
+                .membership
+                .members()
+                .map(|it| it.id())
+                .collect(),
         };
         keys.check_unchanged().map_err(CommandError::error)?;
         Ok(keys)
@@ -181,7 +190,7 @@ impl DatabaseKeys {
 fn scan<S: ReadAt>(
     file: &BoltReader<S>,
     wanted: &Interval,
-) -> Result<(Vec<Record>, i64, i64), BackendImportError> {
+) -> Result<(Vec<Record>, BackendMetadata, i64), BackendImportError> {
     let metadata = BackendMetadata::read(file)?;
     let (mut reader, mut records) = (KeyBucketReader::new(file, "Reading the keys")?, Vec::new());
     // The record without a key only raises the revision.
@@ -202,5 +211,5 @@ fn scan<S: ReadAt>(
     // The sort is stable, so the changes of a key stay in their order.
     records.sort_by(|one, other| one.key.cmp(&other.key));
     let revision = metadata.current_revision(reader.last_revision());
-    Ok((records, metadata.compact_revision(), revision))
+    Ok((records, metadata, revision))
 }

@@ -12,11 +12,16 @@ use kvorum_storage::wal;
 
 use super::Keys;
 use super::database::{DatabaseKeys, lock_against_etcd};
+use super::origin::{LiveCluster, Origin};
 use crate::files;
 use crate::scratch::ScratchDirectory;
 
 /// Applies the member's whole log, as `snapshot save --data-dir` does.
-pub(super) fn load(member: &Path, wanted: &Interval) -> Result<Keys, CommandError> {
+pub(super) fn load(
+    member: &Path,
+    wanted: &Interval,
+    live: Option<&LiveCluster>,
+) -> Result<Keys, CommandError> {
     let (directories, _lock) = files::lock_member_directory(member, &member.join("wal"))?;
     let (vfs, database) = (&directories.vfs, member.join("snap").join("db"));
     let has_database =
@@ -33,6 +38,8 @@ pub(super) fn load(member: &Path, wanted: &Interval) -> Result<Keys, CommandErro
         return Err(files::file_error(&directories.wal, &problem));
     }
     let log = wal::read(vfs, &directories.wal).map_err(files::error_with_causes)?;
+    let cluster = log.metadata.cluster;
+    Origin::Cluster(cluster, [cluster].into()).check(live)?;
     // The data directory may be read-only or full.
     let scratch = ScratchDirectory::create(&std::env::temp_dir())?;
     let segments = CheckpointDir::new(OsVfs::new(SyncMode::Never), scratch.path().to_owned());

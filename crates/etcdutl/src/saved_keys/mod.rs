@@ -7,20 +7,25 @@ mod backup_changes;
 mod changes;
 mod database;
 mod directory;
+mod origin;
 mod source;
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chrono::{DateTime, FixedOffset};
-use kvorum_backup::{Target, TimeDoubt, WallTime};
+use kvorum_backup::{Target, WallTime, heirs_of};
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_mvcc::{Interval, View};
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 
 use crate::files;
-use crate::run::restore_backup;
+use crate::run::{open_and_list, read_identities, replay, select_history};
 use crate::scratch::ScratchDirectory;
 pub use changes::{ChangeQuery, ChangeSink, SavedChange, SavedReach, list_saved_changes};
 use database::DatabaseKeys;
+pub use origin::LiveCluster;
+use origin::Origin;
 use source::Source;
 
 const PAGE_BYTES_MAX: usize = 8 << 20;
@@ -47,7 +52,8 @@ enum Keys {
 
 impl SavedKeys {
     /// Opens a snapshot file, a data directory, or the backup at a URL or in a folder. `line` has `--identity` and
-    /// `--chain`. Only the keys from `key` to `range_end` can be read afterwards.
+    /// `--chain`. Only the keys from `key` to `range_end` can be read afterwards. If they are to stand for the past of a
+    /// `live` cluster, they must not be another's.
     ///
     /// A backup needs as much space in `$TMPDIR` as its state takes, and so does the directory of an etcd that was killed.
     ///
@@ -58,17 +64,22 @@ impl SavedKeys {
         (key, range_end): (Bytes, Bytes),
         moment: SavedMoment,
         line: &ParsedArgs,
+        live: Option<&LiveCluster>,
     ) -> Result<Self, CommandError> {
         let wanted = Interval::from_wire(key, range_end);
         let keys = match (Source::find(source)?, moment) {
-            (Source::Backup, _) => load_backup(source, moment, line)?,
+            (Source::Backup, _) => load_backup(source, moment, line, live)?,
             (Source::Database(path) | Source::Member(path), SavedMoment::Time(_)) => {
                 let problem =
                     "only a continuous backup has times; leave the time out, or give a revision";
                 return Err(files::file_error(&path, &problem));
             }
-            (Source::Database(path), _) => Keys::Database(DatabaseKeys::open(&path, &wanted)?),
-            (Source::Member(path), _) => directory::load(&path, &wanted)?,
+            (Source::Database(path), _) => {
+                let keys = DatabaseKeys::open(&path, &wanted)?;
+                Origin::Members(keys.members.clone()).check(live)?;
+                Keys::Database(keys)
+            }
+            (Source::Member(path), _) => directory::load(&path, &wanted, live)?,
         };
         Ok(Self(keys))
     }
@@ -111,14 +122,28 @@ impl SavedKeys {
     }
 }
 
-fn load_backup(url: &[u8], moment: SavedMoment, line: &ParsedArgs) -> Result<Keys, CommandError> {
+fn load_backup(
+    url: &[u8],
+    moment: SavedMoment,
+    line: &ParsedArgs,
+    live: Option<&LiveCluster>,
+) -> Result<Keys, CommandError> {
     let target = match moment {
         SavedMoment::Latest => Target::Latest,
         SavedMoment::Revision(revision) => Target::Revision(revision),
         SavedMoment::Time(time) => Target::Time(wall_time(time)),
     };
+    let (reader, mut catalog) = open_and_list(url, read_identities(line)?)?;
+    // The selection drops the chains of other histories, whose records may lead on to the live cluster.
+    let clusters = catalog.keys().map(|it| it.cluster);
+    let mut heirs = BTreeMap::from_iter(clusters.map(|it| (it, heirs_of(it, &catalog))));
+    select_history(&mut catalog, &reader, target, line)?;
+    // The chains that are left and have a base belong to one cluster.
+    if let Some((id, _)) = catalog.iter().find(|(_, chain)| !chain.bases.is_empty()) {
+        Origin::Cluster(id.cluster, heirs.remove(&id.cluster).unwrap_or_default()).check(live)?;
+    }
     let scratch = ScratchDirectory::create(&std::env::temp_dir())?;
-    let (restored, ..) = restore_backup(url, target, line, scratch.path(), refuse_doubt)?;
+    let restored = replay(&catalog, &reader, target, scratch.path(), None)?;
     Ok(Keys::State(restored.state.read_view().keys))
 }
 
@@ -137,11 +162,4 @@ fn read_page(view: &View, mut request: RangeRequest) -> Result<RangeResponse, St
         }
         request.limit /= 2;
     }
-}
-
-/// An undo to a state that is too early would delete good keys.
-fn refuse_doubt(doubt: TimeDoubt, revision: i64) -> Result<(), CommandError> {
-    Err(CommandError::error(format!(
-        "the backup cannot vouch for that time: {doubt}\nName a revision instead. Its stamps point to {revision}."
-    )))
 }

@@ -1,6 +1,6 @@
 //! Checks the continuous backup.
 
-use crate::Severity::{Note, Warn};
+use crate::Severity::{Fail, Note, Warn};
 use crate::finding::text;
 use crate::upkeep::BackupFailure;
 use crate::{ClusterFacts, Finding, MemberFacts, Seconds, Text};
@@ -35,6 +35,10 @@ pub(super) fn failing(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding>
             "{member} has not deleted old backups for {age}: {english}.",
             "{member} 已有 {age:#}未能删除旧备份：{chinese}。"
         ),
+        "read" => text!(
+            "The backup of {member} is unverified, because reading it back has failed for {age}: {english}.",
+            "{member} 的备份未经校验，因为回读已持续失败 {age:#}：{chinese}。"
+        ),
         _ => text!(
             "The backup of {member} has been failing for {age}: {english}.",
             "{member} 的备份已持续失败 {age:#}：{chinese}。"
@@ -57,23 +61,85 @@ fn explain(cause: &str) -> (Text, Text) {
             "其时钟与服务器不一致"
         ),
         "no-bucket" => text!("the bucket does not exist", "存储桶不存在"),
+        "region" => text!("the bucket is in another region", "存储桶位于其他区域"),
         "folder" => text!("the folder is missing or unusable", "目录不存在或不可用"),
         "no-space" => text!("there is no space", "空间不足"),
         "certificate" => text!("the server's certificate is rejected", "服务器证书被拒绝"),
         "unreachable" => text!("the storage does not answer", "存储没有响应"),
         "missing" => {
             let remedy = text!(
-                "The member starts a new chain by itself. Find out what deletes, hides or truncates the objects.",
-                "该成员会自动开始新的备份链。请查明是什么删除、隐藏或截断了这些对象。"
+                "The member starts a new chain by itself. Find out what deletes, hides or damages the objects.",
+                "该成员会自动开始新的备份链。请查明是什么删除、隐藏或损坏了这些对象。"
             );
             return (
-                text!("stored objects are missing", "已存储的对象丢失"),
+                text!(
+                    "stored objects are missing or damaged",
+                    "已存储的对象丢失或损坏"
+                ),
                 remedy,
             );
         }
         _ => text!("requests fail", "请求失败"),
     };
     (meaning, see_log)
+}
+
+/// The members have started without their data while the backup did not answer, and serve an empty store.
+pub(super) fn earlier_cluster(cluster: &ClusterFacts) -> Option<Finding> {
+    let mut backups = cluster.members.iter().filter_map(|it| it.upkeep()?.backup);
+    backups.any(|it| it.has_earlier_cluster).then(|| {
+        let summary = text!(
+            "This cluster was founded empty, but its backup has the data of an earlier one with the same ID.",
+            "本集群以空数据创建，但其备份中存有一个 ID 相同的更早集群的数据。"
+        );
+        let remedy = text!(
+            "If the members have lost their disks or started without their volumes, mount those, or restore the older chain \
+             that `etcdutl backup list` shows, with --chain. If you meant to start afresh, move the folders of the older \
+             chains out of the backup; this finding then ends within five minutes.",
+            "如果成员丢失了磁盘或启动时未挂载数据卷，请挂载数据卷，或用 --chain 恢复 `etcdutl backup list` 显示的较早备份链。如果确实要重新开始，请将较早备份链的目录移出备份，此项将在五分钟内消失。"
+        );
+        Finding::new(Fail, summary, remedy)
+    })
+}
+
+pub(super) fn unverified(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    member.upkeep()?.backup?.is_unverified.then(|| {
+        let summary = text!(
+            "The backup of {member} is unverified, because its credentials may not read it.",
+            "{member} 的备份未经校验，因为其凭据没有读取权限。"
+        );
+        let remedy = text!(
+            "Allow s3:GetObject, so that the member notices and replaces damaged objects. Otherwise run `etcdutl backup \
+             verify` from a timer.",
+            "请授予 s3:GetObject 权限，使成员能够发现并替换损坏的对象；否则请定时运行 `etcdutl backup verify`。"
+        );
+        Finding::new(Note, summary, remedy)
+    })
+}
+
+/// Every founder of a restore reads the backup under its own user ID.
+pub(super) fn unreadable(cluster: &ClusterFacts) -> Option<Finding> {
+    let backups = || cluster.members.iter().filter_map(|it| it.upkeep()?.backup);
+    let count = backups().map(|it| it.unreadable_chains).max()?;
+    let remedy = text!(
+        "Put the members' users into one group, give the backup's folder to that group, and run `chmod 770` on it. The \
+         members open their chains to the group within an hour, or when they restart.",
+        "请将各成员的用户加入同一个组，把备份目录交给该组，并对其执行 `chmod 770`。成员会在一小时内或重启时向该组开放其备份链。"
+    );
+    if count > 0 {
+        let summary = text!(
+            "A restore would fail, because a member's user ID lacks the permission to read backup chains: {count}.",
+            "恢复将会失败，因为某个成员的用户 ID 无权读取 {count} 条备份链。"
+        );
+        return Some(Finding::new(Warn, summary, remedy));
+    }
+    (cluster.members.len() > 1 && backups().any(|it| it.is_private)).then(|| {
+        let summary = text!(
+            "Everyone may write to the backup's folder, so its chains stay private, and no other user ID can restore them.",
+            "所有用户都可写入备份目录，因此其中的备份链保持私有，其他用户 ID 无法用它们恢复。"
+        );
+        Finding::new(Note, summary, remedy)
+    })
 }
 
 /// Only `doctor` says this, because the dashboard has no `--ignore`. A single member is often just a trial.

@@ -81,6 +81,7 @@ pub const CHECKS: &[Check] = &[
     vital("behind", Needs::FullReport, EachMember(availability::behind)),
     vital(ENDPOINT, Needs::Nothing, Several(agreement::endpoints)),
     vital("certificate", Needs::Upkeep, EachMember(setup::certificate)),
+    vital("earlier-backup", Needs::Upkeep, Cluster(backup::earlier_cluster)),
     vital(TRIAL, Needs::Nothing, EachMember(trial::score)),
     check("own-certificate", Needs::Nothing, Cluster(setup::client_certificate)),
     check("unstable", Needs::FullReport, Cluster(availability::unstable)),
@@ -92,6 +93,8 @@ pub const CHECKS: &[Check] = &[
     check("quota-file", Needs::Upkeep, EachMember(limits::quota_file)),
     check("stale-backup", Needs::Upkeep, Cluster(backup::stale)),
     check("failing-backup", Needs::Upkeep, EachMember(backup::failing)),
+    check("unreadable-backup", Needs::Upkeep, Cluster(backup::unreadable)),
+    check("unverified-backup", Needs::Upkeep, EachMember(backup::unverified)),
     check("kept-backup", Needs::Upkeep, Cluster(backup::kept)),
     check("no-backup", Needs::Upkeep, Cluster(backup::missing)),
     check("restored", Needs::Flags, EachMember(setup::restore_setting)),
@@ -157,7 +160,7 @@ impl Check {
             TRIAL => cluster.members.iter().any(|it| it.trial().is_some()),
             "own-certificate" => cluster.client_certificate.is_some(),
             "versions" | "quotas" | "timeouts" => covered > 1,
-            "stale-backup" | "failing-backup" | "kept-backup" => cluster.backup().is_some(),
+            id if id.ends_with("-backup") && id != "no-backup" => cluster.backup().is_some(),
             _ => covered > 0,
         }
     }

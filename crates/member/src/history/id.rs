@@ -101,6 +101,11 @@ impl HistoryId {
         self.origin == ORIGIN_EMPTY
     }
 
+    /// Whether this very history began without data, and not with a recovery or a forced new cluster.
+    pub fn began_empty(self) -> bool {
+        self.was_founded_empty() && self.timeline == 0
+    }
+
     fn is_restored(self) -> bool {
         self.origin >= ORIGIN_RESTORED_MIN
     }

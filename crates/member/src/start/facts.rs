@@ -119,13 +119,24 @@ pub struct MemberData {
     pub force_obstacle: Option<ForceNewClusterError>,
 }
 
-/// What the member has learned from its peers during this start.
+/// What the member has learned from its peers and its backup during this start.
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
     /// The result of [`Step::AskPeers`](super::Step::AskPeers).
     pub peers: Option<PeerAnswers>,
+    /// The result of [`Step::AskBackup`](super::Step::AskBackup).
+    pub backup: Option<BackupAnswer>,
     /// Why [`Step::Repair`](super::Step::Repair) has brought no state.
     pub no_repair: Option<Arc<RepairError>>,
+}
+
+/// What the member's continuous backup says about the cluster that the member would found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupAnswer {
+    /// The member has no backup, or that has no data of the cluster, or it has not answered.
+    NoProof,
+    /// The chain in this folder has data of the cluster.
+    HasData(String),
 }
 
 impl Data {

@@ -9,7 +9,8 @@
 //!
 //! # Invariants
 //!
-//! - A member whose directory shows earlier data, also data set aside, never founds an empty cluster.
+//! - A member whose directory shows earlier data, also data set aside, never founds an empty cluster. Nor does one whose
+//!   backup is seen to have the cluster's data.
 //! - A step that fails ends the start. No decision depends on its error.
 
 mod facts;
@@ -23,7 +24,7 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
-pub use facts::{Answers, Contents, Data, DiskFacts, MemberData, StartSettings};
+pub use facts::{Answers, BackupAnswer, Contents, Data, DiskFacts, MemberData, StartSettings};
 pub use launch::{CoreParts, StartedMember};
 pub use peers::{NewMember, PeerAnswers, Question};
 pub use plan::{Launch, Preparation, Step, next_step};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::facts::{Answers, Contents, Data, DiskFacts, MemberData, StartSettings};
+use super::facts::{Answers, BackupAnswer, Contents, Data, DiskFacts, MemberData, StartSettings};
 use super::peers::{NewMember, PeerAnswers, Question};
 use super::refusal::Refusal;
 use crate::admission::{AdmissionStage, DataOrigin};
@@ -20,6 +20,9 @@ pub enum Step {
     ReadData,
     /// Ask for member lists, for [`Answers::peers`].
     AskPeers(Question),
+    /// Look in the member's backup for data of the cluster that it would found, and call
+    /// [`Start::on_backup_listed`](super::Start::on_backup_listed).
+    AskBackup(NewMember),
     /// Change the directory in a way that needs no peer.
     Prepare(Preparation),
     /// Run a [`Restorer`](crate::restore::Restorer) to its end.
@@ -214,7 +217,14 @@ impl<'a> Planner<'a> {
             (false, None) => {
                 let founder = peers.found(name)?;
                 peers.check_none_has_data()?;
-                Launch::Found(founder)
+                // A founder that comes late finds the chains of the others, whose data it is about to get.
+                match (peers.join_late(founder.owner), &self.answers.backup) {
+                    (Some(_), _) | (None, Some(BackupAnswer::NoProof)) => Launch::Found(founder),
+                    (None, None) => return Ok(Step::AskBackup(founder)),
+                    (None, Some(BackupAnswer::HasData(chain))) => {
+                        return Err(Refusal::DataInBackup(chain.clone()));
+                    }
+                }
             }
             (false, Some(path)) => {
                 let late = peers.join_late(peers.found(name)?.owner);

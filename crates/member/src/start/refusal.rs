@@ -119,6 +119,14 @@ pub enum Refusal {
         .0.display()
     )]
     EarlierData(PathBuf),
+    /// The member would found an empty cluster in place of the one whose data its backup has, in this folder.
+    #[error(
+        "this member does not found an empty cluster, because its backup has this cluster's data, in {0}; if \
+         the data directory is on a volume, mount that; if other members still have their data, start those first; \
+         to restore the backup, run `etcdutl deploy --restore URL`, or give all members --kvorum-restore with the \
+         URL of --kvorum-backup-url; to start afresh, give them another --kvorum-backup-url"
+    )]
+    DataInBackup(String),
     /// An empty cluster without users would take the place of the restored one.
     #[error(
         "this member does not found an empty cluster, because {} shows that `etcdutl snapshot restore` has not \
@@ -195,6 +203,7 @@ impl Refusal {
             Self::Force(_)
                 | Self::Settings(_)
                 | Self::MustJoin
+                | Self::DataInBackup(_)
                 | Self::FounderRunsAlone(_)
                 | Self::FounderRestores(_)
                 | Self::AlreadyBootstrapped(_)

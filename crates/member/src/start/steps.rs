@@ -8,8 +8,8 @@ use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{self, OpenWal, WalError};
 use tracing::{info, warn};
 
-use super::facts::{Answers, Data, DiskFacts, MemberData, StartSettings};
-use super::peers::NewMember;
+use super::facts::{Answers, BackupAnswer, Data, DiskFacts, MemberData, StartSettings};
+use super::peers::{NewMember, PeerAnswers, Question};
 use super::plan::{Launch, Planner, Preparation, Step, next_step};
 use super::read_data::DataReader;
 use super::refusal::Refusal;
@@ -68,6 +68,30 @@ impl<V: Vfs> Start<V> {
     pub fn warnings(&self) -> Vec<(&'static str, String)> {
         let planner = Planner::new(&self.disk, &self.settings, &self.answers);
         planner.map(|it| it.warnings()).unwrap_or_default()
+    }
+
+    /// Takes the result of [`Step::AskBackup`]: the folder of a `chain` with the data of the `founder`'s cluster. The other
+    /// founders may have begun that chain since they were asked, so the returned question goes to them, and their answers
+    /// to [`Self::add_lists`].
+    pub fn on_backup_listed(
+        &mut self,
+        founder: &NewMember,
+        chain: Option<String>,
+    ) -> Option<Question> {
+        let others = founder
+            .members
+            .iter()
+            .filter(|it| it.id() != founder.owner.node);
+        let urls = others.flat_map(|it| it.peer_urls.clone());
+        let question = chain.is_some().then(|| Question::Members(urls.collect()));
+        self.answers.backup = Some(chain.map_or(BackupAnswer::NoProof, BackupAnswer::HasData));
+        question
+    }
+
+    /// Adds the lists of a second question to the peers' answers.
+    pub fn add_lists(&mut self, later: PeerAnswers) {
+        let peers = self.answers.peers.get_or_insert_default();
+        peers.lists.extend(later.lists);
     }
 
     /// The member in the directory, if it has been read and can run.

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kvorum_backup::{Chain, ChainId, Marker, Object};
-use kvorum_proto::ids::MemberId;
+use kvorum_backup::{Catalog, Chain, ChainId, Marker, Object};
 
 use super::{BackupSite, EntryId};
 
@@ -16,16 +15,12 @@ const BASES_KEPT_MAX: usize = 8;
 const BASES_PER_FAULT_MAX: u64 = 6;
 
 impl BackupSite {
-    /// The entries after which the state can be restored, from the chains of one member or of all.
-    pub(super) fn restorable_entries(&mut self, member: Option<MemberId>) -> BTreeSet<EntryId> {
+    /// The entries after which the state can be restored from these chains.
+    pub(super) fn restorable_entries(&mut self, catalog: Catalog) -> BTreeSet<EntryId> {
         let (mut restorable, mut mixed) = (BTreeSet::new(), None);
-        for (id, chain) in self.bucket.catalog() {
+        for (id, chain) in catalog {
             let folder = ChainId { branch: None, ..id };
-            for span in chain
-                .spans()
-                .into_iter()
-                .filter(|_| member.is_none_or(|it| it == id.member))
-            {
+            for span in chain.spans() {
                 let bases = chain
                     .bases
                     .range(span.from..)
@@ -59,7 +54,7 @@ impl BackupSite {
     }
 
     pub(super) fn check_cleanup(&mut self, before: &BTreeSet<EntryId>) {
-        let after = self.restorable_entries(None);
+        let after = self.restorable_entries(self.bucket.catalog());
         for &lost in before.difference(&after) {
             let entry = self.entries[lost];
             let details = format!(
@@ -97,7 +92,12 @@ impl BackupSite {
             };
             let (status, log, started) =
                 (process.shipper.status(self.now), host.log, process.started);
-            let restorable = self.restorable_entries(Some(self.hosts[index].member));
+            let mut own = match self.now < self.damage_deadline {
+                true => self.bucket.catalog(),
+                false => self.bucket.intact_catalog(),
+            };
+            own.retain(|id, _| id.member == host.member);
+            let restorable = self.restorable_entries(own);
             let log = &self.logs[log];
             let is_on_log = |id: &&EntryId| log.get(self.entries[**id].index as usize) == Some(*id);
             let reach = restorable

@@ -1,5 +1,7 @@
 //! What goes wrong, one thing at a time.
 
+use std::time::Duration;
+
 use kvorum_backup::Object;
 
 use super::BackupSite;
@@ -21,6 +23,7 @@ const FAULTS: &[(&str, Fault)] = &[
     ("folders unmounted", BackupSite::unmount),
     ("buckets emptied", BackupSite::empty_bucket),
     ("objects lost", BackupSite::lose_object),
+    ("objects damaged", BackupSite::damage_object),
     ("folders filled", BackupSite::fill_folder),
     ("histories replaced", BackupSite::replace_history),
     ("histories abandoned", BackupSite::abandon_history),
@@ -161,6 +164,45 @@ impl BackupSite {
     fn empty_bucket(&mut self) {
         (self.bucket, self.last_loss) = (SimBucket::default(), Some(self.now));
         self.lost_ends.clear();
+    }
+
+    /// Any object that the newest state of a chain needs keeps its name and its size, and loses its content.
+    fn damage_object(&mut self) {
+        let folders = self.bucket.folders.iter();
+        let needed = folders.filter_map(|(id, chain)| {
+            let base = *chain.bases.last()?;
+            let logs = chain.log_after(base).map(Object::Log);
+            Some(Vec::from_iter(
+                [Object::Base(base)]
+                    .into_iter()
+                    .chain(logs)
+                    .map(|it| id.name(it)),
+            ))
+        });
+        let needed = Vec::from_iter(needed);
+        if needed.is_empty() {
+            return;
+        }
+        let names = self.random.pick(&needed);
+        let name = *self
+            .random
+            .pick(&[names[0], *names.last().expect("it has a base")]);
+        let other = *self.random.pick(names);
+        self.bucket
+            .damaged
+            .insert(*self.random.pick(&[name, other]));
+        // In a bucket, the uploads pay for the reads, so an idle member takes hours.
+        self.is_idle &= !self.policy.is_metered;
+        // The time that the manual states: a round of the rotation, a check before it, and a second look after it.
+        let turns = names.len().div_ceil(self.policy.rotation_objects) as u32 + 2;
+        let notice =
+            self.policy.check_interval * turns + self.listing_delay + Duration::from_secs(5);
+        self.damage_deadline = self.now + notice;
+        self.spoils_replies = true;
+        self.run_for(0, self.policy.check_interval.as_secs());
+        self.spoils_replies = false;
+        let seconds = self.damage_deadline.since(self.now).as_secs() + 5;
+        self.run_for(seconds, seconds);
     }
 
     fn lose_object(&mut self) {

@@ -42,6 +42,10 @@ impl BackupSite {
         self.lost_ends.extend(self.logs[log].last());
         self.may_ask = true;
         stopped.for_each(|host| self.start(host));
+        // However idle the cluster is, it must take its place back. Its chains may have to heal from an earlier fault first.
+        let seconds = 60 + 3 * self.listing_delay.as_secs();
+        self.run_for(seconds, seconds);
+        self.check_selection();
     }
 
     /// Adds hosts that continue the real cluster's state in a new history, and returns its log. Neither their clocks nor
@@ -85,7 +89,7 @@ impl BackupSite {
         log
     }
 
-    /// The real cluster must have uploaded something since the last fault.
+    /// The real cluster must have had the time to look at its backup since the last fault.
     pub(super) fn check_selection(&mut self) {
         let (mut catalog, real) = (self.bucket.catalog(), self.histories[self.real]);
         catalog.retain(|_, chain| !chain.bases.is_empty());

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kvorum_backup::{
-    Action, Bookmark, Chain, ChainId, Cleanup, Now, Object, ObjectName, Outcome, Position,
-    Predecessors, Shipper, StartingMember, WallTime, format,
+    Action, Bookmark, Chain, ChainId, Cleanup, Now, Object, ObjectName, Obstacle, Outcome,
+    Position, Predecessors, Reading, Shipper, StartingMember, WallTime, format,
 };
 use kvorum_member::apply::AppliedEntry;
 use kvorum_member::divergence::EntryChecksums;
@@ -85,7 +85,6 @@ impl BackupSite {
             member: host.member,
             history: Some(HistoryId::from_random(self.histories[log])),
             is_forced: false,
-            needs_base: false,
             checkpoint: self.position_of(index),
             bookmark: host.bookmark.clone(),
             random: self.random.next_u64(),
@@ -164,6 +163,7 @@ impl BackupSite {
                 Action::List(id) => BucketCall::List(id),
                 Action::Claim(id, run) => BucketCall::Claim(id, run),
                 Action::Check(id, _) => BucketCall::Check(id),
+                Action::ReadBack(id, objects) => BucketCall::ReadBack(id, objects),
                 Action::Survey(survey) => BucketCall::Survey(survey),
                 Action::CleanUp(cleanups) => BucketCall::CleanUp(cleanups),
             });
@@ -177,6 +177,17 @@ impl BackupSite {
         let is_upload = matches!(call, BucketCall::Put(..) | BucketCall::Claim(..));
         if self.is_bucket_down || (self.is_bucket_full && is_upload) {
             return call.failure();
+        }
+        if let BucketCall::ReadBack(..) = call
+            && self.spoils_replies
+            && self.random.chance(1, 8)
+        {
+            let obstacle = Some(Obstacle::Damaged);
+            let cut = Reading {
+                obstacle,
+                ..Reading::default()
+            };
+            return Outcome::ReadBack(*self.random.pick(&[None, Some(cut)]));
         }
         if let Some(disk) = &mut self.local_disk {
             return disk.execute(call, now, now);
@@ -211,7 +222,8 @@ impl BackupSite {
                     }
                     _ => false,
                 };
-                (!cleanups.iter().any(has_grown)).then(|| self.restorable_entries(None))
+                (!cleanups.iter().any(has_grown))
+                    .then(|| self.restorable_entries(self.bucket.catalog()))
             }
             BucketCall::Put(name, _) => {
                 self.note(|| format!("host {index} stores {name}"));

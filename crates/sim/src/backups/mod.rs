@@ -1,4 +1,4 @@
-//! The backups drill: clones, old disks, restores, wrong clocks, late listings, and full or vanishing folders.
+//! The backups drill: clones, old disks, restores, wrong clocks, late listings, damaged objects, and full or vanishing folders.
 //!
 //! The [`world`](crate::world) restores real states from one history. Retention needs minutes and several histories, so
 //! here the shippers get their entries from a tree of made-up logs, and the checkers know every path through it.
@@ -66,6 +66,10 @@ pub(crate) struct BackupSite {
     is_bucket_down: bool,
     is_bucket_full: bool,
     is_idle: bool,
+    /// Whether some reads fail, or come with other bytes.
+    spoils_replies: bool,
+    /// By when the members must have noticed the last damage.
+    damage_deadline: Moment,
     /// When objects last vanished, or could not be looked for.
     last_loss: Option<Moment>,
     /// Whether anything has happened that may look like a second history.
@@ -80,6 +84,8 @@ impl BackupSite {
     pub(crate) fn new(seed: u64, keeps_lines: bool) -> Self {
         let mut random = SimRng::new(seed);
         let keep = Duration::from_secs(*random.pick(&[0, 40, 40]));
+        let policy = Policy::new(TICK, keep);
+        let policy = *random.pick(&[policy, policy, policy.for_folder()]);
         let founding = LoggedEntry {
             parent: 0,
             index: 0,
@@ -92,7 +98,7 @@ impl BackupSite {
             listing_delay: Duration::from_secs(*random.pick(&[0, 0, 0, 1, 4, 40])),
             random,
             now: Moment::default(),
-            policy: Policy::new(TICK, keep),
+            policy,
             entries: vec![founding],
             logs: vec![vec![0]],
             histories: vec![0],
@@ -107,6 +113,8 @@ impl BackupSite {
             is_bucket_down: false,
             is_bucket_full: false,
             is_idle: false,
+            spoils_replies: false,
+            damage_deadline: Moment::default(),
             last_loss: None,
             may_have_forks: false,
             has_had_fault: false,

@@ -139,6 +139,8 @@ impl Site {
                 }
                 start.answers.peers = Some(answers);
             }
+            // The hosts of this drill have no backup.
+            Step::AskBackup(founder) => _ = start.on_backup_listed(&founder, None),
             Step::Prepare(Preparation::InstallRestore) => {
                 return Ok(self.install_restore(index, start));
             }

@@ -71,6 +71,8 @@ ttlSecondsAfterFinished: 3600
 {{/* Holds an empty pod back until there is a cluster to join. If the bootstrap Job agrees, pod 0 creates one. */}}
 {{- define "kvorum.internal.prepareContainer" -}}
 {{- $restore := .Values.restore | default dict -}}
+{{- /* Before it founds an empty cluster, the container looks for that cluster's data in the backup. */ -}}
+{{- $backup := ternary (.Values.backup | default dict) dict (and (empty $restore.url) (not (empty (.Values.backup).url))) -}}
 name: prepare
 {{ include "kvorum.internal.containerSettings" . }}
 command: [/usr/local/bin/etcdctl, statefulset, prepare]
@@ -81,6 +83,9 @@ args:
   {{- if regexMatch "^--(data-dir|wal-dir|initial-cluster-token)=" . }}
   - {{ quote . }}
   {{- end }}
+  {{- end }}
+  {{- with $backup.url }}
+  - {{ print "--backup-url=" . | quote }}
   {{- end }}
   {{- if $restore.url }}
   {{- with $restore.attempt }}
@@ -102,10 +107,12 @@ args:
   {{- end }}
   {{- end }}
 env: {{- include "kvorum.internal.podVariables" . | nindent 2 }}
-  {{- if $restore.caSecret }}
+  {{- if $backup.caSecret }}
+  - { name: AWS_CA_BUNDLE, value: /etc/kvorum/backup-ca/ca.crt }
+  {{- else if $restore.caSecret }}
   - { name: AWS_CA_BUNDLE, value: /etc/kvorum/restore-ca/ca.crt }
   {{- end }}
-{{- with $restore.credentialsSecret }}
+{{- with $backup.credentialsSecret | default $restore.credentialsSecret }}
 envFrom:
   - secretRef: { name: {{ quote . }}, optional: true }
 {{- end }}
@@ -113,7 +120,12 @@ resources: {{- toYaml .Values.resources | nindent 2 }}
 volumeMounts:
   - { name: data, mountPath: /var/lib/etcd }
   - { name: tmp, mountPath: /tmp }
-  {{- if $restore.volume }}
+  {{- if $backup.caSecret }}
+  - { name: backup-ca, mountPath: /etc/kvorum/backup-ca, readOnly: true }
+  {{- end }}
+  {{- if $backup.volume }}
+  - { name: backup, mountPath: /backup }
+  {{- else if $restore.volume }}
   - { name: {{ include "kvorum.internal.restoreVolume" . }}, mountPath: /backup }
   {{- end }}
   {{- if $restore.identitySecret }}

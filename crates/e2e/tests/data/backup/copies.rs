@@ -107,7 +107,7 @@ fn remedy_after_a_start_with_empty_disks_spares_the_real_backup() {
         copy_recursively(&site.cluster.data_directory(member), &volume(member));
         site.cluster.wipe_data(member);
     }
-    site.launch(&[]);
+    site.launch_while_the_folder_is_away();
     site.wait_for("two empty chains, and markers in the real ones", || {
         site.spans().len() == 4 && site.backup("list").stderr.matches("base/keep").count() >= 2
     });
@@ -126,6 +126,7 @@ fn remedy_after_a_start_with_empty_disks_spares_the_real_backup() {
             Some(Vec::from_iter(lines.filter(|it| it.contains("for good"))))
                 .filter(|it| it.len() >= 3)
         });
+    assert_eq!(site.metric("earlier_cluster"), 0.0);
     for line in remedies {
         let fields: serde_json::Value = serde_json::from_str(&line).expect("a log line");
         let is_real = real_chains.contains(&fields["chain"]);

@@ -142,7 +142,7 @@ fn empty_cluster_does_not_hide_the_older_backup() {
     site.cluster.kill(0);
     let chain = site.spans()[0]["chain"].as_str().expect("an ID").to_owned();
     site.cluster.wipe_data(0);
-    site.launch(&[]);
+    site.launch_while_the_folder_is_away();
     site.put_and_ship("new");
     site.put_and_ship("newer");
     site.assert_fails(

@@ -63,7 +63,10 @@ fn upgraded_member_continues_its_chain_of_format_1() {
     assert_exports_hash(&site, 100, "301555467, 100, -1");
     assert_exports_hash(&site, 376, "2137123935, 376, 150");
     site.assert_restores("verify --to-time @1798571195.396", 306);
-    site.assert_restores("verify --to-time now", 377);
+    site.assert_fails(
+        "verify --to-time now",
+        &["ends before that time", "nearest revision, 377"],
+    );
 }
 
 /// The expected values are the answers of release 0.3.0 itself.
@@ -99,6 +102,23 @@ fn data_and_backup_of_release_0_3_keep_their_hashes() {
     site.assert_restores("verify --to-revision 377", 377);
 }
 
+/// The expected values are the answers of release 0.4.0 itself. Its chain has the tokens of logins, and no checksums.
+#[test]
+fn upgraded_member_continues_its_chain_of_release_0_4_with_a_new_base() {
+    let Some(mut site) = unpack_member_and_backup("0.4.0") else {
+        return;
+    };
+    assert_exports_hash(&site, 100, "301555467, 100, -1");
+    assert_exports_hash(&site, 376, "1908364939, 376, 150");
+    site.launch(&["--enable-v2"]);
+    site.expect_log_line("uploaded a backup base");
+    site.cluster
+        .etcdctl_ok(&["put", "after", "upgrade", "--user=root:rootpw"]);
+    site.wait_until_shipped(377);
+    assert_eq!((site.spans().len(), site.metric("gaps_total")), (1, 0.0));
+    site.assert_restores("verify", 377);
+}
+
 /// The archive has a chain with three runs. The last two continue the first, and one has stamped a write late.
 #[test]
 fn backup_of_format_2_stays_readable() {
@@ -112,13 +132,10 @@ fn backup_of_format_2_stays_readable() {
             .expect("an ID")
             .to_owned()
     });
-    site.assert_restores(&format!("verify --chain {long}"), 6);
-    site.assert_restores(&format!("verify --chain {short}"), 4);
-    let output = site.assert_restores(&format!("verify --chain {long} --to-time @1798596099"), 2);
-    assert!(
-        output.stderr.contains("revision 3 is left out"),
-        "{output:?}"
-    );
+    site.assert_restores(&format!("export -o out.db --chain {long}"), 6);
+    site.assert_restores(&format!("export -o out.db --chain {short}"), 4);
+    let late = format!("verify --chain {long} --to-time @1798596099");
+    site.assert_fails(&late, &["revision 3 is left out"]);
 }
 
 /// The archive has an encrypted chain with its key. The log ends with a NOSPACE alarm.
@@ -127,9 +144,14 @@ fn backup_of_release_0_2_stays_readable() {
     let Some(site) = unpack("release-0.2.0/backup.tar.xz") else {
         return;
     };
-    site.assert_restores("verify -i key.txt --to-time 2026-12-28T10:06:47Z", 6);
+    site.assert_restores(
+        "export -o out.db -i key.txt --to-time 2026-12-28T10:06:47Z",
+        6,
+    );
     site.assert_restores("verify -i key.txt --max-age 1000000h", 9);
     site.assert_fails("verify -i key.txt --max-age 1h", &["more than 1h0m0s ago"]);
+    // A timer stayed green for a backup that had stopped long ago.
+    site.assert_fails("verify -i key.txt", &["more than 48h0m0s ago"]);
     site.assert_restores("export -i key.txt -o out.db", 9);
     let mut server =
         SingleMemberServer::new_unstarted(Kvorum, &["--enable-v2"]).expect("Kvorum is built");

@@ -98,7 +98,7 @@ fn shared_folder_stays_open_to_other_users_and_their_files() {
             .and_then(|it| it.metadata().ok())
             .map(|it| it.permissions().mode() & 0o7777)
     };
-    assert_eq!([mode(2), mode(3)], [Some(0o700), Some(0o1777)]);
+    assert_eq!([0, 2, 3].map(mode), [0o600, 0o755, 0o1777].map(Some));
     for folder in base.ancestors().skip(1).take(4) {
         fs::write(
             folder.join(std::ffi::OsStr::from_bytes(b"\xdcbersicht")),

@@ -145,9 +145,25 @@ impl Site {
 
     /// What `doctor` prints, on one line.
     pub(super) fn doctor(&self) -> String {
+        Vec::from_iter(self.etcdctl("doctor").stdout.split_whitespace()).join(" ")
+    }
+
+    /// Runs our `etcdctl` on the first member. `URL` in the line stands for that of the backup.
+    pub(super) fn etcdctl(&self, line: &str) -> ProcessOutput {
         let mut command = Command::new(peers::kvorum_etcdctl_binary());
-        let output = self.run(command.args(["doctor", "--endpoints", &self.cluster.endpoint(0)]));
-        Vec::from_iter(output.stdout.split_whitespace()).join(" ")
+        command.args(["--endpoints", &self.cluster.endpoint(0)]);
+        self.run(command.args(line.split(' ').map(|it| it.replace("URL", &self.url))))
+    }
+
+    /// Starts the members while their backup does not answer, and then lets it answer.
+    pub(super) fn launch_while_the_folder_is_away(&mut self) {
+        let (folder, away) = (self.folder(), self.cluster.folder().join("away"));
+        fs::rename(&folder, &away).expect("a folder");
+        std::os::unix::fs::symlink("/dev/null/away", &folder).expect("a writable folder");
+        self.cluster.launch_all();
+        fs::remove_file(&folder).expect("a link");
+        fs::rename(away, folder).expect("a folder");
+        self.wait_until_shipped(1);
     }
 
     pub(super) fn client(&self) -> FluentClient {

@@ -43,7 +43,7 @@ fn set_clock(site: &Site, offset: &str) {
 }
 
 #[test]
-fn export_warns_of_writes_that_were_stamped_at_a_restart() {
+fn every_command_refuses_a_time_whose_writes_were_stamped_at_a_restart() {
     let Some(mut site) = start_single_member(&[]) else {
         return;
     };
@@ -55,9 +55,29 @@ fn export_warns_of_writes_that_were_stamped_at_a_restart() {
     site.cluster.kill(0);
     site.launch(&["--kvorum-backup-interval=1ms"]);
     site.put_and_ship("mistake");
-    let output = site.assert_restores(&format!("verify {time}"), shipped);
     let warning = format!("revision {} is left out, but may be older", shipped + 1);
-    assert!(output.stderr.contains(&warning), "{output:?}");
+    let offer = format!("revision {shipped} has no later write");
+    for command in ["verify", "export -o out.db"] {
+        site.assert_fails(
+            &format!("{command} {time}"),
+            &[&warning, &offer, "--to-revision"],
+        );
+    }
+    assert!(!site.cluster.folder().join("out.db").exists());
+    let restore = [
+        format!("--kvorum-restore={}", site.url),
+        time.replace("--to", "--kvorum-restore-to"),
+    ];
+    let check = site.run(
+        site.cluster
+            .build_launch_command(0)
+            .args(restore)
+            .arg("--kvorum-check"),
+    );
+    assert!(
+        check.code == Some(1) && format!("{check:?}").contains(&offer),
+        "{check:?}"
+    );
     assert_eq!((site.spans().len(), site.metric("gaps_total")), (1, 0.0));
 
     let at = time.replace("--to-time", "--at");
@@ -86,8 +106,7 @@ fn members_with_different_clocks_have_one_history() {
         site.spans().iter().all(|it| it["toRevision"] == revision)
     });
     site.assert_restores("verify --max-age=1h", revision);
-    let output = site.assert_restores(&format!("verify {}", to_now()), revision);
-    assert!(output.stderr.contains("so a clock was wrong"), "{output:?}");
+    site.assert_fails(&format!("verify {}", to_now()), &["so a clock was wrong"]);
 }
 
 #[test]
@@ -110,7 +129,7 @@ fn clock_that_is_ahead_for_a_moment_neither_deletes_nor_stops_retention() {
     site.cluster.restart(0);
     site.put_and_ship("c");
     site.cluster.terminate(0);
-    site.assert_restores(&format!("verify --to-revision={early}"), early);
+    site.assert_restores(&format!("export -o out.db --to-revision={early}"), early);
 
     set_clock(&site, "+0");
     let future = site.files("base");
@@ -138,12 +157,8 @@ fn clock_that_was_wrong_is_reported_and_makes_no_second_history() {
     let time = to_now();
     site.put_and_ship("mistake");
     set_clock(&site, "-2d");
-    let last = site.put_and_ship("later");
-    let output = site.assert_restores(&format!("verify {time}"), last);
-    assert!(
-        output.stderr.contains("may be newer than that time"),
-        "{output:?}"
-    );
+    site.put_and_ship("later");
+    site.assert_fails(&format!("verify {time}"), &["may be newer than that time"]);
     assert_eq!(site.metric("kept_chains"), 0.0);
 }
 
@@ -169,7 +184,7 @@ fn undone_restore_needs_a_chain_despite_a_fast_clock() {
         site.folder().display()
     )]);
     let restored = site.put_and_ship("undone");
-    site.assert_restores("verify", restored);
+    site.assert_restores("export -o out.db", restored);
     site.cluster.terminate(0);
     fs::remove_dir_all(&data)
         .and_then(|()| fs::rename(kept, data))

@@ -56,7 +56,12 @@ fn check_names_the_revision_time_and_keys_of_a_restore() {
     assert_check(&cluster, &[&restore], 0, "with 3 keys, or a newer state");
     let now = run_to_completion(Command::new("date").arg("-Ins"), "", TIMEOUT).stdout;
     let now = format!("--kvorum-restore-to-time={}", now.trim().replace(',', "."));
-    assert_check(&cluster, &[&restore, &now], 0, "warning: the backup ends");
+    assert_check(
+        &cluster,
+        &[&restore, &now],
+        1,
+        "the backup ends before that time",
+    );
     fs::write(file, "").expect("a writable file");
     assert_check(
         &cluster,

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_client::{Client, Error, KeyRange, RangeAt, RangeSource};
-use kvorum_etcdutl::{SavedKeys, SavedMoment};
+use kvorum_etcdutl::{LiveCluster, OTHER_CLUSTER, SavedKeys, SavedMoment};
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use kvorum_proto::ids::{ClusterId, MemberId};
 
 use crate::failure::from_client_error;
 use crate::run::insight::revision_at;
@@ -94,7 +95,8 @@ impl Past {
         matches!(self, Self::OwnCluster)
     }
 
-    /// Ranges of the own cluster must share `own`, which tells a diff that equal revisions mean equal values.
+    /// Ranges of the own cluster must share `own`, which tells a diff that equal revisions mean equal values. A saved
+    /// state that is opened with `own` must come from that cluster, unless the command has `--other-cluster`.
     pub(crate) async fn open(
         &self,
         settings: &GlobalSettings,
@@ -103,7 +105,13 @@ impl Past {
         moment: Moment,
     ) -> Result<RangeAt, CommandError> {
         let (settings, client) = match self {
-            Self::Saved(source, line) => return open_saved(source, line, range, moment).await,
+            Self::Saved(source, line) => {
+                let live = match own.filter(|_| !line.bool_flag(OTHER_CLUSTER.name)) {
+                    Some(client) => Some(identify(client, range).await.map_err(from_client_error)?),
+                    None => None,
+                };
+                return open_saved(source, line, range, moment, live).await;
+            }
             Self::OwnCluster => (settings.clone(), own.cloned()),
             Self::OtherCluster(endpoints) => (settings.for_endpoints(endpoints.clone()), None),
         };
@@ -121,11 +129,26 @@ impl Past {
     }
 }
 
+/// Needs only the permission to read `range`.
+async fn identify(client: &Client, range: &KeyRange) -> Result<LiveCluster, Error> {
+    let request = RangeRequest {
+        count_only: true,
+        ..RangeRequest::for_key(range.key.clone())
+    };
+    let header = client.range(&request).await?.header.unwrap_or_default();
+    let members = client.member_list(false).await.unwrap_or_default().members;
+    Ok(LiveCluster {
+        id: ClusterId(header.cluster_id),
+        members: members.iter().map(|it| MemberId(it.id)).collect(),
+    })
+}
+
 async fn open_saved(
     source: &[u8],
     line: &ParsedArgs,
     range: &KeyRange,
     moment: Moment,
+    live: Option<LiveCluster>,
 ) -> Result<RangeAt, CommandError> {
     let revision = match moment {
         Moment::Revision(revision) => revision,
@@ -133,8 +156,9 @@ async fn open_saved(
     };
     let (source, line) = (source.to_vec(), line.clone());
     let wanted = (range.key.clone(), range.range_end.clone());
-    let loading =
-        tokio::task::spawn_blocking(move || SavedKeys::load(&source, wanted, moment, &line));
+    let loading = tokio::task::spawn_blocking(move || {
+        SavedKeys::load(&source, wanted, moment, &line, live.as_ref())
+    });
     let keys = loading
         .await
         .map_err(|error| CommandError::error(error.to_string()))??;

@@ -68,6 +68,7 @@ async fn create_cluster(line: &ParsedArgs, scratch: &Path) -> Result<(), Command
     restore.args(["snapshot", "restore"]).arg(&snapshot);
     let mut predecessors = None;
     if line.arguments.is_empty() {
+        refuse_beside_own_backup(line).await?;
         fs::write(&snapshot, kvorum_etcdutl::empty_database())
             .map_err(|error| file_error("write", &snapshot, &error))?;
         restore.arg("--skip-hash-check");
@@ -119,6 +120,35 @@ async fn create_cluster(line: &ParsedArgs, scratch: &Path) -> Result<(), Command
         ));
     }
     Ok(())
+}
+
+/// The claims may be lost, or the release may have been installed again by a tool.
+async fn refuse_beside_own_backup(line: &ParsedArgs) -> Result<(), CommandError> {
+    let flags = [
+        "backup-url",
+        "initial-advertise-peer-urls",
+        "initial-cluster-token",
+    ];
+    let [url, peer_url, token] = flags.map(|it| line.string_flag(it));
+    if url.is_empty() {
+        return Ok(());
+    }
+    let find = move || kvorum_etcdutl::find_earlier_chain(&url, &peer_url, &token);
+    let found = tokio::task::spawn_blocking(find).await;
+    match found.unwrap_or_else(|error| Err(error.into())) {
+        Ok(Some(chain)) => Err(CommandError::error(format!(
+            "the backup has this cluster's data, in {chain}; to restore it, set restore.url to backup.url; to start \
+             afresh, choose another backup.url"
+        ))),
+        Ok(None) => Ok(()),
+        // The members look again, and `doctor` fails if they find such data.
+        Err(error) => {
+            print_stderr(&format!(
+                "Warning: cannot look for this cluster's data in the backup ({error})."
+            ));
+            Ok(())
+        }
+    }
 }
 
 /// See [`RestoreReceipt::predecessors`].

@@ -6,8 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use chrono::Local;
 use kvorum_backup::{
-    Catalog, Chain, ReplayObserver, Restored, Target, TimeDoubt, WallTime, find_time_doubts,
-    restore_observed, select_chains,
+    Catalog, Chain, ReplayObserver, RestoreError, Restored, Target, WallTime, restore_observed,
+    select_chains,
 };
 use kvorum_backup_store::BackupReader;
 use kvorum_cli::failure::refuse;
@@ -20,8 +20,6 @@ use super::list;
 use super::open::{open_and_list, read_identities};
 use crate::scratch::ScratchDirectory;
 
-/// Even an idle member uploads a base every 24 h, so a backup of twice that age has stopped.
-const STALE_AGE: Duration = Duration::from_hours(48);
 /// How far a member's clock may be ahead of this machine's.
 const CLOCK_LEAD_MAX: Duration = Duration::from_secs(30);
 
@@ -29,8 +27,7 @@ pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandErr
     let output = line.path_flag("output");
     let scratch = ScratchDirectory::beside(&output)?;
     let target = parse_target(line)?;
-    let (restored, newest_revision, _) =
-        restore_backup(url, target, line, scratch.path(), warn_of_doubt)?;
+    let (restored, newest_revision, _) = restore_backup(url, target, line, scratch.path())?;
     let replaces = output.exists();
     scratch.save_snapshot(&restored.state, &output)?;
     print_summary(&restored);
@@ -52,18 +49,12 @@ pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandErr
 pub(crate) fn run_verify(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
     let scratch = ScratchDirectory::create(&std::env::temp_dir())?;
     let target = parse_target(line)?;
-    let (restored, _, newest_time) =
-        restore_backup(url, target, line, scratch.path(), warn_of_doubt)?;
+    let (restored, _, newest_time) = restore_backup(url, target, line, scratch.path())?;
     // Records of the base are verified when they are read.
     kvorum_snapshot::write(&restored.state, &mut io::sink())
         .map_err(|error| CommandError::error(format!("chain {}: {error}", restored.chain)))?;
+    check_age(newest_time, now(), line.duration_flag("max-age")).map_err(CommandError::error)?;
     print_summary(&restored);
-    let now = now();
-    if line.is_flag_set("max-age") {
-        check_age(newest_time, now, line.duration_flag("max-age")).map_err(CommandError::error)?;
-    } else if let Err(problem) = check_age(newest_time, now, STALE_AGE) {
-        print_stderr(&format!("Warning: {problem}."));
-    }
     if !restored.failures.is_empty() {
         return Err(CommandError::error(
             "the backup can be restored, but has unusable objects or doubtful data; see above",
@@ -92,18 +83,18 @@ fn check_age(newest: WallTime, now: WallTime, age_max: Duration) -> Result<(), S
     }
     let age_max = go::format_duration(age_max);
     Err(format!(
-        "the backup's newest state is from {newest}, more than {age_max} ago; check that a member still uploads"
+        "the backup's newest state is from {newest}, more than {age_max} ago; check that a member still uploads, \
+         or allow an older backup with --max-age"
     ))
 }
 
 /// Returns the state at `target`, the newest revision in any chain, and the time of the newest state
-/// that the selected chains can restore. `on_doubt` gets each reason why a time may not stand for the restored revision.
-pub(crate) fn restore_backup(
+/// that the selected chains can restore.
+fn restore_backup(
     url: &[u8],
     target: Target,
     line: &ParsedArgs,
     scratch: &Path,
-    on_doubt: fn(TimeDoubt, i64) -> Result<(), CommandError>,
 ) -> Result<(Restored, i64, WallTime), CommandError> {
     let (reader, mut catalog) = open_and_list(url, read_identities(line)?)?;
     let newest_revision = catalog
@@ -112,13 +103,12 @@ pub(crate) fn restore_backup(
         .map(|at| at.revision)
         .max();
     select_history(&mut catalog, &reader, target, line)?;
-    let restored = replay(&catalog, &reader, target, scratch, None)?;
-    if let Target::Time(time) = target {
-        let route = (restored.chain, restored.base, restored.position);
-        for doubt in find_time_doubts((&catalog, &reader), route, (time, now())) {
-            on_doubt(doubt, restored.position.revision)?;
-        }
-    }
+    let restored = try_replay(&catalog, &reader, target, scratch, None).map_err(|error| {
+        CommandError::error(match error.names_a_revision() {
+            true => format!("{error} (use --to-revision)"),
+            false => error.to_string(),
+        })
+    })?;
     // A stamp from the future must neither hide a stale chain nor spoil a good one.
     let tips = catalog.values().filter_map(Chain::tip).map(|tip| tip.end());
     let newest = tips.max_by_key(|tip| (tip.index, !is_future(tip.time, now()), tip.time));
@@ -152,19 +142,23 @@ pub(crate) fn replay(
     scratch: &Path,
     observer: Option<&mut (dyn ReplayObserver + '_)>,
 ) -> Result<Restored, CommandError> {
+    try_replay(catalog, reader, target, scratch, observer)
+        .map_err(|error| CommandError::error(error.to_string()))
+}
+
+fn try_replay(
+    catalog: &Catalog,
+    reader: &BackupReader,
+    target: Target,
+    scratch: &Path,
+    observer: Option<&mut (dyn ReplayObserver + '_)>,
+) -> Result<Restored, RestoreError> {
     let scratch = CheckpointDir::new(OsVfs::new(SyncMode::Never), scratch.to_owned());
-    let restored = restore_observed(catalog, target, reader, &scratch, observer)
-        .map_err(|error| CommandError::error(error.to_string()))?;
+    let restored = restore_observed(catalog, (target, now()), reader, &scratch, observer)?;
     for failure in &restored.failures {
         print_stderr(&format!("Warning: {failure}."));
     }
     Ok(restored)
-}
-
-/// After a disaster, the closest state is better than none.
-fn warn_of_doubt(doubt: TimeDoubt, _: i64) -> Result<(), CommandError> {
-    print_stderr(&format!("Warning: --to-time: {doubt}."));
-    Ok(())
 }
 
 fn parse_target(line: &ParsedArgs) -> Result<Target, CommandError> {
@@ -221,7 +215,7 @@ mod tests {
             [(1, 26, false), (1, 49, false), (1, 50, true), (99, 1, true)]
         {
             assert_eq!(
-                check_age(hour(newest), hour(now), STALE_AGE).is_err(),
+                check_age(hour(newest), hour(now), Duration::from_hours(48)).is_err(),
                 is_stale
             );
         }

@@ -1,6 +1,6 @@
 //! The receipt that keeps the Helm chart from restoring one backup twice. The server leaves its own.
 
-use kvorum_backup_store::predecessors::{FILE_NAME, note_for_source};
+use kvorum_backup_store::predecessors::{FILE_NAME, encode, note_for_source};
 use kvorum_backup_store::{BackupReader, Identities};
 use kvorum_cli::CommandError;
 use kvorum_member::restore::RestoreId;
@@ -40,7 +40,7 @@ impl RestoreReceipt {
     /// The backup cannot be listed.
     pub fn predecessors(&self, chain: &str) -> std::io::Result<(String, String)> {
         let note = note_for_source(&self.reader.list()?, chain);
-        Ok((format!("member/state/{FILE_NAME}"), note))
+        Ok((format!("member/state/{FILE_NAME}"), encode(&note)))
     }
 
     /// Records the restore.

@@ -313,6 +313,16 @@ fn plan(
     settings: &[ChangeSettings],
     lists: &[PeerMemberList],
 ) -> (DiskFacts, Vec<Step>) {
+    plan_beside_backup(disk, settings, lists, None)
+}
+
+/// With `later_lists`, the backup has the cluster's data, and these are the peers' answers to the second question.
+fn plan_beside_backup(
+    disk: ChangeDisk,
+    settings: &[ChangeSettings],
+    lists: &[PeerMemberList],
+    later_lists: Option<&[PeerMemberList]>,
+) -> (DiskFacts, Vec<Step>) {
     let others = [url("a"), url("c")];
     let mut flags = StartSettings {
         member: ConfiguredMember {
@@ -370,6 +380,13 @@ fn plan(
                     "the peers are asked once"
                 );
             }
+            Step::AskBackup(founder) => {
+                assert!(start.answers.backup.is_none(), "the backup is asked once");
+                let chain = later_lists.map(|_| "chain".to_owned());
+                if start.on_backup_listed(&founder, chain).is_some() {
+                    start.add_lists(answers(later_lists.unwrap()));
+                }
+            }
             step @ Step::Prepare(preparation) if start.assume(preparation) => steps.push(step),
             step => {
                 steps.push(step);
@@ -423,6 +440,44 @@ fn render() -> String {
 fn each_disk_with_each_setting_starts_as_the_table_says() {
     let (found, expected) = (render(), include_str!("../../../testdata/start.txt"));
     assert!(found == expected, "testdata/start.txt should be:\n{found}");
+}
+
+#[test]
+fn backup_with_data_stops_only_the_founding_of_an_empty_cluster() {
+    let names = |steps: Vec<Step>| Vec::from_iter(steps.iter().map(name)).join("+");
+    let mut refusals = 0;
+    for (peers, lists) in peer_lists() {
+        for ((disk, change), (setting, set)) in DISKS
+            .iter()
+            .flat_map(|it| SETTINGS.iter().map(move |set| (it, set)))
+        {
+            let mut steps = plan(*change, &[*set], &lists).1;
+            // The cluster that waits for a late founder has the data itself.
+            if let Some(
+                last @ (Step::Launch(Launch::Found(_)) | Step::Refuse(Refusal::OtherFirstStart)),
+            ) = steps.last_mut()
+                && peers != "the cluster waits for this founder"
+            {
+                *last = Step::Refuse(Refusal::DataInBackup(String::new()));
+            }
+            let expected = names(steps);
+            let found = names(plan_beside_backup(*change, &[*set], &lists, Some(&lists)).1);
+            assert_eq!(found, expected, "{disk} with {setting}, if {peers}");
+            refusals += usize::from(found.ends_with("!DataInBackup"));
+        }
+    }
+    assert!(refusals > 10, "{refusals}");
+}
+
+/// Of three founders that start together, two may have uploaded a base by the time that the third lists the backup.
+#[test]
+fn founder_is_not_refused_for_a_chain_that_its_peers_have_just_begun() {
+    let running = [list_with(founder("b"))];
+    let (_, steps) = plan_beside_backup(DISKS[0].1, &[], &[], Some(&running));
+    assert!(
+        matches!(steps[..], [Step::Launch(Launch::Found(_))]),
+        "{steps:?}"
+    );
 }
 
 #[test]

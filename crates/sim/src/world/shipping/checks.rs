@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_backup::{
-    Catalog, ChainId, Object, ObjectName, Position, Restored, Span, Target, WallTime, find_fork,
-    format, restore,
+    Catalog, ChainId, Object, ObjectName, Position, RestoreError, Restored, Span, Target, WallTime,
+    find_fork, format, restore,
 };
 use kvorum_mvcc::HistoryPageLimits;
 use kvorum_proto::ids::{LogIndex, MemberId};
@@ -191,6 +191,11 @@ impl Simulation {
         catalog
     }
 
+    fn written_at(&self, revision: i64) -> Option<WallTime> {
+        let (at, _) = self.history.published.get(&revision)?;
+        Some(on_both_clocks(*at).wall)
+    }
+
     fn restore_and_compare(&self, catalog: &Catalog, target: Target) -> Result<Restored, String> {
         let bucket = &self.backups.bucket;
         // A chain that began before its member knew the ID has no record of its history, so an export may ask.
@@ -216,16 +221,25 @@ impl Simulation {
             return Err(format!("{chains:?} are taken for different histories"));
         }
         let scratch = CheckpointDir::new(Disk::new(self.backups.random.clone()), "/".into());
-        let restored =
-            restore(catalog, target, bucket, &scratch).map_err(|error| error.to_string())?;
+        let now = on_both_clocks(self.now).wall;
+        let restored = match restore(catalog, (target, now), bucket, &scratch) {
+            Err(RestoreError::DoubtfulTime(refusal)) => {
+                let (Target::Time(time), Some(earlier)) = (target, refusal.earlier) else {
+                    return Err(format!("{refusal:?}, although the clocks are right"));
+                };
+                if self.written_at(earlier) > Some(time) {
+                    return Err(format!("{refusal:?} offers a revision from after the time"));
+                }
+                return self.restore_and_compare(catalog, Target::Revision(earlier));
+            }
+            restored => restored.map_err(|error| error.to_string())?,
+        };
         let (keys, published) = (restored.state.read_view().keys, &self.history.published);
         let revision = keys.current_revision();
         let is_at_target = match target {
             Target::Latest => true,
             Target::Revision(wanted) => revision == wanted,
-            Target::Time(time) => published
-                .get(&revision)
-                .is_none_or(|(at, _)| on_both_clocks(*at).wall <= time),
+            Target::Time(time) => self.written_at(revision) <= Some(time),
         };
         if !is_at_target || !restored.failures.is_empty() {
             return Err(format!(

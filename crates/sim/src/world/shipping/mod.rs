@@ -125,7 +125,6 @@ impl Simulation {
             member: node.id,
             history: process.core.history().id(),
             is_forced: false,
-            needs_base: false,
             checkpoint: Position::of_view(&process.view),
             bookmark: backups.bookmarks.get(&node.id).cloned().unwrap_or_default(),
             random: backups.random.next_u64(),
@@ -235,6 +234,7 @@ impl Simulation {
             Action::List(chain) => BucketCall::List(chain),
             Action::Claim(chain, run) => BucketCall::Claim(chain, run),
             Action::Check(chain, _) => BucketCall::Check(chain),
+            Action::ReadBack(chain, objects) => BucketCall::ReadBack(chain, objects),
             Action::Survey(survey) => BucketCall::Survey(survey),
             Action::CleanUp(cleanups) => BucketCall::CleanUp(cleanups),
             Action::PutLog(name, records) => {
@@ -331,7 +331,7 @@ impl Simulation {
                 } => {
                     self.check_retention(caller, (chain, is_whole.then_some(log_before)), &before);
                 }
-                Cleanup::Keep(chain) => self.check_kept_chain(chain),
+                Cleanup::Keep(chain) | Cleanup::Outlive(chain, _) => self.check_kept_chain(chain),
             }
         }
         Outcome::CleanedUp(true)

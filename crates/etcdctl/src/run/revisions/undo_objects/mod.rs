@@ -32,6 +32,7 @@ use old_objects::{OldObjects, SavedPlans};
 
 /// The cluster that is to be repaired.
 struct Cluster {
+    client: Client,
     /// etcd's ID. A cluster that is set up again on the same hosts has the old one.
     id: u64,
     /// Kubernetes' ID, which tells those two apart.
@@ -115,6 +116,7 @@ async fn identify_cluster(client: &Client, target: &Target) -> Result<Cluster, E
         .await?;
     let state = RangeAt::open(client, KeyRange::single(key), 0).await?;
     Ok(Cluster {
+        client: client.clone(),
         id: found.header.unwrap_or_default().cluster_id,
         uid: reading::read_cluster_uid(&state, target.root()).await?,
         target: found.kvs.pop().map(|pair| pair.value),

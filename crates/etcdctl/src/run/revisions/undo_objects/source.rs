@@ -22,8 +22,7 @@ pub(super) async fn read_old_objects(
     moment: Moment,
     cluster: &Cluster,
 ) -> Result<OldObjects, CommandError> {
-    let present = cluster.target.as_deref();
-    let state = open_state(settings, arguments, moment, present).await?;
+    let state = open_state(settings, arguments, moment, cluster).await?;
     let (target, revision) = (&arguments.target, state.revision());
     let explain = |error| explain(error, revision);
     // Its nodes, volumes and tokens are foreign, and an encryption key of the same name may be another one.
@@ -55,13 +54,13 @@ pub(super) async fn read_old_objects(
     Ok(OldObjects { revision, pairs })
 }
 
-/// `present` is the target's value in the cluster that is to be repaired.
 async fn open_state(
     settings: &GlobalSettings,
     arguments: &Arguments,
     moment: Moment,
-    present: Option<&[u8]>,
+    cluster: &Cluster,
 ) -> Result<RangeAt, CommandError> {
+    let (present, own) = (cluster.target.as_deref(), Some(&cluster.client));
     let Arguments { target, past, .. } = arguments;
     let (key, range) = (
         target.key(),
@@ -69,7 +68,7 @@ async fn open_state(
     );
     let (mut search, mut up_to) = (DeletionSearch::new(present), 0);
     if !matches!(moment, Moment::Latest) {
-        let state = past.open(settings, None, &range, moment).await?;
+        let state = past.open(settings, own, &range, moment).await?;
         let found = state.range(RangeRequest::for_key(key.clone().into())).await;
         if found
             .map_err(from_client_error)?
@@ -86,7 +85,7 @@ async fn open_state(
     let is_older_source = search.was_never_deleted() && !past.is_own_cluster();
     match (found.or(is_older_source.then_some(Found::Newest)), past) {
         (Some(Found::Revision(revision)), _) => {
-            past.open(settings, None, &range, Moment::Revision(revision))
+            past.open(settings, own, &range, Moment::Revision(revision))
                 .await
         }
         // Only such a read finds the newest revision of a learner.
@@ -99,7 +98,7 @@ async fn open_state(
                 .await
                 .map_err(from_client_error)
         }
-        (Some(Found::Newest), _) => past.open(settings, None, &range, Moment::Latest).await,
+        (Some(Found::Newest), _) => past.open(settings, own, &range, Moment::Latest).await,
         (Some(Found::Unknowable), _) => Err(CommandError::error(format!(
             "{target} is encrypted, so the start of its deletion cannot be found\n\
              Name a revision or time before it in --to. `etcdctl history {}` lists its writes.",

@@ -1,0 +1,70 @@
+//! Other clusters that use a cluster's backup, and commands that are given another cluster's.
+
+use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use kvorum_e2e::warnings::{self, causes};
+
+use super::setup::{Site, start_single_member};
+
+/// Only a later upload voided the drill's record, and an idle cluster makes none.
+#[test]
+fn drill_does_not_replace_an_idle_cluster() {
+    warnings::allow(causes::OTHER_CLUSTER);
+    let Some((site, mut drill)) = start_single_member(&[]).zip(Site::new(&[Kvorum], None)) else {
+        return;
+    };
+    let real = site.put_and_ship("real");
+    let chain = site.spans()[0]["chain"].as_str().expect("an ID").to_owned();
+    drill.url.clone_from(&site.url);
+    drill.launch(&[
+        "--kvorum-backup-url",
+        &site.url,
+        "--kvorum-restore",
+        &site.url,
+    ]);
+    drill.put_and_ship("drill");
+    // The backup has the past of the drill, although that has another cluster ID.
+    let diff = drill.etcdctl(&format!("diff --from URL --chain {chain}"));
+    assert_eq!((diff.code, &*diff.stdout), (Some(1), "~ key\n"), "{diff:?}");
+    drill.cluster.terminate(0);
+
+    site.wait_for("a finding", || site.doctor().contains("[kept-backup]"));
+    site.wait_for("the export to ask", || {
+        site.backup("verify").stderr.contains("--chain")
+    });
+    site.assert_restores(&format!("verify --chain {chain}"), real);
+}
+
+/// The plan deleted this cluster's keys, and put in the other's.
+#[test]
+fn saved_keys_of_another_cluster_need_the_flag() {
+    let Some((site, mut other)) = start_single_member(&[]).zip(start_single_member(&[])) else {
+        return;
+    };
+    site.put_and_ship("own");
+    other.put_and_ship("other");
+    other.assert_restores("export -o out.db", 2);
+    other.cluster.terminate(0);
+    let (backup, snapshot) = (
+        site.cluster.folder().join("other"),
+        other.cluster.folder().join("out.db"),
+    );
+    std::fs::rename(other.folder(), &backup).expect("a folder");
+    for source in [backup, other.cluster.data_directory(0)] {
+        for command in ["undo key --from", "diff --from", "diff --new-from"] {
+            let line = format!("{command} {}", source.display());
+            let refused = site.etcdctl(&line);
+            let is_refused =
+                refused.stdout.is_empty() && refused.stderr.contains("add --other-cluster");
+            assert!(is_refused, "{line}: {refused:?}");
+            let allowed = site.etcdctl(&format!("{line} --other-cluster"));
+            assert!(allowed.stdout.starts_with("~ key\n"), "{line}: {allowed:?}");
+        }
+    }
+    let doubted = site.etcdctl(&format!("undo key --from {}", snapshot.display()));
+    assert!(
+        doubted.stderr.contains("may be another cluster's"),
+        "{doubted:?}"
+    );
+    site.assert_restores("export -o own.db", 2);
+    assert_eq!(site.etcdctl("diff --from own.db").stderr, "");
+}
