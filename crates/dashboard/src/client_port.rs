@@ -16,7 +16,7 @@ use kvorum_transport::{HttpBody, HttpHandler, HttpRequest, HttpResponse, Streami
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::data::{ReadWorkers, keys, leases, users, values};
+use crate::data::{ReadWorkers, keys, leases, space, users, values};
 use crate::guard::HostAndSourceGuard;
 use crate::health::ClusterHealthMonitor;
 use crate::input::{invalid_argument, parse_json_body};
@@ -218,8 +218,8 @@ impl DashboardRouter {
         let mut reply = match name {
             "keys" => lookups.run_json(keys::list_folder, &viewer, body).await,
             "search" => scans.run_json(keys::search, &viewer, body).await,
-            "largest" => keys::largest_folders(&viewer, scans, parse_json_body(body)?).await,
-            "quotas" => keys::prefix_quotas(&viewer),
+            "largest" => space::largest_rows(&viewer, scans, parse_json_body(body)?).await,
+            "quotas" => space::prefix_quotas(&viewer),
             "value" => lookups.run_json(values::read_value, &viewer, body).await,
             "history" => lookups.run_json(values::key_history, &viewer, body).await,
             "watch" => scans.run_json(values::poll_events, &viewer, body).await,

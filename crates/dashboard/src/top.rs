@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kvorum_proto::kvorumpb::{TopRequest, TopResponse};
+use kvorum_proto::kvorumpb::{TopRequest, TopResponse, TopRow};
 use kvorum_transport::Status;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ pub(crate) struct TopQuery {
     depth: u32,
 }
 
-/// Counts for one period, and returns rates per second.
+/// Counts for one period, and returns rates per second. The total includes the rows that are left out.
 pub(crate) async fn measure(
     viewer: &DashboardUserContext,
     TopQuery { by, sort, depth }: TopQuery,
@@ -37,7 +37,7 @@ pub(crate) async fn measure(
     };
     let top: TopResponse = viewer.call_grpc("/kvorumpb.Insight/Top", request).await?;
     let rate = |count: u64| 1000.0 * count as f64 / f64::from(top.duration_ms.max(1));
-    let rows = top.rows.iter().map(|row| {
+    let to_json = |row: &TopRow| {
         json!({
             "name": STANDARD.encode(&row.name),
             "reads": rate(row.reads),
@@ -45,6 +45,7 @@ pub(crate) async fn measure(
             "received": rate(row.received_bytes),
             "sent": rate(row.sent_bytes),
         })
-    });
-    Ok(json!({ "rows": rows.collect::<Value>() }))
+    };
+    let rows: Value = top.rows.iter().map(to_json).collect();
+    Ok(json!({ "rows": rows, "total": to_json(&top.total.unwrap_or_default()) }))
 }

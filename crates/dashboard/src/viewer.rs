@@ -88,6 +88,13 @@ impl DashboardUserContext {
         self.check_access(|it| it.check_root())
     }
 
+    pub(crate) fn may_read_all_keys(&self) -> bool {
+        // No key is empty, so a permission for all keys may start at the zero byte.
+        let all = KeyInterval::starting_at(&[0]);
+        self.readable_key_spans(&all)
+            .is_ok_and(|spans| spans.ranges() == [all])
+    }
+
     /// The keys with this prefix that the user may read. Fails if there are none.
     pub(crate) fn readable_under(&self, prefix: &[u8]) -> Result<KeySpanSet, Status> {
         self.readable_key_spans(&KeyInterval::prefix(prefix))

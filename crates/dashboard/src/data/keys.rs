@@ -6,26 +6,16 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_insight::{
-    KeyInterval, KeySpanSet, SCAN_STEP, quotas_concerning, step_timer, usage_step,
-};
+use kvorum_insight::{KeyInterval, KeySpanSet, SCAN_STEP};
 use kvorum_mvcc::View;
-use kvorum_proto::folders::UsageTally;
-use kvorum_proto::kvorumpb::{UsageRequest, UsageResponse};
 use kvorum_transport::Status;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::encoding::{Base64Bytes, LIST_BYTES_MAX, to_base64};
-use super::workers::SerialReadWorker;
 use crate::viewer::DashboardUserContext;
 
 const PAGE_CHILDREN_MAX: usize = 200;
-
-/// Limits of the search for the largest key folders: how many children it compares, and how many folders it
-/// returns.
-const COMPARED_CHILDREN_MAX: usize = 2000;
-const LARGEST_FOLDERS_MAX: usize = 10;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -37,9 +27,9 @@ pub(crate) struct KeyListQuery {
     contains: Base64Bytes,
 }
 
-struct KeyTreeChild {
-    key: Bytes,
-    is_folder: bool,
+pub(super) struct KeyTreeChild {
+    pub(super) key: Bytes,
+    pub(super) is_folder: bool,
     /// The key's mod revision. A folder uses that of its first key.
     modified: i64,
 }
@@ -117,86 +107,8 @@ pub(crate) fn search(viewer: &DashboardUserContext, query: &KeyListQuery) -> Res
     Ok(page.into_json(view, &spans, None))
 }
 
-/// The largest folders at the first level where the tree branches, such as below `/registry/`.
-pub(crate) async fn largest_folders(
-    viewer: &DashboardUserContext,
-    worker: &SerialReadWorker,
-    query: KeyListQuery,
-) -> Result<Value, Status> {
-    let mut request = UsageRequest {
-        separator: query.separator.0.clone().into(),
-        prefix: worker.run(branching_prefix, viewer, query).await?,
-        limit: COMPARED_CHILDREN_MAX as u32,
-        ..UsageRequest::default()
-    };
-    let mut tally = UsageTally::new(request.limit);
-    // Without a separator there are no folders.
-    while !request.separator.is_empty() {
-        let step = worker.run(measure_step, viewer, request.clone()).await?;
-        tally.add_step(&step);
-        if step.cursor.is_empty() {
-            break;
-        }
-        request.cursor = step.cursor;
-    }
-    let rows = tally.into_largest().0.into_iter();
-    let folders = rows.filter(|row| row.prefix.ends_with(&request.separator)).take(LARGEST_FOLDERS_MAX).map(|row| {
-        json!({ "key": to_base64(row.prefix), "count": row.keys, "size": row.live_bytes, "history": row.history_bytes })
-    });
-    Ok(json!({ "folders": folders.collect::<Value>() }))
-}
-
-/// The rows of the quota file that concern the viewer.
-pub(crate) fn prefix_quotas(viewer: &DashboardUserContext) -> Result<Value, Status> {
-    let readable = viewer.readable_under(b"")?;
-    let quotas = quotas_concerning(viewer.member.prefix_quotas(), &readable).into_iter().map(|row| {
-        json!({ "key": to_base64(row.prefix), "bytes": row.bytes, "bytesMax": row.bytes_max, "keys": row.keys, "keysMax": row.keys_max })
-    });
-    Ok(json!({ "quotas": quotas.collect::<Value>() }))
-}
-
-fn measure_step(
-    viewer: &DashboardUserContext,
-    request: &UsageRequest,
-) -> Result<UsageResponse, Status> {
-    let readable = viewer.readable_under(b"")?;
-    Ok(usage_step(
-        &viewer.view.keys,
-        &readable,
-        request,
-        step_timer(),
-    ))
-}
-
-/// Descends while there is only one folder, and it has folders of its own.
-fn branching_prefix(viewer: &DashboardUserContext, query: &KeyListQuery) -> Result<Bytes, Status> {
-    let (view, spans) = (&viewer.view.keys, viewer.readable_under(b"")?);
-    let started = Instant::now();
-    let folders_in = |prefix: &[u8]| -> Vec<Bytes> {
-        folder_children(
-            view,
-            spans.intersect(&KeyInterval::prefix(prefix)),
-            prefix.len(),
-            &query.separator.0,
-        )
-        .take(COMPARED_CHILDREN_MAX)
-        .filter(|child| child.is_folder)
-        .map(|child| child.key)
-        .collect()
-    };
-    let (mut prefix, mut folders) = (Bytes::new(), folders_in(b""));
-    while let [only] = &folders[..] {
-        let inner = folders_in(only);
-        if inner.is_empty() || started.elapsed() > SCAN_STEP {
-            break;
-        }
-        (prefix, folders) = (only.clone(), inner);
-    }
-    Ok(prefix)
-}
-
 /// The keys in `rest`, grouped by the first separator after their common prefix.
-fn folder_children(
+pub(super) fn folder_children(
     view: &View,
     mut rest: KeySpanSet,
     prefix_bytes: usize,

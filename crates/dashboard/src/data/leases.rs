@@ -39,6 +39,16 @@ pub(crate) struct LeaseQuery {
     name: Base64Bytes,
 }
 
+#[derive(Default)]
+struct FoundLocks {
+    /// Each lock's queue as JSON, with the lease of its holder.
+    locks: Vec<(LeaseId, Value)>,
+    /// Number of locks beyond [`LOCKS_MAX`].
+    unlisted: usize,
+    /// The names, in Base64, that have too many keys to find the holder.
+    oversized: Vec<String>,
+}
+
 pub(crate) async fn list(
     viewer: &DashboardUserContext,
     query: LeaseQuery,
@@ -92,39 +102,44 @@ pub(crate) async fn list_locks(
 ) -> Result<Value, Status> {
     viewer.check_identified()?;
     let name = &query.name.0[..];
-    let prefixes = if name.is_empty() {
-        let leased =
+    let (prefixes, is_search_partial) = if name.is_empty() {
+        let (leased, is_partial) =
             read_lease_table_on_core_thread(viewer, leased_keys_up_to_search_limit).await?;
-        leased
+        let prefixes = leased
             .iter()
             .filter_map(|(lease, key)| prefix_if_lock_key(key, *lease))
-            .map(<[u8]>::to_vec)
-            .collect()
+            .map(<[u8]>::to_vec);
+        (prefixes.collect(), is_partial)
     } else {
         // People type a lock name with or without the slash that clients append.
-        BTreeSet::from([name.to_vec(), [name, b"/"].concat()])
+        let spellings = [name.to_vec(), [name, b"/"].concat()].into_iter();
+        (spellings.filter(|it| it.ends_with(b"/")).collect(), false)
     };
-    let locks = worker.run(read_lock_queues, viewer, prefixes).await?;
-    let holders = locks.iter().map(|(lease, _)| *lease).collect();
+    let found = worker.run(read_lock_queues, viewer, prefixes).await?;
+    let holders = found.locks.iter().map(|(lease, _)| *lease).collect();
     let remaining = fetch_remaining_ttls(viewer, holders).await;
-    let rows = locks.into_iter().map(|(lease, mut lock)| {
+    let rows = found.locks.into_iter().map(|(lease, mut lock)| {
         lock["remaining"] = json!(remaining.get(&lease));
         lock
     });
-    Ok(json!({ "locks": rows.collect::<Value>() }))
+    Ok(json!({
+        "locks": rows.collect::<Value>(),
+        "unlisted": found.unlisted,
+        "oversized": found.oversized,
+        "isSearchPartial": is_search_partial,
+    }))
 }
 
-fn leased_keys_up_to_search_limit(grants: &LeaseTable) -> Vec<(LeaseId, Bytes)> {
-    grants
-        .iter()
-        .take(LOCK_SEARCH_MAX)
-        .flat_map(|(id, grant)| {
-            grant
-                .keys()
-                .take(LEASE_KEYS_MAX)
-                .map(move |key| (id, Bytes::copy_from_slice(key)))
-        })
-        .collect()
+/// Also returns whether the limits have left out any key.
+fn leased_keys_up_to_search_limit(grants: &LeaseTable) -> (Vec<(LeaseId, Bytes)>, bool) {
+    let (mut leased, mut is_partial) = (Vec::new(), grants.len() > LOCK_SEARCH_MAX);
+    for (id, grant) in grants.iter().take(LOCK_SEARCH_MAX) {
+        let mut keys = grant.keys();
+        let searched = keys.by_ref().take(LEASE_KEYS_MAX);
+        leased.extend(searched.map(|key| (id, Bytes::copy_from_slice(key))));
+        is_partial |= keys.next().is_some();
+    }
+    (leased, is_partial)
 }
 
 fn prefix_if_lock_key(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
@@ -132,19 +147,19 @@ fn prefix_if_lock_key(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
         .filter(|prefix| lease.0 != 0 && prefix.ends_with(b"/"))
 }
 
-/// Returns each lock's queue as JSON, with the lease of its holder.
 fn read_lock_queues(
     viewer: &DashboardUserContext,
     prefixes: &BTreeSet<Vec<u8>>,
-) -> Result<Vec<(LeaseId, Value)>, Status> {
+) -> Result<FoundLocks, Status> {
     let (view, readable) = (&viewer.view.keys, viewer.readable_under(b"")?);
     // A partially readable lock queue could show the wrong holder.
-    let spans = prefixes
+    let mut spans = prefixes
         .iter()
         .map(|prefix| KeyInterval::prefix(prefix))
         .filter(|span| readable.intersect(span).ranges().first() == Some(span));
-    let mut locks = Vec::new();
-    for span in spans.take(LOCKS_MAX) {
+    let mut found = FoundLocks::default();
+    for span in spans.by_ref().take(LOCKS_MAX) {
+        let name = to_base64(&span.start[..span.start.len() - 1]);
         let interval = span.interval();
         let mut keys = view.live_keys(&interval);
         let mut queue: Vec<_> = keys
@@ -155,7 +170,11 @@ fn read_lock_queues(
             })
             .collect();
         queue.sort_by_key(|(_, change)| change.create_revision());
-        let (Some((_, holder)), None) = (queue.first(), keys.next()) else {
+        if keys.next().is_some() {
+            found.oversized.push(name);
+            continue;
+        }
+        let Some((_, holder)) = queue.first() else {
             continue;
         };
         let mut shown = Vec::new();
@@ -165,13 +184,13 @@ fn read_lock_queues(
                 .map_err(to_dashboard_status)?;
             shown.extend(record.map(|record| record_to_json(&record, EXCERPT_BYTES_MAX)));
         }
-        let name = to_base64(&span.start[..span.start.len() - 1]);
-        locks.push((
+        found.locks.push((
             holder.lease(),
             json!({ "name": name, "queue": shown, "waiters": queue.len() - 1 }),
         ));
     }
-    Ok(locks)
+    found.unlisted = spans.count();
+    Ok(found)
 }
 
 /// Only the leader knows the remaining TTLs. Leases whose request times out are omitted.

@@ -1,8 +1,9 @@
-//! Reads of replicated state: keys, values, leases, locks and users.
+//! Reads of replicated state: keys, values, space, leases, locks and users.
 
 mod encoding;
 pub(crate) mod keys;
 pub(crate) mod leases;
+pub(crate) mod space;
 pub(crate) mod users;
 pub(crate) mod values;
 mod workers;

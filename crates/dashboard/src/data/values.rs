@@ -14,13 +14,13 @@ use super::encoding::{
 };
 use crate::viewer::{DashboardUserContext, to_dashboard_status};
 
-/// Value previews are truncated to this size; downloads are not.
+/// Value previews are truncated to this size; comparisons and downloads are not.
 const PREVIEW_BYTES_MAX: usize = 64 << 10;
 
 const PAGE_CHANGES_MAX: usize = 50;
 
-/// Maximum number of watch events per poll. The dashboard page polls twice a second.
-const WATCH_EVENTS_MAX: usize = 50;
+/// Maximum number of watch events per poll, which is as many as the page shows. It polls twice a second.
+const WATCH_EVENTS_MAX: usize = 100;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -29,7 +29,10 @@ pub(crate) struct ValueQuery {
     key: Base64Bytes,
     /// The requested revision; 0 means the current one.
     revision: i64,
+    /// Asks for the value as it is stored.
     whole: bool,
+    /// Asks for all of the text that a preview is the start of.
+    untruncated: bool,
 }
 
 pub(crate) fn read_value(
@@ -46,9 +49,10 @@ pub(crate) fn read_value(
     let record = view
         .get_at(key, if is_kept { compacted } else { query.revision })
         .map_err(to_dashboard_status)?;
-    let pair = record.map(|record| match query.whole {
-        true => whole_record_to_json(&record),
-        false => record_to_json(&record, PREVIEW_BYTES_MAX),
+    let pair = record.map(|record| match (query.whole, query.untruncated) {
+        (true, _) => whole_record_to_json(&record),
+        (false, true) => record_to_json(&record, usize::MAX),
+        (false, false) => record_to_json(&record, PREVIEW_BYTES_MAX),
     });
     Ok(json!({ "pair": pair }))
 }
@@ -79,6 +83,8 @@ pub(crate) fn key_history(
 
 /// The latest events under a prefix since a revision, and their total count.
 ///
+/// If that revision is compacted, the events start at the compaction, and the reply names the revisions that are lost.
+///
 /// The browser keeps the cursor and polls. Unlike a stream, this leaves no state on the member, checks permissions every
 /// time, and does not occupy one of the six connections that a browser opens to a host.
 pub(crate) fn poll_events(
@@ -86,14 +92,14 @@ pub(crate) fn poll_events(
     query: &ValueQuery,
 ) -> Result<Value, Status> {
     let (view, spans) = (&viewer.view.keys, viewer.readable_under(&query.key.0)?);
-    let mut next = if query.revision > 0 {
+    let asked = if query.revision > 0 {
         query.revision
     } else {
         view.current_revision() + 1
     };
+    let mut next = asked.max(view.compact_revision());
+    let lost = (asked < next).then(|| json!({ "first": asked, "last": next - 1 }));
     let (mut newest, mut count, started) = (VecDeque::new(), 0_u64, Instant::now());
-    view.resolve_read_revision(next.min(view.current_revision()))
-        .map_err(to_dashboard_status)?;
     let mut records = view.records_from(Revision::start_of(next));
     next = loop {
         let record = records.next().transpose();
@@ -126,5 +132,5 @@ pub(crate) fn poll_events(
             break;
         }
     }
-    Ok(json!({ "events": events, "count": count, "next": next }))
+    Ok(json!({ "events": events, "count": count, "next": next, "lost": lost }))
 }

@@ -135,6 +135,8 @@ impl ClusterHealthMonitor {
             "backup": facts.backup(),
             "authEnabled": viewer.view.cluster.auth.status().enabled,
             "user": viewer.name(),
+            "isRoot": viewer.check_root().is_ok(),
+            "readsAllKeys": viewer.may_read_all_keys(),
         })
     }
 
